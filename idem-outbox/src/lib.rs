@@ -1,0 +1,1 @@
+//! Publishers for the relay of idem's outbox.
