@@ -9,7 +9,7 @@
 #   ./test.sh --example=consume_kafka                  an example that has a feature of its name, on these servers
 #
 # IDEM_TEST_POSTGRES, IDEM_TEST_MYSQL and IDEM_TEST_AMQP say where servers are already running. IDEM_TEST_TANSU is the
-# program that stands in for Kafka.
+# program that stands in for Kafka, and IDEM_TEST_MOTO the directory of the Python packages that stand in for SQS.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 
@@ -299,19 +299,49 @@ install_tansu() {
     chmod +x "$IDEM_TEST_TANSU"
 }
 
-# Only for an example: each test starts its own.
-start_kafka() {
-    export KAFKA_SERVERS=127.0.0.1:$(free_port)
-    say "Kafka: starting a throw-away Tansu on $KAFKA_SERVERS"
-    scratch
-    setsid setpriv --pdeathsig TERM "$IDEM_TEST_TANSU" broker --listener-url "tcp://$KAFKA_SERVERS" \
-        --advertised-listener-url "tcp://$KAFKA_SERVERS" >"$scratch/tansu.log" 2>&1 </dev/null {turn}>&- &
-    started+=("$!")
-    await Tansu "$scratch/tansu.log" kafka_answers
+# Keeps it in target/, under a name that changes with the list of packages.
+install_moto() {
+    local list=tests/support/own/moto.txt
+    IDEM_TEST_MOTO=$PWD/target/tools/moto-$(cksum <"$list" | cut -d' ' -f1)
+    export IDEM_TEST_MOTO
+    if [[ -d $IDEM_TEST_MOTO ]]; then return; fi
+    say "fetching moto"
+    rm -rf "$IDEM_TEST_MOTO.part"
+    PIP_ROOT_USER_ACTION=ignore python3 -m pip install --quiet --disable-pip-version-check --no-deps --no-compile \
+        --only-binary :all: --requirement "$list" --target "$IDEM_TEST_MOTO.part" >&2 </dev/null || fail "pip could not install $list"
+    mv "$IDEM_TEST_MOTO.part" "$IDEM_TEST_MOTO"
 }
 
-kafka_answers() {
-    listens "${KAFKA_SERVERS%:*}" "${KAFKA_SERVERS#*:}"
+# Only for an example: the tests start their own. A variable that is set names a server that is already running.
+start_example_broker() {
+    local port
+    port=$(free_port)
+    scratch
+    case $example in
+        *kafka*)
+            start_broker KAFKA_SERVERS "127.0.0.1:$port" "$IDEM_TEST_TANSU" broker \
+                --listener-url "tcp://127.0.0.1:$port" --advertised-listener-url "tcp://127.0.0.1:$port"
+            ;;
+        *nats*) start_broker NATS_URL "nats://127.0.0.1:$port" nats-server -a 127.0.0.1 -p "$port" -js -sd "$scratch/nats" ;;
+        *redis*) start_broker REDIS_URL "redis://127.0.0.1:$port" redis-server --bind 127.0.0.1 --port "$port" --save '' ;;
+        *sqs*)
+            start_broker SQS_ENDPOINT "http://127.0.0.1:$port" \
+                env PYTHONPATH="$IDEM_TEST_MOTO" python3 tests/support/own/moto_server.py "$port"
+            ;;
+    esac
+}
+
+start_broker() { # VARIABLE ADDRESS COMMAND...
+    if [[ ${!1-} ]]; then return; fi
+    export "$1=$2"
+    say "starting a throw-away broker: $1=$2"
+    setsid setpriv --pdeathsig TERM "${@:3}" >"$scratch/broker.log" 2>&1 </dev/null {turn}>&- &
+    started+=("$!")
+    await "The broker" "$scratch/broker.log" broker_answers
+}
+
+broker_answers() {
+    listens 127.0.0.1 "$port"
 }
 
 missing=()
@@ -320,7 +350,7 @@ command -v cargo >/dev/null || fail "cargo is missing: https://rustup.rs"
 command -v cc >/dev/null || missing+=(gcc libc6-dev)
 # So is librdkafka.
 { command -v g++ && command -v make; } >/dev/null || missing+=(g++ make)
-[[ ${IDEM_TEST_TANSU-} ]] || python3 -c 'import importlib.util as u; exit(not u.find_spec("pip"))' 2>/dev/null || missing+=(python3-pip)
+python3 -c 'import importlib.util as u; exit(not u.find_spec("pip"))' 2>/dev/null || missing+=(python3-pip)
 # Also where both answer: the tests of clocks start servers of their own, whose time libfaketime moves.
 postgres_bin >/dev/null || missing+=(postgresql)
 { command -v mariadbd && command -v mariadb-install-db; } >/dev/null || missing+=(mariadb-server)
@@ -330,6 +360,7 @@ compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || missing+=(libf
 command -v rsync >/dev/null || missing+=(rsync)
 command -v pgbouncer >/dev/null || missing+=(pgbouncer)
 command -v nats-server >/dev/null || missing+=(nats-server)
+command -v redis-server >/dev/null || missing+=(redis-server)
 command -v prometheus >/dev/null || missing+=(prometheus)
 # A test of the command line makes a certificate for its server.
 command -v openssl >/dev/null || missing+=(openssl)
@@ -351,7 +382,8 @@ else
 fi
 amqp_answers || start_amqp
 [[ ${IDEM_TEST_TANSU-} ]] || install_tansu
-if [[ $example == *kafka* && ! ${KAFKA_SERVERS-} ]]; then start_kafka; fi
+[[ ${IDEM_TEST_MOTO-} ]] || install_moto
+if [[ $example ]]; then start_example_broker; fi
 pass_turn
 
 if [[ $example ]]; then

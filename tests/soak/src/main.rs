@@ -17,7 +17,6 @@ mod event;
 mod handlers;
 mod harm;
 mod message;
-mod nats;
 mod options;
 mod plan;
 mod producer;

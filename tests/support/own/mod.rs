@@ -1,6 +1,7 @@
 //! Servers for a single test to restart, kill and freeze. Each has a free port and its own directory, and disappears
 //! with the test, even if the test's process is killed.
 
+mod brokers;
 mod mariadb;
 mod pgbouncer;
 mod postgres;
@@ -12,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
+pub use brokers::MessageServer;
 pub use mariadb::MariaDb;
 pub use pgbouncer::PgBouncer;
 pub use postgres::Postgres;

@@ -3,13 +3,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use idem_tests::own::MessageServer;
 use tokio::sync::mpsc;
 
 use crate::broker::Broker;
 use crate::crew::{Line, Place};
 use crate::database::{Database, Server};
 use crate::disk::Disk;
-use crate::nats::Nats;
 use crate::options::Options;
 use crate::producer;
 use crate::provider::Provider;
@@ -39,7 +39,7 @@ pub(super) struct Stage {
     pub(super) tell: mpsc::UnboundedSender<News>,
     pub(super) filler: PathBuf,
     /// Set if the run has its own. Held until the end of the run.
-    _nats: Option<Nats>,
+    _nats: Option<MessageServer>,
     database: Database,
     _disk: Disk,
 }
@@ -75,7 +75,7 @@ impl Stage {
 
         let (nats, broker_url) = match options.broker {
             Broker::Rabbitmq => (None, rabbit_url()),
-            Broker::Nats => nats()?,
+            Broker::Nats => nats(),
         };
         let queue = format!("idem-soak-{}-{}", std::process::id(), options.mix.seed);
         let (tell, news) = mpsc::unbounded_channel();
@@ -225,11 +225,11 @@ fn through(url: &str, proxy: &Proxy) -> anyhow::Result<String> {
     Ok(format!("{url}{separator}heartbeat=5"))
 }
 
-fn nats() -> anyhow::Result<(Option<Nats>, String)> {
+fn nats() -> (Option<MessageServer>, String) {
     if let Ok(url) = std::env::var("IDEM_TEST_NATS") {
-        return Ok((None, url));
+        return (None, url);
     }
-    let nats = Nats::start()?;
-    let url = nats.url();
-    Ok((Some(nats), url))
+    let nats = MessageServer::nats();
+    let url = nats.url().to_owned();
+    (Some(nats), url)
 }

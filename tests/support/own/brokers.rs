@@ -1,0 +1,127 @@
+//! NATS with JetStream, Redis, and moto, which stands in for SQS.
+
+use std::sync::LazyLock;
+
+use tempfile::TempDir;
+
+use super::process::Process;
+use super::{Home, Settings, free_port, program};
+
+/// A broker's server. Its files are in memory if possible: that survives a killed server too, and a busy disk would
+/// delay the broker for minutes.
+pub struct MessageServer {
+    process: Option<Process>,
+    url: String,
+    words: Vec<String>,
+    settings: Settings,
+    /// What its log says once it listens. Another server might answer on its port, if it could not get that.
+    ready: &'static str,
+    home: Home,
+    folder: Option<TempDir>,
+}
+
+impl MessageServer {
+    /// Starts NATS with JetStream.
+    #[must_use]
+    pub fn nats() -> Self {
+        let (program, port) = (packaged("nats-server"), free_port().to_string());
+        let words = [&program, "-a", "127.0.0.1", "-p", &port, "-js", "-sd"];
+        let mut server = Self::new(format!("nats://127.0.0.1:{port}"), &words, "Server is ready");
+        server.words.push(server.home.join("data"));
+        server.run();
+        server
+    }
+
+    /// Starts Redis, which logs each write before it answers.
+    #[must_use]
+    pub fn redis() -> Self {
+        let (program, port) = (packaged("redis-server"), free_port().to_string());
+        let words = [&program, "--bind", "127.0.0.1", "--port", &port, "--save", ""];
+        let mut server = Self::new(format!("redis://127.0.0.1:{port}"), &words, "Ready to accept");
+        let more = ["--appendonly", "yes", "--dir", &server.home.join("")];
+        server.words.extend(more.map(str::to_owned));
+        server.run();
+        server
+    }
+
+    /// Starts moto, from the packages in `IDEM_TEST_MOTO` or else from Python's own. It takes any credentials and any
+    /// region, forgets its queues when it is killed, and gets slow with long ones.
+    #[must_use]
+    pub fn moto() -> Self {
+        let port = free_port().to_string();
+        let words = ["python3", "-c", include_str!("moto_server.py"), &port];
+        let mut server = Self::new(format!("http://127.0.0.1:{port}"), &words, "moto is ready");
+        if let Some(packages) = std::env::var_os("IDEM_TEST_MOTO") {
+            server.settings = server.settings.clone().env("PYTHONPATH", packages);
+        }
+        server.run();
+        server
+    }
+
+    /// The URL of one moto for all tests of this process, since a start takes seconds. Give each queue a unique name.
+    #[must_use]
+    pub fn shared_moto() -> &'static str {
+        static SHARED: LazyLock<MessageServer> = LazyLock::new(|| {
+            let mut server = MessageServer::moto();
+            // A static is never dropped, and moto needs no files.
+            server.folder.take();
+            server
+        });
+        SHARED.url()
+    }
+
+    fn new(url: String, words: &[&str], ready: &'static str) -> Self {
+        let mut folder = tempfile::Builder::new();
+        let folder = folder.prefix("idem-own.");
+        let folder = folder.tempdir_in("/dev/shm").or_else(|_| folder.tempdir()).unwrap();
+        let settings = Settings::default().directory(folder.path());
+        Self {
+            process: None,
+            url,
+            words: words.iter().map(|&word| word.to_owned()).collect(),
+            ready,
+            // They do not mind, and root's Python may be out of other users' reach.
+            home: Home::new(&settings, "root"),
+            settings,
+            folder: Some(folder),
+        }
+    }
+
+    /// Starts it again, on the same port and with the same files.
+    pub fn run(&mut self) {
+        assert!(self.process.is_none());
+        let log = self.home.path.join("log");
+        std::fs::write(&log, "").unwrap();
+        let environment = self.home.environment(&self.settings);
+        let mut process = Process::start(self.home.user, "KILL", &environment, &self.words, &log);
+        let ready = process.ready(|_| self.home.log().contains(self.ready));
+        self.process = Some(process);
+        let remedy = "`./test.sh` installs what is missing";
+        ready.unwrap_or_else(|what| panic!("{}: {what}; {remedy}\n{}", self.words[0], self.home.log()));
+    }
+
+    /// Its address, for the broker's client.
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Kills it with SIGKILL.
+    pub fn kill(&mut self) {
+        self.process.take().expect("it runs").kill();
+    }
+}
+
+impl Drop for MessageServer {
+    fn drop(&mut self) {
+        if let Some(mut process) = self.process.take()
+            && process.is_running()
+        {
+            process.kill();
+        }
+    }
+}
+
+fn packaged(name: &str) -> String {
+    program(name).unwrap_or_else(|| panic!("{name} is missing: run `./test.sh`, or install the package `{name}`"))
+}
