@@ -24,6 +24,7 @@ macro_rules! chapter {
                     feature = "json",
                     feature = "metrics",
                     feature = "memory",
+                    feature = "outbox",
                     feature = "replay",
                     feature = "testing",
                     feature = "tracing",
@@ -50,6 +51,11 @@ chapter! {
 }
 chapter!(frameworks);
 chapter!(limits);
+chapter! {
+    outbox,
+    #[cfg(feature = "outbox")]
+    pub use idem_runtime::outbox::*;
+}
 chapter! {
     retention,
     pub use idem_runtime::retention::*;

@@ -1,6 +1,8 @@
 //! What differs between the databases on the path of a claim.
 
 pub(crate) mod dialect;
+#[cfg(feature = "outbox")]
+pub(crate) mod events;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) mod forgotten;
 pub(crate) mod in_flight;

@@ -10,6 +10,8 @@ pub(crate) mod one_by_one;
 pub(crate) mod one_statement;
 pub(crate) mod outcome;
 pub(crate) mod outer;
+#[cfg(feature = "outbox")]
+pub(crate) mod publish;
 pub(crate) mod retry;
 pub(crate) mod savepoint;
 pub(crate) mod tx;
@@ -19,3 +21,6 @@ pub use batch::{BatchMessage, ClaimedBatch};
 pub use claim::{Claim, StoredValue};
 pub use once::AsyncFunc;
 pub use outer::{Outer, begin_with};
+#[cfg(feature = "outbox")]
+pub use publish::OpenTransaction;
+pub use savepoint::Nest;

@@ -23,6 +23,7 @@ pub use crate::error::step::Step;
 use crate::fault;
 use crate::finding::Report;
 use crate::message::consumer::InvalidConsumer;
+use crate::message::invalid_event::InvalidEvent;
 use crate::message::key::invalid::InvalidKey;
 use crate::message::time::day::Day;
 use crate::message::time::invalid::InvalidTime;
@@ -59,6 +60,10 @@ pub enum Error {
     /// Permanent.
     #[error(transparent)]
     InvalidValue(#[from] InvalidValue),
+
+    /// An event cannot be published. Found before anything is written. Permanent.
+    #[error(transparent)]
+    InvalidEvent(#[from] InvalidEvent),
 
     /// Arguments of a [`Delivery`](crate::Delivery) that cannot be combined. The attribute reports these at compile
     /// time. Permanent.

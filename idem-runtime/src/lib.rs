@@ -28,6 +28,8 @@ pub mod duration;
 #[cfg(feature = "effects")]
 pub mod effects;
 pub mod error;
+#[cfg(feature = "outbox")]
+mod event;
 #[doc(hidden)]
 pub mod expansion;
 pub mod failures;
@@ -38,6 +40,8 @@ mod memory;
 pub mod message;
 #[cfg(any(feature = "metrics", feature = "tracing"))]
 pub mod observe;
+#[cfg(feature = "outbox")]
+pub mod outbox;
 mod protocol;
 pub mod retention;
 mod schema;
@@ -55,6 +59,8 @@ pub use delivery::one::Delivery;
 pub use delivery::one_by_one::batch;
 pub use delivery::outcome::{BatchOutcome, Outcome};
 pub use delivery::outer::{begin, commit};
+#[cfg(feature = "outbox")]
+pub use delivery::publish::publish;
 pub use delivery::retry::retry;
 pub use delivery::savepoint::savepoint;
 pub use delivery::tx::Tx;
@@ -62,10 +68,14 @@ pub use delivery::worker::Worker;
 pub use doctor::doctor;
 pub use error::Error;
 pub use error::transient::is_transient;
+#[cfg(feature = "outbox")]
+pub use event::draft::Event;
 pub use failures::dead_letters::DeadLetters;
 #[cfg(feature = "memory")]
 pub use memory::Memory;
 pub use message::key::{KafkaKey, Key};
+#[cfg(feature = "outbox")]
+pub use outbox::table::Outbox;
 pub use protocol::source::{Source, Unprepared};
 pub use retention::pruner::Pruner;
 pub use schema::{migrate, sql};

@@ -6,6 +6,7 @@ pub(crate) mod fingerprint;
 #[cfg(any(feature = "fingerprint", feature = "replay"))]
 pub(crate) mod form;
 pub(crate) mod identity;
+pub(crate) mod invalid_event;
 pub(crate) mod key;
 pub(crate) mod replay;
 pub(crate) mod time;
@@ -15,6 +16,7 @@ pub(crate) mod version;
 
 pub use consumer::{InvalidConsumer, MAX_CONSUMER_BYTES};
 pub use fingerprint::Fingerprint;
+pub use invalid_event::{InvalidEvent, MAX_EVENT_BYTES, MAX_PUBLISHED_BYTES};
 pub use key::invalid::{InvalidKey, MAX_KEY_BYTES};
 #[doc(hidden)]
 pub use key::optional::OptionalKey;

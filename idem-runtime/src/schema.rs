@@ -10,6 +10,9 @@ pub(crate) mod sqlite;
 
 use crate::database::dialect::Backend;
 use crate::database::level;
+#[cfg(feature = "outbox")]
+use crate::database::side_tables::OUTBOX_TABLES;
+use crate::database::side_tables::SIDE_TABLES;
 use crate::database::which::{Which, of_its_database};
 use crate::doctor;
 use crate::error::Error;
@@ -18,6 +21,8 @@ use crate::error::step::Step;
 use crate::failures::dead_letters::DeadLetters;
 use crate::fault::{self, Fault};
 use crate::finding::{Finding, Report};
+#[cfg(feature = "outbox")]
+use crate::outbox::table::Outbox;
 use crate::protocol::connection::Link;
 use crate::protocol::source::Source;
 #[cfg(feature = "postgres")]
@@ -75,7 +80,23 @@ impl<DB: Backend> DeadLetters<DB> {
     pub async fn migrate(&self) -> Result<(), Error> {
         migrate(&self.pool).await?;
         let mut link = Link::of_pool(&self.pool).await?;
-        side::create::<DB>(link.guarded()).await?;
+        side::create::<DB>(link.guarded(), SIDE_TABLES, Step::MigrateLetters).await?;
+        link.disarm();
+        Ok(())
+    }
+}
+
+#[cfg(feature = "outbox")]
+impl<DB: Backend> Outbox<DB> {
+    /// Creates the [tables of the outbox](sql::OUTBOX_TABLES) that are missing. Like [`migrate`], which does not create
+    /// them, it is safe to run at every start and in many processes at once.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`], also if a table of another program is called `outbox`.
+    pub async fn migrate(&self) -> Result<(), Error> {
+        let mut link = Link::of_pool(&self.pool).await?;
+        side::create::<DB>(link.guarded(), OUTBOX_TABLES, Step::Outbox).await?;
         link.disarm();
         Ok(())
     }
@@ -100,7 +121,7 @@ async fn migrate_on<DB: Backend>(conn: &mut DB::Connection) -> Result<(), Error>
     let findings = unfit::<DB>(conn).await.map_err(failed())?;
     if findings.is_empty() {
         if handlers().any(Handler::needs_side_tables) {
-            side::create::<DB>(conn).await?;
+            side::create::<DB>(conn, SIDE_TABLES, Step::MigrateLetters).await?;
         }
         return Ok(());
     }

@@ -5,7 +5,7 @@ use sqlx::Pool;
 use crate::database::dialect::Dialect;
 use crate::database::number::random_number;
 use crate::error::Error;
-use crate::protocol::aside;
+use crate::protocol::aside::{self, Failed};
 
 /// The right to do some work until a time on the database's clock.
 ///
@@ -14,14 +14,20 @@ use crate::protocol::aside;
 pub(crate) struct Lease<'p, DB: Dialect> {
     pool: &'p Pool<DB>,
     /// The condition that the lease's row has this holder's token.
-    ours: String,
+    pub(crate) ours: String,
+    failed: Failed,
     length: Duration,
     renewed: Instant,
 }
 
 impl<'p, DB: Dialect> Lease<'p, DB> {
     /// `None` if someone else holds it.
-    pub(crate) async fn take(pool: &'p Pool<DB>, name: &str, length: Duration) -> Result<Option<Self>, Error> {
+    pub(crate) async fn take(
+        pool: &'p Pool<DB>,
+        name: &str,
+        length: Duration,
+        failed: Failed,
+    ) -> Result<Option<Self>, Error> {
         let sql = DB::KIND;
         let (name, now, owner, renewed) = (sql.text(name), sql.now(), random_number(), Instant::now());
         let create = format!(
@@ -34,14 +40,15 @@ impl<'p, DB: Dialect> Lease<'p, DB> {
             length.as_millis(),
             sql.returning("token", "idem_leases", &format!("name = {name}")),
         );
-        let Some(row) = aside::run_on(pool, &take).await?.rows.pop() else {
+        let Some(row) = aside::run_on_or(pool, &take, failed).await?.rows.pop() else {
             return Ok(None);
         };
-        let token = row.number(0).map_err(Error::at_letters)?;
+        let token = row.number(0).map_err(failed)?;
         let ours = format!("name = {name} AND owner = {owner} AND token = {token}");
         Ok(Some(Self {
             pool,
             ours,
+            failed,
             length,
             renewed,
         }))
@@ -69,6 +76,6 @@ impl<'p, DB: Dialect> Lease<'p, DB> {
     async fn end_in(&self, time: Duration) -> Result<bool, Error> {
         let (now, time) = (DB::KIND.now(), time.as_millis());
         let update = format!("UPDATE idem_leases SET ends_at = {now} + {time} WHERE {}", self.ours);
-        Ok(aside::run_on(self.pool, &update).await?.changed > 0)
+        Ok(aside::run_on_or(self.pool, &update, self.failed).await?.changed > 0)
     }
 }

@@ -3,6 +3,8 @@ use std::pin::Pin;
 
 use sqlx::{SqlSafeStr, SqlStr, Transaction};
 
+#[cfg(feature = "outbox")]
+use crate::database::events::EventRow;
 use crate::database::in_flight::InFlight;
 use crate::database::isolation::Isolation;
 use crate::database::level;
@@ -103,6 +105,14 @@ pub trait Dialect: Rows {
         let _ = (conn, anchor);
         ready(Ok(()))
     }
+
+    /// Inserts the delivery's events, or has the seal do so. If the delivery's transaction is gone, they must not stay.
+    #[cfg(feature = "outbox")]
+    fn publish(
+        conn: &mut Self::Connection,
+        anchor: &mut Self::Anchor,
+        events: &[EventRow],
+    ) -> impl Future<Output = Result<(), sqlx::Error>> + Send;
 
     /// Commits a transaction at depth 1 that [`Dialect::begin_with`] did not open, and detects as well as it can that
     /// it is dead.

@@ -14,6 +14,8 @@ use std::time::Duration;
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, SqlSafeStr, SqlStr, Transaction};
 
 use crate::database::dialect::{self, BoxFuture, Dialect, Unfinished, Wait};
+#[cfg(feature = "outbox")]
+use crate::database::events::EventRow;
 use crate::database::forgotten::{ForgottenWhenDropped, start};
 use crate::database::isolation::Isolation;
 use crate::database::level;
@@ -92,6 +94,11 @@ impl Dialect for MySql {
     /// The anchor keeps the session's state from before the fence.
     async fn claim_again(conn: &mut MySqlConnection, anchor: &mut Anchor, call: Call<'_>) -> Result<(), sqlx::Error> {
         anchor.take_down(conn, call).await
+    }
+
+    #[cfg(feature = "outbox")]
+    async fn publish(conn: &mut MySqlConnection, anchor: &mut Anchor, events: &[EventRow]) -> Result<(), sqlx::Error> {
+        anchor.publish(conn, events).await
     }
 
     async fn prove(conn: &mut MySqlConnection, anchor: &Anchor) -> Result<(), sqlx::Error> {

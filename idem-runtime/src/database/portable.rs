@@ -2,6 +2,8 @@
 //!
 //! Statements are plain text, which passes through every pooler, even outside a transaction.
 
+use std::time::SystemTime;
+
 use crate::database::which::Kind;
 use crate::message::key::hex;
 
@@ -112,4 +114,20 @@ pub(crate) const BOUND: &str = "SELECT WHERE set_config('lock_timeout', coalesce
 
 pub(crate) fn or_null(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "NULL".to_owned(), |value| value.to_string())
+}
+
+/// The condition that the expression has one of these values.
+pub(crate) fn one_of(expression: &str, values: impl IntoIterator<Item: ToString>) -> String {
+    let values: Vec<String> = values.into_iter().map(|value| value.to_string()).collect();
+    if values.is_empty() {
+        return "1 = 0".to_owned();
+    }
+    format!("{expression} IN ({})", values.join(", "))
+}
+
+/// A time as the side tables store it.
+pub(crate) fn milliseconds(time: SystemTime) -> u128 {
+    time.duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_millis()
 }

@@ -16,6 +16,8 @@ use std::time::Duration;
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, SqlSafeStr, SqlStr, Transaction};
 
 use crate::database::dialect::{self, BoxFuture, Dialect, Unfinished, Wait};
+#[cfg(feature = "outbox")]
+use crate::database::events::{self, EventRow};
 use crate::database::forgotten::ForgottenWhenDropped;
 use crate::database::isolation::Isolation;
 use crate::database::level;
@@ -63,6 +65,13 @@ impl Dialect for Postgres {
         end::commit(conn, anchor, returns_to_pool).await
     }
 
+    /// They follow the seal, in its packet: it fails outside the claim's transaction, and restores the `search_path`.
+    #[cfg(feature = "outbox")]
+    async fn publish(_: &mut PgConnection, anchor: &mut Anchor, events: &[EventRow]) -> Result<(), sqlx::Error> {
+        anchor.after_seal = Some(events::insert(Self::KIND, "", events));
+        Ok(())
+    }
+
     async fn commit_foreign(conn: &mut PgConnection) -> Result<(), Unfinished> {
         Box::pin(end::commit_foreign(conn)).await
     }
@@ -94,7 +103,12 @@ impl Dialect for Postgres {
     }
 
     async fn seal_and_release(conn: &mut PgConnection, anchor: &mut Anchor) -> Result<(), sqlx::Error> {
-        release(conn, format!(", {}", anchor.seal_released())).await
+        let after = anchor.after_seal.take().map(|statement| format!("; {statement}"));
+        release(
+            conn,
+            format!(", {}{}", anchor.seal_released(), after.unwrap_or_default()),
+        )
+        .await
     }
 
     async fn undo(

@@ -120,6 +120,74 @@ pub(crate) const EFFECTS_ARCHIVE: SideTable = SideTable {
     indexes: &[("message", "consumer, message_id")],
 };
 
+/// The tables of the outbox. Their times are milliseconds since 1970, by the database's clock.
+pub const OUTBOX_TABLES: &[SideTable] = &[OUTBOX, BLOCKS, SENT, LEASES];
+
+/// Its first five columns are those that Debezium's outbox event router reads by default:
+/// <https://debezium.io/documentation/reference/stable/transformations/outbox-event-router.html#basic-outbox-table>
+pub(crate) const OUTBOX: SideTable = SideTable {
+    name: "outbox",
+    columns: &[
+        ("id", Type::Uuid, REQUIRED),
+        ("aggregatetype", Type::Label, REQUIRED),
+        ("aggregateid", Type::Label, OPTIONAL),
+        ("type", Type::Label, REQUIRED),
+        ("payload", Type::Bytes, REQUIRED),
+        ("position", Type::Serial, ""),
+        // Stands for the key, or for the id if there is none. Its lowest ten bits are the slot.
+        ("key_hash", Type::Number, REQUIRED),
+        ("headers", Type::Json, REQUIRED),
+        ("published_at", Type::Number, REQUIRED),
+        ("not_before", Type::Number, OPTIONAL),
+    ],
+    key: "position",
+    indexes: &[("key", "key_hash, position")],
+};
+
+/// A row for each event that is out of turn. The outbox itself is never updated, which Debezium would warn about.
+pub(crate) const BLOCKS: SideTable = SideTable {
+    name: "idem_outbox_blocks",
+    columns: &[
+        ("position", Type::Number, REQUIRED),
+        ("key_hash", Type::Number, REQUIRED),
+        // The same hash, if the later events of that key have to wait.
+        ("holds", Type::Number, OPTIONAL),
+        ("attempts", Type::Number, ZERO),
+        // Null for a dead letter.
+        ("due_at", Type::Number, OPTIONAL),
+        // When an operator last asked for another try; its age counts from then.
+        ("retried_at", Type::Number, ZERO),
+        ("error", Type::Text, OPTIONAL),
+    ],
+    key: "position",
+    indexes: &[("holds", "holds"), ("due", "due_at")],
+};
+
+pub(crate) const SENT: SideTable = SideTable {
+    name: "idem_outbox_sent",
+    columns: &[
+        // In the order in which they were sent.
+        ("position", Type::Serial, ""),
+        ("id", Type::Uuid, REQUIRED),
+        ("aggregatetype", Type::Label, REQUIRED),
+        ("aggregateid", Type::Label, OPTIONAL),
+        ("type", Type::Label, REQUIRED),
+        ("payload", Type::Bytes, REQUIRED),
+        ("key_hash", Type::Number, REQUIRED),
+        ("headers", Type::Json, REQUIRED),
+        ("published_at", Type::Number, REQUIRED),
+        ("sent_at", Type::Number, REQUIRED),
+    ],
+    key: "position",
+    indexes: &[("at", "sent_at")],
+};
+
+/// Comes with the outbox on MySQL, whose writers lock one of its rows.
+const GATES: &str = "CREATE TABLE IF NOT EXISTS idem_outbox_gates (gate int NOT NULL PRIMARY KEY) ENGINE = InnoDB;
+INSERT IGNORE INTO idem_outbox_gates VALUES (0), (1);
+COMMIT;
+";
+
 const REQUIRED: &str = " NOT NULL";
 const ZERO: &str = " NOT NULL DEFAULT 0";
 const OPTIONAL: &str = "";
@@ -141,7 +209,7 @@ impl SideTable {
         self.create(Kind::Postgres)
     }
 
-    /// The statement that creates it on MySQL and MariaDB.
+    /// The statements that create it on MySQL and MariaDB.
     #[must_use]
     pub fn mysql(&self) -> String {
         self.create(Kind::MySql)
@@ -163,7 +231,7 @@ impl SideTable {
         let table = self.name;
         let column = |(name, definition)| format!("{name:12} {definition}");
         let mut lines: Vec<String> = self.definitions(kind).into_iter().map(column).collect();
-        if !matches!(self.columns, [(_, Type::Serial, _), ..]) {
+        if !self.columns.iter().any(|(_, of, _)| matches!(of, Type::Serial)) {
             lines.push(format!("PRIMARY KEY ({})", self.key));
         }
         let mut after = Vec::new();
@@ -182,7 +250,12 @@ impl SideTable {
             ""
         };
         let (lines, after) = (lines.join(",\n  "), after.concat());
-        format!("CREATE TABLE IF NOT EXISTS {table} (\n  {lines}\n){options};\n{after}")
+        let before = if kind == Kind::MySql && table == OUTBOX.name {
+            GATES
+        } else {
+            ""
+        };
+        format!("{before}CREATE TABLE IF NOT EXISTS {table} (\n  {lines}\n){options};\n{after}")
     }
 
     /// A statement that fails unless the table has all its columns.
@@ -213,6 +286,10 @@ enum Type {
     Key,
     Text,
     Bytes,
+    // Debezium needs text in these, also on MySQL.
+    Uuid,
+    Label,
+    Json,
 }
 
 impl Type {
@@ -225,7 +302,12 @@ impl Type {
             (Self::Name | Self::Key, Kind::Postgres) => "text COLLATE \"C\"",
             (Self::Name, Kind::MySql) => "varbinary(255)",
             (Self::Key, Kind::MySql) => "varbinary(1024)",
-            (Self::Name | Self::Key | Self::Text, Kind::Sqlite) | (Self::Text, Kind::Postgres) => "text",
+            (Self::Uuid, Kind::Postgres) => "uuid",
+            (Self::Uuid, Kind::MySql) => "char(36) CHARACTER SET ascii",
+            (Self::Label, Kind::MySql) => "varchar(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin",
+            (Self::Json, Kind::MySql) => "mediumtext CHARACTER SET utf8mb4",
+            (Self::Name | Self::Key | Self::Uuid, Kind::Sqlite)
+            | (Self::Text | Self::Label | Self::Json, Kind::Postgres | Kind::Sqlite) => "text",
             (Self::Bytes, Kind::Postgres) => "bytea",
             (Self::Text | Self::Bytes, Kind::MySql) => "mediumblob",
             (Self::Bytes, Kind::Sqlite) => "blob",

@@ -9,6 +9,8 @@ use std::task::{Context, Waker};
 use sqlx::{AssertSqlSafe, Connection, Row as _, SqlSafeStr, SqlStr, Sqlite, SqliteConnection, Transaction};
 
 use crate::database::dialect::{self, BoxFuture, Dialect, Limit, Unfinished, Wait};
+#[cfg(feature = "outbox")]
+use crate::database::events::{self, EventRow};
 use crate::database::in_flight::InFlight;
 use crate::database::isolation::Isolation;
 use crate::database::level;
@@ -109,6 +111,12 @@ impl Dialect for Sqlite {
             now(conn, AssertSqlSafe(release))?;
         }
         Ok(())
+    }
+
+    /// If the transaction is gone, the fence refuses the statement's own commit.
+    #[cfg(feature = "outbox")]
+    async fn publish(conn: &mut SqliteConnection, _: &mut Anchor, events: &[EventRow]) -> Result<(), sqlx::Error> {
+        Self::run(conn, AssertSqlSafe(events::insert(Self::KIND, "", events))).await
     }
 
     async fn prove(conn: &mut SqliteConnection, anchor: &Anchor) -> Result<(), sqlx::Error> {

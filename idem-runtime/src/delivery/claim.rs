@@ -2,7 +2,10 @@ use std::ops::{Deref, DerefMut};
 
 use crate::database::dialect::Backend;
 use crate::database::rows::Place;
+use crate::delivery::savepoint::Nest;
 use crate::error::Error;
+#[cfg(feature = "outbox")]
+use crate::event::pending::Pending;
 use crate::message::key::Key;
 use crate::message::replay::Replay;
 use crate::message::time::day::Day;
@@ -75,6 +78,7 @@ where
 }
 
 /// The result of beginning and claiming.
+#[allow(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 pub(crate) enum Started<'c, DB: Backend> {
     /// For a batch, also whether each message is fresh.
     Fresh(Claim<'c, DB>, Vec<bool>),
@@ -125,6 +129,8 @@ pub(crate) async fn start_on<'c, DB: Backend>(
         trace,
         consumer: request.consumer().to_owned(),
         places: places.map(|place| (place.day, place.key.to_owned())).collect(),
+        #[cfg(feature = "outbox")]
+        events: request.pending(&fresh),
     };
     Ok(Started::Fresh(claim, fresh))
 }
@@ -170,12 +176,14 @@ impl StoredValue {
 /// [`commit`](Claim::commit) or [`rollback`](Claim::rollback); dropping it rolls it back.
 #[must_use = "a claim must be committed; dropping it rolls it back"]
 pub struct Claim<'c, DB: Backend> {
-    link: Link<'c, DB>,
+    pub(super) link: Link<'c, DB>,
     level: Level,
     pub(crate) trace: Trace,
-    consumer: String,
+    pub(super) consumer: String,
     /// Where a value can be stored.
     places: Vec<(Option<Day>, String)>,
+    #[cfg(feature = "outbox")]
+    pub(super) events: Pending,
 }
 
 impl<DB: Backend> Claim<'_, DB> {
@@ -187,6 +195,8 @@ impl<DB: Backend> Claim<'_, DB> {
     /// the connection fails, [`Error::Database`] when the database refuses. The claim is never kept without the work.
     pub async fn commit(mut self) -> Result<(), Error> {
         let mut session = Session::on(&mut self.link, self.level);
+        #[cfg(feature = "outbox")]
+        session.publishes(&self.events);
         self.trace.committing();
         let result = self.trace.within(session.commit()).await;
         self.trace.committed(&result);
@@ -208,6 +218,8 @@ impl<DB: Backend> Claim<'_, DB> {
         let places = self.places.iter();
         let places: Vec<Place<'_>> = places.map(|(day, key)| Place { day: *day, key }).collect();
         let mut session = Session::on(&mut self.link, self.level);
+        #[cfg(feature = "outbox")]
+        session.publishes(&self.events);
         self.trace.committing();
         let result = self
             .trace
@@ -228,6 +240,20 @@ impl<DB: Backend> Claim<'_, DB> {
         let mut session = Session::on(&mut self.link, self.level);
         self.trace.within(session.roll_back()).await;
         self.trace.body_failed(is_transient);
+    }
+}
+
+#[diagnostic::do_not_recommend]
+impl<DB: Backend> Nest for Claim<'_, DB> {
+    type Database = DB;
+
+    fn connection(&mut self) -> &mut DB::Connection {
+        self
+    }
+
+    #[cfg(feature = "outbox")]
+    fn events(&mut self) -> Option<&mut Pending> {
+        Some(&mut self.events)
     }
 }
 

@@ -5,20 +5,25 @@ use sqlx::Transaction;
 
 use crate::database::dialect::Backend;
 use crate::delivery::once::AsyncFunc;
-use crate::delivery::savepoint::savepoint;
+use crate::delivery::savepoint::{Nest, savepoint};
 use crate::error::Error;
+#[cfg(feature = "outbox")]
+use crate::event::pending::Pending;
 use crate::verdict::received::Received;
 
 /// A handler's transaction that also knows its delivery. A handler under the attribute may declare `tx: &mut Tx<'_,
 /// Postgres>`.
 ///
-/// It derefs to the connection, so queries run on `&mut **tx`. A call to another system belongs in an `#[effect]`.
+/// It derefs to the connection, so queries run on `&mut **tx`. A call to another system belongs in an `#[effect]`. With
+/// the feature `outbox`, it publishes events.
 pub struct Tx<'t, DB: Backend> {
     pub(crate) transaction: Held<'t, DB>,
     pub(crate) consumer: &'t str,
     pub(crate) keys: Vec<&'t str>,
     pub(crate) attempt: u32,
     pub(crate) received: Option<Received>,
+    #[cfg(feature = "outbox")]
+    pub(crate) events: Pending,
 }
 
 /// How a delivery holds its transaction.
@@ -71,7 +76,8 @@ impl<'t, DB: Backend> Tx<'t, DB> {
         self.received.as_ref()
     }
 
-    /// Runs the closure in a savepoint: see [`savepoint`](crate::savepoint()).
+    /// Runs the closure in a savepoint, on the bare connection: see [`savepoint`](crate::savepoint()), which can also
+    /// pass the `Tx` on.
     ///
     /// # Errors
     ///
@@ -82,6 +88,20 @@ impl<'t, DB: Backend> Tx<'t, DB> {
         E: From<Error>,
     {
         savepoint(self.transaction.connection(), body).await
+    }
+}
+
+#[diagnostic::do_not_recommend]
+impl<DB: Backend> Nest for Tx<'_, DB> {
+    type Database = DB;
+
+    fn connection(&mut self) -> &mut DB::Connection {
+        self
+    }
+
+    #[cfg(feature = "outbox")]
+    fn events(&mut self) -> Option<&mut Pending> {
+        Some(&mut self.events)
     }
 }
 

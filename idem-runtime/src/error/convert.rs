@@ -15,6 +15,7 @@ impl From<Error> for sqlx::Error {
             | Error::InvalidConsumer(_)
             | Error::InvalidVersion(_)
             | Error::InvalidTime(_)
+            | Error::InvalidEvent(_)
             | Error::InvalidValue(_) => sqlx::Error::Encode(error.into()),
             _ => sqlx::Error::Configuration(error.into()),
         }

@@ -64,6 +64,11 @@ impl Error {
         }
     }
 
+    #[cfg(feature = "outbox")]
+    pub(crate) fn at_outbox(error: sqlx::Error) -> Error {
+        Error::database(Step::Outbox)(error)
+    }
+
     /// Another call of this effect may act for this long. The verdict takes its delay from the mark.
     #[cfg(feature = "effects")]
     pub(crate) fn effect_in_flight(effect: &str, rest: std::time::Duration) -> Error {
@@ -136,6 +141,19 @@ impl Error {
             }
             Fault::Disconnected => Error::CommitUnknown(error),
             _ => Error::database(Step::Commit)(error),
+        }
+    }
+
+    /// Like [`at_seal`](Self::at_seal), if events were written in the seal's packet.
+    #[cfg(feature = "outbox")]
+    pub(crate) fn at_seal_with_events(error: sqlx::Error) -> Error {
+        match fault::of(&error) {
+            Fault::Aborted
+            | Fault::NoTableOrTransaction
+            | Fault::NoTransaction
+            | Fault::DivisionByZero
+            | Fault::Disconnected => Error::at_seal(error),
+            _ => Error::database(Step::Publish)(error),
         }
     }
 

@@ -12,6 +12,8 @@ pub enum Step {
     Execute,
     /// Storing the handler's value for `replay`.
     Store,
+    /// Writing events into the outbox.
+    Publish,
     /// Sealing and committing.
     Commit,
     /// Creating or upgrading the table.
@@ -20,6 +22,8 @@ pub enum Step {
     MigrateLetters,
     /// Reading or writing attempts, dead letters or effects.
     Letters,
+    /// Creating, reading or changing the tables of the outbox.
+    Outbox,
     /// Removing old claims.
     Prune,
     /// Creating, listing or dropping partitions of the table by days.
@@ -36,10 +40,12 @@ impl std::fmt::Display for Step {
             Step::Claim => "could not claim the message",
             Step::Execute => "could not run the claim and its effect as one statement",
             Step::Store => "could not store the handler's value, so the delivery was rolled back",
+            Step::Publish => "could not write events into the table `outbox`, which `Outbox::migrate` creates",
             Step::Commit => "could not commit the delivery's transaction, so it was rolled back",
             Step::Migrate => "could not create or upgrade the table `processed_messages`",
             Step::MigrateLetters => "could not create or use the tables for attempts and dead letters",
             Step::Letters => "could not read or write attempts, dead letters or effects",
+            Step::Outbox => "could not use the tables of the outbox, which `Outbox::migrate` creates",
             Step::Prune => "could not remove old claims",
             Step::Days => "could not manage the partitions of the table `processed_messages_by_day`",
             Step::Doctor => "could not inspect the tables of claims",

@@ -79,6 +79,7 @@ impl Error {
             | Error::InvalidVersion(_)
             | Error::InvalidValue(_)
             | Error::InvalidTime(_)
+            | Error::InvalidEvent(_)
             | Error::Expired { .. }
             | Error::TooFarAhead { .. }
             | Error::Combination(_)
@@ -103,12 +104,12 @@ impl Error {
             | Error::CommitUnknown(_)
             // No message is at fault for these steps.
             | Error::Database {
-                step: Step::Acquire | Step::Begin | Step::Letters,
+                step: Step::Acquire | Step::Begin | Step::Letters | Step::Outbox,
                 ..
             } => true,
             // If the values are not at fault, every message would fail.
             Error::Database {
-                step: Step::Claim | Step::Store,
+                step: Step::Claim | Step::Store | Step::Publish,
                 source,
             } => !fault::lies_in_the_values(source),
             Error::Database {

@@ -110,6 +110,8 @@ impl<'c, DB: Backend> Runs<'c, DB> {
                 keys: request.names(&fresh),
                 attempt: self.number,
                 received,
+                #[cfg(feature = "outbox")]
+                events: request.pending(&fresh),
             },
             undo,
             level,
@@ -240,6 +242,8 @@ impl<'l, DB: Backend, T, E> Running<'l, DB, T, E> {
             codec,
         } = self;
         let mut session = Session::new(tx.transaction.connection(), undo, level);
+        #[cfg(feature = "outbox")]
+        session.publishes(&tx.events);
         if result.is_ok() {
             trace.committing();
         }

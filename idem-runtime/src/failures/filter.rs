@@ -1,5 +1,6 @@
 use std::time::SystemTime;
 
+use crate::database::portable::{milliseconds, one_of};
 use crate::database::which::Kind;
 use crate::failures::letter::State;
 
@@ -26,12 +27,7 @@ impl Filter {
 
     /// Only letters with these ids; none if there are no ids.
     pub fn ids(self, ids: impl IntoIterator<Item = i64>) -> Self {
-        let ids: Vec<String> = ids.into_iter().map(|id| id.to_string()).collect();
-        self.and(if ids.is_empty() {
-            "1 = 0".to_owned()
-        } else {
-            format!("id IN ({})", ids.join(", "))
-        })
+        self.and(one_of("id", ids))
     }
 
     /// Only letters with a higher id, for the next page of a list.
@@ -91,10 +87,4 @@ impl Filter {
         ));
         all.join(" AND ")
     }
-}
-
-fn milliseconds(time: SystemTime) -> u128 {
-    time.duration_since(SystemTime::UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_millis()
 }

@@ -53,6 +53,15 @@ catalog! {
     EFFECT_DURATION = Histogram("idem.effect.duration", Seconds, ["consumer", "operation", "outcome"])
         "Duration of an effect's `call` or `find`.";
 
+    OUTBOX_SENDS = Counter("idem.outbox.sends", Count, ["outcome"])
+        "Tries to hand an event to its broker that have ended.";
+    OUTBOX_AGE = Histogram("idem.outbox.age", Seconds, [])
+        "How long an event had waited when its broker confirmed it.";
+    OUTBOX_OLDEST = Gauge("idem.outbox.oldest", Seconds, [])
+        "How long the oldest event in the outbox has been due, or 0. Dead letters do not count.";
+    OUTBOX_STUCK = Gauge("idem.outbox.stuck", Count, ["state"])
+        "Events in the outbox that were refused or are dead letters.";
+
     BACKGROUND_LOOPS = Gauge("idem.background.loops", Count, ["task"])
         "Loops of background work that are running.";
     BACKGROUND_FAILURES = Counter("idem.background.failures", Count, ["task"])

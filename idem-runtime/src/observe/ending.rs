@@ -57,6 +57,7 @@ impl<'e> Failure<'e> {
             Error::InvalidVersion(_) => "invalid_version",
             Error::InvalidTime(_) => "invalid_time",
             Error::InvalidValue(_) => "invalid_value",
+            Error::InvalidEvent(_) => "invalid_event",
             Error::Combination(_) => "combination",
             Error::Mismatch => "mismatch",
             Error::GivenUp { .. } => "given_up",

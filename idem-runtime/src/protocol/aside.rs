@@ -22,6 +22,13 @@ pub(crate) async fn run<DB: Dialect>(link: &mut Link<'_, DB>, statement: &str) -
 
 /// Runs statements that end their own transactions.
 pub(crate) async fn send<DB: Dialect>(link: &mut Link<'_, DB>, statements: String) -> Result<Answer, Error> {
+    send_or(link, statements, Error::at_letters).await
+}
+
+/// Makes the library's error from the database's.
+pub(crate) type Failed = fn(sqlx::Error) -> Error;
+
+async fn send_or<DB: Dialect>(link: &mut Link<'_, DB>, statements: String, failed: Failed) -> Result<Answer, Error> {
     if link.parked.is_none() && level::depth::<DB>(link.connection()) > 0 {
         DB::settle(link.connection()).await.map_err(Error::at_begin)?;
         if level::depth::<DB>(link.connection()) > 0 {
@@ -38,12 +45,17 @@ pub(crate) async fn send<DB: Dialect>(link: &mut Link<'_, DB>, statements: Strin
     if is_clean {
         link.disarm();
     }
-    answer.map_err(Error::at_letters)
+    answer.map_err(failed)
 }
 
 /// Like [`run`], on any connection of the pool.
 pub(crate) async fn run_on<DB: Dialect>(pool: &Pool<DB>, statement: &str) -> Result<Answer, Error> {
-    run(&mut Link::of_pool(pool).await?, statement).await
+    run_on_or(pool, statement, Error::at_letters).await
+}
+
+/// Like [`run_on`], for other tables than those of attempts, dead letters and effects.
+pub(crate) async fn run_on_or<DB: Dialect>(pool: &Pool<DB>, statement: &str, failed: Failed) -> Result<Answer, Error> {
+    send_or(&mut Link::of_pool(pool).await?, DB::KIND.committed(statement), failed).await
 }
 
 pub(crate) async fn exists<DB: Dialect>(link: &mut Link<'_, DB>, table: &SideTable) -> Result<bool, Error> {

@@ -7,6 +7,8 @@ use crate::database::in_flight::{self, InFlight};
 use crate::database::isolation::Isolation;
 use crate::database::rows::{Call, Place};
 use crate::error::Error;
+#[cfg(feature = "outbox")]
+use crate::event::pending::{Origin, Pending};
 use crate::message::consumer::{self, InvalidConsumer};
 use crate::message::fingerprint::Digest;
 use crate::message::identity::Identity;
@@ -83,6 +85,19 @@ impl<'a> Request<'a> {
                     .collect()
             }
         }
+    }
+
+    /// Room for the events of the message, or of the fresh messages of a batch.
+    #[cfg(feature = "outbox")]
+    pub(crate) fn pending(self, fresh: &[bool]) -> Pending {
+        Pending::new(match self {
+            Self::Message(request) => Origin::Message {
+                action: request.identity().key.to_owned(),
+                version: request.identity().version,
+                name: request.name().to_owned(),
+            },
+            Self::Batch(_) => Origin::Batch(self.names(fresh).into_iter().map(str::to_owned).collect()),
+        })
     }
 
     /// In its stored form. It names the effect, whichever message requests it.

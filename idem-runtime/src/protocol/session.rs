@@ -2,15 +2,19 @@
 //! and committed or rolled back. A session borrows its connection, whoever owns that.
 
 pub(crate) mod begin;
+#[cfg(feature = "outbox")]
+pub(crate) mod publish;
 
 use std::time::Instant;
 
-use crate::database::dialect::{Dialect, Wait};
+use crate::database::dialect::{Dialect, Unfinished, Wait};
 use crate::database::in_flight::InFlight;
 use crate::database::level;
 use crate::database::rows::{Call, Place};
 use crate::error::Error;
 use crate::error::transient::is_conflict;
+#[cfg(feature = "outbox")]
+use crate::event::pending::Pending;
 use crate::message::value::InvalidValue;
 use crate::protocol::backoff::Backoff;
 use crate::protocol::connection::{Link, Undo};
@@ -28,6 +32,9 @@ pub(crate) struct Session<'s, DB: Dialect> {
     conn: &'s mut DB::Connection,
     undo: &'s mut Undo<DB>,
     level: Level,
+    /// `None` unless the body has published something.
+    #[cfg(feature = "outbox")]
+    events: Option<&'s Pending>,
 }
 
 /// The level of a transaction or a savepoint in sqlx's count, and what else its end needs to know.
@@ -56,7 +63,13 @@ impl<'s, DB: Dialect> Session<'s, DB> {
     pub(crate) fn new(conn: &'s mut DB::Connection, undo: &'s mut Undo<DB>, level: Level) -> Self {
         undo.close |= DB::CLOSES;
         undo.outer = Some(level.outer);
-        Self { conn, undo, level }
+        Self {
+            conn,
+            undo,
+            level,
+            #[cfg(feature = "outbox")]
+            events: None,
+        }
     }
 
     /// The transaction that is open on this link.
@@ -213,6 +226,8 @@ impl<'s, DB: Dialect> Session<'s, DB> {
                 if let Some(on_commit) = std::mem::replace(self.undo, Undo::nothing()).on_commit {
                     on_commit();
                 }
+                #[cfg(feature = "outbox")]
+                self.announce();
             }
             // The connection is gone, unless the server reported a conflict: a ROLLBACK on it can only fail, or block.
             Err(error @ Error::CommitUnknown(_)) if !is_conflict(error) => {
@@ -238,14 +253,23 @@ impl<'s, DB: Dialect> Session<'s, DB> {
         if DB::COUNTS_HERE || !is_outermost {
             self.check_depth().await?;
         }
+        let at_seal: fn(sqlx::Error) -> Error = Error::at_seal;
+        #[cfg(feature = "outbox")]
+        let at_seal = match self.events {
+            Some(events) => Box::pin(self.publish(events))
+                .await
+                .map(|()| Error::at_seal_with_events)?,
+            None => at_seal,
+        };
         let (conn, anchor) = (&mut *self.conn, &mut self.undo.anchor);
-        if is_outermost {
-            let committed = DB::seal_and_commit(conn, anchor, self.level.returns_to_pool).await;
-            committed.map_err(Error::from)
-        } else {
-            let released = DB::seal_and_release(conn, anchor).await;
-            released.map_err(Error::at_seal)
+        if !is_outermost {
+            return DB::seal_and_release(conn, anchor).await.map_err(at_seal);
         }
+        let committed = DB::seal_and_commit(conn, anchor, self.level.returns_to_pool).await;
+        committed.map_err(|unfinished| match unfinished {
+            Unfinished::Seal(error) => at_seal(error),
+            unfinished => unfinished.into(),
+        })
     }
 
     /// A nested `begin()` that was cancelled has rolled everything back; one that was forgotten would be committed in

@@ -19,7 +19,7 @@
 //! On PostgreSQL and SQLite, these statements skip an index if anything in the schema has its name, such as the index
 //! of a renamed table. `migrate` and the pruner then append `_2` to the name; do the same in your own migrations.
 
-pub use crate::database::side_tables::{SIDE_TABLES, SideTable};
+pub use crate::database::side_tables::{OUTBOX_TABLES, SIDE_TABLES, SideTable};
 
 macro_rules! statements {
         ($($name:ident: $title:literal, $file:literal)*) => {$(

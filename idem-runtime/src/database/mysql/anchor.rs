@@ -12,6 +12,8 @@
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlRow};
 
 use crate::database::dialect::{Dialect as _, Unfinished};
+#[cfg(feature = "outbox")]
+use crate::database::events::{self, EventRow};
 use crate::database::in_flight::InFlight;
 use crate::database::mysql::answer::{Answer, ask, next_number, out_of_step};
 use crate::database::mysql::fence::{READ_ONLY, begin, lift_limit};
@@ -182,6 +184,18 @@ impl Anchor {
         restore(conn, &set.session, &now).await
     }
 
+    /// Inserts events before the seal. With `autocommit` off, a failed seal rolls them back; in a caller's transaction
+    /// nothing would, so that is proven first.
+    #[cfg(feature = "outbox")]
+    pub(crate) async fn publish(&self, conn: &mut MySqlConnection, events: &[EventRow]) -> Result<(), sqlx::Error> {
+        let set = self.set.as_ref().ok_or_else(out_of_step)?;
+        if !set.is_manual {
+            self.prove(conn).await?;
+        }
+        let insert = events::insert(MySql::KIND, &set.session.schema(), events);
+        MySql::run(conn, AssertSqlSafe(insert)).await
+    }
+
     /// Puts up the fence for a delivery whose claim took more than one statement.
     pub(crate) async fn fence(&mut self, conn: &mut MySqlConnection) -> Result<(), sqlx::Error> {
         let Some(set) = &mut self.set else {
@@ -214,8 +228,8 @@ impl Anchor {
             let answer = ask(
                 conn,
                 format!(
-                    "{question}; {commit}, EXISTS (SELECT 1 FROM {} WHERE {proof})",
-                    set.session.table()
+                    "{question}; {commit}, EXISTS (SELECT 1 FROM {}processed_messages WHERE {proof})",
+                    set.session.schema()
                 ),
             )
             .await;

@@ -33,11 +33,10 @@ impl Settings {
         })
     }
 
-    /// The qualified name of the table of claims, whichever database the body has switched to.
-    pub(crate) fn table(&self) -> String {
+    /// What qualifies the library's tables, whichever database the body has switched to.
+    pub(crate) fn schema(&self) -> String {
         let database = self.database.as_deref().map(quote);
-        let database = database.map(|name| format!("{name}."));
-        format!("{}processed_messages", database.unwrap_or_default())
+        database.map(|name| format!("{name}.")).unwrap_or_default()
     }
 }
 

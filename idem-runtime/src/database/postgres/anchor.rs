@@ -31,6 +31,8 @@ pub struct Anchor {
     /// `None` before the claim.
     set: Option<Set>,
     pub(crate) parked: Option<Parked>,
+    /// A statement to send between the seal and the end.
+    pub(crate) after_seal: Option<String>,
 }
 
 #[derive(Debug)]
@@ -50,8 +52,8 @@ struct Set {
 impl Anchor {
     pub(crate) fn parked(parked: Parked) -> Self {
         Self {
-            set: None,
             parked: Some(parked),
+            ..Self::default()
         }
     }
 

@@ -17,14 +17,16 @@ use crate::database::postgres::template::Packet;
 /// connection needs neither.
 pub(crate) async fn commit(conn: &mut PgConnection, anchor: &Anchor, returns_to_pool: bool) -> Result<(), Unfinished> {
     let number = next_number();
+    let after = anchor.after_seal.as_ref().map(|statement| format!("{statement}; "));
+    let (before, after) = (1 + usize::from(after.is_some()), after.unwrap_or_default());
     if let Some(parked) = &anchor.parked {
         let mut packet = Packet::new(&parked.prepared);
         packet.execute(&SEAL, &anchor.seal(number));
-        packet.push("COMMIT");
-        return committed(packet.send(conn).await, number, 1);
+        packet.push(format_args!("{after}COMMIT"));
+        return committed(packet.send(conn).await, number, before);
     }
-    let text = format!("{}; COMMIT AND CHAIN", SEAL.with(&anchor.seal(number)));
-    committed(ask(conn, text).await, number, 1)?;
+    let text = format!("{}; {after}COMMIT AND CHAIN", SEAL.with(&anchor.seal(number)));
+    committed(ask(conn, text).await, number, before)?;
     if returns_to_pool {
         // It is sent with the pool's ping.
         level::start_rollback::<Postgres>(conn);
@@ -68,7 +70,7 @@ pub(crate) async fn send_rollback(conn: &mut PgConnection) {
     }
 }
 
-/// Releases the innermost savepoint if these columns can be computed.
+/// Releases the innermost savepoint if these columns can be computed, and any statements after them succeed.
 ///
 /// If this is dropped half-way, sqlx's ROLLBACK TO is sent after it. ROLLBACK TO keeps its savepoint, so after any
 /// nested rollback there may be an older savepoint with the same name, and returning to that would undo other work done

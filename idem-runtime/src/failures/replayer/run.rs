@@ -57,7 +57,8 @@ impl<DB: Backend> Replayer<'_, DB> {
 
     async fn consumer(&self, consumer: &str, handler: &Handler<'_, DB>, replays: &mut Replays) -> Result<(), Error> {
         if !self.marked(consumer, 0).await?.is_empty()
-            && let Some(mut lease) = Lease::take(&self.pool, &format!("replay {consumer}"), self.lease).await?
+            && let Some(mut lease) =
+                Lease::take(&self.pool, &format!("replay {consumer}"), self.lease, Error::at_letters).await?
         {
             let drained = self.drain(consumer, handler, &mut lease, replays).await;
             lease.release().await;

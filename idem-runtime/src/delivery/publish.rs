@@ -1,0 +1,103 @@
+//! The doors to the outbox.
+
+use sqlx::{AssertSqlSafe, Transaction};
+
+use crate::database::dialect::Backend;
+use crate::database::events;
+use crate::delivery::claim::Claim;
+use crate::delivery::outer::Outer;
+use crate::delivery::tx::Tx;
+use crate::error::Error;
+use crate::error::step::Step;
+use crate::event::draft::Event;
+use crate::event::id::EventId;
+
+impl<DB: Backend> Tx<'_, DB> {
+    /// Publishes an event if and only if the delivery commits.
+    ///
+    /// It writes nothing yet. One statement inserts all events when the body has returned, and so after every lock that
+    /// the body takes: events of one key leave in the order in which their deliveries held those locks.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidEvent`]. Earlier events are not affected.
+    pub fn publish(&mut self, event: Event) -> Result<EventId, Error> {
+        Ok(self.events.push(self.consumer, self.received.as_ref(), event)?)
+    }
+}
+
+impl<DB: Backend> Claim<'_, DB> {
+    /// Like [`Tx::publish`]. The events are written by [`commit`](Claim::commit).
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidEvent`]. Earlier events are not affected.
+    pub fn publish(&mut self, event: Event) -> Result<EventId, Error> {
+        Ok(self.events.push(&self.consumer, self.link.received.as_ref(), event)?)
+    }
+}
+
+/// Publishes an event in your own transaction, where no message is being handled.
+///
+/// Unlike [`Tx::publish`], it writes at once. So call it last, after the statements that lock your rows: otherwise two
+/// transactions may take their places in the outbox in one order, and commit in the other.
+///
+/// ```no_run
+/// # extern crate idem_runtime as idem;
+/// # #[cfg(feature = "sqlite")]
+/// # async fn example(pool: &sqlx::SqlitePool, order: i64) -> Result<(), sqlx::Error> {
+/// let mut transaction = idem::begin(pool).await?;
+/// sqlx::query("INSERT INTO orders VALUES (?)").bind(order).execute(&mut *transaction).await?;
+/// idem::publish(&mut transaction, idem::Event::new("orders.placed", &order).key(order)).await?;
+/// transaction.commit().await?;
+/// idem::outbox::wake();
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+///
+/// [`Error::InvalidEvent`] before anything is written, and [`Error::Database`].
+pub async fn publish<DB: Backend>(
+    transaction: &mut impl OpenTransaction<Database = DB>,
+    event: Event,
+) -> Result<EventId, Error> {
+    let draft = event.0?;
+    let id = draft.id.unwrap_or_else(EventId::fresh);
+    let insert = events::insert(DB::KIND, "", &[draft.into_row(id)?]);
+    let written = DB::run(transaction.connection(), AssertSqlSafe(insert)).await;
+    written.map(|()| id).map_err(Error::database(Step::Publish))
+}
+
+/// What [`publish`] takes: a [`sqlx::Transaction`], or what [`begin`](crate::begin()) returns.
+#[diagnostic::on_unimplemented(
+    message = "an event must commit together with the writes that it reports, and `{Self}` is not your own transaction",
+    label = "expected `&mut transaction`",
+    note = "begin one: `let mut transaction = idem::begin(&pool).await?;`",
+    note = "in a handler, declare `tx: &mut idem::Tx<'_, DB>` and write `tx.publish(event)?`"
+)]
+pub trait OpenTransaction: Send {
+    /// Its database.
+    type Database: Backend;
+
+    #[doc(hidden)]
+    fn connection(&mut self) -> &mut <Self::Database as sqlx::Database>::Connection;
+}
+
+#[diagnostic::do_not_recommend]
+impl<DB: Backend> OpenTransaction for Transaction<'_, DB> {
+    type Database = DB;
+
+    fn connection(&mut self) -> &mut DB::Connection {
+        self
+    }
+}
+
+#[diagnostic::do_not_recommend]
+impl<DB: Backend> OpenTransaction for Outer<'_, DB> {
+    type Database = DB;
+
+    fn connection(&mut self) -> &mut DB::Connection {
+        self
+    }
+}

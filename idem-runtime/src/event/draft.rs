@@ -1,0 +1,198 @@
+use std::fmt;
+use std::time::SystemTime;
+
+use serde::Serialize;
+
+use crate::database::events::EventRow;
+use crate::event::headers::{self, CONTENT_TYPE, CORRELATION_ID, Headers, TRACEPARENT};
+use crate::event::id::{EventId, key_hash};
+use crate::message::invalid_event::{InvalidEvent, MAX_EVENT_BYTES};
+use crate::message::key::{EncodedKey, Key};
+
+/// What a handler tells others. Pass it to [`Tx::publish`](crate::Tx::publish),
+/// [`Claim::publish`](crate::delivery::Claim::publish) or [`publish`](crate::publish()), which also report what is
+/// wrong with it.
+///
+/// ```
+/// # extern crate idem_runtime as idem;
+/// let event = idem::Event::new("orders.shipped", &["parcel-1", "parcel-2"])
+///     .key(42)
+///     .topic("orders")
+///     .header("tenant", "acme");
+/// ```
+#[derive(Clone)]
+#[must_use = "an event does nothing until it is published"]
+pub struct Event(pub(crate) Result<Draft, InvalidEvent>);
+
+#[derive(Clone)]
+pub(crate) struct Draft {
+    pub(crate) name: String,
+    topic: Option<String>,
+    pub(crate) key: Option<String>,
+    payload: Vec<u8>,
+    pub(crate) headers: Headers,
+    not_before: Option<SystemTime>,
+    pub(crate) id: Option<EventId>,
+    pub(crate) caused_by: Option<EncodedKey>,
+}
+
+#[allow(
+    clippy::needless_pass_by_value,
+    reason = "a reference to a key will do as well, and a value reads better"
+)]
+impl Event {
+    /// An event whose payload is this value as JSON. Its name says what happened, and is part of its [id](EventId).
+    pub fn new<T: Serialize + ?Sized>(name: impl Into<String>, payload: &T) -> Self {
+        match serde_json::to_vec(payload) {
+            Ok(json) => Self::bytes(name, "application/json", json),
+            Err(error) => Self(Err(InvalidEvent::Payload(error.to_string()))),
+        }
+    }
+
+    /// An event in any other format, such as `application/protobuf`.
+    pub fn bytes(name: impl Into<String>, content_type: impl Into<String>, payload: impl Into<Vec<u8>>) -> Self {
+        let draft = label("name", name.into()).map(|name| Draft {
+            name,
+            topic: None,
+            key: None,
+            payload: payload.into(),
+            headers: Headers::new(),
+            not_before: None,
+            id: None,
+            caused_by: None,
+        });
+        Self(draft).with_header(CONTENT_TYPE.to_owned(), content_type.into())
+    }
+
+    /// Events with the same key leave in order, whatever their topics. At most 255 bytes.
+    ///
+    /// Default: the key of the event that is being handled, if it came from an outbox and was passed along with
+    /// [`Received::on`](crate::Received::on). Events without a key leave in any order.
+    pub fn key(self, key: impl Key) -> Self {
+        self.set(|draft| {
+            draft.key = Some(label("key", encode("key", &key)?.as_str().to_owned())?);
+            Ok(())
+        })
+    }
+
+    /// Where it goes: a topic, subject, routing key, queue or stream, as the publisher says. Default: its name.
+    pub fn topic(self, topic: impl Into<String>) -> Self {
+        self.set(|draft| {
+            draft.topic = Some(label("topic", topic.into())?);
+            Ok(())
+        })
+    }
+
+    /// Sets a header. Those that the library sets are [refused](InvalidEvent::Reserved).
+    pub fn header(self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        let name = name.into();
+        self.set(|_| headers::check_name(&name)).with_header(name, value.into())
+    }
+
+    /// Sets `correlation-id`. Default: that of the message that is being handled, or else that message's id. Outside a
+    /// delivery, the event's own id.
+    pub fn correlation(self, id: impl Into<String>) -> Self {
+        self.with_header(CORRELATION_ID.to_owned(), id.into())
+    }
+
+    /// Sets the [trace context](https://www.w3.org/TR/trace-context/). Default: that of the message that is being
+    /// handled.
+    pub fn traceparent(self, traceparent: impl Into<String>) -> Self {
+        self.with_header(TRACEPARENT.to_owned(), traceparent.into())
+    }
+
+    /// Holds the event back until this time, by the database's clock. Meanwhile, later events of its key overtake it.
+    pub fn not_before(self, time: SystemTime) -> Self {
+        self.set(|draft| {
+            draft.not_before = Some(time);
+            Ok(())
+        })
+    }
+
+    /// Derives its id from this key and its name, and from nothing else. Use it outside a delivery, where the id is
+    /// otherwise a fresh UUID of version 7: if a request is repeated, receivers then recognise its event.
+    pub fn id_from(self, key: impl Key) -> Self {
+        self.set(|draft| {
+            draft.id = Some(EventId::of_key(encode("id_from", &key)?.as_str(), &draft.name));
+            Ok(())
+        })
+    }
+
+    /// In a batch, names the message that the event belongs to, by the same key as the handler's. Each event of a batch
+    /// needs it. Elsewhere it has no effect.
+    pub fn caused_by(self, key: impl Key) -> Self {
+        self.set(|draft| {
+            draft.caused_by = Some(encode("caused_by", &key)?);
+            Ok(())
+        })
+    }
+
+    fn with_header(self, name: String, value: String) -> Self {
+        self.set(|draft| {
+            if !headers::is_value(&value) {
+                return Err(InvalidEvent::Header(name));
+            }
+            draft.headers.insert(name, value);
+            Ok(())
+        })
+    }
+
+    fn set(self, change: impl FnOnce(&mut Draft) -> Result<(), InvalidEvent>) -> Self {
+        Self(self.0.and_then(|mut draft| change(&mut draft).map(|()| draft)))
+    }
+}
+
+impl Draft {
+    pub(crate) fn into_row(mut self, id: EventId) -> Result<EventRow, InvalidEvent> {
+        let id = id.to_string();
+        self.or_header(CORRELATION_ID, Some(&id));
+        let milliseconds = |time: SystemTime| {
+            let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+            i64::try_from(since.as_nanos().div_ceil(1_000_000)).unwrap_or(i64::MAX)
+        };
+        let row = EventRow {
+            key_hash: key_hash(self.key.as_deref().unwrap_or(&id)),
+            id,
+            topic: self.topic.unwrap_or_else(|| self.name.clone()),
+            key: self.key,
+            name: self.name,
+            payload: self.payload,
+            headers: serde_json::to_string(&self.headers).map_err(|error| InvalidEvent::Payload(error.to_string()))?,
+            not_before: self.not_before.map(milliseconds),
+        };
+        match row.bytes() {
+            ..=MAX_EVENT_BYTES => Ok(row),
+            bytes => Err(InvalidEvent::TooLarge(bytes)),
+        }
+    }
+
+    /// Sets a header unless the user has.
+    pub(crate) fn or_header(&mut self, name: &str, value: Option<&str>) {
+        if let Some(value) = value {
+            self.headers.entry(name.to_owned()).or_insert_with(|| value.to_owned());
+        }
+    }
+}
+
+/// 255 bytes are the limit of a short string in AMQP.
+pub(crate) fn label(part: &'static str, text: String) -> Result<String, InvalidEvent> {
+    let fault = match text.len() {
+        0 => "is empty",
+        256.. => "is too long",
+        _ if text.contains(char::is_control) => "contains a control character",
+        _ => return Ok(text),
+    };
+    Err(InvalidEvent::Label { part, fault })
+}
+
+fn encode(method: &'static str, key: &impl Key) -> Result<EncodedKey, InvalidEvent> {
+    EncodedKey::new(key).map_err(|source| InvalidEvent::Key { method, source })
+}
+
+/// Leaves out key, payload and headers, which may hold personal data.
+impl fmt::Debug for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = self.0.as_ref().map(|draft| &draft.name);
+        f.debug_struct("Event").field("name", &name).finish_non_exhaustive()
+    }
+}

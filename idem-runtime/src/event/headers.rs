@@ -1,0 +1,68 @@
+//! The headers that the library sets, and those that a user may.
+
+use std::collections::BTreeMap;
+
+use crate::message::invalid_event::InvalidEvent;
+use crate::verdict::received::Received;
+
+pub(crate) type Headers = BTreeMap<String, String>;
+
+pub(crate) const MESSAGE_ID: &str = "message-id";
+pub(crate) const CAUSATION_ID: &str = "causation-id";
+pub(crate) const CORRELATION_ID: &str = "correlation-id";
+pub(crate) const CONTENT_TYPE: &str = "content-type";
+pub(crate) const EVENT_NAME: &str = "event-name";
+pub(crate) const EVENT_KEY: &str = "event-key";
+/// <https://www.w3.org/TR/trace-context/>
+pub(crate) const TRACEPARENT: &str = "traceparent";
+pub(crate) const TRACESTATE: &str = "tracestate";
+
+/// RabbitMQ routes by `CC` and `BCC`.
+const RESERVED: [&str; 10] = [
+    MESSAGE_ID,
+    CAUSATION_ID,
+    CORRELATION_ID,
+    CONTENT_TYPE,
+    EVENT_NAME,
+    EVENT_KEY,
+    TRACEPARENT,
+    TRACESTATE,
+    "cc",
+    "bcc",
+];
+
+const RESERVED_PREFIXES: [&str; 5] = ["idem-", "ce-", "ce_", "cloudevents_", "nats-"];
+
+pub(crate) fn check_name(name: &str) -> Result<(), InvalidEvent> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    if !(1..=128).contains(&name.len()) || !name.bytes().all(is_allowed) {
+        return Err(InvalidEvent::Header(name.to_owned()));
+    }
+    let lower = name.to_ascii_lowercase();
+    if RESERVED.contains(&lower.as_str()) || RESERVED_PREFIXES.iter().any(|prefix| lower.starts_with(prefix)) {
+        return Err(InvalidEvent::Reserved(name.to_owned()));
+    }
+    Ok(())
+}
+
+/// SQS refuses an empty value, and a line break would end a header of NATS.
+pub(crate) fn is_value(value: &str) -> bool {
+    !value.is_empty() && !value.contains(char::is_control)
+}
+
+/// A header of the message that is handled. One that could not travel on is left out, since its producer must not be
+/// able to fail the delivery with it.
+pub(crate) fn inherited<'r>(received: Option<&'r Received>, name: &str) -> Option<&'r str> {
+    let (_, value) = received?.headers().iter().rfind(|(found, _)| found == name)?;
+    let value = str::from_utf8(value).ok()?;
+    (is_value(value) && value.len() <= 1024).then_some(value)
+}
+
+/// A message's key as a header's value.
+pub(crate) fn of_key(key: &str) -> String {
+    if is_value(key) {
+        key.to_owned()
+    } else {
+        key.escape_debug().to_string()
+    }
+}

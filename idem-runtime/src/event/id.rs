@@ -1,0 +1,118 @@
+use std::fmt;
+use std::str::FromStr;
+
+use sha2::{Digest as _, Sha256};
+use uuid::Uuid;
+
+use crate::message::identity::Identity;
+use crate::message::key::{Key, KeyWriter};
+
+/// The id of an event, which displays as a hyphenated UUID. Receivers use it as their key.
+///
+/// In a delivery, it is 122 bits of a SHA-256 digest of the consumer, the business key or else the message's key, the
+/// version, the event's name, and the number of earlier events with that name. So a body that runs again publishes the
+/// same ids. Different inputs are never encoded alike, so two ids collide as rarely as two random UUIDs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct EventId(Uuid);
+
+impl EventId {
+    pub(crate) fn of_message(identity: Identity<'_>, name: &str, number: usize) -> Self {
+        let version = identity.version.map(|version| version.to_string()).unwrap_or_default();
+        let number = number.to_string();
+        Self::derive(&["idem event", identity.consumer, identity.key, &version, name, &number])
+    }
+
+    pub(crate) fn of_key(key: &str, name: &str) -> Self {
+        Self::derive(&["idem event of a key", key, name])
+    }
+
+    pub(crate) fn fresh() -> Self {
+        Self(Uuid::now_v7())
+    }
+
+    /// A UUID of version 8: <https://www.rfc-editor.org/rfc/rfc9562#section-5.8>
+    fn derive(parts: &[&str]) -> Self {
+        Self(uuid::Builder::from_custom_bytes(digest(parts).to_be_bytes()).into_uuid())
+    }
+}
+
+/// What stands for a key in the table: 63 bits. If two keys collide, their events merely wait for each other.
+pub(crate) fn key_hash(key: &str) -> i64 {
+    i64::try_from(digest(&[key]) >> 65).unwrap_or_default()
+}
+
+fn digest(parts: &[&str]) -> u128 {
+    let mut digest = Sha256::new();
+    for part in parts {
+        digest.update(format!("{}:{part}", part.len()));
+    }
+    let bytes = digest.finalize().into_iter().take(16);
+    bytes.fold(0, |bits, byte| bits << 8 | u128::from(byte))
+}
+
+impl fmt::Display for EventId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl FromStr for EventId {
+    type Err = uuid::Error;
+
+    fn from_str(text: &str) -> Result<Self, uuid::Error> {
+        text.parse().map(Self)
+    }
+}
+
+impl From<EventId> for Uuid {
+    fn from(id: EventId) -> Self {
+        id.0
+    }
+}
+
+#[diagnostic::do_not_recommend]
+impl Key for EventId {
+    fn write(&self, key: &mut KeyWriter) {
+        key.part(&self.to_string());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id([consumer, key, name]: [&str; 3], version: Option<i64>, number: usize) -> EventId {
+        EventId::of_message(Identity { consumer, key, version }, name, number)
+    }
+
+    /// With another id, receivers would apply an event again. With another hash, a key's events would overtake those
+    /// that an older program wrote.
+    #[test]
+    fn p14_ids_and_hashes_never_change() {
+        let id = id(["shipping", "42", "orders.shipped"], None, 0);
+        assert_eq!(id.to_string(), "c0fa47d5-661a-87a4-89a1-733c649c9efa");
+        assert_eq!(id.to_string().parse(), Ok(id));
+        assert_eq!(
+            EventId::of_key("42", "orders.placed").to_string(),
+            "e36c3a8f-30d5-8c3d-a8f3-f4c3e035faf6"
+        );
+        assert_eq!(key_hash("42"), 7_248_587_962_382_808_208);
+    }
+
+    #[test]
+    fn p14_every_part_counts_and_none_runs_into_the_next() {
+        let usual = ["shipping", "order:42", "sent1"];
+        let ids = std::collections::BTreeSet::from([
+            id(usual, None, 1),
+            id(usual, None, 0),
+            id(usual, Some(0), 1),
+            id(usual, Some(1), 1),
+            id(["shipping", "order:42", "sent"], None, 11),
+            id(["shipping:order", "42", "sent1"], None, 1),
+            id(["shipping", "|order:42", "sent1"], None, 1),
+            id(["billing", "order:42", "sent1"], None, 1),
+            EventId::of_key("order:42", "sent1"),
+        ]);
+        assert_eq!(ids.len(), 9);
+    }
+}

@@ -1,0 +1,98 @@
+use std::fmt;
+use std::time::SystemTime;
+
+use crate::database::portable::run::Row;
+use crate::message::tombstone::time_of;
+use crate::outbox::outgoing::Outgoing;
+
+/// An event in the outbox, and how it has fared.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Entry {
+    /// Its place in the outbox. Events that were [sent](State::Sent) are numbered separately.
+    pub position: i64,
+    /// Why it is still there.
+    pub state: State,
+    /// How often the broker has refused it since it was published or retried.
+    pub attempts: u32,
+    /// When it is tried next, if that is set.
+    pub due_at: Option<SystemTime>,
+    /// Whether the later events of its key wait for it.
+    pub holds_key: bool,
+    /// Why it last failed.
+    pub error: Option<String>,
+    /// The event itself.
+    pub event: Outgoing,
+}
+
+impl Entry {
+    /// Of an event `o` and its block `b`.
+    pub(super) fn columns() -> String {
+        format!(
+            "o.position, {}, b.attempts, b.due_at, b.holds, b.error, {}",
+            State::OF_ROW,
+            Outgoing::COLUMNS
+        )
+    }
+
+    pub(super) fn columns_of_sent() -> String {
+        format!("o.position, 'sent', 0, NULL, NULL, NULL, {}", Outgoing::COLUMNS)
+    }
+
+    pub(super) fn read(row: &dyn Row) -> sqlx::Result<Self> {
+        let state = row.text(1)?;
+        let state = State::ALL.into_iter().find(|known| known.name() == state);
+        Ok(Self {
+            position: row.number(0)?,
+            state: state.unwrap_or(State::Waiting),
+            attempts: row.count(2)?,
+            due_at: row.optional_number(3)?.map(time_of),
+            holds_key: row.optional_number(4)?.is_some(),
+            error: row.optional_text(5)?,
+            event: Outgoing::read(row, 6)?,
+        })
+    }
+}
+
+/// Why an event is in the outbox.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum State {
+    /// It waits for a relay, or for an earlier event of its key.
+    Waiting,
+    /// It was published with [`not_before`](crate::Event::not_before).
+    Later,
+    /// The broker has refused it, and it will be tried again.
+    Refused,
+    /// It is a dead letter: it stays until it is retried or discarded.
+    Dead,
+    /// The broker has confirmed it, and the relay [keeps a copy](crate::outbox::Relay::keep_sent).
+    Sent,
+}
+
+impl State {
+    /// Every state.
+    pub const ALL: [Self; 5] = [Self::Waiting, Self::Later, Self::Refused, Self::Dead, Self::Sent];
+
+    /// The name of the state of an event `o` with its block `b`.
+    pub(super) const OF_ROW: &str = "CASE WHEN b.position IS NOT NULL AND b.due_at IS NULL THEN 'dead' \
+        WHEN b.error IS NOT NULL THEN 'refused' WHEN o.not_before IS NOT NULL THEN 'later' ELSE 'waiting' END";
+
+    /// Its name in lower case.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Waiting => "waiting",
+            Self::Later => "later",
+            Self::Refused => "refused",
+            Self::Dead => "dead",
+            Self::Sent => "sent",
+        }
+    }
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.name())
+    }
+}

@@ -1,0 +1,93 @@
+use std::time::SystemTime;
+
+use crate::database::portable::{milliseconds, one_of};
+use crate::database::which::Kind;
+use crate::event::id::{EventId, key_hash};
+use crate::outbox::entry::State;
+
+/// Selects the events that meet all of its conditions. Those that were sent are left out, unless it asks for their
+/// state.
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct Filter {
+    conditions: Vec<String>,
+    /// Columns and their values, which each database quotes differently.
+    texts: Vec<(&'static str, String)>,
+    pub(super) state: Option<State>,
+}
+
+impl Filter {
+    /// Selects all events.
+    pub fn all() -> Self {
+        Self {
+            conditions: Vec::new(),
+            texts: Vec::new(),
+            state: None,
+        }
+    }
+
+    /// Only events at these positions; none if there are no positions.
+    pub fn positions(self, positions: impl IntoIterator<Item = i64>) -> Self {
+        self.and(one_of("o.position", positions))
+    }
+
+    /// Only events with these ids. Unlike positions, ids have no index.
+    pub fn ids(self, ids: impl IntoIterator<Item = EventId>) -> Self {
+        self.and(one_of("o.id", ids.into_iter().map(|id| format!("'{id}'"))))
+    }
+
+    /// Only events at a higher position, for the next page of a list.
+    pub fn after(self, position: i64) -> Self {
+        self.and(format!("o.position > {position}"))
+    }
+
+    /// Only events with this key, in its stored form.
+    pub fn key(mut self, key: impl Into<String>) -> Self {
+        let key = key.into();
+        let hash = key_hash(&key);
+        self.texts.push(("o.aggregateid", key));
+        self.and(format!("o.key_hash = {hash}"))
+    }
+
+    /// Only events for this topic.
+    pub fn topic(mut self, topic: impl Into<String>) -> Self {
+        self.texts.push(("o.aggregatetype", topic.into()));
+        self
+    }
+
+    /// Only events in this state.
+    pub fn state(mut self, state: State) -> Self {
+        self.state = Some(state);
+        self
+    }
+
+    /// Only events that were published at this time or later.
+    pub fn since(self, time: SystemTime) -> Self {
+        self.and(format!("o.published_at >= {}", milliseconds(time)))
+    }
+
+    /// Only events that were published before this time.
+    pub fn before(self, time: SystemTime) -> Self {
+        self.and(format!("o.published_at < {}", milliseconds(time)))
+    }
+
+    pub(super) fn and(mut self, condition: String) -> Self {
+        self.conditions.push(condition);
+        self
+    }
+
+    /// The FROM and WHERE clauses, which call an event `o` and its block `b`.
+    pub(super) fn clauses(&self, sql: Kind) -> String {
+        let (tables, state) = match self.state {
+            Some(State::Sent) => ("idem_outbox_sent o", "1 = 1".to_owned()),
+            Some(state) => (WITH_BLOCKS, format!("{} = '{state}'", State::OF_ROW)),
+            None => (WITH_BLOCKS, "1 = 1".to_owned()),
+        };
+        let texts = self.texts.iter();
+        let texts = texts.map(|(column, text)| format!("{column} = {}", sql.text(text)));
+        let conditions: Vec<String> = self.conditions.iter().cloned().chain(texts).chain([state]).collect();
+        format!("FROM {tables} WHERE {}", conditions.join(" AND "))
+    }
+}
+
+pub(super) const WITH_BLOCKS: &str = "outbox o LEFT JOIN idem_outbox_blocks b ON b.position = o.position";

@@ -1,0 +1,149 @@
+use std::fmt;
+use std::time::SystemTime;
+
+use crate::database::portable::run::Row;
+use crate::event::headers::{CONTENT_TYPE, CORRELATION_ID, EVENT_KEY, EVENT_NAME, Headers, MESSAGE_ID};
+use crate::message::time::day::Day;
+use crate::message::tombstone::time_of;
+
+/// An event from the outbox, as a [`Publisher`](crate::outbox::Publisher) gets it.
+#[derive(Clone)]
+pub struct Outgoing {
+    id: String,
+    topic: String,
+    key: Option<String>,
+    name: String,
+    payload: Vec<u8>,
+    /// `None` if someone has written anything but a JSON object of texts into the column.
+    pub(super) headers: Option<Headers>,
+    pub(super) published_at: i64,
+    cloud_events: Vec<(&'static str, String)>,
+}
+
+impl Outgoing {
+    /// Of a table called `o`.
+    pub(super) const COLUMNS: &str =
+        "o.id, o.aggregatetype, o.aggregateid, o.type, o.payload, o.headers, o.published_at";
+
+    /// Reads the [`COLUMNS`](Self::COLUMNS), which start at this one.
+    pub(super) fn read(row: &dyn Row, at: usize) -> sqlx::Result<Self> {
+        Ok(Self {
+            id: row.text(at)?,
+            topic: row.text(at + 1)?,
+            key: row.optional_text(at + 2)?,
+            name: row.text(at + 3)?,
+            payload: row.optional_bytes(at + 4)?.unwrap_or_default(),
+            headers: serde_json::from_str(&row.text(at + 5)?).ok(),
+            published_at: row.number(at + 6)?,
+            cloud_events: Vec::new(),
+        })
+    }
+
+    /// Its [id](crate::outbox::EventId), which is the same however often it is sent.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Where it goes.
+    #[must_use]
+    pub fn topic(&self) -> &str {
+        &self.topic
+    }
+
+    /// The key among whose events it keeps its order.
+    #[must_use]
+    pub fn key(&self) -> Option<&str> {
+        self.key.as_deref()
+    }
+
+    /// What happened.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The payload.
+    #[must_use]
+    pub fn payload(&self) -> &[u8] {
+        &self.payload
+    }
+
+    /// When it was written into the outbox, by the database's clock.
+    #[must_use]
+    pub fn published_at(&self) -> SystemTime {
+        time_of(self.published_at)
+    }
+
+    /// All headers to send: `message-id`, `event-name`, `event-key`, `content-type`, `correlation-id`, `causation-id`,
+    /// `traceparent` and `tracestate`, as far as it has them, and the user's own.
+    pub fn headers(&self) -> impl Iterator<Item = (&str, &str)> {
+        let own = [(MESSAGE_ID, self.id()), (EVENT_NAME, self.name())];
+        let stored = self.headers.iter().flatten();
+        own.into_iter()
+            .chain(self.key().map(|key| (EVENT_KEY, key)))
+            .chain(stored.map(|(name, value)| (name.as_str(), value.as_str())))
+    }
+
+    /// The header `content-type`.
+    #[must_use]
+    pub fn content_type(&self) -> Option<&str> {
+        self.header(CONTENT_TYPE)
+    }
+
+    /// The header `correlation-id`.
+    #[must_use]
+    pub fn correlation_id(&self) -> Option<&str> {
+        self.header(CORRELATION_ID)
+    }
+
+    /// Its [CloudEvents 1.0](https://github.com/cloudevents/spec/blob/v1.0.2/cloudevents/spec.md) attributes, if the
+    /// relay was [asked for them](crate::outbox::Relay::cloud_events). Send each as a header, after the prefix of your
+    /// protocol's binding, such as `ce-`.
+    pub fn cloud_events(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        self.cloud_events.iter().map(|(name, value)| (*name, value.as_str()))
+    }
+
+    pub(super) fn add_cloud_events(&mut self, source: &str) {
+        let required = [
+            ("specversion", "1.0"),
+            ("id", self.id()),
+            ("source", source),
+            ("type", self.name()),
+        ];
+        let required = required.map(|(name, value)| (name, value.to_owned()));
+        let time = rfc_3339(self.published_at).map(|time| ("time", time));
+        let key = self.key.clone().map(|key| ("partitionkey", key));
+        self.cloud_events = required.into_iter().chain(time).chain(key).collect();
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
+        self.headers.as_ref()?.get(name).map(String::as_str)
+    }
+}
+
+fn rfc_3339(milliseconds: i64) -> Option<String> {
+    let (seconds, fraction) = (milliseconds / 1000, milliseconds % 1000);
+    let day = Day::of_unix(seconds).ok()?;
+    let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+    Some(format!("{day}T{hour:02}:{minute:02}:{second:02}.{fraction:03}Z"))
+}
+
+/// Leaves out key, payload and headers, which may hold personal data.
+impl fmt::Debug for Outgoing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Outgoing")
+            .field("id", &self.id)
+            .field("topic", &self.topic)
+            .field("name", &self.name)
+            .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn times_are_written_in_utc() {
+        assert_eq!(super::rfc_3339(1_709_251_199_007).unwrap(), "2024-02-29T23:59:59.007Z");
+    }
+}

@@ -1,0 +1,78 @@
+use std::error::Error as StdError;
+use std::sync::Arc;
+
+use futures_util::future::join;
+
+use crate::outbox::outgoing::Outgoing;
+
+/// Hands events to a broker. [`idem-outbox`](https://docs.rs/idem-outbox) has publishers for five of them.
+///
+/// ```
+/// # extern crate idem_runtime as idem;
+/// use idem::outbox::{Outgoing, PublishError, Publisher};
+///
+/// struct Console;
+///
+/// impl Publisher for Console {
+///     async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
+///         let text = str::from_utf8(event.payload()).map_err(PublishError::refused)?;
+///         println!("{} {} {text}", event.id(), event.topic());
+///         Ok(())
+///     }
+/// }
+/// ```
+pub trait Publisher: Send + Sync {
+    /// Sends one event with its id and headers. Return `Ok` only once the broker has confirmed that it has stored the
+    /// event: the relay then deletes it.
+    ///
+    /// The relay makes many calls at once, but one at a time for each key. It may drop a call half-way.
+    fn publish(&self, event: &Outgoing) -> impl Future<Output = Result<(), PublishError>> + Send;
+}
+
+impl<P: Publisher> Publisher for &P {
+    fn publish(&self, event: &Outgoing) -> impl Future<Output = Result<(), PublishError>> + Send {
+        P::publish(self, event)
+    }
+}
+
+impl<P: Publisher> Publisher for Arc<P> {
+    fn publish(&self, event: &Outgoing) -> impl Future<Output = Result<(), PublishError>> + Send {
+        P::publish(self, event)
+    }
+}
+
+/// Sends each event to both. If only one confirms it, both get it again.
+impl<A: Publisher, B: Publisher> Publisher for (A, B) {
+    async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
+        match join(self.0.publish(event), self.1.publish(event)).await {
+            (_, refused @ Err(PublishError::Refused(_))) => refused,
+            (first, second) => first.and(second),
+        }
+    }
+}
+
+/// Why a broker has not confirmed an event.
+#[derive(Debug, thiserror::Error)]
+pub enum PublishError {
+    /// This event, or its topic, is at fault: it is too large, or nothing takes it. That counts as an attempt. Its key
+    /// waits, and other keys go on.
+    #[error("the broker refused the event: {0}")]
+    Refused(#[source] Box<dyn StdError + Send + Sync>),
+
+    /// The broker cannot be reached, or has not answered. The relay tries again for as long as the event is young
+    /// enough, and counts no attempt.
+    #[error("the broker is unavailable: {0}")]
+    Unavailable(#[source] Box<dyn StdError + Send + Sync>),
+}
+
+impl PublishError {
+    /// [`Refused`](Self::Refused), from an error or a text.
+    pub fn refused(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
+        Self::Refused(error.into())
+    }
+
+    /// [`Unavailable`](Self::Unavailable), from an error or a text.
+    pub fn unavailable(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
+        Self::Unavailable(error.into())
+    }
+}
