@@ -100,6 +100,24 @@ groups:
           summary: "The circuit breaker of {{ $labels.consumer }} is open"
           description: The event "outage began" has the error. The broker keeps the messages meanwhile.
 
+      # Relays report this and the next gauge. If none is running, IdemBackgroundStopped or your own `up` has to tell.
+      - alert: IdemOutboxBehind
+        expr: max by (job) (idem_outbox_oldest_seconds) > 300
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "An event of {{ $labels.job }} has been due for {{ $value | humanizeDuration }}"
+          description: Run `idem outbox status`, and look for "event refused" and "relaying failed" events.
+
+      - alert: IdemOutboxDeadLetters
+        expr: max by (job) (idem_outbox_stuck{state="dead"}) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "The outbox of {{ $labels.job }} has {{ $value }} dead letters"
+          description: Their keys may be halted. Run `idem outbox list --state dead`, fix the cause, and retry them.
+
       - alert: IdemBackgroundFailing
         expr: sum by (job, task) (rate(idem_background_failures_total[15m])) > 0
         for: 30m
@@ -107,7 +125,7 @@ groups:
           severity: warning
         annotations:
           summary: "The {{ $labels.task }} of {{ $labels.job }} keeps failing"
-          description: Look for "pruning failed" and "replaying failed" events, and run `idem doctor`.
+          description: Look for "pruning failed", "replaying failed" and "relaying failed" events, and run `idem doctor`.
 
       - alert: IdemBackgroundStopped
         expr: sum by (job, task) (idem_background_loops) == 0

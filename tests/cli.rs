@@ -24,6 +24,8 @@ mod faults;
 mod indexes;
 #[path = "cli/locks.rs"]
 mod locks;
+#[path = "cli/outbox.rs"]
+mod outbox;
 #[path = "cli/pages.rs"]
 mod pages;
 #[path = "cli/prune.rs"]

@@ -1,4 +1,5 @@
-//! Walks the findings about attempts, dead letters and effects. They need a program whose handlers have those.
+//! Walks the findings about attempts, dead letters, effects and the outbox. They need a program whose handlers have
+//! attempts and effects.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -14,6 +15,7 @@ mod sqlite {
     use sqlx::{Sqlite as Db, SqliteConnection as Conn};
     pub(crate) mod effects;
     pub(crate) mod letters;
+    pub(crate) mod outbox;
 }
 
 #[path = "findings"]
@@ -21,6 +23,7 @@ mod postgres {
     use sqlx::{PgConnection as Conn, Postgres as Db};
     pub(crate) mod effects;
     pub(crate) mod letters;
+    pub(crate) mod outbox;
 }
 
 #[path = "findings"]
@@ -28,6 +31,7 @@ mod mysql {
     use sqlx::{MySql as Db, MySqlConnection as Conn};
     pub(crate) mod effects;
     pub(crate) mod letters;
+    pub(crate) mod outbox;
 }
 
 #[tokio::test]
@@ -43,4 +47,12 @@ async fn every_finding_about_effects_is_gone_after_its_remedy() {
     findings::assert_all(Suite::Effects, &Box::pin(sqlite::effects::walk()).await);
     findings::assert_all(Suite::Effects, &Box::pin(postgres::effects::walk()).await);
     findings::assert_all(Suite::Effects, &Box::pin(mysql::effects::walk()).await);
+}
+
+#[tokio::test]
+async fn every_finding_about_the_outbox_is_gone_after_its_remedy() {
+    let mut walked = Box::pin(sqlite::outbox::walk()).await;
+    walked.extend(Box::pin(postgres::outbox::walk()).await);
+    walked.extend(Box::pin(mysql::outbox::walk()).await);
+    findings::assert_all(Suite::Outbox, &walked);
 }

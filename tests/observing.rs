@@ -13,6 +13,8 @@ mod bodies;
 mod particular;
 #[path = "observing/questions.rs"]
 mod questions;
+#[path = "observing/relay.rs"]
+mod relay;
 #[path = "observing/settings.rs"]
 mod settings;
 #[path = "observing/watch.rs"]
@@ -27,6 +29,7 @@ mod sqlite {
     mod effects;
     pub(crate) mod events;
     pub(crate) mod letters;
+    pub(crate) mod outbox;
 }
 
 #[path = "observing"]
@@ -36,6 +39,7 @@ mod postgres {
     mod effects;
     pub(crate) mod events;
     pub(crate) mod letters;
+    pub(crate) mod outbox;
 }
 
 #[path = "observing"]
@@ -45,4 +49,5 @@ mod mysql {
     mod effects;
     pub(crate) mod events;
     pub(crate) mod letters;
+    pub(crate) mod outbox;
 }

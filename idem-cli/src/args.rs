@@ -2,6 +2,7 @@ mod dead;
 mod duration;
 mod effects;
 mod moment;
+mod outbox;
 mod prune;
 mod windows;
 
@@ -16,6 +17,7 @@ use crate::failure::Code;
 pub(crate) use dead::{DeadAction, DiscardArgs, FilterArgs, LetterState, ReplayArgs};
 pub(crate) use effects::{EffectsAction, ListArgs, SettleArgs};
 pub(crate) use moment::Moment;
+pub(crate) use outbox::{EventChangeArgs, EventFilterArgs, EventState, OutboxAction};
 pub(crate) use prune::PruneArgs;
 pub(crate) use windows::WindowArgs;
 
@@ -26,6 +28,7 @@ Examples:
   idem status
   idem show billing evt-42
   idem dead groups
+  idem outbox status
   idem prune --retain 7d --redelivery 4d --dry-run";
 
 const PRUNE_EXAMPLES: &str = "\
@@ -100,6 +103,9 @@ pub(crate) enum Command {
         /// The tables for attempts, dead letters and effects
         #[arg(long, conflicts_with_all = ["by_day", "upgrade", "archive"])]
         letters: bool,
+        /// The tables of the outbox
+        #[arg(long, conflicts_with_all = ["by_day", "upgrade", "archive", "letters"])]
+        outbox: bool,
     },
 
     /// Create the table of claims, or upgrade it
@@ -115,6 +121,9 @@ pub(crate) enum Command {
         /// Also create the tables for attempts, dead letters and effects
         #[arg(long)]
         letters: bool,
+        /// Also create the tables of the outbox
+        #[arg(long)]
+        outbox: bool,
     },
 
     /// Show how many rows each consumer has, how old they are, and how many are new
@@ -152,6 +161,10 @@ pub(crate) enum Command {
     /// Inspect or settle effects: the calls that handlers make to other systems
     #[command(subcommand, after_help = effects::EXAMPLES)]
     Effects(EffectsAction),
+
+    /// Inspect, retry, drop or resend the events that handlers have published
+    #[command(subcommand, after_help = outbox::EXAMPLES)]
+    Outbox(OutboxAction),
 
     /// Remove the claims that are past their retention window
     ///

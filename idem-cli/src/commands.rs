@@ -1,4 +1,6 @@
+mod change;
 mod claim;
+mod clock;
 mod completions;
 mod days;
 mod dead;
@@ -7,6 +9,8 @@ mod effects;
 mod forget;
 mod man;
 mod migrate;
+mod outbox;
+mod payload;
 mod prune;
 mod schema;
 mod show;
@@ -26,9 +30,12 @@ pub(crate) async fn run(cli: Cli) -> Result<Report, Failure> {
             upgrade,
             archive,
             letters,
+            outbox,
         } => {
             let part = if *letters {
                 schema::Part::Letters
+            } else if *outbox {
+                schema::Part::Outbox
             } else {
                 schema::Part::of(*by_day, *upgrade, *archive)
             };
@@ -37,6 +44,7 @@ pub(crate) async fn run(cli: Cli) -> Result<Report, Failure> {
         Command::Completions { shell } => return completions::run(*shell),
         Command::Man { directory } => return man::run(directory.as_deref()),
         Command::Dead(action) => dead::check(action, cli.global.json)?,
+        Command::Outbox(action) => outbox::check(action, cli.global.json)?,
         Command::Prune(args) => prune::check(args)?,
         Command::Doctor { windows } => drop(windows.windows()?),
         Command::Show(args) | Command::Forget { claim: args, .. } => claim::check(args)?,
@@ -52,7 +60,7 @@ pub(crate) async fn run(cli: Cli) -> Result<Report, Failure> {
         return Err(failure);
     }
     let answer = with_pool!(database, pool => match cli.command {
-        Command::Migrate { by_day, letters } => migrate::run(pool, &database, by_day, letters).await,
+        Command::Migrate { by_day, letters, outbox } => migrate::run(pool, &database, by_day, letters, outbox).await,
         Command::Status { exact, estimate } => {
             status::run(pool, &database, status::Effort::of(exact, estimate)).await
         }
@@ -60,6 +68,7 @@ pub(crate) async fn run(cli: Cli) -> Result<Report, Failure> {
         Command::Forget { claim, yes } => forget::run(pool, &database, &claim, yes).await,
         Command::Dead(action) => dead::run(pool, &database, action).await,
         Command::Effects(action) => effects::run(pool, &database, action).await,
+        Command::Outbox(action) => outbox::run(pool, &database, action).await,
         Command::Prune(args) => prune::run(pool, &database, &args).await,
         Command::Days { action, retain, ahead } => {
             days::run(&database, action, retain, ahead).await

@@ -23,10 +23,10 @@ impl Code {
     pub(crate) const TABLE: &str = "\
 Exit codes:
     0  done
-    1  the answer is no: `doctor` found an error, there is no such claim, letter or effect, or it has to stay
+    1  the answer is no: `doctor` found an error, there is no such claim, letter, effect or event, or it has to stay
     2  the command line is wrong or incomplete
     3  no connection: server, port, login or database
-    4  the table of claims is missing or out of date: run `idem migrate` (for letters and effects, with --letters)
+    4  the table of claims is missing or out of date: run `idem migrate` (other tables need --letters or --outbox)
     5  not allowed: the user lacks a right, or the database is read-only
     6  busy: another pruner is running, or a lock was not released in time
     7  declined at the prompt

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use idem::error::LetterError;
+use idem::error::{LetterError, Step};
 use sqlx::error::DatabaseError;
 use sqlx::mysql::MySqlDatabaseError;
 use sqlx::postgres::PgDatabaseError;
@@ -163,6 +163,12 @@ pub(crate) fn explain(error: &(dyn Error + 'static), target: &Target, rights: &'
             format!("the server at {} is read-only: {why}", target.place),
         )
         .remedy("connect to the primary; or, if this user's transactions are read-only by default, as another user"),
+        Refusal::NoTable if is_of_the_outbox(error) => {
+            Failure::new(Code::NoTable, format!("a table or column of the outbox is missing: {why}")).remedy(
+                "run `idem migrate --outbox`; if that fails too, a table of another program is called `outbox`: \
+                 rename it, or use another schema",
+            )
+        }
         // What `idem migrate` could add has been checked before.
         Refusal::NoTable => Failure::new(Code::NoTable, format!("a table or column is missing: {why}"))
             .remedy("add it as `idem schema`, `idem schema --archive`, `idem schema --letters` or `idem schema --by-day` prints it"),
@@ -183,6 +189,11 @@ pub(crate) fn explain(error: &(dyn Error + 'static), target: &Target, rights: &'
         Refusal::NotADatabase => of_refusal(Refusal::NotADatabase, &why, target),
         Refusal::Other => Failure::new(Code::Failed, in_full(error)),
     }
+}
+
+fn is_of_the_outbox(error: &(dyn Error + 'static)) -> bool {
+    let found = chain(error).find_map(|error| error.downcast_ref());
+    matches!(found, Some(idem::Error::Database { step: Step::Outbox, .. }))
 }
 
 const READ_ONLY_FILE: &str =

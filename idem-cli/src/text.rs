@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use chrono::DateTime;
 use indicatif::HumanCount;
 
+use crate::terminal;
 pub(crate) use crate::terminal::shown;
 pub(crate) use table::{Align, Table};
 
@@ -18,6 +19,26 @@ pub(crate) fn number(number: impl TryInto<u64>) -> String {
 /// `1 claim`, `2 claims`
 pub(crate) fn count(n: u64, one: &str, many: &str) -> String {
     format!("{} {}", number(n), if n == 1 { one } else { many })
+}
+
+/// The line below one page of a list. `after` is what this page follows, and `next` what the next one does.
+pub(crate) fn page(shown: usize, total: String, after: Option<i64>, next: Option<i64>) -> String {
+    let part = format!("{} of {total}", number(shown));
+    match (next, after) {
+        (Some(next), _) => format!("{part}; `--after {next}` shows the next page"),
+        (None, Some(_)) => format!("{part}; this is the last page"),
+        (None, None) => total,
+    }
+}
+
+/// An escaped key for a table. One long key must not push the other columns off a terminal.
+pub(crate) fn key(key: String) -> String {
+    /// Enough for a UUID with a prefix.
+    const WIDTH: usize = 48;
+    match terminal::columns(&std::io::stdout()) {
+        Some(_) => terminal::clip(&key, WIDTH),
+        None => key,
+    }
 }
 
 /// An age in its two largest units: `3d 4h`.

@@ -5,6 +5,8 @@ pub(crate) mod effects;
 pub(crate) mod letters;
 #[cfg(feature = "mysql")]
 pub(crate) mod mysql;
+#[cfg(feature = "outbox")]
+mod outbox;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
 pub(crate) mod program;
@@ -19,6 +21,7 @@ use sqlx::{Connection as _, Pool};
 use crate::database::dialect::Backend;
 use crate::database::side_tables::{EFFECTS, LEASES, LETTERS};
 use crate::database::which::{Kind, Which, of_its_database};
+use crate::doctor::side_tables::Purpose;
 use crate::error::Error;
 use crate::error::step::Step;
 pub use crate::finding::{Finding, Report, Severity};
@@ -53,7 +56,7 @@ use crate::retention::windows::Windows;
 /// | `primary-key` | it is exactly the consumer and the key (and the message's day), without anything that differs between deliveries |
 /// | `columns` | keys compare byte by byte and are never truncated |
 /// | `encoding`, `rollback`, `engines` | keys are not merged, and a failed delivery is rolled back completely |
-/// | `durability` | committed data survives a crash, so no acknowledged message is lost; where effects are used, this is an error |
+/// | `durability` | committed data survives a crash, so no acknowledged message is lost; where effects or the outbox are used, this is an error |
 /// | `index`, `pruner` | the pruner finds old claims without reading the whole table, and the server supports its statements |
 /// | `rights` | the user has the rights it needs, and the server accepts writes |
 /// | `references` | no foreign key of another table keeps claims from being pruned |
@@ -63,13 +66,20 @@ use crate::retention::windows::Windows;
 /// | `windows`, `prune-lag`, `growth` | windows that are too short, claims that should have been removed, claims that are kept forever |
 /// | `random-keys` | on PostgreSQL, whether a large table has mostly random UUIDs, which multiply its WAL |
 /// | `days` | there are partitions for today and the days ahead |
-/// | `side-tables` | the tables for attempts, dead letters and effects exist if a handler needs them, and have their columns and the right engine |
+/// | `side-tables` | the tables for attempts, dead letters, effects and the outbox exist if they are needed, and have their columns and the right engine |
 /// | `letter-window` | dead letters that are kept forever, or should have been discarded |
 /// | `letter-replay`, `letter-claim` | dead letters without a handler, without a worker although they are marked for replay, or without their claim |
 /// | `effect-outcome`, `effect-stranded` | effects that may have happened, or have happened for a message that is not processed |
 /// | `effect-name` | effects under way whose name no handler has any more |
+/// | `outbox-lag`, `outbox-owner` | events that have been due for over five minutes, or for over a minute while some keys have no relay |
+/// | `outbox-refused`, `outbox-dead` | events that the broker refuses or that are dead letters, and the keys that wait for them |
+/// | `outbox-order` | positions that do not ascend: a cached sequence on PostgreSQL, or several servers on MySQL and MariaDB |
+/// | `outbox-gates` | on MySQL and MariaDB, the two rows that publishing transactions lock |
+/// | `outbox-age` | only in `Relay::doctor`: events may be sent again after a handler of this program has forgotten them |
 /// | `shared-consumer` | handlers that share a consumer's name |
 /// | `renamed-consumer` | a consumer without claims, next to claims of an unknown one: it may have been renamed, and no longer recognises what it has processed |
+///
+/// The checks of the outbox need the feature `outbox`, and run where its tables exist.
 ///
 /// # Errors
 ///
@@ -84,7 +94,16 @@ pub async fn doctor<DB: Backend>(pool: &Pool<DB>) -> Result<Report, Error> {
 ///
 /// Same as [`doctor`].
 pub async fn doctor_with<DB: Backend>(pool: &Pool<DB>, windows: &Windows) -> Result<Report, Error> {
-    let mut findings = Vec::new();
+    report(pool, windows, None, Vec::new()).await
+}
+
+/// Adds to these findings. With a purpose, the outbox has to exist.
+async fn report<DB: Backend>(
+    pool: &Pool<DB>,
+    windows: &Windows,
+    outbox: Option<Purpose>,
+    mut findings: Vec<Finding>,
+) -> Result<Report, Error> {
     program::examine(windows, &mut findings);
     if let Err(invalid) = windows.check() {
         findings.push(Finding::error(
@@ -100,7 +119,7 @@ pub async fn doctor_with<DB: Backend>(pool: &Pool<DB>, windows: &Windows) -> Res
     link.disarm();
     let archives = search_path::archives(&mut link).await;
     findings.extend(archives.map_err(Error::database(Step::Doctor))?);
-    let examined = examine_side_tables::<DB>(link.guarded(), windows, has_table, &mut findings).await;
+    let examined = examine_side_tables::<DB>(link.guarded(), windows, has_table, outbox, &mut findings).await;
     examined.map_err(Error::database(Step::Doctor))?;
     link.disarm();
     if has_table {
@@ -120,9 +139,17 @@ async fn examine_side_tables<DB: Backend>(
     conn: &mut DB::Connection,
     windows: &Windows,
     has_table: bool,
+    outbox: Option<Purpose>,
     findings: &mut Vec<Finding>,
 ) -> sqlx::Result<()> {
-    let readable = side_tables::examine::<DB>(conn, findings).await?;
+    #[cfg(feature = "outbox")]
+    let outbox = outbox.or(outbox::exists::<DB>(conn).await?.then(|| Purpose::outbox(false)));
+    let tables = side_tables::examine::<DB>(conn, outbox, findings).await?;
+    #[cfg(feature = "outbox")]
+    if let Some(purpose) = outbox {
+        outbox::examine::<DB>(conn, &tables, purpose, findings).await?;
+    }
+    let readable = tables.readable;
     // Letters and effects are compared with their claims. If those cannot be read, another finding says why.
     let claims = "SELECT consumer, message_id, version, result FROM processed_messages WHERE 1 = 0";
     let mut has_effects = effects::are_declared();

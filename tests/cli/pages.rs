@@ -32,7 +32,7 @@ fn man_pages_are_there_for_each_command() {
     let directory = TempDir::new().unwrap();
     let pages = directory.path().join("man1");
     let written = run(&["man", pages.to_str().unwrap()]).done();
-    assert!(written.starts_with("25 man pages written to"), "{written}");
+    assert!(written.starts_with("32 man pages written to"), "{written}");
     for command in [
         "",
         "-schema",
@@ -46,6 +46,7 @@ fn man_pages_are_there_for_each_command() {
         "-dead",
         "-dead-replay",
         "-effects-settle",
+        "-outbox-resend",
         "-doctor",
         "-completions",
         "-man",

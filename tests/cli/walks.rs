@@ -1,5 +1,5 @@
-//! Walks the errors of `migrate`, `prune`, `days`, `dead` and `effects`: provokes each, follows its remedy, and sees the
-//! command succeed on a healthy database. An error in the source without a walk fails the test.
+//! Walks the errors of `migrate`, `prune`, `days`, `dead`, `effects` and `outbox`: provokes each, follows its remedy, and
+//! sees the command succeed on a healthy database. An error in the source without a walk fails the test.
 
 #[path = "walks/archives.rs"]
 mod archives;
@@ -13,6 +13,8 @@ mod effects;
 mod letters;
 #[path = "walks/operator.rs"]
 mod operator;
+#[path = "walks/outbox.rs"]
+mod outbox;
 #[path = "walks/server.rs"]
 mod server;
 #[path = "walks/tables.rs"]
@@ -53,6 +55,7 @@ async fn every_error_has_a_remedy_that_works() {
     }
     letters::walk(&mut operator).await;
     effects::walk(&mut operator).await;
+    outbox::walk(&mut operator).await;
     archives::walk(&mut operator).await;
     connections::urls(&mut operator).await;
     connections::addresses(&mut operator).await;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use idem::doctor::{Finding, Severity, doctor_with};
 use idem::failures::Filter;
 use idem::retention::{Retain, Windows};
+use idem::sql::SideTable;
 use idem::{DeadLetters, Delivery, Pruner, Received, idempotent};
 use idem_tests::Fixture;
 use idem_tests::findings::{Place, steps};
@@ -35,7 +36,7 @@ pub(crate) async fn walk() -> BTreeSet<Place> {
     walk.walked
 }
 
-async fn run(pool: &Pool<Db>, sql: &str) {
+pub(super) async fn run(pool: &Pool<Db>, sql: &str) {
     sqlx::raw_sql(AssertSqlSafe(sql)).execute(pool).await.expect(sql);
 }
 
@@ -136,36 +137,10 @@ impl Walk {
     }
 
     async fn rights(&mut self, fixture: &Fixture<Db>) {
-        let (owner, name) = (&self.pool.clone(), fixture.name());
-        let user = &name[..24];
-        let (create, remove) = if Db::NAME == "MySQL" {
-            (
-                format!("CREATE USER {user} IDENTIFIED BY 'secret'"),
-                format!("DROP USER {user}"),
-            )
-        } else {
-            (
-                format!("CREATE USER {user} PASSWORD 'secret'; GRANT USAGE ON SCHEMA {name} TO {user}"),
-                format!("DROP OWNED BY {user}; DROP USER {user}"),
-            )
-        };
-        run(owner, &create).await;
-        for table in [
-            "processed_messages",
-            "idem_attempts",
-            "idem_dead_letters",
-            "idem_leases",
-            "idem_effects",
-        ] {
-            run(
-                owner,
-                &format!("GRANT SELECT, INSERT, UPDATE, DELETE ON {table} TO {user}"),
-            )
-            .await;
-        }
-        let (scheme, rest) = fixture.url.split_once("://").unwrap();
-        let url = format!("{scheme}://{user}:secret@{}", rest.split_once('@').unwrap().1);
-        self.pool = fixture.options(1).connect(&url).await.unwrap();
+        let owner = &self.pool.clone();
+        let guest = Guest::new(fixture, owner, idem::sql::SIDE_TABLES).await;
+        let user = &guest.name;
+        self.pool = guest.pool.clone();
         for (rights, table, fails) in [
             ("SELECT, DELETE", "idem_attempts", true),
             ("SELECT", "idem_dead_letters", true),
@@ -178,7 +153,39 @@ impl Walk {
             assert_eq!(Pruner::new(&self.pool).run_once().await.is_err(), fails);
             self.mend(&format!("lacks {rights} on `{table}`"), owner).await;
         }
+        guest.remove(owner).await;
+    }
+}
+
+/// A user who may read and write the claims and some side tables, and owns nothing.
+pub(super) struct Guest {
+    pub(super) name: String,
+    pub(super) pool: Pool<Db>,
+}
+
+impl Guest {
+    pub(super) async fn new(fixture: &Fixture<Db>, owner: &Pool<Db>, tables: &[SideTable]) -> Self {
+        let (schema, name) = (fixture.name(), fixture.name()[..24].to_owned());
+        let create = match Db::NAME {
+            "MySQL" => format!("CREATE USER {name} IDENTIFIED BY 'secret'"),
+            _ => format!("CREATE USER {name} PASSWORD 'secret'; GRANT USAGE ON SCHEMA {schema} TO {name}"),
+        };
+        run(owner, &create).await;
+        for table in tables.iter().map(|table| table.name).chain(["processed_messages"]) {
+            let grant = format!("GRANT SELECT, INSERT, UPDATE, DELETE ON {table} TO {name}");
+            run(owner, &grant).await;
+        }
+        let (scheme, rest) = fixture.url.split_once("://").unwrap();
+        let url = format!("{scheme}://{name}:secret@{}", rest.split_once('@').unwrap().1);
+        let pool = fixture.options(1).connect(&url).await.unwrap();
+        Self { name, pool }
+    }
+
+    pub(super) async fn remove(&self, owner: &Pool<Db>) {
         self.pool.close().await;
-        run(owner, &remove).await;
+        if Db::NAME != "MySQL" {
+            run(owner, &format!("DROP OWNED BY {}", self.name)).await;
+        }
+        run(owner, &format!("DROP USER {}", self.name)).await;
     }
 }

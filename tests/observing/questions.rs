@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, Write as _};
 use std::net::{SocketAddr, TcpListener};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use idem_tests::own::Prometheus;
 use serde_json::Value;
@@ -20,14 +20,14 @@ use crate::workload::{self, Bounds, Round};
 async fn prometheus_answers_the_guide_the_dashboard_and_the_alerts() {
     let (watch, _fixture, pool) = set_up().await;
     sqlx::raw_sql(workload::TABLES).execute(&pool).await.unwrap();
-    let (mut rounds, mut pages) = (Vec::new(), Vec::new());
+    let (mut rounds, mut pages, started) = (Vec::new(), Vec::new(), Instant::now());
     for number in 0..5 {
         rounds.push(Box::pin(workload::round(&pool, number)).await);
         pages.push(watch.exporter.render());
     }
     let now = UNIX_EPOCH.elapsed().unwrap().as_secs() + 1;
     let prometheus = Prometheus::start(serve(stamped(&pages, now)), &read("monitoring/alerts.yml"));
-    check_guide(&prometheus, now, &rounds);
+    check_guide(&prometheus, now, &rounds, started.elapsed());
     check_dashboard(&prometheus, now);
     check_alerts(&prometheus, now);
 }
@@ -94,7 +94,7 @@ fn assert_is(answer: &Answer, expected: &[(&str, f64)]) {
     }
 }
 
-fn check_guide(prometheus: &Prometheus, now: u64, rounds: &[Round]) {
+fn check_guide(prometheus: &Prometheus, now: u64, rounds: &[Round], elapsed: Duration) {
     const ONCE: f64 = 1.0 / 60.0;
     let chapter = read(CHAPTER);
     let queries = chapter
@@ -118,6 +118,10 @@ fn check_guide(prometheus: &Prometheus, now: u64, rounds: &[Round]) {
         replays,
         expired,
         calls,
+        oldest,
+        age,
+        sends,
+        stuck,
         outages,
         loops,
         failed_runs,
@@ -159,6 +163,14 @@ fn check_guide(prometheus: &Prometheus, now: u64, rounds: &[Round]) {
     assert_is(&replays, &[("shipping done", ONCE)]);
     assert_is(&expired, &[("shipping", ONCE)]);
     assert_is(&calls, &[("mail call done", ONCE)]);
+    assert_is(
+        &sends,
+        &[("confirmed", 2.0 * ONCE), ("given_up", ONCE), ("refused", ONCE)],
+    );
+    assert_is(&stuck, &[("shop dead", 5.0), ("shop refused", 5.0)]);
+    for waited in [oldest, age] {
+        assert_within(waited["shop"], [600.0, 601.0 + elapsed.as_secs_f64()]);
+    }
     assert_is(&outages, &[("shipping", 1.0)]);
     assert_is(&loops, &[("shop pruner", 0.0)]);
     assert_is(&failed_runs, &[("shop pruner", ONCE)]);
@@ -210,6 +222,8 @@ fn check_alerts(prometheus: &Prometheus, now: u64) {
         ("IdemNewDeadLetter", ["shipping shop", "shipping shop", ""]),
         ("IdemDeadLettersRemain", ["shipping shop dead"; 3]),
         ("IdemOutage", ["shipping shop"; 3]),
+        ("IdemOutboxBehind", ["shop"; 3]),
+        ("IdemOutboxDeadLetters", ["shop"; 3]),
         ("IdemBackgroundFailing", ["", "shop pruner", ""]),
         ("IdemBackgroundStopped", ["shop pruner"; 3]),
     ];

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use idem::effects::{Effect, Provider};
 use idem::failures::{Filter, Put};
-use idem::{DeadLetters, Delivery, InFlight, Policy, Pruner, Received, Tx, idempotent};
+use idem::{DeadLetters, Delivery, Event, InFlight, Outbox, Policy, Pruner, Received, Tx, idempotent};
+use idem_tests::Picky;
 use sqlx::{AssertSqlSafe, Executor, PgConnection, PgPool, Postgres};
 use tokio::sync::mpsc;
 
@@ -93,6 +94,26 @@ async fn call_a_provider(pool: &PgPool, number: u64) {
     delivery.effect(pool, effect).await.unwrap().unwrap();
 }
 
+/// Of four events, two are confirmed, one is refused, and one is too old. All have waited for ten minutes or more.
+async fn relay_events(pool: &PgPool) {
+    let outbox = Outbox::new(pool);
+    outbox.migrate().await.unwrap();
+    let mut transaction = pool.begin().await.unwrap();
+    for name in ["placed", "paid", "unroutable", "ancient"] {
+        idem::publish(&mut transaction, Event::new(name, &())).await.unwrap();
+    }
+    let age = "UPDATE outbox SET published_at = published_at - CASE type WHEN 'ancient' THEN 1e9 ELSE 6e5 END \
+        WHERE position NOT IN (SELECT position FROM idem_outbox_blocks)";
+    transaction.execute(age).await.unwrap();
+    transaction.commit().await.unwrap();
+    let hour = Duration::from_hours(1);
+    let relay = outbox.relay(Picky::refusing("unroutable")).backoff(hour, hour);
+    // A relay measures the table when it starts.
+    for confirmed in [2, 0] {
+        assert_eq!(relay.flush().await.unwrap(), confirmed);
+    }
+}
+
 /// A pruner's loop fails once, and is dropped.
 async fn stop_a_loop(pool: &PgPool) {
     let (fail, mut failed) = mpsc::unbounded_channel();
@@ -136,6 +157,7 @@ pub(crate) async fn round(pool: &PgPool, number: u64) -> Round {
     Box::pin(give_up(pool, number)).await;
     stop_a_loop(pool).await;
     call_a_provider(pool, number).await;
+    Box::pin(relay_events(pool)).await;
 
     let old = format!(
         "INSERT INTO processed_messages (consumer, message_id, processed_at) \

@@ -41,6 +41,8 @@ pub enum Suite {
     Letters,
     /// `findings_letters.rs`, too
     Effects,
+    /// `findings_letters.rs`, too
+    Outbox,
     /// `findings.rs`
     Rest,
 }
@@ -54,6 +56,7 @@ impl Suite {
             ("src/doctor.rs", Self::Postgres),
             ("src/doctor/effects.rs", Self::Effects),
             ("src/doctor/letters.rs", Self::Letters),
+            ("src/doctor/outbox.rs", Self::Outbox),
             ("src/doctor/side_tables.rs", Self::Letters),
             ("src/doctor/mysql", Self::MySql),
             ("src/doctor/sqlite", Self::Sqlite),

@@ -15,6 +15,7 @@ pub mod findings;
 mod fixture;
 pub mod own;
 mod proxy;
+mod publisher;
 mod shuffle;
 pub mod sites;
 
@@ -22,4 +23,5 @@ pub use broker::{Broker, Count};
 pub use cancel::{cancelled_after, poll_times};
 pub use fixture::{Fixture, Server};
 pub use proxy::{Proxy, Wire};
+pub use publisher::Picky;
 pub use shuffle::shuffled;

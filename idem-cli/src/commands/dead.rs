@@ -13,6 +13,7 @@ use idem::effects::Ledger;
 use sqlx::Pool;
 
 use crate::args::DeadAction;
+use crate::commands::payload;
 use crate::database::Database;
 use crate::failure::Failure;
 use crate::report::Report;
@@ -25,11 +26,7 @@ use letters::Letters;
 pub(super) fn check(action: &DeadAction, is_json: bool) -> Result<(), Failure> {
     let (verb, change) = match action {
         DeadAction::Show { id, payload: true, .. } if is_json => {
-            return Err(
-                Failure::usage("--payload writes raw bytes, so it cannot be combined with --json").remedy(format!(
-                    "write `idem dead show {id} --json`, which includes the payload"
-                )),
-            );
+            return Err(payload::not_as_json(&format!("idem dead show {id}")));
         }
         DeadAction::Replay(args) if args.payload.is_some() && args.change.filter.ids.len() != 1 => {
             return Err(Failure::usage("--payload corrects a single letter")

@@ -16,7 +16,7 @@ struct Document {
     /// Only with --by-day.
     #[serde(skip_serializing_if = "Option::is_none")]
     days_created: Option<u32>,
-    /// Only with --letters.
+    /// Only with --letters or --outbox.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     side_tables: Vec<&'static str>,
     /// What is left for the operator to do.
@@ -32,6 +32,7 @@ pub(super) async fn run<DB: Store>(
     database: &Database,
     by_day: bool,
     letters: bool,
+    outbox: bool,
 ) -> Result<Report, Failure> {
     if by_day {
         super::days::require_postgres(database)?;
@@ -78,6 +79,15 @@ pub(super) async fn run<DB: Store>(
         let migrated = idem::DeadLetters::new(pool).migrate().await;
         migrated.map_err(|error| explain(error.into()))?;
         side_tables.extend(idem::sql::SIDE_TABLES.iter().map(|table| table.name));
+    }
+    if outbox {
+        let migrated = idem::Outbox::new(pool).migrate().await;
+        migrated.map_err(|error| explain(error.into()))?;
+        let names = idem::sql::OUTBOX_TABLES.iter().map(|table| table.name);
+        side_tables.retain(|name| names.clone().all(|shared| shared != *name));
+        side_tables.extend(names);
+    }
+    if !side_tables.is_empty() {
         text = format!("{text}\ntables `{}`: ready", side_tables.join("`, `"));
     }
     for warning in &warnings {

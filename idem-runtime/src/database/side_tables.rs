@@ -183,7 +183,8 @@ pub(crate) const SENT: SideTable = SideTable {
 };
 
 /// Comes with the outbox on MySQL, whose writers lock one of its rows.
-const GATES: &str = "CREATE TABLE IF NOT EXISTS idem_outbox_gates (gate int NOT NULL PRIMARY KEY) ENGINE = InnoDB;
+pub(crate) const GATES: &str =
+    "CREATE TABLE IF NOT EXISTS idem_outbox_gates (gate int NOT NULL PRIMARY KEY) ENGINE = InnoDB;
 INSERT IGNORE INTO idem_outbox_gates VALUES (0), (1);
 COMMIT;
 ";

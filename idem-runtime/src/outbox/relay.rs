@@ -168,6 +168,12 @@ impl<DB: Backend, P: Publisher> Relay<DB, P> {
     }
 }
 
+impl<DB: Backend, P> Relay<DB, P> {
+    pub(crate) fn age_limit(&self) -> Duration {
+        self.settings.max_age
+    }
+}
+
 impl<DB: Backend, P> fmt::Debug for Relay<DB, P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Relay").finish_non_exhaustive()

@@ -25,13 +25,14 @@
 //! notice.
 //!
 //! Two separate models cover messages that keep failing: [`letters`] and [`crashes`].
-//! Another covers [`effects`] outside the database.
+//! Two more cover [`effects`] outside the database, and the [`outbox`].
 
 mod actions;
 pub mod crashes;
 mod database;
 pub mod effects;
 pub mod letters;
+pub mod outbox;
 mod properties;
 mod protocol;
 mod state;

@@ -11,6 +11,7 @@ use super::document::OfGroup;
 use super::groups;
 use super::letters::{Letters, count, note_unmatched};
 use crate::args::{DiscardArgs, FilterArgs, LetterState};
+use crate::commands::change::{confirm, half_way};
 use crate::failure::{Code, Failure};
 use crate::report::Report;
 use crate::store::Store;
@@ -98,11 +99,7 @@ pub(super) async fn run<DB: Store>(
         terminal::note(format_args!(
             "note: some letters may already be {done}; --dry-run shows those that are left"
         ));
-        match letters.explain()(error) {
-            // Its usual remedy says that nothing was changed.
-            failure if failure.code == Code::Busy => failure.remedy("try again in a moment"),
-            failure => failure,
-        }
+        half_way(letters.explain()(error))
     })?;
     document.changed = document
         .selected
@@ -136,19 +133,6 @@ async fn select<DB: Store>(letters: &Letters<'_, DB>, filter: &Filter) -> Result
             selection.letters.sort_unstable();
             return Ok(selection);
         }
-    }
-}
-
-fn confirm(preface: &str, question: &str, done: &str) -> Result<(), Failure> {
-    if !terminal::can_ask() {
-        return Err(Failure::usage("this command asks first, but there is no terminal")
-            .remedy(format!("add `--yes`; nothing was {done}")));
-    }
-    terminal::note(preface);
-    if terminal::ask(question) {
-        Ok(())
-    } else {
-        Err(Failure::new(Code::Declined, format!("declined; nothing was {done}")))
     }
 }
 

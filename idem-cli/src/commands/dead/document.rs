@@ -3,7 +3,7 @@
 use idem::failures::{Group, Letter};
 use serde::Serialize;
 
-use crate::{store, text};
+use crate::text;
 
 #[derive(Serialize)]
 pub(super) struct OfLetter<'l> {
@@ -58,19 +58,5 @@ impl<'g> From<&'g Group> for OfGroup<'g> {
             last_at: text::rfc3339(group.last_at),
             error: &group.error,
         }
-    }
-}
-
-/// `{"text": …}` if the bytes are UTF-8, and `{"hex": …}` otherwise.
-#[derive(Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Bytes<'b> {
-    Text(&'b str),
-    Hex(String),
-}
-
-impl<'b> Bytes<'b> {
-    pub(super) fn of(bytes: &'b [u8]) -> Self {
-        str::from_utf8(bytes).map_or_else(|_| Self::Hex(store::hex(bytes)), Self::Text)
     }
 }

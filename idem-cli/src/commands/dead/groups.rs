@@ -38,8 +38,8 @@ pub(super) async fn run<DB: Store>(letters: &Letters<'_, DB>, args: &FilterArgs)
             text::shown(&group.id),
             text::shown(&group.consumer),
             text::number(group.letters),
-            letters.age(group.last_at),
-            letters.age(group.first_at),
+            letters.clock.age(group.last_at),
+            letters.clock.age(group.first_at),
             text::shown(&group.error),
         ]);
     }

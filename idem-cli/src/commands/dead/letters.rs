@@ -1,13 +1,13 @@
 //! What all actions share: the table, the database's clock, and filters.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime};
 
 use idem::DeadLetters;
 use idem::failures::{Filter, State};
 use sqlx::Pool;
 
-use crate::args::{FilterArgs, Moment};
+use crate::args::FilterArgs;
+use crate::commands::clock::Clock;
 use crate::database::Database;
 use crate::failure::Failure;
 use crate::store::Store;
@@ -17,39 +17,22 @@ pub(super) struct Letters<'d, DB: Store> {
     pub(super) table: DeadLetters<DB>,
     pub(super) database: &'d Database,
     rights: &'static str,
-    /// When the command started, by the database's clock, in milliseconds since 1970.
-    now: i64,
+    pub(super) clock: Clock,
 }
 
 impl<'d, DB: Store> Letters<'d, DB> {
     pub(super) async fn open(pool: &Pool<DB>, database: &'d Database, rights: &'static str) -> Result<Self, Failure> {
-        let explain = database.explain(rights);
-        let now = DB::now(pool).await.map_err(|error| explain(error.into()))?;
-        let now = chrono::DateTime::parse_from_rfc3339(&now).map_err(|error| explain(error.to_string().into()))?;
         Ok(Self {
             table: DeadLetters::new(pool),
             database,
             rights,
-            now: now.timestamp_millis(),
+            clock: Clock::read(pool, database, rights).await?,
         })
     }
 
     pub(super) fn explain(&self) -> impl Fn(idem::Error) -> Failure {
         let explain = self.database.explain(self.rights);
         move |error| explain(error.into())
-    }
-
-    pub(super) fn age(&self, time: SystemTime) -> String {
-        let age = self.time(Moment::Ago(0)).duration_since(time).unwrap_or_default();
-        text::age(age.as_secs().cast_signed())
-    }
-
-    fn time(&self, moment: Moment) -> SystemTime {
-        let milliseconds = match moment {
-            Moment::Ago(age) => self.now.saturating_sub(age),
-            Moment::Since1970(time) => time,
-        };
-        SystemTime::UNIX_EPOCH + Duration::from_millis(milliseconds.try_into().unwrap_or(0))
     }
 
     pub(super) fn filter(&self, args: &FilterArgs) -> Filter {
@@ -70,10 +53,10 @@ impl<'d, DB: Store> Letters<'d, DB> {
             filter = filter.state(state.into());
         }
         if let Some(since) = args.since {
-            filter = filter.since(self.time(since));
+            filter = filter.since(self.clock.time(since));
         }
         if let Some(before) = args.before {
-            filter = filter.before(self.time(before));
+            filter = filter.before(self.clock.time(before));
         }
         filter
     }

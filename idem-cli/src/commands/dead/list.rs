@@ -7,7 +7,6 @@ use crate::args::FilterArgs;
 use crate::failure::Failure;
 use crate::report::Report;
 use crate::store::Store;
-use crate::terminal;
 use crate::text::{self, Align};
 
 #[derive(Serialize)]
@@ -56,31 +55,21 @@ pub(super) async fn run<DB: Store>(
             key(letter),
             letter.state.to_string(),
             text::number(letter.attempts),
-            letters.age(letter.last_at),
+            letters.clock.age(letter.last_at),
             text::shown(&letter.error),
         ]);
     }
     table.clip_last_column();
-    let part = format!("{} of {}", text::number(page.len()), count(total));
-    let foot = match (document.next_after, after) {
-        (Some(id), _) => format!("{part}; `--after {id}` shows the next page"),
-        (None, Some(_)) => format!("{part}; this is the last page"),
-        (None, None) => count(total),
-    };
+    let foot = text::page(page.len(), count(total), after, document.next_after);
     Report::new(format!("{table}{foot}"), &document)
 }
 
 fn key(letter: &Letter) -> String {
-    /// Enough for a UUID with a prefix. One long key must not push the other columns off a terminal.
-    const WIDTH: usize = 48;
-    let mut key = match (&letter.key, &letter.business_key) {
+    let key = text::key(match (&letter.key, &letter.business_key) {
         (Some(key), _) => text::shown(key),
         (None, Some(key)) => format!("(business) {}", text::shown(key)),
         (None, None) => "(none)".to_owned(),
-    };
-    if terminal::columns(&std::io::stdout()).is_some() {
-        key = terminal::clip(&key, WIDTH);
-    }
+    });
     match letter.version {
         Some(version) => format!("{key} v{version}"),
         None => key,

@@ -4,17 +4,14 @@ use idem::effects::{Entry, Filter, Ledger};
 use idem::failures::{Contents, State};
 use serde::Serialize;
 
-use super::document::{Bytes, OfLetter};
+use super::document::OfLetter;
 use super::letters::Letters;
 use crate::commands::effects::OfEntry;
+use crate::commands::payload::{BYTES, Bytes, beginning};
 use crate::failure::{Code, Failure};
 use crate::report::Report;
 use crate::store::Store;
 use crate::{terminal, text};
-
-/// How many bytes of a payload or header the text shows, and how many lines of a payload.
-const BYTES: usize = 1000;
-const LINES: usize = 20;
 
 #[derive(Serialize)]
 struct Document<'c> {
@@ -66,7 +63,7 @@ pub(super) async fn run<DB: Store>(
         effects: effects.iter().map(OfEntry::from).collect(),
     };
     Report::new(
-        properties(letters, &contents, &effects) + &beginning(id, payload),
+        properties(letters, &contents, &effects) + &beginning(&format!("idem dead show {id}"), payload),
         &document,
     )
 }
@@ -97,7 +94,7 @@ fn properties<DB: Store>(letters: &Letters<'_, DB>, contents: &Contents, effects
     for (name, time) in [("first failed", letter.first_at), ("last failed", letter.last_at)] {
         line(
             name,
-            &format!("{} ({} ago)", text::time(&text::rfc3339(time)), letters.age(time)),
+            &format!("{} ({} ago)", text::time(&text::rfc3339(time)), letters.clock.age(time)),
         );
     }
     line("group", &letter.group);
@@ -119,18 +116,5 @@ fn properties<DB: Store>(letters: &Letters<'_, DB>, contents: &Contents, effects
         );
     }
     line("payload", &size(contents.received.payload()));
-    out
-}
-
-/// The payload's first lines, indented so that none can pass for a property.
-fn beginning(id: i64, payload: &[u8]) -> String {
-    let shown = terminal::shown_bytes(payload.get(..BYTES).unwrap_or(payload));
-    let mut out = String::new();
-    for line in shown.lines().take(LINES) {
-        writeln!(out, "  {line}").ok();
-    }
-    if payload.len() > BYTES || shown.lines().count() > LINES {
-        write!(out, "… `idem dead show {id} --payload` writes all of it").ok();
-    }
     out
 }

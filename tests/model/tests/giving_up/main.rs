@@ -1,9 +1,10 @@
-//! Every interleaving of the worlds with dead letters, crashes and effects.
+//! Every interleaving of the worlds with dead letters, crashes, effects and the outbox.
 #![allow(clippy::panic, reason = "a test that cannot go on fails")]
 
 mod crashes;
 mod effects;
 mod letters;
+mod outbox;
 
 use std::collections::{HashSet, VecDeque};
 use std::fmt::Debug;

@@ -1,0 +1,85 @@
+//! `idem outbox`
+
+mod change;
+mod events;
+mod list;
+mod show;
+mod status;
+
+use sqlx::Pool;
+
+use crate::args::{EventState, OutboxAction};
+use crate::commands::payload;
+use crate::database::Database;
+use crate::failure::Failure;
+use crate::report::Report;
+use crate::store::Store;
+
+use change::Change;
+use events::Events;
+
+/// Finds the mistakes in the arguments that need no database.
+pub(super) fn check(action: &OutboxAction, is_json: bool) -> Result<(), Failure> {
+    let (change, args) = match action {
+        OutboxAction::Show {
+            position,
+            sent,
+            payload: true,
+        } if is_json => return Err(payload::not_as_json(&show::command(*position, *sent))),
+        OutboxAction::Retry(args) => (Change::Retry, args),
+        OutboxAction::Drop(args) => (Change::Drop, &args.change),
+        OutboxAction::Resend(args) => (Change::Resend, &args.change),
+        OutboxAction::Status | OutboxAction::List { .. } | OutboxAction::Show { .. } => return Ok(()),
+    };
+    let verb = change.verb();
+    if args.filter.is_empty() && !args.all {
+        return Err(Failure::usage(format!("nothing says which events to {verb}"))
+            .remedy("name their positions, or add a filter such as --topic or --state, or `--all`"));
+    }
+    let (what, state) = match (change, args.filter.state) {
+        (Change::Drop, _)
+        | (_, None)
+        | (Change::Retry, Some(EventState::Refused | EventState::Dead))
+        | (Change::Resend, Some(EventState::Sent)) => return Ok(()),
+        (Change::Retry, _) => ("refused events and dead letters", "dead"),
+        (Change::Resend, _) => ("sent events", "sent"),
+    };
+    Err(Failure::usage(format!("{verb} only applies to {what}"))
+        .remedy(format!("write `--state {state}`, or leave the state out")))
+}
+
+pub(super) async fn run<DB: Store>(
+    pool: &Pool<DB>,
+    database: &Database,
+    action: OutboxAction,
+) -> Result<Report, Failure> {
+    let rights = match action {
+        OutboxAction::Status | OutboxAction::List { .. } | OutboxAction::Show { .. } => {
+            "SELECT on outbox, idem_outbox_blocks, idem_outbox_sent and idem_leases"
+        }
+        OutboxAction::Retry(_) => "SELECT on outbox, and SELECT and UPDATE on idem_outbox_blocks",
+        OutboxAction::Drop(_) => {
+            "SELECT and DELETE on outbox and idem_outbox_sent, and SELECT and UPDATE on idem_outbox_blocks"
+        }
+        OutboxAction::Resend(_) => "SELECT on idem_outbox_sent (MySQL: and idem_outbox_gates), and INSERT on outbox",
+    };
+    let events = Events::open(pool, database, rights).await?;
+    match action {
+        OutboxAction::Status => status::run(&events).await,
+        OutboxAction::List { limit, after, filter } => list::run(&events, &filter, after, limit).await,
+        OutboxAction::Show {
+            position,
+            sent,
+            payload,
+        } => {
+            let entry = show::find(&events, position, sent).await?;
+            if payload {
+                return Ok(Report::bytes(entry.event.payload()));
+            }
+            show::report(&events, &entry)
+        }
+        OutboxAction::Retry(args) => change::run(&events, Change::Retry, &args, true).await,
+        OutboxAction::Drop(args) => change::run(&events, Change::Drop, &args.change, args.yes).await,
+        OutboxAction::Resend(args) => change::run(&events, Change::Resend, &args.change, args.yes).await,
+    }
+}
