@@ -1,1 +1,39 @@
-//! P14.
+//! P14 on each database: what a delivery publishes, and the relay. The publishers of real brokers are tested beside the
+//! consumers; here a publisher answers as each test needs.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    reason = "a test that cannot go on fails"
+)]
+
+#[path = "outbox/broker.rs"]
+mod broker;
+#[path = "outbox/servers.rs"]
+mod servers;
+
+macro_rules! suite {
+    ($($name:ident $database:ident $wire:expr, [$($more:ident)*];)*) => {$(
+        #[path = "outbox"]
+        #[allow(clippy::duplicate_mod, reason = "the same tests on each database")]
+        mod $name {
+            type Db = sqlx::$database;
+            const WIRE: Option<idem_tests::Wire> = $wire;
+
+            mod events;
+            mod leases;
+            mod publishing;
+            mod refusals;
+            mod relaying;
+            mod world;
+            $(mod $more;)*
+        }
+    )*};
+}
+
+// SQLite has one writer at a time, and no round trips.
+suite! {
+    postgres Postgres Some(idem_tests::Wire::Postgres), [writers];
+    mysql MySql Some(idem_tests::Wire::MySql), [writers];
+    sqlite Sqlite None, [];
+}

@@ -23,4 +23,3 @@ pub use once::AsyncFunc;
 pub use outer::{Outer, begin_with};
 #[cfg(feature = "outbox")]
 pub use publish::OpenTransaction;
-pub use savepoint::Nest;

@@ -2,7 +2,6 @@ use std::ops::{Deref, DerefMut};
 
 use crate::database::dialect::Backend;
 use crate::database::rows::Place;
-use crate::delivery::savepoint::Nest;
 use crate::error::Error;
 #[cfg(feature = "outbox")]
 use crate::event::pending::Pending;
@@ -240,20 +239,6 @@ impl<DB: Backend> Claim<'_, DB> {
         let mut session = Session::on(&mut self.link, self.level);
         self.trace.within(session.roll_back()).await;
         self.trace.body_failed(is_transient);
-    }
-}
-
-#[diagnostic::do_not_recommend]
-impl<DB: Backend> Nest for Claim<'_, DB> {
-    type Database = DB;
-
-    fn connection(&mut self) -> &mut DB::Connection {
-        self
-    }
-
-    #[cfg(feature = "outbox")]
-    fn events(&mut self) -> Option<&mut Pending> {
-        Some(&mut self.events)
     }
 }
 

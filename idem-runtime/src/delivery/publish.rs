@@ -5,12 +5,15 @@ use sqlx::{AssertSqlSafe, Transaction};
 use crate::database::dialect::Backend;
 use crate::database::events;
 use crate::delivery::claim::Claim;
+use crate::delivery::once::AsyncFunc;
 use crate::delivery::outer::Outer;
+use crate::delivery::savepoint::{Nest, Savepoint};
 use crate::delivery::tx::Tx;
 use crate::error::Error;
 use crate::error::step::Step;
 use crate::event::draft::Event;
 use crate::event::id::EventId;
+use crate::event::pending::Pending;
 
 impl<DB: Backend> Tx<'_, DB> {
     /// Publishes an event if and only if the delivery commits.
@@ -23,6 +26,33 @@ impl<DB: Backend> Tx<'_, DB> {
     /// [`Error::InvalidEvent`]. Earlier events are not affected.
     pub fn publish(&mut self, event: Event) -> Result<EventId, Error> {
         Ok(self.events.push(self.consumer, self.received.as_ref(), event)?)
+    }
+
+    /// Like [`savepoint`](Self::savepoint), but the closure gets the `Tx`, and so can publish. If it fails, its events
+    /// are rolled back with its writes. If it has published and is dropped during its RELEASE, the delivery fails with
+    /// [`Error::TransactionLost`].
+    ///
+    /// # Errors
+    ///
+    /// As for [`savepoint`](crate::savepoint()).
+    pub async fn nested<F, T, E>(&mut self, body: F) -> Result<T, E>
+    where
+        F: for<'a, 't> AsyncFunc<&'a mut Tx<'t, DB>, Result<T, E>, Fut: Send>,
+        E: From<Error>,
+    {
+        let savepoint = Savepoint::<DB, Self>::set(self).await?;
+        let result = body(savepoint.nest).await;
+        savepoint.end(result).await
+    }
+}
+
+impl<DB: Backend> Nest<DB> for Tx<'_, DB> {
+    fn connection(&mut self) -> &mut DB::Connection {
+        self
+    }
+
+    fn events(&mut self) -> Option<&mut Pending> {
+        Some(&mut self.events)
     }
 }
 
@@ -65,7 +95,7 @@ pub async fn publish<DB: Backend>(
     let draft = event.0?;
     let id = draft.id.unwrap_or_else(EventId::fresh);
     let insert = events::insert(DB::KIND, "", &[draft.into_row(id)?]);
-    let written = DB::run(transaction.connection(), AssertSqlSafe(insert)).await;
+    let written = DB::run(OpenTransaction::connection(transaction), AssertSqlSafe(insert)).await;
     written.map(|()| id).map_err(Error::database(Step::Publish))
 }
 

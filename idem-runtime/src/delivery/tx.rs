@@ -5,7 +5,7 @@ use sqlx::Transaction;
 
 use crate::database::dialect::Backend;
 use crate::delivery::once::AsyncFunc;
-use crate::delivery::savepoint::{Nest, savepoint};
+use crate::delivery::savepoint::savepoint;
 use crate::error::Error;
 #[cfg(feature = "outbox")]
 use crate::event::pending::Pending;
@@ -76,8 +76,7 @@ impl<'t, DB: Backend> Tx<'t, DB> {
         self.received.as_ref()
     }
 
-    /// Runs the closure in a savepoint, on the bare connection: see [`savepoint`](crate::savepoint()), which can also
-    /// pass the `Tx` on.
+    /// Runs the closure in a savepoint: see [`savepoint`](crate::savepoint()).
     ///
     /// # Errors
     ///
@@ -88,20 +87,6 @@ impl<'t, DB: Backend> Tx<'t, DB> {
         E: From<Error>,
     {
         savepoint(self.transaction.connection(), body).await
-    }
-}
-
-#[diagnostic::do_not_recommend]
-impl<DB: Backend> Nest for Tx<'_, DB> {
-    type Database = DB;
-
-    fn connection(&mut self) -> &mut DB::Connection {
-        self
-    }
-
-    #[cfg(feature = "outbox")]
-    fn events(&mut self) -> Option<&mut Pending> {
-        Some(&mut self.events)
     }
 }
 

@@ -13,7 +13,7 @@ use crate::verdict::received::Received;
 /// What the statement needs for each event, beside its content.
 const OVERHEAD: usize = 128;
 
-pub struct Pending {
+pub(crate) struct Pending {
     origin: Origin,
     pub(crate) rows: Vec<EventRow>,
     /// For each row, the message and the name under which it is counted.

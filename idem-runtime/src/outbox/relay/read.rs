@@ -115,9 +115,8 @@ impl<'r, DB: Backend> Reader<'r, DB> {
     }
 
     async fn lagging(&mut self, lanes: &mut Lanes<'_>, limit: usize) -> Result<bool, Error> {
-        let is_hungry = |key: i64| lanes.length(key) <= FULL_LANE.min(limit) / 2 && !lanes.stopped.contains(&key);
         let mut keys: Vec<(i64, Lag)> = self.lagging.iter().map(|(key, lag)| (*key, *lag)).collect();
-        keys.retain(|(key, _)| is_hungry(*key));
+        keys.retain(|(key, _)| lanes.length(*key) <= FULL_LANE.min(limit) / 2 && !lanes.stopped.contains(key));
         let has_more = keys.len() > LAGGING_KEYS.min(limit);
         keys.sort_unstable_by_key(|(_, lag)| lag.cursor);
         keys.truncate(LAGGING_KEYS.min(limit));

@@ -1,0 +1,98 @@
+//! Transactions that overlap, and what publishing and reading cost.
+
+use idem::{Isolation, Worker};
+use idem_tests::{Proxy, Wire};
+use sqlx::AssertSqlSafe;
+
+use super::world::*;
+
+#[tokio::test]
+async fn p14_a_lower_position_that_commits_later_is_neither_skipped_nor_overtaken() {
+    let world = World::new().await;
+    let _relay = start(world.relay());
+    let mut late = world.pool.begin().await.unwrap();
+    idem::publish(&mut late, event("a1")).await.unwrap();
+    world.publish("b1 c1 d1").await;
+    until("the others deleted", async || world.broker.count() == 3 && world.rows("outbox").await == 0).await;
+    let_cursors_advance().await;
+    late.commit().await.unwrap();
+    world.publish("a2").await;
+    world.empties().await;
+    assert_eq!(world.broker.got("a"), ["a1", "a2"]);
+}
+
+#[tokio::test]
+async fn p14_events_take_their_positions_after_the_locks_of_the_body() {
+    let world = World::new().await;
+    world.run("CREATE TABLE stock (item int PRIMARY KEY, amount int); INSERT INTO stock VALUES (1, 0)").await;
+    let lock = "UPDATE stock SET amount = amount + 1";
+    let claimed = async |id| match idem::claim(&world.pool, "shipping", id).await.unwrap() {
+        idem::Claimed::Fresh(claim) => claim,
+        _ => panic!("a duplicate"),
+    };
+    let (mut first, mut second) = (claimed("m1").await, claimed("m2").await);
+    second.publish(event("a2")).unwrap();
+    sqlx::raw_sql(lock).execute(&mut *first).await.unwrap();
+    first.publish(event("a1")).unwrap();
+    first.commit().await.unwrap();
+    sqlx::raw_sql(lock).execute(&mut *second).await.unwrap();
+    second.commit().await.unwrap();
+    assert_eq!(world.flush().await, ["a1", "a2"]);
+}
+
+#[tokio::test]
+async fn publishing_costs_one_statement_for_all_events_and_nothing_without_any() {
+    let world = World::new().await;
+    let proxy = Proxy::start(WIRE.unwrap(), &world.fixture.url, Duration::ZERO).await;
+    let pool = world.fixture.options(1).connect(&proxy.url(&world.fixture.url)).await.unwrap();
+    let mut worker = Worker::new(&pool);
+    let mut cost = async |id, words| {
+        let _ = proxy.take();
+        ship(&mut worker, id, words, "").await.map(drop).unwrap();
+        let (trips, texts) = proxy.take();
+        let texts = texts.join(";");
+        (trips, texts.split(';').count(), texts.matches("outbox (").count())
+    };
+    cost("m0", "").await;
+    let (trips, statements, inserts) = cost("m1", "").await;
+    assert_eq!((trips, inserts), (2, 0));
+    let trips = trips + usize::from(matches!(WIRE, Some(Wire::MySql)));
+    assert_eq!(cost("m2", "a1").await, (trips, statements + 1, 1));
+    assert_eq!(cost("m3", "a1 b1 c1").await, (trips, statements + 1, 1));
+}
+
+/// The deleted rows stay for as long as the transaction is open, but no read starts before them.
+#[tokio::test]
+async fn p14_a_transaction_of_another_program_does_not_make_reads_dearer() {
+    const EVENTS: i64 = 3000;
+    let world = World::new().await;
+    let mut old = idem::delivery::begin_with(&world.pool, Isolation::RepeatableRead).await.unwrap();
+    let work = "SELECT count(*) FROM outbox; INSERT INTO processed_messages (consumer, message_id) VALUES ('other', '1')";
+    sqlx::raw_sql(work).execute(&mut *old).await.unwrap();
+    let proxy = Proxy::start(WIRE.unwrap(), &world.fixture.url, Duration::ZERO).await;
+    let pool = world.fixture.options(2).connect(&proxy.url(&world.fixture.url)).await.unwrap();
+    let _relay = start(Outbox::new(&pool).relay(world.broker.clone()));
+    world.publish_all((0..EVENTS).map(|key| event("a").key(key))).await;
+    world.empties().await;
+
+    let mut read = None;
+    let beyond = format!("o.position > {EVENTS} ");
+    until("a read beyond the deleted rows", async || {
+        read = proxy.take().1.into_iter().find(|text| text.contains(&beyond));
+        read.is_some()
+    })
+    .await;
+    if matches!(WIRE, Some(Wire::Postgres)) {
+        let pages = async |read: String| -> u64 {
+            let explain = read.replace("SELECT o.position", "EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) SELECT o.position");
+            let row = sqlx::raw_sql(AssertSqlSafe(explain)).fetch_one(&world.pool).await.unwrap();
+            let plan: serde_json::Value = serde_json::from_str(sqlx::Row::get_unchecked(&row, 0)).unwrap();
+            let pages = |kind: &str| plan[0]["Plan"][format!("Shared {kind} Blocks")].as_u64().unwrap();
+            pages("Hit") + pages("Read")
+        };
+        let read = read.unwrap();
+        let without_cursor = pages(read.replace(&beyond, "o.position > 0 ")).await;
+        let with_cursor = pages(read).await;
+        assert!(with_cursor < 10 && without_cursor > 80, "{with_cursor} against {without_cursor}");
+    }
+}
