@@ -1,4 +1,9 @@
 //! What the cases of effects share. The cases are beside this file, and `ui.rs` runs them.
+// Without an attribute of ours, rustdoc would allow `unused` in the cases of `pass`.
+#![doc(test(attr(warn(unused))))]
+
+#[cfg(doctest)]
+mod pass;
 
 use std::future::{Ready, ready};
 use std::io;

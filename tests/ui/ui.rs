@@ -1,6 +1,8 @@
 //! Compile-time messages are a feature: each file in `args`, `effects`, `signature` and `types` must be refused with
-//! exactly the text beside it, and each in `pass` must compile and run. To accept changed messages after reading
-//! them: `TRYBUILD=overwrite cargo test -p idem-ui-tests`.
+//! exactly the text beside it. To accept changed messages after reading them:
+//! `TRYBUILD=overwrite cargo test -p idem-ui-tests`.
+
+use std::{fs, io};
 
 #[test]
 fn messages() {
@@ -8,5 +10,13 @@ fn messages() {
     for group in ["args", "effects", "signature", "types"] {
         cases.compile_fail(format!("{group}/*.rs"));
     }
-    cases.pass("pass/*.rs");
+}
+
+#[test]
+fn every_case_that_must_compile_is_listed() -> io::Result<()> {
+    for entry in fs::read_dir("pass")? {
+        let quoted = format!("\"{}\"", entry?.file_name().display());
+        assert!(include_str!("pass.rs").contains(&quoted), "add {quoted} to pass.rs");
+    }
+    Ok(())
 }
