@@ -17,17 +17,17 @@ use std::process::{Command, Output, Stdio};
 use std::sync::LazyLock;
 
 use idem_tests::Fixture;
-use idem_tests::examples::{build, failed, succeeded, text};
+use idem_tests::examples::{build, build_without_features, failed, succeeded, text};
 use serde_json::{Value, json};
 use sqlx::{AssertSqlSafe, Column as _, Executor as _, Postgres, SqlSafeStr as _, Statement as _};
 use tempfile::TempDir;
 
 const SHIPPED: &str = include_str!("../examples/deliveries.jsonl");
 
-static QUICKSTART: LazyLock<PathBuf> = LazyLock::new(|| build(&["quickstart"]));
-static EXISTING_CODE: LazyLock<PathBuf> = LazyLock::new(|| build(&["existing_code", "--features", "existing_code"]));
+static QUICKSTART: LazyLock<PathBuf> = LazyLock::new(|| build_without_features("quickstart"));
+static EXISTING_CODE: LazyLock<PathBuf> = LazyLock::new(|| build("existing_code"));
 
-static BY_HAND: LazyLock<PathBuf> = LazyLock::new(|| build(&["by_hand", "--features", "by_hand"]));
+static BY_HAND: LazyLock<PathBuf> = LazyLock::new(|| build("by_hand"));
 
 /// Runs the quickstart in its own directory, which it must leave unchanged.
 fn quickstart(argument: Option<&str>, stdin: &str) -> Output {

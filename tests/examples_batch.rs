@@ -17,7 +17,7 @@ use idem_tests::examples::{build, failed, succeeded};
 use idem_tests::{Fixture, Proxy, Wire};
 use sqlx::Postgres;
 
-static BATCH: LazyLock<PathBuf> = LazyLock::new(|| build(&["batch", "--features", "batch"]));
+static BATCH: LazyLock<PathBuf> = LazyLock::new(|| build("batch"));
 
 fn command(database: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(&*BATCH);

@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use idem_tests::examples::{Process, build};
 use serde_json::{Value, json};
 
-static PAYMENT: LazyLock<PathBuf> = LazyLock::new(|| build(&["payment", "--features", "payment"]));
+static PAYMENT: LazyLock<PathBuf> = LazyLock::new(|| build("payment"));
 
 #[test]
 fn payment_charges_each_order_once() {

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use idem_tests::examples::{build, text};
 
-static PROVE: LazyLock<PathBuf> = LazyLock::new(|| build(&["prove", "--features", "prove"]));
+static PROVE: LazyLock<PathBuf> = LazyLock::new(|| build("prove"));
 
 #[test]
 fn prove_tells_right_from_wrong() {

@@ -264,7 +264,7 @@ impl Stage {
             name: format!("idem_rabbitmq_{}_{nanos}", std::process::id()),
             amqp: setting("IDEM_TEST_AMQP", "amqp://guest:guest@127.0.0.1:5672/%2f"),
             postgres: PgConnectOptions::from_str(&postgres).expect("IDEM_TEST_POSTGRES is no URL"),
-            example: build(&["rabbitmq", "--features", "rabbitmq"]),
+            example: build("rabbitmq"),
         };
         // Connect to both servers first, so a missing one leaves nothing behind.
         stage.broker().await.close(200, "reachable".into()).await.unwrap();

@@ -15,7 +15,7 @@ use idem_tests::Fixture;
 use idem_tests::examples::{build, failed, succeeded};
 use sqlx::{MySql, Postgres};
 
-static RETENTION: LazyLock<PathBuf> = LazyLock::new(|| build(&["retention", "--features", "retention"]));
+static RETENTION: LazyLock<PathBuf> = LazyLock::new(|| build("retention"));
 
 fn run(database: &str, arguments: &[&str]) -> Output {
     let mut command = Command::new(&*RETENTION);

@@ -30,7 +30,7 @@ const ALICE: &str = r#"{"account": "alice", "amount": 100}"#;
 /// Longer than the tests.
 const NEVER_MS: &str = "3600000";
 
-static WEBHOOK: LazyLock<PathBuf> = LazyLock::new(|| build(&["webhook", "--features", "webhook"]));
+static WEBHOOK: LazyLock<PathBuf> = LazyLock::new(|| build("webhook"));
 
 /// A service with its own database.
 struct Stage {

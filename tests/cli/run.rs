@@ -1,40 +1,19 @@
 //! Runs the program and checks its answer.
 
 use std::io::{Read, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use idem_tests::examples::{PATIENCE, text};
+use idem_tests::examples::{PATIENCE, cargo_build, text};
 use serde_json::Value;
 
 /// Built with the features of the test suites, so that nothing is built twice.
 static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
-    // A test is <target>/<profile>/deps/<name>.
-    let test = std::env::current_exe().unwrap();
-    let target = test.ancestors().nth(3).unwrap();
-    let mut cargo = Command::new(env!("CARGO"));
-    // Cargo sets these for a test. The build script of `ring` watches them, so it and sqlx would be built again.
-    for (name, _) in std::env::vars_os() {
-        let text = name.to_string_lossy();
-        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") || text == "OUT_DIR" {
-            cargo.env_remove(&name);
-        }
-    }
-    let output = cargo
-        .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap())
-        .args(["build", "--locked", "--workspace", "--all-features"])
-        // With these, the dependencies get the features that they have for the tests.
-        .args(["--lib", "--examples"])
-        .args(["--bin", "idem", "--target-dir"])
-        .arg(target)
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{}", text(&output.stderr));
-    target
-        .join("debug")
+    // With `--lib --examples`, the dependencies get the features that they have for the tests.
+    cargo_build(&["--workspace", "--all-features", "--lib", "--examples", "--bin", "idem"])
         .join(format!("idem{}", std::env::consts::EXE_SUFFIX))
 });
 

@@ -1,10 +1,9 @@
 //! The examples with `idem-consume`, run as a user would.
 
-use std::path::Path;
 use std::process::Command;
 
 use idem_consume_tests::Kind;
-use idem_tests::examples::{Process, text};
+use idem_tests::examples::{Process, build};
 use tokio::task::block_in_place;
 
 use crate::stage::World;
@@ -20,7 +19,7 @@ async fn on_kafka() {
 }
 
 async fn books_once(example: &str, kind: Kind, [broker, name]: [&str; 2]) {
-    let mut command = build(example);
+    let mut command = Command::new(build(example));
     let world = World::new(kind).await;
     command
         .env(broker, &world.setup.broker)
@@ -41,34 +40,4 @@ async fn books_once(example: &str, kind: Kind, [broker, name]: [&str; 2]) {
         .unwrap();
     assert_eq!(balance, 100);
     assert_eq!(world.letters().await[0].letter.error, "there is no account `nobody`");
-}
-
-/// With the suites' features: the example's own would compile librdkafka and sqlx again.
-fn build(example: &str) -> Command {
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
-    let mut cargo = Command::new(env!("CARGO"));
-    // ring's build script watches what cargo has set for this test, and would have everything above it rebuilt.
-    for (name, _) in std::env::vars() {
-        if ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"]
-            .iter()
-            .any(|start| name.starts_with(start))
-        {
-            cargo.env_remove(name);
-        }
-    }
-    let built = cargo
-        .args([
-            "build",
-            "--locked",
-            "--workspace",
-            "--all-features",
-            "--example",
-            example,
-            "--target-dir",
-        ])
-        .arg(target)
-        .output()
-        .unwrap();
-    assert!(built.status.success(), "{}", text(&built.stderr));
-    Command::new(target.join("debug/examples").join(example))
 }

@@ -1,5 +1,6 @@
-//! Runs examples as their readers do: built by the command in their documentation, started, watched and killed.
+//! Runs examples as their readers do: built, started, watched and killed.
 
+use std::env::consts::EXE_SUFFIX;
 use std::io::{BufRead as _, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -10,27 +11,43 @@ use std::time::{Duration, Instant};
 /// How long a test waits for something that must happen.
 pub const PATIENCE: Duration = Duration::from_mins(1);
 
-/// Builds an example from the root of the repository, given its name and any further arguments in its documentation.
+/// Builds an example with the features of the suites, so that nothing is compiled twice. `.ci/checks` proves that its
+/// own feature is enough.
 #[must_use]
-pub fn build(example: &[&str]) -> PathBuf {
+pub fn build(example: &str) -> PathBuf {
+    cargo_build(&["--workspace", "--all-features", "--example", example])
+        .join(format!("examples/{example}{EXE_SUFFIX}"))
+}
+
+/// Builds an example that needs no feature, as its readers do. This is where the library runs with SQLite alone.
+#[must_use]
+pub fn build_without_features(example: &str) -> PathBuf {
+    cargo_build(&["--example", example]).join(format!("examples/{example}{EXE_SUFFIX}"))
+}
+
+/// Runs `cargo build` in the root of the repository. Returns the directory of the programs.
+#[must_use]
+pub fn cargo_build(arguments: &[&str]) -> PathBuf {
     // A test is <target>/<profile>/deps/<name>.
     let test = std::env::current_exe().unwrap();
     let target = test.ancestors().nth(3).unwrap();
-    let output = Command::new(env!("CARGO"))
+    let mut cargo = Command::new(env!("CARGO"));
+    // Cargo sets these for a test. The build script of `ring` watches them, so it and sqlx would be built again.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") || text == "OUT_DIR" {
+            cargo.env_remove(&name);
+        }
+    }
+    let output = cargo
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap())
-        .args(["build", "--locked", "--example"])
-        .args(example)
-        .arg("--target-dir")
+        .args(["build", "--locked", "--target-dir"])
         .arg(target)
-        // `query!` must compile without these variables, and they must not interfere.
-        .env_remove("SQLX_OFFLINE")
-        .env("DATABASE_URL", "postgres://nobody@127.0.0.1:1/nowhere")
+        .args(arguments)
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", text(&output.stderr));
-    target
-        .join("debug/examples")
-        .join(format!("{}{}", example[0], std::env::consts::EXE_SUFFIX))
+    target.join("debug")
 }
 
 /// Output as text.
