@@ -5,6 +5,7 @@
 #   ./test.sh                                          all suites
 #   ./test.sh cargo test -p idem-tests --test mysql    one command, with the servers up
 #   ./test.sh --servers=newest [COMMAND...]            on the newest PostgreSQL and on MySQL, from conda-forge
+#   ./test.sh --servers=own [COMMAND...]               on throw-away databases, even if others answer
 #   ./test.sh --sqlx=oldest [COMMAND...]               with the oldest sqlx that Cargo.toml accepts
 #   ./test.sh --example=consume_kafka                  an example that has a feature of its name, on these servers
 #
@@ -26,11 +27,11 @@ tansu_hashes=(
 servers= sqlx= example=
 while [[ ${1-} == --* ]]; do
     case $1 in
-        --servers=newest) servers=newest ;;
+        --servers=newest | --servers=own) servers=${1#*=} ;;
         --sqlx=oldest) sqlx=oldest ;;
         --example=?*) example=${1#*=} ;;
         --) shift && break ;;
-        *) printf 'test.sh: %s: what is meant is --servers=newest, --sqlx=oldest or --example=NAME\n' "$1" >&2 && exit 2 ;;
+        *) printf 'test.sh: %s: what is meant is --servers=newest, --servers=own, --sqlx=oldest or --example=NAME\n' "$1" >&2 && exit 2 ;;
     esac
     shift
 done
@@ -235,7 +236,7 @@ start_postgres() {
 start_mariadb() {
     local port data log
     port=$(free_port)
-    say "MariaDB does not answer at IDEM_TEST_MYSQL: starting a throw-away server on port $port"
+    say "MariaDB: starting a throw-away server on port $port"
     directory mysql
     data=$scratch/mysql/data log=$scratch/mysql.log
     $(as mysql) mkdir "$data"
@@ -342,12 +343,18 @@ take_turn
 if [[ $servers == newest ]]; then
     start_postgres
     start_mysql
+elif [[ $servers == own ]]; then
+    start_postgres
+    start_mariadb
 else
     if ! postgres_answers; then
         say "PostgreSQL does not answer at IDEM_TEST_POSTGRES"
         start_postgres
     fi
-    mysql_answers || start_mariadb
+    if ! mysql_answers; then
+        say "MariaDB does not answer at IDEM_TEST_MYSQL"
+        start_mariadb
+    fi
 fi
 amqp_answers || start_amqp
 [[ ${IDEM_TEST_TANSU-} ]] || install_tansu
@@ -380,10 +387,23 @@ cargo fetch --locked
 cargo test "${all[@]}" --no-run
 say "unit tests"
 cargo test "${all[@]}" --lib --bins
+say "the promises on SQLite, PostgreSQL and MariaDB, the expansion, the examples, the repository"
+# Cargo cannot leave out a suite by name, so initials set `galera` and `ui` apart. No suite can fall between the patterns.
+cargo test "${all[@]}" --test '[!gu]*'
+
+# Galera's nodes mostly wait for each other, and the rest mostly compiles.
+scratch
+setsid setpriv --pdeathsig TERM cargo test "${all[@]}" --test 'g*' >"$scratch/galera.log" 2>&1 </dev/null &
+galera=$! status=0
+started+=("$galera")
+say "the compile-time messages"
+nice cargo test "${all[@]}" --test 'u*' || status=$?
 say "fingerprints with each feature of serde_json"
-tests/serde_json/run.sh
-say "the promises on SQLite, PostgreSQL and MariaDB, the expansion, the messages, the examples, the repository"
-cargo test "${all[@]}" --test '*'
+nice tests/serde_json/run.sh || status=$?
 say "the documentation's examples"
-cargo test "${all[@]}" --doc
+cargo test "${all[@]}" --doc || status=$?
+say "a cluster of Galera"
+wait "$galera" || status=$?
+cat "$scratch/galera.log"
+[[ $status == 0 ]] || fail "a suite failed; see above"
 say "all suites passed"
