@@ -388,7 +388,8 @@ cargo test "${all[@]}" --no-run
 say "unit tests"
 cargo test "${all[@]}" --lib --bins
 say "the promises on SQLite, PostgreSQL and MariaDB, the expansion, the examples, the repository"
-# Cargo cannot leave out a suite by name, so initials set `galera` and `ui` apart. No suite can fall between the patterns.
+# Cargo cannot leave out a suite by name, so `galera` and `ui` are set apart by their initials, with any other suite that
+# shares one. No suite can fall between the patterns.
 cargo test "${all[@]}" --test '[!gu]*'
 
 # Galera's nodes mostly wait for each other, and the rest mostly compiles.
@@ -402,7 +403,7 @@ say "fingerprints with each feature of serde_json"
 nice tests/serde_json/run.sh || status=$?
 say "the documentation's examples"
 cargo test "${all[@]}" --doc || status=$?
-say "a cluster of Galera"
+say "Galera"
 wait "$galera" || status=$?
 cat "$scratch/galera.log"
 [[ $status == 0 ]] || fail "a suite failed; see above"
