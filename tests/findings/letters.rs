@@ -165,10 +165,10 @@ pub(super) struct Guest {
 
 impl Guest {
     pub(super) async fn new(fixture: &Fixture<Db>, owner: &Pool<Db>, tables: &[SideTable]) -> Self {
-        let (schema, name) = (fixture.name(), fixture.name()[..24].to_owned());
+        let (home, name) = (fixture.name(), fixture.name()[..24].to_owned());
         let create = match Db::NAME {
             "MySQL" => format!("CREATE USER {name} IDENTIFIED BY 'secret'"),
-            _ => format!("CREATE USER {name} PASSWORD 'secret'; GRANT USAGE ON SCHEMA {schema} TO {name}"),
+            _ => format!("CREATE USER {name} PASSWORD 'secret'; GRANT USAGE ON SCHEMA {home} TO {name}"),
         };
         run(owner, &create).await;
         for table in tables.iter().map(|table| table.name).chain(["processed_messages"]) {

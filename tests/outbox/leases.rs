@@ -68,6 +68,26 @@ async fn p14_a_relay_that_has_lost_its_lease_makes_no_dead_letter() {
 }
 
 #[tokio::test]
+async fn p14_a_relay_that_has_lost_its_lease_does_not_read_on_from_its_cursor() {
+    let world = World::new().await;
+    world.publish("a1 a2").await;
+    let mut old = Frozen::while_sending(&world).await;
+    old.broker.answer_to("a1", Answer::Refuse);
+    old.thawed(world.reaches(State::Dead, 1)).await;
+    old.thawed(let_cursors_advance()).await;
+    // Its cursor is past `a2`, and it never hears that the new owner frees the key.
+    world.broker.answer_to("a2", Answer::Delay);
+    let _new = start(world.relay());
+    world.outbox.retry(&Filter::all()).await.unwrap();
+    until("a2 on its way", async || world.broker.tried("") == ["a1", "a2"]).await;
+    world.publish("a3").await;
+    old.thawed(let_cursors_advance()).await;
+    world.broker.confirm_all();
+    world.empties().await;
+    assert_eq!(world.broker.firsts(""), ["a1", "a2", "a3"]);
+}
+
+#[tokio::test]
 async fn p14_an_event_that_one_relay_gives_up_may_still_be_sent_by_another() {
     let world = World::new().await;
     world.publish("a1").await;
