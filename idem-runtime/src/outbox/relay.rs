@@ -140,7 +140,7 @@ impl<DB: Backend, P: Publisher> Relay<DB, P> {
         self
     }
 
-    /// How often it looks for events if nothing wakes it. Default: 250 milliseconds.
+    /// How often it looks for events if nothing wakes it, but at least once a second. Default: 250 milliseconds.
     pub fn every(mut self, interval: Duration) -> Self {
         self.settings.every = interval;
         self

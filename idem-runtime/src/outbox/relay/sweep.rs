@@ -24,7 +24,9 @@ const COPIES: usize = 2000;
 
 pub(super) struct Sweeper {
     /// `None` if it is due.
-    pub(super) next: Option<Instant>,
+    next: Option<Instant>,
+    /// How long the last one took. One slow sweep may just have waited for a connection.
+    took: Duration,
     next_pruning: Option<Instant>,
     /// The time up to which copies are removed.
     pruned: i64,
@@ -34,6 +36,7 @@ impl Sweeper {
     pub(super) fn new() -> Self {
         Self {
             next: None,
+            took: Duration::ZERO,
             next_pruning: None,
             pruned: 0,
         }
@@ -62,7 +65,8 @@ impl Sweeper {
         lanes.during(tidy(outbox, ranges)).await?;
         #[cfg(feature = "metrics")]
         trace::measured(lanes.during(outbox.status()).await?);
-        self.next = Some(Instant::now() + INTERVAL.max(started.elapsed() * SHARE));
+        let before = std::mem::replace(&mut self.took, started.elapsed());
+        self.next = Some(Instant::now() + INTERVAL.max(before.min(self.took) * SHARE));
         Ok(())
     }
 
