@@ -12,8 +12,12 @@ async fn p14_a_lower_position_that_commits_later_is_neither_skipped_nor_overtake
     let _relay = start(world.relay());
     let mut late = world.pool.begin().await.unwrap();
     idem::publish(&mut late, event("a1")).await.unwrap();
-    world.publish("b1 c1 d1").await;
-    until("the others deleted", async || world.broker.count() == 3 && world.rows("outbox").await == 0).await;
+    world.broker.answer(|_| Answer::Delay);
+    world.publish_all((0..3000).map(|key| event("b").key(key))).await;
+    // So that many are deleted at once, which must not wait for the open transaction.
+    let_cursors_advance().await;
+    world.broker.confirm_all();
+    until("the others deleted", async || world.broker.count() == 3000 && world.rows("outbox").await == 0).await;
     let_cursors_advance().await;
     late.commit().await.unwrap();
     world.publish("a2").await;

@@ -60,5 +60,6 @@ pub(crate) fn insert(sql: Kind, schema: &str, events: &[EventRow]) -> String {
 /// a relay sees who may still commit a low position. The gates take turns, so each is free now and then.
 pub(crate) fn through_gate(schema: &str, value: &str) -> String {
     let gate = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() / 250 % 2;
-    format!("(SELECT {value} FROM {schema}idem_outbox_gates WHERE gate = {gate} LOCK IN SHARE MODE)")
+    // Without the row there is no lock, but then no relay finds that gate free.
+    format!("COALESCE((SELECT {value} FROM {schema}idem_outbox_gates WHERE gate = {gate} LOCK IN SHARE MODE), {value})")
 }

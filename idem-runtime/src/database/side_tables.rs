@@ -152,6 +152,8 @@ pub(crate) const BLOCKS: SideTable = SideTable {
         ("key_hash", Type::Number, REQUIRED),
         // The same hash, if the later events of that key have to wait.
         ("holds", Type::Number, OPTIONAL),
+        // The position after which those events start.
+        ("follows", Type::Number, ZERO),
         ("attempts", Type::Number, ZERO),
         // Null for a dead letter.
         ("due_at", Type::Number, OPTIONAL),

@@ -19,7 +19,9 @@ impl<DB: Backend> Tx<'_, DB> {
     /// Publishes an event if and only if the delivery commits.
     ///
     /// It writes nothing yet. One statement inserts all events when the body has returned, and so after every lock that
-    /// the body takes: events of one key leave in the order in which their deliveries held those locks.
+    /// the body takes: events of one key leave in the order in which their deliveries held those locks. A
+    /// delivery that joins a transaction, such as another handler's, inserts its events when it ends itself: before
+    /// that transaction's later locks, and before that handler's events.
     ///
     /// # Errors
     ///

@@ -101,7 +101,8 @@ impl Event {
         self.with_header(TRACEPARENT.to_owned(), traceparent.into())
     }
 
-    /// Holds the event back until this time, by the database's clock. Meanwhile, later events of its key overtake it.
+    /// Holds the event back until this time, by the database's clock. It thereby leaves the order of its key:
+    /// it neither waits for other events, nor holds them up.
     pub fn not_before(self, time: SystemTime) -> Self {
         self.set(|draft| {
             draft.not_before = Some(time);

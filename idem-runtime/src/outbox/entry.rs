@@ -62,7 +62,7 @@ pub enum State {
     Waiting,
     /// It was published with [`not_before`](crate::Event::not_before).
     Later,
-    /// The broker has refused it, and it will be tried again.
+    /// The broker has refused it, or has been unavailable for a while. It will be tried again.
     Refused,
     /// It is a dead letter: it stays until it is retried or discarded.
     Dead,

@@ -128,7 +128,8 @@ impl<DB: Backend, P: Publisher> Relay<DB, P> {
 
     /// How many events, all of different keys, may wait for their confirms; at least one. Default: 256.
     ///
-    /// The relay reads ahead up to 4,096 events. If they are large, it adapts that number to about 64 MiB.
+    /// The relay reads ahead up to 4,096 events. If they are large, it lowers that number to about 64 MiB, but only after
+    /// it has read the first of them, which may be up to 1,024.
     pub fn concurrency(mut self, events: usize) -> Self {
         self.settings.concurrency = events.max(1);
         self

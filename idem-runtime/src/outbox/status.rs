@@ -17,7 +17,7 @@ pub(super) const RELAY_LEASE: &str = "outbox relay ";
 pub struct Status {
     /// How long the first event that is due has been so. Dead letters do not count, but what waits behind them does.
     pub oldest: Option<Duration>,
-    /// How many events were refused and will be tried again.
+    /// How many events have failed, and will be tried again.
     pub refused: u64,
     /// How many events are dead letters.
     pub dead: u64,

@@ -15,8 +15,9 @@ use crate::outbox::notify;
 use crate::outbox::status::Status;
 use crate::protocol::aside;
 
-/// How many events one statement changes.
-const PAGE: usize = 500;
+/// How many events one statement changes. From a thousand on, MariaDB joins the list with a scan of the table, and waits
+/// for the rows of open transactions: <https://mariadb.com/kb/en/conversion-of-big-in-predicates-into-subqueries/>
+pub(super) const PAGE: usize = 500;
 
 /// The events that wait for their broker, and what an operator does with them.
 ///
@@ -82,19 +83,31 @@ impl<DB: Backend> Outbox<DB> {
             return Ok(0);
         }
         let failed = filter.clone().and("b.error IS NOT NULL".to_owned());
-        self.change(&failed, make_due::<DB>).await
+        let now = DB::KIND.now();
+        self.change(&failed, |page| {
+            format!("UPDATE idem_outbox_blocks SET due_at = {now}, retried_at = {now}, attempts = 0 WHERE {page}")
+        })
+        .await
     }
 
     /// Deletes events, so that they are never sent and their keys go on, and returns how many. An event that a relay
     /// has already read may still be sent, unless it is a dead letter. With [`State::Sent`], deletes the copies.
     #[doc(alias = "drop")]
     pub async fn discard(&self, filter: &Filter) -> Result<u64, Error> {
+        let sql = DB::KIND;
+        if filter.state == Some(State::Sent) {
+            return self.change(filter, |page| delete(sql, "idem_outbox_sent", page)).await;
+        }
         // Only the relay that owns the key removes a block, since it has to go back for the events behind it.
-        self.change(filter, |page| match filter.state {
-            Some(State::Sent) => delete(DB::KIND, "idem_outbox_sent", page),
-            _ => format!("{}; {}", delete(DB::KIND, "outbox", page), make_due::<DB>(page)),
-        })
-        .await
+        let statements = |page: &str| {
+            let (delete, now) = (delete(sql, "outbox", page), sql.now());
+            format!("{delete}; UPDATE idem_outbox_blocks SET due_at = {now} WHERE {page}")
+        };
+        // Those events go first, or the relay would start to send them.
+        let behind = self
+            .change(&filter.clone().and("b.holds IS NULL".to_owned()), statements)
+            .await?;
+        Ok(behind + self.change(filter, statements).await?)
     }
 
     /// Puts [sent](State::Sent) events into the outbox again, under their ids and in the order in which they were sent,
@@ -154,11 +167,6 @@ impl<DB: Backend> Outbox<DB> {
         let rows = answer.rows.iter().map(|row| read(&**row));
         rows.collect::<sqlx::Result<_>>().map_err(Error::at_outbox)
     }
-}
-
-fn make_due<DB: Backend>(page: &str) -> String {
-    let now = DB::KIND.now();
-    format!("UPDATE idem_outbox_blocks SET due_at = {now}, retried_at = {now}, attempts = 0 WHERE {page}")
 }
 
 /// Deletes by position. MySQL would rather scan a small table, and wait for the rows of open transactions.

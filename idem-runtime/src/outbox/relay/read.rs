@@ -13,7 +13,7 @@ use crate::outbox::relay::horizon::{Horizon, by_index};
 use crate::outbox::relay::lanes::Lanes;
 use crate::outbox::relay::ranges::Ranges;
 use crate::outbox::relay::send::{Fate, Queued};
-use crate::outbox::relay::settings::Settings;
+use crate::outbox::relay::settings::{Settings, millis};
 use crate::outbox::table::Outbox;
 use crate::verdict::received::Moment;
 
@@ -38,7 +38,9 @@ pub(super) struct Reader<'r, DB: Backend> {
     pub(super) front: i64,
     pub(super) lagging: HashMap<i64, Lag>,
     window: usize,
+    /// When it last read all blocks that were due. `None` makes the next such read start from the beginning.
     pub(super) read_due: Option<Instant>,
+    has_more_due: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -59,7 +61,13 @@ impl<'r, DB: Backend> Reader<'r, DB> {
             // Until the size of events is known.
             window: 64,
             read_due: None,
+            has_more_due: false,
         }
+    }
+
+    /// Starts from the beginning, as after a change of ranges.
+    pub(super) fn rewind(&mut self) {
+        (self.front, self.read_due) = (0, None);
     }
 
     /// Fills the lanes. Returns whether there is more to read right away.
@@ -157,21 +165,30 @@ impl<'r, DB: Backend> Reader<'r, DB> {
     }
 
     async fn due(&mut self, ranges: &Ranges<'_, DB>, lanes: &mut Lanes<'_>, limit: usize) -> Result<bool, Error> {
-        if self.read_due.is_some_and(|at| at.elapsed() < DUE_INTERVAL) || self.lagging.len() > WINDOW / 2 {
+        let is_recent = self.read_due.is_some_and(|at| at.elapsed() < DUE_INTERVAL);
+        if is_recent && !self.has_more_due || self.lagging.len() > WINDOW / 2 {
             return Ok(false);
         }
-        let now = DB::KIND.now();
+        let (now, started) = (DB::KIND.now(), Instant::now());
+        // Earlier ones are deleted rows. Should a block have taken longer to commit, the sweep makes up for it.
+        let since = self
+            .read_due
+            .map_or(Duration::MAX, |at| at.elapsed() + Duration::from_secs(10));
         let select = format!(
-            "SELECT b.position, b.key_hash, {now}, o.not_before, b.attempts, b.holds, b.retried_at, {} \
+            "SELECT b.position, b.key_hash, {now}, o.not_before, b.attempts, b.holds, b.retried_at, b.follows, {} \
              FROM idem_outbox_blocks b LEFT JOIN outbox o ON o.position = b.position \
-             WHERE b.due_at <= (SELECT {now}) AND {} AND NOT ({}) ORDER BY b.due_at LIMIT {limit}",
+             WHERE b.due_at BETWEEN (SELECT {now} - {}) AND (SELECT {now}) AND {} AND NOT ({}) ORDER BY b.due_at LIMIT {limit}",
             Outgoing::COLUMNS,
+            millis(since),
             ranges.include("b"),
             one_of("b.position + 0", lanes.known_after(0, |known| known.is_blocked)),
         );
         let events = self.fetch(&select, lanes).await?;
         let is_full = events.len() == limit;
-        self.read_due = (!is_full).then(Instant::now);
+        self.has_more_due = is_full;
+        if !is_full {
+            self.read_due = Some(started);
+        }
         for (queued, fate) in events {
             lanes.push(queued, fate);
         }
@@ -190,7 +207,8 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         let mut events = lanes.during(self.outbox.select(&select, read)).await?;
         let mut bytes = 0;
         for (queued, _) in &mut events {
-            bytes += queued.event.payload().len();
+            let headers = queued.event.headers().map(|(_, value)| value.len());
+            bytes += queued.event.payload().len() + headers.sum::<usize>();
             if !queued.is_blocked {
                 queued.floor = self.horizon.position.min(queued.position - 1);
                 self.horizon.saw(queued.position);
@@ -213,7 +231,7 @@ fn unblocked(sql: Kind, index: &str) -> String {
         Kind::Postgres | Kind::Sqlite => String::new(),
     };
     format!(
-        "SELECT o.position, o.key_hash, {}, o.not_before, NULL, NULL, NULL, {} FROM outbox o {} \
+        "SELECT o.position, o.key_hash, {}, o.not_before, NULL, NULL, NULL, NULL, {} FROM outbox o {} \
          LEFT JOIN idem_outbox_blocks h {} ON h.holds = o.key_hash \
          LEFT JOIN idem_outbox_blocks b {} ON b.position = o.position WHERE h.holds IS NULL AND b.position IS NULL",
         sql.now(),
@@ -227,7 +245,7 @@ fn unblocked(sql: Kind, index: &str) -> String {
 /// An event, and its fate if it is not to be sent.
 fn read(row: &dyn Row) -> sqlx::Result<(Queued, Option<Fate>)> {
     let (now, not_before, retried_at) = (row.number(2)?, row.number(3)?, row.optional_number(6)?);
-    let event = Outgoing::read(row, 7)?;
+    let event = Outgoing::read(row, 8)?;
     let fate = match retried_at {
         Some(_) if event.id().is_empty() => Some(Fate::Gone),
         None if not_before > now => Some(Fate::Later(not_before)),
@@ -240,7 +258,7 @@ fn read(row: &dyn Row) -> sqlx::Result<(Queued, Option<Fate>)> {
         holds: retried_at.is_none() || row.optional_number(5)?.is_some(),
         attempts: row.count(4)?,
         retried_at: retried_at.unwrap_or(0),
-        floor: 0,
+        floor: row.number(7)?,
         due_since: event.published_at.max(not_before),
         read: (now, Moment::now()),
         event,

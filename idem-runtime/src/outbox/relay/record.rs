@@ -16,7 +16,7 @@ use crate::outbox::relay::ranges::{Ranges, range_of};
 use crate::outbox::relay::read::{Lag, Reader};
 use crate::outbox::relay::send::{Fate, Queued};
 use crate::outbox::relay::settings::{Settings, millis};
-use crate::outbox::table::{Outbox, delete};
+use crate::outbox::table::{Outbox, PAGE, delete};
 
 type Ended = (Queued, Fate);
 
@@ -32,7 +32,8 @@ pub(super) async fn record<DB: Backend>(
     let count = lanes.ended.len();
     let confirmed = lanes.ended.iter().filter(|(_, fate)| matches!(fate, Fate::Confirmed));
     let confirmed: Vec<&Queued> = confirmed.map(|(queued, _)| queued).collect();
-    let (sent, removal) = (confirmed.len() as u64, remove(DB::KIND, settings, &confirmed));
+    let removals = confirmed.chunks(PAGE).map(|page| remove(DB::KIND, settings, page));
+    let (sent, removal) = (confirmed.len() as u64, removals.collect::<Vec<_>>().join("; "));
     let mut changes: BTreeMap<i64, Vec<&Ended>> = BTreeMap::new();
     for ended @ (queued, fate) in &lanes.ended {
         if queued.is_blocked || !matches!(fate, Fate::Confirmed) {
@@ -48,7 +49,9 @@ pub(super) async fn record<DB: Backend>(
 
     // The event goes before its block, or it would be read again.
     if sent > 0 {
-        lanes.during(outbox.select(&removal, |_| Ok(()))).await?;
+        lanes
+            .during(outbox.select(&by_index(DB::KIND, &removal), |_| Ok(())))
+            .await?;
     }
     for (key_hash, statements) in changes {
         let is_ours = lanes.during(outbox.select(&statements, |row| row.number(0))).await?;
@@ -80,30 +83,27 @@ fn remove(sql: Kind, settings: &Settings, confirmed: &[&Queued]) -> String {
     let positions = one_of("position", confirmed.iter().map(|queued| queued.position));
     let ids = confirmed.iter().map(|queued| sql.text(queued.event.id()));
     let events = format!("{positions} AND {}", one_of("id", ids));
-    let mut statements = delete(sql, "outbox", &events);
-    if settings.keep_sent.is_some() {
-        statements = format!(
-            "INSERT INTO idem_outbox_sent ({CONTENT}, sent_at) SELECT {CONTENT}, {} FROM outbox WHERE {events} \
-             ORDER BY position; {statements}",
-            sql.now()
-        );
+    let delete = delete(sql, "outbox", &events);
+    if settings.keep_sent.is_none() {
+        return delete;
     }
-    by_index(sql, &statements)
+    format!(
+        "INSERT INTO idem_outbox_sent ({CONTENT}, sent_at) SELECT {CONTENT}, {} FROM outbox WHERE {events} \
+         ORDER BY position; {delete}",
+        sql.now()
+    )
 }
 
 /// Statements for the events of one lease, whose last row says whether that is still held. The first locks the lease, so
 /// nobody takes it over and reads before these changes are committed.
 fn change_blocks(sql: Kind, settings: &Settings, ours: &str, ended: &[&Ended]) -> String {
     let lease = format!("FROM idem_leases WHERE {ours}");
-    let positions = one_of("position", ended.iter().map(|(queued, _)| queued.position));
-    let mut statements = vec![
-        format!("SELECT 0 {lease} {}", sql.for_update()),
-        delete(
-            sql,
-            "idem_outbox_blocks",
-            &format!("{positions} AND EXISTS (SELECT 1 {lease})"),
-        ),
-    ];
+    let mut statements = vec![format!("SELECT 0 {lease} {}", sql.for_update())];
+    for page in ended.chunks(PAGE) {
+        let positions = one_of("position", page.iter().map(|(queued, _)| queued.position));
+        let blocks = format!("{positions} AND EXISTS (SELECT 1 {lease})");
+        statements.push(delete(sql, "idem_outbox_blocks", &blocks));
+    }
     for (queued, fate) in ended {
         let (due_at, error) = match fate {
             Fate::Confirmed | Fate::Gone => continue,
@@ -114,11 +114,12 @@ fn change_blocks(sql: Kind, settings: &Settings, ours: &str, ended: &[&Ended]) -
             }
         };
         statements.push(format!(
-            "INSERT INTO idem_outbox_blocks (position, key_hash, holds, attempts, due_at, retried_at, error) \
-             SELECT {}, {}, {}, {}, {}, {}, {} {lease}",
+            "INSERT INTO idem_outbox_blocks (position, key_hash, holds, follows, attempts, due_at, retried_at, error) \
+             SELECT {}, {}, {}, {}, {}, {}, {}, {} {lease}",
             queued.position,
             queued.key_hash,
             or_null(holds(settings, queued, fate).then_some(queued.key_hash)),
+            queued.floor,
             queued.attempts,
             or_null(due_at),
             queued.retried_at,

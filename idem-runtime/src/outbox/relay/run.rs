@@ -107,15 +107,18 @@ impl<'r, DB: Backend> Run<'r, DB> {
             return Ok(true);
         }
         if std::mem::take(&mut self.ranges.has_gained) {
-            self.reader.front = 0;
+            self.reader.rewind();
         }
         let (outbox, lanes) = (self.outbox, &mut self.lanes);
-        self.sweeper
-            .sweep(outbox, &self.ranges, &mut self.reader, lanes)
-            .await?;
+        let swept = self.sweeper.sweep(outbox, &self.ranges, &mut self.reader, lanes).await;
         // One relay is enough for this.
-        if let (Some(keep), Some(_)) = (self.settings.keep_sent, self.ranges.lease_of(0)) {
-            lanes.during(self.sweeper.prune(outbox, keep)).await?;
+        let pruned = match (self.settings.keep_sent, self.ranges.lease_of(0)) {
+            (Some(keep), Some(_)) => lanes.during(self.sweeper.prune(outbox, keep)).await,
+            _ => Ok(()),
+        };
+        // Events go out even if these keep failing.
+        for error in [swept, pruned].into_iter().filter_map(Result::err) {
+            self.settings.report(&error);
         }
         self.reader.read(&self.ranges, lanes).await
     }
@@ -133,7 +136,7 @@ impl<'r, DB: Backend> Run<'r, DB> {
 
     /// Empties the lanes. Whatever was in them is read again, by this relay or by another.
     async fn drain(&mut self) -> Result<(), Error> {
-        self.reader.front = 0;
+        self.reader.rewind();
         self.reader.lagging.clear();
         self.lanes.drain(sleep(PATIENCE.min(self.settings.lease / 3))).await;
         self.record().await?;

@@ -1,6 +1,6 @@
 //! One event's way to the broker.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use sqlx_core::rt::{sleep, timeout};
 
@@ -11,6 +11,10 @@ use crate::outbox::relay::settings::Settings;
 use crate::outbox::trace;
 use crate::verdict::group;
 use crate::verdict::received::Moment;
+
+/// For this long, an event keeps its place while the broker is unavailable. It then makes room, since the broker may be
+/// there for other keys.
+const PATIENCE: Duration = Duration::from_secs(5);
 
 /// An event that was read.
 pub(super) struct Queued {
@@ -52,9 +56,9 @@ pub(super) enum Fate {
     },
 }
 
-/// Sends the event until the broker has answered, or the event is too old.
+/// Sends the event, and again for a while if the broker is unavailable.
 pub(super) async fn send(publisher: &impl Publisher, settings: &Settings, mut queued: Queued) -> (Queued, Fate) {
-    let mut pause = Duration::from_millis(50);
+    let (started, mut pause) = (Instant::now(), Duration::from_millis(50));
     let (error, pause) = loop {
         if let Some(error) = unfit(&queued.event, queued.age(), settings.max_age) {
             break (error, None);
@@ -74,10 +78,15 @@ pub(super) async fn send(publisher: &impl Publisher, settings: &Settings, mut qu
             Err(error @ PublishError::Unavailable(_)) => {
                 trace::unavailable();
                 settings.report_outage(&error);
+                if started.elapsed() >= PATIENCE {
+                    let pause = Some((queued.age() / 4).min(Duration::from_secs(30)));
+                    let error = group::stored(&group::describe(&error));
+                    return (queued, Fate::Failed { error, pause });
+                }
             }
         }
         sleep(pause).await;
-        pause = (pause * 2).min(Duration::from_secs(5));
+        pause = (pause * 2).min(Duration::from_secs(1));
     };
     trace::refused(&queued.event, queued.attempts, pause.is_none(), &error);
     (queued, Fate::Failed { error, pause })

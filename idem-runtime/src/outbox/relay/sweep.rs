@@ -42,8 +42,7 @@ impl Sweeper {
         }
     }
 
-    /// Looks for events behind the cursors. There are none, unless a server has lost commits and hands out their
-    /// positions again, or someone has changed the tables by hand. They may have been overtaken, but they are not lost.
+    /// Sweeps if it is time to.
     pub(super) async fn sweep<DB: Backend>(
         &mut self,
         outbox: &Outbox<DB>,
@@ -55,19 +54,10 @@ impl Sweeper {
         if self.next.is_some_and(|next| started < next) {
             return Ok(());
         }
-        // A sweep that keeps failing must not keep the relay from reading.
-        self.next = Some(started + INTERVAL);
-        let select = by_index(DB::KIND, &reader.in_turn(ranges, lanes, (0, reader.front), 1));
-        if !lanes.during(outbox.select(&select, |_| Ok(()))).await?.is_empty() {
-            trace::found_by_sweep();
-            (reader.front, reader.horizon) = (0, Horizon::default());
-        }
-        lanes.during(tidy(outbox, ranges)).await?;
-        #[cfg(feature = "metrics")]
-        trace::measured(lanes.during(outbox.status()).await?);
+        let swept = sweep(outbox, ranges, reader, lanes).await;
         let before = std::mem::replace(&mut self.took, started.elapsed());
         self.next = Some(Instant::now() + INTERVAL.max(before.min(self.took) * SHARE));
-        Ok(())
+        swept
     }
 
     /// Removes some copies of events that were sent more than `keep` ago.
@@ -75,7 +65,16 @@ impl Sweeper {
         if self.next_pruning.is_some_and(|next| Instant::now() < next) {
             return Ok(());
         }
-        self.next_pruning = Some(Instant::now() + Duration::from_secs(1));
+        let pruned = self.remove_copies(outbox, keep).await;
+        self.next_pruning = match pruned {
+            Ok(COPIES) => None,
+            Ok(_) => Some(Instant::now() + Duration::from_secs(1)),
+            Err(_) => Some(Instant::now() + Duration::from_mins(1)),
+        };
+        pruned.map(drop)
+    }
+
+    async fn remove_copies<DB: Backend>(&mut self, outbox: &Outbox<DB>, keep: Duration) -> Result<usize, Error> {
         let (from, now, keep) = (self.pruned, DB::KIND.now(), millis(keep));
         let select = format!(
             "SELECT sent_at FROM idem_outbox_sent WHERE sent_at >= {from} AND sent_at < (SELECT {now} - {keep}) \
@@ -87,11 +86,28 @@ impl Sweeper {
             outbox.select(&by_index(DB::KIND, &delete), |_| Ok(())).await?;
             self.pruned = last;
         }
-        if times.len() == COPIES {
-            self.next_pruning = None;
-        }
-        Ok(())
+        Ok(times.len())
     }
+}
+
+/// Looks for events behind the cursors. There are none, unless a server has lost commits and hands out their
+/// positions again, or someone has changed the tables by hand. They may have been overtaken, but they are not lost.
+async fn sweep<DB: Backend>(
+    outbox: &Outbox<DB>,
+    ranges: &Ranges<'_, DB>,
+    reader: &mut Reader<'_, DB>,
+    lanes: &mut Lanes<'_>,
+) -> Result<(), Error> {
+    reader.read_due = None;
+    let select = by_index(DB::KIND, &reader.in_turn(ranges, lanes, (0, reader.front), 1));
+    if !lanes.during(outbox.select(&select, |_| Ok(()))).await?.is_empty() {
+        trace::found_by_sweep();
+        (reader.front, reader.horizon) = (0, Horizon::default());
+    }
+    lanes.during(tidy(outbox, ranges)).await?;
+    #[cfg(feature = "metrics")]
+    trace::measured(lanes.during(outbox.status()).await?);
+    Ok(())
 }
 
 /// Frees the keys of dead letters that are gone, because another relay has sent them after all. Forgets relays that are
