@@ -103,9 +103,13 @@ async fn p14_an_event_that_receivers_may_have_forgotten_is_a_dead_letter() {
     let letters = world.outbox.list(&Filter::all().state(State::Dead), 9).await.unwrap();
     assert!(letters[0].error.as_ref().unwrap().contains("more than 3d"), "{letters:?}");
 
-    let id = letters[0].event.id().parse().unwrap();
+    // The next one is just as old.
+    assert_eq!(world.outbox.discard(&Filter::all().positions([1])).await.unwrap(), 1);
+    assert_eq!(world.flush().await, NONE);
+
+    let id = world.outbox.list(&Filter::all(), 1).await.unwrap()[0].event.id().parse().unwrap();
     assert_eq!(world.outbox.retry(&Filter::all().ids([id])).await.unwrap(), 1);
-    assert_eq!(world.flush().await, ["a1", "a2", "a3"]);
+    assert_eq!(world.flush().await, ["a2", "a3"]);
 }
 
 #[tokio::test]
@@ -115,4 +119,16 @@ async fn a_row_with_damaged_headers_is_a_dead_letter() {
     world.run("UPDATE outbox SET headers = '[' WHERE position = 1").await;
     assert_eq!(world.flush().await, ["b1"]);
     assert_eq!(world.count(State::Dead).await, 1);
+}
+
+#[tokio::test]
+async fn a_halted_key_that_is_discarded_whole_sends_nothing() {
+    let world = World::new().await;
+    world.publish(&numbered("a", 4000).join(" ")).await;
+    world.broker.answer_to("a0", Answer::Refuse);
+    let _relay = start(world.relay().attempts(1));
+    world.reaches(State::Dead, 1).await;
+    assert_eq!(world.outbox.discard(&Filter::all().key("a")).await.unwrap(), 4000);
+    world.empties().await;
+    assert_eq!(world.broker.got(""), NONE);
 }

@@ -30,7 +30,7 @@ async fn p14_an_outage_of_the_broker_or_a_lost_confirm_counts_no_attempt() {
     let _relay = start(world.relay().attempts(1).timeout(Duration::from_millis(100)));
     let has_retried = async || world.broker.tried("a1").len() > 2 && world.broker.tried("b1").len() > 2;
     until("three tries", has_retried).await;
-    assert_eq!((world.count(State::Waiting).await, world.broker.tried("a2")), (3, vec![]));
+    assert_eq!((world.count(State::Dead).await, world.broker.tried("a2")), (0, vec![]));
     world.broker.confirm_all();
     world.empties().await;
     assert_eq!(world.broker.firsts("a"), ["a1", "a2"]);
@@ -140,4 +140,25 @@ async fn a_relay_ends_with_its_pool() {
     let relay = world.relay();
     let (result, ()) = tokio::join!(relay.run(std::future::pending()), world.pool.close());
     assert!(matches!(result, Err(Error::Database { .. })));
+}
+
+#[tokio::test]
+async fn p14_keys_for_which_the_broker_is_unavailable_make_room_for_others() {
+    let world = World::new().await;
+    world.publish("a1 a2 b1").await;
+    world.broker.answer_to("a1", Answer::Unavailable);
+    let _relay = start(world.relay().attempts(1).concurrency(1));
+    world.broker.receives("b1").await;
+    world.broker.confirm_all();
+    world.empties().await;
+    assert_eq!(world.broker.got(""), ["b1", "a1", "a2"]);
+}
+
+#[tokio::test]
+async fn events_go_out_although_tidying_up_fails() {
+    let world = World::new().await;
+    world.run("DROP TABLE idem_outbox_sent").await;
+    world.publish("a1").await;
+    let _relay = start(world.relay().keep_sent(Duration::ZERO));
+    world.broker.receives("a1").await;
 }
