@@ -1,37 +1,59 @@
-//! The loop beside one that is written by hand. Both run at the same time, so other load slows them alike. With
-//! `IDEM_MESSAGES` and `--nocapture`, this is the benchmark; its figures decide nothing.
+//! The loop against one that is written by hand, in pairs whose order alternates. With `IDEM_MESSAGES`, `IDEM_PAIRS`
+//! and `--nocapture`, this is the benchmark; its figures decide nothing.
 
-use idem_consume_tests::Act;
+use idem_consume_tests::{Act, Kind};
 
-use crate::stage::{Worker, World, ids, many, setting};
+use crate::stage::{Broker, Worker, World, ids, many, setting};
 
-pub(crate) async fn the_loop_does_what_a_loop_by_hand_does(mut ours: World) {
-    let mut theirs = World::new(ours.setup.kind).await;
+pub(crate) async fn the_loop_does_what_a_loop_by_hand_does(world: World) {
+    let (kind, mut unused) = (world.setup.kind, Some(world));
+    let (mut rates, mut costs) = (Vec::new(), Vec::new());
+    for pair in 0..setting("IDEM_PAIRS", 1) {
+        let mut runs = [(0.0, 0.0); 2];
+        for is_by_hand in [pair % 2 == 1, pair % 2 == 0] {
+            let world = match unused.take() {
+                Some(world) => world,
+                None => World::new(kind).await,
+            };
+            runs[usize::from(is_by_hand)] = measure(world, is_by_hand).await;
+        }
+        let [(rate, cost), (hand_rate, hand_cost)] = runs;
+        println!("{kind:?}: {rate:.0}/s and {cost:.0} µs each; by hand {hand_rate:.0}/s and {hand_cost:.0} µs");
+        rates.push(rate / hand_rate);
+        costs.push(cost / hand_cost);
+    }
+    summarize(kind, "rate", rates);
+    summarize(kind, "processor time", costs);
+}
+
+/// Works off a backlog. Returns the messages per second, and the process's microseconds of processor time for each.
+async fn measure(mut world: World, is_by_hand: bool) -> (f64, f64) {
     let count = u32::try_from(setting("IDEM_MESSAGES", 100)).unwrap();
     let messages = many("m", count as usize, Act::Pay);
-    for world in [&mut ours, &mut theirs] {
-        world.setup.database.clone_from(&world.database.url);
-        world.setup.window = 256;
-        world.declare().await;
-        world.publish(&messages).await;
+    world.setup.database.clone_from(&world.database.url);
+    (world.setup.window, world.setup.is_by_hand) = (256, is_by_hand);
+    if let Broker::Kafka(kafka) = &mut world.broker {
+        // With a batch for each record, Tansu would set the pace.
+        kafka.config.set("batch.num.messages", "500");
     }
-    theirs.setup.is_by_hand = true;
-    let workers = [&ours, &theirs].map(|world| Worker::start(&world.setup));
-    let mut rates = Vec::new();
-    for (world, worker) in [&ours, &theirs].into_iter().zip(&workers) {
-        world.until_counts(messages.len(), 0).await;
-        assert!(world.effects().await == ids(&messages));
-        worker.until_said("done ", messages.len()).await;
-        // The middle, during which the other one runs too.
-        let (starts, tenth) = (worker.starts(), messages.len() / 10);
-        let millis = u32::try_from(starts[9 * tenth].millis - starts[tenth].millis).unwrap();
-        rates.push(f64::from(count) * 800.0 / f64::from(millis));
-    }
+    world.declare().await;
+    world.publish(&messages).await;
+    let worker = Worker::start(&world.setup);
+    world.until_counts(messages.len(), 0).await;
+    let cost = worker.processor_time().as_secs_f64() * 1e6 / f64::from(count);
+    assert!(world.effects().await == ids(&messages));
+    worker.until_said("done ", messages.len()).await;
+    let starts = worker.starts();
+    let millis = u32::try_from(starts[messages.len() - 1].millis - starts[0].millis).unwrap();
+    (f64::from(count) * 1e3 / f64::from(millis), cost)
+}
+
+fn summarize(kind: Kind, what: &str, mut ratios: Vec<f64>) {
+    ratios.sort_by(f64::total_cmp);
+    let last = ratios.len() - 1;
+    let median = f64::midpoint(ratios[last / 2], ratios[last.div_ceil(2)]);
     println!(
-        "{:?}: {:.0}/s, by hand {:.0}/s: {:.3}",
-        ours.setup.kind,
-        rates[0],
-        rates[1],
-        rates[0] / rates[1]
+        "{kind:?}: {what} {median:.3} of that by hand ({:.3} to {:.3})",
+        ratios[0], ratios[last]
     );
 }

@@ -5,6 +5,7 @@ mod line;
 mod rabbitmq;
 mod worker;
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use idem::DeadLetters;
@@ -27,6 +28,7 @@ pub(crate) struct World {
     /// Their way to the broker.
     pub(crate) to_broker: Line,
     pub(crate) database: Fixture<Postgres>,
+    is_declared: AtomicBool,
 }
 
 pub(crate) enum Broker {
@@ -135,7 +137,7 @@ impl World {
             is_ordered: false,
             copies_letters: false,
             declares: true,
-            is_by_hand: false,
+            is_by_hand: setting("IDEM_BY_HAND", 0) == 1,
             batch: None,
             session: Duration::from_secs(3),
             grace: Duration::from_mins(2),
@@ -147,21 +149,29 @@ impl World {
             to_database,
             to_broker,
             database,
+            is_declared: AtomicBool::new(false),
         }
     }
 
     /// Starts a consumer, and waits until it has declared its queue or topic.
     pub(crate) async fn worker(&self) -> Worker {
-        let worker = Worker::start(&self.setup);
-        worker.until_health("is_connected: true").await;
-        worker
+        if self.setup.is_by_hand && !self.is_declared.load(Relaxed) {
+            self.declare().await;
+        }
+        Worker::connected(&self.setup).await
     }
 
     /// Creates the queue or topic, and joins no group.
     pub(crate) async fn declare(&self) {
-        match &self.broker {
-            Broker::Rabbit(_) => self.worker().await.stop().await,
-            Broker::Kafka(kafka) => kafka.declare(&self.setup.name, &[]).await,
+        self.is_declared.store(true, Relaxed);
+        let mut setup = self.setup.clone();
+        setup.is_by_hand = false;
+        let Broker::Kafka(kafka) = &self.broker else {
+            return Worker::connected(&setup).await.stop().await;
+        };
+        kafka.declare(&setup.name, &[]).await;
+        if setup.copies_letters {
+            kafka.declare(&format!("{}.dead", setup.name), &[]).await;
         }
     }
 

@@ -1,99 +1,151 @@
-//! The least that a loop can do and lose nothing, to measure `idem-consume` against. It knows no reconnects, rebalances
-//! or crashes, so any loop that passes the contract has more to do.
+//! The loop that a careful team would write for this one program, to measure `idem-consume` against. It shares no code
+//! with it, and passes the same contract: run that with `IDEM_BY_HAND=1`.
+//!
+//! To add a broker, implement [`Connection`] and [`Ticket`], and name it in [`run`]. The stage declares the topology.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod delivery;
+mod kafka;
+mod rabbitmq;
 
-use anyhow::Context as _;
-use futures_util::StreamExt as _;
-use idem::{DeadLetters, Received, Verdict};
-use idem_consume_tests::{Kind, Setup, bill};
-use lapin::options::{BasicAckOptions, BasicConsumeOptions, BasicQosOptions};
-use lapin::types::FieldTable;
-use lapin::{Connection, ConnectionProperties};
-use rdkafka::consumer::{Consumer as _, StreamConsumer};
-use rdkafka::message::Headers as _;
-use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
+use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use idem_consume_tests::{Kind, Setup};
 use sqlx::PgPool;
-use tokio::sync::Semaphore;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
-use crate::announce;
+use crate::{obey, report};
+use delivery::Handler;
 
-pub(crate) async fn run(setup: &Setup, pool: &PgPool) -> anyhow::Result<()> {
+pub(crate) async fn run(setup: &Setup, pool: &PgPool) {
     match setup.kind {
-        Kind::Rabbit => rabbitmq(setup, pool).await,
-        Kind::Kafka => kafka(setup, pool).await,
+        Kind::Rabbit => consume::<rabbitmq::Rabbit>(setup, pool).await,
+        Kind::Kafka => consume::<kafka::Kafka>(setup, pool).await,
     }
 }
 
-async fn rabbitmq(setup: &Setup, pool: &PgPool) -> anyhow::Result<()> {
-    let connection = Connection::connect(&setup.broker, ConnectionProperties::default()).await?;
-    let channel = connection.create_channel().await?;
-    channel.basic_qos(setup.window, BasicQosOptions::default()).await?;
-    let (queue, options) = (setup.name.as_str().into(), BasicConsumeOptions::default());
-    let mut deliveries = channel
-        .basic_consume(queue, "".into(), options, FieldTable::default())
-        .await?;
-    let places = std::sync::Arc::new(Semaphore::new(setup.limit));
-    while let Some(delivery) = deliveries.next().await {
-        let (delivery, pool, place) = (delivery?, pool.clone(), places.clone().acquire_owned().await?);
-        tokio::spawn(async move {
-            let id = delivery.properties.message_id().as_ref().context("an id")?;
-            settle(&pool, id.as_str(), &delivery.data, delivery.redelivered).await?;
-            drop(place);
-            anyhow::Ok(delivery.ack(BasicAckOptions::default()).await?)
-        });
-    }
-    Ok(())
+/// It bounds its unsettled messages by `setup.window`, and keeps them alive.
+trait Connection: Sized + Send + 'static {
+    type Ticket: Ticket;
+
+    /// `released` is cancelled when the connection is about to close.
+    async fn open(setup: &Setup, released: CancellationToken) -> anyhow::Result<Self>;
+
+    /// Safe to cancel. After an error, the loop connects again.
+    async fn next(&mut self) -> anyhow::Result<Arrival<Self::Ticket>>;
+
+    /// Sends the acknowledgements that are left, and returns the other messages.
+    fn close(self) -> impl Future<Output = anyhow::Result<()>> + Send;
 }
 
-async fn kafka(setup: &Setup, pool: &PgPool) -> anyhow::Result<()> {
-    let consumer: StreamConsumer = ClientConfig::new()
-        .set("bootstrap.servers", &setup.broker)
-        .set("group.id", "billing")
-        .set("auto.offset.reset", "earliest")
-        .set("enable.auto.offset.store", "false")
-        .create()?;
-    consumer.subscribe(&[&setup.name])?;
-    let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<i32, BTreeSet<i64>>::new());
+trait Ticket: Send + Sync + 'static {
+    /// `false` if the acknowledgement is lost.
+    fn acknowledge(&self) -> impl Future<Output = bool> + Send;
+
+    /// Copies a dead letter to the broker's own route, with the header `idem-reason`.
+    fn forward(&self, payload: &[u8], reason: &str) -> impl Future<Output = anyhow::Result<()>> + Send;
+}
+
+struct Arrival<T> {
+    id: Option<String>,
+    key: Vec<u8>,
+    payload: Vec<u8>,
+    is_redelivered: bool,
+    /// Cancelled when the message must not start any more.
+    released: CancellationToken,
+    ticket: T,
+}
+
+#[derive(Default)]
+struct Health {
+    is_connected: AtomicBool,
+    unsettled: AtomicUsize,
+    held: AtomicUsize,
+    lost_acknowledgements: AtomicUsize,
+    last_error: watch::Sender<String>,
+}
+
+impl Health {
+    fn line(&self) -> String {
+        let (is_connected, held) = (self.is_connected.load(Relaxed), self.held.load(Relaxed));
+        format!(
+            "healthy: {}, is_connected: {is_connected}, unsettled: {}, held: {held}, lost_acknowledgements: {}, {}",
+            is_connected && held == 0,
+            self.unsettled.load(Relaxed),
+            self.lost_acknowledgements.load(Relaxed),
+            *self.last_error.borrow()
+        )
+    }
+
+    fn fail(&self, error: &anyhow::Error) {
+        self.last_error.send_replace(format!("{error:#}"));
+    }
+}
+
+async fn consume<C: Connection>(setup: &Setup, pool: &PgPool) {
+    let handler = Arc::new(Handler::new(setup, pool));
+    let (health, reported) = (&handler.health, Arc::clone(&handler));
+    tokio::spawn(report(move || reported.health.line()));
+    let (pause, mut paused) = watch::channel(false);
+    let mut stop = pin!(obey(|pauses| _ = pause.send_replace(pauses)));
+    let (mut tasks, mut lanes) = (JoinSet::new(), HashMap::new());
     loop {
-        tokio::select! {
-            message = consumer.recv(), if tasks.len() < setup.limit => {
-                let (message, pool) = (message?.detach(), pool.clone());
-                running.entry(message.partition()).or_default().insert(message.offset());
+        let released = CancellationToken::new();
+        let opening = async {
+            paused.wait_for(|paused| !paused).await?;
+            C::open(setup, released.clone()).await
+        };
+        let opened = tokio::select! {
+            biased;
+            () = &mut stop => return,
+            opened = opening => opened,
+        };
+        let Ok(mut connection) = opened.inspect_err(|error| health.fail(error)) else {
+            sleep(Duration::from_millis(200)).await;
+            continue;
+        };
+        health.is_connected.store(true, Relaxed);
+        let receiving = async {
+            loop {
+                let arrival = match connection.next().await {
+                    Ok(arrival) => arrival,
+                    Err(error) => return error,
+                };
+                let (end, ended) = oneshot::channel::<()>();
+                let before = setup.is_ordered.then(|| lanes.insert(arrival.key.clone(), ended));
+                let handler = Arc::clone(&handler);
                 tasks.spawn(async move {
-                    let id = message.headers().and_then(|headers| headers.get(0).value).context("an id")?;
-                    settle(&pool, str::from_utf8(id)?, message.payload().unwrap_or_default(), false).await?;
-                    anyhow::Ok((message.partition(), message.offset()))
+                    handler.settle(arrival, before.flatten()).await;
+                    drop(end);
                 });
+                while tasks.try_join_next().is_some() {}
             }
-            Some(done) = tasks.join_next() => {
-                let (partition, offset) = done??;
-                let running = running.entry(partition).or_default();
-                running.remove(&offset);
-                let (mut list, next) = (TopicPartitionList::new(), running.first().copied().unwrap_or(offset + 1));
-                list.add_partition_offset(&setup.name, partition, Offset::Offset(next))?;
-                consumer.store_offsets(&list)?;
-            }
+        };
+        let is_stopped = tokio::select! {
+            biased;
+            () = &mut stop => Ok(true),
+            _ = paused.wait_for(|paused| *paused) => Ok(false),
+            error = receiving => Err(error),
+        };
+        released.cancel();
+        if let Err(error) = &is_stopped {
+            health.fail(error);
+            tokio::spawn(connection.close());
+        } else {
+            let drained = async { while tasks.join_next().await.is_some() {} };
+            timeout(setup.grace, drained).await.ok();
+            tasks.shutdown().await;
+            connection.close().await.unwrap_or_else(|error| health.fail(&error));
         }
-    }
-}
-
-async fn settle(pool: &PgPool, id: &str, payload: &[u8], is_redelivered: bool) -> anyhow::Result<()> {
-    loop {
-        let received = Received::new(payload).redelivered(is_redelivered);
-        announce(id, &received);
-        let result = async { bill(received.on(pool), id, received.json()?).await }.await;
-        println!("done {id} {result:?}");
-        match received.verdict(&result) {
-            Verdict::Acknowledge { .. } => return Ok(()),
-            Verdict::Redeliver { after, .. } => tokio::time::sleep(after).await,
-            Verdict::DeadLetter { reason } => {
-                DeadLetters::new(pool)
-                    .put_without_key("billing", &received, reason)
-                    .await?;
-                return Ok(());
-            }
+        health.is_connected.store(false, Relaxed);
+        if let Ok(true) = is_stopped {
+            return;
         }
     }
 }

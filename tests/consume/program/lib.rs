@@ -106,15 +106,19 @@ impl Setup {
             Kind::Rabbit => Consumer::new("billing", self.queue(), Id::Producer),
             Kind::Kafka => Consumer::new("billing", self.topic(), Id::Header("id")),
         };
-        let policy = Policy::new()
-            .backoff(Duration::from_millis(100), Duration::from_secs(1))
-            .without_breaker();
         consumer
-            .policy(&policy)
+            .policy(&policy())
             .limit(&Limit::new(self.limit))
             .order(if self.is_ordered { Order::Key } else { Order::Any })
             .grace(self.grace)
     }
+}
+
+/// Short delays, and no circuit breaker.
+pub fn policy() -> Policy {
+    Policy::new()
+        .backoff(Duration::from_millis(100), Duration::from_secs(1))
+        .without_breaker()
 }
 
 /// A payload, which says what its message does.

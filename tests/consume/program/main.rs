@@ -6,9 +6,11 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use idem_consume::{Control, Message};
+use idem::Received;
+use idem::failures::On;
+use idem_consume::Message;
 use idem_consume_tests::{Act, GO, Setup, bill, bill_all};
-use sqlx::postgres::{PgPoolOptions, Postgres};
+use sqlx::postgres::{PgPool, PgPoolOptions, Postgres};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -21,30 +23,38 @@ async fn main() -> anyhow::Result<()> {
         .acquire_timeout(Duration::from_secs(2))
         .connect_lazy(&setup.database)?;
     if setup.is_by_hand {
-        return by_hand::run(&setup, &pool).await;
+        by_hand::run(&setup, &pool).await;
+        return Ok(());
     }
     let consumer = setup.consumer();
-    let control = consumer.control();
-    tokio::spawn(report(control.clone()));
-    let stop = obey(control);
+    let (control, reported) = (consumer.control(), consumer.control());
+    tokio::spawn(report(move || {
+        let health = reported.health();
+        format!("healthy: {}, {health:?}", health.is_healthy())
+    }));
+    let stop = obey(|pauses| if pauses { control.pause() } else { control.resume() });
     if let Some(size) = setup.batch {
         let source = pool.clone();
-        let handler = move |messages| batch(source.clone(), messages);
+        let handler = move |messages: Vec<Message<Postgres>>| {
+            let messages = messages.iter().map(|it| (it.id().to_owned(), Received::clone(it)));
+            batch(source.clone(), messages.collect())
+        };
         consumer.run_batches(&pool, stop, size, handler).await?;
     } else {
-        consumer.run(&pool, stop, single).await?;
+        let handler = async |message: Message<Postgres>| single(message.id(), &message, message.source()).await;
+        consumer.run(&pool, stop, handler).await?;
     }
     Ok(())
 }
 
-async fn single(message: Message<Postgres>) -> anyhow::Result<idem::Outcome<()>> {
-    let id = message.id();
-    announce(id, &message);
-    let act = message.json()?;
+async fn single(id: &str, received: &Received, source: On<&PgPool>) -> anyhow::Result<idem::Outcome<()>> {
+    let (count, millis) = (received.delivery_count(), START.elapsed().as_millis());
+    println!("start {id} {count} {millis}");
+    let act = received.json()?;
     if act == Act::WaitBefore {
         GO.cancelled().await;
     }
-    let outcome = bill(message.source(), id, act)
+    let outcome = bill(source, id, act)
         .await
         .inspect_err(|error| println!("failed {id} {error}"))?;
     println!("done {id} {outcome:?}");
@@ -54,27 +64,19 @@ async fn single(message: Message<Postgres>) -> anyhow::Result<idem::Outcome<()>>
     Ok(outcome)
 }
 
-fn announce(id: &str, received: &idem::Received) {
-    println!(
-        "start {id} {} {}",
-        received.delivery_count(),
-        START.elapsed().as_millis()
-    );
-}
-
-async fn batch(pool: sqlx::PgPool, messages: Vec<Message<Postgres>>) -> anyhow::Result<idem::BatchOutcome<()>> {
+async fn batch(pool: PgPool, messages: Vec<(String, Received)>) -> anyhow::Result<idem::BatchOutcome<()>> {
     println!("batch {}", messages.len());
-    let decode = |message: &Message<_>| anyhow::Ok((message.id().to_owned(), message.json()?));
-    let messages = messages.iter().map(decode).collect::<Result<_, _>>()?;
+    let decode = |(id, received): (String, Received)| anyhow::Ok((id, received.json()?));
+    let messages = messages.into_iter().map(decode).collect::<Result<_, _>>()?;
     bill_all(&pool, messages).await
 }
 
-async fn obey(control: Control) {
+async fn obey(set_paused: impl Fn(bool)) {
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     while let Ok(Some(line)) = lines.next_line().await {
         match line.as_str() {
-            "pause" => control.pause(),
-            "resume" => control.resume(),
+            "pause" => set_paused(true),
+            "resume" => set_paused(false),
             "go" => GO.cancel(),
             _ => {
                 // By then, the loop has seen the stop.
@@ -88,12 +90,12 @@ async fn obey(control: Control) {
     }
 }
 
-async fn report(control: Control) {
+async fn report(health: impl Fn() -> String) {
     let mut last = None;
     loop {
-        let health = control.health();
+        let health = health();
         if last.as_ref() != Some(&health) {
-            println!("health healthy: {}, {health:?}", health.is_healthy());
+            println!("health {health}");
         }
         last = Some(health);
         tokio::time::sleep(Duration::from_millis(50)).await;

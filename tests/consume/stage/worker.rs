@@ -1,5 +1,6 @@
 use std::process::Stdio;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use idem_consume_tests::Setup;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
@@ -46,6 +47,19 @@ impl Worker {
             kept.lock().unwrap().push("ended".to_owned());
         });
         Self { child, lines }
+    }
+
+    pub(crate) async fn connected(setup: &Setup) -> Self {
+        let worker = Self::start(setup);
+        worker.until_health("is_connected: true").await;
+        worker
+    }
+
+    /// What all its threads have used so far, in steps of 10 ms.
+    pub(crate) fn processor_time(&self) -> Duration {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.child.id().unwrap())).unwrap();
+        let user_and_system = stat.rsplit_once(") ").unwrap().1.split(' ').skip(11).take(2);
+        Duration::from_millis(10) * user_and_system.map(|ticks| ticks.parse::<u32>().unwrap()).sum::<u32>()
     }
 
     /// The rest of each line with this beginning.
