@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, oneshot, watch};
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, oneshot, watch};
+use tokio::time::{Instant, timeout_at};
 
 /// How many deliveries may run at once. Consumers that get clones of it share the bound, and take turns.
 #[derive(Debug, Clone)]
@@ -25,45 +25,47 @@ impl Limit {
         }
     }
 
-    pub(crate) async fn enter(&self) -> Place {
+    pub(crate) async fn enter(&self) -> Option<OwnedSemaphorePermit> {
         // Nothing closes the semaphore.
         Arc::clone(&self.places).acquire_owned().await.ok()
     }
 }
 
-pub(crate) type Place = Option<OwnedSemaphorePermit>;
+/// A place within the limit, and one at the front of the gate's line.
+pub(crate) type Place<'a> = (SemaphorePermit<'a>, SemaphorePermit<'a>);
 
 /// Admits deliveries first come, first served, so that one that keeps meeting an outage cannot keep the others from
 /// showing that it is over.
 pub(crate) struct Gate {
     limit: Limit,
-    line: Mutex<()>,
+    /// Only as many ask the limit as it has places. So consumers that share it take turns, however many messages each
+    /// has waiting, and a consumer that has it to itself wakes each delivery only once.
+    line: Semaphore,
     closed_until: watch::Sender<Option<Instant>>,
 }
 
 impl Gate {
     pub(crate) fn new(limit: Limit) -> Self {
         Self {
+            line: Semaphore::new(limit.size),
             limit,
-            line: Mutex::new(()),
             closed_until: watch::Sender::new(None),
         }
     }
 
     /// Takes no place while the gate is closed, since other consumers may share the limit.
-    pub(crate) async fn enter(&self) -> Place {
-        let _first_in_line = self.line.lock().await;
+    pub(crate) async fn enter(&self) -> Option<Place<'_>> {
+        let front = self.line.acquire().await.ok()?;
         loop {
-            let mut changes = self.closed_until.subscribe();
-            let place = self.limit.enter().await;
-            let Some(until) = changes.borrow_and_update().filter(|until| *until > Instant::now()) else {
-                return place;
+            let place = self.limit.places.acquire().await.ok()?;
+            let Some(until) = self.closed_until.borrow().filter(|until| *until > Instant::now()) else {
+                return Some((place, front));
             };
             drop(place);
-            tokio::select! {
-                () = sleep_until(until) => {}
-                _ = changes.changed() => {}
-            }
+            let mut changes = self.closed_until.subscribe();
+            timeout_at(until, changes.wait_for(|now| *now != Some(until)))
+                .await
+                .ok();
         }
     }
 
@@ -74,7 +76,9 @@ impl Gate {
     }
 
     pub(crate) fn open(&self) {
-        self.closed_until.send_if_modified(|until| until.take().is_some());
+        if self.closed_until.borrow().is_some() {
+            self.closed_until.send_replace(None);
+        }
     }
 }
 

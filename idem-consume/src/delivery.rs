@@ -29,6 +29,28 @@ pub(crate) struct Shared<DB: Backend> {
     pub(crate) letters: DeadLetters<DB>,
 }
 
+impl<DB: Backend> Shared<DB> {
+    /// A `Received` remembers its verdict, so each attempt needs its own.
+    fn receive(
+        &self,
+        payload: Vec<u8>,
+        headers: Vec<(String, Vec<u8>)>,
+        attempt: u32,
+        is_redelivered: bool,
+        sent: SystemTime,
+    ) -> Received {
+        let mut received = Received::new(payload)
+            .policy(&self.policy)
+            .attempt(attempt)
+            .redelivered(is_redelivered)
+            .age(sent.elapsed().unwrap_or_default());
+        for (name, value) in headers {
+            received = received.header(name, value);
+        }
+        received
+    }
+}
+
 /// Settles the message, unless it is released first. Its turn lasts until then.
 pub(crate) async fn deliver<DB: Backend>(shared: &Shared<DB>, mut incoming: Incoming, turn: Option<Turn>) {
     let _unsettled = shared.status.unsettled.count();
@@ -40,7 +62,13 @@ pub(crate) async fn deliver<DB: Backend>(shared: &Shared<DB>, mut incoming: Inco
         .extend(id.iter().map(|id| (ID.to_owned(), id.clone().into_bytes())));
     let mut delivery = Delivery {
         shared,
-        received: Received::new([]),
+        received: shared.receive(
+            incoming.payload,
+            incoming.headers,
+            incoming.attempt,
+            incoming.is_redelivered,
+            incoming.sent,
+        ),
         attempt: incoming.attempt,
         is_redelivered: incoming.is_redelivered,
         sent: incoming.sent,
@@ -48,7 +76,6 @@ pub(crate) async fn deliver<DB: Backend>(shared: &Shared<DB>, mut incoming: Inco
         receipt: incoming.receipt,
         turn,
     };
-    delivery.receive(incoming.payload, incoming.headers);
     // Even if it is released meanwhile, or its successor would overtake its predecessor.
     if let Some(turn) = &mut delivery.turn {
         turn.wait().await;
@@ -76,7 +103,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         let Shared { gate, status, .. } = self.shared;
         let mut held = None;
         loop {
-            let place = self.unless_released(gate.enter()).await?;
+            let place = self.unless_released(gate.enter()).await??;
             let Judged { verdict, error } = self.call(&id).await;
             match verdict {
                 Verdict::Redeliver {
@@ -107,7 +134,10 @@ impl<DB: Backend> Delivery<'_, DB> {
                 return Some(());
             }
             self.unless_released(sleep(after)).await?;
-            self.receive(self.received.payload().to_vec(), self.received.headers().to_vec());
+            let (payload, headers) = (self.received.payload().to_vec(), self.received.headers().to_vec());
+            self.received = self
+                .shared
+                .receive(payload, headers, self.attempt, self.is_redelivered, self.sent);
         }
         self.acknowledge().await;
         Some(())
@@ -149,8 +179,9 @@ impl<DB: Backend> Delivery<'_, DB> {
         let (mut backoff, mut held) = (Backoff::new(), None);
         loop {
             // A flood of bad messages must not take more connections than good ones would.
-            let place = self.unless_released(self.shared.gate.enter()).await?;
-            let Err(error) = self.store_and_forward(place, reason, &mut is_stored).await else {
+            let place = self.unless_released(self.shared.gate.enter()).await??;
+            // Boxed, or every message's task would have its size.
+            let Err(error) = Box::pin(self.store_and_forward(place, reason, &mut is_stored)).await else {
                 break;
             };
             status.report(&error);
@@ -161,7 +192,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         Some(())
     }
 
-    async fn store_and_forward(&self, place: Place, reason: &str, is_stored: &mut bool) -> Result<(), Error> {
+    async fn store_and_forward(&self, place: Place<'_>, reason: &str, is_stored: &mut bool) -> Result<(), Error> {
         let (consumer, received) = (&self.shared.status.consumer, &self.received);
         if !*is_stored {
             // Only the handler knows its key, which need not be the id. A claim under the wrong one could block
@@ -186,17 +217,6 @@ impl<DB: Backend> Delivery<'_, DB> {
         if !self.receipt.acknowledge().await {
             self.shared.status.lose_acknowledgement();
         }
-    }
-
-    /// A `Received` remembers its verdict, so each attempt needs its own.
-    fn receive(&mut self, payload: Vec<u8>, headers: Vec<(String, Vec<u8>)>) {
-        let received = Received::new(payload)
-            .policy(&self.shared.policy)
-            .attempt(self.attempt)
-            .redelivered(self.is_redelivered)
-            .age(self.sent.elapsed().unwrap_or_default());
-        let add = |received: Received, (name, value)| received.header(name, value);
-        self.received = headers.into_iter().fold(received, add);
     }
 
     /// The release wins if both are ready: a predecessor that was released has also ended its turn.

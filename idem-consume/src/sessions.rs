@@ -1,10 +1,13 @@
 //! The loop: connect, receive, and close or connect again.
 
-use std::pin::Pin;
+use std::panic::AssertUnwindSafe;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use idem::Backend;
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -33,6 +36,8 @@ pub(crate) struct Sessions<DB: Backend> {
 struct Work {
     deliveries: JoinSet<()>,
     lanes: Lanes,
+    /// Waiting for the tasks instead would wake the loop once more for every message.
+    panicked: Arc<Notify>,
 }
 
 struct Open<'a> {
@@ -87,7 +92,13 @@ impl<DB: Backend> Sessions<DB> {
                 Ok(new) => {
                     *has_connected = true;
                     let since = Instant::now();
-                    let error = self.receive(open.insert(new), work).await;
+                    let panicked = Arc::clone(&work.panicked);
+                    let error = tokio::select! {
+                        biased;
+                        // Perhaps in a policy's hook. Only a new session gets the message again.
+                        () = panicked.notified() => Error::cannot("settle a message")("its task has panicked"),
+                        error = self.receive(open.insert(new), work) => error,
+                    };
                     *open = None;
                     // A session that fails at once is no better than a connection that does.
                     if since.elapsed() > Duration::from_secs(1) {
@@ -119,23 +130,19 @@ impl<DB: Backend> Sessions<DB> {
 
     async fn receive(&self, open: &mut Open<'_>, work: &mut Work) -> Error {
         loop {
-            let next = tokio::select! {
-                biased;
-                Some(ended) = work.deliveries.join_next() => match ended {
-                    Ok(()) => continue,
-                    // Perhaps in a policy's hook. Only a new session gets the message again.
-                    Err(panic) => return Error::cannot("settle a message")(panic),
-                },
-                next = open.session.next() => next,
-            };
-            let incoming = match next {
+            let incoming = match open.session.next().await {
                 Ok(incoming) => incoming,
                 Err(error) => return error,
             };
             let turn = self.order.of(&incoming).map(|key| work.lanes.join(key));
-            let shared = Arc::clone(&self.shared);
-            work.deliveries
-                .spawn(async move { deliver(&shared, incoming, turn).await });
+            let (shared, panicked) = (Arc::clone(&self.shared), Arc::clone(&work.panicked));
+            work.deliveries.spawn(async move {
+                let delivery = pin!(deliver(&shared, incoming, turn));
+                if AssertUnwindSafe(delivery).catch_unwind().await.is_err() {
+                    panicked.notify_one();
+                }
+            });
+            while work.deliveries.try_join_next().is_some() {}
         }
     }
 
