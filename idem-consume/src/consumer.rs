@@ -55,7 +55,8 @@ impl Consumer {
     /// How many deliveries, or batches, run at once. Default: the size of the pool.
     ///
     /// Give consumers that share a pool the same limit. One above the pool's size only pays if handlers call effects,
-    /// which hold no connection meanwhile: the limit then bounds the calls, and the pool the transactions.
+    /// which hold no connection meanwhile. The pool then bounds the transactions, and each effect's
+    /// `Provider::concurrency` its calls.
     pub fn limit(mut self, limit: &Limit) -> Self {
         self.limit = Some(limit.clone());
         self

@@ -1,7 +1,7 @@
 //! What a running consumer tells the rest of the program, and is told by it.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::watch;
@@ -29,7 +29,7 @@ impl Control {
     pub fn health(&self) -> Health {
         let status = &self.0;
         Health {
-            is_connected: status.is_connected.load(Relaxed),
+            is_connected: status.connected.value.load(Relaxed) == 1,
             is_paused: *status.paused.borrow(),
             unsettled: status.unsettled.value.load(Relaxed),
             held: status.held.value.load(Relaxed),
@@ -77,48 +77,74 @@ pub(crate) struct Status {
     pub(crate) paused: watch::Sender<bool>,
     pub(crate) unsettled: Gauge,
     pub(crate) held: Gauge,
-    is_connected: AtomicBool,
+    connected: Gauge,
     lost: AtomicUsize,
     last_error: Mutex<Option<String>>,
+    #[cfg(feature = "metrics")]
+    losses: metrics::Counter,
+    #[cfg(feature = "metrics")]
+    errors: metrics::Counter,
 }
 
 impl Status {
+    /// A test compares the metrics with the guide's table and the dashboard.
     pub(crate) fn new(consumer: String) -> Self {
+        let gauge = |name, meaning| Gauge::new(name, meaning, &consumer);
+        #[cfg(feature = "metrics")]
+        let counter = |name: &'static str, meaning: &'static str| {
+            metrics::describe_counter!(name, metrics::Unit::Count, meaning);
+            metrics::counter!(name, "consumer" => consumer.clone())
+        };
         Self {
             paused: watch::Sender::new(false),
-            unsettled: Gauge::new("idem_consumer_unsettled", &consumer),
-            held: Gauge::new("idem_consumer_held", &consumer),
-            is_connected: AtomicBool::new(false),
+            unsettled: gauge("idem.consumer.unsettled", "Messages that run, or wait in the process."),
+            held: gauge(
+                "idem.consumer.held",
+                "Messages that wait for an outage to end, or for their letter to be stored.",
+            ),
+            connected: gauge(
+                "idem.consumer.connected",
+                "1 while the loop has a connection to its broker.",
+            ),
             lost: AtomicUsize::new(0),
             last_error: Mutex::default(),
+            #[cfg(feature = "metrics")]
+            losses: counter(
+                "idem.consumer.lost_acknowledgements",
+                "Acknowledgements that are known not to have reached the broker.",
+            ),
+            #[cfg(feature = "metrics")]
+            errors: counter(
+                "idem.consumer.errors",
+                "Errors of the loop itself. Each is also logged as a warning.",
+            ),
             consumer,
         }
     }
 
     pub(crate) fn set_connected(&self, is_connected: bool) {
-        self.is_connected.store(is_connected, Relaxed);
+        self.connected.value.store(is_connected.into(), Relaxed);
         #[cfg(feature = "metrics")]
-        metrics::gauge!("idem_consumer_connected", "consumer" => self.consumer.clone()).set(u8::from(is_connected));
+        self.connected.metric.set(u8::from(is_connected));
     }
 
     pub(crate) fn lose_acknowledgement(&self) {
         self.lost.fetch_add(1, Relaxed);
         #[cfg(feature = "metrics")]
-        metrics::counter!("idem_consumer_lost_acknowledgements_total", "consumer" => self.consumer.clone())
-            .increment(1);
+        self.losses.increment(1);
     }
 
     pub(crate) fn report(&self, error: &Error) {
         let error = describe(error);
         #[cfg(feature = "metrics")]
-        metrics::counter!("idem_consumer_errors_total", "consumer" => self.consumer.clone()).increment(1);
+        self.errors.increment(1);
         #[cfg(feature = "tracing")]
         tracing::warn!(target: "idem", consumer = self.consumer, error, "the consumer's loop met an error");
         *self.last_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
     }
 }
 
-/// A number of messages, for both the health and the metrics.
+/// A number for both the health and the metrics.
 pub(crate) struct Gauge {
     value: AtomicUsize,
     #[cfg(feature = "metrics")]
@@ -127,7 +153,9 @@ pub(crate) struct Gauge {
 
 impl Gauge {
     #[cfg_attr(not(feature = "metrics"), allow(unused_variables, reason = "they name the metric"))]
-    fn new(name: &'static str, consumer: &str) -> Self {
+    fn new(name: &'static str, meaning: &'static str, consumer: &str) -> Self {
+        #[cfg(feature = "metrics")]
+        metrics::describe_gauge!(name, metrics::Unit::Count, meaning);
         Self {
             value: AtomicUsize::new(0),
             #[cfg(feature = "metrics")]

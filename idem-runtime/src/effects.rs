@@ -8,6 +8,7 @@ pub(crate) mod guard;
 pub(crate) mod key;
 pub(crate) mod ledger;
 pub(crate) mod next;
+pub(crate) mod places;
 pub(crate) mod provider;
 pub(crate) mod record;
 pub(crate) mod resolve;

@@ -13,8 +13,8 @@ use idem_consume::testing::InMemory;
 use idem_consume::{Consumer, Id, Limit, Message};
 use idem_consume_tests::{ATTEMPTS, Act, bill, bill_all};
 use idem_tests::Fixture;
-use metrics_exporter_prometheus::PrometheusBuilder;
 use sqlx::Postgres;
+use tokio_util::sync::CancellationToken;
 
 use crate::stage::{database, effects, letters, until};
 
@@ -156,42 +156,6 @@ async fn consumers_share_a_limit_which_an_outage_of_one_does_not_use_up() {
 }
 
 #[tokio::test]
-async fn an_outage_pauses_the_loop_and_shows_in_the_metrics_and_spans() {
-    let (_database, pool) = database().await;
-    let (broker, recorder, calls) = (
-        InMemory::new(),
-        PrometheusBuilder::new().build_recorder(),
-        Arc::new(AtomicUsize::new(0)),
-    );
-    let _recorder = metrics::set_default_local_recorder(&recorder);
-    tracing::subscriber::set_global_default(tracing_subscriber::registry()).unwrap();
-    (0..5).for_each(|_| broker.publish("m", ""));
-    let counted = Arc::clone(&calls);
-    let handler = move |_| {
-        assert_eq!(tracing::Span::current().metadata().unwrap().name(), "consume");
-        counted.fetch_add(1, SeqCst);
-        async { Err::<(), _>(Marked::outage("away").retry_after(Duration::from_hours(1))) }
-    };
-    let expected = [
-        "unsettled{consumer=\"billing\"} 5",
-        "held{consumer=\"billing\"} 1",
-        "connected{consumer=\"billing\"} 1",
-    ];
-    let shown = until("the metrics", async || {
-        let text = recorder.handle().render();
-        expected
-            .iter()
-            .all(|line| text.contains(&format!("idem_consumer_{line}")))
-    });
-    consumer(&broker, Id::Producer)
-        .limit(&Limit::new(1))
-        .run(&pool, shown, handler)
-        .await
-        .unwrap();
-    assert_eq!(calls.load(SeqCst), 1);
-}
-
-#[tokio::test]
 async fn what_cannot_work_is_refused_at_the_start() {
     let database = Fixture::<Postgres>::new().await;
     let (pool, broker) = (database.pool(1).await, InMemory::new());
@@ -258,4 +222,55 @@ async fn a_panic_in_a_batch_makes_no_letter_of_its_neighbours() {
         .await
         .unwrap();
     assert_eq!((effects(&pool).await.len(), letters(&pool).await.len()), (2, 1));
+}
+
+#[tokio::test]
+async fn a_pause_cancels_the_batch_that_outlasts_its_grace_and_starts_no_other() {
+    let (_database, pool) = database().await;
+    let (broker, calls) = (InMemory::new(), Arc::new(AtomicUsize::new(0)));
+    ["a", "b"].iter().for_each(|id| broker.publish(id, ""));
+    let dropped = CancellationToken::new();
+    let (source, counted, hanging) = (pool.clone(), Arc::clone(&calls), dropped.clone());
+    let handler = move |messages: Vec<Message<Postgres>>| {
+        let hanging = (counted.fetch_add(1, SeqCst) == 0).then(|| hanging.clone().drop_guard());
+        let (source, id) = (source.clone(), messages[0].id().to_owned());
+        async move {
+            if let Some(_hanging) = hanging {
+                std::future::pending::<()>().await;
+            }
+            bill_all(&source, vec![(id, Act::Pay)]).await
+        }
+    };
+    let consumer = consumer(&broker, Id::Producer)
+        .limit(&Limit::new(1))
+        .grace(Duration::ZERO);
+    let control = consumer.control();
+    let steer = async {
+        until("a batch", async || {
+            calls.load(SeqCst) == 1 && control.health().unsettled == 2
+        })
+        .await;
+        control.pause();
+        until("the batch's end", async || {
+            dropped.is_cancelled() && !control.health().is_connected
+        })
+        .await;
+        assert_eq!((effects(&pool).await.len(), calls.load(SeqCst)), (0, 1));
+        control.resume();
+    };
+    let ((), ran) = tokio::join!(steer, consumer.run_batches(&pool, settled(&broker), 1, handler));
+    ran.unwrap();
+    assert_eq!(effects(&pool).await, ["a", "b"]);
+}
+
+#[tokio::test]
+async fn a_message_whose_task_panics_outside_the_closure_comes_again() {
+    let (_database, pool) = database().await;
+    let broker = InMemory::new();
+    broker.publish("", "");
+    let policy = Policy::new().on_new_group(|_| panic!("in the hook"));
+    let consumer = consumer(&broker, Id::Producer).policy(&policy);
+    let control = consumer.control();
+    consumer.run(&pool, settled(&broker), handle).await.unwrap();
+    assert!(control.health().last_error.unwrap().contains("panicked"));
 }

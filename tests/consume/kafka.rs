@@ -3,16 +3,15 @@
 use std::time::Duration;
 
 use idem::doctor::Severity;
+use idem::failures::MAX_LETTER_BYTES;
+use idem_consume::{Consumer, Id, Message};
 use idem_consume_tests::{Act, Kind};
-use rdkafka::message::{Header, OwnedHeaders};
-use rdkafka::mocking::MockCluster;
-use rdkafka::producer::{FutureProducer, FutureRecord, Producer as _};
-use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
+use rdkafka::producer::{FutureProducer, Producer as _};
 use tokio::task::block_in_place;
 
 use crate::stage::{Sent, World, many, sent, until};
 
-fn in_one_partition(count: usize) -> Vec<Sent> {
+pub(crate) fn in_one_partition(count: usize) -> Vec<Sent> {
     let messages = many("m", count, Act::Pay).into_iter();
     messages.map(|message| Sent { key: 0, ..message }).collect()
 }
@@ -98,41 +97,32 @@ async fn a_partition_that_was_paused_goes_on_after_a_rebalance() {
     world.finish(&mut first, &messages, 0).await;
 }
 
-/// Tansu accepts every commit, so this is librdkafka's own cluster, which can be told to refuse them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_commit_that_is_refused_makes_no_room() {
+async fn a_large_letter_stops_its_partition_only_while_it_has_no_home() {
     let mut world = World::new(Kind::Kafka).await;
-    let cluster = MockCluster::new(1).unwrap();
-    cluster.create_topic(&world.setup.name, 1, 1).unwrap();
-    (world.setup.broker, world.setup.window) = (cluster.bootstrap_servers(), 4);
-    let refusals = vec![RDKafkaRespErr::RD_KAFKA_RESP_ERR_OFFSET_METADATA_TOO_LARGE; 10_000];
-    cluster.request_errors(RDKafkaApiKey::OffsetCommit, &refusals);
-    let producer: FutureProducer = world
-        .kafka()
-        .config
-        .clone()
-        .set("bootstrap.servers", &world.setup.broker)
-        .create()
-        .unwrap();
-    for message in in_one_partition(12) {
-        let headers = OwnedHeaders::new().insert(Header {
-            key: "id",
-            value: message.id.as_ref(),
-        });
-        let record = FutureRecord::<(), _>::to(&world.setup.name)
-            .payload(&message.payload)
-            .headers(headers);
-        producer.send(record, Duration::from_mins(1)).await.unwrap();
-    }
-    let mut worker = world.worker().await;
-    worker.until_health("cannot commit an offset").await;
-    worker.until_said("done ", 4).await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(world.effects().await.len(), 4);
+    world.setup.copies_letters = true;
+    world.declare().await;
+    let messages = [("large", 2000), ("huge", MAX_LETTER_BYTES + 1)].map(|(id, bytes)| Sent {
+        payload: vec![b'x'; bytes],
+        ..sent(id, Act::Pay)
+    });
+    world.publish(&messages).await;
 
-    cluster.clear_request_errors(RDKafkaApiKey::OffsetCommit);
-    world.until_counts(12, 0).await;
-    worker.stop().await;
+    // The topic takes neither copy, and the table only the first letter.
+    let topic = world.setup.topic().set("message.max.bytes", "1000");
+    let consumer = Consumer::new("billing", topic, Id::Header("id"));
+    let control = consumer.control();
+    let stuck = until("the second letter to be held", async || {
+        control.health().held == 1 && world.kafka().offsets().await[0].0 > 0
+    });
+    let handler = async |message: Message<_>| message.json::<()>();
+    consumer.run(&world.pool, stuck, handler).await.unwrap();
+    assert_eq!((world.backlog().await, world.letters().await.len()), (1, 1));
+
+    // By its own default, the client would refuse this copy too.
+    world.finish(&mut world.worker().await, &[], 1).await;
+    let copies = world.copies().await;
+    assert!(copies.iter().map(|(payload, _)| payload).eq([&messages[1].payload]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

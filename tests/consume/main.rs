@@ -10,6 +10,8 @@ mod contract;
 mod examples;
 mod in_memory;
 mod kafka;
+mod kafka_refusals;
+mod observed;
 mod paired;
 mod rabbitmq;
 mod soak;

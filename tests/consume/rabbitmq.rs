@@ -8,7 +8,7 @@ use idem_consume::{Consumer, Id};
 use idem_consume_tests::{Act, Kind};
 use lapin::BasicProperties;
 use lapin::options::{BasicGetOptions, BasicPublishOptions};
-use lapin::types::{AMQPValue, FieldTable};
+use lapin::types::{AMQPValue, FieldTable, ShortString};
 
 use crate::stage::{Sent, World, many, sent, until};
 
@@ -23,6 +23,10 @@ async fn a_delayed_message_waits_in_the_broker_and_keeps_its_history() {
         "CC".into(),
         AMQPValue::FieldArray(vec![AMQPValue::LongString(name.into())].into()),
     );
+    headers.insert("x-death".into(), AMQPValue::FieldArray(Vec::new().into()));
+    for name in ["x-first-death-queue", "x-last-death-queue"] {
+        headers.insert(name.into(), AMQPValue::LongString("elsewhere".into()));
+    }
     let properties = BasicProperties::default()
         .with_message_id("later".into())
         .with_headers(headers);
@@ -45,10 +49,14 @@ async fn a_delayed_message_waits_in_the_broker_and_keeps_its_history() {
     let properties = waiting.unwrap().unwrap().delivery.properties;
     let headers = properties.headers().as_ref().unwrap().inner();
     assert_eq!(headers.get("idem-attempt"), Some(&AMQPValue::LongLongInt(2)));
-    assert!(
-        ["tenant", "idem-first-seen", "idem-routing-key"]
-            .iter()
-            .all(|name| headers.contains_key(*name))
+    // The waiting queue adds its own count.
+    let names = headers
+        .keys()
+        .map(ShortString::as_str)
+        .filter(|name| !name.ends_with("-count"));
+    assert_eq!(
+        names.collect::<Vec<_>>(),
+        ["idem-attempt", "idem-first-seen", "idem-routing-key", "tenant"]
     );
     assert_eq!(properties.expiration().as_ref().unwrap().as_str(), "86400000");
 }
@@ -86,6 +94,27 @@ async fn a_letter_too_large_for_the_table_is_held_until_the_broker_has_it() {
             .map(|(payload, _)| payload)
             .eq([huge.payload])
     );
+}
+
+/// If each letter kept the only place until its copy timed out, the good message would outwait the test's patience.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_that_gets_no_answer_times_out_and_holds_no_place() {
+    const LETTERS: usize = 30;
+    let mut world = World::new(Kind::Rabbit).await;
+    (world.setup.limit, world.setup.copies_letters) = (1, true);
+    let (mut worker, good) = (world.worker().await, [sent("good", Act::Pay)]);
+    let ignored = || world.to_broker.ignored.lock().unwrap();
+    ignored().takes_new = true;
+    world.publish(&many("bad", LETTERS, Act::Refuse)).await;
+    world.until_counts(0, LETTERS).await;
+    world.publish(&good).await;
+    world.until_counts(1, LETTERS).await;
+    until("the publisher", async || !ignored().connections.is_empty()).await;
+
+    ignored().takes_new = false;
+    worker.until_health("deadline has elapsed").await;
+    world.finish(&mut worker, &good, LETTERS).await;
+    assert_eq!(world.copies().await.len(), LETTERS);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -92,3 +92,38 @@ async fn both_writes_of_an_effect_survive_a_lost_answer() {
         "a handler without effects pays nothing"
     );
 }
+
+/// The pool has one connection, which the waiting delivery must not keep.
+#[tokio::test]
+async fn a_call_beyond_the_bound_waits_without_a_record_or_a_connection() {
+    const NARROW: Provider = ONCE.concurrency(1);
+    #[idempotent(key = "id", consumer = "billing")]
+    async fn narrow(
+        #[tx] tx: &mut Conn,
+        id: &str,
+        bank: &Bank,
+        #[effect(via = NARROW, call = "bank.charge(key, 5)")] charge: usize,
+    ) -> sqlx::Result<usize> {
+        receipt(tx, charge, SUCCEED).await
+    }
+    let world = World::new(Once).await;
+    let deliver = async |id| end(Box::pin(narrow(&world.pool, id, &world.bank)).await);
+    let first = world.hold(Step::DelayRequest, deliver("m1")).await;
+    let (mut second, mut cancelled) = (Box::pin(deliver("m2")), Box::pin(deliver("m3")));
+    // The pool is fair, so each of these queries lets the deliveries have its connection first.
+    let records = async {
+        for _ in 0..20 {
+            world.run(SUCCEED).await;
+        }
+        world.pool.fetch_all("SELECT 1 FROM idem_effects").await.unwrap().len()
+    };
+    tokio::select! {
+        biased;
+        ended = &mut second => panic!("{ended:?}"),
+        ended = &mut cancelled => panic!("{ended:?}"),
+        records = records => assert_eq!((records, world.bank.calls().len()), (1, 1)),
+    }
+    drop(cancelled);
+    assert_eq!(tokio::join!(first, second), (Charged(1), Charged(2)));
+    assert_eq!(deliver("m3").await, Charged(3));
+}

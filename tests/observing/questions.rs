@@ -186,8 +186,10 @@ fn check_dashboard(prometheus: &Prometheus, now: u64) {
         for target in panel["targets"].as_array().unwrap() {
             let query = target["expr"].as_str().unwrap().replace("$__rate_interval", "5m");
             let answer = ask(prometheus, &query, now);
+            // The workload has no loop. The suite `consumers` compares these queries with the loop's metrics.
+            let is_of_loop = query.contains("idem_consumer_");
             assert!(
-                !answer.is_empty() && answer.values().all(|it| it.is_finite()),
+                answer.is_empty() == is_of_loop && answer.values().all(|it| it.is_finite()),
                 "{query}: {answer:?}"
             );
         }

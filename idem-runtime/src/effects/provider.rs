@@ -18,6 +18,7 @@ pub struct Provider {
     pub(crate) settle: Option<Duration>,
     pub(crate) timeout: Duration,
     pub(crate) lease: Duration,
+    pub(crate) concurrency: Option<u16>,
 }
 
 const HOUR: Duration = Duration::from_hours(1);
@@ -46,6 +47,7 @@ impl Provider {
             settle: None,
             timeout: Duration::from_secs(20),
             lease: Duration::from_secs(30),
+            concurrency: None,
         }
     }
 
@@ -74,6 +76,16 @@ impl Provider {
     /// third has passed, and is dropped if it runs out. It must be much longer than a commit takes. Default: 30 seconds.
     pub const fn lease(mut self, lease: Duration) -> Self {
         self.lease = at_most(lease, CENTURY);
+        self
+    }
+
+    /// How many calls of one effect this process makes at once, at least one; `find` counts as a call. Handlers share
+    /// the bound if their effects have the same name. Default: no bound.
+    ///
+    /// Further deliveries wait for their turn before anything is recorded, and outside the [`timeout`](Self::timeout).
+    /// On a pool, they hold no connection meanwhile.
+    pub const fn concurrency(mut self, calls: u16) -> Self {
+        self.concurrency = Some(if calls == 0 { 1 } else { calls });
         self
     }
 

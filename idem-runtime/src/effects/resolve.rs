@@ -14,7 +14,7 @@ use crate::effects::next::{Next, next};
 use crate::effects::provider::Provider;
 use crate::effects::record::{Record, State};
 use crate::effects::statements::{Change, Seen, Statements};
-use crate::effects::trace;
+use crate::effects::{places, trace};
 use crate::error::Error;
 use crate::error::mark::Marked;
 use crate::protocol::backoff::Backoff;
@@ -60,6 +60,13 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
                 return claimed.ok_or_else(|| failed.into_error(name));
             }
         };
+        // Before "started", or a delivery that ends while it waits would leave its effect uncertain.
+        let places = provider.concurrency.map(|calls| places::of(name, calls));
+        let mut place = places.as_ref().and_then(|places| places.try_acquire(1));
+        if let (None, Some(places)) = (&place, &places) {
+            line.release();
+            place = Some(places.acquire(1).await);
+        }
         let mut resolver = Resolver {
             line,
             message,
@@ -70,11 +77,13 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
             statements,
             can_find: find.is_some(),
         };
-        if has_ledger {
+        let resolved = if has_ledger {
             resolver.with_ledger(call, find).await
         } else {
             resolver.without_ledger(call).await
-        }
+        };
+        drop(place);
+        resolved
     })
 }
 

@@ -54,6 +54,7 @@ impl Kafka {
         let mut config = ClientConfig::new();
         config
             .set("bootstrap.servers", &line.address)
+            .set("message.max.bytes", "10000000")
             .set("reconnect.backoff.max.ms", "500");
         // Asked for an offset inside a batch, Tansu skips the rest of it.
         config.set("batch.num.messages", "1");

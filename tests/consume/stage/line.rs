@@ -1,3 +1,5 @@
+use std::sync::{Arc, Mutex};
+
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -7,6 +9,14 @@ pub(crate) struct Line {
     pub(crate) address: String,
     /// Each change cuts the connections.
     is_up: watch::Sender<bool>,
+    pub(crate) ignored: Arc<Mutex<Ignored>>,
+}
+
+/// Connections that stay open and never get an answer.
+#[derive(Default)]
+pub(crate) struct Ignored {
+    pub(crate) takes_new: bool,
+    pub(crate) connections: Vec<TcpStream>,
 }
 
 impl Line {
@@ -24,12 +34,23 @@ impl Line {
     async fn start(url: &str, requests: Requests) -> Self {
         let (server, listener) = (address(url).to_owned(), TcpListener::bind("127.0.0.1:0").await.unwrap());
         let (address, (is_up, state)) = (listener.local_addr().unwrap().to_string(), watch::channel(true));
+        let ignored = Arc::<Mutex<Ignored>>::default();
+        let shared = Arc::clone(&ignored);
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(carry(client, server.clone(), requests, state.clone()));
+                let mut ignored = shared.lock().unwrap();
+                if ignored.takes_new {
+                    ignored.connections.push(client);
+                } else {
+                    tokio::spawn(carry(client, server.clone(), requests, state.clone()));
+                }
             }
         });
-        Self { address, is_up }
+        Self {
+            address,
+            is_up,
+            ignored,
+        }
     }
 
     pub(crate) fn url(&self, url: &str) -> String {
