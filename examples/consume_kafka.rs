@@ -1,5 +1,5 @@
 //! A Kafka consumer with `idem-consume`. It gets a payment, its duplicate, and one that becomes a dead letter, and
-//! runs until Ctrl-C.
+//! runs until Ctrl-C. On a database that has seen them, both copies of the payment are duplicates.
 //!
 //! ```text
 //! ./test.sh --example=consume_kafka    # starts the servers that are missing
@@ -44,6 +44,7 @@ async fn main() -> anyhow::Result<()> {
     sqlx::raw_sql(schema).execute(&pool).await?;
 
     let topic = Topic::new(&servers, &name, "billing").declare(4, 1);
+    let topic = topic.set("session.timeout.ms", "6000"); // Tansu takes half of this to assign partitions.
     let consumer = Consumer::new("billing", topic, Id::Header("id"));
     let control = consumer.control();
     let consuming = consumer.run(&pool, ctrl_c(), async |message| {

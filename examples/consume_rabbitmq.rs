@@ -1,5 +1,5 @@
 //! A RabbitMQ consumer with `idem-consume`. It gets a payment, its duplicate, and one that becomes a dead letter, and
-//! runs until Ctrl-C.
+//! runs until Ctrl-C. On a database that has seen them, both copies of the payment are duplicates.
 //!
 //! ```text
 //! ./test.sh --example=consume_rabbitmq    # starts the servers that are missing

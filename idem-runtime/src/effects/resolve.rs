@@ -77,13 +77,13 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
             statements,
             can_find: find.is_some(),
         };
-        let resolved = if has_ledger {
+        let result = if has_ledger {
             resolver.with_ledger(call, find).await
         } else {
             resolver.without_ledger(call).await
         };
         drop(place);
-        resolved
+        result
     })
 }
 
