@@ -228,7 +228,8 @@ async fn a_panic_in_a_batch_makes_no_letter_of_its_neighbours() {
 async fn a_pause_cancels_the_batch_that_outlasts_its_grace_and_starts_no_other() {
     let (_database, pool) = database().await;
     let (broker, calls) = (InMemory::new(), Arc::new(AtomicUsize::new(0)));
-    ["a", "b"].iter().for_each(|id| broker.publish(id, ""));
+    broker.publish("a", "");
+    broker.publish("b", "");
     let dropped = CancellationToken::new();
     let (source, counted, hanging) = (pool.clone(), Arc::clone(&calls), dropped.clone());
     let handler = move |messages: Vec<Message<Postgres>>| {
