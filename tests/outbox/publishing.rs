@@ -135,13 +135,16 @@ async fn p14_a_savepoint_that_is_dropped_anywhere_keeps_its_writes_and_its_event
 
     let world = World::new().await;
     world.run("CREATE TABLE parts (number int)").await;
-    let (mut polls, mut has_ended) = (0, false);
-    while !has_ended {
+    // A run takes fewer polls if its answers are early, so one that has ended does not prove that all points were tried.
+    let (mut polls, mut ends) = (0, 0);
+    while ends < 3 {
+        let mut has_ended = false;
         polls += 1;
         if let Err(error) = dropping(&world.pool, polls, &mut has_ended).await {
             assert!(idem::is_transient(&*error), "{error}");
         }
         assert_eq!(world.rows("outbox").await, world.rows("parts").await, "{polls}");
+        ends += usize::from(has_ended);
     }
     assert_ne!(world.rows("parts").await, 0);
 }
