@@ -105,6 +105,9 @@ impl<'r, DB: Backend> Reader<'r, DB> {
     }
 
     /// Selects the events between two positions whose keys do not lag.
+    ///
+    /// It finds nothing once a lease is lost. The new owner may have freed a key whose events this relay's front has
+    /// passed over, and a newer event would overtake those.
     pub(super) fn in_turn(
         &self,
         ranges: &Ranges<'_, DB>,
@@ -113,10 +116,11 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         limit: usize,
     ) -> String {
         format!(
-            "{} AND o.position > {after} AND o.position <= {last} AND {} AND NOT ({}) AND NOT ({}) \
+            "{} AND o.position > {after} AND o.position <= {last} AND {} AND {} AND NOT ({}) AND NOT ({}) \
              ORDER BY o.position LIMIT {limit}",
             unblocked(DB::KIND, "PRIMARY"),
             ranges.include("o"),
+            ranges.fence(),
             one_of("o.key_hash + 0", self.lagging.keys().chain(&lanes.stopped)),
             one_of("o.position + 0", lanes.known_after(after, |_| true)),
         )
