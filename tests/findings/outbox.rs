@@ -40,7 +40,8 @@ struct Walk {
 }
 
 fn is_of_the_outbox(finding: &Finding) -> bool {
-    finding.check.starts_with("outbox") || finding.what.contains("outbox")
+    // `engines` lists any table of the database.
+    finding.check.starts_with("outbox") || finding.what.contains("outbox") && finding.check != "engines"
 }
 
 impl Walk {

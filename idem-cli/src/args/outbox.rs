@@ -130,7 +130,7 @@ pub(crate) enum EventState {
     Waiting,
     /// Was published with `not_before`
     Later,
-    /// The broker has refused it, and it will be tried again
+    /// The broker has refused it or was unavailable; it will be tried again
     Refused,
     /// Someone has to decide
     Dead,

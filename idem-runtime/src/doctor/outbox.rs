@@ -137,7 +137,7 @@ fn blocks(status: Status, findings: &mut Vec<Finding>) {
     if status.refused > 0 {
         findings.push(Finding::warning(
             "outbox-refused",
-            format!("the outbox has {} that the broker has refused; {held}", counted(status.refused, "event")),
+            format!("the outbox has {} that the broker has refused or was unavailable for; {held}", counted(status.refused, "event")),
             "fix what `idem outbox list --state refused` shows, and wait for the next attempt or run `idem outbox retry --state refused`",
         ));
     }
@@ -203,7 +203,7 @@ async fn gates<DB: Dialect>(
     if !is_whole {
         findings.push(Finding::error(
             "outbox-gates",
-            format!("`{TABLE}` or one of its two rows is missing, so deliveries that publish events fail"),
+            format!("`{TABLE}` or one of its two rows is missing; without the table no event can be published, and without a row the relay's cursor does not advance"),
             format!("`{}`", GATES.trim_end().replace('\n', " ")),
         ));
     }

@@ -130,7 +130,10 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
     /// The condition that nobody else has taken any of the ranges.
     pub(super) fn fence(&self) -> String {
         let ours: String = self.held.values().map(|lease| [" OR ", &lease.ours].concat()).collect();
-        format!("(SELECT count(*) FROM idem_leases WHERE 1 = 0{ours}) = {}", self.held.len())
+        format!(
+            "(SELECT count(*) FROM idem_leases WHERE 1 = 0{ours}) = {}",
+            self.held.len()
+        )
     }
 
     /// The condition that a row of this table is in one of the ranges.

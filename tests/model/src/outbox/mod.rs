@@ -86,7 +86,7 @@ pub enum Mutation {
     UnfencedRead,
     /// The relay does not go back for the events behind a block.
     NoLag,
-    /// It goes back only as far as the dead letter, although a lower position may have committed later.
+    /// It goes back only as far as the blocked event, although a lower position may have committed later.
     LagFromPosition,
     /// The operator removes a block together with its event.
     DiscardRemovesBlock,

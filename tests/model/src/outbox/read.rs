@@ -66,11 +66,10 @@ fn read(world: World, state: &State, relay: &mut Relay, cursor: u8, keys: [bool;
     let mut last = 0;
     for &event in &read {
         let Event { key, position, .. } = state.events[event];
-        let floor = match (world.goes_on, world.has(Mutation::LagFromPosition)) {
-            // It is not used, so it would only multiply the states.
-            (false, _) => 0,
-            (true, false) => relay.horizon.min(position - 1),
-            (true, true) => position - 1,
+        let floor = if world.has(Mutation::LagFromPosition) {
+            position - 1
+        } else {
+            relay.horizon.min(position - 1)
         };
         let block = None;
         relay.lanes[key].push(Queued {
@@ -93,12 +92,12 @@ fn read(world: World, state: &State, relay: &mut Relay, cursor: u8, keys: [bool;
 
 pub(super) fn due(state: &State, relay: &mut Relay) {
     for (event, &Event { key, block, row, .. }) in state.events.iter().enumerate() {
-        if block.is_some_and(|block| !block.is_dead) && !relay.knows(event) {
+        if let Some(due) = block.filter(|block| !block.is_dead && !relay.knows(event)) {
             let queued = Queued {
                 event,
                 key,
                 block,
-                floor: 0,
+                floor: due.follows,
             };
             match row {
                 Row::Visible => relay.blocked.push(queued),

@@ -23,6 +23,7 @@ pub(super) fn answer(world: World, state: &mut State, number: usize, event: usiz
     let is_dead = attempts >= world.attempts;
     let block = Block {
         holds: has_held(queued) && !(is_dead && world.goes_on),
+        follows: queued.floor,
         attempts,
         is_dead,
     };

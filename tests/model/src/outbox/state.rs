@@ -41,6 +41,8 @@ pub(super) enum Row {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Block {
     pub(super) holds: bool,
+    /// The event's floor.
+    pub(super) follows: u8,
     pub(super) attempts: u8,
     /// Otherwise it is due, at any later time.
     pub(super) is_dead: bool,
@@ -78,7 +80,7 @@ pub(super) struct Queued {
     pub(super) event: usize,
     pub(super) key: usize,
     pub(super) block: Option<Block>,
-    /// Where its key's cursor goes back to if the key goes on without it.
+    /// Where its key's cursor goes back to once the key no longer waits for it.
     pub(super) floor: u8,
 }
 

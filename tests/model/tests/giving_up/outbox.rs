@@ -33,7 +33,17 @@ const FROZEN: World = World {
     ..LATE
 };
 
+const GOES_ON: World = World {
+    goes_on: true,
+    budget: Budget {
+        commands: 0,
+        ..FROZEN.budget
+    },
+    ..FROZEN
+};
+
 const REFUSALS: World = World {
+    keys: &[0, 0],
     attempts: 2,
     budget: Budget {
         refusals: 2,
@@ -45,12 +55,14 @@ const REFUSALS: World = World {
 
 #[test]
 fn the_outbox_keeps_its_promises() {
-    let goes_on = true;
     holds("late commits, two keys", LATE);
     holds("late commits, one key without a lock that goes on", UNLOCKED);
     holds("a frozen relay", FROZEN);
-    holds("a frozen relay, the key goes on", World { goes_on, ..FROZEN });
-    holds("a frozen relay, two attempts, a lost answer of the database", REFUSALS);
+    holds("a frozen relay, the key goes on", GOES_ON);
+    holds(
+        "a frozen relay, two events, two attempts, a lost answer of the database",
+        REFUSALS,
+    );
 }
 
 #[test]
