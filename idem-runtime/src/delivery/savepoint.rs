@@ -1,9 +1,13 @@
+use std::marker::PhantomData;
+
 use sqlx::{AssertSqlSafe, Connection, Database};
 
-use crate::database::dialect::{Backend, Dialect as _};
+use crate::database::dialect::Backend;
 use crate::database::level;
 use crate::delivery::once::AsyncFunc;
 use crate::error::Error;
+#[cfg(feature = "outbox")]
+use crate::event::pending::Pending;
 
 /// Runs a part of a handler in a savepoint. If the closure fails, its writes are rolled back and the transaction goes
 /// on, even on PostgreSQL, where a failed statement otherwise aborts the whole transaction. Use it for statements that
@@ -44,74 +48,97 @@ where
     F: for<'t> AsyncFunc<&'t mut C, Result<T, E>, Fut: Send>,
     E: From<Error>,
 {
-    let mut savepoint = Savepoint::set(conn).await?;
-    match body(savepoint.conn).await {
-        Ok(value) => {
-            savepoint.release().await?;
-            Ok(value)
-        }
-        Err(error) => {
-            savepoint.roll_back().await;
-            Err(error)
-        }
+    let savepoint = Savepoint::<C::Database, C>::set(conn).await?;
+    let result = body(savepoint.nest).await;
+    savepoint.end(result).await
+}
+
+/// What a savepoint lends to its closure.
+pub(super) trait Nest<DB: Backend> {
+    fn connection(&mut self) -> &mut DB::Connection;
+
+    #[cfg(feature = "outbox")]
+    fn events(&mut self) -> Option<&mut Pending> {
+        None
+    }
+}
+
+impl<DB: Backend<Connection = C>, C: Connection> Nest<DB> for C {
+    fn connection(&mut self) -> &mut C {
+        self
     }
 }
 
 /// Rolls back when it is dropped.
-struct Savepoint<'a, C>
-where
-    C: Connection,
-    C::Database: Backend + Database<Connection = C>,
-{
-    conn: &'a mut C,
+pub(super) struct Savepoint<'a, DB: Backend, C: Nest<DB>> {
+    pub(super) nest: &'a mut C,
+    database: PhantomData<fn() -> DB>,
     /// sqlx's depth outside.
     outer: usize,
     /// Whether there is nothing to roll back.
     is_over: bool,
+    /// How many events were published before it.
+    #[cfg(feature = "outbox")]
+    events: usize,
+    /// Whether the part is kept, or `None` during its RELEASE.
+    is_kept: Option<bool>,
 }
 
-impl<'a, C> Savepoint<'a, C>
-where
-    C: Connection,
-    C::Database: Backend + Database<Connection = C>,
-{
-    async fn set(conn: &'a mut C) -> Result<Self, Error> {
-        C::Database::settle(conn).await.map_err(Error::at_begin)?;
-        let outer = level::depth::<C::Database>(conn);
+impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
+    pub(super) async fn set(nest: &'a mut C) -> Result<Self, Error> {
+        let conn = nest.connection();
+        DB::settle(conn).await.map_err(Error::at_begin)?;
+        let outer = level::depth::<DB>(conn);
         // If SQLite has ended the transaction, a SAVEPOINT would open a new one.
-        if outer == 0 || !C::Database::is_alive(conn).await {
+        if outer == 0 || !DB::is_alive(conn).await {
             return Err(Error::transaction_lost());
         }
         let mut savepoint = Self {
-            conn,
+            #[cfg(feature = "outbox")]
+            events: nest.events().map_or(0, |events| events.rows.len()),
+            nest,
+            database: PhantomData,
             outer,
-            is_over: !C::Database::COUNTS_HERE,
+            is_kept: Some(false),
+            is_over: !DB::COUNTS_HERE,
         };
-        if let Err(error) = C::Database::savepoint(savepoint.conn).await {
+        if let Err(error) = DB::savepoint(savepoint.nest.connection()).await {
             savepoint.is_over = true;
-            C::Database::after_failed_savepoint(savepoint.conn, outer).await;
+            DB::after_failed_savepoint(savepoint.nest.connection(), outer).await;
             return Err(Error::at_begin(error));
         }
         savepoint.is_over = false;
         Ok(savepoint)
     }
 
+    /// Keeps the part after `Ok`, and rolls it back otherwise.
+    pub(super) async fn end<T, E: From<Error>>(mut self, result: Result<T, E>) -> Result<T, E> {
+        if result.is_ok() {
+            self.release().await?;
+        } else {
+            self.roll_back().await;
+        }
+        result
+    }
+
     async fn release(&mut self) -> Result<(), Error> {
-        C::Database::settle(self.conn).await.map_err(Error::at_seal)?;
+        DB::settle(self.nest.connection()).await.map_err(Error::at_seal)?;
         // A savepoint that the closure nested and forgot would be released in place of this one.
-        let released = if level::depth::<C::Database>(self.conn) == self.outer + 1 {
-            C::Database::release(self.conn).await.map_err(Error::at_seal)
+        let released = if level::depth::<DB>(self.nest.connection()) == self.outer + 1 {
+            self.is_kept = None;
+            DB::release(self.nest.connection()).await.map_err(Error::at_seal)
         } else {
             Err(Error::transaction_lost())
         };
         if let Err(error) = &released {
             if error.is_out_of_step() {
-                C::Database::disconnect(self.conn).await;
+                DB::disconnect(self.nest.connection()).await;
             } else {
                 self.roll_back().await;
             }
         }
         self.is_over = true;
+        self.is_kept = Some(released.is_ok());
         released
     }
 
@@ -119,36 +146,40 @@ where
     async fn roll_back(&mut self) {
         // If the closure's own nested `begin()` was cancelled, sqlx has already lowered its depth by our level, but the
         // savepoint is still there.
-        let rolled_back = if level::depth::<C::Database>(self.conn) <= self.outer {
+        let rolled_back = if level::depth::<DB>(self.nest.connection()) <= self.outer {
             let back = format!("ROLLBACK TO SAVEPOINT _sqlx_savepoint_{}", self.outer);
-            C::Database::run(self.conn, AssertSqlSafe(back)).await
+            DB::run(self.nest.connection(), AssertSqlSafe(back)).await
         } else {
             self.roll_back_levels().await
         };
         match rolled_back {
             Ok(()) => {}
-            Err(sqlx::Error::Protocol(_)) => C::Database::disconnect(self.conn).await,
-            Err(_) => C::Database::doom(self.conn).await,
+            Err(sqlx::Error::Protocol(_)) => DB::disconnect(self.nest.connection()).await,
+            Err(_) => DB::doom(self.nest.connection()).await,
         }
         self.is_over = true;
     }
 
     async fn roll_back_levels(&mut self) -> Result<(), sqlx::Error> {
-        while level::depth::<C::Database>(self.conn) > self.outer {
-            C::Database::roll_back_savepoint(self.conn).await?;
+        while level::depth::<DB>(self.nest.connection()) > self.outer {
+            DB::roll_back_savepoint(self.nest.connection()).await?;
         }
         Ok(())
     }
 }
 
-impl<C> Drop for Savepoint<'_, C>
-where
-    C: Connection,
-    C::Database: Backend + Database<Connection = C>,
-{
+impl<DB: Backend, C: Nest<DB>> Drop for Savepoint<'_, DB, C> {
     fn drop(&mut self) {
         if !self.is_over {
-            C::Database::drop_to(self.conn, self.outer);
+            DB::drop_to(self.nest.connection(), self.outer);
+        }
+        #[cfg(feature = "outbox")]
+        if let Some(events) = self.nest.events() {
+            match self.is_kept {
+                Some(true) => {}
+                Some(false) => events.truncate(self.events),
+                None => events.is_in_doubt |= events.rows.len() > self.events,
+            }
         }
     }
 }

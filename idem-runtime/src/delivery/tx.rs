@@ -7,18 +7,23 @@ use crate::database::dialect::Backend;
 use crate::delivery::once::AsyncFunc;
 use crate::delivery::savepoint::savepoint;
 use crate::error::Error;
+#[cfg(feature = "outbox")]
+use crate::event::pending::Pending;
 use crate::verdict::received::Received;
 
 /// A handler's transaction that also knows its delivery. A handler under the attribute may declare `tx: &mut Tx<'_,
 /// Postgres>`.
 ///
-/// It derefs to the connection, so queries run on `&mut **tx`. A call to another system belongs in an `#[effect]`.
+/// It derefs to the connection, so queries run on `&mut **tx`. A call to another system belongs in an `#[effect]`. With
+/// the feature `outbox`, it publishes events.
 pub struct Tx<'t, DB: Backend> {
     pub(crate) transaction: Held<'t, DB>,
     pub(crate) consumer: &'t str,
     pub(crate) keys: Vec<&'t str>,
     pub(crate) attempt: u32,
     pub(crate) received: Option<Received>,
+    #[cfg(feature = "outbox")]
+    pub(crate) events: Pending,
 }
 
 /// How a delivery holds its transaction.

@@ -2,16 +2,18 @@
 //! and committed or rolled back. A session borrows its connection, whoever owns that.
 
 pub(crate) mod begin;
+#[cfg(feature = "outbox")]
+mod publish;
+mod store;
 
 use std::time::Instant;
 
-use crate::database::dialect::{Dialect, Wait};
-use crate::database::in_flight::InFlight;
+use crate::database::dialect::{Dialect, Unfinished, Wait};
 use crate::database::level;
-use crate::database::rows::{Call, Place};
 use crate::error::Error;
 use crate::error::transient::is_conflict;
-use crate::message::value::InvalidValue;
+#[cfg(feature = "outbox")]
+use crate::event::pending::Pending;
 use crate::protocol::backoff::Backoff;
 use crate::protocol::connection::{Link, Undo};
 use crate::protocol::decide::{self, Decision};
@@ -28,6 +30,9 @@ pub(crate) struct Session<'s, DB: Dialect> {
     conn: &'s mut DB::Connection,
     undo: &'s mut Undo<DB>,
     level: Level,
+    /// `None` unless the body has published something.
+    #[cfg(feature = "outbox")]
+    events: Option<&'s Pending>,
 }
 
 /// The level of a transaction or a savepoint in sqlx's count, and what else its end needs to know.
@@ -56,7 +61,13 @@ impl<'s, DB: Dialect> Session<'s, DB> {
     pub(crate) fn new(conn: &'s mut DB::Connection, undo: &'s mut Undo<DB>, level: Level) -> Self {
         undo.close |= DB::CLOSES;
         undo.outer = Some(level.outer);
-        Self { conn, undo, level }
+        Self {
+            conn,
+            undo,
+            level,
+            #[cfg(feature = "outbox")]
+            events: None,
+        }
     }
 
     /// The transaction that is open on this link.
@@ -154,56 +165,6 @@ impl<'s, DB: Dialect> Session<'s, DB> {
         Ok(())
     }
 
-    /// Stores a value with these claims and commits, or rolls back if it cannot be stored.
-    pub(crate) async fn commit_with(
-        &mut self,
-        consumer: &str,
-        places: &[Place<'_>],
-        json: Result<String, InvalidValue>,
-    ) -> Result<(), Error> {
-        let stored = match json {
-            Ok(json) => self.store(consumer, places, &json).await,
-            Err(invalid) => Err(invalid.into()),
-        };
-        if stored.is_err() {
-            self.roll_back().await;
-            return stored;
-        }
-        self.commit().await
-    }
-
-    async fn store(&mut self, consumer: &str, places: &[Place<'_>], json: &str) -> Result<(), Error> {
-        if places.is_empty() {
-            return Err(Error::Combination(
-                "the claim of a batch or a version cannot store the value of a single message; end it with `commit`",
-            ));
-        }
-        let call = Call {
-            consumer,
-            in_flight: InFlight::Wait,
-            persistent: self.level.persistent,
-            joins: !self.level.is_outermost(),
-            is_batch: false,
-        };
-        self.check_depth().await?;
-        let anchor = &self.undo.anchor;
-        let proven = DB::prove(self.conn, anchor).await;
-        proven.map_err(Error::at_seal)?;
-        let (plain, by_day) = places.split_at(places.partition_point(|place| place.day.is_none()));
-        let mut rows = 0;
-        for places in [plain, by_day] {
-            if !places.is_empty() {
-                let stored = DB::store(self.conn, call, anchor, places, json).await;
-                rows += stored.map_err(Error::at_store)?;
-            }
-        }
-        // As long as the transaction exists, the claims are its own, so each takes the value.
-        if usize::try_from(rows) != Ok(places.len()) {
-            return Err(Error::transaction_lost());
-        }
-        Ok(())
-    }
-
     /// Seals, then runs COMMIT or RELEASE SAVEPOINT.
     pub(crate) async fn commit(&mut self) -> Result<(), Error> {
         points::ends();
@@ -213,6 +174,8 @@ impl<'s, DB: Dialect> Session<'s, DB> {
                 if let Some(on_commit) = std::mem::replace(self.undo, Undo::nothing()).on_commit {
                     on_commit();
                 }
+                #[cfg(feature = "outbox")]
+                self.announce();
             }
             // The connection is gone, unless the server reported a conflict: a ROLLBACK on it can only fail, or block.
             Err(error @ Error::CommitUnknown(_)) if !is_conflict(error) => {
@@ -238,14 +201,23 @@ impl<'s, DB: Dialect> Session<'s, DB> {
         if DB::COUNTS_HERE || !is_outermost {
             self.check_depth().await?;
         }
+        let at_seal: fn(sqlx::Error) -> Error = Error::at_seal;
+        #[cfg(feature = "outbox")]
+        let at_seal = match self.events {
+            Some(events) => Box::pin(self.publish(events))
+                .await
+                .map(|()| Error::at_seal_with_events)?,
+            None => at_seal,
+        };
         let (conn, anchor) = (&mut *self.conn, &mut self.undo.anchor);
-        if is_outermost {
-            let committed = DB::seal_and_commit(conn, anchor, self.level.returns_to_pool).await;
-            committed.map_err(Error::from)
-        } else {
-            let released = DB::seal_and_release(conn, anchor).await;
-            released.map_err(Error::at_seal)
+        if !is_outermost {
+            return DB::seal_and_release(conn, anchor).await.map_err(at_seal);
         }
+        let committed = DB::seal_and_commit(conn, anchor, self.level.returns_to_pool).await;
+        committed.map_err(|unfinished| match unfinished {
+            Unfinished::Seal(error) => at_seal(error),
+            unfinished => unfinished.into(),
+        })
     }
 
     /// A nested `begin()` that was cancelled has rolled everything back; one that was forgotten would be committed in
