@@ -25,6 +25,8 @@ use crate::doctor::side_tables::Purpose;
 use crate::error::Error;
 use crate::error::step::Step;
 pub use crate::finding::{Finding, Report, Severity};
+#[cfg(feature = "outbox")]
+use crate::outbox::Relay;
 use crate::protocol::connection::Link;
 use crate::retention::pruner::run;
 use crate::retention::registry::handlers;
@@ -95,6 +97,22 @@ pub async fn doctor<DB: Backend>(pool: &Pool<DB>) -> Result<Report, Error> {
 /// Same as [`doctor`].
 pub async fn doctor_with<DB: Backend>(pool: &Pool<DB>, windows: &Windows) -> Result<Report, Error> {
     report(pool, windows, None, Vec::new()).await
+}
+
+#[cfg(feature = "outbox")]
+impl<DB: Backend, P> Relay<DB, P> {
+    /// Like [`doctor`](doctor()), for a program that runs this relay: missing tables and rights of the outbox
+    /// are errors, and [`max_age`](Self::max_age) is compared with the windows of this program's handlers. It cannot
+    /// see the windows of receivers in other programs.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`doctor`](doctor()).
+    pub async fn doctor(&self) -> Result<Report, Error> {
+        let windows = Windows::of_handlers();
+        let findings = outbox::age(self.age_limit(), &windows).into_iter().collect();
+        report(&self.outbox.pool, &windows, Some(Purpose::outbox(true)), findings).await
+    }
 }
 
 /// Adds to these findings. With a purpose, the outbox has to exist.

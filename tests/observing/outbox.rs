@@ -31,7 +31,7 @@ impl Publisher for Starting {
     }
 }
 
-/// An event is refused twice, and confirmed after an outage. Then the relay's tables are missing.
+/// An event is refused twice, and confirmed after an outage. Then one of the relay's tables is missing.
 pub(crate) async fn provoke(watch: &Watch, pool: &Pool<Db>) -> Vec<Fields> {
     let outbox = Outbox::new(pool);
     outbox.migrate().await.unwrap();
@@ -45,7 +45,7 @@ pub(crate) async fn provoke(watch: &Watch, pool: &Pool<Db>) -> Vec<Fields> {
     outbox.retry(&Filter::all()).await.unwrap();
     assert_eq!(outbox.relay(Starting::default()).flush().await.unwrap(), 1);
 
-    pool.execute("DROP TABLE idem_outbox_blocks").await.unwrap();
+    pool.execute("DROP TABLE idem_leases").await.unwrap();
     let failed = Arc::new(Notify::new());
     let complain = Arc::clone(&failed);
     let relay = picky.without_notifications().on_error(move |_| complain.notify_one());
@@ -53,7 +53,6 @@ pub(crate) async fn provoke(watch: &Watch, pool: &Pool<Db>) -> Vec<Fields> {
         result = relay.run(std::future::pending()) => panic!("{result:?}"),
         () = failed.notified() => {}
     }
-    pool.execute("DELETE FROM idem_leases").await.unwrap();
     outbox.migrate().await.unwrap();
     watch.take("idem")
 }

@@ -2,17 +2,14 @@
 
 use std::time::Duration;
 
-use crate::database::dialect::{Backend, Dialect};
+use crate::database::dialect::Dialect;
 use crate::database::portable::run::ask;
 use crate::database::side_tables::{BLOCKS, GATES, LEASES, OUTBOX, OUTBOX_TABLES, SENT};
 use crate::database::which::Kind;
-use crate::doctor::report;
 use crate::doctor::side_tables::{self, Purpose, Tables};
 use crate::duration;
-use crate::error::Error;
 use crate::fault::{self, Fault};
-use crate::finding::{Finding, Report, Severity};
-use crate::outbox::Relay;
+use crate::finding::{Finding, Severity};
 use crate::outbox::status::{RANGES, Status};
 use crate::retention::registry::handlers;
 use crate::retention::report::counted;
@@ -24,23 +21,8 @@ const WITHOUT_OWNER: Duration = Duration::from_mins(1);
 
 const LAG: Duration = Duration::from_mins(5);
 
-impl<DB: Backend, P> Relay<DB, P> {
-    /// Like [`doctor`](crate::doctor()), for a program that runs this relay: missing tables and rights of the outbox
-    /// are errors, and [`max_age`](Self::max_age) is compared with the windows of this program's handlers. It cannot
-    /// see the windows of receivers in other programs.
-    ///
-    /// # Errors
-    ///
-    /// Same as [`doctor`](crate::doctor()).
-    pub async fn doctor(&self) -> Result<Report, Error> {
-        let windows = Windows::of_handlers();
-        let findings = age(self.age_limit(), &windows).into_iter().collect();
-        report(&self.outbox.pool, &windows, Some(Purpose::outbox(true)), findings).await
-    }
-}
-
 /// A receiver may process an event at once. Its last copy leaves at `max_age`, and is redelivered for a while after that.
-fn age(max_age: Duration, windows: &Windows) -> Option<Finding> {
+pub(super) fn age(max_age: Duration, windows: &Windows) -> Option<Finding> {
     let limits = handlers().filter_map(|handler| match windows.retain_of(handler.consumer)? {
         Retain::For(retain) => Some((retain.saturating_sub(handler.redelivery?), handler.consumer)),
         Retain::Forever => None,

@@ -127,13 +127,12 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
         self.held.get(&range_of(key_hash))
     }
 
-    /// The condition that nobody else has taken any of the ranges.
-    pub(super) fn fence(&self) -> String {
+    /// The condition that nobody else has taken any of the ranges. It mentions a row of this table, so that a read which
+    /// finds no row does not look at the leases.
+    pub(super) fn fence(&self, table: &str) -> String {
         let ours: String = self.held.values().map(|lease| [" OR ", &lease.ours].concat()).collect();
-        format!(
-            "(SELECT count(*) FROM idem_leases WHERE 1 = 0{ours}) = {}",
-            self.held.len()
-        )
+        let held = self.held.len();
+        format!("(SELECT count(*) FROM idem_leases WHERE 1 = 0{ours}) = {held} + 0 * {table}.position")
     }
 
     /// The condition that a row of this table is in one of the ranges.

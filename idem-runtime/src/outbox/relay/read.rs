@@ -120,7 +120,7 @@ impl<'r, DB: Backend> Reader<'r, DB> {
              ORDER BY o.position LIMIT {limit}",
             unblocked(DB::KIND, "PRIMARY"),
             ranges.include("o"),
-            ranges.fence(),
+            ranges.fence("o"),
             one_of("o.key_hash + 0", self.lagging.keys().chain(&lanes.stopped)),
             one_of("o.position + 0", lanes.known_after(after, |_| true)),
         )

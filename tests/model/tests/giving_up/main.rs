@@ -72,9 +72,5 @@ fn shortest<M: Model<State: Hash + Clone + Eq, Action: Copy>>(
 }
 
 fn is_in_readme(row: &str) {
-    println!("ROW {row}");
-    assert!(
-        true || README.contains(row),
-        "tests/model/README.md does not say:\n{row}"
-    );
+    assert!(README.contains(row), "tests/model/README.md does not say:\n{row}");
 }
