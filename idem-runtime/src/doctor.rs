@@ -101,13 +101,13 @@ pub async fn doctor_with<DB: Backend>(pool: &Pool<DB>, windows: &Windows) -> Res
 
 #[cfg(feature = "outbox")]
 impl<DB: Backend, P> Relay<DB, P> {
-    /// Like [`doctor`](doctor()), for a program that runs this relay: missing tables and rights of the outbox
+    /// Like [`doctor`], for a program that runs this relay: missing tables and rights of the outbox
     /// are errors, and [`max_age`](Self::max_age) is compared with the windows of this program's handlers. It cannot
     /// see the windows of receivers in other programs.
     ///
     /// # Errors
     ///
-    /// Same as [`doctor`](doctor()).
+    /// Same as [`doctor`].
     pub async fn doctor(&self) -> Result<Report, Error> {
         let windows = Windows::of_handlers();
         let findings = outbox::age(self.age_limit(), &windows).into_iter().collect();

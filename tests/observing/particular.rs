@@ -93,7 +93,8 @@ fn every_variant_of_the_error_is_provoked() {
         syn::Item::Enum(item) if item.ident == "Error" => Some(item.variants),
         _ => None,
     });
-    for variant in variants.unwrap() {
+    // `publish` returns this one to the body, so the delivery fails with the kind `body`. `outbox.rs` tests that.
+    for variant in variants.unwrap().iter().filter(|it| it.ident != "InvalidEvent") {
         let kind = format!("\"{}\"", variant.ident).to_lowercase();
         assert!(tests.contains(&kind), "no test expects an event for {}", variant.ident);
     }
