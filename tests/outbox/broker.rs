@@ -12,6 +12,7 @@ pub(crate) enum Answer {
     Confirm,
     Refuse,
     Unavailable,
+    Panic,
     /// The event is on its way until the rule changes.
     Delay,
     /// The event is stored, and its confirm never arrives.
@@ -109,6 +110,7 @@ impl Publisher for Broker {
         match answer {
             Answer::Refuse => return Err(PublishError::refused("no queue takes it")),
             Answer::Unavailable => return Err(PublishError::unavailable("connection refused")),
+            Answer::Panic => panic!("a bug in the publisher"),
             _ => self.stored.lock().unwrap().push(event.clone()),
         }
         if answer == Answer::Swallow {

@@ -76,7 +76,7 @@ async fn p14_polling_goes_on_after_a_failover() {
         standby.promote();
         pool.set_connect_options(standby.url("postgres").parse().unwrap());
     };
-    outlasts(&pool, failover).await;
+    outlasts(&pool, Box::pin(failover)).await;
 }
 
 #[tokio::test]

@@ -25,7 +25,7 @@ pub trait Publisher: Send + Sync {
     /// Sends one event with its id and headers. Return `Ok` only once the broker has confirmed that it has stored the
     /// event: the relay then deletes it.
     ///
-    /// The relay makes many calls at once, but one at a time among the events that keep a key's order. It may drop a call half-way.
+    /// The relay makes many calls at once, but one at a time among the events that keep a key's order. It may drop a call half-way. A panic counts as a refusal.
     fn publish(&self, event: &Outgoing) -> impl Future<Output = Result<(), PublishError>> + Send;
 }
 

@@ -77,7 +77,8 @@ impl<DB: Backend> Outbox<DB> {
     }
 
     /// Has refused events and dead letters tried again at once, with all their attempts, and returns how many. Their
-    /// age counts from now, and so does that of the events that wait behind them.
+    /// age counts from now, and so does that of the events that wait behind them, unless the relay is
+    /// restarted before it has read those.
     pub async fn retry(&self, filter: &Filter) -> Result<u64, Error> {
         if filter.state == Some(State::Sent) {
             return Ok(0);

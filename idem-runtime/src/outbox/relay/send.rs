@@ -1,7 +1,9 @@
 //! One event's way to the broker.
 
+use std::panic::AssertUnwindSafe;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use sqlx_core::rt::{sleep, timeout};
 
 use crate::duration;
@@ -63,7 +65,7 @@ pub(super) async fn send(publisher: &impl Publisher, settings: &Settings, mut qu
         if let Some(error) = unfit(&queued.event, queued.age(), settings.max_age) {
             break (error, None);
         }
-        let answer = timeout(settings.timeout, publisher.publish(&queued.event)).await;
+        let answer = timeout(settings.timeout, publish(publisher, &queued.event)).await;
         match answer.unwrap_or_else(|_| Err(PublishError::unavailable("it has not confirmed the event in time"))) {
             Ok(()) => {
                 trace::confirmed(queued.age());
@@ -90,6 +92,14 @@ pub(super) async fn send(publisher: &impl Publisher, settings: &Settings, mut qu
     };
     trace::refused(&queued.event, queued.attempts, pause.is_none(), &error);
     (queued, Fate::Failed { error, pause })
+}
+
+/// A panic would otherwise end each relay that takes over the event.
+async fn publish(publisher: &impl Publisher, event: &Outgoing) -> Result<(), PublishError> {
+    let answer = AssertUnwindSafe(async { publisher.publish(event).await }).catch_unwind();
+    answer
+        .await
+        .unwrap_or_else(|_| Err(PublishError::refused("its publisher has panicked")))
 }
 
 fn unfit(event: &Outgoing, age: Duration, max_age: Duration) -> Option<String> {
