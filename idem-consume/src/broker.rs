@@ -9,8 +9,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::control::Status;
 use crate::error::Error;
+use crate::finding::Finding;
 
-/// Where a [`Consumer`](crate::Consumer) gets its messages: a queue or a topic. Only this crate implements it.
+/// Where a [`Consumer`](crate::Consumer) gets its messages: a queue, a topic or a stream. Only this crate implements it.
 pub trait Broker: Send + Sync + 'static {
     /// Declares or checks the topology, and starts to receive.
     #[doc(hidden)]
@@ -35,6 +36,8 @@ pub struct Offers {
 pub struct Terms {
     /// How many messages the loop can work on at once. A session bounds the unsettled ones, at no less than this.
     pub(crate) capacity: usize,
+    /// Whether the consumer has an order, so that no message may arrive before an unsettled one that is ahead of it.
+    pub(crate) is_ordered: bool,
     /// Cancelled when the session is about to close, or has failed.
     pub(crate) released: CancellationToken,
     pub(crate) status: Arc<Status>,
@@ -97,6 +100,12 @@ pub(crate) struct Letter<'a> {
 impl Letter<'_> {
     /// The header that has the reason.
     pub(crate) const REASON: &'static str = "idem-reason";
+
+    /// For a broker that has been given no route. `call` is how to give it one.
+    pub(crate) fn without_route(self, call: &str) -> Result<(), Error> {
+        let error = || format!("a dead letter is too large for the table, and is held; call `{call}`");
+        self.is_stored.then_some(()).ok_or_else(|| Error::Settings(error()))
+    }
 }
 
 /// What a broker's settings mean for redelivery.
@@ -106,10 +115,14 @@ pub struct Facts {
     pub(crate) redelivery: Option<Duration>,
     /// Whether that time starts again with each delayed attempt.
     pub(crate) restarts: bool,
-    /// The settings behind that.
+    /// After how long the broker drops a message that is not acknowledged.
+    pub(crate) expiry: Option<Duration>,
+    /// The settings behind these times.
     pub(crate) because: String,
     /// After how many redeliveries the broker gives up by itself.
     pub(crate) delivery_limit: Option<u32>,
+    /// Other ways in which it drops messages.
+    pub(crate) losses: Vec<Finding>,
     /// Why the rest is unknown, and what to do about that.
     pub(crate) unknown: Option<(String, &'static str)>,
 }

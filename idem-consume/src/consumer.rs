@@ -12,8 +12,9 @@ use crate::admission::{Gate, Limit};
 use crate::broker::Broker;
 use crate::control::{Control, Status};
 use crate::delivery::Shared;
-use crate::doctor::{self, Finding};
+use crate::doctor;
 use crate::error::Error;
+use crate::finding::Finding;
 use crate::handler::{self, Handler};
 use crate::id::{Id, Order};
 use crate::message::Message;
@@ -46,7 +47,8 @@ impl Consumer {
         }
     }
 
-    /// Which messages run one after the other. Default: [`Order::Key`] on Kafka, [`Order::Any`] on RabbitMQ.
+    /// Which messages run one after the other. Default: [`Order::Key`] on Kafka and on a FIFO queue of SQS,
+    /// otherwise [`Order::Any`].
     pub fn order(mut self, order: Order) -> Self {
         self.order = order;
         self

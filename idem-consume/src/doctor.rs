@@ -1,6 +1,5 @@
 //! Compares a broker's settings with what the handlers declare.
 
-use std::fmt;
 use std::time::Duration;
 
 use idem::Policy;
@@ -9,32 +8,7 @@ use idem::duration::write;
 use idem::retention::{Handler, Retain, handlers};
 
 use crate::broker::Facts;
-
-/// One thing that [`Consumer::doctor`](crate::Consumer::doctor) found.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Finding {
-    /// How bad it is.
-    pub severity: Severity,
-    /// The check's name: `broker`, `consumer`, `delivery-limit` or `redelivery`.
-    pub check: &'static str,
-    /// What is wrong, and why it matters.
-    pub what: String,
-    /// What to do.
-    pub remedy: String,
-}
-
-impl fmt::Display for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            severity,
-            check,
-            what,
-            remedy,
-        } = self;
-        write!(f, "{severity} [{check}]: {what}\n  remedy: {remedy}")
-    }
-}
+use crate::finding::Finding;
 
 /// The worst first.
 pub(crate) fn findings(consumer: &str, policy: &Policy, facts: &Facts) -> Vec<Finding> {
@@ -47,18 +21,20 @@ pub(crate) fn findings(consumer: &str, policy: &Policy, facts: &Facts) -> Vec<Fi
         }];
     }
     let own: Vec<_> = handlers().filter(|handler| handler.consumer == consumer).collect();
+    let mut findings = facts.losses.clone();
     if own.is_empty() {
-        return vec![Finding {
+        findings.push(Finding {
             severity: Severity::Warning,
             check: "consumer",
             what: format!("no handler has `consumer = \"{consumer}\"`, so there are no windows to compare"),
             remedy: "give `Consumer::new` the name that the handler has".to_owned(),
-        }];
+        });
     }
-    let checks = own
-        .iter()
-        .flat_map(|handler| [window(handler, policy, facts), limit(handler, facts)]);
-    let mut findings: Vec<_> = checks.flatten().collect();
+    for handler in own {
+        findings.extend(window(handler, policy, facts));
+        findings.extend(limit(handler, facts));
+        findings.extend(expiry(handler, policy, facts));
+    }
     findings.sort_by_key(|finding| finding.severity);
     findings
 }
@@ -124,4 +100,22 @@ fn limit(handler: &Handler, facts: &Facts) -> Option<Finding> {
         ),
         remedy: format!("raise the broker's limit to {needed} or, better, far above that"),
     })
+}
+
+/// A message has to outlast its attempts, and an outage that nobody notices at once.
+fn expiry(handler: &Handler, policy: &Policy, facts: &Facts) -> Option<Finding> {
+    let (expiry, (attempts, delay)) = (facts.expiry?, policy.bounds());
+    let delays = delay.saturating_mul(handler.attempts.unwrap_or(attempts).saturating_sub(1));
+    let (severity, harm) = if expiry <= delays {
+        let harm = format!("the attempts of `{}` may take {}", handler.name, write(delays));
+        (Severity::Error, harm)
+    } else if expiry < Duration::from_hours(24) {
+        (Severity::Warning, "an outage may last longer".to_owned())
+    } else {
+        return None;
+    };
+    let (expiry, because) = (write(expiry), &facts.because);
+    let what = format!("the broker drops a message after {expiry} ({because}), without a dead letter, but {harm}");
+    let remedy = "keep messages for at least a day, and for longer than their attempts take";
+    Some(Finding::loss(severity, what, remedy))
 }

@@ -11,15 +11,17 @@ use crate::error::Error;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Id {
-    /// The id that the broker's protocol lets the producer set: RabbitMQ's `message_id`. Kafka has none.
+    /// The id that the broker's protocol lets the producer set: RabbitMQ's `message_id`, or `Nats-Msg-Id`. The other
+    /// brokers have none.
     Producer,
     /// The last header with this name, which must be UTF-8.
     Header(&'static str),
     /// A string or an integer in a JSON payload, by its [pointer](Value::pointer), such as `"/order/id"`.
     Field(&'static str),
-    /// The message's place in the broker: `topic/partition/offset` on Kafka. RabbitMQ has none.
+    /// The message's place in the broker: `topic/partition/offset` on Kafka, `stream/sequence/time` on NATS,
+    /// `stream/entry` on Redis, and the `MessageId` on SQS. RabbitMQ has none.
     ///
-    /// A message that its producer sends twice has two places, and takes effect twice. In a topic that is created
+    /// A message that its producer sends twice has two places, and takes effect twice. In a Kafka topic that is created
     /// again, new messages get the places of old ones, and count as duplicates.
     Position,
 }
@@ -33,7 +35,8 @@ pub enum Id {
 pub enum Order {
     /// None: any message may overtake any other.
     Any,
-    /// Those with the same record key on Kafka, or routing key on RabbitMQ. Records without a key have no order.
+    /// Those with the same record key on Kafka, routing key on RabbitMQ, subject on NATS, field `key` on Redis, or
+    /// `MessageGroupId` on SQS. Kafka's records without a key have no order.
     Key,
     /// Those with the same value in this header.
     Header(&'static str),

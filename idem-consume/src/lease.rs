@@ -4,5 +4,7 @@
 mod loans;
 mod session;
 
-pub(crate) use loans::{Lender, Loans, PATIENCE};
+#[cfg(feature = "redis")]
+pub(crate) use loans::PATIENCE;
+pub(crate) use loans::{Lender, Loans};
 pub(crate) use session::{Source, open, window};

@@ -1,7 +1,13 @@
 #![doc = include_str!("../README.md")]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(
-    not(all(feature = "rabbitmq", feature = "kafka")),
+    not(all(
+        feature = "rabbitmq",
+        feature = "kafka",
+        feature = "nats",
+        feature = "redis",
+        feature = "sqs"
+    )),
     allow(dead_code, reason = "each broker uses some of it")
 )]
 
@@ -12,21 +18,30 @@ mod control;
 mod delivery;
 mod doctor;
 mod error;
+mod finding;
 mod handler;
 mod id;
 #[cfg(feature = "kafka")]
 pub mod kafka;
+#[cfg(any(feature = "nats", feature = "redis", feature = "sqs"))]
+mod lease;
 mod message;
+#[cfg(feature = "nats")]
+pub mod nats;
 #[cfg(feature = "rabbitmq")]
 pub mod rabbitmq;
+#[cfg(feature = "redis")]
+pub mod redis;
 mod sessions;
+#[cfg(feature = "sqs")]
+pub mod sqs;
 pub mod testing;
 
 pub use admission::Limit;
 pub use broker::Broker;
 pub use consumer::Consumer;
 pub use control::{Control, Health};
-pub use doctor::Finding;
 pub use error::Error;
+pub use finding::Finding;
 pub use id::{Id, Order};
 pub use message::Message;

@@ -119,6 +119,7 @@ impl<DB: Backend> Sessions<DB> {
         let lease = Lease(CancellationToken::new(), status);
         let connecting = self.broker.connect(Terms {
             capacity: self.capacity,
+            is_ordered: self.order != Order::Any,
             released: lease.0.clone(),
             status: Arc::clone(status),
         });

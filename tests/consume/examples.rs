@@ -19,6 +19,21 @@ async fn on_kafka() {
     books_once("consume_kafka", Kind::Kafka, ["KAFKA_SERVERS", "TOPIC"]).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_nats() {
+    books_once("consume_nats", Kind::Nats, ["NATS_URL", "STREAM"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_redis() {
+    books_once("consume_redis", Kind::Redis, ["REDIS_URL", "STREAM"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_sqs() {
+    books_once("consume_sqs", Kind::Sqs, ["SQS_ENDPOINT", "QUEUE"]).await;
+}
+
 async fn books_once(example: &str, kind: Kind, [broker, name]: [&str; 2]) {
     let mut command = build(example);
     let world = World::new(kind).await;

@@ -11,10 +11,14 @@ mod examples;
 mod in_memory;
 mod kafka;
 mod kafka_refusals;
+mod leases;
+mod nats;
 mod observed;
 mod paired;
 mod rabbitmq;
+mod redis;
 mod soak;
+mod sqs;
 mod stage;
 
 /// Runs each of these on each broker.
@@ -22,6 +26,9 @@ macro_rules! on_every_broker {
     ($($module:ident::$test:ident,)*) => {
         on_every_broker!(on_rabbitmq, Rabbit, $($module::$test)*);
         on_every_broker!(on_kafka, Kafka, $($module::$test)*);
+        on_every_broker!(on_nats, Nats, $($module::$test)*);
+        on_every_broker!(on_redis, Redis, $($module::$test)*);
+        on_every_broker!(on_sqs, Sqs, $($module::$test)*);
     };
     ($name:ident, $kind:ident, $($module:ident::$test:ident)*) => {
         mod $name {
@@ -53,4 +60,26 @@ on_every_broker! {
     contract::a_success_costs_no_statement_more,
     paired::the_loop_does_what_a_loop_by_hand_does,
     soak::nothing_is_lost_doubled_or_wedged_under_harm,
+}
+
+on_every_broker! { leases_on_nats, Nats,
+    leases::what_runs_and_what_waits_is_kept_alive_and_not_counted
+    leases::a_failed_message_waits_in_the_broker_and_a_shutdown_returns_the_others_at_once
+    leases::p15_a_message_on_its_last_delivery_is_held_until_it_is_a_letter
+    leases::the_order_survives_a_crash
+    leases::what_is_only_checked_has_to_exist
+}
+
+on_every_broker! { leases_on_redis, Redis,
+    leases::what_runs_and_what_waits_is_kept_alive_and_not_counted
+    leases::a_failed_message_waits_in_the_broker_and_a_shutdown_returns_the_others_at_once
+    leases::the_order_survives_a_crash
+    leases::what_is_only_checked_has_to_exist
+}
+
+on_every_broker! { leases_on_sqs, Sqs,
+    leases::what_runs_and_what_waits_is_kept_alive_and_not_counted
+    leases::a_failed_message_waits_in_the_broker_and_a_shutdown_returns_the_others_at_once
+    leases::p15_a_message_on_its_last_delivery_is_held_until_it_is_a_letter
+    leases::what_is_only_checked_has_to_exist
 }

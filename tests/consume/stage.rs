@@ -2,7 +2,10 @@
 
 mod kafka;
 mod line;
+mod nats;
 mod rabbitmq;
+mod redis;
+mod sqs;
 mod worker;
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -16,7 +19,10 @@ use sqlx::{PgPool, Postgres};
 
 pub(crate) use kafka::Kafka;
 pub(crate) use line::Line;
+pub(crate) use nats::Nats;
 pub(crate) use rabbitmq::Rabbit;
+pub(crate) use redis::Redis;
+pub(crate) use sqs::Sqs;
 pub(crate) use worker::Worker;
 
 pub(crate) struct World {
@@ -34,13 +40,17 @@ pub(crate) struct World {
 pub(crate) enum Broker {
     Rabbit(Rabbit),
     Kafka(Kafka),
+    Nats(Box<Nats>),
+    Redis(Box<Redis>),
+    Sqs(Sqs),
 }
 
 #[derive(Clone)]
 pub(crate) struct Sent {
     pub(crate) id: Option<String>,
     pub(crate) payload: Vec<u8>,
-    /// On Kafka, it is the record's key, and chooses the partition. RabbitMQ gets it as a routing key.
+    /// On Kafka, it is the record's key, and chooses the partition. RabbitMQ gets it as a routing key, NATS in
+    /// the subject, and the others as `key`.
     pub(crate) key: u8,
 }
 
@@ -123,6 +133,20 @@ impl World {
                 let (kafka, line) = Kafka::start(&name).await;
                 let address = line.address.clone();
                 (Broker::Kafka(kafka), line, address)
+            }
+            Kind::Nats => {
+                let nats = Nats::start(&name).await;
+                let (line, url) = Line::before(nats.server.url()).await;
+                (Broker::Nats(Box::new(nats)), line, url)
+            }
+            Kind::Redis => {
+                let redis = Redis::start(&name);
+                let (line, url) = Line::before(redis.server.url()).await;
+                (Broker::Redis(Box::new(redis)), line, url)
+            }
+            Kind::Sqs => {
+                let (line, url) = Line::before(Sqs::url()).await;
+                (Broker::Sqs(Sqs::new(&name)), line, url)
             }
         };
         let setup = Setup {
@@ -210,6 +234,9 @@ impl World {
         match &self.broker {
             Broker::Rabbit(rabbit) => rabbit.publish(messages).await,
             Broker::Kafka(kafka) => kafka.publish(messages).await,
+            Broker::Nats(nats) => nats.publish(messages).await,
+            Broker::Redis(redis) => redis.publish(messages),
+            Broker::Sqs(sqs) => sqs.publish(messages).await,
         }
     }
 
@@ -218,6 +245,9 @@ impl World {
         match &self.broker {
             Broker::Rabbit(rabbit) => rabbit.backlog().await,
             Broker::Kafka(kafka) => kafka.backlog().await,
+            Broker::Nats(nats) => nats.backlog().await,
+            Broker::Redis(redis) => redis.backlog(),
+            Broker::Sqs(sqs) => sqs.backlog().await,
         }
     }
 
@@ -226,6 +256,9 @@ impl World {
         match &self.broker {
             Broker::Rabbit(rabbit) => rabbit.copies().await,
             Broker::Kafka(kafka) => kafka.copies().await,
+            Broker::Nats(nats) => nats.copies().await,
+            Broker::Redis(redis) => redis.copies(),
+            Broker::Sqs(sqs) => sqs.copies().await,
         }
     }
 
@@ -256,7 +289,7 @@ impl World {
         self.until_counts(messages.len(), letters).await;
         match &self.broker {
             Broker::Rabbit(rabbit) => rabbit.until_settled(worker).await,
-            Broker::Kafka(kafka) => until("no lag", async || kafka.backlog().await == 0).await,
+            _ => until("no lag", async || self.backlog().await == 0).await,
         }
         worker.stop().await;
         assert_eq!(self.backlog().await, 0);

@@ -149,7 +149,9 @@ impl<L: Lender> Book<L> {
         };
         let result = patiently("acknowledge messages", self.lender.acknowledge(&loans)).await;
         if result.is_err() {
-            loans.iter().for_each(|_| self.terms.status.lose_acknowledgement());
+            for _ in &loans {
+                self.terms.status.lose_acknowledgement();
+            }
         }
         self.close(&numbers);
         result

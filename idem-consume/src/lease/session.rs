@@ -46,8 +46,8 @@ pub(crate) fn open<S: Source>(source: S, lender: S::Lender, window: usize, terms
     let keeper = tokio::spawn(async move { of_keeper.book.keep(acknowledged, |error| of_keeper.fail(error)).await });
     let mut fetcher = JoinSet::new();
     fetcher.spawn(async move {
-        let fetched = fetch(source, &loans, &of_fetcher).await;
-        fetched.unwrap_or_else(|error| of_fetcher.fail(error));
+        let ended = fetch(source, &loans, &of_fetcher).await;
+        ended.unwrap_or_else(|error| of_fetcher.fail(error));
     });
     Box::new(Subscription {
         abandon: book.abandoned.clone().drop_guard(),

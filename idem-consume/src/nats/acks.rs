@@ -96,7 +96,11 @@ impl Acks {
         let (payload, mut headers) = (letter.received.payload(), HeaderMap::new());
         // The version's line and the empty one.
         let mut size = payload.len() + 12;
-        let own = letter.received.headers().iter().map(|(name, value)| (name.as_str(), &value[..]));
+        let own = letter
+            .received
+            .headers()
+            .iter()
+            .map(|(name, value)| (name.as_str(), &value[..]));
         let own = own.filter(|(name, _)| !name.starts_with("Nats-") && *name != Letter::REASON);
         for (name, value) in own.chain([(Letter::REASON, letter.reason.as_bytes())]) {
             let value = HeaderValue::from_lossy(&String::from_utf8_lossy(value));
@@ -107,7 +111,9 @@ impl Acks {
                     size += more;
                 }
                 // Otherwise a message of the largest size would be held forever.
-                _ => self.status.report(&Error::cannot(format!("copy the header `{name}`"))("it does not fit")),
+                _ => self
+                    .status
+                    .report(&Error::cannot(format!("copy the header `{name}`"))("it does not fit")),
             }
         }
         let (subject, payload) = (subject.to_owned(), payload.to_vec().into());

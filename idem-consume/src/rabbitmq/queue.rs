@@ -112,7 +112,7 @@ impl Broker for Queue {
                     |ttl| format!("a TTL of {}, which starts again after each delayed attempt", write(ttl)),
                 ),
                 delivery_limit: Some(topology.delivery_limit),
-                unknown: None,
+                ..Facts::default()
             })
         })
     }

@@ -87,7 +87,8 @@ impl Source for Reader {
 impl Member {
     fn incoming(&self, (id, fields, deliveries): Entry, loans: &Loans<Self>) -> Incoming {
         let mut fields = fields.into_iter();
-        let pairs = std::iter::from_fn(|| Some((String::from_utf8_lossy(&fields.next()?).into_owned(), fields.next()?)));
+        let pairs =
+            std::iter::from_fn(|| Some((String::from_utf8_lossy(&fields.next()?).into_owned(), fields.next()?)));
         let mut headers: Vec<_> = pairs.collect();
         let payload = headers.iter().rposition(|(name, _)| *name == self.group.payload);
         let key = headers.iter().rfind(|(name, _)| name == KEY);
@@ -149,7 +150,12 @@ impl Lender for Member {
         }
         let (dead, mut add) = (format!("{}.dead", self.group.key), cmd("XADD"));
         add.arg((&dead, "*")).arg(letter.received.headers());
-        add.arg((&self.group.payload, letter.received.payload(), Letter::REASON, letter.reason));
+        add.arg((
+            &self.group.payload,
+            letter.received.payload(),
+            Letter::REASON,
+            letter.reason,
+        ));
         let added = add.exec_async(&mut self.connection.clone()).await;
         added.map_err(Error::cannot(format!("add a dead letter to the stream `{dead}`")))
     }

@@ -44,7 +44,12 @@ pub(super) async fn open(
         visibility,
         status: Arc::clone(&terms.status),
     };
-    Ok(lease::open(queue.clone(), queue, lease::window(prefetch, &terms), terms))
+    Ok(lease::open(
+        queue.clone(),
+        queue,
+        lease::window(prefetch, &terms),
+        terms,
+    ))
 }
 
 #[derive(Clone)]
@@ -145,7 +150,9 @@ impl Lender for Remote {
         });
         let answers = try_join_all(requests).await.map_err(Error::cannot(ACTION))?;
         let failed: Vec<_> = answers.into_iter().flat_map(|answer| answer.failed).collect();
-        failed.iter().for_each(|_| self.status.lose_acknowledgement());
+        for _ in &failed {
+            self.status.lose_acknowledgement();
+        }
         self.report(ACTION, &failed);
         Ok(())
     }
@@ -190,7 +197,10 @@ impl Lender for Remote {
             .set_message_group_id(loan.group.clone())
             .set_message_deduplication_id(loan.id.clone().filter(|_| self.is_fifo));
         let reason = MessageAttributeValue::builder().data_type("String");
-        let reason = reason.string_value(letter.reason).build().map_err(Error::cannot(ACTION))?;
+        let reason = reason
+            .string_value(letter.reason)
+            .build()
+            .map_err(Error::cannot(ACTION))?;
         // With the reason, the copy may have too many attributes, too many bytes, or characters that SQS refuses.
         let explained = copy.clone().message_attributes(Letter::REASON, reason);
         if Box::pin(explained.send()).await.is_err() {

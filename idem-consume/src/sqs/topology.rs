@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use aws_sdk_sqs::Client;
+use aws_sdk_sqs::error::SdkError;
 use aws_sdk_sqs::operation::get_queue_url::GetQueueUrlError;
 use aws_sdk_sqs::types::QueueAttributeName as Attribute;
 use serde_json::{Value, json};
@@ -95,7 +96,7 @@ impl Topology {
         }
         let request = self.client.get_queue_url().queue_name(name);
         let request = request.set_queue_owner_aws_account_id(account.map(str::to_owned));
-        match Box::pin(request.send()).await.map_err(|error| error.into_service_error()) {
+        match Box::pin(request.send()).await.map_err(SdkError::into_service_error) {
             Ok(found) => Ok(found.queue_url),
             Err(GetQueueUrlError::QueueDoesNotExist(_)) => Ok(None),
             Err(error) => Err(Error::cannot(format!("ask SQS for the queue `{name}`"))(error)),
@@ -124,7 +125,12 @@ impl Topology {
 fn redrive(policy: &str) -> Option<Redrive> {
     let policy: Value = serde_json::from_str(policy).ok()?;
     Some(Redrive {
-        receives: policy.get("maxReceiveCount")?.to_string().trim_matches('"').parse().ok()?,
+        receives: policy
+            .get("maxReceiveCount")?
+            .to_string()
+            .trim_matches('"')
+            .parse()
+            .ok()?,
         arn: policy.get("deadLetterTargetArn")?.as_str()?.to_owned(),
     })
 }

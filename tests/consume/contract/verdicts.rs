@@ -40,7 +40,12 @@ pub(crate) async fn p15_what_cannot_succeed_is_a_letter_in_both_homes(mut world:
         ),
         (
             Sent {
-                payload: b"\0\xff{".to_vec(),
+                // SQS only carries text.
+                payload: if world.setup.kind == Kind::Sqs {
+                    "é{".into()
+                } else {
+                    b"\0\xff{".to_vec()
+                },
                 ..sent("garbled", Act::Pay)
             },
             "cannot be decoded",

@@ -5,7 +5,11 @@
 
 mod delivery;
 mod kafka;
+mod lease;
+mod nats;
 mod rabbitmq;
+mod redis;
+mod sqs;
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -27,6 +31,9 @@ pub(crate) async fn run(setup: &Setup, pool: &PgPool) {
     match setup.kind {
         Kind::Rabbit => consume::<rabbitmq::Rabbit>(setup, pool).await,
         Kind::Kafka => consume::<kafka::Kafka>(setup, pool).await,
+        Kind::Nats => consume::<lease::Leases<nats::Nats>>(setup, pool).await,
+        Kind::Redis => consume::<lease::Leases<redis::Redis>>(setup, pool).await,
+        Kind::Sqs => consume::<lease::Leases<sqs::Sqs>>(setup, pool).await,
     }
 }
 

@@ -1,6 +1,8 @@
 //! What the suite and its consumer's process share: the settings, the messages, and the handlers.
 #![allow(clippy::missing_errors_doc, reason = "a message says how its handler fails")]
 
+mod lenders;
+
 use std::collections::BTreeMap;
 use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
@@ -13,6 +15,8 @@ use idem_consume::{Consumer, Id, Limit, Order};
 use serde::{Deserialize, Serialize};
 use sqlx::PgConnection;
 use tokio_util::sync::CancellationToken;
+
+pub use lenders::sqs_client;
 
 /// What [`bill`] declares.
 pub const ATTEMPTS: u32 = 3;
@@ -28,6 +32,12 @@ pub enum Kind {
     Rabbit,
     /// Kafka.
     Kafka,
+    /// NATS JetStream.
+    Nats,
+    /// Redis Streams.
+    Redis,
+    /// SQS.
+    Sqs,
 }
 
 /// A consumer's settings.
@@ -48,7 +58,7 @@ pub struct Setup {
     pub limit: usize,
     /// `prefetch` or `ahead`.
     pub window: u16,
-    /// RabbitMQ's own limit.
+    /// The broker's own limit of redeliveries.
     pub delivery_limit: u32,
     /// Whether messages with one key are in order.
     pub is_ordered: bool,
@@ -60,7 +70,8 @@ pub struct Setup {
     pub is_by_hand: bool,
     /// The size of batches, if there are any.
     pub batch: Option<usize>,
-    /// Kafka's session timeout and `max.poll.interval.ms`. Tansu lets a second member wait for 3 seconds.
+    /// Kafka's session timeout and `max.poll.interval.ms`. Tansu lets a second member wait for 3 seconds. On NATS,
+    /// Redis and SQS, the length of a lease.
     pub session: Duration,
     /// The grace at a shutdown.
     pub grace: Duration,
@@ -105,11 +116,20 @@ impl Setup {
         let consumer = match self.kind {
             Kind::Rabbit => Consumer::new("billing", self.queue(), Id::Producer),
             Kind::Kafka => Consumer::new("billing", self.topic(), Id::Header("id")),
+            Kind::Nats => Consumer::new("billing", self.nats(), Id::Header("id")),
+            Kind::Redis => Consumer::new("billing", self.redis(), Id::Header("id")),
+            Kind::Sqs => Consumer::new("billing", self.sqs(), Id::Header("id")),
+        };
+        let consumer = match (self.kind, self.is_ordered) {
+            // Only a FIFO queue has groups, and it is in order by default.
+            (Kind::Sqs, true) => consumer.order(Order::Header("key")),
+            (Kind::Sqs, false) => consumer,
+            (_, true) => consumer.order(Order::Key),
+            (_, false) => consumer.order(Order::Any),
         };
         consumer
             .policy(&policy())
             .limit(&Limit::new(self.limit))
-            .order(if self.is_ordered { Order::Key } else { Order::Any })
             .grace(self.grace)
     }
 }

@@ -25,6 +25,14 @@ impl Line {
         Self::start(url, Requests::Any).await
     }
 
+    /// In front of a server without credentials in its URL. Also returns the URL that leads through it.
+    pub(crate) async fn before(url: &str) -> (Self, String) {
+        let (scheme, server) = url.split_once("://").unwrap();
+        let line = Self::to(server).await;
+        let url = format!("{scheme}://{}", line.address);
+        (line, url)
+    }
+
     /// Tansu's groups never form again if their leader leaves during a rebalance. So this line drops each request to
     /// leave, and the member's session expires instead.
     pub(crate) async fn to_kafka(address: &str) -> Self {
