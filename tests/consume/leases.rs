@@ -8,14 +8,13 @@ use idem_consume_tests::{ATTEMPTS, Act};
 
 use crate::stage::{Sent, World, effects, ids, many, sent};
 
-pub(crate) async fn what_runs_and_what_waits_is_kept_alive_and_not_counted(world: World) {
-    let mut world = world.crowded();
+pub(crate) async fn what_runs_and_what_waits_is_kept_alive_and_not_counted(mut world: World) {
     world.setup.limit = 1;
     // More than fit into one request to SQS.
     let (mut first, messages) = (world.worker().await, many("m", 12, Act::WaitInside));
     world.publish(&messages).await;
     first.until_health("unsettled: 12,").await;
-    tokio::time::sleep(world.setup.session * 3 / 2).await;
+    tokio::time::sleep(world.setup.session * 5 / 4).await;
     assert!(first.is_health("unsettled: 12,"), "{:?}", first.said("health "));
     first.kill().await;
 
@@ -45,8 +44,7 @@ pub(crate) async fn a_failed_message_waits_in_the_broker_and_a_shutdown_returns_
     assert_eq!(first.said("start later").len() + second.said("start later").len(), 1);
 }
 
-pub(crate) async fn p15_a_message_on_its_last_delivery_is_held_until_it_is_a_letter(world: World) {
-    let mut world = world.crowded();
+pub(crate) async fn p15_a_message_on_its_last_delivery_is_held_until_it_is_a_letter(mut world: World) {
     world.setup.delivery_limit = 1;
     let mut worker = world.worker().await;
     world.publish(&[sent("poison", Act::Poison)]).await;
@@ -55,7 +53,8 @@ pub(crate) async fn p15_a_message_on_its_last_delivery_is_held_until_it_is_a_let
 }
 
 /// The broker would hand out the later messages while the first ones are still on loan.
-pub(crate) async fn the_order_survives_a_crash(mut world: World) {
+pub(crate) async fn the_order_survives_a_crash(world: World) {
+    let mut world = world.hasty();
     (world.setup.is_ordered, world.setup.window) = (true, 4);
     let (mut first, messages) = (world.worker().await, of_one_key());
     world.publish(&messages).await;

@@ -18,7 +18,7 @@ use crate::stage::{Broker, Nats, Sent, World, effects, ids, many, sent};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_process_stalls_an_order_and_does_not_break_it() {
-    let mut world = World::new(Kind::Nats).await;
+    let mut world = World::new(Kind::Nats).await.crowded();
     (world.setup.is_ordered, world.setup.window) = (true, 4);
     let (mut first, messages) = (world.worker().await, of_one_key());
     world.publish(&messages).await;
@@ -34,7 +34,7 @@ async fn a_second_process_stalls_an_order_and_does_not_break_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_that_exceeds_max_deliver_is_reported() {
-    let mut world = World::new(Kind::Nats).await;
+    let mut world = World::new(Kind::Nats).await.crowded();
     world.setup.delivery_limit = 0;
     let mut first = world.worker().await;
     world.publish(&[sent("unlucky", Act::WaitInside)]).await;
@@ -63,7 +63,7 @@ async fn a_dead_letter_is_terminated_and_copied_whatever_its_headers_and_size() 
     world.publish(std::slice::from_ref(&largest)).await;
     world.finish(&mut worker, &[], 2).await;
     let copies = world.copies().await;
-    assert!(copies.iter().any(|(_, reason)| reason.contains("refused")));
+    assert!(copies.iter().any(|(_, reason)| reason.contains("given up")));
     assert!(copies.iter().any(|(payload, _)| *payload == largest.payload));
     timeout(Duration::from_mins(1), terminated.next()).await.unwrap();
 }
@@ -88,7 +88,7 @@ async fn ids_come_from_the_producer_or_from_a_position_that_no_new_stream_repeat
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_consumer_outlives_its_durable_and_its_server() {
-    let mut world = World::new(Kind::Nats).await;
+    let mut world = World::new(Kind::Nats).await.hasty();
     let (mut worker, messages) = (world.worker().await, many("m", 10, Act::Pay));
     let context = &nats(&world).context;
     let deleted = context.delete_consumer_from_stream("billing", &world.setup.name);

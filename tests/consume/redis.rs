@@ -30,7 +30,7 @@ async fn with_an_order_processes_take_turns() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_trimmed_entry_is_finished_by_the_process_that_has_it_or_else_reported() {
-    let mut world = World::new(Kind::Redis).await;
+    let mut world = World::new(Kind::Redis).await.crowded();
     (world.setup.limit, world.setup.window) = (1, 2);
     let (redis, name) = (redis(&world), &world.setup.name);
     let (mut first, kept) = (
@@ -63,7 +63,7 @@ async fn a_trimmed_entry_is_finished_by_the_process_that_has_it_or_else_reported
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_is_not_taken_back_and_only_our_own_empty_consumers_are_removed() {
-    let mut world = World::new(Kind::Redis).await;
+    let mut world = World::new(Kind::Redis).await.hasty();
     world.setup.window = 1;
     let (redis, name, mut worker) = (redis(&world), &world.setup.name, world.worker().await);
     let pending = || {
@@ -89,7 +89,7 @@ async fn a_claim_is_not_taken_back_and_only_our_own_empty_consumers_are_removed(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_delay_is_spent_in_the_process_and_a_huge_letter_in_the_dead_stream() {
-    let world = World::new(Kind::Redis).await;
+    let world = World::new(Kind::Redis).await.hasty();
     let mut worker = world.worker().await;
     let huge = Sent {
         payload: vec![b'x'; MAX_LETTER_BYTES + 1],
@@ -106,7 +106,7 @@ async fn a_long_delay_is_spent_in_the_process_and_a_huge_letter_in_the_dead_stre
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_consumer_starts_at_the_first_entry_and_outlives_its_server() {
-    let mut world = World::new(Kind::Redis).await;
+    let mut world = World::new(Kind::Redis).await.hasty();
     let messages = many("m", 100, Act::WaitInside);
     world.publish(&messages).await;
     let mut worker = world.worker().await;

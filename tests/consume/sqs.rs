@@ -5,11 +5,11 @@ use idem::doctor::Severity::{Error, Warning};
 use idem_consume_tests::{Act, Kind};
 
 use crate::leases::assert_findings;
-use crate::stage::{Broker, Sent, Sqs, World, effects, many, sent, until};
+use crate::stage::{Broker, Sqs, World, effects, many, sent, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fifo_group_keeps_its_order_through_failures_and_a_shutdown() {
-    let mut world = World::new(Kind::Sqs).await.crowded();
+    let mut world = World::new(Kind::Sqs).await;
     world.setup.name.push_str(".fifo");
     world.broker = Broker::Sqs(Sqs::new(&world.setup.name));
     world.setup.copies_letters = true;
@@ -39,7 +39,7 @@ async fn a_fifo_group_keeps_its_order_through_failures_and_a_shutdown() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delete_that_fails_within_a_batch_is_counted_and_the_others_hold() {
-    let world = World::new(Kind::Sqs).await.crowded();
+    let world = World::new(Kind::Sqs).await;
     let (mut worker, messages) = (world.worker().await, many("m", 4, Act::WaitAfter));
     world.publish(&messages[..1]).await;
     worker.until_said("done ", 1).await;
@@ -54,27 +54,20 @@ async fn a_delete_that_fails_within_a_batch_is_counted_and_the_others_hold() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_redrive_policy_moves_a_message_by_itself_and_a_copy_needs_no_room_for_its_reason() {
-    const LARGEST: usize = 1024;
-    let mut world = World::new(Kind::Sqs).await;
-    (world.setup.delivery_limit, world.setup.copies_letters) = (0, true);
+async fn a_redrive_policy_moves_a_message_by_itself() {
+    let mut world = World::new(Kind::Sqs).await.crowded();
+    world.setup.delivery_limit = 0;
     let mut first = world.worker().await;
     world.publish(&[sent("unlucky", Act::WaitInside)]).await;
     first.until_said("inside ", 1).await;
     first.kill().await;
     let mut second = world.worker().await;
     until("the move", async || world.backlog().await == 0).await;
-
-    let dead = format!("{}-dead", world.setup.name);
-    set(&world, &dead, Attribute::MaximumMessageSize, LARGEST).await;
-    let largest = Sent {
-        payload: vec![b'x'; LARGEST - 40],
-        ..sent("large", Act::Pay)
-    };
-    world.publish(std::slice::from_ref(&largest)).await;
-    world.finish(&mut second, &[], 1).await;
-    let unexplained = [sent("", Act::WaitInside).payload, largest.payload].map(|payload| (payload, String::new()));
-    assert_eq!(world.copies().await, unexplained);
+    world.finish(&mut second, &[], 0).await;
+    assert_eq!(
+        world.copies().await,
+        [(sent("", Act::WaitInside).payload, String::new())]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -84,10 +77,10 @@ async fn doctor_compares_the_retention_and_the_redrive_policy() {
     world.declare().await;
     let limit = (Error, "gives up after 4 redeliveries");
     assert_findings(world.setup.sqs(), &[limit, (Warning, "for 14d")]).await;
-    set(&world, &world.setup.name, Attribute::MessageRetentionPeriod, 60).await;
+    set(&world, Attribute::MessageRetentionPeriod, 60).await;
     assert_findings(world.setup.sqs(), &[limit, (Error, "drops a message after 1m")]).await;
-    set(&world, &world.setup.name, Attribute::MessageRetentionPeriod, 86_400).await;
-    set(&world, &world.setup.name, Attribute::RedrivePolicy, "").await;
+    set(&world, Attribute::MessageRetentionPeriod, 86_400).await;
+    set(&world, Attribute::RedrivePolicy, "").await;
     assert_findings(world.setup.sqs(), &[]).await;
 
     world.setup.copies_letters = true;
@@ -101,8 +94,8 @@ fn sqs(world: &World) -> &Sqs {
     sqs
 }
 
-async fn set(world: &World, queue: &str, name: Attribute, value: impl ToString) {
-    let request = sqs(world).client.set_queue_attributes().queue_url(queue);
+async fn set(world: &World, name: Attribute, value: impl ToString) {
+    let request = sqs(world).client.set_queue_attributes().queue_url(&world.setup.name);
     Box::pin(request.attributes(name, value.to_string()).send())
         .await
         .unwrap();

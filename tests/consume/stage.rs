@@ -163,7 +163,12 @@ impl World {
             declares: true,
             is_by_hand: setting("IDEM_BY_HAND", 0) == 1,
             batch: None,
-            session: Duration::from_secs(3),
+            // A lease must not run out just because the machine is busy.
+            session: Duration::from_secs(if matches!(kind, Kind::Rabbit | Kind::Kafka) {
+                3
+            } else {
+                12
+            }),
             grace: Duration::from_mins(2),
         };
         Self {
@@ -227,6 +232,12 @@ impl World {
     /// For tests with several consumers at once.
     pub(crate) fn crowded(mut self) -> Self {
         self.setup.session = Duration::from_secs(6);
+        self
+    }
+
+    /// For tests that wait for leases to run out, and do not mind if one runs out early.
+    pub(crate) fn hasty(mut self) -> Self {
+        self.setup.session = Duration::from_secs(3);
         self
     }
 

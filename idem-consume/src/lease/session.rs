@@ -31,7 +31,7 @@ pub(crate) trait Source: Send + 'static {
 
 /// How many messages may be on loan, unless the user has chosen that.
 pub(crate) fn window(chosen: Option<u16>, terms: &Terms) -> usize {
-    let fitting = terms.capacity.saturating_mul(8).min(2000).max(terms.capacity);
+    let fitting = terms.capacity.saturating_mul(8).min(2000);
     chosen.map_or(fitting, usize::from).max(1)
 }
 
@@ -65,8 +65,8 @@ async fn fetch<S: Source>(mut source: S, loans: &Loans<S::Lender>, outlet: &Outl
             0
         } else {
             match released.run_until_cancelled(book.room()).await {
-                Some(room) => room,
-                None => return Ok(()),
+                Some(room) if !released.is_cancelled() => room,
+                _ => return Ok(()),
             }
         };
         for incoming in patiently("receive messages", source.fetch(room, loans)).await? {
@@ -102,15 +102,16 @@ struct Subscription<L: Lender> {
 
 impl<L: Lender> Session for Subscription<L> {
     fn next(&mut self) -> BoxFuture<'_, Result<Incoming, Error>> {
-        const ACTION: &str = "receive messages";
         Box::pin(async {
             tokio::select! {
                 biased;
-                Some(next) = self.incoming.recv() => next,
-                // Both tasks only end early by a panic.
-                _ = self.fetcher.join_next() => Err(Error::cannot(ACTION)("the client has stopped")),
-                _ = &mut self.keeper => Err(Error::cannot(ACTION)("the client has stopped")),
+                Some(next) = self.incoming.recv() => return next,
+                _ = self.fetcher.join_next() => {}
+                _ = &mut self.keeper => {}
             }
+            // A task that has ended without leaving an error has panicked.
+            let left = std::iter::from_fn(|| self.incoming.try_recv().ok()).find_map(Result::err);
+            Err(left.unwrap_or_else(|| Error::cannot("receive messages")("the client has stopped")))
         })
     }
 

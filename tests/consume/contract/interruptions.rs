@@ -50,6 +50,7 @@ pub(crate) async fn p5_a_shutdown_cancels_what_outlasts_its_grace(mut world: Wor
 }
 
 pub(crate) async fn a_cut_connection_loses_and_doubles_nothing(world: World) {
+    let world = world.hasty();
     let (mut worker, mut messages) = (world.worker().await, many("m", 20, Act::WaitInside));
     world.publish(&messages).await;
     worker.until_said("inside ", 4).await;

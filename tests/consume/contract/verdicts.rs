@@ -75,6 +75,7 @@ pub(crate) async fn p15_what_cannot_succeed_is_a_letter_in_both_homes(mut world:
 }
 
 pub(crate) async fn p15_a_message_that_kills_its_process_is_a_letter_and_its_neighbours_are_not(world: World) {
+    let world = world.hasty();
     world.declare().await;
     let neighbours = many("m", 24, Act::Pay);
     world.publish(&neighbours[..12]).await;
