@@ -72,13 +72,17 @@ pub mod guide {
     chapter!(keys);
     chapter!(legacy_inbox);
     chapter!(migrations);
+    chapter!(nats);
     chapter!(observing);
+    chapter!(other_brokers);
     chapter!(promises);
     chapter!(proving);
     chapter!(quick_start);
     chapter!(rabbitmq);
     chapter!(rabbitmq_by_hand);
+    chapter!(redis);
     chapter!(speed);
+    chapter!(sqs);
     chapter!(tenants);
     chapter!(webhooks);
 }

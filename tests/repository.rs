@@ -149,6 +149,9 @@ fn the_guide_quotes_the_examples_as_they_are() {
     for (chapter, example) in [
         ("rabbitmq", "consume_rabbitmq"),
         ("kafka", "consume_kafka"),
+        ("nats", "consume_nats"),
+        ("redis", "consume_redis"),
+        ("sqs", "consume_sqs"),
         ("rabbitmq_by_hand", "rabbitmq"),
         ("migrations", "existing_code"),
     ] {
@@ -285,6 +288,34 @@ fn the_library_brings_no_crates_of_its_own() {
         "no runtime, no TLS: {tree}"
     );
     assert_eq!(others, BTreeSet::new());
+}
+
+#[test]
+fn a_user_with_one_broker_compiles_one_client() {
+    let clients = [
+        ("rabbitmq", "lapin"),
+        ("kafka", "rdkafka"),
+        ("nats", "async-nats"),
+        ("redis", "redis"),
+        ("sqs", "aws-sdk-sqs"),
+    ];
+    for feature in clients.map(|(feature, _)| feature).into_iter().chain([""]) {
+        let tree = cargo(&[
+            "tree",
+            "-p",
+            "idem-consume",
+            "-F",
+            feature,
+            "-e",
+            "no-dev",
+            "--prefix",
+            "none",
+        ]);
+        for (broker, client) in clients {
+            let is_compiled = tree.contains(&format!("\n{client} v"));
+            assert_eq!(is_compiled, broker == feature, "{client} with `{feature}`");
+        }
+    }
 }
 
 fn sources(directory: &Path, found: &mut Vec<PathBuf>) {
