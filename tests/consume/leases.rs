@@ -45,7 +45,7 @@ pub(crate) async fn a_failed_message_waits_in_the_broker_and_a_shutdown_returns_
 }
 
 pub(crate) async fn p15_a_message_on_its_last_delivery_is_held_until_it_is_a_letter(mut world: World) {
-    world.setup.delivery_limit = 1;
+    world.setup.delivery_limit = 0;
     let mut worker = world.worker().await;
     world.publish(&[sent("poison", Act::Poison)]).await;
     world.finish(&mut worker, &[], 1).await;
