@@ -109,10 +109,8 @@ impl Consumer {
 }
 
 async fn open(url: &str) -> anyhow::Result<jetstream::Context> {
-    let client = async_nats::ConnectOptions::new()
-        .connection_timeout(Duration::from_secs(5))
-        .connect(url)
-        .await;
+    let options = async_nats::ConnectOptions::new().connection_timeout(Duration::from_secs(5));
+    let client = Box::pin(options.connect(url)).await;
     let client = client.with_context(|| format!("no NATS server answers at {url}"))?;
     Ok(jetstream::new(client))
 }
