@@ -12,8 +12,9 @@ use crate::admission::{Gate, Limit};
 use crate::broker::Broker;
 use crate::control::{Control, Status};
 use crate::delivery::Shared;
-use crate::doctor::{self, Finding};
+use crate::doctor;
 use crate::error::Error;
+use crate::finding::Finding;
 use crate::handler::{self, Handler};
 use crate::id::{Id, Order};
 use crate::message::Message;
@@ -46,7 +47,8 @@ impl Consumer {
         }
     }
 
-    /// Which messages run one after the other. Default: [`Order::Key`] on Kafka, [`Order::Any`] on RabbitMQ.
+    /// Which messages run one after the other. Default: [`Order::Key`] on Kafka and on a FIFO queue of SQS,
+    /// otherwise [`Order::Any`].
     pub fn order(mut self, order: Order) -> Self {
         self.order = order;
         self
@@ -55,7 +57,8 @@ impl Consumer {
     /// How many deliveries, or batches, run at once. Default: the size of the pool.
     ///
     /// Give consumers that share a pool the same limit. One above the pool's size only pays if handlers call effects,
-    /// which hold no connection meanwhile: the limit then bounds the calls, and the pool the transactions.
+    /// which hold no connection meanwhile. The pool then bounds the transactions, and each effect's
+    /// `Provider::concurrency` its calls.
     pub fn limit(mut self, limit: &Limit) -> Self {
         self.limit = Some(limit.clone());
         self

@@ -2,9 +2,13 @@
 
 mod kafka;
 mod line;
+mod nats;
 mod rabbitmq;
+mod redis;
+mod sqs;
 mod worker;
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use idem::DeadLetters;
@@ -15,7 +19,10 @@ use sqlx::{PgPool, Postgres};
 
 pub(crate) use kafka::Kafka;
 pub(crate) use line::Line;
+pub(crate) use nats::Nats;
 pub(crate) use rabbitmq::Rabbit;
+pub(crate) use redis::Redis;
+pub(crate) use sqs::Sqs;
 pub(crate) use worker::Worker;
 
 pub(crate) struct World {
@@ -27,18 +34,23 @@ pub(crate) struct World {
     /// Their way to the broker.
     pub(crate) to_broker: Line,
     pub(crate) database: Fixture<Postgres>,
+    is_declared: AtomicBool,
 }
 
 pub(crate) enum Broker {
     Rabbit(Rabbit),
     Kafka(Kafka),
+    Nats(Box<Nats>),
+    Redis(Box<Redis>),
+    Sqs(Sqs),
 }
 
 #[derive(Clone)]
 pub(crate) struct Sent {
     pub(crate) id: Option<String>,
     pub(crate) payload: Vec<u8>,
-    /// On Kafka, it is the record's key, and chooses the partition. RabbitMQ gets it as a routing key.
+    /// On Kafka, it is the record's key, and chooses the partition. RabbitMQ gets it as a routing key, NATS in
+    /// the subject, and the others as `key`.
     pub(crate) key: u8,
 }
 
@@ -122,6 +134,20 @@ impl World {
                 let address = line.address.clone();
                 (Broker::Kafka(kafka), line, address)
             }
+            Kind::Nats => {
+                let nats = Nats::start(&name).await;
+                let (line, url) = Line::before(nats.server.url()).await;
+                (Broker::Nats(Box::new(nats)), line, url)
+            }
+            Kind::Redis => {
+                let redis = Redis::start(&name);
+                let (line, url) = Line::before(redis.server.url()).await;
+                (Broker::Redis(Box::new(redis)), line, url)
+            }
+            Kind::Sqs => {
+                let (line, url) = Line::before(Sqs::url()).await;
+                (Broker::Sqs(Sqs::new(&name)), line, url)
+            }
         };
         let setup = Setup {
             kind,
@@ -135,7 +161,7 @@ impl World {
             is_ordered: false,
             copies_letters: false,
             declares: true,
-            is_by_hand: false,
+            is_by_hand: setting("IDEM_BY_HAND", 0) == 1,
             batch: None,
             session: Duration::from_secs(3),
             grace: Duration::from_mins(2),
@@ -147,21 +173,29 @@ impl World {
             to_database,
             to_broker,
             database,
+            is_declared: AtomicBool::new(false),
         }
     }
 
     /// Starts a consumer, and waits until it has declared its queue or topic.
     pub(crate) async fn worker(&self) -> Worker {
-        let worker = Worker::start(&self.setup);
-        worker.until_health("is_connected: true").await;
-        worker
+        if self.setup.is_by_hand && !self.is_declared.load(Relaxed) {
+            self.declare().await;
+        }
+        Worker::connected(&self.setup).await
     }
 
     /// Creates the queue or topic, and joins no group.
     pub(crate) async fn declare(&self) {
-        match &self.broker {
-            Broker::Rabbit(_) => self.worker().await.stop().await,
-            Broker::Kafka(kafka) => kafka.declare(&self.setup.name, &[]).await,
+        self.is_declared.store(true, Relaxed);
+        let mut setup = self.setup.clone();
+        setup.is_by_hand = false;
+        let Broker::Kafka(kafka) = &self.broker else {
+            return Worker::connected(&setup).await.stop().await;
+        };
+        kafka.declare(&setup.name, &[]).await;
+        if setup.copies_letters {
+            kafka.declare(&format!("{}.dead", setup.name), &[]).await;
         }
     }
 
@@ -200,6 +234,9 @@ impl World {
         match &self.broker {
             Broker::Rabbit(rabbit) => rabbit.publish(messages).await,
             Broker::Kafka(kafka) => kafka.publish(messages).await,
+            Broker::Nats(nats) => nats.publish(messages).await,
+            Broker::Redis(redis) => redis.publish(messages),
+            Broker::Sqs(sqs) => sqs.publish(messages).await,
         }
     }
 
@@ -208,6 +245,9 @@ impl World {
         match &self.broker {
             Broker::Rabbit(rabbit) => rabbit.backlog().await,
             Broker::Kafka(kafka) => kafka.backlog().await,
+            Broker::Nats(nats) => nats.backlog().await,
+            Broker::Redis(redis) => redis.backlog(),
+            Broker::Sqs(sqs) => sqs.backlog().await,
         }
     }
 
@@ -216,6 +256,9 @@ impl World {
         match &self.broker {
             Broker::Rabbit(rabbit) => rabbit.copies().await,
             Broker::Kafka(kafka) => kafka.copies().await,
+            Broker::Nats(nats) => nats.copies().await,
+            Broker::Redis(redis) => redis.copies(),
+            Broker::Sqs(sqs) => sqs.copies().await,
         }
     }
 
@@ -246,7 +289,7 @@ impl World {
         self.until_counts(messages.len(), letters).await;
         match &self.broker {
             Broker::Rabbit(rabbit) => rabbit.until_settled(worker).await,
-            Broker::Kafka(kafka) => until("no lag", async || kafka.backlog().await == 0).await,
+            _ => until("no lag", async || self.backlog().await == 0).await,
         }
         worker.stop().await;
         assert_eq!(self.backlog().await, 0);

@@ -1,3 +1,5 @@
+use std::sync::{Arc, Mutex};
+
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -7,12 +9,28 @@ pub(crate) struct Line {
     pub(crate) address: String,
     /// Each change cuts the connections.
     is_up: watch::Sender<bool>,
+    pub(crate) ignored: Arc<Mutex<Ignored>>,
+}
+
+/// Connections that stay open and never get an answer.
+#[derive(Default)]
+pub(crate) struct Ignored {
+    pub(crate) takes_new: bool,
+    pub(crate) connections: Vec<TcpStream>,
 }
 
 impl Line {
     /// In front of a URL's server.
     pub(crate) async fn to(url: &str) -> Self {
         Self::start(url, Requests::Any).await
+    }
+
+    /// In front of a server without credentials in its URL. Also returns the URL that leads through it.
+    pub(crate) async fn before(url: &str) -> (Self, String) {
+        let (scheme, server) = url.split_once("://").unwrap();
+        let line = Self::to(server).await;
+        let url = format!("{scheme}://{}", line.address);
+        (line, url)
     }
 
     /// Tansu's groups never form again if their leader leaves during a rebalance. So this line drops each request to
@@ -24,12 +42,23 @@ impl Line {
     async fn start(url: &str, requests: Requests) -> Self {
         let (server, listener) = (address(url).to_owned(), TcpListener::bind("127.0.0.1:0").await.unwrap());
         let (address, (is_up, state)) = (listener.local_addr().unwrap().to_string(), watch::channel(true));
+        let ignored = Arc::<Mutex<Ignored>>::default();
+        let shared = Arc::clone(&ignored);
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(carry(client, server.clone(), requests, state.clone()));
+                let mut ignored = shared.lock().unwrap();
+                if ignored.takes_new {
+                    ignored.connections.push(client);
+                } else {
+                    tokio::spawn(carry(client, server.clone(), requests, state.clone()));
+                }
             }
         });
-        Self { address, is_up }
+        Self {
+            address,
+            is_up,
+            ignored,
+        }
     }
 
     pub(crate) fn url(&self, url: &str) -> String {
