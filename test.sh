@@ -318,7 +318,7 @@ start_example_broker() {
     port=$(free_port)
     scratch
     case $example in
-        *kafka*)
+        *kafka* | outbox)
             start_broker KAFKA_SERVERS "127.0.0.1:$port" "$IDEM_TEST_TANSU" broker \
                 --listener-url "tcp://127.0.0.1:$port" --advertised-listener-url "tcp://127.0.0.1:$port"
             ;;

@@ -81,6 +81,7 @@ pub mod guide {
     chapter!(observing);
     chapter!(promises);
     chapter!(proving);
+    chapter!(publishers);
     chapter!(quick_start);
     chapter!(rabbitmq);
     chapter!(rabbitmq_by_hand);

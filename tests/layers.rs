@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use imports::Crate;
 
-const CRATES: [&str; 4] = ["idem-runtime", "idem-macros", "idem-consume", "idem-cli"];
+const CRATES: [&str; 5] = ["idem-runtime", "idem-macros", "idem-consume", "idem-outbox", "idem-cli"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()

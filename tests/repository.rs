@@ -64,7 +64,7 @@ fn both_copies_of_the_duration_parser_are_the_same() {
 fn the_oldest_rust_is_sqlxs() {
     let packages = packages();
     let sqlx = &package(&packages, "sqlx")["rust_version"];
-    for ours in ["idem-sqlx", "idem-macros", "idem-runtime", "idem-consume", "idem-cli"] {
+    for ours in ["idem-sqlx", "idem-macros", "idem-runtime", "idem-consume", "idem-outbox", "idem-cli"] {
         assert_eq!(&package(&packages, ours)["rust_version"], sqlx, "{ours}");
     }
     let minor = sqlx.as_str().unwrap().trim_end_matches(".0");
@@ -75,7 +75,7 @@ fn the_oldest_rust_is_sqlxs() {
 fn versions_agree() {
     let packages = packages();
     let version = package(&packages, "idem-sqlx")["version"].as_str().unwrap();
-    for ours in ["idem-macros", "idem-runtime", "idem-consume"] {
+    for ours in ["idem-macros", "idem-runtime", "idem-consume", "idem-outbox"] {
         assert_eq!(package(&packages, ours)["version"], version, "{ours}");
         let pinned = format!("{ours} = {{ version = \"={version}\"");
         assert!(read("Cargo.toml").contains(&pinned), "{pinned}");
@@ -305,6 +305,7 @@ fn no_source_file_is_long() {
         "idem-macros/src",
         "idem-runtime/src",
         "idem-consume/src",
+        "idem-outbox/src",
         "idem-cli/src",
         "src",
     ] {

@@ -8,6 +8,8 @@ mod measure;
 #[cfg(feature = "observe")]
 mod observing;
 mod plot;
+#[cfg(feature = "relay")]
+mod relay;
 mod report;
 mod suites;
 mod way;
@@ -27,6 +29,11 @@ const SUITES: &[&str] = &[
     "tasks",
     "pools",
     "effects",
+    "publishing",
+    #[cfg(feature = "relay")]
+    "relay",
+    #[cfg(feature = "relay")]
+    "backlog",
     "pruning",
     "growth",
 ];

@@ -211,7 +211,8 @@ mod tests {
         for kind in Kind::ALL {
             let scratch = Scratch::new(kind).await?;
             let mut ways = crate::suites::singles(kind);
-            ways.push(Way::Memory);
+            on!(&scratch.pool, |pool| idem::Outbox::new(pool).migrate().await?);
+            ways.extend([Way::Memory, Way::Publishing]);
             if kind == Kind::Postgres {
                 ways.extend([Way::BatchByHand, Way::Batch, Way::BatchOfStatements]);
             }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::database::{Kind, Scratch, Setup};
+use crate::database::{Kind, Pool, Scratch, Setup, on};
 use crate::measure::{Contender, Ids};
 use crate::report::Report;
 use crate::setting;
@@ -12,7 +12,7 @@ use crate::way::Way;
 
 pub(crate) async fn run(suite: &str, kind: Kind) -> Result<()> {
     let variable = match suite {
-        "link" => "delay in µs",
+        "link" | "publishing" => "delay in µs",
         "pools" => "connections",
         "pruning" => "claims per chunk",
         "growth" => "million claims",
@@ -51,6 +51,11 @@ pub(crate) async fn run(suite: &str, kind: Kind) -> Result<()> {
         }
         "link" if kind != Kind::Sqlite => link(&mut report, &scratch).await,
         "effects" if kind != Kind::Sqlite => crate::effects::run(&scratch).await,
+        "publishing" if kind != Kind::Sqlite => publishing(&mut report, &scratch).await,
+        #[cfg(feature = "relay")]
+        "relay" => Box::pin(crate::relay::under_strain(&scratch)).await,
+        #[cfg(feature = "relay")]
+        "backlog" => Box::pin(crate::relay::by_size(&scratch)).await,
         "pools" => pools(&mut report, &scratch).await,
         "pruning" => pruning(&mut report, &scratch).await,
         "growth" => {
@@ -100,6 +105,22 @@ async fn link(report: &mut Report, scratch: &Scratch) -> Result<()> {
             delay: Duration::from_micros(delay.into()),
             ..Setup::of(8)
         };
+        report
+            .compare(delay, &contenders(scratch, setup, &ways, Ids::Ordered)?)
+            .await?;
+    }
+    Ok(())
+}
+
+/// No relay runs, so this is the handler's cost alone.
+async fn publishing(report: &mut Report, scratch: &Scratch) -> Result<()> {
+    on!(&scratch.pool, |pool| idem::Outbox::new(pool).migrate().await?);
+    for delay in [0, 800] {
+        let setup = Setup {
+            delay: Duration::from_micros(delay.into()),
+            ..Setup::of(32)
+        };
+        let ways = [Way::Pool, Way::Publishing];
         report
             .compare(delay, &contenders(scratch, setup, &ways, Ids::Ordered)?)
             .await?;

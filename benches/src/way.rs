@@ -5,7 +5,7 @@ mod postgres;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use idem::{Memory, Worker, idempotent};
+use idem::{Event, Memory, Tx, Worker, idempotent};
 use sqlx::Connection as _;
 
 use crate::database::Pool;
@@ -24,6 +24,7 @@ pub(crate) enum Way {
     Held,
     Worker,
     Memory,
+    Publishing,
     /// The floor: no transaction and no effect.
     ClaimOnly,
     StatementByHand,
@@ -44,6 +45,7 @@ impl Way {
             Self::Held => "idem on a held connection",
             Self::Worker => "idem on a worker",
             Self::Memory => "idem from memory",
+            Self::Publishing => "idem on a pool with one event",
             Self::ClaimOnly => "only an autocommit insert",
             Self::StatementByHand => "one statement by hand on a pool",
             Self::StatementOnPool => "one statement on a pool",
@@ -81,6 +83,13 @@ macro_rules! ways {
             #[idempotent(key = id, consumer = "bench")]
             async fn handler(#[tx] tx: &mut $connection, id: &str, account: i32) -> sqlx::Result<()> {
                 sqlx::query($effect).bind(account).execute(tx).await.map(drop)
+            }
+
+            #[idempotent(key = id, consumer = "bench")]
+            async fn publishing(tx: &mut Tx<'_, $database>, id: &str, account: i32) -> sqlx::Result<()> {
+                sqlx::query($effect).bind(account).execute(&mut **tx).await?;
+                tx.publish(Event::new("credited", &(account, id)).key(account))?;
+                Ok(())
             }
 
             async fn by_hand(conn: &mut $connection, way: Way, id: &str, account: i32) -> sqlx::Result<()> {
@@ -124,6 +133,7 @@ macro_rules! ways {
                     (Way::ByHandHeld, Some(held)) => by_hand(held, way, id, account).await?,
                     (Way::Held, Some(held)) => _ = handler(held, id, account).await?,
                     (Way::Pool, _) => _ = handler(pool, id, account).await?,
+                    (Way::Publishing, _) => _ = publishing(pool, id, account).await?,
                     (Way::Worker, _) => _ = handler(&mut worker, id, account).await?,
                     (Way::Memory, _) => _ = handler(&memory, id, account).await?,
                     (Way::ClaimOnly, _) => _ = sqlx::query($claim).bind(id).execute(pool).await?,

@@ -14,6 +14,8 @@ pub enum Id {
     /// The id that the broker's protocol lets the producer set: RabbitMQ's `message_id`, or `Nats-Msg-Id`. The other
     /// brokers have none.
     Producer,
+    /// The id of an event from idem's outbox, on any broker: the header `message-id`.
+    Event,
     /// The last header with this name, which must be UTF-8.
     Header(&'static str),
     /// A string or an integer in a JSON payload, by its [pointer](Value::pointer), such as `"/order/id"`.
@@ -38,6 +40,9 @@ pub enum Order {
     /// Those with the same record key on Kafka, routing key on RabbitMQ, subject on NATS, field `key` on Redis, or
     /// `MessageGroupId` on SQS. Kafka's records without a key have no order.
     Key,
+    /// Events from idem's outbox with the same key, on any broker: the header `event-key`. Events without a key have no
+    /// order.
+    EventKey,
     /// Those with the same value in this header.
     Header(&'static str),
     /// Those with the same value at this [pointer](Value::pointer) in a JSON payload.
@@ -49,13 +54,13 @@ impl Id {
         let lacks = match self {
             Self::Producer => !offers.producer_id,
             Self::Position => !offers.position,
-            Self::Header(_) => false,
+            Self::Event | Self::Header(_) => false,
             Self::Field(pointer) => return check_pointer(pointer),
         };
         if lacks {
             return Err(Error::Settings(format!(
                 "this broker has nothing for `Id::{self:?}`, so every message would become a dead letter; \
-                 write `Id::Header(…)` or `Id::Field(…)`"
+                 write `Id::Header(…)` or `Id::Field(…)`, or `Id::Event` for events from idem's outbox"
             )));
         }
         Ok(())
@@ -65,6 +70,7 @@ impl Id {
     pub(crate) fn of(&self, message: &Incoming) -> Result<String, String> {
         let bytes = match self {
             Self::Producer => message.producer_id.clone(),
+            Self::Event => header(message, "message-id"),
             Self::Header(name) => header(message, name),
             Self::Field(pointer) => field(message, pointer)?,
             Self::Position => message.position.clone().map(String::into_bytes),
@@ -88,6 +94,7 @@ impl Order {
         match self {
             Self::Any => None,
             Self::Key => message.key.clone(),
+            Self::EventKey => header(message, "event-key"),
             Self::Header(name) => Some(header(message, name).unwrap_or_default()),
             Self::Field(pointer) => Some(field(message, pointer).ok().flatten().unwrap_or_default()),
         }

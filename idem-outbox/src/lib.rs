@@ -1,1 +1,28 @@
-//! Publishers for the relay of idem's outbox.
+#![doc = include_str!("../README.md")]
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
+#[cfg(any(feature = "rabbitmq", feature = "kafka", feature = "nats", feature = "redis", feature = "sqs"))]
+mod headers;
+#[cfg(feature = "kafka")]
+mod kafka;
+#[cfg(any(feature = "rabbitmq", feature = "kafka", feature = "nats", feature = "redis"))]
+mod link;
+#[cfg(feature = "nats")]
+mod nats;
+#[cfg(feature = "rabbitmq")]
+mod rabbitmq;
+#[cfg(feature = "redis")]
+mod redis;
+#[cfg(feature = "sqs")]
+mod sqs;
+
+#[cfg(feature = "kafka")]
+pub use kafka::Kafka;
+#[cfg(feature = "nats")]
+pub use nats::Nats;
+#[cfg(feature = "rabbitmq")]
+pub use rabbitmq::RabbitMq;
+#[cfg(feature = "redis")]
+pub use redis::Redis;
+#[cfg(feature = "sqs")]
+pub use sqs::Sqs;

@@ -34,6 +34,11 @@ async fn on_sqs() {
     books_once("consume_sqs", Kind::Sqs, ["SQS_ENDPOINT", "QUEUE"]).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p14_the_outbox_keeps_three_sums_equal_however_it_is_killed() {
+    crate::publishers::example::sums_are_equal(build("outbox")).await;
+}
+
 async fn books_once(example: &str, kind: Kind, [broker, name]: [&str; 2]) {
     let mut command = build(example);
     let world = World::new(kind).await;

@@ -15,6 +15,7 @@ mod leases;
 mod nats;
 mod observed;
 mod paired;
+mod publishers;
 mod rabbitmq;
 mod redis;
 mod soak;

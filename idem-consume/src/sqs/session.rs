@@ -22,6 +22,8 @@ pub(super) const CEILING: Duration = Duration::from_mins(12 * 60 - 1);
 const BATCH: usize = 10;
 /// The header that has the `MessageGroupId`.
 const GROUP: &str = "idem-group";
+/// The attribute in which `idem-outbox` sends the headers that cannot have their own, as a JSON object.
+const PACKED: &str = "idem-headers";
 
 pub(super) async fn open(
     topology: &Topology,
@@ -108,6 +110,9 @@ fn incoming(message: Message, asked: Instant, loans: &Loans<Remote>) -> Incoming
         None => value.string_value().unwrap_or_default().into(),
     };
     let headers = attributes.iter().map(|(name, value)| (name.clone(), bytes(value)));
+    let packed = attributes.get(PACKED).map(bytes).unwrap_or_default();
+    let packed: HashMap<String, String> = serde_json::from_slice(&packed).unwrap_or_default();
+    let headers = headers.chain(packed.into_iter().map(|(name, value)| (name, value.into())));
     let headers = headers.chain(group.clone().map(|group| (GROUP.to_owned(), group.into())));
     Incoming {
         payload: message.body.unwrap_or_default().into(),

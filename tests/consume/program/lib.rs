@@ -2,6 +2,7 @@
 #![allow(clippy::missing_errors_doc, reason = "a message says how its handler fails")]
 
 mod lenders;
+mod publishers;
 
 use std::collections::BTreeMap;
 use std::sync::{LazyLock, Mutex};
@@ -17,6 +18,7 @@ use sqlx::PgConnection;
 use tokio_util::sync::CancellationToken;
 
 pub use lenders::sqs_client;
+pub use publishers::AnyPublisher;
 
 /// What [`bill`] declares.
 pub const ATTEMPTS: u32 = 3;

@@ -1,4 +1,5 @@
-//! A consumer that obeys the lines on its stdin, stops at their end, and reports what it does on stdout.
+//! A consumer that obeys the lines on its stdin, stops at their end, and reports what it does on stdout. With
+//! `relay` as its second argument, it relays the outbox instead.
 
 mod by_hand;
 
@@ -22,6 +23,9 @@ async fn main() -> anyhow::Result<()> {
         .max_connections(setup.pool)
         .acquire_timeout(Duration::from_secs(2))
         .connect_lazy(&setup.database)?;
+    if std::env::args().nth(2).is_some_and(|role| role == "relay") {
+        return Ok(setup.relay(&pool).run(obey(|_| {})).await?);
+    }
     if setup.is_by_hand {
         by_hand::run(&setup, &pool).await;
         return Ok(());

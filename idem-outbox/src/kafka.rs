@@ -1,0 +1,119 @@
+use std::fmt;
+
+use idem::outbox::{Outgoing, PublishError, Publisher};
+use rdkafka::ClientConfig;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::producer::{FutureProducer, FutureRecord, Producer as _};
+
+use crate::headers;
+use crate::link::{Failure, Link};
+
+const DEFAULTS: [(&str, &str); 8] = [
+    // A key has one event in flight, so lingering limits its rate.
+    ("linger.ms", "1"),
+    // The broker refuses a batch as a whole. With Java's default, a large event has a batch to itself.
+    ("batch.size", "16384"),
+    // The broker decides what is too large.
+    ("message.max.bytes", "2000000"),
+    // Like Java's producers, so a key keeps its partition if Debezium takes over.
+    ("partitioner", "murmur2_random"),
+    ("allow.auto.create.topics", "false"),
+    // An unknown topic has to be reported before the event times out, and that before the relay gives up the call.
+    ("topic.metadata.propagation.max.ms", "2000"),
+    ("message.timeout.ms", "20000"),
+    // How soon an unknown topic is noticed once it exists.
+    ("topic.metadata.refresh.interval.ms", "10000"),
+];
+
+/// Produces to Kafka with an idempotent producer and `acks=all`. The event's key is the record's.
+///
+/// The producer only recognises its own retries. An event that the relay sends again is a second record with the same
+/// header `message-id`.
+pub struct Kafka {
+    config: ClientConfig,
+    link: Link<FutureProducer>,
+}
+
+impl Kafka {
+    /// A publisher for these bootstrap servers, such as `localhost:9092`. It connects when it is first used, and creates
+    /// no topic.
+    #[must_use]
+    pub fn new(servers: impl Into<String>) -> Self {
+        let mut config = ClientConfig::new();
+        config.set("bootstrap.servers", servers);
+        for (property, value) in DEFAULTS {
+            config.set(property, value);
+        }
+        Self {
+            config,
+            link: Link::new(),
+        }
+    }
+
+    /// Sets one of librdkafka's properties, other than `enable.idempotence` and `acks`. A wrong one makes the broker
+    /// unavailable, with an error that names it.
+    #[must_use]
+    pub fn set(mut self, property: impl Into<String>, value: impl Into<String>) -> Self {
+        self.config.set(property, value);
+        self
+    }
+
+    fn create(&self) -> Result<FutureProducer, Failure> {
+        let mut config = self.config.clone();
+        config.set("enable.idempotence", "true").set("acks", "all");
+        Ok(config.create()?)
+    }
+}
+
+impl Publisher for Kafka {
+    async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
+        let producer = self.link.open(|| async { self.create() }).await?;
+        let headers = headers::all(event, "ce_").fold(OwnedHeaders::new(), |all, (name, value)| {
+            all.insert(Header {
+                key: &name,
+                value: Some(value),
+            })
+        });
+        let mut record = FutureRecord::to(event.topic()).payload(event.payload()).headers(headers);
+        record.key = event.key();
+        let queued = producer.send_result(record).map_err(|(error, _)| error);
+        let error = match queued {
+            Ok(delivery) => match delivery.await.map_err(PublishError::unavailable)? {
+                Ok(_) => return Ok(()),
+                Err((error, _)) => error,
+            },
+            Err(error) => error,
+        };
+        // The client reconnects by itself, but an idempotent producer that has lost track of its records stays broken.
+        if let Some((_, reason)) = producer.client().fatal_error() {
+            producer.retire();
+            return Err(PublishError::unavailable(reason));
+        }
+        Err(sort(error))
+    }
+}
+
+fn sort(error: KafkaError) -> PublishError {
+    match error.rdkafka_error_code() {
+        Some(
+            Code::UnknownTopic
+            | Code::UnknownTopicOrPartition
+            | Code::UnknownPartition
+            | Code::InvalidTopic
+            | Code::TopicAuthorizationFailed
+            | Code::MessageSizeTooLarge
+            | Code::MessageBatchTooLarge
+            | Code::InvalidRecord
+            | Code::PolicyViolation,
+        ) => PublishError::refused(error),
+        _ => PublishError::unavailable(error),
+    }
+}
+
+/// Leaves out the properties, which may have a password.
+impl fmt::Debug for Kafka {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Kafka").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,100 @@
+//! One connection that all calls share, and that is replaced when it fails.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use idem::outbox::PublishError;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep_until, timeout};
+
+/// How long connecting may take.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// The least time between two attempts to connect.
+const SPACING: Duration = Duration::from_millis(200);
+
+pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+pub(crate) struct Link<C>(Mutex<Option<Attempt<C>>>);
+
+struct Attempt<C> {
+    ended: Instant,
+    result: Result<Arc<Open<C>>, Arc<dyn std::error::Error + Send + Sync>>,
+}
+
+pub(crate) struct Open<C> {
+    connection: C,
+    is_retired: AtomicBool,
+}
+
+impl<C> Link<C> {
+    pub(crate) fn new() -> Self {
+        Self(Mutex::new(None))
+    }
+
+    /// The connection, or a new one if it is retired. Calls that wait for the same attempt share its failure.
+    pub(crate) async fn open<F>(&self, connect: impl FnOnce() -> F) -> Result<Arc<Open<C>>, PublishError>
+    where
+        F: Future<Output = Result<C, Failure>>,
+    {
+        let asked = Instant::now();
+        let mut last = self.0.lock().await;
+        if let Some(Attempt { ended, result }) = &*last {
+            match result {
+                Ok(open) if !open.is_retired.load(Relaxed) => return Ok(Arc::clone(open)),
+                Err(error) if *ended > asked => return Err(PublishError::unavailable(Arc::clone(error))),
+                _ => sleep_until(*ended + SPACING).await,
+            }
+        }
+        let result = match timeout(PATIENCE, Box::pin(connect())).await {
+            Ok(Ok(connection)) => Ok(Arc::new(Open {
+                connection,
+                is_retired: AtomicBool::new(false),
+            })),
+            Ok(Err(error)) => Err(error.into()),
+            Err(_) => Err(Failure::from("it has not accepted a connection in time").into()),
+        };
+        *last = Some(Attempt {
+            ended: Instant::now(),
+            result: result.clone(),
+        });
+        result.map_err(PublishError::unavailable)
+    }
+}
+
+impl<C> Open<C> {
+    /// Retires the connection unless the broker confirms or refuses the event. That includes a call that is dropped,
+    /// which is how the relay's timeout ends a silent connection.
+    #[cfg(any(feature = "rabbitmq", feature = "nats", feature = "redis"))]
+    pub(crate) async fn watch(&self, sending: impl Future<Output = Result<(), PublishError>>) -> Result<(), PublishError> {
+        struct Unanswered<'o, C>(&'o Open<C>);
+
+        impl<C> Drop for Unanswered<'_, C> {
+            fn drop(&mut self) {
+                self.0.retire();
+            }
+        }
+
+        let unanswered = Unanswered(self);
+        let answer = sending.await;
+        if !matches!(answer, Err(PublishError::Unavailable(_))) {
+            std::mem::forget(unanswered);
+        }
+        answer
+    }
+
+    /// Later calls get another connection. This one closes once those that use it have ended.
+    pub(crate) fn retire(&self) {
+        self.is_retired.store(true, Relaxed);
+    }
+}
+
+impl<C> Deref for Open<C> {
+    type Target = C;
+
+    fn deref(&self) -> &C {
+        &self.connection
+    }
+}

@@ -1,0 +1,162 @@
+use std::fmt;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use idem::outbox::{Outgoing, PublishError, Publisher};
+use lapin::options::{BasicPublishOptions, ConfirmSelectOptions};
+use lapin::protocol::{AMQPErrorKind, AMQPSoftError};
+use lapin::types::{AMQPValue, FieldTable, ShortString};
+use lapin::{BasicProperties, Channel, Confirmation, Connection, ConnectionProperties, ErrorKind};
+use tokio::sync::Semaphore;
+
+use crate::headers;
+use crate::link::{Failure, Link};
+
+const PERSISTENT: u8 = 2;
+
+/// What a frame needs beside the headers: four short properties, and its own fields.
+const FRAME_OVERHEAD: usize = 1100;
+
+/// Publishes to an exchange of RabbitMQ, with the event's topic as the routing key: persistent, mandatory and confirmed.
+///
+/// The id, name, correlation id and content type are also set as the properties `message_id`, `type`, `correlation_id`
+/// and `content_type`.
+pub struct RabbitMq {
+    url: String,
+    exchange: String,
+    link: Link<Channels>,
+}
+
+/// Each event in flight has a channel to itself. On a shared one, lapin attaches a returned message to whichever confirm
+/// comes next, so an unroutable event could pass as stored; and one event that closes it would fail its neighbours.
+struct Channels {
+    connection: Connection,
+    idle: Mutex<Vec<Channel>>,
+    allowed: Semaphore,
+}
+
+impl RabbitMq {
+    /// A publisher for the broker at this URL, such as `amqp://guest:guest@localhost:5672/%2f`. It connects when it is
+    /// first used. For `amqps`, enable one of lapin's TLS features.
+    ///
+    /// It declares nothing. With the default exchange, `""`, a topic is the name of a queue.
+    #[must_use]
+    pub fn new(url: impl Into<String>, exchange: impl Into<String>) -> Self {
+        Self {
+            url: url.into(),
+            exchange: exchange.into(),
+            link: Link::new(),
+        }
+    }
+
+    async fn connect(&self) -> Result<Channels, Failure> {
+        let connection = Connection::connect(&self.url, ConnectionProperties::default()).await?;
+        // A channel that the broker has closed keeps its number for a moment.
+        let allowed = (connection.configuration().channel_max() / 2).max(1);
+        Ok(Channels {
+            connection,
+            idle: Mutex::default(),
+            allowed: Semaphore::new(allowed.into()),
+        })
+    }
+
+    async fn send(&self, channels: &Channels, event: &Outgoing) -> Result<(), PublishError> {
+        let exchange = ShortString::try_new(&self.exchange).map_err(PublishError::unavailable)?;
+        let topic = ShortString::try_new(event.topic()).map_err(PublishError::refused)?;
+        let properties = properties(event, channels.connection.configuration().frame_max() as usize)?;
+        let options = BasicPublishOptions {
+            mandatory: true,
+            ..BasicPublishOptions::default()
+        };
+        let _permit = channels.allowed.acquire().await.map_err(PublishError::unavailable)?;
+        let channel = channels.take().await.map_err(PublishError::unavailable)?;
+        let sent = channel.basic_publish(exchange, topic, options, event.payload(), properties);
+        let confirmation = sent.await.map_err(sort)?.await.map_err(sort)?;
+        channels.idle().push(channel);
+        match confirmation {
+            Confirmation::Ack(None) => Ok(()),
+            Confirmation::Ack(Some(_)) => Err(PublishError::refused(format!(
+                "the exchange `{}` routes `{}` to no queue; declare or bind one",
+                self.exchange,
+                event.topic()
+            ))),
+            Confirmation::Nack(_) => Err(PublishError::refused(format!(
+                "a queue for `{}` is full or has failed",
+                event.topic()
+            ))),
+            Confirmation::NotRequested => Err(PublishError::unavailable("the channel has no confirms")),
+        }
+    }
+}
+
+impl Publisher for RabbitMq {
+    async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
+        let open = self.link.open(|| self.connect()).await?;
+        open.watch(self.send(&open, event)).await
+    }
+}
+
+impl Channels {
+    async fn take(&self) -> lapin::Result<Channel> {
+        if let Some(channel) = self.idle().pop() {
+            return Ok(channel);
+        }
+        let channel = self.connection.create_channel().await?;
+        channel.confirm_select(ConfirmSelectOptions::default()).await?;
+        Ok(channel)
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<Channel>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn properties(event: &Outgoing, frame_max: usize) -> Result<BasicProperties, PublishError> {
+    let (mut table, mut bytes) = (FieldTable::default(), FRAME_OVERHEAD);
+    for (name, value) in headers::all(event, "cloudEvents_") {
+        bytes += name.len() + value.len() + 6;
+        let name = ShortString::try_new(name).map_err(PublishError::refused)?;
+        table.insert(name, AMQPValue::LongString(value.into()));
+    }
+    // The broker would close the connection, on which every other event is waiting.
+    if bytes > frame_max {
+        return Err(PublishError::refused(format!(
+            "its headers do not fit into a frame of {frame_max} bytes; move their content to the payload"
+        )));
+    }
+    let mut properties = BasicProperties::default()
+        .with_delivery_mode(PERSISTENT)
+        .with_headers(table);
+    let texts: [(_, fn(_, _) -> _); 4] = [
+        (Some(event.id()), BasicProperties::with_message_id),
+        (Some(event.name()), BasicProperties::with_type),
+        (event.correlation_id(), BasicProperties::with_correlation_id),
+        (event.content_type(), BasicProperties::with_content_type),
+    ];
+    for (text, set) in texts {
+        // One that is too long for a property still travels as a header.
+        if let Some(Ok(text)) = text.map(ShortString::try_new) {
+            properties = set(properties, text);
+        }
+    }
+    Ok(properties)
+}
+
+/// A soft error closes one channel, and so is the answer to one event. A missing exchange fails all events alike.
+fn sort(error: lapin::Error) -> PublishError {
+    match error.kind() {
+        ErrorKind::ProtocolError(reply) if matches!(reply.kind(), AMQPErrorKind::Soft(AMQPSoftError::NOTFOUND)) => {
+            PublishError::unavailable(error)
+        }
+        _ if error.is_amqp_soft_error() => PublishError::refused(error),
+        _ => PublishError::unavailable(error),
+    }
+}
+
+/// Leaves out the URL, which has the password.
+impl fmt::Debug for RabbitMq {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RabbitMq")
+            .field("exchange", &self.exchange)
+            .finish_non_exhaustive()
+    }
+}

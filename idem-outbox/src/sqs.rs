@@ -1,0 +1,144 @@
+use std::collections::{BTreeMap, HashMap};
+use std::error::Error;
+use std::fmt;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use aws_sdk_sqs::Client;
+use aws_sdk_sqs::error::ProvideErrorMetadata;
+use aws_sdk_sqs::types::MessageAttributeValue;
+use idem::outbox::{Outgoing, PublishError, Publisher};
+use sha2::{Digest as _, Sha256};
+
+use crate::headers;
+
+/// <https://docs.aws.amazon.com/AWSSimpleQueueService/latest/SQSDeveloperGuide/quotas-messages.html>
+const MOST_ATTRIBUTES: usize = 10;
+const LONGEST_GROUP: usize = 128;
+
+/// The attribute for the headers that cannot have their own.
+const PACKED: &str = "idem-headers";
+
+const FIFO: &str = ".fifo";
+
+/// The codes that concern one event or one queue. Denied access is not among them, since it usually fails all events.
+const REFUSALS: [&str; 6] = [
+    "QueueDoesNotExist",
+    "AWS.SimpleQueueService.NonExistentQueue",
+    "InvalidAddress",
+    "InvalidMessageContents",
+    "InvalidParameterValue",
+    "InvalidAttributeValue",
+];
+
+/// Sends to the SQS queue whose name or URL is the event's topic.
+///
+/// On a FIFO queue, the event's id is the `MessageDeduplicationId`, so SQS drops a repetition within five minutes. Its
+/// key is the `MessageGroupId`, or a digest of the key if SQS would not accept it. A standard queue keeps no order.
+///
+/// SQS only carries text, so an empty or binary payload is refused. Headers become attributes, of which a message has at
+/// most ten; the rest travel as a JSON object in the attribute `idem-headers`, which `idem-consume` unpacks.
+pub struct Sqs {
+    client: Client,
+    /// By the queues' names.
+    urls: Mutex<HashMap<String, String>>,
+}
+
+impl Sqs {
+    /// A publisher that uses this client. It creates no queue.
+    #[must_use]
+    pub fn new(client: &Client) -> Self {
+        Self {
+            client: client.clone(),
+            urls: Mutex::default(),
+        }
+    }
+
+    async fn url(&self, topic: &str) -> Result<String, PublishError> {
+        if topic.contains("://") {
+            return Ok(topic.to_owned());
+        }
+        if let Some(url) = self.urls().get(topic) {
+            return Ok(url.clone());
+        }
+        let found = Box::pin(self.client.get_queue_url().queue_name(topic).send()).await;
+        let url = found.map_err(sort)?.queue_url;
+        let url = url.ok_or_else(|| PublishError::unavailable("its answer lacks the queue's URL"))?;
+        self.urls().insert(topic.to_owned(), url.clone());
+        Ok(url)
+    }
+
+    fn urls(&self) -> MutexGuard<'_, HashMap<String, String>> {
+        self.urls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Publisher for Sqs {
+    async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
+        let (body, attributes) = (body(event)?, attributes(event)?);
+        let (url, is_fifo) = (self.url(event.topic()).await?, event.topic().ends_with(FIFO));
+        let request = self.client.send_message().queue_url(url);
+        let request = request
+            .message_body(body)
+            .set_message_attributes(Some(attributes))
+            .set_message_group_id(is_fifo.then(|| group(event.key().unwrap_or(event.id()))))
+            .set_message_deduplication_id(is_fifo.then(|| event.id().to_owned()));
+        let id = Box::pin(request.send()).await.map_err(sort)?.message_id;
+        id.map(drop)
+            .ok_or_else(|| PublishError::unavailable("its answer lacks the message's id"))
+    }
+}
+
+/// <https://docs.aws.amazon.com/AWSSimpleQueueService/latest/APIReference/API_SendMessage.html>
+fn body(event: &Outgoing) -> Result<&str, PublishError> {
+    let is_allowed = |char| matches!(char, '\t' | '\n' | '\r' | ' '..='\u{FFFD}' | '\u{10000}'..);
+    let text = str::from_utf8(event.payload()).ok();
+    text.filter(|text| !text.is_empty() && text.chars().all(is_allowed)).ok_or_else(|| {
+        PublishError::refused("SQS only takes text that is not empty and has no control characters; encode the payload, for example in Base64")
+    })
+}
+
+fn attributes(event: &Outgoing) -> Result<HashMap<String, MessageAttributeValue>, PublishError> {
+    let all = headers::all(event, "ce-").map(|(name, value)| (name.into_owned(), value.to_owned()));
+    let (mut own, mut rest): (Vec<_>, Vec<_>) = all.partition(|(name, _)| is_attribute(name));
+    // The id, name and key come first, so they always have their own.
+    if own.len() > MOST_ATTRIBUTES || !rest.is_empty() {
+        rest.extend(own.split_off(own.len().min(MOST_ATTRIBUTES - 1)));
+        let packed = serde_json::to_string(&BTreeMap::from_iter(rest));
+        own.push((PACKED.to_owned(), packed.map_err(PublishError::refused)?));
+    }
+    let attribute = |(name, value)| {
+        let value = MessageAttributeValue::builder().data_type("String").string_value(value);
+        Ok((name, value.build().map_err(PublishError::refused)?))
+    };
+    own.into_iter().map(attribute).collect()
+}
+
+/// <https://docs.aws.amazon.com/AWSSimpleQueueService/latest/SQSDeveloperGuide/sqs-message-metadata.html>
+fn is_attribute(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    !name.split('.').any(str::is_empty) && !name.starts_with("aws.") && !name.starts_with("amazon.")
+}
+
+/// This must never change, or a key's new events would overtake those in the queue.
+fn group(key: &str) -> String {
+    if key.len() <= LONGEST_GROUP && key.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return key.to_owned();
+    }
+    let digest = Sha256::digest(key).into_iter().take(16);
+    format!("{:032x}", digest.fold(0, |bits, byte| bits << 8 | u128::from(byte)))
+}
+
+fn sort(error: impl ProvideErrorMetadata + Error + Send + Sync + 'static) -> PublishError {
+    if error.code().is_some_and(|code| REFUSALS.contains(&code)) {
+        PublishError::refused(error)
+    } else {
+        PublishError::unavailable(error)
+    }
+}
+
+/// Leaves out the client, which has credentials.
+impl fmt::Debug for Sqs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sqs").finish_non_exhaustive()
+    }
+}

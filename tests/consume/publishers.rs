@@ -1,0 +1,118 @@
+//! The publishers of `idem-outbox`, between a real relay and `idem-consume`.
+
+mod contract;
+pub(crate) mod example;
+mod soak;
+mod traps;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use idem::outbox::{EventId, Filter, Outgoing, PublishError, Publisher, Relay};
+use idem::{Event, Outbox};
+use idem_consume::Message;
+use idem_consume_tests::Kind;
+use sqlx::Postgres;
+
+use crate::stage::{World, until};
+
+/// Runs each of these with each of those publishers.
+macro_rules! with_publishers {
+    ($($name:ident: $kind:ident),* => $tests:tt) => { $(with_publishers!($name, $kind, $tests);)* };
+    ($name:ident, $kind:ident, [$($module:ident::$test:ident,)*]) => {
+        mod $name {
+            $(
+                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+                async fn $test() {
+                    super::$module::$test(super::world(idem_consume_tests::Kind::$kind).await).await;
+                }
+            )*
+        }
+    };
+}
+
+with_publishers!(to_rabbitmq: Rabbit, to_kafka: Kafka, to_nats: Nats, to_redis: Redis, to_sqs: Sqs => [
+    contract::p14_events_arrive_with_their_ids_keys_and_headers,
+    contract::p14_of_many_in_flight_only_the_unroutable_are_refused,
+    contract::p14_a_cut_connection_is_an_outage_that_ends,
+    contract::correlation_and_key_pass_through_three_services,
+]);
+
+with_publishers!(soak_on_rabbitmq: Rabbit, soak_on_kafka: Kafka, soak_on_nats: Nats => [
+    soak::p14_nothing_is_lost_overtaken_or_doubled_under_harm,
+]);
+
+/// With an outbox, and a queue, topic or stream.
+async fn world(kind: Kind) -> World {
+    let world = World::new(kind).await;
+    Outbox::new(&world.pool).migrate().await.unwrap();
+    world.declare().await;
+    world
+}
+
+impl World {
+    fn event(&self, number: usize) -> Event {
+        Event::new("counted", &number).topic(self.setup.destination())
+    }
+
+    async fn store(&self, events: impl IntoIterator<Item = Event>) -> Vec<EventId> {
+        let (mut transaction, mut ids) = (self.pool.begin().await.unwrap(), Vec::new());
+        for event in events {
+            ids.push(idem::publish(&mut transaction, event).await.unwrap());
+        }
+        transaction.commit().await.unwrap();
+        ids
+    }
+
+    /// The event as a publisher gets it. It does not stay in the outbox.
+    async fn outgoing(&self, event: Event) -> Outgoing {
+        self.store([event]).await;
+        let (outbox, all) = (Outbox::new(&self.pool), Filter::all());
+        let entry = outbox.list(&all, 1).await.unwrap().remove(0);
+        assert_eq!(outbox.discard(&all).await.unwrap(), 1);
+        entry.event
+    }
+
+    /// Consumes until this many different events have come, and returns the first delivery of each.
+    async fn receive(&self, count: usize) -> Vec<Message<Postgres>> {
+        let received = Arc::new(Mutex::new(Vec::<Message<Postgres>>::new()));
+        let kept = Arc::clone(&received);
+        let keep = move |message: Message<Postgres>| {
+            let mut kept = kept.lock().unwrap();
+            if kept.iter().all(|earlier| earlier.id() != message.id()) {
+                kept.push(message);
+            }
+            std::future::ready(anyhow::Ok(()))
+        };
+        let all = until("the events", async || received.lock().unwrap().len() >= count);
+        self.setup.receiver().run(&self.pool, all, keep).await.unwrap();
+        std::mem::take(&mut received.lock().unwrap())
+    }
+}
+
+async fn flush(relay: Relay<Postgres, impl Publisher>) {
+    let flushed = tokio::time::timeout(Duration::from_mins(3), relay.flush()).await;
+    flushed.expect("the broker stays unavailable").unwrap();
+}
+
+/// The broker's verdict on an event. On a loaded machine, it may be unavailable at first.
+async fn verdict(publisher: &impl Publisher, event: &Outgoing) -> Result<(), String> {
+    let mut verdict = Ok(());
+    until("a confirm or a refusal", async || {
+        let answer = publisher.publish(event).await.inspect_err(|error| println!("{error}"));
+        verdict = answer.as_ref().map_err(ToString::to_string).copied();
+        !matches!(answer, Err(PublishError::Unavailable(_)))
+    })
+    .await;
+    verdict
+}
+
+async fn assert_unavailable(publisher: &impl Publisher, event: &Outgoing) {
+    let answer = publisher.publish(event).await;
+    assert!(matches!(answer, Err(PublishError::Unavailable(_))), "{answer:?}");
+}
+
+fn header<'m>(message: &'m Message<Postgres>, name: &str) -> Option<&'m str> {
+    let (_, value) = message.headers().iter().rfind(|(found, _)| found == name)?;
+    Some(str::from_utf8(value).unwrap())
+}
