@@ -35,7 +35,11 @@ struct Payment {
 #[idempotent(key = "id", consumer = "webhook")]
 async fn book(tx: &mut Tx<'_, Postgres>, id: &str, payment: &Payment, topic: &str) -> sqlx::Result<()> {
     add(tx, "booked", payment).await?;
-    tx.publish(Event::new("payments.booked", payment).key(&payment.account).topic(topic))?;
+    tx.publish(
+        Event::new("payments.booked", payment)
+            .key(&payment.account)
+            .topic(topic),
+    )?;
     Ok(())
 }
 
@@ -54,18 +58,24 @@ async fn from_kafka(tx: &mut PgConnection, id: &str, payment: &Payment) -> sqlx:
 async fn main() -> anyhow::Result<()> {
     let setting = |name, default: &str| std::env::var(name).unwrap_or_else(|_| default.to_owned());
     let amqp = setting("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/%2f");
-    let (servers, topic) = (setting("KAFKA_SERVERS", "127.0.0.1:9092"), setting("TOPIC", "payments-booked"));
+    let (servers, topic) = (
+        setting("KAFKA_SERVERS", "127.0.0.1:9092"),
+        setting("TOPIC", "payments-booked"),
+    );
     let pool = PgPool::connect(&setting("DATABASE_URL", "postgres://postgres@127.0.0.1:5432/postgres")).await?;
     let outbox = Outbox::new(&pool);
     DeadLetters::new(&pool).migrate().await?;
     outbox.migrate().await?;
-    let schema = "CREATE TABLE IF NOT EXISTS sums (model text, account text, amount bigint, PRIMARY KEY (model, account))";
+    let schema =
+        "CREATE TABLE IF NOT EXISTS sums (model text, account text, amount bigint, PRIMARY KEY (model, account))";
     sqlx::raw_sql(schema).execute(&pool).await?;
 
     // Tansu, which stands in for Kafka in `test.sh`, skips records if a consumer resumes inside a batch.
     let kafka = Kafka::new(&servers).set("batch.num.messages", "1");
     // The lease and the session are short so that a restart takes over quickly.
-    let relay = outbox.relay((RabbitMq::new(&amqp, ""), kafka)).lease(Duration::from_secs(3));
+    let relay = outbox
+        .relay((RabbitMq::new(&amqp, ""), kafka))
+        .lease(Duration::from_secs(3));
     let relay = relay.on_error(|error| eprintln!("{error}"));
     let group = Topic::new(&servers, &topic, "sums").set("session.timeout.ms", "6000");
     let group = group.set("heartbeat.interval.ms", "1000").declare(4, 1);
@@ -82,7 +92,9 @@ async fn main() -> anyhow::Result<()> {
 
     let listener = TcpListener::bind(setting("LISTEN", "127.0.0.1:3000")).await?;
     println!("listening on {}", listener.local_addr()?);
-    let routes = Router::new().route("/payments/{id}", post(webhook)).route("/sums", get(sums));
+    let routes = Router::new()
+        .route("/payments/{id}", post(webhook))
+        .route("/sums", get(sums));
     let server = axum::serve(listener, routes.with_state((pool.clone(), topic)));
     let stop = || async { drop(ctrl_c().await) };
     tokio::try_join!(
@@ -97,7 +109,11 @@ async fn main() -> anyhow::Result<()> {
 type Shared = State<(PgPool, String)>;
 
 /// The provider repeats a request until it gets a 200.
-async fn webhook(State((pool, topic)): Shared, Path(id): Path<String>, Json(payment): Json<Payment>) -> (StatusCode, String) {
+async fn webhook(
+    State((pool, topic)): Shared,
+    Path(id): Path<String>,
+    Json(payment): Json<Payment>,
+) -> (StatusCode, String) {
     match book(&pool, &id, &payment, &topic).await {
         Ok(outcome) => (StatusCode::OK, format!("{outcome:?}\n")),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),

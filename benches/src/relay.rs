@@ -33,7 +33,9 @@ pub(crate) async fn under_strain(scratch: &Scratch) -> Result<()> {
     sqlx::raw_sql("SELECT 1").execute(&mut *snapshot).await?;
     insert(pool, BLOCKED + 1, "'blocked'", NOWHERE).await?;
     println!("\n## relay-postgres\n");
-    println!("| broker | load | events/s | server µs | client µs | median age ms | p99 age ms |\n|---|---|---|---|---|---|---|");
+    println!(
+        "| broker | load | events/s | server µs | client µs | median age ms | p99 age ms |\n|---|---|---|---|---|---|---|"
+    );
     let seconds = setting("IDEM_BENCH_SECONDS", 5)?;
     for (name, rates) in [("NATS", [5000, 10_000, 15_000]), ("RabbitMQ", [2000, 5000, 10_000])] {
         let broker = Broker::start(name).await?;
@@ -53,7 +55,9 @@ pub(crate) async fn under_strain(scratch: &Scratch) -> Result<()> {
         let measured = measured.await;
         broker.remove().await.and(measured)?;
     }
-    let left: i64 = sqlx::query_scalar("SELECT count(*) FROM outbox").fetch_one(pool).await?;
+    let left: i64 = sqlx::query_scalar("SELECT count(*) FROM outbox")
+        .fetch_one(pool)
+        .await?;
     ensure!(left == i64::from(BLOCKED) + 1, "{left} events are left");
     Ok(snapshot.rollback().await?)
 }

@@ -6,5 +6,8 @@ use idem::outbox::Outgoing;
 pub(crate) fn all<'e>(event: &'e Outgoing, prefix: &'static str) -> impl Iterator<Item = (Cow<'e, str>, &'e str)> {
     let attributes = event.cloud_events();
     let attributes = attributes.map(move |(name, value)| (format!("{prefix}{name}").into(), value));
-    event.headers().map(|(name, value)| (name.into(), value)).chain(attributes)
+    event
+        .headers()
+        .map(|(name, value)| (name.into(), value))
+        .chain(attributes)
 }

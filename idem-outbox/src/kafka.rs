@@ -75,7 +75,9 @@ impl Publisher for Kafka {
                 value: Some(value),
             })
         });
-        let mut record = FutureRecord::to(event.topic()).payload(event.payload()).headers(headers);
+        let mut record = FutureRecord::to(event.topic())
+            .payload(event.payload())
+            .headers(headers);
         record.key = event.key();
         let queued = producer.send_result(record).map_err(|(error, _)| error);
         let error = match queued {

@@ -1,7 +1,13 @@
 #![doc = include_str!("../README.md")]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-#[cfg(any(feature = "rabbitmq", feature = "kafka", feature = "nats", feature = "redis", feature = "sqs"))]
+#[cfg(any(
+    feature = "rabbitmq",
+    feature = "kafka",
+    feature = "nats",
+    feature = "redis",
+    feature = "sqs"
+))]
 mod headers;
 #[cfg(feature = "kafka")]
 mod kafka;

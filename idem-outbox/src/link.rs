@@ -68,7 +68,10 @@ impl<C> Open<C> {
     /// Retires the connection unless the broker confirms or refuses the event. That includes a call that is dropped,
     /// which is how the relay's timeout ends a silent connection.
     #[cfg(any(feature = "rabbitmq", feature = "nats", feature = "redis"))]
-    pub(crate) async fn watch(&self, sending: impl Future<Output = Result<(), PublishError>>) -> Result<(), PublishError> {
+    pub(crate) async fn watch(
+        &self,
+        sending: impl Future<Output = Result<(), PublishError>>,
+    ) -> Result<(), PublishError> {
         struct Unanswered<'o, C>(&'o Open<C>);
 
         impl<C> Drop for Unanswered<'_, C> {

@@ -84,7 +84,9 @@ async fn send(context: &Context, event: &Outgoing) -> Result<(), PublishError> {
 }
 
 async fn sort(context: &Context, subject: &str, error: context::PublishError) -> PublishError {
-    let answer = error.source().and_then(|source| source.downcast_ref::<jetstream::Error>());
+    let answer = error
+        .source()
+        .and_then(|source| source.downcast_ref::<jetstream::Error>());
     let is_refusal = answer.is_some_and(|answer| REFUSALS.contains(&answer.error_code()));
     if is_refusal || error.kind() == PublishErrorKind::MaxPayloadExceeded {
         return PublishError::refused(error);

@@ -13,8 +13,14 @@ pub(super) const TOPIC: &str = "idem-bench";
 pub(super) const NOWHERE: &str = "idem-bench-nowhere";
 
 pub(super) enum Broker {
-    Nats { publisher: Box<Nats>, _server: Box<MessageServer> },
-    Rabbit { publisher: RabbitMq, connection: Connection },
+    Nats {
+        publisher: Box<Nats>,
+        _server: Box<MessageServer>,
+    },
+    Rabbit {
+        publisher: Box<RabbitMq>,
+        connection: Connection,
+    },
 }
 
 impl Broker {
@@ -31,15 +37,19 @@ impl Broker {
         let url = std::env::var("IDEM_TEST_AMQP").unwrap_or_else(|_| "amqp://127.0.0.1/%2f".to_owned());
         let connection = Connection::connect(&url, ConnectionProperties::default()).await?;
         let (channel, durable) = (connection.create_channel().await?, QueueDeclareOptions::durable());
-        channel.queue_declare(TOPIC.into(), durable, FieldTable::default()).await?;
-        let publisher = RabbitMq::new(url, "");
+        channel
+            .queue_declare(TOPIC.into(), durable, FieldTable::default())
+            .await?;
+        let publisher = Box::new(RabbitMq::new(url, ""));
         Ok(Self::Rabbit { publisher, connection })
     }
 
     pub(super) async fn remove(self) -> Result<()> {
         if let Self::Rabbit { connection, .. } = self {
             let channel = connection.create_channel().await?;
-            channel.queue_delete(TOPIC.into(), QueueDeleteOptions::default()).await?;
+            channel
+                .queue_delete(TOPIC.into(), QueueDeleteOptions::default())
+                .await?;
         }
         Ok(())
     }

@@ -88,7 +88,10 @@ pub(super) async fn p14_of_many_in_flight_only_the_unroutable_are_refused(world:
 
 pub(super) async fn p14_a_cut_connection_is_an_outage_that_ends(world: World) {
     let publisher = world.setup.publisher();
-    let [first, second] = [world.outgoing(world.event(1)).await, world.outgoing(world.event(2)).await];
+    let [first, second] = [
+        world.outgoing(world.event(1)).await,
+        world.outgoing(world.event(2)).await,
+    ];
     verdict(&publisher, &first).await.unwrap();
 
     world.to_broker.down();

@@ -81,7 +81,8 @@ async fn pay(address: &str, is_over: &AtomicBool) -> i64 {
 /// The body of a response with status 200.
 async fn request(address: &str, target: &str, body: &str) -> Option<String> {
     let (mut stream, length) = (TcpStream::connect(address).await.ok()?, body.len());
-    let request = format!("{target} HTTP/1.0\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}");
+    let request =
+        format!("{target} HTTP/1.0\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}");
     stream.write_all(request.as_bytes()).await.ok()?;
     let mut response = String::new();
     stream.read_to_string(&mut response).await.ok()?;

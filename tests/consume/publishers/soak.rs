@@ -40,7 +40,12 @@ async fn send(tx: &mut Tx<'_, Postgres>, messages: Vec<u64>, topic: &str) -> sql
     let numbered: Vec<(i64, i64)> = count.fetch_all(&mut **tx).await?;
     for (key, number) in numbered {
         let cause = messages.iter().find(|message| key_of(message) == key).unwrap();
-        tx.publish(Event::new("counted", &(key, number)).key(key).topic(topic).caused_by(cause))?;
+        tx.publish(
+            Event::new("counted", &(key, number))
+                .key(key)
+                .topic(topic)
+                .caused_by(cause),
+        )?;
     }
     Ok(())
 }
@@ -78,7 +83,10 @@ pub(super) async fn p14_nothing_is_lost_overtaken_or_doubled_under_harm(world: W
     let (effects, events, out_of_turn): (i64, i64, i64) = sqlx::query_as(check).fetch_one(&pool).await.unwrap();
     let repeated = counts.delivered.load(Relaxed) - count;
     println!("{events} arrived, {effects} effects, {out_of_turn} out of turn, {repeated} repeated deliveries");
-    assert_eq!((effects, events, out_of_turn), (count.cast_signed(), count.cast_signed(), 0));
+    assert_eq!(
+        (effects, events, out_of_turn),
+        (count.cast_signed(), count.cast_signed(), 0)
+    );
     assert_eq!(world.letters().await.len(), 0);
 }
 

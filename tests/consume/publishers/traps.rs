@@ -28,8 +28,11 @@ async fn rabbitmq_gets_properties_and_refuses_what_has_no_room() {
     let (publisher, channel) = (world.setup.publisher(), &world.rabbit().channel);
     let mut one_place = FieldTable::default();
     one_place.insert("x-max-length".into(), 1.into());
-    one_place.insert("x-overflow".into(), lapin::types::AMQPValue::LongString("reject-publish".into()));
-    let options = QueueDeclareOptions::default().exclusive();
+    one_place.insert(
+        "x-overflow".into(),
+        lapin::types::AMQPValue::LongString("reject-publish".into()),
+    );
+    let options = QueueDeclareOptions::exclusive();
     let queue = channel.queue_declare("".into(), options, one_place).await.unwrap();
     let event = || world.event(0).topic(queue.name().as_str()).correlation("request-1");
 
@@ -40,7 +43,9 @@ async fn rabbitmq_gets_properties_and_refuses_what_has_no_room() {
     assert!(verdict(&publisher, &event).await.unwrap_err().contains("full"));
     assert_unavailable(&RabbitMq::new(&world.setup.broker, "idem-no-exchange"), &event).await;
 
-    let got = channel.basic_get(queue.name().clone(), BasicGetOptions { no_ack: true }).await;
+    let got = channel
+        .basic_get(queue.name().clone(), BasicGetOptions { no_ack: true })
+        .await;
     let got = got.unwrap().unwrap().delivery.properties;
     let texts = [got.message_id(), got.kind(), got.correlation_id(), got.content_type()];
     let texts = texts.map(|text| text.as_ref().unwrap().as_str());
@@ -51,7 +56,9 @@ async fn rabbitmq_gets_properties_and_refuses_what_has_no_room() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nats_drops_a_repetition_and_refuses_what_no_stream_takes() {
     let world = world(Kind::Nats).await;
-    let Broker::Nats(nats) = &world.broker else { unreachable!() };
+    let Broker::Nats(nats) = &world.broker else {
+        unreachable!()
+    };
     let small = Config {
         name: "small".to_owned(),
         max_messages: 2,
@@ -74,8 +81,18 @@ async fn nats_drops_a_repetition_and_refuses_what_no_stream_takes() {
     for _ in 0..2 {
         assert!(send(event(3)).await.unwrap_err().contains("maximum messages"));
     }
-    assert!(send(event(4).topic("overheard")).await.unwrap_err().contains("no stream"));
-    assert!(send(event(5).topic("two words")).await.unwrap_err().contains("not a subject"));
+    assert!(
+        send(event(4).topic("overheard"))
+            .await
+            .unwrap_err()
+            .contains("no stream")
+    );
+    assert!(
+        send(event(5).topic("two words"))
+            .await
+            .unwrap_err()
+            .contains("not a subject")
+    );
 }
 
 /// Tansu refuses nothing, so this runs on librdkafka's own cluster.
@@ -130,7 +147,9 @@ async fn sqs_gets_groups_and_deduplication_ids_and_only_text() {
         verdict(&publisher, &event).await.unwrap();
         verdict(&publisher, &event).await.unwrap();
     }
-    let Broker::Sqs(sqs) = &mut world.broker else { unreachable!() };
+    let Broker::Sqs(sqs) = &mut world.broker else {
+        unreachable!()
+    };
     sqs.name.push_str(".fifo");
     assert_eq!(world.backlog().await, 3);
     for message in world.receive(3).await {
@@ -142,11 +161,18 @@ async fn sqs_gets_groups_and_deduplication_ids_and_only_text() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redis_refuses_another_type_and_is_unavailable_without_memory() {
     let world = world(Kind::Redis).await;
-    let Broker::Redis(redis) = &world.broker else { unreachable!() };
+    let Broker::Redis(redis) = &world.broker else {
+        unreachable!()
+    };
     let publisher = world.setup.publisher();
     redis.ask::<()>("SET", ("text", 1));
     let misdirected = world.outgoing(world.event(0).topic("text")).await;
-    assert!(verdict(&publisher, &misdirected).await.unwrap_err().contains("WRONGTYPE"));
+    assert!(
+        verdict(&publisher, &misdirected)
+            .await
+            .unwrap_err()
+            .contains("WRONGTYPE")
+    );
     redis.ask::<()>("CONFIG", ("SET", "maxmemory", 1));
     assert_unavailable(&publisher, &world.outgoing(world.event(1)).await).await;
 }
@@ -156,7 +182,9 @@ async fn redis_refuses_another_type_and_is_unavailable_without_memory() {
 async fn a_call_that_is_dropped_ends_a_silent_connection() {
     let world = world(Kind::Redis).await;
     let (publisher, event) = (world.setup.publisher(), world.outgoing(world.event(0)).await);
-    let Broker::Redis(redis) = &world.broker else { unreachable!() };
+    let Broker::Redis(redis) = &world.broker else {
+        unreachable!()
+    };
     let connections = || {
         let info: redis::InfoDict = redis.ask("INFO", "stats");
         info.get::<u64>("total_connections_received").unwrap()
@@ -168,7 +196,9 @@ async fn a_call_that_is_dropped_ends_a_silent_connection() {
     assert_eq!(connections(), before + 1);
 
     redis.ask::<()>("CLIENT", ("PAUSE", 600_000, "WRITE"));
-    timeout(Duration::from_millis(50), publisher.publish(&event)).await.unwrap_err();
+    timeout(Duration::from_millis(50), publisher.publish(&event))
+        .await
+        .unwrap_err();
     redis.ask::<()>("CLIENT", "UNPAUSE");
     let before = connections();
     publisher.publish(&event).await.unwrap();
