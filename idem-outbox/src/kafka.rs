@@ -4,7 +4,8 @@ use idem::outbox::{Outgoing, PublishError, Publisher};
 use rdkafka::ClientConfig;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{Header, OwnedHeaders};
-use rdkafka::producer::{FutureProducer, FutureRecord, Producer as _};
+use rdkafka::producer::{FutureProducer, FutureRecord};
+use tokio::runtime::Handle;
 
 use crate::headers;
 use crate::link::{Failure, Link};
@@ -32,7 +33,7 @@ const DEFAULTS: [(&str, &str); 8] = [
 /// header `message-id`.
 pub struct Kafka {
     config: ClientConfig,
-    link: Link<FutureProducer>,
+    link: Link<Producer>,
 }
 
 impl Kafka {
@@ -59,16 +60,31 @@ impl Kafka {
         self
     }
 
-    fn create(&self) -> Result<FutureProducer, Failure> {
+    fn create(&self) -> Result<Producer, Failure> {
         let mut config = self.config.clone();
         config.set("enable.idempotence", "true").set("acks", "all");
-        Ok(config.create()?)
+        Ok(Producer(Some(config.create()?)))
     }
 }
 
 impl Publisher for Kafka {
+    /// The client reconnects by itself, but an idempotent producer that has lost track of its records may stay broken.
+    /// So it is replaced like any other connection.
     async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
-        let producer = self.link.open(|| async { self.create() }).await?;
+        let open = self.link.open(|| async { self.create() }).await?;
+        open.watch(open.send(event)).await
+    }
+}
+
+/// It is only empty while it is dropped.
+struct Producer(Option<FutureProducer>);
+
+impl Producer {
+    async fn send(&self, event: &Outgoing) -> Result<(), PublishError> {
+        let producer = self
+            .0
+            .as_ref()
+            .ok_or_else(|| PublishError::unavailable("the producer has stopped"))?;
         let headers = headers::all(event, "ce_").fold(OwnedHeaders::new(), |all, (name, value)| {
             all.insert(Header {
                 key: &name,
@@ -79,20 +95,18 @@ impl Publisher for Kafka {
             .payload(event.payload())
             .headers(headers);
         record.key = event.key();
-        let queued = producer.send_result(record).map_err(|(error, _)| error);
-        let error = match queued {
-            Ok(delivery) => match delivery.await.map_err(PublishError::unavailable)? {
-                Ok(_) => return Ok(()),
-                Err((error, _)) => error,
-            },
-            Err(error) => error,
-        };
-        // The client reconnects by itself, but an idempotent producer that has lost track of its records stays broken.
-        if let Some((_, reason)) = producer.client().fatal_error() {
-            producer.retire();
-            return Err(PublishError::unavailable(reason));
+        let delivery = producer.send_result(record).map_err(|(error, _)| sort(error))?;
+        let report = delivery.await.map_err(PublishError::unavailable)?;
+        report.map(drop).map_err(|(error, _)| sort(error))
+    }
+}
+
+/// The client waits for its threads, which must not hold up the relay.
+impl Drop for Producer {
+    fn drop(&mut self) {
+        if let (Some(producer), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
+            runtime.spawn_blocking(|| drop(producer));
         }
-        Err(sort(error))
     }
 }
 

@@ -67,30 +67,25 @@ impl<C> Link<C> {
 impl<C> Open<C> {
     /// Retires the connection unless the broker confirms or refuses the event. That includes a call that is dropped,
     /// which is how the relay's timeout ends a silent connection.
-    #[cfg(any(feature = "rabbitmq", feature = "nats", feature = "redis"))]
     pub(crate) async fn watch(
         &self,
         sending: impl Future<Output = Result<(), PublishError>>,
     ) -> Result<(), PublishError> {
-        struct Unanswered<'o, C>(&'o Open<C>);
-
-        impl<C> Drop for Unanswered<'_, C> {
-            fn drop(&mut self) {
-                self.0.retire();
-            }
-        }
-
-        let unanswered = Unanswered(self);
+        let unanswered = Unanswered(&self.is_retired);
         let answer = sending.await;
         if !matches!(answer, Err(PublishError::Unavailable(_))) {
             std::mem::forget(unanswered);
         }
         answer
     }
+}
 
-    /// Later calls get another connection. This one closes once those that use it have ended.
-    pub(crate) fn retire(&self) {
-        self.is_retired.store(true, Relaxed);
+/// Later calls get another connection. The retired one closes once those that use it have ended.
+struct Unanswered<'o>(&'o AtomicBool);
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Relaxed);
     }
 }
 

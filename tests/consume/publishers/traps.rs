@@ -177,7 +177,7 @@ async fn redis_refuses_another_type_and_is_unavailable_without_memory() {
     assert_unavailable(&publisher, &world.outgoing(world.event(1)).await).await;
 }
 
-/// RabbitMQ and NATS replace their connections by the same code.
+/// RabbitMQ, Kafka and NATS replace their connections by the same code.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_that_is_dropped_ends_a_silent_connection() {
     let world = world(Kind::Redis).await;
