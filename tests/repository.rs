@@ -160,6 +160,7 @@ fn the_guide_quotes_the_examples_as_they_are() {
         ("redis", "consume_redis"),
         ("sqs", "consume_sqs"),
         ("rabbitmq_by_hand", "rabbitmq"),
+        ("publishers", "outbox"),
         ("migrations", "existing_code"),
     ] {
         let example = words(&read(&format!("examples/{example}.rs")));
