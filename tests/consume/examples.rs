@@ -35,7 +35,7 @@ async fn on_sqs() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p14_the_outbox_keeps_three_sums_equal_however_it_is_killed() {
-    crate::publishers::example::sums_are_equal(build("outbox")).await;
+    crate::publishers::example::sums_are_equal(Command::new(build("outbox"))).await;
 }
 
 async fn books_once(example: &str, kind: Kind, [broker, name]: [&str; 2]) {

@@ -6,9 +6,8 @@ mod soak;
 mod traps;
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
-use idem::outbox::{EventId, Filter, Outgoing, PublishError, Publisher, Relay};
+use idem::outbox::{EventId, Filter, Outgoing, PublishError, Publisher, Relay, State};
 use idem::{Event, Outbox};
 use idem_consume::Message;
 use idem_consume_tests::Kind;
@@ -90,9 +89,14 @@ impl World {
     }
 }
 
-async fn flush(relay: Relay<Postgres, impl Publisher>) {
-    let flushed = tokio::time::timeout(Duration::from_mins(3), relay.flush()).await;
-    flushed.expect("the broker stays unavailable").unwrap();
+/// Relays until only dead letters are left.
+async fn flush(world: &World, relay: Relay<Postgres, impl Publisher>) {
+    let (outbox, dead) = (Outbox::new(&world.pool), Filter::all().state(State::Dead));
+    until("the relay", async || {
+        relay.flush().await.unwrap();
+        outbox.count(&Filter::all()).await.unwrap() == outbox.count(&dead).await.unwrap()
+    })
+    .await;
 }
 
 /// The broker's verdict on an event. On a loaded machine, it may be unavailable at first.

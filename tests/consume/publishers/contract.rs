@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use idem::outbox::{Filter, State};
+use idem::outbox::{Filter, Publisher as _};
 use idem::{Event, Outbox, Tx, idempotent};
 use idem_consume::Message;
 use idem_consume_tests::Kind;
@@ -24,7 +24,7 @@ pub(super) async fn p14_events_arrive_with_their_ids_keys_and_headers(world: Wor
         KEYS[number % 3].into_iter().fold(event, Event::key)
     });
     let ids = world.store(events).await;
-    flush(world.setup.relay(&world.pool).cloud_events("/shop")).await;
+    flush(&world, world.setup.relay(&world.pool).cloud_events("/shop")).await;
     assert_eq!(Outbox::new(&world.pool).count(&Filter::all()).await.unwrap(), 0);
 
     let prefix = match world.setup.kind {
@@ -74,10 +74,9 @@ pub(super) async fn p14_of_many_in_flight_only_the_unroutable_are_refused(world:
         }
     });
     world.store(events).await;
-    flush(world.setup.relay(&world.pool)).await;
+    flush(&world, world.setup.relay(&world.pool)).await;
 
     let left = Outbox::new(&world.pool).list(&Filter::all(), 1000).await.unwrap();
-    assert!(left.iter().all(|entry| entry.state == State::Dead), "{left:?}");
     let number = |payload: &[u8]| serde_json::from_slice::<usize>(payload).unwrap();
     let left: BTreeSet<_> = left.iter().map(|entry| number(entry.event.payload())).collect();
     assert_eq!(left, unroutable);
@@ -96,10 +95,7 @@ pub(super) async fn p14_a_cut_connection_is_an_outage_that_ends(world: World) {
 
     world.to_broker.down();
     // The line cuts its connections in tasks of their own.
-    until("the cut", async || {
-        idem::outbox::Publisher::publish(&publisher, &first).await.is_err()
-    })
-    .await;
+    until("the cut", async || publisher.publish(&first).await.is_err()).await;
     let unconnected = world.setup.publisher();
     tokio::join!(
         assert_unavailable(&publisher, &second),
