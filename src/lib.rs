@@ -83,6 +83,7 @@ pub mod guide {
     chapter!(other_brokers);
     chapter!(promises);
     chapter!(proving);
+    chapter!(publishers);
     chapter!(quick_start);
     chapter!(rabbitmq);
     chapter!(rabbitmq_by_hand);
