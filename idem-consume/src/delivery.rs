@@ -52,7 +52,7 @@ impl<DB: Backend> Shared<DB> {
 }
 
 /// Settles the message, unless it is released first. Its turn lasts until then.
-pub(crate) async fn deliver<DB: Backend>(shared: &Shared<DB>, mut incoming: Incoming, turn: Option<Turn>) {
+pub(crate) async fn deliver<DB: Backend>(shared: &Shared<DB>, mut incoming: Incoming, turn: &mut Option<Turn>) {
     let _unsettled = shared.status.unsettled.count();
     let id = shared.id.of(&incoming);
     // Otherwise a message without an id could get one from a header that its producer has copied.
@@ -77,7 +77,7 @@ pub(crate) async fn deliver<DB: Backend>(shared: &Shared<DB>, mut incoming: Inco
         turn,
     };
     // Even if it is released meanwhile, or its successor would overtake its predecessor.
-    if let Some(turn) = &mut delivery.turn {
+    if let Some(turn) = delivery.turn {
         turn.wait().await;
     }
     match id {
@@ -94,7 +94,7 @@ struct Delivery<'a, DB: Backend> {
     sent: SystemTime,
     released: CancellationToken,
     receipt: Box<dyn Receipt>,
-    turn: Option<Turn>,
+    turn: &'a mut Option<Turn>,
 }
 
 /// The methods return `None` if the message was released.
@@ -127,7 +127,7 @@ impl<DB: Backend> Delivery<'_, DB> {
                 Reason::Outage => held = held.or_else(|| Some(status.held.count())),
                 Reason::Failed => self.attempt = self.attempt.saturating_add(1),
                 // The version that it waits for may be behind it.
-                Reason::Early => self.turn = None,
+                Reason::Early => *self.turn = None,
                 _ => {}
             }
             if matches!(reason, Reason::Failed | Reason::Early) && self.postpone(after).await {

@@ -135,11 +135,14 @@ impl<DB: Backend> Sessions<DB> {
                 Ok(incoming) => incoming,
                 Err(error) => return error,
             };
-            let turn = self.order.of(&incoming).map(|key| work.lanes.join(key));
+            let mut turn = self.order.of(&incoming).map(|key| work.lanes.join(key));
             let (shared, panicked) = (Arc::clone(&self.shared), Arc::clone(&work.panicked));
+            let session = open.lease.0.clone();
             work.deliveries.spawn(async move {
-                let delivery = pin!(deliver(&shared, incoming, turn));
+                let delivery = pin!(deliver(&shared, incoming, &mut turn));
                 if AssertUnwindSafe(delivery).catch_unwind().await.is_err() {
+                    // Before its turn ends, or its successor would overtake it.
+                    session.cancel();
                     panicked.notify_one();
                 }
             });

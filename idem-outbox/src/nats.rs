@@ -78,6 +78,8 @@ async fn send(context: &Context, event: &Outgoing) -> Result<(), PublishError> {
     let (subject, payload) = (event.topic().to_owned(), event.payload().to_vec());
     let stored = async { context.publish_with_headers(subject, all, payload.into()).await?.await };
     match stored.await {
+        // An older cluster says this of an id whose first copy it has not stored yet, and may never store.
+        Ok(confirm) if confirm.sequence == 0 => Err(PublishError::unavailable("the stream has not stored it yet")),
         Ok(_) => Ok(()),
         Err(error) => Err(Box::pin(sort(context, event.topic(), error)).await),
     }

@@ -87,6 +87,23 @@ async fn ids_come_from_the_producer_or_from_a_position_that_no_new_stream_repeat
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dead_letters_that_would_be_consumed_again_are_refused() {
+    let world = World::new(Kind::Nats).await;
+    let stream = idem_consume::nats::Stream::new(&world.setup.broker, "wide", "billing");
+    let stream = stream.declare(["wide.>"]);
+    let handler = async |message: Message<Postgres>| bill(message.source(), message.id(), Act::Pay).await;
+    let config = stream::Config {
+        name: "wide".to_owned(),
+        subjects: vec!["wide.>".to_owned()],
+        ..stream::Config::default()
+    };
+    nats(&world).context.create_stream(config).await.unwrap();
+    let consumer = Consumer::new("billing", stream.copy_dead_letters("wide.dead"), Id::Producer);
+    let ran = consumer.run(&world.pool, tokio::time::sleep(Duration::from_mins(1)), handler);
+    assert!(ran.await.unwrap_err().to_string().contains("consumed again"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_consumer_outlives_its_durable_and_its_server() {
     let mut world = World::new(Kind::Nats).await.hasty();
     let (mut worker, messages) = (world.worker().await, many("m", 10, Act::Pay));

@@ -27,6 +27,7 @@ const SUBJECT: &str = "idem-subject";
 pub(super) async fn open(topology: &Topology, prefetch: Option<u16>, terms: Terms) -> Result<Box<dyn Session>, Error> {
     let (client, context) = topology.connect().await?;
     topology.declare(&context).await?;
+    topology.check_dead_letters(&context).await?;
     let config = topology.info(&context).await?.config;
     let (stream, durable) = (&topology.stream, &topology.durable);
     let exhausted = format!("$JS.EVENT.ADVISORY.CONSUMER.MAX_DELIVERIES.{stream}.{durable}");

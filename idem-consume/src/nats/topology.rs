@@ -59,6 +59,24 @@ impl Topology {
         created.map(drop).map_err(Error::cannot(action))
     }
 
+    /// A letter that the consumer receives again would be copied without end.
+    pub(super) async fn check_dead_letters(&self, context: &Context) -> Result<(), Error> {
+        match &self.dead_letters {
+            Some(subject)
+                if context
+                    .stream_by_subject(subject)
+                    .await
+                    .is_ok_and(|found| found == self.stream) =>
+            {
+                Err(Error::Settings(format!(
+                    "the dead letters' subject `{subject}` belongs to the stream `{}`, so they could be consumed again; choose a subject outside it",
+                    self.stream
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// The consumer's state. Fails unless the consumer can serve the loop.
     pub(super) async fn info(&self, context: &Context) -> Result<Info, Error> {
         let (stream, durable) = (&self.stream, &self.durable);

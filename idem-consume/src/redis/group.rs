@@ -33,6 +33,10 @@ impl Group {
 
     /// From `0`, since `$` would skip what was added before the first consumer started.
     pub(super) async fn declare(&self, connection: &mut MultiplexedConnection) -> Result<(), Error> {
+        // A server that is out of memory refuses XGROUP CREATE, even for a group that exists.
+        if self.find(connection).await.is_ok() {
+            return Ok(());
+        }
         let mut create = cmd("XGROUP");
         create.arg(("CREATE", &self.key, &self.name, 0, "MKSTREAM"));
         match create.exec_async(connection).await {
