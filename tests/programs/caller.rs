@@ -37,12 +37,12 @@ impl Run<'_> {
         });
         let delivered = match &op.what {
             What::Deliver(delivery) => self.deliver_alone(delivery).await,
-            What::Outer(outer) => self.outer_of_pool(outer).await,
+            What::Outer(outer) => Box::pin(self.outer_of_pool(outer)).await,
             What::Hold(_, steps) if self.worker.is_some() => {
                 for step in steps {
                     match step {
                         Step::Deliver(delivery) => self.deliver_alone(delivery).await,
-                        Step::Outer(outer) => self.outer_of_pool(outer).await,
+                        Step::Outer(outer) => Box::pin(self.outer_of_pool(outer)).await,
                     };
                 }
                 Delivered::Ok
@@ -128,7 +128,7 @@ impl Run<'_> {
         }
         if !closes_plain(outer) {
             let begun = async { Ok(Begun::Plain(self.pool.begin().await?)) };
-            return self.outer(begun, outer).await;
+            return Box::pin(self.outer(begun, outer)).await;
         }
         let Ok(mut conn) = self.pool.acquire().await else {
             return Delivered::Failed;

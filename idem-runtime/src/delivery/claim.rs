@@ -182,7 +182,7 @@ pub struct Claim<'c, DB: Backend> {
     /// Where a value can be stored.
     places: Vec<(Option<Day>, String)>,
     #[cfg(feature = "outbox")]
-    pub(super) events: Pending,
+    pub(super) events: Box<Pending>,
 }
 
 impl<DB: Backend> Claim<'_, DB> {

@@ -23,7 +23,7 @@ pub struct Tx<'t, DB: Backend> {
     pub(crate) attempt: u32,
     pub(crate) received: Option<Received>,
     #[cfg(feature = "outbox")]
-    pub(crate) events: Pending,
+    pub(crate) events: Box<Pending>,
 }
 
 /// How a delivery holds its transaction.
