@@ -1,4 +1,4 @@
-//! Redis Streams, through [`redis`](::redis). The guide has [a chapter](idem::guide::redis) on it.
+//! Redis Streams, through [`redis`](https://docs.rs/redis). The guide has [a chapter](idem::guide::redis) on it.
 
 mod group;
 mod inspect;
