@@ -19,7 +19,7 @@ pub(super) enum Broker {
     },
     Rabbit {
         publisher: Box<RabbitMq>,
-        connection: Connection,
+        connection: Box<Connection>,
     },
 }
 
@@ -41,6 +41,7 @@ impl Broker {
             .queue_declare(TOPIC.into(), durable, FieldTable::default())
             .await?;
         let publisher = Box::new(RabbitMq::new(url, ""));
+        let connection = Box::new(connection);
         Ok(Self::Rabbit { publisher, connection })
     }
 

@@ -62,11 +62,13 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
         };
         // Before "started", or a delivery that ends while it waits would leave its effect uncertain.
         let places = provider.concurrency.map(|calls| places::of(name, calls));
-        let mut place = places.as_ref().and_then(|places| places.try_acquire(1));
-        if let (None, Some(places)) = (&place, &places) {
-            line.release();
-            place = Some(places.acquire(1).await);
-        }
+        let _place = match (places.as_ref().and_then(|places| places.try_acquire(1)), &places) {
+            (None, Some(places)) => {
+                line.release();
+                Some(places.acquire(1).await)
+            }
+            (place, _) => place,
+        };
         let mut resolver = Resolver {
             line,
             message,
@@ -77,13 +79,11 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
             statements,
             can_find: find.is_some(),
         };
-        let result = if has_ledger {
+        if has_ledger {
             resolver.with_ledger(call, find).await
         } else {
             resolver.without_ledger(call).await
-        };
-        drop(place);
-        result
+        }
     })
 }
 
