@@ -59,7 +59,9 @@ async fn apply(tx: &mut PgConnection, events: Vec<(String, (i64, i64))>) -> sqlx
 }
 
 pub(super) async fn p14_nothing_is_lost_overtaken_or_doubled_under_harm(world: World) {
-    let (count, pool) = (setting("IDEM_EVENTS", 2500), world.database.pool(6).await);
+    // Tansu slows down with each record.
+    let few = if world.setup.kind == Kind::Kafka { 500 } else { 2500 };
+    let (count, pool) = (setting("IDEM_EVENTS", few), world.database.pool(6).await);
     let tables = "CREATE TABLE keys (key bigint PRIMARY KEY, sent bigint NOT NULL DEFAULT 0);
         CREATE TABLE arrivals (place bigserial, key bigint NOT NULL, number bigint NOT NULL)";
     sqlx::raw_sql(tables).execute(&pool).await.unwrap();
