@@ -19,7 +19,7 @@ pub(super) enum Broker {
     },
     Rabbit {
         publisher: Box<RabbitMq>,
-        connection: Connection,
+        connection: Box<Connection>,
     },
 }
 
@@ -35,7 +35,7 @@ impl Broker {
             });
         }
         let url = std::env::var("IDEM_TEST_AMQP").unwrap_or_else(|_| "amqp://127.0.0.1/%2f".to_owned());
-        let connection = Connection::connect(&url, ConnectionProperties::default()).await?;
+        let connection = Box::new(Connection::connect(&url, ConnectionProperties::default()).await?);
         let (channel, durable) = (connection.create_channel().await?, QueueDeclareOptions::durable());
         channel
             .queue_declare(TOPIC.into(), durable, FieldTable::default())

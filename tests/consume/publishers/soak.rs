@@ -148,7 +148,7 @@ async fn publish(pool: &PgPool, topic: String, messages: Range<u64>) {
     let firsts = messages.clone().step_by(usize::try_from(BATCH).unwrap());
     let batches = firsts.map(|first| (first..messages.end.min(first + BATCH)).collect());
     let each = async |batch| drop(send(pool, batch, &topic).await.unwrap());
-    stream::iter(batches).for_each_concurrent(3, |batch| each(batch)).await;
+    stream::iter(batches).for_each_concurrent(3, each).await;
 }
 
 async fn receive(
