@@ -41,7 +41,6 @@ impl Broker {
             .queue_declare(TOPIC.into(), durable, FieldTable::default())
             .await?;
         let publisher = Box::new(RabbitMq::new(url, ""));
-        let connection = Box::new(connection);
         Ok(Self::Rabbit { publisher, connection })
     }
 

@@ -144,6 +144,7 @@ impl fmt::Debug for Outgoing {
 mod tests {
     #[test]
     fn times_are_written_in_utc() {
-        assert_eq!(super::rfc_3339(1_709_251_199_007).unwrap(), "2024-02-29T23:59:59.007Z");
+        let time = super::rfc_3339(1_709_251_199_007);
+        assert_eq!(time.as_deref(), Some("2024-02-29T23:59:59.007Z"));
     }
 }
