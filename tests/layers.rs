@@ -53,7 +53,9 @@ fn cycle(arrows: &Arrows) -> Option<Vec<String>> {
 fn no_files_import_each_other_in_a_cycle() {
     for name in CRATES {
         let files = Crate::read(&root().join(name).join("src")).arrows();
-        assert!(files.len() > 10, "{name}: {files:?}");
+        // Shows that the files were found. The publishers are eight in all.
+        let least = if name == "idem-outbox" { 8 } else { 11 };
+        assert!(files.len() >= least, "{name}: {files:?}");
         assert_eq!(cycle(&files), None, "{name}: a cycle");
     }
 }
