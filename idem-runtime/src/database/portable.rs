@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use crate::database::which::Kind;
 use crate::message::key::hex;
 
+pub(crate) mod conditions;
 pub(crate) mod run;
 
 impl Kind {

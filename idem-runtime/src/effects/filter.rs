@@ -1,6 +1,7 @@
 use std::time::UNIX_EPOCH;
 
 use crate::database::ledger::NOT_APPLIED;
+use crate::database::portable::conditions::Conditions;
 use crate::database::which::Kind;
 use crate::effects::entry::{Entry, Status};
 
@@ -9,9 +10,7 @@ use crate::effects::entry::{Entry, Status};
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Filter {
-    conditions: Vec<String>,
-    /// Columns and their values, which each database quotes differently.
-    texts: Vec<(&'static str, String)>,
+    conditions: Conditions,
     status: Option<Status>,
 }
 
@@ -19,27 +18,26 @@ impl Filter {
     /// Selects all effects whose message has not been processed.
     pub fn all() -> Self {
         Self {
-            conditions: Vec::new(),
-            texts: Vec::new(),
+            conditions: Conditions::default(),
             status: None,
         }
     }
 
     /// Only effects of this consumer.
     pub fn consumer(mut self, consumer: impl Into<String>) -> Self {
-        self.texts.push(("consumer", consumer.into()));
+        self.conditions.and_text("consumer", consumer.into());
         self
     }
 
     /// Only effects of the message with this key, written as in [`Entry::message`].
     pub fn message(mut self, key: impl Into<String>) -> Self {
-        self.texts.push(("message_id", key.into()));
+        self.conditions.and_text("message_id", key.into());
         self
     }
 
     /// Only effects of the message in the [dead letter](crate::failures::Letter) with this id.
     pub fn letter(mut self, id: i64) -> Self {
-        self.conditions.push(format!(
+        self.conditions.and(format!(
             "(consumer, message_id) IN \
              (SELECT l.consumer, coalesce(l.business_key, l.message_id) FROM idem_dead_letters AS l WHERE l.id = {id})"
         ));
@@ -56,20 +54,17 @@ impl Filter {
     pub fn after(mut self, entry: &Entry) -> Self {
         let time = entry.first_at.duration_since(UNIX_EPOCH).unwrap_or_default();
         let condition = format!("(first_at, effect_key) > ({}, '{}')", time.as_millis(), entry.key);
-        self.conditions.push(condition);
+        self.conditions.and(condition);
         self
     }
 
     /// `status` is the expression for a row's status.
     pub(crate) fn condition(&self, sql: Kind, status: &str) -> String {
-        let mut all = self.conditions.clone();
-        let texts = self.texts.iter();
-        all.extend(texts.map(|(column, text)| format!("{column} = {}", sql.text(text))));
-        all.push(match self.status {
+        let status = match self.status {
             Some(Status::Applied) => format!("{status} = 'applied'"),
             Some(wanted) => format!("applied = {NOT_APPLIED} AND {status} = '{wanted}'"),
             None => format!("applied = {NOT_APPLIED} AND {status} <> 'applied'"),
-        });
-        all.join(" AND ")
+        };
+        self.conditions.with(sql, status)
     }
 }

@@ -1,5 +1,6 @@
 use std::time::SystemTime;
 
+use crate::database::portable::conditions::Conditions;
 use crate::database::portable::{milliseconds, one_of};
 use crate::database::which::Kind;
 use crate::failures::letter::State;
@@ -9,9 +10,7 @@ use crate::failures::letter::State;
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Filter {
-    conditions: Vec<String>,
-    /// Columns and their values, which each database quotes differently.
-    texts: Vec<(&'static str, String)>,
+    conditions: Conditions,
     state: Option<State>,
 }
 
@@ -19,8 +18,7 @@ impl Filter {
     /// Selects all letters.
     pub fn all() -> Self {
         Self {
-            conditions: Vec::new(),
-            texts: Vec::new(),
+            conditions: Conditions::default(),
             state: None,
         }
     }
@@ -37,19 +35,19 @@ impl Filter {
 
     /// Only letters of this consumer.
     pub fn consumer(mut self, consumer: impl Into<String>) -> Self {
-        self.texts.push(("consumer", consumer.into()));
+        self.conditions.and_text("consumer", consumer.into());
         self
     }
 
     /// Only letters whose message has this key, in its stored form.
     pub fn key(mut self, key: impl Into<String>) -> Self {
-        self.texts.push(("message_id", key.into()));
+        self.conditions.and_text("message_id", key.into());
         self
     }
 
     /// Only letters of the [`Group`](crate::failures::Group) with this id.
     pub fn group(mut self, id: impl Into<String>) -> Self {
-        self.texts.push(("error_group", id.into()));
+        self.conditions.and_text("error_group", id.into());
         self
     }
 
@@ -70,21 +68,15 @@ impl Filter {
     }
 
     fn and(mut self, condition: String) -> Self {
-        self.conditions.push(condition);
+        self.conditions.and(condition);
         self
     }
 
     pub(crate) fn condition(&self, sql: Kind) -> String {
-        let mut all = self.conditions.clone();
-        all.extend(
-            self.texts
-                .iter()
-                .map(|(column, text)| format!("{column} = {}", sql.text(text))),
-        );
-        all.push(self.state.map_or_else(
-            || "state <> 'archived'".to_owned(),
-            |state| format!("state = '{state}'"),
-        ));
-        all.join(" AND ")
+        let state = match self.state {
+            Some(state) => format!("state = '{state}'"),
+            None => "state <> 'archived'".to_owned(),
+        };
+        self.conditions.with(sql, state)
     }
 }

@@ -1,5 +1,6 @@
 use std::time::SystemTime;
 
+use crate::database::portable::conditions::Conditions;
 use crate::database::portable::{milliseconds, one_of};
 use crate::database::which::Kind;
 use crate::event::id::{EventId, key_hash};
@@ -10,9 +11,7 @@ use crate::outbox::entry::State;
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Filter {
-    conditions: Vec<String>,
-    /// Columns and their values, which each database quotes differently.
-    texts: Vec<(&'static str, String)>,
+    conditions: Conditions,
     pub(super) state: Option<State>,
 }
 
@@ -20,8 +19,7 @@ impl Filter {
     /// Selects all events.
     pub fn all() -> Self {
         Self {
-            conditions: Vec::new(),
-            texts: Vec::new(),
+            conditions: Conditions::default(),
             state: None,
         }
     }
@@ -45,13 +43,13 @@ impl Filter {
     pub fn key(mut self, key: impl Into<String>) -> Self {
         let key = key.into();
         let hash = key_hash(&key);
-        self.texts.push(("o.aggregateid", key));
+        self.conditions.and_text("o.aggregateid", key);
         self.and(format!("o.key_hash = {hash}"))
     }
 
     /// Only events for this topic.
     pub fn topic(mut self, topic: impl Into<String>) -> Self {
-        self.texts.push(("o.aggregatetype", topic.into()));
+        self.conditions.and_text("o.aggregatetype", topic.into());
         self
     }
 
@@ -72,7 +70,7 @@ impl Filter {
     }
 
     pub(super) fn and(mut self, condition: String) -> Self {
-        self.conditions.push(condition);
+        self.conditions.and(condition);
         self
     }
 
@@ -83,10 +81,7 @@ impl Filter {
             Some(state) => (WITH_BLOCKS, format!("{} = '{state}'", State::OF_ROW)),
             None => (WITH_BLOCKS, "1 = 1".to_owned()),
         };
-        let texts = self.texts.iter();
-        let texts = texts.map(|(column, text)| format!("{column} = {}", sql.text(text)));
-        let conditions: Vec<String> = self.conditions.iter().cloned().chain(texts).chain([state]).collect();
-        format!("FROM {tables} WHERE {}", conditions.join(" AND "))
+        format!("FROM {tables} WHERE {}", self.conditions.with(sql, state))
     }
 }
 
