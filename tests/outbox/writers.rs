@@ -60,7 +60,6 @@ async fn publishing_costs_one_statement_for_all_events_and_nothing_without_any()
     cost("m0", "").await;
     let (trips, statements, inserts) = cost("m1", "").await;
     assert_eq!((trips, inserts), (2, 0));
-    let trips = trips + usize::from(matches!(WIRE, Some(Wire::MySql)));
     assert_eq!(cost("m2", "a1").await, (trips, statements + 1, 1));
     assert_eq!(cost("m3", "a1 b1 c1").await, (trips, statements + 1, 1));
 }

@@ -1,6 +1,7 @@
 pub(crate) mod anchor;
 pub(crate) mod answer;
 pub(crate) mod claiming;
+mod commit;
 pub(crate) mod engine;
 pub(crate) mod fence;
 pub(crate) mod rows;
@@ -64,7 +65,7 @@ impl Dialect for MySql {
         _returns_to_pool: bool,
     ) -> Result<(), Unfinished> {
         if anchor.is_manual() {
-            anchor.commit(conn).await?;
+            commit::commit(conn, anchor).await?;
             if anchor.parked.is_none() {
                 // Rolls back nothing. It lowers sqlx's depth, and is sent with the connection's next use.
                 level::start_rollback::<Self>(conn);

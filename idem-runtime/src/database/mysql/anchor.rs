@@ -9,13 +9,13 @@
 //! `autocommit` cannot be turned on again without a commit, unless [`begin`](crate::begin()) began it. Anything that is
 //! left behind nevertheless fails loudly.
 
-use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlRow};
+use sqlx::{AssertSqlSafe, MySql, MySqlConnection, mysql::MySqlRow};
 
-use crate::database::dialect::{Dialect as _, Unfinished};
+use crate::database::dialect::Dialect as _;
 #[cfg(feature = "outbox")]
 use crate::database::events::{self, EventRow};
 use crate::database::in_flight::InFlight;
-use crate::database::mysql::answer::{Answer, ask, next_number, out_of_step};
+use crate::database::mysql::answer::{ask, next_number, out_of_step};
 use crate::database::mysql::fence::{READ_ONLY, begin, lift_limit};
 use crate::database::mysql::settings::{FACTS, Settings, restore};
 use crate::database::parked::Parked;
@@ -24,21 +24,23 @@ use crate::database::rows::Call;
 #[derive(Debug, Default)]
 pub struct Anchor {
     /// `None` before the claim.
-    set: Option<Set>,
+    pub(super) set: Option<Set>,
     pub(crate) parked: Option<Parked>,
+    /// A statement to send in front of the seal.
+    pub(super) before_seal: Option<String>,
 }
 
 #[derive(Debug)]
-struct Set {
+pub(super) struct Set {
     /// The number of the savepoint that is set after the claim. Whatever undoes the claim removes the savepoint, too.
     mark: u64,
-    session: Settings,
+    pub(super) session: Settings,
     /// Whether the fence is up, or none is needed.
     is_fenced: bool,
     /// Whether `autocommit` is off.
     is_manual: bool,
     /// A condition that one row of the table meets once the claim is committed, if a single row can tell.
-    proof: Option<String>,
+    pub(super) proof: Option<String>,
 }
 
 /// The result of a claim's packet.
@@ -53,8 +55,8 @@ pub(crate) struct Claimed {
 impl Anchor {
     pub(crate) fn parked(parked: Parked) -> Self {
         Self {
-            set: None,
             parked: Some(parked),
+            ..Self::default()
         }
     }
 
@@ -152,7 +154,7 @@ impl Anchor {
 
     /// Restores `autocommit`. It must follow COMMIT or ROLLBACK, since turning it on commits what is open. After a
     /// COMMIT that fails, the rest of the packet does not run.
-    fn autocommit(&self) -> String {
+    pub(super) fn autocommit(&self) -> String {
         let set = self.set.as_ref();
         let commits = set.is_none_or(|set| set.session.commits_by_itself);
         format!("SET SESSION autocommit = {}", u8::from(commits))
@@ -184,15 +186,17 @@ impl Anchor {
         restore(conn, &set.session, &now).await
     }
 
-    /// Inserts events before the seal. With `autocommit` off, a failed seal rolls them back; in a caller's transaction
-    /// nothing would, so that is proven first.
+    /// Leaves the events to the seal's packet: with `autocommit` off, a failed seal rolls them back. In a caller's
+    /// transaction nothing would, so there they are inserted once it is proven.
     #[cfg(feature = "outbox")]
-    pub(crate) async fn publish(&self, conn: &mut MySqlConnection, events: &[EventRow]) -> Result<(), sqlx::Error> {
+    pub(crate) async fn publish(&mut self, conn: &mut MySqlConnection, events: &[EventRow]) -> Result<(), sqlx::Error> {
         let set = self.set.as_ref().ok_or_else(out_of_step)?;
-        if !set.is_manual {
-            self.prove(conn).await?;
-        }
         let insert = events::insert(MySql::KIND, &set.session.schema(), events);
+        if set.is_manual {
+            self.before_seal = Some(insert);
+            return Ok(());
+        }
+        self.prove(conn).await?;
         MySql::run(conn, AssertSqlSafe(insert)).await
     }
 
@@ -207,47 +211,6 @@ impl Anchor {
         set.is_fenced = true;
         let text = format!("SET SESSION {READ_ONLY} = 1");
         MySql::run(conn, AssertSqlSafe(text)).await
-    }
-
-    /// Seals and commits.
-    ///
-    /// In a cluster (Galera), another node's transaction may take this one away between two statements of a packet. The
-    /// server then answers OK to a COMMIT of nothing. So the claim is read back: it is there if it was committed, or if
-    /// another delivery of the message has done the work since. If a single row cannot tell, COMMIT is sent as a
-    /// separate command, because the cluster reports the loss at the beginning of a command.
-    pub(crate) async fn commit(&self, conn: &mut MySqlConnection) -> Result<(), Unfinished> {
-        let number = next_number();
-        let Some(set) = &self.set else {
-            return Err(Unfinished::Seal(out_of_step()));
-        };
-        let seal = self.back(&self.seal());
-        let question = format!("SELECT CAST({number} AS UNSIGNED), {FACTS}; {seal}");
-        let autocommit = self.autocommit();
-        let commit = format!("COMMIT; {autocommit}; SELECT CAST({number} AS UNSIGNED)");
-        let now = if let Some(proof) = &set.proof {
-            let answer = ask(
-                conn,
-                format!(
-                    "{question}; {commit}, EXISTS (SELECT 1 FROM {}processed_messages WHERE {proof})",
-                    set.session.schema()
-                ),
-            )
-            .await;
-            committed(answer, number)?
-        } else {
-            let sealed = ask(conn, question).await.whole(number, 3);
-            let sealed = sealed.map_err(Unfinished::Seal)?;
-            let now = sealed.first(number).and_then(Settings::new);
-            let now = now.map_err(Unfinished::Seal)?;
-            let committed = ask(conn, commit).await.whole(number, 3);
-            committed.map_err(Unfinished::Commit)?;
-            now
-        };
-        // It is committed, whatever becomes of the connection, but the connection must not claim in another database.
-        if restore(conn, &set.session, &now).await.is_err() {
-            MySql::disconnect(conn).await;
-        }
-        Ok(())
     }
 
     /// These statements, followed by those that restore the session as the claim found it. If the body had changed
@@ -274,27 +237,5 @@ impl Anchor {
         let answer = ask(conn, text).await.whole(number, count)?;
         let now = Settings::new(answer.first(number)?)?;
         restore(conn, &set.session, &now).await
-    }
-}
-
-/// The result of the packet with the seal and COMMIT: the session before it.
-fn committed(answer: Answer, number: u64) -> Result<Settings, Unfinished> {
-    /// The number of statements before COMMIT: the question, the seal, the session.
-    const BEFORE: usize = 3;
-    let unknown = |_| Unfinished::Unknown(out_of_step());
-    let session = answer.first(number).and_then(Settings::new);
-    let proof = answer.rows.get(1).filter(|row| row.try_get(0).ok() == Some(number));
-    let is_there = proof.map(|row| row.try_get::<i64, _>(1).ok() == Some(1));
-    if let Some(error) = answer.error {
-        return Err(match answer.done.len() {
-            0..BEFORE => Unfinished::Seal(error),
-            BEFORE => Unfinished::Commit(error),
-            _ => Unfinished::Unknown(error),
-        });
-    }
-    match is_there {
-        Some(true) => session.map_err(unknown),
-        Some(false) => Err(Unfinished::Lost),
-        None => Err(Unfinished::Unknown(out_of_step())),
     }
 }
