@@ -232,3 +232,21 @@ async fn p1_what_a_body_writes_after_a_cancelled_nested_begin() {
     test.assert_pool_is_clean("cancelled").await;
     assert_eq!(test.effects_of("evt-1").await, 0);
 }
+
+/// sqlx queues a ROLLBACK TO for a savepoint that is dropped during its RELEASE, and the next statement gets its error.
+#[tokio::test]
+async fn p1_an_error_that_a_body_leaves_behind_does_not_end_the_callers_transaction() {
+    let test = Test::new(1).await;
+    let mut outer = test.pool.begin().await.unwrap();
+    effect(&mut outer, "before").await.unwrap();
+    let delivery = db::once(&mut outer, "billing", "evt-1", async |conn: &mut Conn| {
+        let mut nested = sqlx::Connection::begin(conn).await?;
+        run(&mut nested, "RELEASE SAVEPOINT _sqlx_savepoint_2").await?;
+        Err::<(), _>(Fail::Refused)
+    });
+    delivery.await.unwrap_err();
+    effect(&mut outer, "after").await.unwrap();
+    assert_eq!(test.effects_of("after").await, 0, "it was committed by itself");
+    idem::commit(outer).await.unwrap();
+    assert_eq!((test.effects_of("before").await, test.claims().await), (1, 0));
+}

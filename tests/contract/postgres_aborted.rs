@@ -3,6 +3,7 @@
 
 use idem_tests::cancelled_after;
 
+use crate::contract::kinds::{Act, Kind};
 use crate::contract::*;
 
 /// Everything that sets a savepoint: each form of handler, and `idem::savepoint` for `None`.
@@ -63,4 +64,48 @@ async fn p1_the_callers_aborted_transaction_stays_aborted_and_its_connection_usa
         effect(&mut conn, &message).await.unwrap();
         assert_eq!(test.effects_of(&message).await, 1, "{message}");
     }
+}
+
+/// The body rolls back further than its claim, so the delivery gives the caller's connection up.
+#[tokio::test]
+async fn p6_a_delivery_that_is_dropped_while_it_gives_up_a_connection_leaves_the_pool_clean() {
+    let test = Test::new(1).await;
+    let acts = [Act::Runs("ROLLBACK TO SAVEPOINT _sqlx_savepoint_1")];
+    // How much of an answer has arrived by a poll varies.
+    for round in 0..5 {
+        for polls in 1.. {
+            let what = format!("round {round}, dropped after {polls} polls");
+            let mut outer = test.pool.begin().await.unwrap();
+            let delivery = Box::pin(Kind::Plain.deliver(&mut outer, &what, &acts));
+            let result = cancelled_after(polls, delivery).await;
+            let written = effect(&mut outer, &what).await;
+            let committed = idem::commit(outer).await;
+            test.assert_pool_is_clean(&what).await;
+            if written.is_ok() {
+                assert!(
+                    committed.is_ok(),
+                    "{what}: the write went into a transaction that was given up"
+                );
+                assert_eq!(test.effects_of(&what).await, 1, "{what}");
+            }
+            if result.is_some() {
+                break;
+            }
+        }
+    }
+}
+
+/// The part's rollback gets the error of a statement that was cancelled in it.
+#[tokio::test]
+async fn p5_a_part_whose_rollback_fails_leaves_the_pool_clean() {
+    let test = Test::slow(1).await;
+    let mut outer = test.pool.begin().await.unwrap();
+    let part = idem::savepoint(&mut *outer, async |conn: &mut Conn| {
+        cancelled_after(1, run(conn, "SELECT 1 / 0")).await;
+        Err::<(), _>(Fail::Refused)
+    });
+    part.await.unwrap_err();
+    effect(&mut outer, "afterwards").await.unwrap_err();
+    drop(outer);
+    test.assert_pool_is_clean("after the part").await;
 }

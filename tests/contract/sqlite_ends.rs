@@ -1,6 +1,8 @@
 //! P1: SQLite ends a transaction by itself, and a body ignores that error and continues to write. None of its writes
 //! may stay.
 
+use idem_tests::cancelled_after;
+
 use crate::contract::kinds::{Act, KINDS, Kind, SOURCES};
 use crate::contract::*;
 
@@ -79,4 +81,23 @@ async fn p11_between_deliveries_the_connection_commits_as_ever() {
             assert_eq!(test.effects_of(&between).await, 2, "{message}");
         }
     }
+}
+
+/// The worker thread is still busy when the part fails, so it has yet to roll back for the cancelled `begin`.
+#[tokio::test]
+async fn p1_a_part_that_fails_after_a_cancelled_begin_does_not_end_the_callers_transaction() {
+    const SLOW: &str = "WITH RECURSIVE s (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 300000) \
+        SELECT count(*) FROM s";
+    let test = Test::new(1).await;
+    let mut outer = test.pool.begin().await.unwrap();
+    let part = idem::savepoint(&mut *outer, async |conn: &mut Conn| {
+        cancelled_after(1, run(conn, SLOW)).await;
+        cancelled_after(1, sqlx::Connection::begin(conn)).await;
+        Err::<(), _>(Fail::Refused)
+    });
+    part.await.unwrap_err();
+    effect(&mut outer, "after").await.unwrap();
+    drop(outer);
+    test.assert_pool_is_clean("after the part").await;
+    assert_eq!(test.effects_of("after").await, 0, "it was committed by itself");
 }

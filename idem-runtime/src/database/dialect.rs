@@ -156,8 +156,9 @@ pub trait Dialect: Rows {
         ready(Ok(()))
     }
 
-    /// Makes sure that the transaction cannot be committed.
-    fn doom(conn: &mut Self::Connection) -> impl Future<Output = ()> + Send {
+    /// Makes sure that the transaction cannot be committed, after a rollback to this depth has failed.
+    fn doom(conn: &mut Self::Connection, outer: usize) -> impl Future<Output = ()> + Send {
+        let _ = outer;
         async move {
             Self::run(conn, "ROLLBACK").await.ok();
         }

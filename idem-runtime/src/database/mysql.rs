@@ -153,8 +153,14 @@ impl Dialect for MySql {
         // This also works if the body's own nested `begin()` was cancelled and sqlx has already lowered its depth by
         // our level: the savepoint still exists.
         let back = format!("ROLLBACK TO SAVEPOINT _sqlx_savepoint_{outer}; ");
-        match anchor.take_back(conn, &back).await {
-            Err(error) if fault::of(&error) == Fault::NoTransaction => {
+        let is_gone = |error: &sqlx::Error| fault::of(error) == Fault::NoTransaction;
+        let mut undone = anchor.take_back(conn, &back).await;
+        // That may be the answer to a ROLLBACK TO that sqlx has queued for a savepoint of the body's.
+        if undone.as_ref().is_err_and(is_gone) {
+            undone = anchor.take_back(conn, &back).await;
+        }
+        match undone {
+            Err(error) if is_gone(&error) => {
                 // The savepoint is gone, perhaps with the caller's whole transaction, so it is unknown what remains of
                 // the caller's work.
                 anchor.take_back(conn, "").await?;
@@ -214,7 +220,7 @@ impl Dialect for MySql {
     }
 
     /// A ROLLBACK would not do: sqlx would not know of it, and the next write would be committed by itself.
-    async fn doom(conn: &mut MySqlConnection) {
+    async fn doom(conn: &mut MySqlConnection, _: usize) {
         Self::disconnect(conn).await;
     }
 

@@ -11,8 +11,6 @@ pub(crate) mod statement;
 pub(crate) mod template;
 pub(crate) mod wait;
 
-use std::time::Duration;
-
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, SqlSafeStr, SqlStr, Transaction};
 
 use crate::database::dialect::{self, BoxFuture, Dialect, Unfinished, Wait};
@@ -130,8 +128,8 @@ impl Dialect for Postgres {
     }
 
     /// A ROLLBACK would not do: sqlx would not know of it, and the next write would be outside of any transaction.
-    async fn doom(conn: &mut PgConnection) {
-        Self::run(conn, aborted::ABORT).await.ok();
+    async fn doom(conn: &mut PgConnection, outer: usize) {
+        Box::pin(aborted::restore(conn, outer)).await;
     }
 
     /// Uses a number, because a COPY that the closure dropped leaves an answer behind.
@@ -166,21 +164,8 @@ impl Dialect for Postgres {
         Box::pin(aborted::restore(conn, outer)).await;
     }
 
-    /// Uses a timeout that every user may set, unlike `pg_terminate_backend`, which needs a privilege:
-    /// <https://www.postgresql.org/docs/current/runtime-config-client.html#GUC-IDLE-IN-TRANSACTION-SESSION-TIMEOUT>
     async fn disconnect(conn: &mut PgConnection) {
-        const END: &str = "ROLLBACK; BEGIN; SET LOCAL idle_in_transaction_session_timeout = 1";
-        const TRIES: u32 = 100;
-        Box::pin(async move {
-            for _ in 0..TRIES {
-                let answer = sqlx::raw_sql(END).execute(&mut *conn).await;
-                if answer.is_err_and(|error| fault::of(&error) == Fault::Disconnected) {
-                    return;
-                }
-                sqlx_core::rt::sleep(Duration::from_millis(5)).await;
-            }
-        })
-        .await;
+        Box::pin(aborted::disconnect(conn)).await;
     }
 
     async fn nested(conn: &mut PgConnection) -> Result<Transaction<'_, Self>, sqlx::Error> {

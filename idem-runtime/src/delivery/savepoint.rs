@@ -144,6 +144,8 @@ impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
 
     /// If the rollback fails, the transaction must not be committed either.
     async fn roll_back(&mut self) {
+        // If this fails, so does the rollback.
+        DB::settle(self.nest.connection()).await.ok();
         // If the closure's own nested `begin()` was cancelled, sqlx has already lowered its depth by our level, but the
         // savepoint is still there.
         let rolled_back = if level::depth::<DB>(self.nest.connection()) <= self.outer {
@@ -155,7 +157,7 @@ impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
         match rolled_back {
             Ok(()) => {}
             Err(sqlx::Error::Protocol(_)) => DB::disconnect(self.nest.connection()).await,
-            Err(_) => DB::doom(self.nest.connection()).await,
+            Err(_) => DB::doom(self.nest.connection(), self.outer).await,
         }
         self.is_over = true;
     }

@@ -1,7 +1,9 @@
-//! Keeps an aborted transaction aborted.
+//! Keeps an aborted transaction aborted, and ends sessions that are beyond repair.
 //!
 //! After a SAVEPOINT in it has failed, sqlx queues a ROLLBACK TO or a ROLLBACK of the outer level. The next write would
 //! then be outside of any transaction, or in one that was revived.
+
+use std::time::Duration;
 
 use sqlx::{Connection as _, PgConnection, Postgres, SqlSafeStr as _};
 
@@ -11,9 +13,9 @@ use crate::database::postgres::answer::out_of_step;
 use crate::fault::{self, Fault};
 
 /// Aborts the transaction.
-pub(crate) const ABORT: &str = "SELECT 1 OPERATOR(pg_catalog./) 0";
+const ABORT: &str = "SELECT 1 OPERATOR(pg_catalog./) 0";
 
-/// Leaves the transaction as it was found: aborted, at this depth. That takes several round trips. If they fail or are
+/// Leaves the transaction aborted, at this depth. That takes several round trips. If they fail or are
 /// dropped half-way, the session is ended instead.
 pub(crate) async fn restore(conn: &mut PgConnection, outer: usize) {
     let mut repair = Repair { conn, is_done: false };
@@ -54,6 +56,27 @@ async fn abort_again(conn: &mut PgConnection, outer: usize) -> Result<(), sqlx::
         Err(error) if matches!(fault::of(&error), Fault::DivisionByZero | Fault::Aborted) => Ok(()),
         Err(error) => Err(error),
         Ok(_) => Err(out_of_step()),
+    }
+}
+
+/// Makes the server close the connection, and waits for that. If it is dropped half-way, or the server keeps answering,
+/// the connection must not pass for a healthy one either.
+///
+/// Uses a timeout that every user may set, unlike `pg_terminate_backend`, which may need a privilege:
+/// <https://www.postgresql.org/docs/current/runtime-config-client.html#GUC-IDLE-IN-TRANSACTION-SESSION-TIMEOUT>
+pub(crate) async fn disconnect(conn: &mut PgConnection) {
+    const END: &str = "ROLLBACK; BEGIN; SET LOCAL idle_in_transaction_session_timeout = 1";
+    const TRIES: u32 = 100;
+    let mut repair = Repair { conn, is_done: false };
+    for _ in 0..TRIES {
+        let answer = sqlx::raw_sql(END).execute(&mut *repair.conn).await;
+        // An answer that was left behind does not show that the connection is closed.
+        let is_closed = |error| !matches!(error, sqlx::Error::Protocol(_)) && fault::of(&error) == Fault::Disconnected;
+        if answer.is_err_and(is_closed) {
+            repair.is_done = true;
+            return;
+        }
+        sqlx_core::rt::sleep(Duration::from_millis(5)).await;
     }
 }
 
