@@ -25,10 +25,19 @@ tracing = "0.1"
 """
 SIGNATURE = "async fn handle(tx: &mut sqlx::PgConnection, id: i64) -> sqlx::Result<()>"
 HANDLER = SIGNATURE + '{ sqlx::query("DELETE FROM t WHERE id = $1").bind(id).execute(tx).await?; Ok(()) }'
+BY_HAND = SIGNATURE + """{
+    let mut tx = sqlx::Connection::begin(tx).await?;
+    let claim = sqlx::query("INSERT INTO claims VALUES ($1) ON CONFLICT DO NOTHING").bind(id);
+    if claim.execute(&mut *tx).await?.rows_affected() == 1 {
+        sqlx::query("DELETE FROM t WHERE id = $1").bind(id).execute(&mut *tx).await?;
+    }
+    tx.commit().await
+}"""
 TRAIT = "#[async_trait::async_trait]"
 VARIANTS = {
     "instrument": (f"#[tracing::instrument(skip(tx))] {HANDLER}", "handle"),
     "idempotent": (f'#[idem::idempotent(key = id, consumer = "c")] {HANDLER}', "handle"),
+    "by hand": (BY_HAND, "handle"),
     "async_trait": (f"{TRAIT} trait T {{ {SIGNATURE}; }} {TRAIT} impl T for () {{ {HANDLER} }}", "<()>::handle"),
     "no attribute": (HANDLER, "handle"),
 }

@@ -23,6 +23,7 @@ const SUITES: &[&str] = &[
     #[cfg(feature = "observe")]
     "observing",
     "single",
+    "checks",
     "duplicates",
     "link",
     "batches",

@@ -37,7 +37,7 @@ pub(crate) async fn under_strain(scratch: &Scratch) -> Result<()> {
         "| broker | load | events/s | server µs | client µs | median age ms | p99 age ms |\n|---|---|---|---|---|---|---|"
     );
     let seconds = setting("IDEM_BENCH_SECONDS", 5)?;
-    for (name, rates) in [("NATS", [5000, 10_000, 15_000]), ("RabbitMQ", [2000, 5000, 10_000])] {
+    for (name, rates) in [("NATS", [5000, 11_000, 15_000]), ("RabbitMQ", [2000, 5000, 11_000])] {
         let broker = Broker::start(name).await?;
         let measured = relaying(pool, &broker, async |timed| {
             // The relay has to get past the blocked key first.

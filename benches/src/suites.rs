@@ -8,7 +8,7 @@ use crate::database::{Kind, Pool, Scratch, Setup, on};
 use crate::measure::{Contender, Ids};
 use crate::report::Report;
 use crate::setting;
-use crate::way::Way;
+use crate::way::{Checks, Way};
 
 pub(crate) async fn run(suite: &str, kind: Kind) -> Result<()> {
     let variable = match suite {
@@ -25,15 +25,10 @@ pub(crate) async fn run(suite: &str, kind: Kind) -> Result<()> {
         "observing" => crate::observing::run(&scratch).await,
         "pair" => by_tasks(&mut report, &scratch, &[1], &[Way::ByHand, Way::Pool], Ids::Ordered).await,
         "single" => by_tasks(&mut report, &scratch, &[1, 8], &singles(kind), Ids::Ordered).await,
+        "checks" => by_tasks(&mut report, &scratch, &[1, 8], &steps(kind), Ids::Ordered).await,
         "duplicates" => {
-            by_tasks(
-                &mut report,
-                &scratch,
-                &[8],
-                &[Way::ByHand, Way::Pool, Way::Worker, Way::Memory],
-                Ids::Repeated,
-            )
-            .await
+            let ways = [steps(kind), vec![Way::Worker, Way::Memory]].concat();
+            by_tasks(&mut report, &scratch, &[8], &ways, Ids::Repeated).await
         }
         "tasks" => {
             by_tasks(
@@ -73,7 +68,6 @@ pub(crate) async fn run(suite: &str, kind: Kind) -> Result<()> {
 pub(crate) fn singles(kind: Kind) -> Vec<Way> {
     let mut ways = vec![
         Way::ByHand,
-        Way::ByHandSealed,
         Way::ByHandHeld,
         Way::Pool,
         Way::Held,
@@ -84,6 +78,12 @@ pub(crate) fn singles(kind: Kind) -> Vec<Way> {
         ways.extend([Way::StatementByHand, Way::StatementOnPool, Way::StatementOnWorker]);
     }
     ways
+}
+
+/// From unchecked code to idem, one check at a time.
+pub(crate) fn steps(kind: Kind) -> Vec<Way> {
+    let checks = Checks::of(kind).iter().copied().map(Way::ByHandWith);
+    [Way::ByHand].into_iter().chain(checks).chain([Way::Pool]).collect()
 }
 
 async fn by_tasks(report: &mut Report, scratch: &Scratch, tasks: &[u32], ways: &[Way], ids: Ids) -> Result<()> {
@@ -120,7 +120,7 @@ async fn publishing(report: &mut Report, scratch: &Scratch) -> Result<()> {
             delay: Duration::from_micros(delay.into()),
             ..Setup::of(32)
         };
-        let ways = [Way::Pool, Way::Publishing];
+        let ways = [Way::Pool, Way::Publishing, Way::PublishingByHand];
         report
             .compare(delay, &contenders(scratch, setup, &ways, Ids::Ordered)?)
             .await?;

@@ -1,5 +1,6 @@
 //! The ways to deliver a message. Each claims it and, if it is new, updates one row.
 
+mod checks;
 mod postgres;
 
 use std::time::Duration;
@@ -10,6 +11,7 @@ use sqlx::Connection as _;
 
 use crate::database::Pool;
 use crate::measure::Task;
+pub(crate) use checks::Checks;
 
 /// The messages in a batch.
 pub(crate) const BATCH: u32 = 100;
@@ -18,13 +20,14 @@ pub(crate) const BATCH: u32 = 100;
 pub(crate) enum Way {
     ByHand,
     ByHandHeld,
-    /// With the cheapest check that the transaction is alive, and no other guarantee.
-    ByHandSealed,
+    ByHandWith(Checks),
     Pool,
     Held,
     Worker,
     Memory,
     Publishing,
+    /// The floor of publishing: the handler inserts the same row with a prepared statement.
+    PublishingByHand,
     /// The floor: no transaction and no effect.
     ClaimOnly,
     StatementByHand,
@@ -40,12 +43,13 @@ impl Way {
         match self {
             Self::ByHand => "by hand on a pool",
             Self::ByHandHeld => "by hand on a held connection",
-            Self::ByHandSealed => "by hand on a pool with a minimal seal",
+            Self::ByHandWith(checks) => checks.name(),
             Self::Pool => "idem on a pool",
             Self::Held => "idem on a held connection",
             Self::Worker => "idem on a worker",
             Self::Memory => "idem from memory",
             Self::Publishing => "idem on a pool with one event",
+            Self::PublishingByHand => "idem on a pool with a prepared INSERT",
             Self::ClaimOnly => "only an autocommit insert",
             Self::StatementByHand => "one statement by hand on a pool",
             Self::StatementOnPool => "one statement on a pool",
@@ -66,6 +70,10 @@ impl Way {
 
     /// Delivers messages for as long as the task has any.
     pub(crate) async fn run(self, pool: Pool, mut task: Task) -> Result<Task> {
+        if let Self::ByHandWith(checks) = self {
+            checks.run(&pool, &mut task).await?;
+            return Ok(task);
+        }
         match &pool {
             Pool::Postgres(pool) if postgres::run(self, pool, &mut task).await? => {}
             Pool::Postgres(pool) => on_postgres(self, pool, &mut task).await?,
@@ -78,7 +86,7 @@ impl Way {
 
 /// The ways that every database has.
 macro_rules! ways {
-    ($name:ident, $database:ty, $connection:ty, $begin:literal, $claim:expr, $effect:expr) => {
+    ($name:ident, $database:ty, $connection:ty, $begin:literal, $claim:expr, $effect:expr, $event:expr) => {
         async fn $name(way: Way, pool: &sqlx::Pool<$database>, task: &mut Task) -> Result<()> {
             #[idempotent(key = id, consumer = "bench")]
             async fn handler(#[tx] tx: &mut $connection, id: &str, account: i32) -> sqlx::Result<()> {
@@ -92,15 +100,22 @@ macro_rules! ways {
                 Ok(())
             }
 
-            async fn by_hand(conn: &mut $connection, way: Way, id: &str, account: i32) -> sqlx::Result<()> {
-                let is_sealed = way == Way::ByHandSealed;
-                let mut tx = conn
-                    .begin_with(if is_sealed {
-                        concat!($begin, "; SAVEPOINT seal")
-                    } else {
-                        $begin
-                    })
-                    .await?;
+            #[idempotent(key = id, consumer = "bench")]
+            async fn inserting(#[tx] tx: &mut $connection, id: &str, account: i32) -> sqlx::Result<()> {
+                sqlx::query($effect).bind(account).execute(&mut *tx).await?;
+                let event = sqlx::query($event).bind(account.to_string()).bind(id.as_bytes());
+                let headers =
+                    format!(r#"{{"causation-id":"{id}","content-type":"application/json","correlation-id":"{id}"}}"#);
+                event
+                    .bind(i64::from(account))
+                    .bind(headers)
+                    .execute(tx)
+                    .await
+                    .map(drop)
+            }
+
+            async fn by_hand(conn: &mut $connection, id: &str, account: i32) -> sqlx::Result<()> {
+                let mut tx = conn.begin_with($begin).await?;
                 if sqlx::query($claim)
                     .bind(id)
                     .execute(&mut *tx)
@@ -111,9 +126,6 @@ macro_rules! ways {
                     return tx.rollback().await;
                 }
                 sqlx::query($effect).bind(account).execute(&mut *tx).await?;
-                if is_sealed {
-                    sqlx::raw_sql("RELEASE SAVEPOINT seal").execute(&mut *tx).await?;
-                }
                 tx.commit().await
             }
 
@@ -127,13 +139,12 @@ macro_rules! ways {
             };
             while let Some((id, account)) = task.next().await {
                 match (way, &mut held) {
-                    (Way::ByHand | Way::ByHandSealed, _) => {
-                        by_hand(&mut *pool.acquire().await?, way, id, account).await?
-                    }
-                    (Way::ByHandHeld, Some(held)) => by_hand(held, way, id, account).await?,
+                    (Way::ByHand, _) => by_hand(&mut *pool.acquire().await?, id, account).await?,
+                    (Way::ByHandHeld, Some(held)) => by_hand(held, id, account).await?,
                     (Way::Held, Some(held)) => _ = handler(held, id, account).await?,
                     (Way::Pool, _) => _ = handler(pool, id, account).await?,
                     (Way::Publishing, _) => _ = publishing(pool, id, account).await?,
+                    (Way::PublishingByHand, _) => _ = inserting(pool, id, account).await?,
                     (Way::Worker, _) => _ = handler(&mut worker, id, account).await?,
                     (Way::Memory, _) => _ = handler(&memory, id, account).await?,
                     (Way::ClaimOnly, _) => _ = sqlx::query($claim).bind(id).execute(pool).await?,
@@ -147,21 +158,48 @@ macro_rules! ways {
 
 const CLAIM: &str = "INSERT INTO processed_messages (consumer, message_id) VALUES ('bench', $1) ON CONFLICT DO NOTHING";
 const EFFECT: &str = "UPDATE accounts SET credits = credits + 1 WHERE id = $1";
+const MYSQL_CLAIM: &str = "INSERT IGNORE INTO processed_messages (consumer, message_id) VALUES ('bench', ?)";
+const MYSQL_EFFECT: &str = "UPDATE accounts SET credits = credits + 1 WHERE id = ?";
 
-ways!(on_postgres, sqlx::Postgres, sqlx::PgConnection, "BEGIN", CLAIM, EFFECT);
+/// Inserts an event with these four parameters. Its id and its time are constants, which flatters it.
+macro_rules! event {
+    ($parameters:literal) => {
+        concat!(
+            "INSERT INTO outbox (id, published_at, aggregatetype, type, aggregateid, payload, key_hash, headers) \
+             VALUES ('00000000-0000-0000-0000-000000000000', 0, 'credited', 'credited', ",
+            $parameters,
+            ")"
+        )
+    };
+}
+
+const EVENT: &str = event!("$1, $2, $3, $4");
+const MYSQL_EVENT: &str = event!("?, ?, ?, ?");
+
+ways!(
+    on_postgres,
+    sqlx::Postgres,
+    sqlx::PgConnection,
+    "BEGIN",
+    CLAIM,
+    EFFECT,
+    EVENT
+);
 ways!(
     on_sqlite,
     sqlx::Sqlite,
     sqlx::SqliteConnection,
     "BEGIN IMMEDIATE",
     CLAIM,
-    EFFECT
+    EFFECT,
+    EVENT
 );
 ways!(
     on_mysql,
     sqlx::MySql,
     sqlx::MySqlConnection,
     "BEGIN",
-    "INSERT IGNORE INTO processed_messages (consumer, message_id) VALUES ('bench', ?)",
-    "UPDATE accounts SET credits = credits + 1 WHERE id = ?"
+    MYSQL_CLAIM,
+    MYSQL_EFFECT,
+    MYSQL_EVENT
 );

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use idem::{Delivery, Source, Worker, idempotent};
 use sqlx::{PgConnection, PgPool, Postgres, Result};
 
-use super::{BATCH, CLAIM, EFFECT, Way};
+use super::{BATCH, EFFECT, Way};
 use crate::measure::Task;
 
 const EFFECTS: &str = "UPDATE accounts SET credits = credits + 1 WHERE id = ANY($1)";
@@ -21,7 +21,6 @@ pub(super) async fn run(way: Way, pool: &PgPool, task: &mut Task) -> Result<bool
         };
     }
     match way {
-        Way::ByHandSealed => each!(|id, account| sealed(pool, id, account)),
         Way::StatementByHand => each!(|id, account| statement_by_hand(pool, id, account)),
         Way::StatementOnPool => each!(|id, account| statement(pool, id, account)),
         Way::StatementOnWorker => each!(|id, account| statement(&mut worker, id, account)),
@@ -30,16 +29,6 @@ pub(super) async fn run(way: Way, pool: &PgPool, task: &mut Task) -> Result<bool
         _ => return Ok(false),
     }
     Ok(true)
-}
-
-/// Here the seal needs no round trip of its own.
-async fn sealed(pool: &PgPool, id: &str, account: i32) -> Result<()> {
-    let mut tx = pool.begin().await?;
-    if sqlx::query(CLAIM).bind(id).execute(&mut *tx).await?.rows_affected() == 1 {
-        sqlx::query(EFFECT).bind(account).execute(&mut *tx).await?;
-        sqlx::raw_sql("SELECT 1; COMMIT AND CHAIN").execute(&mut *tx).await?;
-    }
-    Ok(())
 }
 
 async fn statement_by_hand(pool: &PgPool, id: &str, account: i32) -> Result<()> {
