@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 /// How long a test waits for something that must happen.
 pub const PATIENCE: Duration = Duration::from_mins(1);
 
-/// Builds an example with the features of the suites, so that nothing is compiled twice. `.ci/checks` proves that its
+/// Builds an example with the features of the suites, so that nothing is compiled twice. `.ci/features` proves that its
 /// own feature is enough.
 #[must_use]
 pub fn build(example: &str) -> PathBuf {
