@@ -26,7 +26,7 @@ pub(crate) enum Way {
     Worker,
     Memory,
     Publishing,
-    /// The floor of publishing: the handler inserts the same row with a prepared statement.
+    /// The handler inserts an event's row itself, with a prepared statement.
     PublishingByHand,
     /// The floor: no transaction and no effect.
     ClaimOnly,

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use idem::idempotent;
-use sqlx::{AssertSqlSafe, MySqlConnection, MySqlPool};
+use idem::{Event, Outbox, Tx, idempotent};
+use sqlx::{AssertSqlSafe, MySql, MySqlConnection, MySqlPool};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -16,16 +16,18 @@ const PREPARED: i64 = 20;
 /// How long the nodes take deliveries.
 const TIME: Duration = Duration::from_secs(12);
 
-/// Prepares one statement after the other, and then writes.
+/// Prepares one statement after the other, and then writes and publishes.
 #[idempotent(key = "message", consumer = "billing")]
-async fn prepares(#[tx] tx: &mut MySqlConnection, message: i64) -> Result<(), Failed> {
+async fn prepares(tx: &mut Tx<'_, MySql>, message: i64) -> Result<(), Failed> {
+    tx.publish(Event::new("written", &()).key(message))?;
     write(tx, message).await
 }
 
 #[idempotent(key = "message", consumer = "billing", each = "message in messages")]
-async fn prepares_all(#[tx] tx: &mut MySqlConnection, messages: Vec<i64>) -> Result<(), Failed> {
+async fn prepares_all(tx: &mut Tx<'_, MySql>, messages: Vec<i64>) -> Result<(), Failed> {
     for message in messages {
-        write(&mut *tx, message).await?;
+        tx.publish(Event::new("written", &()).key(message).caused_by(message))?;
+        write(tx, message).await?;
     }
     Ok(())
 }
@@ -71,6 +73,7 @@ async fn deliver(pool: &MySqlPool, worker: i64, message: i64) -> Result<(), Fail
 async fn p2_ddl_beside_the_load_doubles_nothing() {
     let cluster = turn().await;
     let pools = cluster.tables(4).await;
+    Outbox::new(&pools[0]).migrate().await.unwrap();
     let until = Instant::now() + TIME;
     let operator = tokio::spawn(alters(pools[0].clone(), until));
     let mut workers = JoinSet::new();
@@ -88,6 +91,9 @@ async fn p2_ddl_beside_the_load_doubles_nothing() {
     operator.await.unwrap();
     println!("{} messages, {errors:?}", messages.len());
     assert!(!errors.is_empty(), "no transaction was taken away");
+    messages.sort_unstable();
+    let events = "SELECT CAST(aggregateid AS SIGNED) AS message FROM outbox ORDER BY message";
+    assert_eq!(same_everywhere(&pools, events).await, messages);
     messages.extend(messages.clone().into_iter().map(|message: i64| -message));
     messages.sort_unstable();
     let rows = same_everywhere(&pools, "SELECT message FROM effects ORDER BY message").await;

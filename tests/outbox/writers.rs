@@ -99,3 +99,21 @@ async fn p14_a_transaction_of_another_program_does_not_make_reads_dearer() {
         assert!(with_cursor < 10 && without_cursor > 80, "{with_cursor} against {without_cursor}");
     }
 }
+
+/// On MySQL, a missing function has the same error code as a missing savepoint, by which the seal fails.
+#[tokio::test]
+async fn a_broken_trigger_on_the_outbox_is_no_fault_of_the_message() {
+    let world = World::new().await;
+    let trigger = match WIRE {
+        Some(Wire::MySql) => "CREATE TRIGGER broken BEFORE INSERT ON outbox FOR EACH ROW SET @seen = nowhere()",
+        _ => {
+            "CREATE FUNCTION broken() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN nowhere(); END'; \
+             CREATE TRIGGER broken BEFORE INSERT ON outbox FOR EACH ROW EXECUTE FUNCTION broken()"
+        }
+    };
+    world.run(trigger).await;
+    let result = ship(&world.pool, "m1", "a1", "").await;
+    let verdict = idem::Received::new("").policy(&idem::Policy::new()).verdict(&result);
+    assert_eq!(verdict.reason(), idem::failures::Reason::Outage, "{result:?}");
+    assert_eq!(world.rows("processed_messages").await, 0);
+}

@@ -183,7 +183,7 @@ async fn mysql(checks: Checks, pool: &MySqlPool, id: &str, account: i32) -> Resu
     Ok(())
 }
 
-/// The fence is a commit hook, which is found through the connection's handle.
+/// The fence is a commit hook, which costs only its lookup through the connection's handle.
 async fn sqlite(checks: Checks, pool: &SqlitePool, id: &str, account: i32) -> Result<()> {
     let mut tx = pool.begin_with("BEGIN IMMEDIATE; SAVEPOINT seal").await?;
     if query(CLAIM).bind(id).execute(&mut *tx).await?.rows_affected() == 0 {

@@ -297,6 +297,8 @@ pub struct Wait {
 /// The point at which the end of a delivery failed.
 #[derive(Debug)]
 pub enum Unfinished {
+    /// At the insert of its events, before the seal.
+    Events(sqlx::Error),
     /// At the seal, whose statements run none of the user's code.
     Seal(sqlx::Error),
     /// At COMMIT, which also runs deferred constraints and triggers.

@@ -182,6 +182,7 @@ impl Error {
 impl From<Unfinished> for Error {
     fn from(unfinished: Unfinished) -> Self {
         match unfinished {
+            Unfinished::Events(error) => Error::database(Step::Publish)(error),
             Unfinished::Seal(error) => Error::at_seal(error),
             Unfinished::Commit(error) => Error::at_commit(error),
             Unfinished::Lost => Error::transaction_lost(),

@@ -26,8 +26,8 @@ pub struct Anchor {
     /// `None` before the claim.
     pub(super) set: Option<Set>,
     pub(crate) parked: Option<Parked>,
-    /// A statement to send in front of the seal.
-    pub(super) before_seal: Option<String>,
+    /// The statement that inserts the events of a delivery in its own transaction, to be sent in front of the seal.
+    pub(super) events: Option<String>,
 }
 
 #[derive(Debug)]
@@ -193,7 +193,7 @@ impl Anchor {
         let set = self.set.as_ref().ok_or_else(out_of_step)?;
         let insert = events::insert(MySql::KIND, &set.session.schema(), events);
         if set.is_manual {
-            self.before_seal = Some(insert);
+            self.events = Some(insert);
             return Ok(());
         }
         self.prove(conn).await?;

@@ -17,20 +17,18 @@ pub(crate) async fn commit(conn: &mut MySqlConnection, anchor: &Anchor) -> Resul
     let Some(set) = &anchor.set else {
         return Err(Unfinished::Seal(out_of_step()));
     };
-    let first = anchor.before_seal.as_ref().map(|statement| format!("{statement}; "));
+    let events = anchor.events.as_ref().map(|statement| format!("{statement}; "));
     // The question, the seal, and the statement that restores the session.
-    let before = 3 + usize::from(first.is_some());
-    let (first, seal) = (first.unwrap_or_default(), anchor.back(&anchor.seal()));
-    let question = format!("SELECT CAST({number} AS UNSIGNED), {FACTS}; {first}{seal}");
+    let before = 3 + usize::from(events.is_some());
+    let (events, seal) = (events.unwrap_or_default(), anchor.back(&anchor.seal()));
+    let question = format!("SELECT CAST({number} AS UNSIGNED), {FACTS}; {events}{seal}");
     let commit = format!("COMMIT; {}; SELECT CAST({number} AS UNSIGNED)", anchor.autocommit());
     let now = if let Some(proof) = &set.proof {
         let schema = set.session.schema();
         let text = format!("{question}; {commit}, EXISTS (SELECT 1 FROM {schema}processed_messages WHERE {proof})");
-        let answer = ask(conn, text).await;
-        committed(blame(conn, anchor, answer).await, number, before)?
+        committed(send(conn, anchor, text).await?, number, before)?
     } else {
-        let sealed = ask(conn, question).await;
-        let sealed = blame(conn, anchor, sealed).await.whole(number, before);
+        let sealed = send(conn, anchor, question).await?.whole(number, before);
         let now = sealed.and_then(|sealed| Settings::new(sealed.first(number)?));
         let now = now.map_err(Unfinished::Seal)?;
         let committed = ask(conn, commit).await.whole(number, 3);
@@ -44,18 +42,19 @@ pub(crate) async fn commit(conn: &mut MySqlConnection, anchor: &Anchor) -> Resul
     Ok(())
 }
 
-/// The fence refuses the statement in front of the seal if the body has lost the transaction, and then the seal's error
-/// is the one to report.
-async fn blame(conn: &mut MySqlConnection, anchor: &Anchor, mut answer: Answer) -> Answer {
-    if let Some(error @ sqlx::Error::Database(_)) = &answer.error
-        && anchor.before_seal.is_some()
-        && answer.done.len() == 1
-        && !matches!(fault::of(error), Fault::Conflict | Fault::Disconnected)
-        && let Err(lost) = Box::pin(anchor.prove(conn)).await
-    {
-        answer.error = Some(lost);
+/// Sends the packet with the seal, and fails if its events were refused.
+async fn send(conn: &mut MySqlConnection, anchor: &Anchor, text: String) -> Result<Answer, Unfinished> {
+    let mut answer = ask(conn, text).await;
+    let is_at_events = anchor.events.is_some() && answer.done.len() == 1;
+    let is_refusal = |error: &mut sqlx::Error| is_at_events && error.as_database_error().is_some();
+    let Some(error) = answer.error.take_if(is_refusal) else {
+        return Ok(answer);
+    };
+    // The fence refuses them if the body has lost the transaction, and that is the error to report.
+    if !matches!(fault::of(&error), Fault::Conflict | Fault::Disconnected) {
+        Box::pin(anchor.prove(conn)).await.map_err(Unfinished::Seal)?;
     }
-    answer
+    Err(Unfinished::Events(error))
 }
 
 /// The result of a packet with this many statements before its COMMIT: the session before it.

@@ -15,8 +15,8 @@ use crate::fault::{self, Fault};
 /// Aborts the transaction.
 const ABORT: &str = "SELECT 1 OPERATOR(pg_catalog./) 0";
 
-/// Leaves the transaction aborted, at this depth. That takes several round trips. If they fail or are
-/// dropped half-way, the session is ended instead.
+/// Leaves the transaction aborted, at this depth. That takes several round trips. If they fail or are dropped half-way,
+/// the session is ended instead.
 pub(crate) async fn restore(conn: &mut PgConnection, outer: usize) {
     let mut repair = Repair { conn, is_done: false };
     repair.is_done = abort_again(repair.conn, outer).await.is_ok();
