@@ -2,11 +2,14 @@
 
 mod attempts;
 pub(crate) mod bounds;
+#[cfg(all(debug_assertions, any(feature = "postgres", feature = "mysql", feature = "sqlite")))]
+pub mod compiled;
 #[cfg(feature = "effects")]
 pub mod effects;
 pub(crate) mod ended;
 mod probe;
 pub(crate) mod run;
+mod running;
 
 pub use core::option::Option::{None, Some};
 pub use core::result::Result::{Err, Ok};

@@ -97,7 +97,8 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         if let Some(source) = &source {
             self.line.pool = source.shared_pool().cloned();
         }
-        let result = match self.open(source, request).await {
+        let taken = self.take(source, request);
+        let result = match self.open(taken, request).await {
             Ok(None) => result(&mut self.line, message, calls, is_first).await,
             Ok(Some(decision)) => Ok(Err(decision)),
             Err(error) => Err(error),

@@ -1,6 +1,11 @@
-//! The steps of a delivery under the attribute: begin, run the body, finish.
+//! The runs of a delivery under the attribute, and how each begins.
+//!
+//! The compiler checks and compiles an `async fn` again for each handler that awaits it, down to the last future that
+//! it contains. So the steps return boxed futures, and what they do is generic over the database alone.
 
 use std::any::TypeId;
+use std::future::poll_fn;
+use std::task::Poll;
 
 use sqlx::Transaction;
 
@@ -8,9 +13,9 @@ use crate::database::dialect::{Backend, BoxFuture};
 use crate::delivery::outcome::Outcome;
 use crate::delivery::tx::{Held, Tx};
 use crate::error::Error;
-use crate::expansion::bounds::{Failed, TransactionParameter};
-use crate::expansion::ended::{Ended, Reason};
-use crate::expansion::probe::Classify;
+use crate::expansion::bounds::Failed;
+use crate::expansion::ended::Ended;
+use crate::expansion::running::{Open, Running, may_run_again};
 use crate::failures::attempt::Attempt;
 use crate::message::replay::Codec;
 use crate::protocol::connection::{Link, Undo};
@@ -21,7 +26,7 @@ use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::session::begin::{after_transaction, begin_parked, begin_transaction};
 use crate::protocol::session::{Level, Session};
 use crate::protocol::source::{Connecting, Source};
-use crate::protocol::trace::{SharedSpan, Trace};
+use crate::protocol::trace::Trace;
 
 /// The runs of one delivery: more than one only with `retries`. It holds the connection between them.
 pub struct Runs<'c, DB: Backend> {
@@ -52,58 +57,77 @@ impl<'c, DB: Backend> Runs<'c, DB> {
     /// # Errors
     ///
     /// The result of a delivery that has no body to run.
-    pub async fn begin<'l, S, T, E>(
+    pub fn begin<'l, S, T: 'l, E: 'l>(
         &'l mut self,
         source: Option<S>,
         request: Result<Request<'l>, Error>,
         failed: Failed<E>,
         codec: Option<Codec<T>>,
-    ) -> Result<Running<'l, DB, T, E>, Ended<T, E>>
+    ) -> BoxFuture<'l, Begun<'l, DB, T, E>>
     where
-        S: Source<'c, Database = DB>,
+        S: Source<'c, Database = DB> + 'l,
     {
-        let mut ended = Ended::new(failed);
-        let request = match request {
-            Ok(request) if request.len() > 0 => request,
-            Ok(_) => return Err(ended),
-            Err(error) => return Err(ended.with(Err(error))),
-        };
-        ended.fresh = vec![false; request.len()];
+        Box::pin(async move {
+            let request = match request {
+                Ok(request) if request.len() > 0 => request,
+                Ok(_) => return Err(Ended::new(failed)),
+                Err(error) => return Err(Ended::new(failed).with(Err(error))),
+            };
+            let taken = self.take(source, request);
+            let (result, may_run_again) = match self.start(taken, request).await {
+                Start::Open(open) => return Ok(Running { open, failed, codec }),
+                Start::Skipped(decision, trace) => (Outcome::of(&decision, codec, trace), false),
+                Start::Failed { error, may_run_again } => (Err(error), may_run_again),
+            };
+            let ended = Ended {
+                fresh: vec![false; request.len()],
+                may_run_again,
+                ..Ended::new(failed)
+            };
+            Err(ended.with(result))
+        })
+    }
+
+    /// Counts the run, takes its connection, begins and claims.
+    async fn start<'l>(&'l mut self, taken: Taken<'c, DB>, request: Request<'l>) -> Start<'l, DB> {
         self.number += 1;
         if self.number > 1 {
             Trace::runs_again(Some(request.consumer()));
         }
         let mut trace = Trace::start(request);
-        let opened = match trace.within(self.open(source, request)).await {
-            Ok(Some(decision)) => return Err(ended.with(Outcome::of(&decision, codec, trace))),
+        let opened = match trace.within(self.open(taken, request)).await {
+            Ok(Some(decision)) => return Start::Skipped(decision, trace),
             opened => opened,
         };
-        let (on_commit, mut received) = (self.on_commit.take(), None);
+        let (on_commit, mut received, mut may_retry) = (self.on_commit.take(), None, false);
         let started = trace.within(async {
             opened?;
             let link = self.line.link().await?;
             received.clone_from(&link.received);
             let (transaction, undo, level, decision) = claim(link, request, on_commit).await?;
-            ended.may_run_again = may_run_again(level, undo);
+            may_retry = may_run_again(level, undo);
             Ok((transaction, undo, level, decision?))
         });
         let (transaction, undo, level, decision) = match started.await {
             Ok(started) => started,
             Err(error) => {
                 trace.failed(&error);
-                return Err(ended.with(Err(error)));
+                return Start::Failed {
+                    error,
+                    may_run_again: may_retry,
+                };
             }
         };
         let fresh = match decision {
             Decision::Fresh => vec![true],
             Decision::FreshOf(fresh) if fresh.contains(&true) => fresh,
-            decision => return Err(ended.with(Outcome::of(&decision, codec, trace))),
+            decision => return Start::Skipped(decision, trace),
         };
         trace.claimed(&fresh);
         if let Some(attempt) = &mut self.attempt {
             attempt.has_run_body = true;
         }
-        Ok(Running {
+        Start::Open(Open {
             tx: Tx {
                 transaction,
                 consumer: request.consumer(),
@@ -118,31 +142,38 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             trace,
             request,
             fresh,
-            failed,
-            codec,
         })
     }
 
-    /// Takes the source's connection, unless the source already knows the decision.
-    pub(super) async fn open<S: Source<'c, Database = DB>>(
+    /// Asks the source for its connection, unless it already knows the decision.
+    pub(super) fn take<S: Source<'c, Database = DB>>(
         &mut self,
         source: Option<S>,
         request: Request<'_>,
-    ) -> Result<Option<Decision>, Error> {
+    ) -> Taken<'c, DB> {
         let Some(source) = source else {
-            return Ok(None);
+            return Taken::Nothing;
         };
         match source.recall(request).unknown() {
             Ok(on_commit) => self.on_commit = on_commit,
-            Err(decision) => return Ok(Some(decision)),
+            Err(decision) => return Taken::Known(decision),
         }
-        let connecting = if self.parks {
+        Taken::Connecting(if self.parks {
             source.connect_parked()
         } else {
             source.connect()
+        })
+    }
+
+    /// Waits for the connection. Returns the decision if the source knew it.
+    pub(super) async fn open(&mut self, taken: Taken<'c, DB>, request: Request<'_>) -> Result<Option<Decision>, Error> {
+        let connecting = match taken {
+            Taken::Nothing => return Ok(None),
+            Taken::Known(decision) => return Ok(Some(decision)),
+            Taken::Connecting(connecting) => connecting,
         };
         let link = match (&mut self.attempt, request) {
-            (Some(attempt), Request::Message(message)) => start(attempt, connecting, message).await?,
+            (Some(attempt), Request::Message(message)) => start_attempt(attempt, connecting, message).await?,
             _ => connecting.await?,
         };
         self.line.open(link);
@@ -150,17 +181,36 @@ impl<'c, DB: Backend> Runs<'c, DB> {
     }
 
     /// Ends the delivery, after its last run.
-    pub async fn end(&mut self) {
-        if let Some(link) = &mut self.line.link {
-            after_transaction(link).await;
+    pub fn end(&mut self) -> BoxFuture<'_, ()> {
+        match &mut self.line.link {
+            Some(link) => Box::pin(after_transaction(link)),
+            // This future has no size, so a duplicate from memory allocates nothing for it.
+            None => Box::pin(poll_fn(|_| Poll::Ready(()))),
         }
     }
+}
+
+type Begun<'l, DB, T, E> = Result<Running<'l, DB, T, E>, Ended<T, E>>;
+
+/// What a run got from the delivery's source.
+pub(super) enum Taken<'c, DB: Backend> {
+    /// An earlier run or an effect has taken the source.
+    Nothing,
+    Known(Decision),
+    Connecting(Connecting<'c, DB>),
+}
+
+/// How far a run got before its body.
+enum Start<'l, DB: Backend> {
+    Open(Open<'l, DB>),
+    Skipped(Decision, Trace),
+    Failed { error: Error, may_run_again: bool },
 }
 
 /// A transaction that has begun, and the result of its claim.
 type Claimed<'l, DB> = (Held<'l, DB>, &'l mut Undo<DB>, Level, Result<Decision, Error>);
 
-/// Boxed, which keeps the claim's large future out of each handler's.
+/// Boxed, since its future is large, and a duplicate from memory does not need it.
 fn claim<'l, DB: Backend>(
     link: &'l mut Link<'_, DB>,
     request: Request<'l>,
@@ -181,100 +231,10 @@ fn claim<'l, DB: Backend>(
 }
 
 /// Boxed for the same reason.
-fn start<'a, 'c: 'a, DB: Backend>(
+fn start_attempt<'a, 'c: 'a, DB: Backend>(
     attempt: &'a mut Attempt<DB>,
     connecting: Connecting<'c, DB>,
     message: &'a MessageRequest<'_>,
 ) -> BoxFuture<'a, Result<Link<'c, DB>, Error>> {
     Box::pin(attempt.start(connecting, message))
-}
-
-/// A conflict in the caller's transaction ends that transaction, so the delivery cannot run again.
-fn may_run_again<DB: Backend>(level: Level, undo: &Undo<DB>) -> bool {
-    level.is_outermost() && !undo.close
-}
-
-/// A delivery whose body has to run.
-pub struct Running<'l, DB: Backend, T, E> {
-    tx: Tx<'l, DB>,
-    undo: &'l mut Undo<DB>,
-    level: Level,
-    trace: Trace,
-    request: Request<'l>,
-    /// Whether each message is fresh.
-    fresh: Vec<bool>,
-    failed: Failed<E>,
-    codec: Option<Codec<T>>,
-}
-
-impl<'l, DB: Backend, T, E> Running<'l, DB, T, E> {
-    /// The handler's transaction, as the type that the handler declares.
-    pub fn transaction<P>(&mut self) -> &mut P
-    where
-        P: TransactionParameter<'l, Database = DB> + ?Sized,
-    {
-        P::of(&mut self.tx)
-    }
-
-    /// The delivery's span, for the body to run in.
-    pub fn span(&self) -> SharedSpan {
-        self.trace.share()
-    }
-
-    /// The fresh messages of the batch, in order.
-    pub fn fresh<M>(&self, messages: Vec<M>) -> Vec<M> {
-        let messages = messages.into_iter().zip(&self.fresh);
-        messages
-            .filter_map(|(message, is_fresh)| is_fresh.then_some(message))
-            .collect()
-    }
-
-    /// After `Ok`, stores the value if there is a codec, seals and commits; otherwise rolls back.
-    pub async fn finish(self, result: Result<T, E>, classify: Classify<E>) -> Ended<T, E> {
-        let Self {
-            mut tx,
-            undo,
-            level,
-            mut trace,
-            request,
-            fresh,
-            failed,
-            codec,
-        } = self;
-        let mut session = Session::new(tx.transaction.connection(), undo, level);
-        #[cfg(feature = "outbox")]
-        session.publishes(&tx.events);
-        if result.is_ok() {
-            trace.committing();
-        }
-        let result = trace.within(async {
-            let value = match result {
-                Ok(value) => value,
-                Err(error) => {
-                    session.roll_back().await;
-                    return Err(Reason::Body(error));
-                }
-            };
-            let committed = match codec {
-                Some(codec) => {
-                    let (places, json) = (request.places_with_value(), (codec.encode)(&value));
-                    session.commit_with(request.consumer(), &places, json).await
-                }
-                None => session.commit().await,
-            };
-            committed.map(|()| value).map_err(Reason::Library)
-        });
-        let result = result.await;
-        match &result {
-            Ok(_) => trace.processed(),
-            Err(Reason::Library(error)) => trace.failed(error),
-            Err(Reason::Body(error)) => trace.body_failed(classify(error)),
-        }
-        Ended {
-            result: result.map(Outcome::Processed),
-            fresh,
-            failed,
-            may_run_again: may_run_again(level, undo),
-        }
-    }
 }
