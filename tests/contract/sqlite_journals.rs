@@ -52,6 +52,8 @@ async fn p1_without_a_journal_nothing_is_delivered() {
             "{error}"
         );
     }
+    let again = on_connection(&test.pool, "warm", Body::Panics).await;
+    assert_eq!(again.unwrap(), Outcome::Duplicate, "a duplicate writes nothing");
     assert_eq!(test.claims().await, 2, "those from before");
     // The mode cannot change from WAL while another connection is open, as the observer's is from here on.
     for mode in ["DELETE", "MEMORY", "PERSIST", "TRUNCATE", "WAL"] {

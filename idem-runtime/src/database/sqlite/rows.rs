@@ -39,10 +39,12 @@ macro_rules! now {
     };
 }
 
+/// A duplicate writes nothing, so it skips the check, which costs much more than the lookup.
 const INSERT: &str = concat!(
-    "INSERT INTO processed_messages (consumer, message_id, processed_at) VALUES (?1, ",
+    "INSERT INTO processed_messages (consumer, message_id, processed_at) VALUES (?1, \
+     iif(EXISTS (SELECT 1 FROM processed_messages WHERE consumer = ?1 AND message_id = ?2), ?2, ",
     if_journaled!(),
-    "?2), ",
+    "?2)), ",
     now!(),
     ") ON CONFLICT (consumer, message_id) DO NOTHING"
 );
