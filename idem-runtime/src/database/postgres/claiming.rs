@@ -41,6 +41,9 @@ const COLUMNS: &str = "$1::int8, txid_current_if_assigned(), current_setting('se
 /// one.
 const KEYS: &str = "coalesce(string_agg(concat(octet_length(message_id), ':', message_id), ''), '')";
 
+/// Stands for [`KEYS`] if every claim is new, which spares the server the list.
+const ALL: &str = "all";
+
 /// The values of the parameters from $3 on; $1 is the question's number, and $2 the consumer.
 pub(crate) enum Value {
     Text(String),
@@ -52,14 +55,15 @@ pub(crate) enum Value {
 
 impl Claiming {
     /// In the template, `{encoding}` takes the place of a table, `{columns}` that of the answer's first columns, and
-    /// `{keys}` that of the column which [`are_new`] reads.
+    /// `{keys}` or `{all}` that of the column which [`are_new`] reads.
     pub(crate) fn new(template: &str) -> Self {
         let columns = format!("{COLUMNS} || {}", wait::PROBES);
         Self(Template::new(
             template
                 .replace("{encoding}", KEEPS_KEYS)
                 .replace("{columns}", &columns)
-                .replace("{keys}", KEYS),
+                .replace("{keys}", KEYS)
+                .replace("{all}", &format!("'{ALL}'")),
         ))
     }
 
@@ -153,6 +157,9 @@ impl Claiming {
 /// Whether each claim is new. After the anchor's columns, the answer has the keys of the new ones.
 pub(crate) fn are_new(row: &PgRow, rows: &[Row<'_>]) -> Result<Vec<bool>, sqlx::Error> {
     let mut keys: &str = row.try_get(anchor::COLUMNS).map_err(|_| out_of_step())?;
+    if keys == ALL {
+        return Ok(vec![true; rows.len()]);
+    }
     let mut new = HashSet::with_capacity(rows.len());
     while !keys.is_empty() {
         let next = keys

@@ -22,7 +22,7 @@ static INSERT: LazyLock<Claiming> = LazyLock::new(|| {
     )
 });
 
-/// The rows are inserted in the order of the query.
+/// The rows are inserted in the order of the query. $5 is their number.
 static INSERT_MANY: LazyLock<Claiming> = LazyLock::new(|| {
     Claiming::new(
         "WITH claimed AS (\
@@ -31,7 +31,7 @@ static INSERT_MANY: LazyLock<Claiming> = LazyLock::new(|| {
              unnest($3::text[], $4::bytea[]) WITH ORDINALITY AS claim (message_id, fingerprint, place) \
            ORDER BY claim.place \
            ON CONFLICT (consumer, message_id) DO NOTHING RETURNING message_id) \
-         SELECT {columns}, {keys} FROM claimed",
+         SELECT {columns}, CASE WHEN count(*) = $5::int8 THEN {all} ELSE (SELECT {keys} FROM claimed) END FROM claimed",
     )
 });
 
@@ -96,6 +96,7 @@ impl Rows for Postgres {
             values.insert(1, days);
             return by_day::insert(conn, call, anchor, rows, values).await;
         }
+        values.push(Value::Number(i64::try_from(rows.len()).unwrap_or(i64::MAX)));
         let row = INSERT_MANY.run(conn, call, anchor, rows.len(), values);
         are_new(&row.await?, rows).map(Inserted::New)
     }
