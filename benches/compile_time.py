@@ -34,9 +34,14 @@ BY_HAND = SIGNATURE + """{
     tx.commit().await
 }"""
 TRAIT = "#[async_trait::async_trait]"
+# Like the source of a handler, this parameter takes a pool or a connection.
+GENERIC = HANDLER.replace("&mut sqlx::PgConnection", "impl sqlx::PgExecutor<'_>")
+WITH_POOL = HANDLER.replace("id: i64", "pool: &sqlx::PgPool, id: i64")
 VARIANTS = {
     "instrument": (f"#[tracing::instrument(skip(tx))] {HANDLER}", "handle"),
     "idempotent": (f'#[idem::idempotent(key = id, consumer = "c")] {HANDLER}', "handle"),
+    "instrument, on any executor": (f"#[tracing::instrument(skip(tx))] {GENERIC}", "handle"),
+    "idempotent, with `pool`": (f'#[idem::idempotent(key = id, consumer = "c", pool = pool)] {WITH_POOL}', "handle"),
     "by hand": (BY_HAND, "handle"),
     "async_trait": (f"{TRAIT} trait T {{ {SIGNATURE}; }} {TRAIT} impl T for () {{ {HANDLER} }}", "<()>::handle"),
     "no attribute": (HANDLER, "handle"),
@@ -46,8 +51,9 @@ VARIANTS = {
 def build(variant, handlers):
     """The processor time in milliseconds. Each handler has a caller that must be `Send`, as in a spawned task."""
     item, name = VARIANTS[variant]
+    source = "&sqlx::PgPool" if WITH_POOL in item else "&mut sqlx::PgConnection"
     caller = (
-        "pub fn call(tx: &mut sqlx::PgConnection) -> Box<dyn Future<Output = bool> + Send + '_>"
+        f"pub fn call(tx: {source}) -> Box<dyn Future<Output = bool> + Send + '_>"
         f"{{ Box::new(async {{ {name}(tx, 1).await.is_ok() }}) }}"
     )
     (CRATE / "src/lib.rs").write_text("".join(f"pub mod m{n} {{ {item} {caller} }}\n" for n in range(handlers)))

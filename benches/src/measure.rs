@@ -215,7 +215,7 @@ mod tests {
             ways.extend(crate::suites::steps(kind));
             ways.extend([Way::Memory, Way::Publishing, Way::PublishingByHand]);
             if kind == Kind::Postgres {
-                ways.extend([Way::BatchByHand, Way::Batch, Way::BatchOfStatements]);
+                ways.extend(Way::BATCHES);
             }
             for way in ways {
                 for ids in [Ids::Ordered, Ids::Repeated] {

@@ -41,7 +41,7 @@ pub(crate) async fn run(suite: &str, kind: Kind) -> Result<()> {
             .await
         }
         "batches" if kind == Kind::Postgres => {
-            let ways = [Way::Pool, Way::BatchByHand, Way::Batch, Way::BatchOfStatements];
+            let ways = [&[Way::Pool], &Way::BATCHES[..]].concat();
             by_tasks(&mut report, &scratch, &[4], &ways, Ids::Ordered).await
         }
         "link" if kind != Kind::Sqlite => link(&mut report, &scratch).await,
@@ -75,7 +75,13 @@ pub(crate) fn singles(kind: Kind) -> Vec<Way> {
         Way::ClaimOnly,
     ];
     if kind == Kind::Postgres {
-        ways.extend([Way::StatementByHand, Way::StatementOnPool, Way::StatementOnWorker]);
+        ways.extend([
+            Way::StatementByHand,
+            Way::StatementByHandGuarded,
+            Way::StatementByHandBounded,
+            Way::StatementOnPool,
+            Way::StatementOnWorker,
+        ]);
     }
     ways
 }

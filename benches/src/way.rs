@@ -31,14 +31,25 @@ pub(crate) enum Way {
     /// The floor: no transaction and no effect.
     ClaimOnly,
     StatementByHand,
+    /// The least that keeps a misplaced condition from applying a duplicate.
+    StatementByHandGuarded,
+    StatementByHandBounded,
     StatementOnPool,
     StatementOnWorker,
     BatchByHand,
+    BatchByHandChecked,
     Batch,
     BatchOfStatements,
 }
 
 impl Way {
+    pub(crate) const BATCHES: [Self; 4] = [
+        Self::BatchByHand,
+        Self::BatchByHandChecked,
+        Self::Batch,
+        Self::BatchOfStatements,
+    ];
+
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::ByHand => "by hand on a pool",
@@ -52,20 +63,19 @@ impl Way {
             Self::PublishingByHand => "idem on a pool with a prepared INSERT",
             Self::ClaimOnly => "only an autocommit insert",
             Self::StatementByHand => "one statement by hand on a pool",
+            Self::StatementByHandGuarded => "and refused if a duplicate changes a row",
+            Self::StatementByHandBounded => "and a bounded wait",
             Self::StatementOnPool => "one statement on a pool",
             Self::StatementOnWorker => "one statement on a worker",
             Self::BatchByHand => "batch by hand with one UPDATE",
+            Self::BatchByHandChecked => "and idem's checks prepared",
             Self::Batch => "batch with one UPDATE",
             Self::BatchOfStatements => "batch with an UPDATE each",
         }
     }
 
     pub(crate) fn messages(self) -> u32 {
-        if matches!(self, Self::BatchByHand | Self::Batch | Self::BatchOfStatements) {
-            BATCH
-        } else {
-            1
-        }
+        if Self::BATCHES.contains(&self) { BATCH } else { 1 }
     }
 
     /// Delivers messages for as long as the task has any.

@@ -2,7 +2,7 @@
 //! so the steps show what each guarantee costs, and what is left for the library itself.
 
 use anyhow::{Result, bail};
-use sqlx::postgres::PgPoolOptions;
+use sqlx::postgres::{PgPoolOptions, PgRow};
 use sqlx::{AssertSqlSafe, MySqlPool, PgPool, Row as _, SqlitePool, query, raw_sql};
 
 use super::{CLAIM, EFFECT, MYSQL_CLAIM, MYSQL_EFFECT};
@@ -21,6 +21,8 @@ pub(crate) enum Checks {
     Waits,
     /// A COMMIT that a cluster has lost is noticed.
     Cluster,
+    /// A new message is refused if SQLite has no journal.
+    Journal,
     /// The limit on PostgreSQL: all checks, as if a pool's connections were known to have them prepared.
     Prepared,
 }
@@ -30,7 +32,7 @@ impl Checks {
         match kind {
             Kind::Postgres => &[Self::Seal, Self::Session, Self::Waits, Self::Prepared],
             Kind::MySql => &[Self::Seal, Self::Fence, Self::Session, Self::Waits, Self::Cluster],
-            Kind::Sqlite => &[Self::Seal, Self::Fence],
+            Kind::Sqlite => &[Self::Seal, Self::Fence, Self::Journal],
         }
     }
 
@@ -41,6 +43,7 @@ impl Checks {
             Self::Session => "and the session restored",
             Self::Waits => "and bounded waits",
             Self::Cluster => "and the commit read back",
+            Self::Journal => "and the journal checked",
             Self::Prepared => "and all of it prepared",
         }
     }
@@ -67,13 +70,15 @@ const BOUND: &str = "SELECT set_config('idem.waits', \
        set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '10s'), true)::interval + '251ms', \
        nullif(current_setting('statement_timeout'), '0')::interval, '2147483s')), 's'), true)";
 
-/// A claim that returns what the seal needs, and these further columns.
+/// A claim of these keys that returns this column, what the seal needs, and these further columns.
 macro_rules! claim {
-    ($more:literal) => {
+    ($keys:literal, $new:literal, $more:expr) => {
         concat!(
-            "WITH claimed AS (INSERT INTO processed_messages (consumer, message_id, processed_at) \
-               VALUES ('bench', $1, clock_timestamp()) ON CONFLICT DO NOTHING RETURNING 1) \
-             SELECT count(*), txid_current_if_assigned(), current_setting('session_authorization'), \
+            "WITH claimed AS (INSERT INTO processed_messages (consumer, message_id, processed_at) SELECT 'bench', ",
+            $keys,
+            ", clock_timestamp() ON CONFLICT DO NOTHING RETURNING message_id) SELECT ",
+            $new,
+            ", txid_current_if_assigned(), current_setting('session_authorization'), \
                current_setting('role'), current_setting('search_path'), current_setting('client_encoding')",
             $more,
             " FROM claimed"
@@ -81,13 +86,27 @@ macro_rules! claim {
     };
 }
 
-const BOUNDED_CLAIM: &str = claim!(
-    ", set_config('lock_timeout', split_part(current_setting('idem.waits'), ' ', 1), true) \
+/// The columns that end the bounds of the claim's waits.
+macro_rules! unbounded {
+    () => {
+        ", set_config('lock_timeout', split_part(current_setting('idem.waits'), ' ', 1), true) \
      || set_config('statement_timeout', split_part(current_setting('idem.waits'), ' ', 2), true) \
      || set_config('tcp_keepalives_idle', '30', true) || set_config('tcp_keepalives_interval', '10', true)"
-);
+    };
+}
 
-/// The values are the transaction's id and the four settings.
+const BOUNDED_CLAIM: &str = claim!("$1::text", "count(*)", unbounded!());
+pub(super) const BOUNDED_CLAIMS: &str = claim!("unnest($1::text[])", "array_agg(message_id)", unbounded!());
+
+/// What a claim has found: the transaction's id and the four settings.
+pub(super) fn values(row: &PgRow) -> sqlx::Result<Vec<String>> {
+    let mut values = vec![format!("'{}'", row.try_get::<i64, _>(1)?)];
+    for column in 2..6 {
+        values.push(format!("'{}'", row.try_get::<&str, _>(column)?));
+    }
+    Ok(values)
+}
+
 fn seal(values: &[String]) -> String {
     let settings = ["session_authorization", "role", "search_path", "client_encoding"];
     let restored = settings.iter().zip(&values[1..]).map(|(name, value)| {
@@ -101,7 +120,7 @@ fn seal(values: &[String]) -> String {
 }
 
 /// A pool of one task, whose connection has the checks prepared.
-fn prepared(pool: &PgPool) -> PgPool {
+pub(super) fn prepared(pool: &PgPool) -> PgPool {
     let seal = seal(&["$1", "$2", "$3", "$4", "$5"].map(str::to_owned));
     let prepare = format!("PREPARE bound AS {BOUND}; PREPARE seal AS {seal}");
     let options = PgPoolOptions::new().max_connections(1).after_connect(move |conn, _| {
@@ -115,10 +134,10 @@ fn prepared(pool: &PgPool) -> PgPool {
 async fn postgres(checks: Checks, pool: &PgPool, id: &str, account: i32) -> Result<()> {
     let (begin, claim) = match checks {
         Checks::Seal => ("BEGIN".to_owned(), CLAIM),
-        Checks::Session => ("BEGIN".to_owned(), claim!("")),
+        Checks::Session => ("BEGIN".to_owned(), claim!("$1::text", "count(*)", "")),
         Checks::Waits => (format!("BEGIN; {BOUND}"), BOUNDED_CLAIM),
         Checks::Prepared => ("BEGIN; EXECUTE bound".to_owned(), BOUNDED_CLAIM),
-        Checks::Fence | Checks::Cluster => bail!("PostgreSQL does not need {checks:?}"),
+        Checks::Fence | Checks::Cluster | Checks::Journal => bail!("PostgreSQL does not need {checks:?}"),
     };
     let mut tx = pool.begin_with(AssertSqlSafe(begin)).await?;
     let seal = if checks == Checks::Seal {
@@ -131,10 +150,7 @@ async fn postgres(checks: Checks, pool: &PgPool, id: &str, account: i32) -> Resu
         if row.try_get::<i64, _>(0)? == 0 {
             return Ok(());
         }
-        let mut values = vec![format!("'{}'", row.try_get::<i64, _>(1)?)];
-        for column in 2..6 {
-            values.push(format!("'{}'", row.try_get::<&str, _>(column)?));
-        }
+        let values = values(&row)?;
         match checks {
             Checks::Prepared => format!("EXECUTE seal({})", values.join(", ")),
             _ => seal(&values),
@@ -183,13 +199,24 @@ async fn mysql(checks: Checks, pool: &MySqlPool, id: &str, account: i32) -> Resu
     Ok(())
 }
 
+const JOURNALED_CLAIM: &str = "INSERT INTO processed_messages (consumer, message_id) VALUES ('bench', \
+    iif(EXISTS (SELECT 1 FROM processed_messages WHERE consumer = 'bench' AND message_id = $1), $1, \
+      iif(EXISTS (SELECT 1 FROM pragma_database_list AS list CROSS JOIN pragma_journal_mode AS journal \
+        WHERE journal.schema = list.name AND list.name <> 'temp' AND journal.journal_mode = 'off'), zeroblob(2147483647), $1))) \
+    ON CONFLICT DO NOTHING";
+
 /// The fence is a commit hook, which costs only its lookup through the connection's handle.
 async fn sqlite(checks: Checks, pool: &SqlitePool, id: &str, account: i32) -> Result<()> {
     let mut tx = pool.begin_with("BEGIN IMMEDIATE; SAVEPOINT seal").await?;
-    if query(CLAIM).bind(id).execute(&mut *tx).await?.rows_affected() == 0 {
+    let claim = if checks == Checks::Journal {
+        JOURNALED_CLAIM
+    } else {
+        CLAIM
+    };
+    if query(claim).bind(id).execute(&mut *tx).await?.rows_affected() == 0 {
         return Ok(tx.rollback().await?);
     }
-    if checks == Checks::Fence {
+    if checks >= Checks::Fence {
         drop(tx.lock_handle().await?);
     }
     query(EFFECT).bind(account).execute(&mut *tx).await?;

@@ -3,9 +3,9 @@
 use std::collections::HashSet;
 
 use idem::{Delivery, Source, Worker, idempotent};
-use sqlx::{PgConnection, PgPool, Postgres, Result};
+use sqlx::{AssertSqlSafe, PgConnection, PgPool, Postgres, Result, Row as _};
 
-use super::{BATCH, EFFECT, Way};
+use super::{BATCH, EFFECT, Way, checks};
 use crate::measure::Task;
 
 const EFFECTS: &str = "UPDATE accounts SET credits = credits + 1 WHERE id = ANY($1)";
@@ -21,21 +21,42 @@ pub(super) async fn run(way: Way, pool: &PgPool, task: &mut Task) -> Result<bool
         };
     }
     match way {
-        Way::StatementByHand => each!(|id, account| statement_by_hand(pool, id, account)),
+        Way::StatementByHand => each!(|id, account| statement_by_hand(pool, BOTH, id, account)),
+        Way::StatementByHandGuarded => each!(|id, account| statement_by_hand(pool, GUARDED, id, account)),
+        Way::StatementByHandBounded => each!(|id, account| statement_by_hand(pool, BOUNDED, id, account)),
         Way::StatementOnPool => each!(|id, account| statement(pool, id, account)),
         Way::StatementOnWorker => each!(|id, account| statement(&mut worker, id, account)),
         Way::BatchByHand => each!(|id, account| batch_by_hand(pool, batch_of(id, account))),
+        Way::BatchByHandChecked => {
+            let pool = checks::prepared(pool);
+            each!(|id, account| batch_with_checks(&pool, batch_of(id, account)));
+        }
         Way::Batch | Way::BatchOfStatements => each!(|id, account| batch(&mut worker, batch_of(id, account), way)),
         _ => return Ok(false),
     }
     Ok(true)
 }
 
-async fn statement_by_hand(pool: &PgPool, id: &str, account: i32) -> Result<()> {
-    const BOTH: &str = "WITH claim AS (\
-          INSERT INTO processed_messages (consumer, message_id) VALUES ('bench', $1) ON CONFLICT DO NOTHING RETURNING 1) \
-        UPDATE accounts SET credits = credits + 1 WHERE id = $2 AND EXISTS (SELECT FROM claim)";
-    sqlx::query(BOTH).bind(id).bind(account).execute(pool).await.map(drop)
+const BOTH: &str = "WITH claim AS (\
+      INSERT INTO processed_messages (consumer, message_id) VALUES ('bench', $1) ON CONFLICT DO NOTHING RETURNING 1) \
+    UPDATE accounts SET credits = credits + 1 WHERE id = $2 AND EXISTS (SELECT FROM claim)";
+
+/// Divides by zero if a duplicate has changed a row.
+const GUARDED: &str = "WITH claim AS (\
+      INSERT INTO processed_messages (consumer, message_id) VALUES ('bench', $1) ON CONFLICT DO NOTHING RETURNING 1), \
+    effect AS (UPDATE accounts SET credits = credits + 1 WHERE id = $2 AND EXISTS (SELECT FROM claim) RETURNING 1) \
+    SELECT nullif(count(*), 0) / (SELECT count(*) FROM claim) FROM effect";
+
+/// Like [`GUARDED`], with a `lock_timeout` for the claim alone.
+const BOUNDED: &str = "WITH claim AS (\
+      INSERT INTO processed_messages (consumer, message_id) SELECT 'bench', $1 \
+      WHERE set_config('idem.waits', current_setting('lock_timeout'), true) || set_config('lock_timeout', '20ms', true) <> '' \
+      ON CONFLICT DO NOTHING RETURNING set_config('lock_timeout', current_setting('idem.waits'), true)), \
+    effect AS (UPDATE accounts SET credits = credits + 1 WHERE id = $2 AND EXISTS (SELECT FROM claim) RETURNING 1) \
+    SELECT nullif(count(*), 0) / (SELECT count(*) FROM claim) FROM effect";
+
+async fn statement_by_hand(pool: &PgPool, sql: &'static str, id: &str, account: i32) -> Result<()> {
+    sqlx::query(sql).bind(id).bind(account).execute(pool).await.map(drop)
 }
 
 async fn statement(source: impl Source<'_, Database = Postgres>, id: &str, account: i32) -> Result<()> {
@@ -62,14 +83,30 @@ async fn batch_by_hand(pool: &PgPool, messages: Vec<Message>) -> Result<()> {
     let mut tx = pool.begin().await?;
     let ids: Vec<&str> = messages.iter().map(|message| message.id.as_str()).collect();
     let fresh: Vec<String> = sqlx::query_scalar(CLAIMS).bind(ids).fetch_all(&mut *tx).await?;
-    let fresh: HashSet<String> = fresh.into_iter().collect();
-    let accounts: Vec<i32> = messages
-        .iter()
-        .filter(|message| fresh.contains(&message.id))
-        .map(|message| message.account)
-        .collect();
-    sqlx::query(EFFECTS).bind(accounts).execute(&mut *tx).await?;
+    apply(&mut tx, &messages, fresh).await?;
     tx.commit().await
+}
+
+async fn batch_with_checks(pool: &PgPool, messages: Vec<Message>) -> Result<()> {
+    let mut tx = pool.begin_with("BEGIN; EXECUTE bound").await?;
+    let ids: Vec<&str> = messages.iter().map(|message| message.id.as_str()).collect();
+    let row = sqlx::query(checks::BOUNDED_CLAIMS)
+        .bind(ids)
+        .fetch_one(&mut *tx)
+        .await?;
+    let Some(fresh) = row.try_get(0)? else {
+        return Ok(());
+    };
+    apply(&mut tx, &messages, fresh).await?;
+    let commit = format!("EXECUTE seal({}); COMMIT AND CHAIN", checks::values(&row)?.join(", "));
+    sqlx::raw_sql(AssertSqlSafe(commit)).execute(&mut *tx).await.map(drop)
+}
+
+async fn apply(tx: &mut PgConnection, messages: &[Message], fresh: Vec<String>) -> Result<()> {
+    let fresh: HashSet<String> = fresh.into_iter().collect();
+    let messages = messages.iter().filter(|message| fresh.contains(&message.id));
+    let accounts: Vec<i32> = messages.map(|message| message.account).collect();
+    sqlx::query(EFFECTS).bind(accounts).execute(tx).await.map(drop)
 }
 
 #[idempotent(each = "message in messages", key = "message.id", consumer = "bench")]
