@@ -76,6 +76,8 @@ pub(crate) fn singles(kind: Kind) -> Vec<Way> {
     ];
     if kind == Kind::Postgres {
         ways.extend([
+            Way::ThreeTrips,
+            Way::ThreeTripsChecked,
             Way::StatementByHand,
             Way::StatementByHandGuarded,
             Way::StatementByHandBounded,
@@ -102,9 +104,15 @@ async fn by_tasks(report: &mut Report, scratch: &Scratch, tasks: &[u32], ways: &
 }
 
 async fn link(report: &mut Report, scratch: &Scratch) -> Result<()> {
-    let mut ways = vec![Way::ByHand, Way::Pool, Way::Held, Way::Worker];
+    let sealed = Way::ByHandWith(Checks::Seal);
+    let mut ways = vec![Way::ByHand, sealed, Way::Pool, Way::Held, Way::Worker];
     if scratch.kind == Kind::Postgres {
-        ways.extend([Way::StatementOnPool, Way::StatementOnWorker]);
+        ways.extend([
+            Way::ThreeTrips,
+            Way::ThreeTripsChecked,
+            Way::StatementOnPool,
+            Way::StatementOnWorker,
+        ]);
     }
     for delay in [200, 800, 2000] {
         let setup = Setup {

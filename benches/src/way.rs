@@ -21,6 +21,9 @@ pub(crate) enum Way {
     ByHand,
     ByHandHeld,
     ByHandWith(Checks),
+    /// The limits of a worker: BEGIN goes with the claim, and the seal with COMMIT.
+    ThreeTrips,
+    ThreeTripsChecked,
     Pool,
     Held,
     Worker,
@@ -55,6 +58,8 @@ impl Way {
             Self::ByHand => "by hand on a pool",
             Self::ByHandHeld => "by hand on a held connection",
             Self::ByHandWith(checks) => checks.name(),
+            Self::ThreeTrips => "by hand in three trips with a minimal seal",
+            Self::ThreeTripsChecked => "by hand in three trips with all checks",
             Self::Pool => "idem on a pool",
             Self::Held => "idem on a held connection",
             Self::Worker => "idem on a worker",

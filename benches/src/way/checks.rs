@@ -95,16 +95,21 @@ macro_rules! unbounded {
     };
 }
 
-const BOUNDED_CLAIM: &str = claim!("$1::text", "count(*)", unbounded!());
+pub(super) const BOUNDED_CLAIM: &str = claim!("$1::text", "count(*)", unbounded!());
 pub(super) const BOUNDED_CLAIMS: &str = claim!("unnest($1::text[])", "array_agg(message_id)", unbounded!());
 
 /// What a claim has found: the transaction's id and the four settings.
-pub(super) fn values(row: &PgRow) -> sqlx::Result<Vec<String>> {
+fn values(row: &PgRow) -> sqlx::Result<Vec<String>> {
     let mut values = vec![format!("'{}'", row.try_get::<i64, _>(1)?)];
     for column in 2..6 {
         values.push(format!("'{}'", row.try_get::<&str, _>(column)?));
     }
     Ok(values)
+}
+
+/// The seal of this claim, on a connection of [`prepared`].
+pub(super) fn prepared_seal(row: &PgRow) -> sqlx::Result<String> {
+    Ok(format!("EXECUTE seal({})", values(row)?.join(", ")))
 }
 
 fn seal(values: &[String]) -> String {
@@ -150,10 +155,9 @@ async fn postgres(checks: Checks, pool: &PgPool, id: &str, account: i32) -> Resu
         if row.try_get::<i64, _>(0)? == 0 {
             return Ok(());
         }
-        let values = values(&row)?;
         match checks {
-            Checks::Prepared => format!("EXECUTE seal({})", values.join(", ")),
-            _ => seal(&values),
+            Checks::Prepared => prepared_seal(&row)?,
+            _ => seal(&values(&row)?),
         }
     };
     query(EFFECT).bind(account).execute(&mut *tx).await?;

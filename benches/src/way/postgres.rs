@@ -3,9 +3,9 @@
 use std::collections::HashSet;
 
 use idem::{Delivery, Source, Worker, idempotent};
-use sqlx::{AssertSqlSafe, PgConnection, PgPool, Postgres, Result, Row as _};
+use sqlx::{AssertSqlSafe, PgConnection, PgPool, Postgres, Result, Row as _, raw_sql};
 
-use super::{BATCH, EFFECT, Way, checks};
+use super::{BATCH, CLAIM, EFFECT, Way, checks};
 use crate::measure::Task;
 
 const EFFECTS: &str = "UPDATE accounts SET credits = credits + 1 WHERE id = ANY($1)";
@@ -21,6 +21,18 @@ pub(super) async fn run(way: Way, pool: &PgPool, task: &mut Task) -> Result<bool
         };
     }
     match way {
+        Way::ThreeTrips | Way::ThreeTripsChecked => {
+            let mut conn = checks::prepared(pool).acquire().await?;
+            let claim = if way == Way::ThreeTrips {
+                CLAIM
+            } else {
+                checks::BOUNDED_CLAIM
+            };
+            raw_sql(AssertSqlSafe(format!("PREPARE claim AS {claim}")))
+                .execute(&mut *conn)
+                .await?;
+            each!(|id, account| three_trips(&mut conn, id, account, way));
+        }
         Way::StatementByHand => each!(|id, account| statement_by_hand(pool, BOTH, id, account)),
         Way::StatementByHandGuarded => each!(|id, account| statement_by_hand(pool, GUARDED, id, account)),
         Way::StatementByHandBounded => each!(|id, account| statement_by_hand(pool, BOUNDED, id, account)),
@@ -35,6 +47,26 @@ pub(super) async fn run(way: Way, pool: &PgPool, task: &mut Task) -> Result<bool
         _ => return Ok(false),
     }
     Ok(true)
+}
+
+async fn three_trips(conn: &mut PgConnection, id: &str, account: i32, way: Way) -> Result<()> {
+    let seal = if way == Way::ThreeTrips {
+        let claim = raw_sql(AssertSqlSafe(format!("BEGIN; EXECUTE claim('{id}')")));
+        (claim.execute(&mut *conn).await?.rows_affected() == 1).then(|| "SELECT 1".to_owned())
+    } else {
+        let claim = raw_sql(AssertSqlSafe(format!("BEGIN; EXECUTE bound; EXECUTE claim('{id}')")));
+        let rows = claim.fetch_all(&mut *conn).await?;
+        let is_fresh = rows[1].try_get::<i64, _>(0)? == 1;
+        is_fresh.then(|| checks::prepared_seal(&rows[1])).transpose()?
+    };
+    let end = match seal {
+        Some(seal) => {
+            sqlx::query(EFFECT).bind(account).execute(&mut *conn).await?;
+            format!("{seal}; COMMIT")
+        }
+        None => "ROLLBACK".to_owned(),
+    };
+    raw_sql(AssertSqlSafe(end)).execute(conn).await.map(drop)
 }
 
 const BOTH: &str = "WITH claim AS (\
@@ -98,8 +130,8 @@ async fn batch_with_checks(pool: &PgPool, messages: Vec<Message>) -> Result<()> 
         return Ok(());
     };
     apply(&mut tx, &messages, fresh).await?;
-    let commit = format!("EXECUTE seal({}); COMMIT AND CHAIN", checks::values(&row)?.join(", "));
-    sqlx::raw_sql(AssertSqlSafe(commit)).execute(&mut *tx).await.map(drop)
+    let commit = format!("{}; COMMIT AND CHAIN", checks::prepared_seal(&row)?);
+    raw_sql(AssertSqlSafe(commit)).execute(&mut *tx).await.map(drop)
 }
 
 async fn apply(tx: &mut PgConnection, messages: &[Message], fresh: Vec<String>) -> Result<()> {
