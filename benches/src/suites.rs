@@ -80,7 +80,7 @@ pub(crate) fn singles(kind: Kind) -> Vec<Way> {
             Way::ThreeTripsChecked,
             Way::StatementByHand,
             Way::StatementByHandGuarded,
-            Way::StatementByHandBounded,
+            Way::StatementByHandChecked,
             Way::StatementOnPool,
             Way::StatementOnWorker,
         ]);

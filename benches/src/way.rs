@@ -36,7 +36,7 @@ pub(crate) enum Way {
     StatementByHand,
     /// The least that keeps a misplaced condition from applying a duplicate.
     StatementByHandGuarded,
-    StatementByHandBounded,
+    StatementByHandChecked,
     StatementOnPool,
     StatementOnWorker,
     BatchByHand,
@@ -69,7 +69,7 @@ impl Way {
             Self::ClaimOnly => "only an autocommit insert",
             Self::StatementByHand => "one statement by hand on a pool",
             Self::StatementByHandGuarded => "and refused if a duplicate changes a row",
-            Self::StatementByHandBounded => "and a bounded wait",
+            Self::StatementByHandChecked => "and the other checks",
             Self::StatementOnPool => "one statement on a pool",
             Self::StatementOnWorker => "one statement on a worker",
             Self::BatchByHand => "batch by hand with one UPDATE",

@@ -35,7 +35,7 @@ pub(super) async fn run(way: Way, pool: &PgPool, task: &mut Task) -> Result<bool
         }
         Way::StatementByHand => each!(|id, account| statement_by_hand(pool, BOTH, id, account)),
         Way::StatementByHandGuarded => each!(|id, account| statement_by_hand(pool, GUARDED, id, account)),
-        Way::StatementByHandBounded => each!(|id, account| statement_by_hand(pool, BOUNDED, id, account)),
+        Way::StatementByHandChecked => each!(|id, account| statement_by_hand(pool, CHECKED, id, account)),
         Way::StatementOnPool => each!(|id, account| statement(pool, id, account)),
         Way::StatementOnWorker => each!(|id, account| statement(&mut worker, id, account)),
         Way::BatchByHand => each!(|id, account| batch_by_hand(pool, batch_of(id, account))),
@@ -79,12 +79,15 @@ const GUARDED: &str = "WITH claim AS (\
     effect AS (UPDATE accounts SET credits = credits + 1 WHERE id = $2 AND EXISTS (SELECT FROM claim) RETURNING 1) \
     SELECT nullif(count(*), 0) / (SELECT count(*) FROM claim) FROM effect";
 
-/// Like [`GUARDED`], with a `lock_timeout` for the claim alone.
-const BOUNDED: &str = "WITH claim AS (\
-      INSERT INTO processed_messages (consumer, message_id) SELECT 'bench', $1 \
-      WHERE set_config('idem.waits', current_setting('lock_timeout'), true) || set_config('lock_timeout', '20ms', true) <> '' \
+/// Like [`GUARDED`], with the other checks of `execute` in their cheapest form: the claim's wait is bounded, it is not
+/// made in a forgotten transaction or a lossy encoding, and a duplicate's triggers cannot write.
+const CHECKED: &str = "WITH claim AS (\
+      INSERT INTO processed_messages (consumer, message_id) SELECT 'bench', $1 FROM pg_cursor() \
+      WHERE CASE WHEN name = '' AND creation_time = now() AND getdatabaseencoding() = 'UTF8' AND pg_client_encoding() = 'UTF8' \
+        THEN set_config('idem.waits', current_setting('lock_timeout'), true) || set_config('lock_timeout', '20ms', true) <> '' END \
       ON CONFLICT DO NOTHING RETURNING set_config('lock_timeout', current_setting('idem.waits'), true)), \
-    effect AS (UPDATE accounts SET credits = credits + 1 WHERE id = $2 AND EXISTS (SELECT FROM claim) RETURNING 1) \
+    effect AS (UPDATE accounts SET credits = credits + 1 WHERE id = $2 AND (\
+      SELECT CASE WHEN count(*) = 1 THEN true ELSE set_config('transaction_read_only', 'on', true) IS NULL END FROM claim) RETURNING 1) \
     SELECT nullif(count(*), 0) / (SELECT count(*) FROM claim) FROM effect";
 
 async fn statement_by_hand(pool: &PgPool, sql: &'static str, id: &str, account: i32) -> Result<()> {
