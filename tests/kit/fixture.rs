@@ -1,7 +1,7 @@
 use idem::testing::{Proof, State};
-use idem_tests::Fixture;
+use idem_tests::{Fixture, Proxy};
 
-use super::db::{Db, Pool};
+use super::db::{Db, Pool, WIRE};
 
 pub(crate) const PAY: &str = "UPDATE accounts SET credits = credits + 10 WHERE id = 1";
 pub(crate) const NOTE: &str = "INSERT INTO notes VALUES (1)";
@@ -24,6 +24,18 @@ pub(crate) async fn database() -> (Fixture<Db>, Pool) {
     ] {
         sqlx::raw_sql(sql).execute(&pool).await.unwrap();
     }
+    (fixture, pool)
+}
+
+/// Like [`database`], with a server whose every answer has to be waited for. A delivery can only be cancelled where it
+/// waits, and on a busy machine a local server may answer before the client looks.
+pub(crate) async fn slow_database() -> (Fixture<Db>, Pool) {
+    let (fixture, pool) = database().await;
+    let Some(wire) = WIRE else {
+        return (fixture, pool);
+    };
+    let proxy = Proxy::start(wire, &fixture.url, std::time::Duration::from_millis(1)).await;
+    let pool = fixture.options(5).connect(&proxy.url(&fixture.url)).await.unwrap();
     (fixture, pool)
 }
 

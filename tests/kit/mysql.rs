@@ -1,6 +1,7 @@
 pub(crate) mod db {
     pub(crate) use sqlx::{MySql as Db, MySqlConnection as Connection, MySqlPool as Pool};
 
+    pub(crate) const WIRE: Option<idem_tests::Wire> = Some(idem_tests::Wire::MySql);
     pub(crate) const KILLS: bool = true;
 }
 

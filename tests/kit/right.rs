@@ -2,7 +2,7 @@ use idem::testing::Proof;
 use idem::{Batch, Claimed, Outcome, idempotent};
 
 use super::db::{Connection, KILLS, Pool};
-use super::fixture::{NOTE, PAY, database, effect, fresh, proof};
+use super::fixture::{NOTE, PAY, database, effect, fresh, proof, slow_database};
 
 #[idempotent(key = "id", consumer = "billing")]
 async fn pay(#[tx] tx: &mut Connection, id: &str) -> Result<i64, sqlx::Error> {
@@ -13,7 +13,7 @@ async fn pay(#[tx] tx: &mut Connection, id: &str) -> Result<i64, sqlx::Error> {
 
 #[tokio::test]
 async fn a_right_handler_passes() {
-    let (_fixture, pool) = database().await;
+    let (_fixture, pool) = slow_database().await;
     let report = proof(&pool).deliver(async |pool| pay(pool, "evt-1").await).await;
     report.assert();
     assert!(report.is_ok());

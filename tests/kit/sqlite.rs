@@ -1,6 +1,7 @@
 pub(crate) mod db {
     pub(crate) use sqlx::{Sqlite as Db, SqliteConnection as Connection, SqlitePool as Pool};
 
+    pub(crate) const WIRE: Option<idem_tests::Wire> = None;
     pub(crate) const KILLS: bool = false;
 }
 
