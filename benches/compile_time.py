@@ -10,7 +10,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 CRATE = ROOT / "target/benches/compile-time"
 HANDLERS = 40
-ROUNDS = int(os.environ.get("IDEM_BENCH_ROUNDS", 7))
+ROUNDS = int(os.environ.get("IDEM_BENCH_ROUNDS", "7"))
 
 MANIFEST = f"""
 [workspace]

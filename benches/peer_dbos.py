@@ -18,7 +18,7 @@ MESSAGES = 100
 
 
 def idem_rate():
-    command = "cargo run --quiet --release -p idem-benches -- pair postgres".split()
+    command = ["cargo", "run", "--quiet", "--release", "-p", "idem-benches", "--", "pair", "postgres"]
     subprocess.run(command, cwd=ROOT, env=os.environ | {"IDEM_BENCH_ROUNDS": "1"}, check=True, capture_output=True)
     rows = csv.DictReader((ROOT / "target/benches/pair-postgres.csv").read_text().splitlines())
     return next(float(row["messages_per_s"]) for row in rows if row["contender"] == "idem on a pool")

@@ -18,7 +18,7 @@ from html import escape
 from pathlib import Path
 
 WIDTH, MARGIN, ROW = 740, 110, 34
-DIAGRAM = re.compile(r"(<!-- sequence: ([^\n]+)\n(.*?)\n-->\n)(?:<div><svg.*?</svg></div>\n)?", re.S)
+DIAGRAM = re.compile(r"(<!-- sequence: ([^\n]+)\n(.*?)\n-->\n)(?:<div><svg.*?</svg></div>\n)?", re.DOTALL)
 
 
 def box(x, y, label, colour):

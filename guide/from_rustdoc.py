@@ -27,9 +27,9 @@ def resolve(link):
     if path[:-1] in ([], ["guide"]) and (GUIDE / f"src/{path[-1]}.md").exists():
         return f"]({path[-1]}.md{anchor})"
     found = page(path, "fn" if is_function else "*")
-    if not found and len(path) > 1 and (owner := page(path[:-1])):
-        if member := re.search(rf'id="(\w+\.{path[-1]})"', owner.read_text("utf-8")):
-            found, anchor = owner, f"#{member[1]}"
+    owner = page(path[:-1]) if not found and len(path) > 1 else None
+    if owner and (member := re.search(rf'id="(\w+\.{path[-1]})"', owner.read_text("utf-8"))):
+        found, anchor = owner, f"#{member[1]}"
     if not found:
         sys.exit(f"crate::{link[1]} is not in {API}; .ci/docs builds the API's pages first")
     return f"](https://docs.rs/idem-sqlx/latest/idem/{found.relative_to(API).as_posix()}{anchor})"

@@ -1,4 +1,4 @@
-//! Runs `quickstart`, `existing_code`, `by_hand` and `payment` as their readers do, and checks what they print.
+//! Runs `quickstart`, `existing_code` and `by_hand` as their readers do, and checks what they print.
 
 #![allow(
     clippy::unwrap_used,
@@ -6,9 +6,6 @@
     clippy::panic,
     reason = "a test fails by panicking"
 )]
-
-#[path = "examples_payment.rs"]
-mod payment;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
@@ -145,9 +142,7 @@ fn quickstart_reads_standard_input_and_files() {
 
 #[test]
 fn quickstart_counts_random_redeliveries_once() {
-    let seed = uuid::Uuid::new_v4().as_u64_pair().0;
-    println!("seed {seed}");
-    let mut random = Random(seed);
+    let mut random = Random(0x9e37_79b9_7f4a_7c15);
     let mut deliveries = Vec::new();
     let mut expected = BTreeMap::new();
     let mut failing = BTreeSet::new();

@@ -1,4 +1,5 @@
 //! Runs `payment` as its readers do, and asks its provider what the story does not.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

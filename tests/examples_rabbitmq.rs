@@ -289,7 +289,7 @@ impl Stage {
     async fn broker(&self) -> Connection {
         match Connection::connect(&self.amqp, ConnectionProperties::default()).await {
             Ok(connection) => connection,
-            Err(error) => panic!("no RabbitMQ at IDEM_TEST_AMQP ({error}): `./test.sh` starts what is missing"),
+            Err(error) => panic!("no RabbitMQ at IDEM_TEST_AMQP ({error}): `./test.sh --full` starts what is missing"),
         }
     }
 
@@ -307,7 +307,9 @@ impl Stage {
 async fn connect(options: &PgConnectOptions) -> PgConnection {
     match PgConnection::connect_with(options).await {
         Ok(connection) => connection,
-        Err(error) => panic!("no PostgreSQL at IDEM_TEST_POSTGRES ({error}): `./test.sh` starts what is missing"),
+        Err(error) => {
+            panic!("no PostgreSQL at IDEM_TEST_POSTGRES ({error}): `./test.sh --full` starts what is missing")
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The consumers: one contract on every broker, each broker's own traps, and the loop by itself.
+//! The consumers: one contract on every broker, and each broker's own traps. The suite `in_memory` has the loop by itself.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -8,7 +8,7 @@
 
 mod contract;
 mod examples;
-mod in_memory;
+mod ids;
 mod kafka;
 mod kafka_refusals;
 mod leases;

@@ -9,14 +9,14 @@ mod sqs;
 mod worker;
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use idem::DeadLetters;
-use idem::failures::{Contents, Filter};
+use idem::failures::Contents;
 use idem_consume_tests::{Act, Kind, Setup};
 use idem_tests::Fixture;
 use sqlx::{PgPool, Postgres};
 
+pub(crate) use idem_tests::consuming::{database, effects, letters, setting, until};
 pub(crate) use kafka::Kafka;
 pub(crate) use line::Line;
 pub(crate) use nats::Nats;
@@ -77,46 +77,6 @@ pub(crate) fn ids(messages: &[Sent]) -> Vec<String> {
     let mut ids: Vec<_> = messages.iter().filter_map(|message| message.id.clone()).collect();
     ids.sort();
     ids
-}
-
-pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let start = Instant::now();
-    while !holds().await {
-        assert!(
-            start.elapsed() < Duration::from_secs(setting("IDEM_PATIENCE", 180)),
-            "waited for {what}"
-        );
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
-pub(crate) fn setting(variable: &str, default: u64) -> u64 {
-    std::env::var(variable).map_or(default, |value| value.parse().expect(variable))
-}
-
-pub(crate) async fn database() -> (Fixture<Postgres>, PgPool) {
-    let database = Fixture::<Postgres>::new().await;
-    let pool = database.pool(4).await;
-    DeadLetters::new(&pool).migrate().await.unwrap();
-    let table = "CREATE TABLE effects (number bigserial, id text NOT NULL)";
-    sqlx::raw_sql(table).execute(&pool).await.unwrap();
-    (database, pool)
-}
-
-/// In the order in which they happened.
-pub(crate) async fn effects(pool: &PgPool) -> Vec<String> {
-    sqlx::query_scalar("SELECT id FROM effects ORDER BY number")
-        .fetch_all(pool)
-        .await
-        .unwrap()
-}
-
-pub(crate) async fn letters(pool: &PgPool) -> Vec<Contents> {
-    let (table, mut letters) = (DeadLetters::new(pool), Vec::new());
-    for letter in table.list(&Filter::all(), 10_000).await.unwrap() {
-        letters.push(table.show(letter.id).await.unwrap().unwrap());
-    }
-    letters
 }
 
 impl World {

@@ -35,7 +35,7 @@ impl Cluster {
     async fn start() -> Self {
         assert!(
             std::path::Path::new(PROVIDER).exists(),
-            "Galera is missing: run `./test.sh`, or install the packages `galera-4` and `rsync`"
+            "Galera is missing: run `./test.sh --full`, or install the packages `galera-4` and `rsync`"
         );
         let ports: Vec<u16> = (0..3).map(|_| free_port()).collect();
         let addresses: Vec<String> = ports.iter().map(|it| format!("127.0.0.1:{it}")).collect();

@@ -10,6 +10,7 @@
 
 mod broker;
 mod cancel;
+pub mod consuming;
 pub mod examples;
 pub mod findings;
 mod fixture;

@@ -210,7 +210,7 @@ async fn tls(operator: &mut Operator, server: &mut Postgres) {
         .args(request.split(' '))
         .current_dir(&data)
         .output();
-    let made = made.expect("`openssl` is missing: run `./test.sh`");
+    let made = made.expect("`openssl` is missing: run `./test.sh --full`");
     assert!(made.status.success(), "{made:?}");
     for file in ["server.key", "server.crt"] {
         chown(data.join(file), Some(data.metadata().unwrap().uid()), None).unwrap();

@@ -31,7 +31,7 @@ impl Kafka {
     /// The server advertises the line, so all clients use that.
     pub(crate) async fn start(name: &str) -> (Self, Line) {
         let program =
-            std::env::var("IDEM_TEST_TANSU").expect("Tansu is missing: run `./test.sh`, or set IDEM_TEST_TANSU");
+            std::env::var("IDEM_TEST_TANSU").expect("Tansu is missing: run `./test.sh --full`, or set IDEM_TEST_TANSU");
         let address = format!("127.0.0.1:{}", idem_tests::own::free_port());
         let line = Line::to_kafka(&address).await;
         let server = Command::new("setpriv")

@@ -24,7 +24,7 @@ impl Rabbit {
 
     pub(crate) async fn new(name: &str) -> Self {
         let connection = Connection::connect(&Self::url(), ConnectionProperties::default()).await;
-        let connection = connection.expect("RabbitMQ does not answer: run `./test.sh`, or set IDEM_TEST_AMQP");
+        let connection = connection.expect("RabbitMQ does not answer: run `./test.sh --full`, or set IDEM_TEST_AMQP");
         let channel = connection.create_channel().await.unwrap();
         channel.confirm_select(ConfirmSelectOptions::default()).await.unwrap();
         Self {

@@ -96,7 +96,7 @@ impl MessageServer {
         let mut process = Process::start(self.home.user, "KILL", &environment, &self.words, &log);
         let ready = process.ready(|_| self.home.log().contains(self.ready));
         self.process = Some(process);
-        let remedy = "`./test.sh` installs what is missing";
+        let remedy = "`./test.sh --full` installs what is missing";
         ready.unwrap_or_else(|what| panic!("{}: {what}; {remedy}\n{}", self.words[0], self.home.log()));
     }
 
@@ -123,5 +123,6 @@ impl Drop for MessageServer {
 }
 
 fn packaged(name: &str) -> String {
-    program(name).unwrap_or_else(|| panic!("{name} is missing: run `./test.sh`, or install the package `{name}`"))
+    program(name)
+        .unwrap_or_else(|| panic!("{name} is missing: run `./test.sh --full`, or install the package `{name}`"))
 }

@@ -29,7 +29,8 @@ class Later(functools.partial):
 
 for suffix in ["", "_delayed", "_not_visible"]:
     name = f"approximate_number_of_messages{suffix}"
-    setattr(models.Queue, name, property(lambda queue, count=getattr(models.Queue, name).fget: Later(count, queue)))
+    count = getattr(models.Queue, name).fget
+    setattr(models.Queue, name, property(lambda queue, count=count: Later(count, queue)))
 models.camelcase_to_underscores = functools.cache(models.camelcase_to_underscores)
 
 logging.getLogger("werkzeug").setLevel(logging.WARNING)

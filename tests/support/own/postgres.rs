@@ -188,7 +188,7 @@ fn program(name: &str) -> String {
         .map(|version| version.path())
         .filter(|version| version.join("bin/initdb").exists())
         .max_by_key(|version| version.file_name()?.to_str()?.parse::<u32>().ok());
-    // `./test.sh --postgres=newest` uses other ones.
+    // `./test.sh --servers=newest` uses other ones.
     let given = std::env::var_os("IDEM_TEST_POSTGRES_BIN").map(PathBuf::from);
     let bin = given.or_else(|| newest.map(|version| version.join("bin")));
     let bin = bin.or_else(|| {

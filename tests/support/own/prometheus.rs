@@ -20,7 +20,7 @@ impl Prometheus {
     #[must_use]
     pub fn start(target: SocketAddr, rules: &str) -> Self {
         let program = super::program("prometheus")
-            .expect("Prometheus is missing: run `./test.sh`, or install the package `prometheus`");
+            .expect("Prometheus is missing: run `./test.sh --full`, or install the package `prometheus`");
         let home = Home::new(&Settings::default(), "daemon");
         let scrape = serde_json::json!({ "job_name": "shop", "scrape_interval": "2s", "static_configs": [{ "targets": [target] }] });
         let settings = serde_json::json!({ "rule_files": ["rules.yml"], "scrape_configs": [scrape] });

@@ -113,7 +113,9 @@ impl Consumer {
 async fn open(url: &str) -> anyhow::Result<(Connection, Channel)> {
     let connection = Connection::connect(url, ConnectionProperties::default()).await;
     let connection = connection.with_context(|| {
-        format!("no RabbitMQ answers at {url}: run `./test.sh`, which starts what is missing, or set IDEM_TEST_AMQP")
+        format!(
+            "no RabbitMQ answers at {url}: run `./test.sh --full`, which starts what is missing, or set IDEM_TEST_AMQP"
+        )
     })?;
     let channel = connection.create_channel().await?;
     Ok((connection, channel))

@@ -1,4 +1,10 @@
 //! The loop by itself, on the broker in memory.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    reason = "a test that cannot go on fails"
+)]
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -6,17 +12,44 @@ use std::time::Duration;
 
 use idem::error::Marked;
 use idem::failures::Filter;
-use idem::{DeadLetters, Outcome, Policy};
-use idem_consume::kafka::Topic;
-use idem_consume::rabbitmq::Queue;
+use idem::{DeadLetters, Outcome, Policy, idempotent};
 use idem_consume::testing::InMemory;
 use idem_consume::{Consumer, Id, Limit, Message};
-use idem_consume_tests::{ATTEMPTS, Act, bill, bill_all};
 use idem_tests::Fixture;
-use sqlx::Postgres;
+use idem_tests::consuming::{database, effects, letters, until};
+use serde::{Deserialize, Serialize};
+use sqlx::{PgConnection, Postgres};
 use tokio_util::sync::CancellationToken;
 
-use crate::stage::{database, effects, letters, until};
+/// What [`bill`] declares.
+const ATTEMPTS: u32 = 3;
+
+/// A payload, which says what its message does.
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+enum Act {
+    Pay,
+    Panic,
+}
+
+async fn perform(tx: &mut PgConnection, id: &str, act: Act) -> anyhow::Result<()> {
+    let insert = sqlx::query("INSERT INTO effects (id) VALUES ($1)");
+    insert.bind(id).execute(tx).await?;
+    assert!(act != Act::Panic, "this message panics");
+    Ok(())
+}
+
+#[idempotent(key = "id", consumer = "billing", attempts = 3, redelivery = "1d", retain = "30d")]
+async fn bill(tx: &mut PgConnection, id: &str, act: Act) -> anyhow::Result<()> {
+    perform(tx, id, act).await
+}
+
+#[idempotent(key = "message.0", consumer = "batches", each = "message in messages")]
+async fn bill_all(tx: &mut PgConnection, messages: Vec<(String, Act)>) -> anyhow::Result<()> {
+    for (id, act) in messages {
+        perform(tx, &id, act).await?;
+    }
+    Ok(())
+}
 
 async fn handle(message: Message<Postgres>) -> anyhow::Result<Outcome<()>> {
     bill(message.source(), message.id(), message.json()?).await
@@ -160,14 +193,6 @@ async fn what_cannot_work_is_refused_at_the_start() {
     let database = Fixture::<Postgres>::new().await;
     let (pool, broker) = (database.pool(1).await, InMemory::new());
     for (consumer, remedy) in [
-        (
-            Consumer::new("billing", Topic::new("", "t", "g"), Id::Producer),
-            "write `Id::Header",
-        ),
-        (
-            Consumer::new("billing", Queue::new("", "q"), Id::Position),
-            "write `Id::Header",
-        ),
         (consumer(&broker, Id::Field("order.id")), "write `Field(\"/order/id\")`"),
         (consumer(&broker, Id::Producer), "migrate()"),
     ] {

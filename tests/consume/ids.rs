@@ -1,0 +1,22 @@
+//! Ids that a broker does not have.
+
+use idem_consume::kafka::Topic;
+use idem_consume::rabbitmq::Queue;
+use idem_consume::{Consumer, Id, Message};
+use idem_tests::Fixture;
+use sqlx::Postgres;
+
+#[tokio::test]
+async fn an_id_that_the_broker_lacks_is_refused_at_the_start() {
+    let database = Fixture::<Postgres>::new().await;
+    let pool = database.pool(1).await;
+    for consumer in [
+        Consumer::new("billing", Topic::new("", "t", "g"), Id::Producer),
+        Consumer::new("billing", Queue::new("", "q"), Id::Position),
+    ] {
+        let handler = async |_: Message<Postgres>| anyhow::Ok(());
+        let run = consumer.run(&pool, std::future::pending::<()>(), handler);
+        let error = format!("{:#}", anyhow::Error::new(run.await.unwrap_err()));
+        assert!(error.contains("write `Id::Header"), "{error}");
+    }
+}

@@ -1,0 +1,181 @@
+#!/usr/bin/env python3
+"""Builds and runs a tier of `tiers.toml`, several suites at once. `test.sh` calls this once the servers are up.
+
+cargo-nextest does not fit: it gives each test a process, and the tests of a suite share a cluster, a broker or a lock.
+"""
+
+import argparse
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+import tomllib
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+ROOT = Path(__file__).resolve().parent.parent
+LOGS = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "logs"
+CORES = len(os.sched_getaffinity(0))
+# A suite that runs for longer than this hangs.
+LIMIT_SECONDS = 25 * 60
+
+
+@dataclass
+class Suite:
+    """An entry of `tiers.toml`, which explains the fields."""
+
+    name: str
+    threads: int = 4
+    alone: bool = False
+    targets: list[str] = field(default_factory=list)
+    command: list[str] = field(default_factory=list)
+
+
+class Run:
+    """A suite's process, whose output goes to a file."""
+
+    def __init__(self, suite: Suite, cargo_test: list[str]) -> None:
+        targets = suite.targets or ["--test", suite.name]
+        command = suite.command or [*cargo_test, "--no-fail-fast", *targets, "--", f"--test-threads={suite.threads}"]
+        self.suite = suite
+        self.log = LOGS / f"{suite.name}.log"
+        self.seconds = 0.0
+        self.started = time.monotonic()
+        with self.log.open("wb") as log:
+            self.process = subprocess.Popen(
+                command, cwd=ROOT, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0
+            )
+
+    def has_ended(self) -> bool:
+        self.seconds = time.monotonic() - self.started
+        if self.seconds > LIMIT_SECONDS:
+            self.kill()
+        return self.process.poll() is not None
+
+    def kill(self) -> None:
+        if self.process.poll() is None:
+            os.killpg(self.process.pid, signal.SIGKILL)
+            self.process.wait()
+
+    def output(self) -> str:
+        return self.log.read_text(errors="replace")
+
+    def tests(self) -> int:
+        return sum(int(count) for count in re.findall(r"^test result: .*? (\d+) passed", self.output(), re.MULTILINE))
+
+    def has_passed(self) -> bool:
+        return self.process.returncode == 0
+
+
+def run_all(suites: list[Suite], cargo_test: list[str], jobs: int) -> Iterator[Run]:
+    """Starts the suites in their order, and yields each run as it ends."""
+    waiting = sorted(suites, key=lambda suite: suite.alone)
+    running: list[Run] = []
+    try:
+        while waiting or running:
+            while waiting and len(running) < (1 if waiting[0].alone else jobs):
+                running.append(Run(waiting.pop(0), cargo_test))
+            time.sleep(0.1)
+            for run in [run for run in running if run.has_ended()]:
+                running.remove(run)
+                yield run
+    finally:
+        for run in running:
+            run.kill()
+
+
+def outside_the_tiers(suites: list[Suite]) -> list[str]:
+    """The workspace's tests that none of these suites runs."""
+    metadata = subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=ROOT)
+    targets = [target for package in json.loads(metadata)["packages"] for target in package["targets"]]
+    flags = {flag for suite in suites for flag in suite.targets}
+    names = {suite.name for suite in suites if not suite.targets and not suite.command}
+    flag_of = {"lib": "--lib", "proc-macro": "--lib", "bin": "--bins", "example": "--examples", "bench": "--benches"}
+    missing = []
+    for target in targets:
+        name, kind = target["name"], target["kind"][0]
+        is_run = name in names if kind == "test" else not target["test"] or flag_of.get(kind) in flags
+        if not is_run:
+            missing.append(f"the {kind} target `{name}` is in no tier: add it to tests/tiers.toml")
+        if target["doctest"] and "--doc" not in flags:
+            missing.append(f"the doctests of `{name}` are in no tier: add `--doc` to tests/tiers.toml")
+    # Cargo does not look for targets in this folder, so it would ignore a file that the manifest does not name.
+    files = set(ROOT.glob("tests/*.rs")) - {Path(target["src_path"]) for target in targets}
+    return missing + [f"tests/{file.name} is no target: add it to tests/Cargo.toml" for file in sorted(files)]
+
+
+def minutes(seconds: float) -> str:
+    return f"{int(seconds) // 60}:{int(seconds) % 60:02}"
+
+
+def report(runs: list[Run]) -> bool:
+    """Prints the output of the suites that failed, and the slowest suites. Returns whether all passed."""
+    failed = [run for run in runs if not run.has_passed()]
+    for run in failed:
+        lines = [line for line in run.output().splitlines() if not re.fullmatch(r"test .* \.\.\. .*ok.{0,8}", line)]
+        hangs = f" (ended after {minutes(LIMIT_SECONDS)})" if run.seconds > LIMIT_SECONDS else ""
+        print(f"\n== {run.suite.name} failed{hangs}", *lines, sep="\n")
+    print("\n== the slowest suites")
+    for run in sorted(runs, key=lambda run: -run.seconds)[:8]:
+        print(f"{minutes(run.seconds):>7}  {run.suite.name}")
+    if failed:
+        print(f"\n== FAILED: {', '.join(run.suite.name for run in failed)}; the whole output is in {LOGS}")
+    return not failed
+
+
+def main() -> int:
+    tiers: dict[str, Any] = tomllib.loads((ROOT / "tests/tiers.toml").read_text())
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("tier", choices=tiers)
+    parser.add_argument("--build", action="store_true", help="only build the tier")
+    arguments = parser.parse_args()
+
+    short, rest = ([Suite(name, **entry) for name, entry in tiers[tier]["suites"].items()] for tier in ("short", "full"))
+    if missing := outside_the_tiers(rest + short):
+        print(*missing, sep="\n", file=sys.stderr)
+        return 1
+    suites = short if arguments.tier == "short" else rest + short
+    tier = tiers[arguments.tier]
+    cargo_test = ["cargo", "test", "--locked", *tier["packages"]]
+
+    started = time.monotonic()
+    targets = [flag for suite in suites if not suite.command for flag in suite.targets or ["--test", suite.name]]
+    builds = [[*cargo_test, "--no-run", *(flag for flag in targets if flag != "--doc")], *tier.get("builds", [])]
+    for build in builds:
+        if subprocess.run(build, cwd=ROOT, check=False).returncode != 0:
+            return 1
+    built = time.monotonic()
+    if arguments.build:
+        return 0
+
+    # `.ci/release` sets other seeds.
+    os.environ.setdefault("PROPTEST_RNG_SEED", "1")
+    LOGS.mkdir(parents=True, exist_ok=True)
+    jobs = int(os.environ.get("IDEM_TEST_JOBS", min(CORES + 1, 6)))
+    print(f"\n== {len(suites)} suites, {jobs} at once", flush=True)
+    runs = []
+    for run in run_all(suites, cargo_test, jobs):
+        runs.append(run)
+        verdict = "ok" if run.has_passed() else "FAILED"
+        print(f"{minutes(run.seconds):>7}  {run.suite.name:<20} {run.tests():>5} passed  {verdict}", flush=True)
+    if not report(runs):
+        return 1
+    print(
+        f"\n== the {arguments.tier} tier passed: {sum(run.tests() for run in runs)} tests, "
+        f"built in {minutes(built - started)} and run in {minutes(time.monotonic() - built)}"
+    )
+    return 0
+
+
+if __name__ == "__main__":
+    # Without a handler, SIGTERM would skip the `finally` that ends the suites.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    try:
+        sys.exit(main())
+    except KeyboardInterrupt:
+        sys.exit(130)
