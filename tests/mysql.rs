@@ -18,6 +18,8 @@ mod bounds;
 mod dropped_wait;
 #[path = "contract/index_work.rs"]
 mod index_work;
+#[path = "contract/limits_sent.rs"]
+mod limits_sent;
 #[path = "contract/memory.rs"]
 mod memory;
 #[path = "contract/patience.rs"]
@@ -65,6 +67,7 @@ mod db {
     /// How long the session waits for locks: [`SET`] after [`SET_OWN_WAIT`].
     pub(crate) const OWN_WAIT: &str = "SELECT CAST(@@SESSION.innodb_lock_wait_timeout AS SIGNED)";
     pub(crate) const SET_OWN_WAIT: &str = "SET SESSION innodb_lock_wait_timeout = 7";
+    pub(crate) const WAIT_A_DAY: &str = "SET SESSION innodb_lock_wait_timeout = 86400";
     pub(crate) const SET: i64 = 7;
     /// What was applied, in order.
     pub(crate) const LOG: &str =
@@ -97,6 +100,9 @@ mod db {
     pub(crate) const LOCKS_HELD: &str = "SELECT CAST(IS_USED_LOCK(DATABASE()) IS NOT NULL AS SIGNED)";
     pub(crate) const LOCKS_WAITED_FOR: &str =
         "SELECT count(*) FROM information_schema.processlist WHERE db = DATABASE() AND state LIKE 'Waiting for table%'";
+    /// The text before the limit on waits for locks, in a claim and in a migration.
+    pub(crate) const CLAIM_LIMIT: &str = "LEAST(@@lock_wait_timeout, ";
+    pub(crate) const MIGRATION_LIMIT: &str = "SESSION lock_wait_timeout = ";
     /// How many statements of this program wait for another transaction.
     pub(crate) const WAITS_FOR_ROWS: &str = "SELECT count(*) /*!80000 FROM performance_schema.data_locks WHERE lock_status = 'WAITING' AND object_schema = DATABASE() */ \
         /*M!100000 FROM information_schema.processlist WHERE db = DATABASE() AND command = 'Query' AND id <> CONNECTION_ID() AND time_ms > 100 */";

@@ -9,6 +9,8 @@
 
 #[path = "outbox/broker.rs"]
 mod broker;
+#[path = "outbox/rounds.rs"]
+mod rounds;
 #[path = "outbox/servers.rs"]
 mod servers;
 

@@ -18,6 +18,8 @@ mod bounds;
 mod dropped_wait;
 #[path = "contract/index_work.rs"]
 mod index_work;
+#[path = "contract/limits_sent.rs"]
+mod limits_sent;
 #[path = "contract/memory.rs"]
 mod memory;
 #[path = "contract/on_postgres.rs"]
@@ -49,6 +51,9 @@ mod db {
     pub(crate) const LOCK_TABLE: &str = "BEGIN; LOCK TABLE processed_messages IN ACCESS EXCLUSIVE MODE";
     pub(crate) const LOCKS_HELD: &str = "SELECT count(*) FROM pg_locks WHERE granted AND mode = 'AccessExclusiveLock' AND relation = 'processed_messages'::regclass";
     pub(crate) const LOCKS_WAITED_FOR: &str = "SELECT count(*) FROM pg_locks WHERE NOT granted AND mode = 'AccessExclusiveLock' AND relation = 'processed_messages'::regclass";
+    /// The text before the limit on waits for locks, in a claim and in a migration.
+    pub(crate) const CLAIM_LIMIT: &str = "coalesce('";
+    pub(crate) const MIGRATION_LIMIT: &str = "set_config('lock_timeout', '";
     /// How many statements of this program wait for another transaction.
     pub(crate) const WAITS_FOR_ROWS: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND application_name = current_setting('application_name')";
     /// The session's limits on waiting.

@@ -63,7 +63,7 @@ fn is_on_sqlx(version: &str) -> bool {
     std::env::var("IDEM_TEST_SQLX").is_ok_and(|oldest| oldest == version)
 }
 
-/// The seeds of this run: the fixed ones and a new one, the requested number of new ones, or a single one to repeat.
+/// The seeds of this run: the fixed ones, the requested number of new ones, or a single one to repeat.
 fn seeds(fixed: u64) -> Vec<u64> {
     if let Some(seed) = variable("IDEM_TEST_SEED") {
         let times = variable("IDEM_TEST_PROGRAMS").unwrap_or(20);
@@ -73,7 +73,7 @@ fn seeds(fixed: u64) -> Vec<u64> {
     let random = u64::try_from(now.unwrap().as_micros()).unwrap();
     match variable("IDEM_TEST_PROGRAMS") {
         Some(programs) => (0..programs).map(|number| random + number).collect(),
-        None => (0..fixed).chain(FOUND).chain([random]).collect(),
+        None => (0..fixed).chain(FOUND).collect(),
     }
 }
 

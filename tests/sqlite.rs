@@ -46,6 +46,7 @@ mod db {
     /// How long the session waits for locks: [`SET`] after [`SET_OWN_WAIT`].
     pub(crate) const OWN_WAIT: &str = "PRAGMA busy_timeout";
     pub(crate) const SET_OWN_WAIT: &str = "PRAGMA busy_timeout = 7000";
+    pub(crate) const WAIT_A_DAY: &str = "PRAGMA busy_timeout = 86400000";
     pub(crate) const SET: i64 = 7000;
     /// What was applied, in order.
     pub(crate) const LOG: &str = "CREATE TABLE log (id integer PRIMARY KEY AUTOINCREMENT, version integer NOT NULL)";

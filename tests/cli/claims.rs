@@ -160,12 +160,24 @@ async fn forget_gives_up_when_somebody_holds_the_claim(db: Db) {
     // Reading does not wait for the lock.
     db.idem(&["show", "billing", "evt-1"]).done();
     db.idem(&["status"]).done();
-    let start = std::time::Instant::now();
     let answer = db.idem(&["forget", "billing", "evt-1", "--yes"]);
     answer.fails(6, &["another session holds", "nothing was changed; try again"]);
-    assert!(start.elapsed() < std::time::Duration::from_secs(20));
     held.release().await;
     db.idem(&["forget", "billing", "evt-1", "--yes"]).done();
+}
+
+/// MySQL would also give up by itself, after 50 seconds. A trigger shows the limit under which the claim is removed.
+#[tokio::test]
+async fn forget_waits_for_five_seconds_on_mysql() {
+    let db = Db::mysql().await.migrated();
+    db.insert("billing", &["evt-1"], 1).await;
+    db.sql(
+        "CREATE TABLE waits (seconds bigint); CREATE TRIGGER note BEFORE DELETE ON processed_messages \
+         FOR EACH ROW INSERT INTO waits VALUES (@@innodb_lock_wait_timeout)",
+    )
+    .await;
+    db.idem(&["forget", "billing", "evt-1", "--yes"]).done();
+    assert_eq!(db.number("SELECT seconds FROM waits").await, 5);
 }
 
 /// The URL may come from a program that sets its own time zone.

@@ -2,7 +2,7 @@
 //! do not count.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use idem::InFlight;
 use tokio::sync::Barrier;
@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use crate::contract::by_hand::Way;
 use crate::contract::in_flight::{A_WHILE, start};
 use crate::contract::*;
+use crate::limits_sent::Watched;
 
 const A_SECOND: InFlight = InFlight::Within(Duration::from_secs(1));
 
@@ -28,12 +29,9 @@ async fn p9_the_bound_is_for_all_holders_together() {
             tokio::spawn(async move {
                 let mut conn = pool.acquire().await.unwrap();
                 together.wait().await;
-                let begin = Instant::now();
                 let delivery = db::of("billing", message.as_str()).in_flight(A_SECOND);
-                let mut waited = None;
-                let result = if way == Way::Once {
+                if way == Way::Once {
                     let body = async |tx: &mut Conn| {
-                        waited = Some(begin.elapsed());
                         effect(tx, &message).await?;
                         tokio::time::sleep(HOLDS).await;
                         Err::<u64, _>(Fail::Refused)
@@ -42,7 +40,6 @@ async fn p9_the_bound_is_for_all_holders_together() {
                 } else {
                     match delivery.claim(&mut conn).await {
                         Ok(Claimed::Fresh(mut claim)) => {
-                            waited = Some(begin.elapsed());
                             effect(&mut claim, &message).await.unwrap();
                             tokio::time::sleep(HOLDS).await;
                             claim.rollback().await;
@@ -51,24 +48,21 @@ async fn p9_the_bound_is_for_all_holders_together() {
                         Ok(_) => Ok(Outcome::Duplicate),
                         Err(error) => Err(error.into()),
                     }
-                };
-                (waited.unwrap_or_else(|| begin.elapsed()), result)
+                }
             })
         });
         let deliveries: Vec<_> = deliveries.collect();
         let (mut ran, mut in_flight) = (0, 0);
         for delivery in deliveries {
-            let (waited, result) = delivery.await.unwrap();
-            match result {
+            match delivery.await.unwrap() {
                 Err(Fail::Refused) => ran += 1,
                 // On MySQL, after a rollback all waiting deliveries but one deadlock.
                 Err(error) if error.is_transient() => in_flight += 1,
                 other => panic!("{message}: {other:?}"),
             }
-            // Nineteen holders take 17 seconds; the margin is for slow machines.
-            assert!(waited < Duration::from_secs(9), "{message}: {waited:?}");
         }
-        assert!(ran >= 1 && in_flight >= 5, "{message}: {ran} ran, {in_flight} did not");
+        // Nobody waits longer than those that ran took together. The slower the machine, the fewer get their turn.
+        assert!(ran >= 1 && in_flight >= 10, "{message}: {ran} ran, {in_flight} did not");
         test.assert_pool_is_clean(&message).await;
         let again = deliver(Form::Once, &test.pool, &message, Body::Succeeds).await;
         assert_eq!(again.unwrap(), Outcome::Processed(7), "{message}");
@@ -98,6 +92,7 @@ async fn p9_a_lock_on_the_table_is_waited_for_within_the_bound_in_a_transaction_
 
 async fn assert_bounded(joins: bool) {
     let test = Test::new(4).await;
+    let watched = Watched::new(&test).await;
     for lock in [Lock::IsHeld, Lock::IsWaitedFor] {
         let slow = start(&test.pool, &format!("slow {lock:?} {joins}")).await;
         let slow = (lock == Lock::IsWaitedFor).then_some(slow);
@@ -118,13 +113,13 @@ async fn assert_bounded(joins: bool) {
             let delivery = db::of("billing", message.as_str()).in_flight(in_flight);
             let delivery = async {
                 if joins {
-                    let mut outer = test.pool.begin().await.unwrap();
+                    let mut outer = watched.pool.begin().await.unwrap();
                     let result = Way::Once.deliver(&mut outer, delivery, &message, Body::Panics).await;
                     outer.rollback().await.unwrap();
                     result
                 } else {
                     let body = Body::Panics;
-                    Way::Once.deliver(&test.pool, delivery, &message, body).await
+                    Way::Once.deliver(&watched.pool, delivery, &message, body).await
                 }
             };
             let result = timeout(A_WHILE, delivery).await;
@@ -134,6 +129,8 @@ async fn assert_bounded(joins: bool) {
                 "{message}: {error:?}"
             );
             assert!(error.is_transient(), "{message}");
+            let limit: Duration = watched.limits(db::CLAIM_LIMIT).into_iter().sum();
+            assert!(limit <= Duration::from_secs(1), "{message}: {limit:?}");
         }
         locking.abort();
         assert!(locking.await.is_err());
@@ -203,9 +200,8 @@ async fn p9_the_bound_is_for_the_messages_of_a_batch_together() {
         db::push(&mut batch, message.as_str());
     }
     let held = batch.claim(&test.pool).await.unwrap().claim.unwrap();
-    let begin = Instant::now();
-    let results = idem::batch(messages.clone(), |messages| all(&test.pool, messages)).await;
-    let took = begin.elapsed();
+    let watched = Watched::new(&test).await;
+    let results = idem::batch(messages.clone(), |messages| all(&watched.pool, messages)).await;
     for (index, result) in results.iter().enumerate() {
         match result {
             Ok(Outcome::Processed(())) => assert!(index >= in_flight, "{index}"),
@@ -214,6 +210,7 @@ async fn p9_the_bound_is_for_the_messages_of_a_batch_together() {
         }
     }
     // A quarter of a second for each message would be 25 seconds, and the whole limit for each would be five minutes.
-    assert!(took < Duration::from_secs(20), "{took:?}");
+    let limit: Duration = watched.limits(db::CLAIM_LIMIT).into_iter().sum();
+    assert!(limit < Duration::from_secs(6), "{limit:?}");
     held.commit().await.unwrap();
 }

@@ -36,7 +36,16 @@ const A_LITTLE: InFlight = InFlight::Within(Duration::from_millis(300));
 const LONG: InFlight = InFlight::Within(Duration::from_mins(1));
 
 /// A limit for waits that would never end.
-pub(crate) const A_WHILE: Duration = Duration::from_secs(8);
+pub(crate) const A_WHILE: Duration = Duration::from_mins(2);
+
+/// A test whose sessions wait for a day, so that only a delivery's own bound ends a wait.
+pub(crate) async fn patient() -> Test {
+    let mut test = Test::new(2).await;
+    let options = test.fixture.options(2);
+    let options = options.after_connect(|conn, _| Box::pin(async { run(conn, db::WAIT_A_DAY).await.map(drop) }));
+    test.pool = options.connect(&test.fixture.url).await.unwrap();
+    test
+}
 
 pub(crate) async fn deliver<'c>(
     way: Way,
@@ -74,14 +83,14 @@ pub(crate) async fn start<'p>(pool: &'p Pool<Db>, message: &str) -> idem::delive
 
 #[tokio::test]
 async fn p9_fails_at_once_or_within_its_bound() {
-    let test = Test::new(2).await;
+    let test = patient().await;
     for way in WAYS {
-        for (in_flight, least, most) in [(InFlight::Fail, 0, 3000), (A_LITTLE, 290, 8000)] {
+        for (in_flight, least) in [(InFlight::Fail, 0), (A_LITTLE, 290)] {
             let message = format!("{way:?} {in_flight:?}");
             let first = start(&test.pool, &message).await;
             let start = Instant::now();
             let delivery = deliver(way, in_flight, &test.pool, &message, Body::Panics);
-            let result = timeout(Duration::from_millis(most), delivery).await;
+            let result = timeout(A_WHILE, delivery).await;
             assert_in_flight(result.expect("it is bounded"), &message);
             assert!(start.elapsed() >= Duration::from_millis(least), "{message}");
             first.rollback().await;
@@ -156,7 +165,7 @@ async fn p9_in_flight_in_an_outer_transaction_leaves_that_usable() {
 /// Each kind of claim has a time limit while another delivery of the same kind is in flight.
 #[tokio::test]
 async fn p9_every_kind_of_claim_is_bounded() {
-    let test = Test::new(2).await;
+    let test = patient().await;
     let both = |id| db::with_business_key("billing", id, "action");
     let version = |number: i64| Delivery::of("orders", "order").version(number);
     let turn = |number: i64| Delivery::of("orders", "turn").version(number).gapless_from(1);

@@ -22,6 +22,7 @@ pub(crate) const CONFLICTS: &str =
 /// How long the session waits for locks. [`SET_OWN_WAIT`] sets it to [`SET`].
 pub(crate) const OWN_WAIT: &str = "SELECT setting::bigint FROM pg_settings WHERE name = 'lock_timeout'";
 pub(crate) const SET_OWN_WAIT: &str = "SET lock_timeout = 7000";
+pub(crate) const WAIT_A_DAY: &str = "SET lock_timeout = '1d'";
 pub(crate) const SET: i64 = 7000;
 /// Records the applied versions, in order.
 pub(crate) const LOG: &str = "CREATE TABLE log (id bigserial PRIMARY KEY, version bigint NOT NULL)";

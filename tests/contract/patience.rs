@@ -1,11 +1,12 @@
 //! `migrate` in a rolling deploy: it needs exclusive use of the table for a moment, and a slow body must not stop all
 //! consumers meanwhile.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::contract::*;
+use crate::contract::*;
+use crate::limits_sent::Watched;
 
 #[tokio::test]
 async fn p9_migrate_lets_deliveries_pass_while_it_waits() {
@@ -32,23 +33,25 @@ async fn p9_migrate_lets_deliveries_pass_while_it_waits() {
         }
     });
     is_started.await.unwrap();
+    let watched = Watched::new(&test).await;
     let migration = tokio::spawn({
-        let pool = test.pool.clone();
+        let pool = watched.pool.clone();
         async move { idem::migrate(&pool).await }
     });
-    let begin = Instant::now();
-    let (mut passed, mut longest) = (0, Duration::ZERO);
-    while begin.elapsed() < Duration::from_secs(5) {
-        let each = Instant::now();
-        let message = format!("message {passed}");
+    for round in 0..3 {
+        while test.number(db::LOCKS_WAITED_FOR).await == 0 {
+            assert!(!migration.is_finished(), "it waits for the slow one");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        // This delivery queues behind the migration, and only gets through if that steps back.
+        let message = format!("message {round}");
         let outcome = on_connection(&test.pool, &message, Body::Succeeds).await;
         assert_eq!(outcome.unwrap(), Outcome::Processed(7), "{message}");
-        longest = longest.max(each.elapsed());
-        passed += 1;
     }
     assert!(!migration.is_finished(), "it waits for the slow one");
-    assert!(passed > 10, "{passed} deliveries passed");
-    assert!(longest < Duration::from_secs(3), "one waited for {longest:?}");
+    for limit in watched.limits(db::MIGRATION_LIMIT) {
+        assert!(limit <= Duration::from_secs(1), "deliveries would queue for {limit:?}");
+    }
     end.send(()).unwrap();
     slow.await.unwrap().unwrap();
     migration.await.unwrap().unwrap();

@@ -53,20 +53,29 @@ async fn p15_a_call_that_crashes_is_given_up_although_it_waits_for_find_in_betwe
     }
 }
 
+/// The first renewal is due a third of the lease after the lease was asked for, not after it was granted.
 #[tokio::test]
-async fn a_lease_that_was_slow_to_get_is_renewed_at_once() {
+async fn the_time_that_a_lease_took_to_get_counts_towards_its_renewal() {
+    const THIRD: Duration = Duration::from_mins(1);
+    const LOCKED: Duration = Duration::from_millis(600);
     let (world, is_locked) = (World::new(Once).await, tokio::sync::Notify::new());
     let (delivery, other) = (Delivery::of("billing", "m1"), &world.fixture.pool(1).await);
     world.deliver_after(Step::LoseAnswer).await;
     // The first call has raised the token once, and taking the lease raises it again.
     let renewed = "SELECT 1 FROM idem_effects WHERE token > 2";
-    let effect = Effect::new("charge", ONCE.lease(Duration::from_secs(18)), &5, |_| async move {
-        while other.fetch_optional(renewed).await?.is_none() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+    let effect = Effect::new("charge", ONCE.lease(THIRD * 3), &5, |_| async move {
+        // A paused clock stands still while a blocking task runs. That task's own limit ends a wait in vain.
+        let (_running, ends) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || ends.recv_timeout(Duration::from_mins(1)));
+        tokio::time::pause();
+        tokio::time::advance(THIRD.saturating_sub(LOCKED / 6)).await;
+        let now = tokio::time::Instant::now();
+        while other.fetch_optional(renewed).await?.is_none() {}
+        assert_eq!(now.elapsed(), Duration::ZERO, "the renewal came later");
+        tokio::time::resume();
         anyhow::Ok(1)
     });
-    // From `find` on, the row is locked for over two thirds of the lease.
+    // From `find` on, the row is locked, so taking the lease has to wait.
     let effect = effect.find(|_| async {
         world.bank.is_delayed.notify_one();
         is_locked.notified().await;
@@ -77,7 +86,9 @@ async fn a_lease_that_was_slow_to_get_is_renewed_at_once() {
         let mut transaction = other.begin().await.unwrap();
         transaction.execute("UPDATE idem_effects SET age = 1").await.unwrap();
         is_locked.notify_one();
-        tokio::time::sleep(Duration::from_millis(12_100)).await;
+        // The delivery is polled on this task, so it asks for the lease before the sleep starts.
+        tokio::task::yield_now().await;
+        tokio::time::sleep(LOCKED).await;
         transaction.commit().await.unwrap();
     };
     let (result, ()) = tokio::join!(delivery.effect(&world.pool, effect), lock);

@@ -10,6 +10,7 @@ use super::world::*;
 /// A relay that only runs while it is asked to.
 struct Frozen {
     run: Pin<Box<dyn Future<Output = ()>>>,
+    rounds: Rounds,
     broker: Broker,
 }
 
@@ -20,11 +21,16 @@ impl Frozen {
         broker.answer(|_| Answer::Delay);
         let relay = Outbox::new(&world.fixture.pool(2).await).relay(broker.clone());
         let relay = relay.attempts(1).lease(Duration::from_hours(1));
-        let run = Box::pin(async move { relay.run(std::future::pending()).await.unwrap() });
-        let mut frozen = Self { run, broker: broker.clone() };
+        let (rounds, run) = Rounds::of(async move { relay.run(std::future::pending()).await.unwrap() });
+        let mut frozen = Self { run: Box::pin(run), rounds, broker: broker.clone() };
         frozen.thawed(until("a1 on its way", async || broker.tried("") == ["a1"])).await;
         world.run("UPDATE idem_leases SET ends_at = 0").await;
         frozen
+    }
+
+    async fn let_cursors_advance(&mut self) {
+        let rounds = self.rounds.clone();
+        self.thawed(rounds.let_cursors_advance()).await;
     }
 
     async fn thawed(&mut self, during: impl Future<Output = ()>) {
@@ -60,7 +66,7 @@ async fn p14_a_relay_that_has_lost_its_lease_makes_no_dead_letter() {
     let _new = start(world.relay());
     until("the takeover", async || world.broker.tried("") == ["a1"]).await;
     old.broker.answer(|_| Answer::Refuse);
-    old.thawed(let_cursors_advance()).await;
+    old.let_cursors_advance().await;
     assert_eq!(world.rows("idem_outbox_blocks").await, 0);
     world.broker.confirm_all();
     world.empties().await;
@@ -74,14 +80,14 @@ async fn p14_a_relay_that_has_lost_its_lease_does_not_read_on_from_its_cursor() 
     let mut old = Frozen::while_sending(&world).await;
     old.broker.answer_to("a1", Answer::Refuse);
     old.thawed(world.reaches(State::Dead, 1)).await;
-    old.thawed(let_cursors_advance()).await;
+    old.let_cursors_advance().await;
     // Its cursor is past `a2`, and it never hears that the new owner frees the key.
     world.broker.answer_to("a2", Answer::Delay);
     let _new = start(world.relay());
     world.outbox.retry(&Filter::all()).await.unwrap();
     until("a2 on its way", async || world.broker.tried("") == ["a1", "a2"]).await;
     world.publish("a3").await;
-    old.thawed(let_cursors_advance()).await;
+    old.let_cursors_advance().await;
     world.broker.confirm_all();
     world.empties().await;
     assert_eq!(world.broker.firsts(""), ["a1", "a2", "a3"]);

@@ -11,9 +11,9 @@ async fn p14_a_refused_event_is_not_overtaken() {
     world.publish(&events.join(" ")).await;
     world.broker.answer_to("a1", Answer::Refuse);
     let pause = Duration::from_millis(50);
-    let _relay = start(world.relay().attempts(u32::MAX).backoff(pause, pause));
+    let relay = start(world.relay().attempts(u32::MAX).backoff(pause, pause));
     until("three refusals", async || world.broker.tried("a1").len() >= 3).await;
-    let_cursors_advance().await;
+    relay.rounds.let_cursors_advance().await;
     assert_eq!(world.broker.got(""), ["a0"]);
     world.broker.confirm_all();
     world.broker.receives("a1").await;
@@ -65,9 +65,9 @@ async fn p14_a_halted_key_goes_on_in_order_once_its_letter_is_retried_or_discard
     let world = World::new().await;
     world.publish("a1 a2 b1 b2").await;
     world.broker.answer(|_| Answer::Refuse);
-    let _relay = start(world.relay().attempts(1));
+    let relay = start(world.relay().attempts(1));
     world.reaches(State::Dead, 2).await;
-    let_cursors_advance().await;
+    relay.rounds.let_cursors_advance().await;
     world.broker.confirm_all();
     let dead = Filter::all().state(State::Dead);
     assert_eq!(world.outbox.retry(&Filter::all().key("a")).await.unwrap(), 1);

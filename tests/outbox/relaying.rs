@@ -60,9 +60,9 @@ async fn p14_events_at_positions_that_are_handed_out_again_are_not_lost() {
     let world = World::new().await;
     world.publish("a1 a2 a3 b1").await;
     world.broker.answer_to("b1", Answer::Delay);
-    let _relay = start(world.relay());
+    let relay = start(world.relay());
     world.reaches(State::Waiting, 1).await;
-    let_cursors_advance().await;
+    relay.rounds.let_cursors_advance().await;
     world.run(match WIRE {
         Some(Wire::Postgres) => "DELETE FROM outbox; ALTER TABLE outbox ALTER position RESTART",
         Some(Wire::MySql) => "DELETE FROM outbox; ALTER TABLE outbox AUTO_INCREMENT = 1",
@@ -83,9 +83,9 @@ async fn p14_a_slow_key_with_a_long_backlog_keeps_its_order_and_holds_up_no_othe
     world.publish(&backlog.join(" ")).await;
     world.publish("b1").await;
     world.broker.answer_to("a0", Answer::Delay);
-    let _relay = start(world.relay());
+    let relay = start(world.relay());
     world.broker.receives("b1").await;
-    let_cursors_advance().await;
+    relay.rounds.let_cursors_advance().await;
     world.broker.confirm_all();
     world.publish("a-last").await;
     world.empties().await;

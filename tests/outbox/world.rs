@@ -9,6 +9,7 @@ use tokio::task::JoinHandle;
 
 pub(super) use super::{Db, WIRE};
 pub(super) use crate::broker::{Answer, Broker, event, until};
+pub(super) use crate::rounds::Rounds;
 
 pub(super) const NONE: [&str; 0] = [];
 
@@ -106,14 +107,15 @@ impl World {
 
 /// A relay in its own task. Dropping this kills it.
 pub(super) struct Running {
+    pub(super) rounds: Rounds,
     task: JoinHandle<()>,
     stop: Option<oneshot::Sender<()>>,
 }
 
 pub(super) fn start(relay: Relay<Db, Broker>) -> Running {
     let (stop, stopped) = oneshot::channel();
-    let task = tokio::spawn(async move { relay.run(async { stopped.await.unwrap_or(()) }).await.unwrap() });
-    Running { task, stop: Some(stop) }
+    let (rounds, run) = Rounds::of(async move { relay.run(async { stopped.await.unwrap_or(()) }).await.unwrap() });
+    Running { rounds, task: tokio::spawn(run), stop: Some(stop) }
 }
 
 impl Running {
@@ -127,12 +129,6 @@ impl Drop for Running {
     fn drop(&mut self) {
         self.task.abort();
     }
-}
-
-/// Long enough for a running relay to move its cursors past all that it has seen. Too short a wait only makes a test
-/// prove less.
-pub(super) async fn let_cursors_advance() {
-    tokio::time::sleep(Duration::from_millis(1200)).await;
 }
 
 pub(super) fn numbered(key: &str, count: usize) -> Vec<String> {

@@ -9,16 +9,16 @@ use super::world::*;
 #[tokio::test]
 async fn p14_a_lower_position_that_commits_later_is_neither_skipped_nor_overtaken() {
     let world = World::new().await;
-    let _relay = start(world.relay());
+    let relay = start(world.relay());
     let mut late = world.pool.begin().await.unwrap();
     idem::publish(&mut late, event("a1")).await.unwrap();
     world.broker.answer(|_| Answer::Delay);
     world.publish_all((0..3000).map(|key| event("b").key(key))).await;
     // So that many are deleted at once, which must not wait for the open transaction.
-    let_cursors_advance().await;
+    relay.rounds.let_cursors_advance().await;
     world.broker.confirm_all();
     until("the others deleted", async || world.broker.count() == 3000 && world.rows("outbox").await == 0).await;
-    let_cursors_advance().await;
+    relay.rounds.let_cursors_advance().await;
     late.commit().await.unwrap();
     world.publish("a2").await;
     world.empties().await;

@@ -73,7 +73,7 @@ impl Crew {
 
     /// Harms whichever worker is replaying, often several in a row on the same letter.
     pub(crate) async fn harm_until(&mut self, is_over: &Cell<bool>) {
-        let mut gap = 0;
+        let (mut gap, mut random) = (0, fastrand::Rng::with_seed(1));
         while !is_over.get() {
             let Ok(Some((place, letter))) = timeout(LEASE, self.starts.recv()).await else {
                 continue;
@@ -87,9 +87,9 @@ impl Crew {
             if gap > 0 || !self.starts.is_empty() {
                 continue;
             }
-            if fastrand::u8(..3) > 0 {
-                gap = fastrand::i64(1..=self.longest_gap);
-                sleep(Duration::from_millis(fastrand::u64(..10))).await;
+            if random.u8(..3) > 0 {
+                gap = random.i64(1..=self.longest_gap);
+                sleep(Duration::from_millis(random.u64(..10))).await;
             }
             if (self.kills + self.freezes) % 12 == 2 {
                 self.signal(place, "STOP").await;

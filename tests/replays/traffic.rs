@@ -1,6 +1,6 @@
 //! What goes on beside the replays: late copies, new messages, the pruner and an operator.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -23,6 +23,7 @@ pub(crate) struct Traffic<DB: Db> {
     /// A copy that arrives after its claim was pruned is a new message by definition. So a delivery holds the pruner
     /// off, from a moment at which its message cannot have a prunable claim.
     pruner: RwLock<Pruner<DB>>,
+    random: RefCell<fastrand::Rng>,
     pub(crate) is_over: Cell<bool>,
     pub(crate) given_up: Cell<i64>,
     pub(crate) duplicates: Cell<i64>,
@@ -36,6 +37,7 @@ impl<DB: Db> Traffic<DB> {
             pool: pool.clone(),
             letters: DeadLetters::new(pool),
             pruner: RwLock::new(Pruner::new(pool)),
+            random: RefCell::new(fastrand::Rng::with_seed(1)),
             is_over: Cell::default(),
             given_up: Cell::default(),
             duplicates: Cell::default(),
@@ -122,8 +124,9 @@ impl<DB: Db> Traffic<DB> {
     async fn deliver_late(&self) {
         let _no_pruning = self.pruner.read().await;
         let next = patiently(async || Ok(self.letters.list(&Filter::all(), 4).await?)).await;
-        let Some(letter) = fastrand::choice(next) else { return };
-        let received = Received::new(letter.key.unwrap().trim_start_matches("letter")).redelivered(fastrand::bool());
+        let mut random = self.random.borrow_mut().fork();
+        let Some(letter) = random.choice(next) else { return };
+        let received = Received::new(letter.key.unwrap().trim_start_matches("letter")).redelivered(random.bool());
         for _ in 0..8 {
             match DB::bill(&self.pool, &received, false).await {
                 Ok(Outcome::Duplicate) => return self.duplicates.update(|count| count + 1),

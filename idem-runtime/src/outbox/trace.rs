@@ -46,6 +46,11 @@ pub(super) fn relay_failed(error: &dyn Error) {
     tracing::warn!(target: "idem", error = shows_keys().then(|| error.to_string()), "relaying failed");
 }
 
+pub(super) fn round_ended(cursor: i64, in_memory: usize) {
+    #[cfg(feature = "tracing")]
+    tracing::trace!(target: "idem", cursor, in_memory, "relay has read");
+}
+
 pub(super) fn found_by_sweep() {
     #[cfg(feature = "tracing")]
     tracing::warn!(target: "idem", "events found behind the relay's position");

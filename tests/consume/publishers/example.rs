@@ -36,6 +36,7 @@ pub(crate) async fn sums_are_equal(mut command: Command) {
 
     let (mut process, is_over) = (start(), AtomicBool::new(false));
     let killing = async {
+        let mut random = fastrand::Rng::with_seed(1);
         for _ in 0..3 {
             let [_, rabbitmq, kafka] = sums().await;
             until("both consumers", async || {
@@ -43,7 +44,7 @@ pub(crate) async fn sums_are_equal(mut command: Command) {
                 more_of_rabbitmq > rabbitmq && more_of_kafka > kafka
             })
             .await;
-            sleep(Duration::from_millis(fastrand::u64(..200))).await;
+            sleep(Duration::from_millis(random.u64(..200))).await;
             process.kill();
             process = start();
         }

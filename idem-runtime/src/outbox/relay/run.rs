@@ -19,6 +19,7 @@ use crate::outbox::relay::record::record;
 use crate::outbox::relay::settings::Settings;
 use crate::outbox::relay::sweep::Sweeper;
 use crate::outbox::table::Outbox;
+use crate::outbox::trace;
 
 /// The least time between two rounds that find little, so that each statement serves many events.
 const GATHER: Duration = Duration::from_millis(10);
@@ -120,7 +121,9 @@ impl<'r, DB: Backend> Run<'r, DB> {
         for error in [swept, pruned].into_iter().filter_map(Result::err) {
             self.settings.report(&error);
         }
-        self.reader.read(&self.ranges, lanes).await
+        let has_more = self.reader.read(&self.ranges, lanes).await?;
+        trace::round_ended(self.reader.front, lanes.known.len());
+        Ok(has_more)
     }
 
     /// Sends until there is something to record, or the wait is over.
