@@ -1,3 +1,4 @@
+#![doc = include_str!("links.md")]
 #![cfg_attr(
     any(not(doctest), all(feature = "postgres", feature = "sqlite")),
     doc = include_str!("../README.md")
@@ -91,6 +92,7 @@ pub mod guide {
     chapter!(speed);
     chapter!(sqs);
     chapter!(tenants);
+    chapter!(upgrading);
     chapter!(webhooks);
 }
 

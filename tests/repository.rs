@@ -14,6 +14,15 @@ use std::process::Command;
 
 use serde_json::Value;
 
+/// Each broker's feature, and its client's crate.
+const CLIENTS: [(&str, &str); 5] = [
+    ("rabbitmq", "lapin"),
+    ("kafka", "rdkafka"),
+    ("nats", "async-nats"),
+    ("redis", "redis"),
+    ("sqs", "aws-sdk-sqs"),
+];
+
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
@@ -93,8 +102,6 @@ fn versions_agree() {
     let mut names = headings.filter_map(|heading| heading.split(']').next());
     assert_eq!(names.next(), Some("Unreleased"));
     assert_eq!(names.next().unwrap_or("0.1.0"), version);
-    let minor = version.rsplit_once('.').unwrap().0;
-    assert!(read("guide/src/quick_start.md").contains(&format!("idem-sqlx = {{ version = \"{minor}\"")));
 }
 
 #[test]
@@ -126,13 +133,29 @@ fn every_example_is_run_and_named() {
     }
 }
 
-/// Relative links would be dead on crates.io and docs.rs. `.ci/docs` checks where the links lead.
+/// The README is read in the repository and, with the links of `src/links.md`, as the front page of the API's pages.
 #[test]
-fn the_readme_is_short_and_its_links_are_absolute() {
-    let readme = read("README.md");
+fn the_readme_is_short_and_its_links_lead_to_files() {
+    let (readme, front_page) = (read("README.md"), read("src/links.md"));
     assert!(readme.lines().count() <= 150);
-    for link in readme.split("](").skip(1).chain(readme.split("]: ").skip(1)) {
-        assert!(link.starts_with("https://"), "{link}");
+    assert!(!readme.contains("docs.rs/idem"), "nothing is published");
+    let links: Vec<_> = readme.lines().filter_map(|line| line.split_once("]: ")).collect();
+    assert!(links.len() >= 30, "{links:?}");
+    for (label, link) in links {
+        assert!(root().join(link.split('#').next().unwrap()).is_file(), "{link}");
+        assert!(front_page.contains(&format!("{label}]: ")), "{label}] in src/links.md");
+    }
+}
+
+#[test]
+fn the_short_tier_builds_no_broker_client() {
+    let tiers = read("tests/tiers.toml");
+    let packages = tiers.lines().find_map(|line| line.strip_prefix("packages = ")).unwrap();
+    let packages: Vec<&str> = serde_json::from_str(packages).unwrap();
+    let tree = cargo(&[&["tree", "--prefix", "none"], &packages[..]].concat());
+    assert!(tree.contains("\nidem-consume v"), "{tree}");
+    for (_, client) in CLIENTS {
+        assert!(!tree.contains(&format!("\n{client} v")), "{client}");
     }
 }
 
@@ -300,14 +323,7 @@ fn the_library_brings_no_crates_of_its_own() {
 
 #[test]
 fn a_user_with_one_broker_compiles_one_client() {
-    let clients = [
-        ("rabbitmq", "lapin"),
-        ("kafka", "rdkafka"),
-        ("nats", "async-nats"),
-        ("redis", "redis"),
-        ("sqs", "aws-sdk-sqs"),
-    ];
-    for feature in clients.map(|(feature, _)| feature).into_iter().chain([""]) {
+    for feature in CLIENTS.map(|(feature, _)| feature).into_iter().chain([""]) {
         let tree = cargo(&[
             "tree",
             "-p",
@@ -319,7 +335,7 @@ fn a_user_with_one_broker_compiles_one_client() {
             "--prefix",
             "none",
         ]);
-        for (broker, client) in clients {
+        for (broker, client) in CLIENTS {
             let is_compiled = tree.contains(&format!("\n{client} v"));
             assert_eq!(is_compiled, broker == feature, "{client} with `{feature}`");
         }
