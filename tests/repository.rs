@@ -97,6 +97,22 @@ fn versions_agree() {
     assert!(read("guide/src/quick_start.md").contains(&format!("idem-sqlx = {{ version = \"{minor}\"")));
 }
 
+/// Cargo builds one version of each compatible range, so a cap makes it refuse programs that need a newer one.
+#[test]
+fn no_dependency_has_an_upper_cap() {
+    let packages = packages();
+    let ours = packages.iter().filter(|package| package["source"].is_null());
+    let dependencies = ours.flat_map(|package| package["dependencies"].as_array().unwrap());
+    // The workspace's own packages move in lockstep.
+    let others: Vec<&Value> = dependencies.filter(|it| it["path"].is_null()).collect();
+    assert!(others.iter().any(|it| it["name"] == "inventory"));
+    for dependency in others {
+        let wanted = dependency["req"].as_str().unwrap();
+        let is_open = wanted.starts_with('^') && !wanted.contains(',');
+        assert!(is_open, "{}: {wanted}", dependency["name"]);
+    }
+}
+
 #[test]
 fn the_guide_shows_the_table_that_migrate_creates() {
     let table = idem::sql::POSTGRES;
