@@ -37,6 +37,13 @@ mod sessions;
 pub mod sqs;
 pub mod testing;
 
+/// The client whose options [`nats::Stream`] takes, in the version that this crate uses.
+#[cfg(feature = "nats")]
+pub use async_nats;
+/// The client that [`sqs::Queue`] takes, in the version that this crate uses.
+#[cfg(feature = "sqs")]
+pub use aws_sdk_sqs;
+
 pub use admission::Limit;
 pub use broker::Broker;
 pub use consumer::Consumer;

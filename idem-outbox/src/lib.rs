@@ -22,6 +22,13 @@ mod redis;
 #[cfg(feature = "sqs")]
 mod sqs;
 
+/// The client whose options [`Nats`] takes, in the version that this crate uses.
+#[cfg(feature = "nats")]
+pub use async_nats;
+/// The client that [`Sqs`] takes, in the version that this crate uses.
+#[cfg(feature = "sqs")]
+pub use aws_sdk_sqs;
+
 #[cfg(feature = "kafka")]
 pub use kafka::Kafka;
 #[cfg(feature = "nats")]
