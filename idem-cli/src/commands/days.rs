@@ -3,7 +3,7 @@ use std::time::Duration;
 use idem::message::Day;
 use idem::retention::{Days, Retain, Windows};
 use indicatif::HumanBytes;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use sqlx::PgPool;
 
 use crate::args::{DayAction, Kind};
@@ -40,21 +40,21 @@ pub(super) async fn run(
     match action.unwrap_or(DayAction::List) {
         DayAction::List => {
             let document = Document {
-                days: list(database, pool).await?,
+                listed: Listed(list(database, pool).await?),
                 removed: removed(database, pool).await?,
                 created: None,
                 dropped: None,
             };
-            let text = match (document.days.is_empty(), gone(&document.removed)) {
+            let text = match (document.listed.0.is_empty(), gone(&document.removed)) {
                 (true, gone) if !gone.is_empty() => gone,
-                (_, gone) => format!("{}{gone}", text(&document.days)),
+                (_, gone) => format!("{}{gone}", text(&document.listed.0)),
             };
             Report::new(text, &document)
         }
         DayAction::Create { again_from } => {
             let number = create(database, retain, ahead, again_from).await?;
             let document = Document {
-                days: list(database, pool).await?,
+                listed: Listed(list(database, pool).await?),
                 removed: removed(database, pool).await?,
                 created: Some(number),
                 dropped: None,
@@ -62,7 +62,7 @@ pub(super) async fn run(
             let text = format!(
                 "{}\n{}{}",
                 created(number),
-                text(&document.days),
+                text(&document.listed.0),
                 gone(&document.removed)
             );
             Report::new(text, &document)
@@ -148,7 +148,7 @@ async fn drop_expired(
     );
     let report = |days, dropped: Vec<String>, text: String| {
         let document = Document {
-            days,
+            listed: Listed(days),
             removed: Vec::new(),
             created: None,
             dropped: Some(dropped),
@@ -192,7 +192,8 @@ async fn drop_expired(
 
 #[derive(Serialize)]
 struct Document {
-    days: Vec<DayTable>,
+    #[serde(flatten)]
+    listed: Listed,
     /// Days that were dropped or detached out of order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     removed: Vec<String>,
@@ -201,6 +202,15 @@ struct Document {
     /// The days that were dropped.
     #[serde(skip_serializing_if = "Option::is_none")]
     dropped: Option<Vec<String>>,
+}
+
+/// The days, under their name and under the earlier one, which scripts may still read.
+struct Listed(Vec<DayTable>);
+
+impl Serialize for Listed {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map([("days", &self.0), ("partitions", &self.0)])
+    }
 }
 
 #[derive(Serialize)]
