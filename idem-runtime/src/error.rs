@@ -5,10 +5,12 @@ pub(crate) mod cause;
 pub(crate) mod chain;
 pub(crate) mod convert;
 pub(crate) mod find;
+mod held;
 pub(crate) mod letter;
 pub(crate) mod made;
 pub(crate) mod mark;
 pub(crate) mod missing_day;
+mod pool;
 pub(crate) mod step;
 pub(crate) mod transient;
 
@@ -20,7 +22,7 @@ pub use crate::error::mark::{Marked, Transience};
 pub use crate::error::missing_day::MissingDay;
 pub use crate::error::step::Step;
 
-use crate::fault;
+use crate::error::held::what_held;
 use crate::finding::Report;
 use crate::message::consumer::InvalidConsumer;
 use crate::message::invalid_event::InvalidEvent;
@@ -194,6 +196,16 @@ pub enum Error {
         cause: Cause,
     },
 
+    /// The earlier name of [`NoDay`](Error::NoDay). The library never returns it.
+    #[doc(hidden)]
+    #[deprecated(note = "never returned any more: match `Error::NoDay` instead")]
+    #[error("the table `processed_messages_by_day` has no partition for {day}")]
+    NoPartition {
+        day: Day,
+        #[source]
+        cause: Cause,
+    },
+
     /// The message's version skips ahead of the last one applied (`gapless`). Transient: the versions in between are
     /// still to come.
     #[error(
@@ -301,14 +313,4 @@ pub enum Error {
         /// The database's or the connection's error.
         source: sqlx::Error,
     },
-}
-
-fn what_held(error: &sqlx::Error) -> &'static str {
-    if let sqlx::Error::Io(_) = error {
-        "an earlier call of this message's effect may still be under way"
-    } else if fault::waited_for_a_worker(error) {
-        "another worker is still processing this message"
-    } else {
-        "the claim waited too long for a lock that is held by another delivery of this message or by a statement on the whole table"
-    }
 }

@@ -22,6 +22,7 @@
 mod background;
 mod database;
 pub mod delivery;
+mod deprecated;
 pub mod doctor;
 #[doc(hidden)]
 pub mod duration;
@@ -65,6 +66,8 @@ pub use delivery::retry::retry;
 pub use delivery::savepoint::savepoint;
 pub use delivery::tx::Tx;
 pub use delivery::worker::Worker;
+#[doc(hidden)]
+pub use deprecated::*;
 pub use doctor::doctor;
 pub use error::Error;
 pub use error::transient::is_transient;

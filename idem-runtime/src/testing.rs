@@ -61,6 +61,7 @@
 
 pub(crate) mod advice;
 pub(crate) mod bench;
+mod deprecated;
 pub(crate) mod harmed;
 #[cfg(feature = "mysql")]
 pub(crate) mod mysql;
@@ -76,5 +77,7 @@ pub(crate) mod steps;
 pub(crate) mod watch;
 pub(crate) mod watched;
 
+#[doc(hidden)]
+pub use crate::testing::deprecated::*;
 pub use crate::testing::proof::{Proof, State};
 pub use crate::testing::report::{Evidence, Violation};

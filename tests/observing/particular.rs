@@ -93,8 +93,10 @@ fn every_variant_of_the_error_is_provoked() {
         syn::Item::Enum(item) if item.ident == "Error" => Some(item.variants),
         _ => None,
     });
-    // `publish` returns this one to the body, so the delivery fails with the kind `body`. `outbox.rs` tests that.
-    for variant in variants.unwrap().iter().filter(|it| it.ident != "InvalidEvent") {
+    // `publish` returns `InvalidEvent` to the body, so the delivery fails with the kind `body`; `outbox.rs` tests
+    // that. The deprecated `NoPartition` is never returned.
+    let is_logged = |it: &&syn::Variant| it.ident != "InvalidEvent" && it.ident != "NoPartition";
+    for variant in variants.unwrap().iter().filter(is_logged) {
         let kind = format!("\"{}\"", variant.ident).to_lowercase();
         assert!(tests.contains(&kind), "no test expects an event for {}", variant.ident);
     }

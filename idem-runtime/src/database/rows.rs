@@ -89,7 +89,7 @@ pub struct Stored {
 pub trait Rows: Database {
     /// What a claim learns about its transaction and its session, so that statements after the body can prove that they
     /// run in the same ones. Unset until a claim is made.
-    type Anchor: Default + Send + Sync;
+    type Anchor: Default + Send + Sync + Unpin;
 
     /// Inserts one claim into the plain table. Returns `false` if it already existed, committed. Like every claim, it
     /// sets the anchor.

@@ -20,6 +20,8 @@ pub struct Tx<'t, DB: Backend> {
     pub(crate) transaction: Held<'t, DB>,
     pub(crate) consumer: &'t str,
     pub(crate) keys: Vec<&'t str>,
+    /// In its stored form. Only the deprecated `idempotency_keys` reads it.
+    pub(crate) business_key: Option<&'t str>,
     pub(crate) attempt: u32,
     pub(crate) received: Option<Received>,
     #[cfg(feature = "outbox")]

@@ -1,14 +1,18 @@
 use crate::error::Error;
 
 /// For handlers that return [`sqlx::Error`]. [`Error::find`] recovers the original error. A database or network error
-/// stays `sqlx::Error::Database` or `sqlx::Error::Io`, with its code and its constraint. Everything else is wrapped in
-/// `sqlx::Error::Encode` (keys, versions, values) or `sqlx::Error::Configuration`, whose message prefix has no meaning
-/// then.
+/// stays `sqlx::Error::Database` or `sqlx::Error::Io`, with its code and its constraint, and a pool's error stays
+/// `PoolClosed` or `PoolTimedOut`. Everything else is wrapped in `sqlx::Error::Encode` (keys, versions, values) or
+/// `sqlx::Error::Configuration`, whose message prefix has no meaning then.
 impl From<Error> for sqlx::Error {
     fn from(error: Error) -> Self {
         match error {
             Error::Database {
-                source: source @ (sqlx::Error::Database(_) | sqlx::Error::Io(_)),
+                source:
+                    source @ (sqlx::Error::Database(_)
+                    | sqlx::Error::Io(_)
+                    | sqlx::Error::PoolClosed
+                    | sqlx::Error::PoolTimedOut),
                 ..
             } => source,
             Error::InvalidKey(_)
@@ -45,12 +49,25 @@ mod tests {
 
     #[test]
     fn what_has_no_room_is_kept_whole() {
+        let error = sqlx::Error::from(Error::database(Step::Begin)(sqlx::Error::WorkerCrashed));
+        assert!(matches!(
+            Error::find(&error),
+            Some(Error::Database {
+                step: Step::Begin,
+                source: sqlx::Error::WorkerCrashed
+            })
+        ));
+    }
+
+    #[test]
+    fn an_exhausted_pool_stays_one() {
         let error = Error::database(Step::Acquire)(sqlx::Error::PoolTimedOut);
         assert_eq!(
             error.to_string(),
             "could not take a connection from the pool: pool timed out while waiting for an open connection"
         );
         let error = sqlx::Error::from(error);
+        assert!(matches!(error, sqlx::Error::PoolTimedOut));
         assert!(matches!(
             Error::find(&error),
             Some(Error::Database {

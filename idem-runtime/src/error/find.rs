@@ -4,8 +4,8 @@ use std::{fmt, io};
 
 use sqlx::error::{DatabaseError, ErrorKind};
 
-use crate::error::Error;
 use crate::error::chain::{downcast, links};
+use crate::error::{Error, pool};
 
 impl Error {
     /// Finds the library's error in the chain of sources of any error: your own, one from `anyhow`, a box, or the
@@ -33,8 +33,17 @@ impl Error {
     /// A variant with `#[error(transparent)]` removes what it holds from the chain. Behind such a variant, this finds
     /// only errors that were caused by a database error or a broken connection, and not those without a source, such as
     /// `Mismatch`.
+    ///
+    /// [`sqlx::Error::PoolClosed`] and [`sqlx::Error::PoolTimedOut`] cannot say whose pool they came from. Both are
+    /// found as [`Database`](Error::Database) with [`Step::Acquire`](crate::error::Step::Acquire), also if the body
+    /// returned them.
     #[must_use]
     pub fn find<'e>(error: &'e (dyn StdError + 'static)) -> Option<&'e Error> {
+        Error::find_certain(error).or_else(|| pool::error(error))
+    }
+
+    /// Like [`find`](Self::find), without the errors of a pool that may be the body's.
+    pub(crate) fn find_certain<'e>(error: &'e (dyn StdError + 'static)) -> Option<&'e Error> {
         links(error).find_map(Error::of_link)
     }
 

@@ -200,6 +200,11 @@ impl Judge {
 pub(crate) fn verdict(link: &(dyn Error + 'static)) -> Option<bool> {
     match Mark::of(link) {
         Some(Mark { is_transient, .. }) => Some(*is_transient),
-        None => inventory::iter::<Judge>().find_map(|Judge(verdict)| verdict(link)),
+        None => of_type(link),
     }
+}
+
+/// The verdict of one link, if its type implements [`Transience`].
+pub(crate) fn of_type(link: &(dyn Error + 'static)) -> Option<bool> {
+    inventory::iter::<Judge>().find_map(|Judge(verdict)| verdict(link))
 }

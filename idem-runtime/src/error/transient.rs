@@ -6,8 +6,8 @@ use sqlx::error::DatabaseError;
 use crate::error::Error;
 use crate::error::cause::Cause;
 use crate::error::chain::{downcast, links};
-use crate::error::mark;
 use crate::error::step::Step;
+use crate::error::{mark, pool};
 use crate::fault;
 use crate::fault::Fault;
 
@@ -17,7 +17,7 @@ use crate::fault::Fault;
 /// 1. an [`Error`] of the library, which knows what became of the delivery, and is never overridden by a mark around
 ///    it;
 /// 2. your outermost mark: a [`Marked`](crate::error::Marked) error, or an error type with
-///    [`Transience`](crate::error::Transience);
+///    [`Transience`](crate::error::Transience). `Marked` does not override a closed or exhausted pool;
 /// 3. a [`sqlx::Error`] or a database's own error;
 /// 4. a network I/O error or tokio's `Elapsed`, which are transient.
 ///
@@ -51,7 +51,7 @@ use crate::fault::Fault;
 ///
 /// With thiserror, keep the [`sqlx::Error`] in the chain: `#[error("database: {0}")] Database(#[from] sqlx::Error)`.
 /// With `#[error(transparent)]` only its own source remains, and some of its variants, such as
-/// [`PoolTimedOut`](sqlx::Error::PoolTimedOut), have none. An [`Error`] and a [`Marked`](crate::error::Marked) may be
+/// [`WorkerCrashed`](sqlx::Error::WorkerCrashed), have none. An [`Error`] and a [`Marked`](crate::error::Marked) may be
 /// transparent. A type with `Transience` may not; otherwise the `Transience` of the enclosing type must return its
 /// verdict.
 #[must_use]
@@ -92,9 +92,11 @@ impl Error {
             | Error::Aborted(_) => false,
             Error::EffectFailed { source, .. } => is_transient(&**source),
             Error::Letter(error) => error.is_transient(),
+            #[allow(deprecated, reason = "the match has to be exhaustive")]
             Error::OutOfTurn { .. }
             | Error::Suspended(_)
             | Error::NoDay { .. }
+            | Error::NoPartition { .. }
             | Error::NotTried(_)
             | Error::Schema(_)
             | Error::Unfit { .. }
@@ -217,6 +219,12 @@ fn origin<'e>(error: &'e (dyn StdError + 'static)) -> Origin<'e> {
         if link.is::<Cause>() {
             return Origin::Cause;
         }
+    }
+    // A pool's error may be the library's, so a `Marked` around it does not count. `Transience` can single it out.
+    if let Some(source) = pool::source(error) {
+        return links(error)
+            .find_map(mark::of_type)
+            .map_or(Origin::Sqlx(source), Origin::Marked);
     }
     if let Some(is_transient) = links(error).find_map(mark::verdict) {
         return Origin::Marked(is_transient);

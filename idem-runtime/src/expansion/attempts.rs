@@ -69,7 +69,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             }
             Ok(_) | Err(Origin::Library(Error::GivenUp { .. })) => None,
             Err(Origin::Library(error)) => Some(Failure::of(error, policy)),
-            Err(Origin::Body(error)) => Some(Failure::of(view(error), policy)),
+            Err(Origin::Body(error)) => Some(Failure::of_body(view(error), policy)),
         };
         let (verdict, instead) = record(&mut attempt, self.line.link.take(), message, failure).await;
         ended.result = ended.result.map_err(|origin| {

@@ -132,6 +132,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
                 transaction,
                 consumer: request.consumer(),
                 keys: request.names(&fresh),
+                business_key: request.business_key(),
                 attempt: self.number,
                 received,
                 #[cfg(feature = "outbox")]

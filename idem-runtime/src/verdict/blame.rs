@@ -27,12 +27,21 @@ pub(crate) struct Failure {
 
 impl Failure {
     pub(crate) fn of(error: &(dyn StdError + 'static), policy: &Policy) -> Self {
+        Self::new(error, Error::find(error), policy)
+    }
+
+    /// For an error that the body returned. A pool in it is the body's own, so the policy's rules apply.
+    pub(crate) fn of_body(error: &(dyn StdError + 'static), policy: &Policy) -> Self {
+        Self::new(error, Error::find_certain(error), policy)
+    }
+
+    fn new(error: &(dyn StdError + 'static), library: Option<&Error>, policy: &Policy) -> Self {
         let cause = links(error).find_map(downcast::<Cause>);
         let mark = links(error).find_map(Mark::of);
         let rule = policy.rule(error);
         let excuse = match cause {
             Some(cause) if cause.is_of_order() => Some(Reason::Early),
-            _ => Error::find(error).and_then(excuse),
+            _ => library.and_then(excuse),
         };
         let reason = excuse.unwrap_or_else(|| match rule {
             Some(Rule::Outage) => Reason::Outage,

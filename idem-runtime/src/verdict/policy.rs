@@ -130,7 +130,8 @@ impl Policy {
     /// Adds a rule for errors that have an `E` in their chain of sources. Rules are asked in the order in which they
     /// were added. If all return `None`, [`is_transient`](crate::is_transient) decides.
     ///
-    /// No rule can blame a message for being in flight or early, or for a database that fails before the body.
+    /// No rule can blame a message for being in flight or early, or for a database that fails before the body. A closed
+    /// or exhausted pool counts as such a failure, unless a handler with `attempts` knows that its body returned it.
     pub fn on<E: StdError + 'static>(mut self, rule: impl Fn(&E) -> Option<Rule> + Send + Sync + 'static) -> Self {
         self.rules
             .push(Arc::new(move |error| links(error).filter_map(downcast).find_map(&rule)));

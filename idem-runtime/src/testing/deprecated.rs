@@ -1,0 +1,19 @@
+//! The names that the kit had in earlier releases.
+
+use crate::database::dialect::Backend;
+use crate::testing::report::{Evidence, Violation};
+
+/// The earlier name of [`Evidence`].
+#[deprecated(note = "renamed to `idem::testing::Evidence`")]
+pub type Report = Evidence;
+
+/// The earlier name of [`Violation`].
+#[deprecated(note = "renamed to `idem::testing::Violation`")]
+pub type Finding = Violation;
+
+/// A database into which the kit can inject faults. Every [`Backend`] is one.
+#[deprecated(note = "the bound `idem::Backend` is enough")]
+pub trait Harms: sqlx::Database {}
+
+#[allow(deprecated, reason = "the trait's only implementation")]
+impl<DB: Backend> Harms for DB {}
