@@ -1,0 +1,236 @@
+//! What scripts see of the command line: exit codes, and the fields of its JSON.
+//!
+//! The snapshots quote these commands, so commands may be added but not changed. A new subcommand or optional field
+//! needs a command here that shows it.
+
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use idem::effects::{Effect, Failed, Provider};
+use idem::{DeadLetters, Delivery, Event, Outbox, Received};
+use idem_tests::examples::{cargo_build, text};
+use idem_tests::{Fixture, Picky};
+use serde_json::Value;
+use sqlx::{Postgres, Sqlite, SqlitePool};
+
+use crate::releases::{Promises, assert_kept};
+
+/// The fields whose values are words from a fixed set, which scripts compare.
+const WORDS: [&str; 6] = ["database", "settled_as", "severity", "state", "status", "table"];
+
+/// The program, without the settings of whoever runs the tests.
+pub(crate) fn idem() -> Command {
+    static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
+        // With an example among the targets, the dependencies get the features that they have for the tests.
+        cargo_build(&["--workspace", "--all-features", "--example=quickstart", "--bin=idem"])
+            .join(format!("idem{}", std::env::consts::EXE_SUFFIX))
+    });
+    let mut command = Command::new(&*PROGRAM);
+    for variable in ["DATABASE_URL", "CLICOLOR_FORCE", "COLUMNS"] {
+        command.env_remove(variable);
+    }
+    command.stdin(Stdio::null());
+    command
+}
+
+/// An operator's script, and what it has seen.
+struct Script {
+    url: String,
+    directory: tempfile::TempDir,
+    /// What `KEY` stands for in a command.
+    key: String,
+    seen: Promises,
+}
+
+impl Script {
+    fn new(url: &str) -> Self {
+        Self {
+            url: url.to_owned(),
+            directory: tempfile::tempdir().unwrap(),
+            key: String::new(),
+            seen: Promises::new(),
+        }
+    }
+
+    /// Runs a command with `--json`, expects this exit code, and returns the document.
+    #[track_caller]
+    fn run(&mut self, code: i32, line: &str) -> Value {
+        let mut command = idem();
+        command.args(line.replace("KEY", &self.key).split(' ')).arg("--json");
+        let command = command.env("DATABASE_URL", &self.url).current_dir(&self.directory);
+        let output = command.output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{line}: {}", text(&output.stderr));
+        self.seen.insert(format!("{line}: exit code {code}"));
+        if output.stdout.is_empty() {
+            return Value::Null;
+        }
+        let document = serde_json::from_slice(&output.stdout).unwrap();
+        self.note(&format!("{line}: "), &document);
+        document
+    }
+
+    fn note(&mut self, path: &str, value: &Value) {
+        let kind = match value {
+            // A field that is null today may get a value later.
+            Value::Null => return,
+            Value::Bool(_) => "a boolean".to_owned(),
+            Value::Number(_) => "a number".to_owned(),
+            // The name of a day's table has its date.
+            Value::String(word) if is_word(path) && !word.contains(|c: char| c.is_ascii_digit()) => value.to_string(),
+            Value::String(_) => "a string".to_owned(),
+            Value::Array(items) => {
+                for item in items {
+                    self.note(&format!("{path}[]"), item);
+                }
+                "an array".to_owned()
+            }
+            Value::Object(fields) => {
+                for (name, field) in fields {
+                    let path = format!("{path}.{name}");
+                    self.note(&path, field);
+                    self.seen.insert(path);
+                }
+                return;
+            }
+        };
+        self.seen.insert(format!("{path} is {kind}"));
+    }
+}
+
+fn is_word(path: &str) -> bool {
+    path.rsplit('.').next().is_some_and(|field| WORDS.contains(&field))
+}
+
+async fn execute(pool: &SqlitePool, sql: &'static str) {
+    sqlx::raw_sql(sql).execute(pool).await.unwrap();
+}
+
+#[tokio::test]
+async fn p17_claims_have_every_released_field_and_exit_code() {
+    let database = Fixture::<Sqlite>::new().await;
+    let (pool, mut script) = (database.pool(1).await, Script::new(&database.url));
+    for name in ["postgres", "postgresql", "mysql", "mariadb", "sqlite"] {
+        script.run(0, &format!("schema --database {name}"));
+    }
+    script.run(0, "completions bash");
+    script.run(0, "man");
+    script.run(0, "man .");
+    script.run(2, "prune");
+    script.run(3, "status --url sqlite:missing.db");
+    script.run(4, "status");
+    script.run(1, "doctor");
+    script.run(0, "migrate");
+    script.run(0, "migrate");
+    execute(&pool, "ALTER TABLE processed_messages DROP COLUMN result").await;
+    script.run(0, "migrate");
+    let claims = "INSERT INTO processed_messages (consumer, message_id, processed_at, version, fingerprint, result) \
+        VALUES ('billing', 'a', '2001-01-01 00:00:00', NULL, zeroblob(32), '1'), \
+        ('billing', 'b', '2001-01-01 00:00:00', NULL, NULL, NULL), \
+        ('mail', 'c', '2001-01-01 00:00:00', 3, NULL, NULL), ('post', 'd', '2001-01-01 00:00:00', NULL, NULL, NULL)";
+    execute(&pool, claims).await;
+    script.run(0, "status --exact");
+    script.run(0, "show billing a");
+    script.run(0, "show mail c");
+    script.run(1, "show mail a");
+    script.run(0, "doctor --retain 7d --redelivery 4d");
+    script.run(2, "forget billing a");
+    execute(&pool, "BEGIN IMMEDIATE").await;
+    script.run(6, "forget billing a --yes --connect-timeout 1s");
+    execute(&pool, "ROLLBACK").await;
+    script.url = database.url.replace("mode=rwc", "mode=ro");
+    script.run(5, "forget billing a -y");
+    script.url.clone_from(&database.url);
+    script.run(0, "forget billing a --yes");
+    script.run(0, "prune --retain 7d --redelivery 4d --dry-run");
+    script.run(8, "prune --retain 7d --redelivery 4d --archive missing/claims.jsonl");
+    script.run(0, "prune --window billing=7d --redelivery 4d --archive claims.jsonl");
+    assert_kept("claims.txt", &script.seen);
+}
+
+#[tokio::test]
+async fn p17_days_have_every_released_field() {
+    let database = Fixture::<Postgres>::new().await;
+    let mut script = Script::new(&database.url);
+    let migrated = script.run(0, "migrate --by-day");
+    assert_eq!(migrated["partitions_created"], migrated["days_created"]);
+    for name in ["partitions", "days"] {
+        let listed = script.run(0, name);
+        assert_eq!(listed["partitions"], listed["days"]);
+        script.run(0, &format!("{name} list"));
+        script.run(0, &format!("{name} create --ahead 9"));
+        script.run(0, &format!("{name} drop-expired --retain 7d --redelivery 4d --yes"));
+    }
+    let pool = database.pool(1).await;
+    let claim = Delivery::of("billing", "a").time(std::time::SystemTime::now());
+    let outcome = claim.once(&pool, async |_| Ok::<_, idem::Error>(())).await;
+    assert!(outcome.unwrap().is_processed());
+    script.run(0, "show billing a");
+    assert_kept("days.txt", &script.seen);
+}
+
+#[tokio::test]
+async fn p17_letters_and_effects_have_every_released_field() {
+    let database = Fixture::<Sqlite>::new().await;
+    let (pool, mut script) = (database.pool(2).await, Script::new(&database.url));
+    script.run(0, "migrate --letters");
+    assert!(idem::effects::set_namespace("test"));
+    let answer = Err::<String, _>(Failed::unknown("no answer"));
+    let effect = Effect::new("charge", Provider::once(), &500, async |_| answer);
+    Delivery::of("billing", "a").effect(&pool, effect).await.unwrap_err();
+    execute(&pool, "UPDATE idem_effects SET ends_at = 0").await;
+    let received = Received::new("{}").header("trace", [0xff]);
+    let deliveries = ["a", "b", "c"].map(|key| Delivery::of("billing", key));
+    for delivery in deliveries.into_iter().chain([Delivery::of("stock", "d").version(2)]) {
+        let put = DeadLetters::new(&pool).put(delivery, &received, "no account").await;
+        assert!(matches!(put, Ok(idem::failures::Put::Stored(_))), "{put:?}");
+    }
+    script.run(0, "status --exact");
+    script.run(0, "show billing a");
+    script.run(0, "show stock d");
+    script.run(0, "dead list");
+    script.run(0, "dead list --limit 1");
+    script.run(0, "dead groups");
+    script.run(0, "dead show 1");
+    script.run(1, "dead show 99");
+    let effects = script.run(0, "effects list");
+    effects["effects"][0]["key"]
+        .as_str()
+        .unwrap()
+        .clone_into(&mut script.key);
+    script.run(0, "effects settle KEY --done 1 --yes");
+    script.run(0, "effects show KEY");
+    script.run(0, "dead replay --consumer stock --rate 5");
+    script.run(0, "dead drop 2 --yes");
+    script.run(0, "dead archive 3 --yes");
+    script.run(0, "dead list --state archived");
+    script.run(0, "show billing b");
+    script.run(0, "prune --letters billing=30d --dry-run");
+    assert_kept("letters.txt", &script.seen);
+}
+
+#[tokio::test]
+async fn p17_the_outbox_has_every_released_field() {
+    let database = Fixture::<Sqlite>::new().await;
+    let (pool, mut script) = (database.pool(2).await, Script::new(&database.url));
+    script.run(0, "migrate --outbox");
+    let mut transaction = pool.begin().await.unwrap();
+    for (topic, key) in [("mail", "7"), ("orders", "7"), ("orders", "8")] {
+        let event = Event::bytes(topic, "text/plain", "a").key(key);
+        idem::publish(&mut transaction, event).await.unwrap();
+    }
+    transaction.commit().await.unwrap();
+    let publisher = Picky::refusing("mail");
+    let relay = Outbox::new(&pool).relay(&publisher).attempts(1);
+    relay.keep_sent(Duration::from_hours(1)).flush().await.unwrap();
+    script.run(0, "outbox status");
+    script.run(0, "outbox list");
+    script.run(0, "outbox list --limit 1");
+    script.run(0, "outbox list --state sent");
+    script.run(0, "outbox show 1");
+    script.run(0, "outbox retry 1");
+    script.run(0, "outbox drop 2 --yes");
+    script.run(0, "outbox resend --all --yes");
+    assert_kept("outbox.txt", &script.seen);
+}
