@@ -6,6 +6,22 @@
 #![allow(clippy::doc_markdown, reason = "the guide names many products")]
 
 pub use idem_macros::idempotent;
+#[cfg(feature = "memory")]
+pub use idem_runtime::Memory;
+#[cfg(any(feature = "metrics", feature = "tracing"))]
+pub use idem_runtime::observe;
+#[cfg(feature = "testing")]
+pub use idem_runtime::testing;
+pub use idem_runtime::{
+    Backend, Batch, BatchOutcome, Claimed, DeadLetters, Delivery, Error, InFlight, Isolation, KafkaKey, Key, Outcome,
+    Policy, Pruner, Received, Source, Tx, Unprepared, Verdict, Worker, batch, begin, claim, commit, delivery, doctor,
+    error, is_transient, message, migrate, once, retry, savepoint, sql, transience,
+};
+#[cfg(feature = "outbox")]
+pub use idem_runtime::{Event, Outbox, publish};
+
+// The paths of earlier releases. Rustdoc would show them if this glob were visible, so today's are named above.
+#[doc(hidden)]
 pub use idem_runtime::*;
 
 /// Declares a module whose documentation is the guide's chapter of the same name. Every set of features gets the text;

@@ -23,19 +23,23 @@ pub use crate::retention::{
 };
 
 /// The earlier name of [`Batch`](crate::Batch).
+#[doc(hidden)]
 #[deprecated(note = "renamed to `idem::Batch`")]
 pub type Deliveries<'a> = crate::delivery::batch::Batch<'a>;
 
 /// The earlier name of [`BatchMessage`](crate::delivery::BatchMessage).
+#[doc(hidden)]
 #[deprecated(note = "renamed to `idem::delivery::BatchMessage`")]
 pub type Pushed<'p, 'a> = crate::delivery::batch::BatchMessage<'p, 'a>;
 
 /// The earlier name of [`DayTable`](crate::retention::DayTable).
 #[cfg(feature = "postgres")]
+#[doc(hidden)]
 #[deprecated(note = "renamed to `idem::retention::DayTable`")]
 pub type Partition = crate::retention::DayTable;
 
 /// The connection that a [`Source`](crate::Source) lends to a delivery.
+#[doc(hidden)]
 #[deprecated(note = "an internal type, which no program needs: pass a pool, a connection or a transaction")]
 pub type Lease<'c, DB> = crate::protocol::connection::Link<'c, DB>;
 

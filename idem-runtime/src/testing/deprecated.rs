@@ -4,14 +4,17 @@ use crate::database::dialect::Backend;
 use crate::testing::report::{Evidence, Violation};
 
 /// The earlier name of [`Evidence`].
+#[doc(hidden)]
 #[deprecated(note = "renamed to `idem::testing::Evidence`")]
 pub type Report = Evidence;
 
 /// The earlier name of [`Violation`].
+#[doc(hidden)]
 #[deprecated(note = "renamed to `idem::testing::Violation`")]
 pub type Finding = Violation;
 
 /// A database into which the kit can inject faults. Every [`Backend`] is one.
+#[doc(hidden)]
 #[deprecated(note = "the bound `idem::Backend` is enough")]
 pub trait Harms: sqlx::Database {}
 
