@@ -20,7 +20,6 @@ pub use crate::error::mark::{Marked, Transience};
 pub use crate::error::missing_day::MissingDay;
 pub use crate::error::step::Step;
 
-use crate::fault;
 use crate::finding::Report;
 use crate::message::consumer::InvalidConsumer;
 use crate::message::invalid_event::InvalidEvent;
@@ -77,6 +76,13 @@ pub enum Error {
         "a message with the same key (or business key) but different content was already processed, so this one is not a redelivery of it; the producer has used a key twice: send the message to the dead letters"
     )]
     Mismatch,
+
+    /// The message's key is known, with a `fingerprint` of a form that this release cannot compare. Transient, and never
+    /// counted as an attempt: a process of the release that stored it can tell whether this is a duplicate.
+    #[error(
+        "the message's stored fingerprint has a form that this program cannot compare, probably from a newer release of idem; let the broker redeliver it, and upgrade this program"
+    )]
+    UnknownFingerprint(#[source] Cause),
 
     /// The message was given up, by this delivery or an earlier one, so the handler no longer runs for it. Permanent.
     /// Unlike the other errors, it may be acknowledged: [`DeadLetters`](crate::DeadLetters) has the message.
@@ -250,7 +256,7 @@ pub enum Error {
     ///
     /// [`InFlight`](crate::InFlight) describes how the wait is bounded. SQLite has one writer at a time, so any other
     /// writing transaction counts as another worker; an in-memory database with a shared cache waits without bound.
-    #[error("{}; let the broker redeliver it later", what_held(.0))]
+    #[error("{}; let the broker redeliver it later", made::what_held(.0))]
     InFlight(#[source] sqlx::Error),
 
     /// A statement in the handler failed, its error was dropped, and PostgreSQL has aborted the transaction. COMMIT
@@ -301,14 +307,4 @@ pub enum Error {
         /// The database's or the connection's error.
         source: sqlx::Error,
     },
-}
-
-fn what_held(error: &sqlx::Error) -> &'static str {
-    if let sqlx::Error::Io(_) = error {
-        "an earlier call of this message's effect may still be under way"
-    } else if fault::waited_for_a_worker(error) {
-        "another worker is still processing this message"
-    } else {
-        "the claim waited too long for a lock that is held by another delivery of this message or by a statement on the whole table"
-    }
 }

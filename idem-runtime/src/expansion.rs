@@ -24,6 +24,8 @@ use sqlx::Pool;
 use crate::database::dialect::Backend;
 use crate::error::Error;
 use crate::message::fingerprint::Fingerprint;
+#[cfg(feature = "fingerprint")]
+use crate::message::form::part;
 use crate::message::key::invalid::InvalidKey;
 use crate::message::key::optional::OptionalKey;
 use crate::message::key::{EncodedKey, Key, KeyWriter};
@@ -159,13 +161,16 @@ pub fn by_day<DB: ByDay>() {}
 /// The content of a fingerprint, or one part of it. Exists so that the bound is reported at [`fingerprint`] and
 /// [`content`].
 #[cfg(feature = "fingerprint")]
-pub struct Content(Result<Vec<u8>, InvalidValue>);
+pub struct Content(Result<part::Part, InvalidValue>);
 
 /// The content of the fingerprint.
 #[cfg(feature = "fingerprint")]
 #[must_use]
 pub fn fingerprint<C: Fingerprint + ?Sized>(content: &C) -> Content {
-    Content(content.form())
+    Content(content.form().map(|form| part::Part {
+        form,
+        json: content.to_json_value(),
+    }))
 }
 
 /// A part of the content of the fingerprint.
@@ -180,7 +185,7 @@ pub fn content<C: Fingerprint + ?Sized>(content: &C) -> Content {
 impl serde::Serialize for Content {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match &self.0 {
-            Ok(form) => crate::message::form::part::Part(form).serialize(serializer),
+            Ok(content) => content.serialize(serializer),
             Err(InvalidValue::Encode { reason }) => Err(serde::ser::Error::custom(reason)),
             Err(invalid) => Err(serde::ser::Error::custom(invalid)),
         }

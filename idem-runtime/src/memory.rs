@@ -10,7 +10,7 @@ use sqlx::Pool;
 
 use crate::database::dialect::Backend;
 use crate::delivery::worker::Worker;
-use crate::message::fingerprint::Digest;
+use crate::message::fingerprint;
 use crate::message::key::EncodedKey;
 use crate::message::time::day::Day;
 use crate::protocol::line::EffectSource;
@@ -109,7 +109,7 @@ impl Equivalent<Id> for BorrowedId<'_> {
 
 #[derive(Clone, Copy)]
 struct Commit {
-    fingerprint: Option<Digest>,
+    fingerprint: Option<fingerprint::Bytes>,
     day: Option<Day>,
     version: Option<i64>,
     started: Instant,
@@ -124,7 +124,7 @@ impl Commits {
             _ => return Recalled::Unknown(None),
         };
         let commit = Commit {
-            fingerprint: message.fingerprint,
+            fingerprint: message.fingerprint.map(|digest| digest.bytes),
             day: message.day,
             version: message.version.map(|version| version.number),
             started: Instant::now(),
@@ -146,7 +146,7 @@ impl Commits {
 impl Commit {
     /// The database's answer to a later delivery, if it follows from this commit.
     fn answer(&self, later: &MessageRequest<'_>) -> Option<Recalled> {
-        if (self.fingerprint, self.day) != (later.fingerprint, later.day) {
+        if (self.fingerprint, self.day) != (later.fingerprint.map(|digest| digest.bytes), later.day) {
             return None;
         }
         match (self.version, later.version) {

@@ -196,9 +196,9 @@ async fn migrate_finishes_an_upgrade_that_was_interrupted() {
     assert_upgraded(&test).await;
 }
 
-/// The library's first fingerprints were a SHA-256 of JSON, which cannot be compared with today's.
+/// The library's first fingerprints were a SHA-256 of JSON.
 #[tokio::test]
-async fn p2_a_fingerprint_of_an_earlier_form_matches_any() {
+async fn p17_a_fingerprint_of_an_earlier_form_is_compared_by_its_rules() {
     let test = Test::new(1).await;
     let deliver = async |amount: i64| {
         let delivery = Delivery::of("billing", "evt-1").fingerprint((amount, "EUR"));
@@ -215,8 +215,7 @@ async fn p2_a_fingerprint_of_an_earlier_form_matches_any() {
     let sql = format!("UPDATE processed_messages SET fingerprint = {placeholder}");
     let stored = sqlx::query(AssertSqlSafe(sql)).bind(first.to_vec());
     stored.execute(&test.pool).await.unwrap();
-    for amount in [100, 999] {
-        assert_eq!(deliver(amount).await.unwrap(), Outcome::Duplicate);
-    }
+    assert_eq!(deliver(100).await.unwrap(), Outcome::Duplicate);
+    assert!(matches!(deliver(999).await, Err(Fail::Delivery(Error::Mismatch))));
     assert_eq!(test.effects_of("evt-1").await, 1);
 }

@@ -91,6 +91,9 @@ async fn a_failed_claim_makes_one_event() {
     first.commit().await.unwrap();
     let event = watch.failed("mismatch", of("a").fingerprint(2).claim(&pool).await);
     assert_eq!([&event["key"], &event["span.key"]], ["a", "a"]);
+    let unknown = "UPDATE processed_messages SET fingerprint = substr(fingerprint, 1, 30)";
+    pool.execute(unknown).await.unwrap();
+    watch.failed("unknown_fingerprint", of("a").fingerprint(1).claim(&pool).await);
     watch.failed("out_of_turn", of("b").version(3).gapless_from(1).claim(&pool).await);
     // SQLite has no isolation levels.
     if WIRE.is_some() {

@@ -44,7 +44,7 @@ pub(crate) struct Record {
     pub(crate) token: i64,
     pub(crate) request: String,
     pub(crate) result: Json,
-    pub(crate) fingerprint: Option<String>,
+    pub(crate) fingerprint: Option<Vec<u8>>,
     /// How much of the window is used up.
     pub(crate) age: Duration,
     /// The usable window as it was declared when the key was first sent. `None` if the provider knew no keys.
@@ -75,7 +75,9 @@ impl Record {
             token: row.number(5)?,
             request: row.text(6)?,
             result: row.optional_text(7)?.ok_or(row.text(8)?),
-            fingerprint: row.optional_text(9)?,
+            fingerprint: row
+                .optional_text(9)?
+                .map(|digits| from_hex(&digits).unwrap_or_default()),
             // A cluster may have taken away the statement that brings `age` up to date.
             age: span(row.number(10)?) + span(row.number(14)?.saturating_sub(row.number(13)?)),
             ends_at: if is_long_over { 0 } else { row.number(11)? },
@@ -93,6 +95,12 @@ impl Record {
     pub(crate) fn until_quiet_for(&self, time: Duration) -> Duration {
         time.saturating_sub(span(self.now.saturating_sub(self.ends_at)))
     }
+}
+
+/// `None` unless the text consists of pairs of hexadecimal digits.
+fn from_hex(digits: &str) -> Option<Vec<u8>> {
+    let byte = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
+    (0..digits.len()).step_by(2).map(byte).collect()
 }
 
 fn span(milliseconds: i64) -> Duration {

@@ -181,9 +181,13 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         loop {
             let asked = Moment::now();
             let Seen { record, claims } = self.statements.run(self.line, Change::First(&start)).await?;
+            if !claims.is_empty() {
+                return Ok(Err(Resolved::Claimed(claims)));
+            }
+            if let Some(record) = &record {
+                self.statements.compare(record)?;
+            }
             let lease = match record {
-                _ if !claims.is_empty() => return Ok(Err(Resolved::Claimed(claims))),
-                Some(record) if self.statements.mismatches(&record) => return Err(Error::Mismatch),
                 Some(Record {
                     state: State::Done,
                     key,

@@ -15,6 +15,7 @@ use crate::effects::effect::{Call, Json};
 use crate::effects::provider::Provider;
 use crate::effects::record::{Record, State};
 use crate::error::Error;
+use crate::message::fingerprint::Digest;
 use crate::message::key::hex;
 use crate::message::time::day::Day;
 use crate::protocol::aside;
@@ -48,7 +49,7 @@ pub(crate) struct Statements {
     row: String,
     /// The message's claims, from the word FROM on.
     claims: String,
-    fingerprint: Option<String>,
+    fingerprint: Option<Digest>,
     /// In a replay, the further condition that the letter is still this worker's.
     letter: String,
     owner: i64,
@@ -85,7 +86,7 @@ impl Statements {
             row: format!("consumer = {consumer} AND message_id = {key} AND effect = {effect}"),
             claims: format!("FROM processed_messages WHERE consumer = {consumer} AND message_id IN ({keys}){unless}"),
             // A corrected payload is meant to differ.
-            fingerprint: message.fingerprint.filter(|_| !is_replay).map(|digest| hex(&digest.0)),
+            fingerprint: message.fingerprint.filter(|_| !is_replay),
             letter: letter.unwrap_or_default(),
             owner,
             lease: provider.lease.as_millis(),
@@ -97,10 +98,18 @@ impl Statements {
         record.owner == self.owner && record.state == State::Started
     }
 
-    /// Whether the effect was called for other content under the same key.
-    pub(crate) fn mismatches(&self, record: &Record) -> bool {
-        let both = self.fingerprint.as_ref().zip(record.fingerprint.as_ref());
-        record.state.may_have_acted() && both.is_some_and(|(ours, theirs)| ours != theirs)
+    /// Fails if the effect may have been called for other content under the same key.
+    pub(crate) fn compare(&self, record: &Record) -> Result<(), Error> {
+        match (&self.fingerprint, &record.fingerprint) {
+            (Some(ours), Some(stored)) if record.state.may_have_acted() => Error::unless_same(ours.compare(stored)),
+            _ => Ok(()),
+        }
+    }
+
+    /// The fingerprint as a constant. The ledger keeps it in hexadecimal.
+    fn fingerprint(&self) -> String {
+        let digits = self.fingerprint.map(|digest| hex(&digest.bytes));
+        self.sql.text_or_null(digits.as_deref())
     }
 
     /// Records "started" unless the message has a claim or the row exists. An existing row ages by the time that has
@@ -125,7 +134,7 @@ impl Statements {
                seen_at = {now}, applied = {NOT_APPLIED}",
             call.key,
             sql.text(&call.request),
-            sql.text_or_null(self.fingerprint.as_deref()),
+            self.fingerprint(),
             sql.no_table(),
             sql.or_update("consumer, message_id, effect"),
             now = sql.now(),
@@ -145,7 +154,7 @@ impl Statements {
             ..
         } = self;
         let afresh = afresh.map(|(generation, Call { key, request })| {
-            let (request, fingerprint) = (sql.text(request), sql.text_or_null(self.fingerprint.as_deref()));
+            let (request, fingerprint) = (sql.text(request), self.fingerprint());
             format!(
                 ", generation = {generation}, effect_key = '{key}', request = {request}, fingerprint = {fingerprint}, \
                  max_age = {window}, age = 0, seen_at = {}",

@@ -17,6 +17,8 @@ enum Why {
     Order,
     #[error("an earlier version is in the dead letters")]
     BehindLetter,
+    #[error("the stored form is not known")]
+    UnknownForm,
 }
 
 impl Cause {
@@ -38,6 +40,14 @@ impl Cause {
 
     pub(crate) fn is_behind_letter(&self) -> bool {
         matches!(self.0, Why::BehindLetter)
+    }
+
+    pub(crate) fn unknown_form() -> Self {
+        Self(Why::UnknownForm)
+    }
+
+    pub(crate) fn is_of_unknown_form(&self) -> bool {
+        matches!(self.0, Why::UnknownForm)
     }
 
     pub(crate) fn suspended() -> Self {

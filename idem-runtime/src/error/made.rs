@@ -9,6 +9,7 @@ use crate::error::step::Step;
 use crate::fault;
 use crate::fault::Fault;
 use crate::finding::{Finding, Report};
+use crate::message::fingerprint::Comparison;
 use crate::message::tombstone::{Tombstone, time_of};
 
 impl Error {
@@ -36,6 +37,15 @@ impl Error {
             // SQLite waits for its one writer here.
             Fault::LockTimeout => carried(Error::InFlight, error),
             _ => Error::database(Step::Begin)(error),
+        }
+    }
+
+    /// Fails unless a message's content is that of its stored fingerprint.
+    pub(crate) fn unless_same(comparison: Comparison) -> Result<(), Error> {
+        match comparison {
+            Comparison::Same => Ok(()),
+            Comparison::Different => Err(Error::Mismatch),
+            Comparison::Unknown => Err(Error::UnknownFingerprint(Cause::unknown_form())),
         }
     }
 
@@ -188,5 +198,16 @@ impl From<Unfinished> for Error {
             Unfinished::Lost => Error::transaction_lost(),
             Unfinished::Unknown(error) => Error::CommitUnknown(error),
         }
+    }
+}
+
+/// What a delivery that ends with [`Error::InFlight`] has waited for.
+pub(super) fn what_held(error: &sqlx::Error) -> &'static str {
+    if let sqlx::Error::Io(_) = error {
+        "an earlier call of this message's effect may still be under way"
+    } else if fault::waited_for_a_worker(error) {
+        "another worker is still processing this message"
+    } else {
+        "the claim waited too long for a lock that is held by another delivery of this message or by a statement on the whole table"
     }
 }

@@ -93,6 +93,7 @@ impl Error {
             Error::EffectFailed { source, .. } => is_transient(&**source),
             Error::Letter(error) => error.is_transient(),
             Error::OutOfTurn { .. }
+            | Error::UnknownFingerprint(_)
             | Error::Suspended(_)
             | Error::NoDay { .. }
             | Error::NotTried(_)

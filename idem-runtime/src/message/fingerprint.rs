@@ -1,22 +1,52 @@
+#[cfg(feature = "fingerprint")]
+mod of_json;
+
 use crate::message::value::InvalidValue;
 
-/// A digest in its stored form.
+/// A digest in its stored form: the number of the form in the first byte, then the first 240 bits of the form's SHA-256.
 pub(crate) type Bytes = [u8; 31];
 
-/// The number of the form in the first byte, then the first 240 bits of the form's SHA-256.
-///
-/// Its length differs from that of the first fingerprints, which were a SHA-256 of JSON.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Digest(pub(crate) Bytes);
+/// A digest as format 1 stored it: a SHA-256 of JSON. It has no number, so no other form may have its length.
+type OfJson = [u8; 32];
+
+/// The digests of one content, in each form that a claim may have.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Digest {
+    /// The one that is stored.
+    pub(crate) bytes: Bytes,
+    /// `None` if the content has no JSON. It is computed in advance, because the content is gone by the time a claim is
+    /// read, and its form does not determine its JSON.
+    of_json: Option<OfJson>,
+}
 
 /// The number of the form that [`Fingerprint`] describes. A new form takes the next number.
 const FORM: u8 = 1;
 
+/// How a content relates to a stored digest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Comparison {
+    Same,
+    Different,
+    /// The digest has a form that this release does not know.
+    Unknown,
+}
+
 impl Digest {
-    /// Whether the stored digest is of different content. Digests of another form cannot be compared, and count as
-    /// equal.
-    pub(crate) fn differs_from(&self, stored: &[u8]) -> bool {
-        stored.len() == self.0.len() && stored.first() == Some(&FORM) && stored != self.0
+    /// Compares by the rules under which the digest was stored.
+    pub(crate) fn compare(&self, stored: &[u8]) -> Comparison {
+        let is_same = if let Ok(of_json) = OfJson::try_from(stored) {
+            // A column of MySQL's type `binary(32)` pads today's form to this length.
+            self.of_json == Some(of_json) || stored.starts_with(&self.bytes)
+        } else if stored.len() == self.bytes.len() && stored.first() == Some(&FORM) {
+            stored == self.bytes
+        } else {
+            return Comparison::Unknown;
+        };
+        if is_same {
+            Comparison::Same
+        } else {
+            Comparison::Different
+        }
     }
 }
 
@@ -47,9 +77,13 @@ impl Digest {
 /// make them from an `f64`). The feature `fingerprint` enables `float_roundtrip` in `serde_json`, so floats are parsed
 /// identically in every program.
 ///
-/// What is stored is the version number of these rules, and 240 bits of the encoding's SHA-256. A fingerprint stored
-/// under other rules, by an earlier version of the library, cannot be compared and matches any content, as does a claim
-/// without a fingerprint.
+/// What is stored is the version number of these rules, and 240 bits of the encoding's SHA-256. A claim without a
+/// fingerprint matches any content. A fingerprint that was stored under other rules is compared by those:
+///
+/// - One of 32 bytes, from [format](crate::sql::FORMAT) 1, is the SHA-256 of the content's JSON, without blanks and
+///   with the keys of objects sorted. That JSON does depend on `arbitrary_precision`, and on how the version of
+///   `serde_json` writes floats.
+/// - One whose rules this release does not know is [`Error::UnknownFingerprint`](crate::Error::UnknownFingerprint).
 #[cfg_attr(
     feature = "fingerprint",
     diagnostic::on_unimplemented(
@@ -71,6 +105,11 @@ pub trait Fingerprint {
     #[cfg(feature = "fingerprint")]
     #[doc(hidden)]
     fn form(&self) -> Result<Vec<u8>, InvalidValue>;
+
+    /// The content as JSON, unless JSON cannot express it.
+    #[cfg(feature = "fingerprint")]
+    #[doc(hidden)]
+    fn to_json_value(&self) -> Option<serde_json::Value>;
 }
 
 #[cfg(not(feature = "fingerprint"))]
@@ -88,7 +127,7 @@ mod enabled {
     use serde::Serialize;
     use sha2::{Digest as _, Sha256};
 
-    use crate::message::fingerprint::{Bytes, Digest, FORM, Fingerprint};
+    use crate::message::fingerprint::{Bytes, Digest, FORM, Fingerprint, of_json};
     use crate::message::form;
     use crate::message::form::writer::Rules;
     use crate::message::value::InvalidValue;
@@ -100,6 +139,10 @@ mod enabled {
                 reason: fault.to_string(),
             })
         }
+
+        fn to_json_value(&self) -> Option<serde_json::Value> {
+            serde_json::to_value(self).ok()
+        }
     }
 
     impl Digest {
@@ -109,7 +152,8 @@ mod enabled {
             for (byte, hashed) in bytes.iter_mut().zip([FORM].iter().chain(&hash)) {
                 *byte = *hashed;
             }
-            Ok(Self(bytes))
+            let of_json = content.to_json_value().and_then(|json| of_json::digest(&json));
+            Ok(Self { bytes, of_json })
         }
     }
 }

@@ -60,6 +60,7 @@ impl<'e> Failure<'e> {
             Error::InvalidEvent(_) => "invalid_event",
             Error::Combination(_) => "combination",
             Error::Mismatch => "mismatch",
+            Error::UnknownFingerprint(_) => "unknown_fingerprint",
             Error::GivenUp { .. } => "given_up",
             Error::Letter(_) => "letter",
             Error::Suspended(_) => "suspended",

@@ -32,6 +32,8 @@ impl Failure {
         let rule = policy.rule(error);
         let excuse = match cause {
             Some(cause) if cause.is_of_order() => Some(Reason::Early),
+            // The message waits for another process. As an outage, it would pause the consumer's other messages.
+            Some(cause) if cause.is_of_unknown_form() => Some(Reason::InFlight),
             _ => Error::find(error).and_then(excuse),
         };
         let reason = excuse.unwrap_or_else(|| match rule {

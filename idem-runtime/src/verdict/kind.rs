@@ -45,7 +45,8 @@ pub enum Reason {
     GivenUp,
     /// The message failed, and has attempts left.
     Failed,
-    /// Another delivery is in the way. This is not an attempt.
+    /// Another delivery is in the way, or has stored a fingerprint that only a newer release can compare. This is not
+    /// an attempt.
     InFlight,
     /// Earlier versions are still to come (`gapless`). This is not an attempt.
     Early,

@@ -11,7 +11,7 @@ use super::*;
 
 fn bytes(content: impl Serialize) -> Bytes {
     match Digest::of(&content) {
-        Ok(Digest(bytes)) => bytes,
+        Ok(digest) => digest.bytes,
         Err(fault) => panic!("{fault}"),
     }
 }
@@ -156,22 +156,20 @@ fn what_differs_is_written_otherwise() {
 /// A part is written exactly as the content itself would be.
 #[test]
 fn a_tuple_of_parts_is_the_tuple() {
-    use crate::message::form::of;
     use crate::message::form::part::Part;
-    use crate::message::form::writer::Rules;
-    let form = |result: Result<Vec<u8>, _>| -> Vec<u8> {
-        result.unwrap_or_else(|fault: crate::message::form::Unserializable| panic!("{fault}"))
-    };
+    fn part(content: impl Serialize) -> Part {
+        Part {
+            form: content.form().unwrap_or_else(|fault| panic!("{fault}")),
+            json: content.to_json_value(),
+        }
+    }
+    let both = |Part { form, json }| (form, json);
     let whole = (1, (None::<u8>, "a"), Some(money(Currency::Eur)));
-    let whole = form(of(&whole, Rules::Content));
-    let one = form(of(&1, Rules::Content));
-    let none = form(of(&None::<u8>, Rules::Content));
-    let text = form(of("a", Rules::Content));
-    let last = form(of(&money(Currency::Eur), Rules::Content));
-    let parts = (Part(&one), (Part(&none), Part(&text)), Some(Part(&last)));
-    assert_eq!(form(of(&parts, Rules::Content)), whole);
-    let some = form(of(&Some(Part(&none)), Rules::Content));
-    assert_eq!(some, form(of(&Some(None::<u8>), Rules::Content)));
+    let parts = (part(1), (part(None::<u8>), part("a")), Some(part(money(Currency::Eur))));
+    assert_eq!(both(part(parts)), both(part(whole)));
+    assert_eq!(both(part(Some(part(None::<u8>)))), both(part(Some(None::<u8>))));
+    let without_json = BTreeMap::from([((1, 2), 3)]);
+    assert_eq!(both(part([part(&without_json)])), both(part([&without_json])));
 }
 
 /// With `arbitrary_precision`, `serde_json` passes the text of these numbers.
@@ -217,17 +215,36 @@ fn numbers_of_json_are_integers_or_floats() {
     }
 }
 
-/// The first fingerprints had 32 bytes.
+#[track_caller]
+fn compare(content: impl Serialize, stored: &[u8]) -> Comparison {
+    let digest = Digest::of(&content).unwrap_or_else(|fault| panic!("{fault}"));
+    digest.compare(stored)
+}
+
 #[test]
-fn a_fingerprint_of_another_form_matches_any() {
-    let Ok(one) = Digest::of(&1) else {
-        panic!("it has a form")
-    };
-    assert!(!one.differs_from(&one.0));
-    assert!(one.differs_from(&bytes(2)));
-    assert!(!one.differs_from(&[7; 32]));
-    assert!(!one.differs_from(&[]));
-    let mut later = bytes(2);
+fn p17_a_fingerprint_is_compared_by_the_rules_of_its_form() {
+    assert_eq!(compare(1, &bytes(1)), Comparison::Same);
+    assert_eq!(compare(1, &bytes(2)), Comparison::Different);
+    let padded = [&bytes(1)[..], &[0]].concat();
+    assert_eq!(compare(1, &padded), Comparison::Same);
+    assert_eq!(compare(2, &padded), Comparison::Different);
+    let mut later = bytes(1);
     later[0] = FORM + 1;
-    assert!(!one.differs_from(&later));
+    for unknown in [&later[..], &[], &bytes(1)[..30], &[FORM; 33]] {
+        assert_eq!(compare(1, unknown), Comparison::Unknown);
+    }
+}
+
+#[test]
+fn p17_a_fingerprint_of_format_1_is_that_of_sorted_json() {
+    use sha2::{Digest as _, Sha256};
+    let stored = Sha256::digest(r#"[{"amount":100,"currency":"Eur"},{"10":null,"9":"a\"b"},1.5]"#);
+    let content = |currency| (money(currency), BTreeMap::from([(9, Some("a\"b")), (10, None)]), 1.5);
+    assert_eq!(compare(content(Currency::Eur), &stored), Comparison::Same);
+    assert_eq!(compare(content(Currency::Basket(1, 2)), &stored), Comparison::Different);
+    // Format 1 refused content without JSON, so it cannot be what was stored.
+    assert_eq!(compare(BTreeMap::from([((1, 2), 3)]), &stored), Comparison::Different);
+    // With `arbitrary_precision`, a number kept its spelling.
+    let number: Value = serde_json::from_str("10.50").unwrap_or_default();
+    assert_eq!(compare(&number, &Sha256::digest(number.to_string())), Comparison::Same);
 }

@@ -3,7 +3,7 @@
 use serde::{Serialize, Serializer};
 
 use crate::message::form::collections::{Fields, List, Map, Order};
-use crate::message::form::writer::{HEAD, Writer, tag};
+use crate::message::form::writer::{HEAD, Rules, Writer, tag};
 use crate::message::form::{PART, Unserializable, number, of};
 
 macro_rules! integers {
@@ -34,6 +34,10 @@ impl<'f> Serializer for Writer<'f> {
     integers! {
         unsigned serialize_u8 u8 serialize_u16 u16 serialize_u32 u32 serialize_u64 u64 serialize_u128 u128;
         signed serialize_i8 i8 serialize_i16 i16 serialize_i32 i32 serialize_i64 i64 serialize_i128 i128
+    }
+
+    fn is_human_readable(&self) -> bool {
+        self.rules != Rules::Finished
     }
 
     fn serialize_bool(self, value: bool) -> Result<(), Unserializable> {
@@ -107,7 +111,7 @@ impl<'f> Serializer for Writer<'f> {
         value: &T,
     ) -> Result<(), Unserializable> {
         if name == PART {
-            let bytes = of(value, self.rules)?;
+            let bytes = of(value, Rules::Finished)?;
             self.form.extend(bytes.into_iter().skip(HEAD));
             return Ok(());
         }

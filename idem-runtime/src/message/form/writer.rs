@@ -10,6 +10,8 @@ pub(crate) enum Rules {
     /// the variants of an untagged enum. The order of a list does not matter, since it may be that of a `HashSet`.
     #[cfg(feature = "replay")]
     Exact,
+    /// Nothing, because the value is a finished form, which is passed as bytes.
+    Finished,
 }
 
 impl Rules {
@@ -20,6 +22,7 @@ impl Rules {
             Self::Content => false,
             #[cfg(feature = "replay")]
             Self::Exact => true,
+            Self::Finished => false,
         }
     }
 }

@@ -18,7 +18,8 @@ pub(crate) async fn fresh<DB: Dialect>(
     let mut firsts: HashMap<&str, usize> = HashMap::with_capacity(all.len());
     for (index, message) in all.iter().enumerate() {
         let first = *firsts.entry(message.key.as_str()).or_insert(index);
-        if all[first].fingerprint != message.fingerprint {
+        let content = |message: &BatchEntry| message.fingerprint.map(|digest| digest.bytes);
+        if content(&all[first]) != content(message) {
             return Err(Error::Mismatch);
         }
     }

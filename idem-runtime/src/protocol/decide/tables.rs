@@ -22,7 +22,7 @@ pub(crate) fn plain(key: &str) -> Place<'_> {
 pub(crate) fn row<'a>(place: Place<'a>, fingerprint: Option<&'a Digest>) -> Row<'a> {
     Row {
         place,
-        fingerprint: fingerprint.map(|Digest(bytes)| bytes),
+        fingerprint: fingerprint.map(|digest| &digest.bytes),
     }
 }
 
@@ -64,7 +64,7 @@ pub(crate) async fn read<DB: Dialect>(
 /// A claim without a fingerprint, made before the handler had one, matches any content.
 pub(crate) fn compare(claim: &Stored, fingerprint: Option<&Digest>) -> Result<(), Error> {
     match (&claim.fingerprint, fingerprint) {
-        (Some(stored), Some(fingerprint)) if fingerprint.differs_from(stored) => Err(Error::Mismatch),
+        (Some(stored), Some(fingerprint)) => Error::unless_same(fingerprint.compare(stored)),
         _ => Ok(()),
     }
 }

@@ -56,7 +56,7 @@ impl LockedClaim {
             sql.text(consumer),
             sql.text(key),
             sql.timestamp(),
-            or_null(fingerprint.map(|digest| sql.bytes(&digest.0))),
+            or_null(fingerprint.map(|digest| sql.bytes(&digest.bytes))),
             sql.or_update("consumer, message_id"),
         );
         ask(DB::which(conn), insert).await?;
