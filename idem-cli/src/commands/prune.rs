@@ -2,6 +2,7 @@ mod names;
 mod preview;
 mod progress;
 
+use std::io::ErrorKind;
 use std::sync::{Arc, Mutex};
 
 use idem::Pruner;
@@ -128,7 +129,14 @@ fn explain(error: PruneError, database: &Database, args: &PruneArgs) -> Failure 
                 file.display()
             ),
         )
-        .remedy("free some space, or name a file that you may write to"),
+        .remedy(match why.kind() {
+            ErrorKind::InvalidData => "pass another file to --archive; only a name that ends in `.gz` means gzip",
+            ErrorKind::WouldBlock => "wait for the other pruner, or pass another file to --archive",
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge => {
+                "free some space, or name a file elsewhere"
+            }
+            _ => "name a file that you may write to, in a directory that exists",
+        }),
         _ => database.explain(RIGHTS)(error.into()),
     }
 }

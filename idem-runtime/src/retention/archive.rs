@@ -64,6 +64,9 @@ impl Archive {
     /// Like [`json_lines`](Archive::json_lines), compressed with gzip. Each chunk is its own gzip member, and any gzip
     /// reader joins them. A member that was cut off when a process died is removed before the next one is written. A
     /// complete member that can no longer be read is an error, and the file is left as it is.
+    ///
+    /// A file of an earlier [format](crate::sql::FORMAT) is continued. If its last member was cut off, the whole lines
+    /// of that member are kept.
     #[cfg(feature = "archive")]
     #[must_use]
     pub fn json_lines_gz(path: impl Into<std::path::PathBuf>) -> Self {

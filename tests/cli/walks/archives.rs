@@ -28,7 +28,8 @@ pub(super) async fn walk(operator: &mut Operator) {
         ("busy.jsonl", "another pruner is writing", "give each a file of its own"),
     ] {
         db.insert("billing", &["evt-1"], 30).await;
-        operator.fails(&into(file), 8, what, remedy);
+        let message = operator.fails(&into(file), 8, what, remedy);
+        assert!(!message.contains("free some space"), "{message}");
         assert!(operator.succeeds(&into("own.jsonl.gz")).contains("1 archived"));
     }
 
@@ -37,7 +38,8 @@ pub(super) async fn walk(operator: &mut Operator) {
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(&own, bytes).unwrap();
     db.insert("billing", &["evt-1"], 30).await;
-    operator.fails(&into("own.jsonl.gz"), 8, "is damaged", "Move the file away");
+    let message = operator.fails(&into("own.jsonl.gz"), 8, "is damaged", "Move the file away");
+    assert!(message.contains("hint: pass another file"), "{message}");
     fs::rename(own, operator.file("damaged.jsonl.gz")).unwrap();
     assert!(operator.succeeds(&into("own.jsonl.gz")).contains("1 archived"));
 

@@ -74,6 +74,11 @@ impl JsonLines {
         match end {
             End::Whole => {}
             End::At(whole) => file.set_len(whole)?,
+            End::Replaced(whole, bytes) => {
+                file.set_len(whole)?;
+                file.write_all(&bytes)?;
+                file.sync_data()?;
+            }
             End::LacksLineBreak => file.write_all(b"\n")?,
         }
         if let (true, Some(folder)) = (is_new, self.path.parent()) {

@@ -8,6 +8,8 @@ pub(crate) enum End {
     Whole,
     /// Whole up to this length; after it, something of ours was cut off.
     At(u64),
+    /// Whole up to this length; what follows has to be replaced by these bytes.
+    Replaced(u64, Vec<u8>),
     /// With a complete line of ours whose line break is missing, as some editors leave it.
     LacksLineBreak,
 }

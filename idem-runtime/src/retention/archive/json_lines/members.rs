@@ -1,8 +1,8 @@
 //! The compressed form. Each chunk is a gzip member that records its own length, so an unfinished member can be told
-//! from a damaged one. <https://www.rfc-editor.org/rfc/rfc1952#page-5>
+//! from a damaged one. Members of format 1 have no length. <https://www.rfc-editor.org/rfc/rfc1952#page-5>
 
 use std::fs::File;
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 
 use flate2::bufread::{GzDecoder, MultiGzDecoder};
 use flate2::{Compression, GzBuilder};
@@ -17,9 +17,6 @@ const LENGTH: usize = 16;
 
 /// After both.
 const COMMENT: usize = LENGTH + 16;
-
-/// The length of the header.
-const HEADER: usize = COMMENT + MARK.len();
 
 pub(crate) fn compress(lines: &[u8]) -> io::Result<Vec<u8>> {
     let field = [&b"id"[..], &16_u16.to_le_bytes(), &[0; 16]].concat();
@@ -38,7 +35,7 @@ pub(crate) fn compress(lines: &[u8]) -> io::Result<Vec<u8>> {
 /// How the file ends.
 pub(crate) fn end(file: &mut File, length: u64) -> io::Result<End> {
     let tail = tail(file, length, |tail| last(tail).is_some())?;
-    let Some(start) = last(&tail) else {
+    let Some((start, header)) = last(&tail) else {
         // Without a complete header, nothing shows that the file is ours.
         return if tail.is_empty() {
             Ok(End::Whole)
@@ -47,24 +44,26 @@ pub(crate) fn end(file: &mut File, length: u64) -> io::Result<End> {
         };
     };
     let member = &tail[start..];
-    let Some(own) = own_length(member) else {
-        return Err(damaged());
+    let from = length - member.len() as u64;
+    let rest = match header {
+        Header::WithLength => match after_member(member)? {
+            Some(rest) => rest,
+            None => return Ok(End::At(from)),
+        },
+        Header::OfFormat1 => {
+            let mut decoder = GzDecoder::new(member);
+            if io::copy(&mut decoder, &mut io::sink()).is_err() {
+                return Ok(End::Replaced(from, whole_lines(member)?));
+            }
+            decoder.into_inner()
+        }
     };
-    let unfinished = End::At(length - member.len() as u64);
-    let Some((member, rest)) = member.split_at_checked(own) else {
-        return Ok(unfinished);
-    };
-    if io::copy(&mut GzDecoder::new(member), &mut io::sink()).is_err() {
-        // A member ends with the checksum and the size of its content, which are never both zero: a power failure came
-        // before the sync.
-        let is_unfinished = member.ends_with(&[0; 8]);
-        return if is_unfinished { Ok(unfinished) } else { Err(damaged()) };
-    }
     if rest.is_empty() {
         return Ok(End::Whole);
     }
     let begun = without_zeros(rest);
-    if begun.len() < HEADER && is_header(begun) {
+    let is_begun = |header: Header| begun.len() < header.length() && header.starts_with(begun);
+    if Header::ALL.into_iter().any(is_begun) {
         return Ok(End::At(length - rest.len() as u64));
     }
     // Another tool has appended to the file.
@@ -73,23 +72,88 @@ pub(crate) fn end(file: &mut File, length: u64) -> io::Result<End> {
     Ok(End::Whole)
 }
 
-/// The start of the last member.
-fn last(bytes: &[u8]) -> Option<usize> {
-    let starts = (0..bytes.len().saturating_sub(HEADER - 1)).rev();
-    let mut starts = starts.filter(|start| bytes[*start] == 0x1f);
-    starts.find(|start| is_header(&bytes[*start..*start + HEADER]))
+/// What follows a member that records its length, or `None` if the member is unfinished.
+fn after_member(bytes: &[u8]) -> io::Result<Option<&[u8]>> {
+    let Some((member, rest)) = bytes.split_at_checked(own_length(bytes).ok_or_else(damaged)?) else {
+        return Ok(None);
+    };
+    match io::copy(&mut GzDecoder::new(member), &mut io::sink()) {
+        Ok(_) => Ok(Some(rest)),
+        // A member ends with the checksum and the size of its content, which are never both zero: a power failure came
+        // before the sync.
+        Err(_) if member.ends_with(&[0; 8]) => Ok(None),
+        Err(_) => Err(damaged()),
+    }
 }
 
-/// Whether a header of ours starts like this: magic number, deflate, FEXTRA and FCOMMENT, no time, any flags and
-/// system, and the field with the lengths.
-fn is_header(bytes: &[u8]) -> bool {
-    const BEFORE: [u8; LENGTH] = [0x1f, 0x8b, 8, 0x14, 0, 0, 0, 0, 0, 0, 20, 0, b'i', b'd', 16, 0];
-    let is_ours = |(at, byte): (usize, &u8)| match at {
-        8 | 9 | LENGTH..COMMENT => true,
-        ..LENGTH => *byte == BEFORE[at],
-        _ => MARK.get(at - COMMENT) == Some(byte),
+/// Makes a new member of the whole lines in a member of format 1 that ends too early. Without a length, a damaged member
+/// can look like an unfinished one, whose claims are still in the table. So its lines are kept, at worst twice.
+fn whole_lines(member: &[u8]) -> io::Result<Vec<u8>> {
+    // The last four bytes of a finished member are the size of its content. Zeros there come from a power failure.
+    let written = if member.ends_with(&[0; 4]) {
+        without_zeros(member)
+    } else {
+        member
     };
-    bytes.iter().enumerate().all(is_ours)
+    let mut text = Vec::new();
+    let ended = GzDecoder::new(written).read_to_end(&mut text);
+    let is_cut_off = ended.is_err_and(|error| error.kind() == io::ErrorKind::UnexpectedEof);
+    let mut values = serde_json::Deserializer::from_slice(&text).into_iter::<serde_json::Value>();
+    let is_json = values.find_map(Result::err).is_none_or(|error| error.is_eof());
+    if !is_cut_off || !is_json {
+        return Err(damaged());
+    }
+    match text.iter().rposition(|byte| *byte == b'\n') {
+        Some(last) => compress(&text[..=last]),
+        None => Ok(Vec::new()),
+    }
+}
+
+/// The start of the last member, and its kind of header.
+fn last(bytes: &[u8]) -> Option<(usize, Header)> {
+    let starts = (0..bytes.len()).rev().filter(|start| bytes[*start] == 0x1f);
+    let mut candidates = starts.flat_map(|start| Header::ALL.map(|header| (start, header)));
+    candidates.find(|&(start, header)| {
+        let bytes = bytes.get(start..start + header.length());
+        bytes.is_some_and(|bytes| header.starts_with(bytes))
+    })
+}
+
+/// The headers that a pruner has ever written. Each has the magic number, deflate, its flags, no time, two bytes that
+/// depend on the compressor, and [`MARK`] as its comment.
+#[derive(Clone, Copy)]
+enum Header {
+    /// With FEXTRA, and the field with the lengths.
+    WithLength,
+    OfFormat1,
+}
+
+impl Header {
+    const ALL: [Self; 2] = [Self::WithLength, Self::OfFormat1];
+
+    /// The bytes that it begins with, and where its comment begins.
+    fn layout(self) -> (&'static [u8], usize) {
+        match self {
+            Self::WithLength => (
+                &[0x1f, 0x8b, 8, 0x14, 0, 0, 0, 0, 0, 0, 20, 0, b'i', b'd', 16, 0],
+                COMMENT,
+            ),
+            Self::OfFormat1 => (&[0x1f, 0x8b, 8, 0x10, 0, 0, 0, 0], 10),
+        }
+    }
+
+    fn length(self) -> usize {
+        self.layout().1 + MARK.len()
+    }
+
+    fn starts_with(self, bytes: &[u8]) -> bool {
+        let (start, comment) = self.layout();
+        let is_ours = |(at, byte): (usize, &u8)| match at.checked_sub(comment) {
+            Some(at) => MARK.get(at) == Some(byte),
+            None => matches!(at, 8 | 9) || start.get(at).is_none_or(|ours| ours == byte),
+        };
+        bytes.iter().enumerate().all(is_ours)
+    }
 }
 
 /// The length that a member's header gives, if it is undamaged.

@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
+mod format_1;
+
 use std::io::Read as _;
 
 use flate2::Compression;
