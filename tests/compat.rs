@@ -39,6 +39,8 @@ mod claims;
 mod data;
 #[path = "compat/fingerprints.rs"]
 mod fingerprints;
+#[path = "compat/format.rs"]
+mod format;
 #[path = "compat/inspect.rs"]
 mod inspect;
 #[path = "compat/program.rs"]

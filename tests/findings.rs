@@ -38,6 +38,7 @@ async fn every_other_finding_is_gone_after_its_remedy() {
     walked.insert(wrong_engine().await);
     walked.insert(wrong_encoding().await);
     walked.insert(no_journal().await);
+    walked.insert(newer_format().await);
     findings::assert_all(Suite::Rest, &walked);
 }
 
@@ -92,7 +93,7 @@ async fn wrong_handlers() -> [Place; 2] {
     let mut mended = Command::new(env!("CARGO_BIN_EXE_mended"));
     let output = mended.args([&fixture.url, "evt-1"]).output().unwrap();
     assert_eq!(
-        output.stdout, b"billed: false\nmailed: true\nnothing is wrong\n",
+        output.stdout, b"billed: false\nmailed: true\nnothing is wrong\nthe tables have format 2\n",
         "{output:?}"
     );
     [shared.place(), growth.place()]
@@ -133,6 +134,17 @@ async fn two_tables(name: &str) -> Place {
     pruner.run_once().await.unwrap();
     let kept = sqlx::raw_sql(AssertSqlSafe(format!("SELECT 1 FROM {name}")));
     assert_eq!(kept.fetch_all(&pool).await.unwrap().len(), 1);
+    gone(&pool, &finding).await
+}
+
+/// A test cannot upgrade itself, so it takes the remedy's second way.
+async fn newer_format() -> Place {
+    let (_fixture, pool) = table().await;
+    run(&pool, "INSERT INTO idem_format VALUES (3)").await;
+    let finding = find(&pool, "format").await;
+    assert_eq!(finding_of(idem::migrate(&pool).await.unwrap_err()), finding);
+    run(&pool, finding.remedy.split('`').nth(1).unwrap()).await;
+    idem::migrate(&pool).await.unwrap();
     gone(&pool, &finding).await
 }
 

@@ -51,9 +51,9 @@ pub(crate) async fn run(cli: Cli) -> Result<Report, Failure> {
         _ => {}
     }
     let database = Database::connect(&cli.global).await?;
-    // These two report it themselves, along with everything else.
+    // These two report such faults themselves, along with everything else.
     if !matches!(cli.command, Command::Migrate { .. } | Command::Doctor { .. })
-        && let Err(error) = with_pool!(database, pool => idem::doctor::check_search_path(pool).await)
+        && let Err(error) = with_pool!(database, pool => check_tables(pool).await)
     {
         let failure = database.explain("the right to read the catalogue")(error.into());
         database.close().await;
@@ -81,4 +81,10 @@ pub(crate) async fn run(cli: Cli) -> Result<Report, Failure> {
     });
     database.close().await;
     answer
+}
+
+/// Fails if a command could misread the tables, or work on the wrong ones.
+async fn check_tables<DB: idem::Backend>(pool: &sqlx::Pool<DB>) -> Result<(), idem::Error> {
+    idem::doctor::check_format(pool).await?;
+    idem::doctor::check_search_path(pool).await
 }

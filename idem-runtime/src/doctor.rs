@@ -25,6 +25,7 @@ use crate::doctor::side_tables::Purpose;
 use crate::error::Error;
 use crate::error::step::Step;
 pub use crate::finding::{Finding, Report, Severity};
+use crate::format::{self, Record};
 #[cfg(feature = "outbox")]
 use crate::outbox::Relay;
 use crate::protocol::connection::Link;
@@ -54,6 +55,7 @@ use crate::retention::windows::Windows;
 /// | check | what it looks at |
 /// |---|---|
 /// | `table` | the tables and their columns exist |
+/// | `format` | no newer release has migrated the tables; [`Report::format`] has what is recorded |
 /// | `search-path` | each table exists only once where statements may look for it, and they find it |
 /// | `primary-key` | it is exactly the consumer and the key (and the message's day), without anything that differs between deliveries |
 /// | `columns` | keys compare byte by byte and are never truncated |
@@ -131,6 +133,12 @@ async fn report<DB: Backend>(
         ));
     }
     let mut link = Link::of_pool(pool).await?;
+    let record = Record::of(&mut link).await.map_err(Error::database(Step::Doctor))?;
+    // The other checks, and their remedies, only apply to the formats that this release knows.
+    if let Some(finding) = record.finding() {
+        findings.insert(0, finding);
+        return Ok(sorted(findings, &record));
+    }
     let conn = link.guarded();
     let has_table = of_its_database!(DB::which(conn) => examine(windows, &mut findings));
     let has_table = has_table.map_err(Error::database(Step::Doctor))?;
@@ -149,8 +157,13 @@ async fn report<DB: Backend>(
         let pooler = sqlx_core::rt::timeout(limit, find_pooler(pool)).await;
         findings.extend(pooler.ok().flatten());
     }
+    Ok(sorted(findings, &record))
+}
+
+fn sorted(mut findings: Vec<Finding>, record: &Record) -> Report {
     findings.sort_by_key(|finding| finding.severity);
-    Ok(Report { findings })
+    let format = record.format();
+    Report { findings, format }
 }
 
 async fn examine_side_tables<DB: Backend>(
@@ -189,6 +202,12 @@ async fn examine_side_tables<DB: Backend>(
 #[doc(hidden)]
 pub async fn check_search_path<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
     search_path::check(&mut Link::of_pool(pool).await?, Step::Doctor).await
+}
+
+/// For the command line: fails if a newer release has migrated the tables.
+#[doc(hidden)]
+pub async fn check_format<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
+    format::check(pool, Step::Doctor).await
 }
 
 /// For the command line: what `migrate` neither changes nor refuses in the table's columns and indexes.

@@ -9,9 +9,16 @@ use crate::fault::Unfit;
 pub struct Report {
     /// The findings; empty if all is well.
     pub findings: Vec<Finding>,
+    /// The [format](crate::sql::FORMAT) that [`migrate`](crate::migrate()) has recorded. `None` if there is no record,
+    /// if the user may not read it, and in the report of an error.
+    pub format: Option<u32>,
 }
 
 impl Report {
+    pub(crate) fn of(findings: Vec<Finding>) -> Self {
+        Self { findings, format: None }
+    }
+
     /// Whether none of the findings is a [`Severity::Error`].
     #[must_use]
     pub fn is_healthy(&self) -> bool {
@@ -23,7 +30,7 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.findings.is_empty() {
-            return f.write_str("nothing is wrong");
+            f.write_str("nothing is wrong")?;
         }
         for (index, finding) in self.findings.iter().enumerate() {
             if index > 0 {
@@ -31,7 +38,10 @@ impl fmt::Display for Report {
             }
             finding.fmt(f)?;
         }
-        Ok(())
+        match self.format {
+            Some(format) => write!(f, "\nthe tables have format {format}"),
+            None => Ok(()),
+        }
     }
 }
 

@@ -35,6 +35,7 @@ pub mod expansion;
 pub mod failures;
 mod fault;
 mod finding;
+mod format;
 #[cfg(feature = "memory")]
 mod memory;
 pub mod message;

@@ -3,6 +3,7 @@ pub(crate) mod mysql;
 pub(crate) mod patience;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
+mod record;
 mod side;
 pub mod sql;
 #[cfg(feature = "sqlite")]
@@ -22,6 +23,8 @@ use crate::failures::dead_letters::DeadLetters;
 use crate::fault::{self, Fault};
 use crate::finding::{Finding, Report};
 #[cfg(feature = "outbox")]
+use crate::format;
+#[cfg(feature = "outbox")]
 use crate::outbox::table::Outbox;
 use crate::protocol::connection::Link;
 use crate::protocol::source::Source;
@@ -35,9 +38,12 @@ use crate::retention::registry::{Handler, handlers};
 /// On PostgreSQL, it also creates the table by days if one of the program's handlers has a `time`: see
 /// [`Days`]. If one has `attempts` or an effect, it creates the [side tables](sql::SIDE_TABLES).
 ///
-/// If the table exists and is up to date, it changes nothing, and needs no right to create tables. It waits for its
-/// locks for a minute at most, and deliveries continue meanwhile: a slow handler delays it. Once an upgrade has
-/// its locks, deliveries on PostgreSQL and SQLite wait while it builds a missing index. With two million claims, that
+/// It records the [format](sql::FORMAT) of the tables in the table `idem_format`, and never lowers it. Without the
+/// right to do so, on a read-only server, or in a transaction, it succeeds without the record.
+///
+/// If the table of claims exists and is up to date, it is not changed, and no right to create tables is needed. `migrate`
+/// waits for its locks for a minute at most, and deliveries continue meanwhile: a slow handler delays it. Once an upgrade
+/// has its locks, deliveries on PostgreSQL and SQLite wait while it builds a missing index. With two million claims, that
 /// took half a second on PostgreSQL and under two seconds on SQLite, where it stalls every writer of the file.
 ///
 /// It does not fail for what does deliveries no harm, such as an invalid index, or old times on SQLite that are not in
@@ -52,7 +58,8 @@ use crate::retention::registry::{Handler, handlers};
 /// [`Error::Database`] if the connection fails, or if the table is missing and the user may not create it. If your own
 /// migrations create it (see [`sql`]), there is no need to call this. [`Error::Unfit`] if there is a table that merges,
 /// repeats or refuses messages: other types, another key, a rule or a trigger that may change its rows. The error says
-/// what is wrong; nothing of that is changed. [`doctor`](crate::doctor()) finds these problems too, and more.
+/// what is wrong; nothing of that is changed. [`doctor`](crate::doctor()) finds these problems too, and more. Also
+/// [`Error::Unfit`] if a newer release has recorded its format.
 ///
 /// [`Days`]: https://docs.rs/idem-sqlx/latest/idem/retention/struct.Days.html
 pub async fn migrate<'c, S, DB>(source: S) -> Result<(), Error>
@@ -93,9 +100,11 @@ impl<DB: Backend> Outbox<DB> {
     ///
     /// # Errors
     ///
-    /// [`Error::Database`], also if a table of another program is called `outbox`.
+    /// [`Error::Database`], also if a table of another program is called `outbox`. [`Error::Unfit`] if a newer release
+    /// has recorded its [format](sql::FORMAT).
     pub async fn migrate(&self) -> Result<(), Error> {
         let mut link = Link::of_pool(&self.pool).await?;
+        format::check_on(&mut link, Step::Outbox).await?;
         side::create::<DB>(link.guarded(), OUTBOX_TABLES, Step::Outbox).await?;
         link.disarm();
         Ok(())
@@ -104,6 +113,8 @@ impl<DB: Backend> Outbox<DB> {
 
 async fn migrate_on<DB: Backend>(conn: &mut DB::Connection) -> Result<(), Error> {
     let failed = || Error::database(Step::Migrate);
+    let recorded = record::read::<DB>(conn).await.map_err(failed())?;
+    recorded.require_known()?;
     let probed: Result<(), sqlx::Error> = of_its_database!(DB::which(&mut *conn) => probe());
     // If another session locks the whole table for longer than this one waits, that says nothing about the table.
     if let Err(error) = probed {
@@ -123,10 +134,10 @@ async fn migrate_on<DB: Backend>(conn: &mut DB::Connection) -> Result<(), Error>
         if handlers().any(Handler::needs_side_tables) {
             side::create::<DB>(conn, SIDE_TABLES, Step::MigrateLetters).await?;
         }
-        return Ok(());
+        return record::raise::<DB>(conn, recorded).await.map_err(failed());
     }
     Err(Error::Unfit {
-        report: Report { findings },
+        report: Report::of(findings),
         source: Cause::unfit(),
     })
 }
@@ -136,7 +147,7 @@ async fn upgrade<DB: Backend>(conn: &mut DB::Connection) -> Result<(), Error> {
     let findings = unfit::<DB>(conn).await.unwrap_or_default();
     if findings.iter().any(|finding| finding.forbids_upgrade) {
         return Err(Error::Unfit {
-            report: Report { findings },
+            report: Report::of(findings),
             source: Cause::unfit(),
         });
     }
@@ -149,7 +160,7 @@ async fn upgrade<DB: Backend>(conn: &mut DB::Connection) -> Result<(), Error> {
             Error::database(Step::Migrate)(error)
         } else {
             Error::Unfit {
-                report: Report { findings },
+                report: Report::of(findings),
                 source: error.into(),
             }
         });

@@ -4,8 +4,36 @@ use crate::db::{Db, Kind, on_each_database};
 
 on_each_database! {
     a_table_in_order_is_healthy
+    p17_the_format_is_shown_and_a_newer_one_stops_every_command
     a_wrong_key_is_an_error
     claims_that_should_be_gone_are_told
+}
+
+async fn p17_the_format_is_shown_and_a_newer_one_stops_every_command(db: Db) {
+    let db = db.migrated();
+    db.insert("billing", &["evt-1"], 30).await;
+    let format = || {
+        let doctor = db.idem(&["doctor", "--json"]);
+        let json: serde_json::Value = serde_json::from_str(&doctor.stdout).unwrap();
+        assert_eq!(json["known_format"], 2);
+        (json["format"].as_u64(), doctor.code)
+    };
+    assert_eq!(format(), (Some(2), 0));
+    db.sql("INSERT INTO idem_format VALUES (3)").await;
+    assert_eq!(format(), (Some(3), 1));
+    for line in [
+        "migrate",
+        "prune --retain 7d --redelivery 4d",
+        "forget billing evt-1 --yes",
+        "status",
+    ] {
+        let arguments: Vec<&str> = line.split(' ').collect();
+        db.idem(&arguments).fails(8, &["to format 3", "upgrade idem"]);
+    }
+    assert_eq!(db.claims().await, 1);
+    db.sql("DROP TABLE idem_format").await;
+    assert_eq!(format(), (None, 0));
+    assert!(db.idem(&["doctor"]).done().starts_with("format: not recorded"));
 }
 
 async fn a_table_in_order_is_healthy(db: Db) {
@@ -85,7 +113,10 @@ async fn the_note_about_windows_is_gone_after_its_remedy() {
     let mut parts = report["findings"][0]["remedy"].as_str().unwrap().split('`');
     let line = parts.find(|part| part.starts_with("idem doctor")).unwrap();
     let arguments: Vec<&str> = line.split(' ').skip(1).collect();
-    assert_eq!(db.idem(&arguments).done(), "healthy: no findings\n");
+    assert_eq!(
+        db.idem(&arguments).done(),
+        "format: 2 (this program knows up to 2)\nhealthy: no findings\n"
+    );
     let own = idem_tests::sites::sites("idem-cli/src", |line| line.contains("check: \""));
     assert_eq!(own.len(), 1, "each of the command line's own findings needs a walk");
 }

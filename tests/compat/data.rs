@@ -9,7 +9,7 @@ use sqlx::Pool;
 use crate::inspect::Inspect;
 
 /// The format that today's code writes.
-pub(crate) const NEWEST: u32 = 2;
+pub(crate) const NEWEST: u32 = idem::sql::FORMAT;
 
 /// The first format with attempts, dead letters, effects and the outbox.
 pub(crate) const WITH_SIDE_TABLES: u32 = 2;

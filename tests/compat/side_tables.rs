@@ -35,7 +35,10 @@ async fn p17_stored_letters_stop_their_messages_and_are_replayed<DB: Inspect>() 
 
         let table = DeadLetters::new(pool);
         let mut found = Vec::new();
-        for letter in table.list(&Filter::all(), 100).await.unwrap() {
+        let mut all = table.list(&Filter::all(), 100).await.unwrap();
+        all.extend(table.list(&Filter::all().state(State::Archived), 100).await.unwrap());
+        all.sort_by_key(|letter| letter.id);
+        for letter in all {
             let contents = table.show(letter.id).await.unwrap().unwrap();
             let payload = String::from_utf8(contents.received.payload().to_vec()).unwrap();
             if letter.key.is_some() {

@@ -7,7 +7,7 @@ use idem::failures::MAX_LETTER_BYTES;
 use idem_consume::{Consumer, Id};
 use idem_consume_tests::{Act, Kind};
 use lapin::BasicProperties;
-use lapin::options::{BasicGetOptions, BasicPublishOptions};
+use lapin::options::{BasicGetOptions, BasicPublishOptions, QueueDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable, ShortString};
 
 use crate::stage::{Sent, World, many, sent, until};
@@ -59,6 +59,36 @@ async fn a_delayed_message_waits_in_the_broker_and_keeps_its_history() {
         ["idem-attempt", "idem-first-seen", "idem-routing-key", "tenant"]
     );
     assert_eq!(properties.expiration().as_ref().unwrap().as_str(), "86400000");
+}
+
+/// RabbitMQ refuses to declare a queue that exists with other arguments, so changing one stops every upgraded consumer.
+#[tokio::test]
+async fn p17_queues_keep_the_names_and_arguments_of_earlier_releases() {
+    let world = World::new(Kind::Rabbit).await;
+    let (name, channel) = (world.setup.name.as_str(), &world.rabbit().channel);
+    let text = |text: &str| AMQPValue::LongString(text.into());
+    let leading_to = |queue: &str| {
+        vec![
+            ("x-dead-letter-exchange", text("")),
+            ("x-dead-letter-routing-key", text(queue)),
+            ("x-dead-letter-strategy", text("at-least-once")),
+            ("x-overflow", text("reject-publish")),
+        ]
+    };
+    let mut main = leading_to(&format!("{name}.dead"));
+    main.push(("x-delivery-limit", i64::from(world.setup.delivery_limit).into()));
+    let waits = [".wait.short", ".wait.medium", ".wait.long"].map(|suffix| (suffix, leading_to(name)));
+    for (suffix, own) in [("", main), (".dead", Vec::new())].into_iter().chain(waits) {
+        let mut arguments = FieldTable::default();
+        for (name, value) in own.into_iter().chain([("x-queue-type", text("quorum"))]) {
+            arguments.insert(name.into(), value);
+        }
+        let durable = QueueDeclareOptions::durable();
+        for options in [durable.passive(), durable] {
+            let declared = channel.queue_declare(format!("{name}{suffix}").into(), options, arguments.clone());
+            declared.await.expect(suffix);
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

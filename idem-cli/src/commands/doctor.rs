@@ -1,6 +1,7 @@
 use std::fmt::Write as _;
 
 use idem::doctor::Severity;
+use idem::sql::FORMAT;
 use serde::Serialize;
 use sqlx::Pool;
 
@@ -16,6 +17,10 @@ struct Document<'f> {
     /// Whether no finding is an error.
     is_healthy: bool,
     findings: Vec<Finding<'f>>,
+    /// The format that `migrate` has recorded; null if there is no record that the user may read.
+    format: Option<u32>,
+    /// The newest format that this program knows.
+    known_format: u32,
 }
 
 #[derive(Serialize)]
@@ -59,7 +64,8 @@ pub(super) async fn run<DB: Store>(
         })
         .chain(windows.is_empty().then_some(NO_WINDOWS))
         .collect();
-    let mut out = String::new();
+    let recorded = report.format.map_or("not recorded".to_owned(), |it| it.to_string());
+    let mut out = format!("format: {recorded} (this program knows up to {FORMAT})\n");
     // Findings that share a remedy are listed together, and it follows the last of them.
     let mut grouped: Vec<&Finding<'_>> = findings.iter().collect();
     grouped.sort_by_cached_key(|it| {
@@ -90,6 +96,8 @@ pub(super) async fn run<DB: Store>(
     let document = Document {
         is_healthy: report.is_healthy(),
         findings,
+        format: report.format,
+        known_format: FORMAT,
     };
     let code = if report.is_healthy() { Code::Done } else { Code::No };
     Ok(Report::new(out, &document)?.code(code))

@@ -9,7 +9,9 @@ use crate::effects::filter::Filter;
 use crate::effects::key::EffectKey;
 use crate::effects::statements::finish;
 use crate::error::Error;
+use crate::error::step::Step;
 use crate::failures::dead_letters::MARK;
+use crate::format;
 use crate::message::replay::Replay;
 use crate::protocol::aside;
 use crate::protocol::connection::Link;
@@ -31,7 +33,8 @@ use crate::protocol::connection::Link;
 /// ```
 ///
 /// Settling an effect as done or not done marks its message's dead letter for replay, if there is one. Otherwise the next
-/// delivery goes on from there.
+/// delivery goes on from there. Settling fails with [`Error::Unfit`] if the tables have a newer
+/// [format](crate::sql::FORMAT).
 pub struct Ledger<DB: Backend> {
     pub(crate) pool: Pool<DB>,
 }
@@ -143,6 +146,7 @@ impl<DB: Backend> Ledger<DB> {
     ///
     /// A transient [`Error`] if the database fails.
     pub async fn settle_undone(&self, key: &EffectKey) -> Result<Settled, Error> {
+        format::check(&self.pool, Step::Letters).await?;
         // Read first: on MySQL, a write that looks at claims would wait for those in flight.
         let select = format!(
             "SELECT seen_at, {} FROM idem_effects AS e WHERE effect_key = '{key}'",
@@ -182,6 +186,7 @@ impl<DB: Backend> Ledger<DB> {
 
     async fn change(&self, key: EffectKey, update: String) -> Result<Settled, Error> {
         let mut link = Link::of_pool(&self.pool).await?;
+        format::check_on(&mut link, Step::Letters).await?;
         let level = aside::begin(&mut link).await?;
         let settled = settle::<DB>(link.connection(), key, update).await;
         aside::end(&mut link, level, settled.map_err(Error::at_letters)).await

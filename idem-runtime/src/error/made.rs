@@ -52,9 +52,7 @@ impl Error {
     pub(crate) fn at_claim(error: sqlx::Error) -> Error {
         if let Some(unfit) = fault::unfit(&error) {
             return Error::Unfit {
-                report: Report {
-                    findings: vec![Finding::of_claim(unfit)],
-                },
+                report: Report::of(vec![Finding::of_claim(unfit)]),
                 source: error.into(),
             };
         }

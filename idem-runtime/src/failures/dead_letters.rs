@@ -7,12 +7,14 @@ use crate::database::portable::or_null;
 use crate::database::portable::run::Row;
 use crate::delivery::one::Delivery;
 use crate::error::Error;
+use crate::error::step::Step;
 use crate::failures::contents::{change, check_size};
 use crate::failures::counts::Count;
 use crate::failures::filter::Filter;
 use crate::failures::give_up::{GiveUp, Put, Why};
 use crate::failures::letter::{self, Contents, Group, Letter};
 use crate::failures::replayer::Replayer;
+use crate::format;
 use crate::message::tombstone::time_of;
 use crate::protocol::aside;
 use crate::protocol::connection::Link;
@@ -42,7 +44,8 @@ use crate::verdict::received::Received;
 ///
 /// Every operation fails with [`LetterError::NoTables`](crate::error::LetterError::NoTables) before
 /// [`migrate`](Self::migrate) has run, and with a transient [`Error`] if the database does. All but
-/// [`put_without_key`](Self::put_without_key) can safely be repeated.
+/// [`put_without_key`](Self::put_without_key) can safely be repeated. Those that change existing letters fail with
+/// [`Error::Unfit`] if the tables have a newer [format](crate::sql::FORMAT).
 pub struct DeadLetters<DB: Backend> {
     pub(crate) pool: Pool<DB>,
 }
@@ -129,6 +132,7 @@ impl<DB: Backend> DeadLetters<DB> {
     pub async fn replay_corrected(&self, id: i64, payload: &[u8]) -> Result<bool, Error> {
         check_size(payload.len(), "it corrects a letter")?;
         let mark = format!("UPDATE idem_dead_letters SET {MARK} WHERE id = {id} AND state <> 'archived'");
+        format::check(&self.pool, Step::Letters).await?;
         change(&self.pool, id, mark, ("corrected", payload)).await
     }
 
@@ -136,11 +140,13 @@ impl<DB: Backend> DeadLetters<DB> {
     /// window, which stops late copies. Under `gapless`, the version is skipped, and its successors are replayed.
     #[doc(alias = "drop")]
     pub async fn discard(&self, filter: &Filter) -> Result<Discarded, Error> {
+        format::check(&self.pool, Step::Letters).await?;
         discard(&self.pool, &filter.condition(DB::KIND), Then::Delete).await
     }
 
     /// Like [`discard`](Self::discard), but keeps the letters for reference until `letter_retain` ends.
     pub async fn archive(&self, filter: &Filter) -> Result<Discarded, Error> {
+        format::check(&self.pool, Step::Letters).await?;
         discard(&self.pool, &filter.condition(DB::KIND), Then::Archive).await
     }
 
@@ -186,6 +192,7 @@ impl<DB: Backend> DeadLetters<DB> {
     }
 
     async fn mark(&self, filter: &Filter, rate: Option<u32>) -> Result<u64, Error> {
+        format::check(&self.pool, Step::Letters).await?;
         let (rate, condition) = (or_null(rate), filter.condition(DB::KIND));
         let update =
             format!("UPDATE idem_dead_letters SET {MARK}, rate = {rate} WHERE {condition} AND state <> 'archived'");

@@ -8,7 +8,9 @@ use crate::database::portable::one_of;
 use crate::database::portable::run::Row;
 use crate::database::which::Kind;
 use crate::error::Error;
+use crate::error::step::Step;
 use crate::event::bell;
+use crate::format;
 use crate::outbox::entry::{Entry, State};
 use crate::outbox::filter::Filter;
 use crate::outbox::notify;
@@ -143,6 +145,7 @@ impl<DB: Backend> Outbox<DB> {
     /// Runs statements for one page of events after the other, given the condition on their `position`. Events that
     /// arrive meanwhile are left alone.
     async fn change(&self, filter: &Filter, statements: impl Fn(&str) -> String) -> Result<u64, Error> {
+        format::check(&self.pool, Step::Outbox).await?;
         let last = self.numbers("max(o.position)", filter, "").await?.pop();
         let filter = filter.clone().and(format!("o.position <= {}", last.unwrap_or(0)));
         let (mut after, mut changed) = (0, 0);

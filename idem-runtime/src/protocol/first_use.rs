@@ -47,9 +47,7 @@ pub(crate) async fn check<DB: Dialect>(link: &mut Link<'_, DB>, pool: PoolId) ->
             Ok(())
         }
         Ok(Some(engine)) => Err(Error::Unfit {
-            report: Report {
-                findings: vec![Finding::engine(&engine)],
-            },
+            report: Report::of(vec![Finding::engine(&engine)]),
             source: Cause::unfit(),
         }),
         // The table is locked. How long to wait for that is up to the claim; the next delivery repeats the check.

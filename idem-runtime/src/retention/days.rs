@@ -7,6 +7,7 @@ use sqlx::PgPool;
 
 use crate::error::Error;
 use crate::error::step::Step;
+use crate::format;
 use crate::message::time::day::Day;
 use crate::protocol::connection::Link;
 use crate::retention::archive::Archive;
@@ -138,8 +139,9 @@ impl Days {
     ///
     /// # Errors
     ///
-    /// Same as [`create`](Days::create).
+    /// Same as [`create`](Days::create), and [`Error::Unfit`] if the tables have a newer [format](crate::sql::FORMAT).
     pub async fn create_again(&self, from: Day) -> Result<u32, Error> {
+        format::check(&self.pool, Step::Days).await?;
         self.create_from(Some(from)).await
     }
 
@@ -180,6 +182,8 @@ impl Days {
             return Ok(0);
         };
         let mut link = self.connect().await.map_err(PruneError::Database)?;
+        let known = format::check_on(&mut link, Step::Days).await;
+        known.map_err(PruneError::Database)?;
         past::drop_past(link.guarded(), keep, &Archive::none(), &mut pruned).await?;
         link.disarm();
         Ok(pruned.days_dropped)

@@ -9,7 +9,7 @@ pub enum PruneError {
     #[error(transparent)]
     Window(#[from] InvalidWindow),
 
-    /// The table of claims is missing, or the database failed.
+    /// The table of claims is missing, a newer release has migrated it, or the database failed.
     #[error("pruning stopped: {0}")]
     Database(#[source] Error),
 

@@ -30,9 +30,7 @@ pub(crate) async fn archives<DB: Backend>(link: &mut Link<'_, DB>) -> Result<Opt
 
 pub(crate) fn unfit(finding: Finding) -> Error {
     Error::Unfit {
-        report: Report {
-            findings: vec![finding],
-        },
+        report: Report::of(vec![finding]),
         source: Cause::unfit(),
     }
 }

@@ -20,6 +20,7 @@
 //! of a renamed table. `migrate` and the pruner then append `_2` to the name; do the same in your own migrations.
 
 pub use crate::database::side_tables::{OUTBOX_TABLES, SIDE_TABLES, SideTable};
+pub use crate::format::FORMAT;
 
 macro_rules! statements {
         ($($name:ident: $title:literal, $file:literal)*) => {$(

@@ -7,10 +7,12 @@ use crate::database::dialect::Backend;
 use crate::database::portable::run::Row;
 use crate::delivery::one_by_one::caught;
 use crate::error::Error;
+use crate::error::step::Step;
 use crate::failures::contents::change;
 use crate::failures::letter::{Contents, State};
 use crate::failures::replayer::{Handler, Replayer, Replaying, Replays};
 use crate::failures::trace;
+use crate::format;
 use crate::protocol::aside;
 use crate::verdict::group;
 use crate::verdict::kind::Reason;
@@ -44,7 +46,8 @@ impl<DB: Backend> Replayer<'_, DB> {
     ///
     /// # Errors
     ///
-    /// [`Error`] if the letters cannot be read or updated. They stay marked.
+    /// [`Error`] if the letters cannot be read or updated, or have a newer [format](crate::sql::FORMAT). They stay
+    /// marked.
     pub async fn run_once(&self) -> Result<Replays, Error> {
         let mut replays = Replays::default();
         let mut result = Ok(());
@@ -56,7 +59,11 @@ impl<DB: Backend> Replayer<'_, DB> {
     }
 
     async fn consumer(&self, consumer: &str, handler: &Handler<'_, DB>, replays: &mut Replays) -> Result<(), Error> {
-        if !self.marked(consumer, 0).await?.is_empty()
+        let has_marked = !self.marked(consumer, 0).await?.is_empty();
+        if has_marked {
+            format::check(&self.pool, Step::Letters).await?;
+        }
+        if has_marked
             && let Some(mut lease) =
                 Lease::take(&self.pool, &format!("replay {consumer}"), self.lease, Error::at_letters).await?
         {

@@ -4,6 +4,7 @@ use crate::database::level;
 use crate::database::which::{Which, of_its_database};
 use crate::error::Error;
 use crate::error::step::Step as At;
+use crate::format;
 use crate::protocol::connection::Link;
 use crate::retention::archive::Place;
 #[cfg(feature = "postgres")]
@@ -104,6 +105,7 @@ impl<DB: Backend> Pruner<DB> {
     }
 
     async fn check_tables(&self, link: &mut Link<'_, DB>) -> Result<(), PruneError> {
+        format::check_on(link, At::Prune).await.map_err(PruneError::Database)?;
         search_path::check(link, At::Prune)
             .await
             .map_err(PruneError::Database)?;
