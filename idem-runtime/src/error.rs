@@ -5,6 +5,7 @@ pub(crate) mod cause;
 pub(crate) mod chain;
 pub(crate) mod convert;
 pub(crate) mod find;
+mod held;
 pub(crate) mod letter;
 pub(crate) mod made;
 pub(crate) mod mark;
@@ -20,6 +21,7 @@ pub use crate::error::mark::{Marked, Transience};
 pub use crate::error::missing_day::MissingDay;
 pub use crate::error::step::Step;
 
+use crate::error::held::what_held;
 use crate::finding::Report;
 use crate::message::consumer::InvalidConsumer;
 use crate::message::invalid_event::InvalidEvent;
@@ -77,11 +79,8 @@ pub enum Error {
     )]
     Mismatch,
 
-    /// The message's key is known, with a `fingerprint` of a form that this release cannot compare. Transient, and never
-    /// counted as an attempt: a process of the release that stored it can tell whether this is a duplicate.
-    #[error(
-        "the message's stored fingerprint has a form that this program cannot compare, probably from a newer release of idem; let the broker redeliver it, and upgrade this program"
-    )]
+    /// The message's claim has a `fingerprint` of a form that this release does not know. Transient, and no attempt.
+    #[error("only a newer release can compare the stored fingerprint; let the broker redeliver it, and upgrade idem")]
     UnknownFingerprint(#[source] Cause),
 
     /// The message was given up, by this delivery or an earlier one, so the handler no longer runs for it. Permanent.
@@ -241,7 +240,7 @@ pub enum Error {
     /// The database is configured in a way that breaks a guarantee, so no delivery runs. On PostgreSQL, that is a
     /// database with an encoding other than UTF-8, where keys are merged or refused; on SQLite, `journal_mode = OFF`,
     /// where the changes of a failed delivery remain. [`migrate`](crate::migrate()) returns this for a table of claims
-    /// that would merge, repeat or refuse messages. Transient: no message is at fault.
+    /// that would merge, repeat or refuse messages, or has a newer format. Transient: no message is at fault.
     #[error("the database, or its table of claims, is not fit for deliveries:\n{report}")]
     Unfit {
         /// What is wrong, and how to fix it.
@@ -256,7 +255,7 @@ pub enum Error {
     ///
     /// [`InFlight`](crate::InFlight) describes how the wait is bounded. SQLite has one writer at a time, so any other
     /// writing transaction counts as another worker; an in-memory database with a shared cache waits without bound.
-    #[error("{}; let the broker redeliver it later", made::what_held(.0))]
+    #[error("{}; let the broker redeliver it later", what_held(.0))]
     InFlight(#[source] sqlx::Error),
 
     /// A statement in the handler failed, its error was dropped, and PostgreSQL has aborted the transaction. COMMIT

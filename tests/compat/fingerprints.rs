@@ -32,8 +32,9 @@ async fn with_effect<DB: Db>(
     _: &mut Tx<'_, DB>,
     id: &str,
     cents: i64,
-    #[effect(via = "ONCE", call = "std::future::ready(Err::<u8, _>(Failed::unknown(\"called\")))")] _charge: u8,
+    #[effect(via = "ONCE", call = "std::future::ready(Err::<u8, _>(Failed::unknown(\"called\")))")] charge: u8,
 ) -> Result<(), Error> {
+    let _ = charge;
     Ok(())
 }
 

@@ -39,7 +39,8 @@ pub(super) const PAGE: usize = 500;
 /// # Errors
 ///
 /// Every operation fails with a transient [`Error::Database`] if the database does, or before
-/// [`migrate`](Self::migrate) has run. Changes are made in steps, so some may have been made by then.
+/// [`migrate`](Self::migrate) has run. Changes are made in steps, so some may have been made by then. They fail with
+/// [`Error::Unfit`] if the tables have a newer [format](crate::sql::FORMAT).
 pub struct Outbox<DB: Backend> {
     pub(crate) pool: Pool<DB>,
 }

@@ -41,6 +41,6 @@ pub(crate) async fn fill<DB: Db>(pool: &Pool<DB>, archive: Archive, id: &str) {
 
 /// Only prunes the consumer `archived`.
 pub(crate) fn pruner<DB: Db>(pool: &Pool<DB>, archive: &Archive) -> Pruner<DB> {
-    let pruner = Pruner::new(pool).window("archived", Duration::from_secs(3600));
+    let pruner = Pruner::new(pool).window("archived", Duration::from_hours(1));
     pruner.archive(archive.clone())
 }

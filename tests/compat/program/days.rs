@@ -21,7 +21,7 @@ pub(crate) async fn create(pool: &PgPool) {
 pub(crate) async fn deliver_all(pool: &PgPool, today: u64, cents: i64) -> Vec<Seen> {
     let midnight = SystemTime::UNIX_EPOCH + Duration::from_secs(today * SECONDS);
     let before = midnight - Duration::from_millis(1);
-    let version_7 = uuid::Uuid::from_u128(u128::from(today * SECONDS * 1000 - 1) << 80 | 0x7000_8000 << 48);
+    let version_7 = uuid::Uuid::from_u128((u128::from(today * SECONDS * 1000 - 1) << 80) | (0x7000_8000 << 48));
     let of = |id| Delivery::of("days", id).fingerprint(cents);
     let body = async |_: &mut PgConnection| Ok::<_, Error>(cents);
     vec![

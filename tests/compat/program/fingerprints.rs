@@ -12,6 +12,7 @@ use crate::program::{Db, Seen, deliver};
 pub(crate) const CENTS: i64 = 100;
 
 #[derive(Serialize)]
+#[allow(clippy::option_option, reason = "the formats encode it differently")]
 struct Order {
     cents: i64,
     note: &'static str,

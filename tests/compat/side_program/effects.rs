@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use idem::effects::{EffectKey, Failed, Provider};
 use idem::{Outcome, Tx, idempotent};
@@ -38,8 +39,8 @@ impl Bank {
         Self { script, calls }
     }
 
-    async fn charge(&self, key: &EffectKey, cents: &i64) -> Result<String, Failed> {
-        self.calls.lock().unwrap().push((*key, *cents));
+    async fn charge(&self, key: EffectKey, cents: i64) -> Result<String, Failed> {
+        self.calls.lock().unwrap().push((key, cents));
         tokio::task::yield_now().await;
         match self.script {
             // Providers take a key in any of these forms, so the result pins them all.
@@ -63,7 +64,7 @@ async fn keyed<DB: Db>(
     id: &str,
     cents: i64,
     bank: &Bank,
-    #[effect(via = "KEYED", request = "cents", call = "bank.charge(key, request)")] charge: String,
+    #[effect(via = "KEYED", request = "cents", call = "bank.charge(*key, *request)")] charge: String,
 ) -> anyhow::Result<String> {
     bank.body(charge)
 }
@@ -73,7 +74,7 @@ async fn once<DB: Db>(
     _: &mut Tx<'_, DB>,
     id: &str,
     bank: &Bank,
-    #[effect(via = "ONCE", call = "bank.charge(key, &CENTS)")] charge: String,
+    #[effect(via = "ONCE", call = "bank.charge(*key, CENTS)")] charge: String,
 ) -> anyhow::Result<String> {
     bank.body(charge)
 }
@@ -124,7 +125,7 @@ pub(crate) async fn archive<DB: Db>(pool: &Pool<DB>, folder: &Path) {
         let rejected = Bank::new(Script::Rejected);
         deliver(pool, id, CENTS, &rejected).await.unwrap_err();
         DB::execute(pool, age).await;
-        let pruner = archives::pruner(pool, &archive).business_window("archived", std::time::Duration::from_hours(1));
+        let pruner = archives::pruner(pool, &archive).business_window("archived", Duration::from_hours(1));
         assert_eq!(pruner.run_once().await.unwrap().effects, 1);
     }
 }
