@@ -62,9 +62,10 @@ async fn a_delayed_message_waits_in_the_broker_and_keeps_its_history() {
 }
 
 /// RabbitMQ refuses to declare a queue that exists with other arguments, so changing one stops every upgraded consumer.
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p17_queues_keep_the_names_and_arguments_of_earlier_releases() {
     let world = World::new(Kind::Rabbit).await;
+    world.declare().await;
     let (name, channel) = (world.setup.name.as_str(), &world.rabbit().channel);
     let text = |text: &str| AMQPValue::LongString(text.into());
     let leading_to = |queue: &str| {
