@@ -12,7 +12,11 @@ use crate::program::{Db, Seen, deliver};
 pub(crate) const CENTS: i64 = 100;
 
 #[derive(Serialize)]
-#[allow(clippy::option_option, reason = "the formats encode it differently")]
+#[allow(
+    clippy::option_option,
+    clippy::zero_sized_map_values,
+    reason = "the content has every kind of value"
+)]
 struct Order {
     cents: i64,
     note: &'static str,
