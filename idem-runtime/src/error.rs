@@ -80,6 +80,10 @@ pub enum Error {
     )]
     Mismatch,
 
+    /// The message's claim has a `fingerprint` of a form that this release does not know. Transient, and no attempt.
+    #[error("only a newer release can compare the stored fingerprint; let the broker redeliver it, and upgrade idem")]
+    UnknownFingerprint(#[source] Cause),
+
     /// The message was given up, by this delivery or an earlier one, so the handler no longer runs for it. Permanent.
     /// Unlike the other errors, it may be acknowledged: [`DeadLetters`](crate::DeadLetters) has the message.
     #[error(
@@ -247,7 +251,7 @@ pub enum Error {
     /// The database is configured in a way that breaks a guarantee, so no delivery runs. On PostgreSQL, that is a
     /// database with an encoding other than UTF-8, where keys are merged or refused; on SQLite, `journal_mode = OFF`,
     /// where the changes of a failed delivery remain. [`migrate`](crate::migrate()) returns this for a table of claims
-    /// that would merge, repeat or refuse messages. Transient: no message is at fault.
+    /// that would merge, repeat or refuse messages, or has a newer format. Transient: no message is at fault.
     #[error("the database, or its table of claims, is not fit for deliveries:\n{report}")]
     Unfit {
         /// What is wrong, and how to fix it.

@@ -9,6 +9,7 @@ use crate::error::step::Step;
 use crate::fault;
 use crate::fault::Fault;
 use crate::finding::{Finding, Report};
+use crate::message::fingerprint::Comparison;
 use crate::message::tombstone::{Tombstone, time_of};
 
 impl Error {
@@ -39,12 +40,19 @@ impl Error {
         }
     }
 
+    /// Fails unless a message's content is that of its stored fingerprint.
+    pub(crate) fn unless_same(comparison: Comparison) -> Result<(), Error> {
+        match comparison {
+            Comparison::Same => Ok(()),
+            Comparison::Different => Err(Error::Mismatch),
+            Comparison::Unknown => Err(Error::UnknownFingerprint(Cause::unknown_form())),
+        }
+    }
+
     pub(crate) fn at_claim(error: sqlx::Error) -> Error {
         if let Some(unfit) = fault::unfit(&error) {
             return Error::Unfit {
-                report: Report {
-                    findings: vec![Finding::of_claim(unfit)],
-                },
+                report: Report::of(vec![Finding::of_claim(unfit)]),
                 source: error.into(),
             };
         }

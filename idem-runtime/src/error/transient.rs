@@ -94,6 +94,7 @@ impl Error {
             Error::Letter(error) => error.is_transient(),
             #[allow(deprecated, reason = "the match has to be exhaustive")]
             Error::OutOfTurn { .. }
+            | Error::UnknownFingerprint(_)
             | Error::Suspended(_)
             | Error::NoDay { .. }
             | Error::NoPartition { .. }
