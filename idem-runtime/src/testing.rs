@@ -3,7 +3,7 @@
 //!
 //! ```toml
 //! [dev-dependencies]
-//! idem-sqlx = { version = "0.1", default-features = false, features = ["testing"] }
+//! idem-sqlx = { path = "../idem", default-features = false, features = ["testing"] }
 //! ```
 //!
 //! [`Proof`] runs the handler once and records the state that your closure reads. Then it repeats the delivery, each
