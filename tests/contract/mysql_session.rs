@@ -136,9 +136,9 @@ async fn p5_locks_on_tables_do_not_outlive_their_delivery() {
                 let mut conn = other.acquire().await.unwrap();
                 run(&mut conn, "SET lock_wait_timeout = 2").await.unwrap();
                 effect(&mut conn, "beside").await.expect(&message);
-                // And the connection itself can use every table.
+                // And the connection itself can use every table: the claims, the format's record and the effects.
                 let others = "SELECT count(*) FROM information_schema.tables WHERE table_schema = DATABASE()";
-                assert_eq!(number(&mut held, others).await.unwrap(), 2, "{message}");
+                assert_eq!(number(&mut held, others).await.unwrap(), 3, "{message}");
                 drop(held);
                 test.assert_pool_is_clean(&message).await;
             }
