@@ -110,8 +110,8 @@ if [[ $sqlx == oldest ]]; then
     cd target/oldest
 fi
 if [[ $tier ]]; then
-    # The compile-time messages are tested offline, where Cargo asks for what other platforms need, too.
-    cargo fetch --locked
+    # The compile errors are tested offline, where Cargo asks for what other platforms need, too.
+    if [[ $tier == full ]]; then cargo fetch --locked; fi
     set -- python3 tests/run.py "$tier"
 fi
 "$@"

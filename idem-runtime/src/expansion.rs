@@ -25,7 +25,7 @@ use crate::database::dialect::Backend;
 use crate::error::Error;
 use crate::message::fingerprint::Fingerprint;
 #[cfg(feature = "fingerprint")]
-use crate::message::form::part;
+use crate::message::form::part::Part as ContentPart;
 use crate::message::key::invalid::InvalidKey;
 use crate::message::key::optional::OptionalKey;
 use crate::message::key::{EncodedKey, Key, KeyWriter};
@@ -161,13 +161,13 @@ pub fn by_day<DB: ByDay>() {}
 /// The content of a fingerprint, or one part of it. Exists so that the bound is reported at [`fingerprint`] and
 /// [`content`].
 #[cfg(feature = "fingerprint")]
-pub struct Content(Result<part::Part, InvalidValue>);
+pub struct Content(Result<ContentPart, InvalidValue>);
 
 /// The content of the fingerprint.
 #[cfg(feature = "fingerprint")]
 #[must_use]
 pub fn fingerprint<C: Fingerprint + ?Sized>(content: &C) -> Content {
-    Content(content.form().map(|form| part::Part {
+    Content(content.form().map(|form| ContentPart {
         form,
         json: content.to_json_value(),
     }))
