@@ -136,7 +136,7 @@ def main() -> int:
     arguments = parser.parse_args()
 
     short, rest = ([Suite(name, **entry) for name, entry in tiers[tier]["suites"].items()] for tier in ("short", "full"))
-    if missing := outside_the_tiers(rest + short):
+    if missing := outside_the_tiers(rest + short + [Suite(name) for name in tiers["full"]["elsewhere"]]):
         print(*missing, sep="\n", file=sys.stderr)
         return 1
     suites = short if arguments.tier == "short" else rest + short

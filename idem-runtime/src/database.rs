@@ -16,8 +16,10 @@ pub(crate) mod parked;
 pub(crate) mod portable;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
+pub(crate) mod route;
 pub(crate) mod rows;
 pub(crate) mod side_tables;
 #[cfg(feature = "sqlite")]
 pub(crate) mod sqlite;
+pub(crate) mod store;
 pub(crate) mod which;

@@ -17,6 +17,7 @@ pub(crate) mod savepoint;
 pub(crate) mod tx;
 pub(crate) mod worker;
 
+pub use crate::protocol::tenant::OfTenant;
 pub use batch::{BatchMessage, ClaimedBatch};
 pub use claim::{Claim, StoredValue};
 pub use once::AsyncFunc;

@@ -13,12 +13,14 @@ pub(crate) mod program;
 pub(crate) mod side_tables;
 #[cfg(feature = "sqlite")]
 pub(crate) mod sqlite;
+mod tenants;
 
 use std::time::Duration;
 
 use sqlx::{Connection as _, Pool};
 
 use crate::database::dialect::Backend;
+use crate::database::route::Route;
 use crate::database::side_tables::{EFFECTS, LEASES, LETTERS};
 use crate::database::which::{Kind, Which, of_its_database};
 use crate::doctor::side_tables::Purpose;
@@ -29,6 +31,7 @@ use crate::format::{self, Record};
 #[cfg(feature = "outbox")]
 use crate::outbox::Relay;
 use crate::protocol::connection::Link;
+use crate::protocol::stores;
 use crate::retention::pruner::run;
 use crate::retention::registry::handlers;
 use crate::retention::report::counted;
@@ -66,6 +69,7 @@ use crate::retention::windows::Windows;
 /// | `references` | no foreign key of another table keeps claims from being pruned |
 /// | `triggers`, `row-security` | the table of claims has no triggers, rules or policies |
 /// | `isolation`, `clock`, `pooler` | the session's settings, and whether there is a pooler in between |
+/// | `primaries` | on MySQL, the server is not one of several primaries of a group |
 /// | `lost-machines` | how long MySQL or MariaDB keeps the transactions of a machine that has disappeared without closing its connections |
 /// | `windows`, `prune-lag`, `growth` | windows that are too short, claims that should have been removed, claims that are kept forever |
 /// | `random-keys` | on PostgreSQL, whether a large table has mostly random UUIDs, which multiply its WAL |
@@ -80,6 +84,7 @@ use crate::retention::windows::Windows;
 /// | `outbox-order` | positions that do not ascend: a cached sequence on PostgreSQL, or several servers on MySQL and MariaDB |
 /// | `outbox-gates` | on MySQL and MariaDB, the two rows that publishing transactions lock |
 /// | `outbox-age` | only in `Relay::doctor`: events may be sent again after a handler of this program has forgotten them |
+/// | `tenants` | this process has effects or events in several stores that lack a [`Tenant`](crate::Tenant), or have the same |
 /// | `shared-consumer` | handlers that share a consumer's name |
 /// | `renamed-consumer` | a consumer without claims, next to claims of an unknown one: it may have been renamed, and no longer recognises what it has processed |
 ///
@@ -145,7 +150,7 @@ async fn report<DB: Backend>(
     link.disarm();
     let archives = search_path::archives(&mut link).await;
     findings.extend(archives.map_err(Error::database(Step::Doctor))?);
-    let examined = examine_side_tables::<DB>(link.guarded(), windows, has_table, outbox, &mut findings).await;
+    let examined = examine_side_tables(link.guarded(), pool, windows, has_table, outbox, &mut findings).await;
     examined.map_err(Error::database(Step::Doctor))?;
     link.disarm();
     if has_table {
@@ -168,6 +173,7 @@ fn sorted(mut findings: Vec<Finding>, record: &Record) -> Report {
 
 async fn examine_side_tables<DB: Backend>(
     conn: &mut DB::Connection,
+    pool: &Pool<DB>,
     windows: &Windows,
     has_table: bool,
     outbox: Option<Purpose>,
@@ -195,6 +201,10 @@ async fn examine_side_tables<DB: Backend>(
     if has_effects {
         effects::require_durability(findings);
     }
+    if effects::are_declared() || outbox.is_some() {
+        stores::prepared::<DB>(conn, &Route::of(pool)).await?;
+    }
+    tenants::examine(findings);
     Ok(())
 }
 

@@ -31,14 +31,19 @@ pub(crate) fn of(error: &sqlx::Error) -> Fault {
     }
 }
 
-/// A database configuration that breaks a guarantee. The claiming statements raise an error of their own for it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// A database configuration that breaks a guarantee. The claim raises an error of its own for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the database is not set up as required")]
 pub(crate) enum Unfit {
     Encoding,
     Journal,
+    Primaries,
 }
 
 pub(crate) fn unfit(error: &sqlx::Error) -> Option<Unfit> {
+    if let sqlx::Error::Configuration(error) = error {
+        return error.downcast_ref().copied();
+    }
     let error = error.as_database_error()?;
     #[cfg(feature = "postgres")]
     if let Some(error) = error.try_downcast_ref() {

@@ -143,6 +143,7 @@ impl Finding {
                 "encoding",
                 "triggers",
                 "row-security",
+                "primaries",
             ]
             .contains(&self.check)
     }
@@ -153,6 +154,11 @@ impl Finding {
         match unfit {
             Unfit::Encoding => Self::encoding(None),
             Unfit::Journal => Self::no_journal("`main`, or of one that is attached,"),
+            Unfit::Primaries => Self::error(
+                "primaries",
+                "the server uses Group Replication with several primaries, where a message that reaches two of them at once can take effect twice",
+                "`SELECT group_replication_switch_to_single_primary_mode()`; or, if all your programs write to the same node, say so: `ALTER TABLE processed_messages COMMENT = 'idem: one writer'`",
+            ),
         }
     }
 

@@ -78,6 +78,7 @@ pub use failures::dead_letters::DeadLetters;
 #[cfg(feature = "memory")]
 pub use memory::Memory;
 pub use message::key::{KafkaKey, Key};
+pub use message::tenant::Tenant;
 #[cfg(feature = "outbox")]
 pub use outbox::table::Outbox;
 pub use protocol::source::{Source, Unprepared};

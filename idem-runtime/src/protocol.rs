@@ -13,4 +13,6 @@ pub(crate) mod received;
 pub(crate) mod request;
 pub(crate) mod session;
 pub(crate) mod source;
+pub(crate) mod stores;
+pub(crate) mod tenant;
 pub(crate) mod trace;

@@ -11,6 +11,7 @@ pub(crate) mod sqlite;
 
 use crate::database::dialect::Backend;
 use crate::database::level;
+use crate::database::route::Route;
 #[cfg(feature = "outbox")]
 use crate::database::side_tables::OUTBOX_TABLES;
 use crate::database::side_tables::SIDE_TABLES;
@@ -28,6 +29,7 @@ use crate::format;
 use crate::outbox::table::Outbox;
 use crate::protocol::connection::Link;
 use crate::protocol::source::Source;
+use crate::protocol::stores;
 #[cfg(feature = "postgres")]
 use crate::retention::days::create::create_if_needed;
 use crate::retention::registry::{Handler, handlers};
@@ -59,7 +61,7 @@ use crate::retention::registry::{Handler, handlers};
 /// migrations create it (see [`sql`]), there is no need to call this. [`Error::Unfit`] if there is a table that merges,
 /// repeats or refuses messages: other types, another key, a rule or a trigger that may change its rows. The error says
 /// what is wrong; nothing of that is changed. [`doctor`](crate::doctor()) finds these problems too, and more. Also
-/// [`Error::Unfit`] if a newer release has recorded its format.
+/// [`Error::Unfit`] if a newer release has recorded its format, and in a MySQL group with several primaries.
 ///
 /// [`Days`]: https://docs.rs/idem-sqlx/latest/idem/retention/struct.Days.html
 pub async fn migrate<'c, S, DB>(source: S) -> Result<(), Error>
@@ -70,7 +72,8 @@ where
     let mut link = source.connect().await?;
     let outer = level::depth::<DB>(link.connection());
     // Days are created in a transaction. If this is dropped during it, the connection must not go back to the pool.
-    let migrated = migrate_on::<DB>(link.guarded()).await;
+    let route = link.route.clone();
+    let migrated = migrate_on::<DB>(link.guarded(), &route).await;
     link.disarm();
     if migrated.is_err() {
         link.give_up(outer).await;
@@ -106,12 +109,14 @@ impl<DB: Backend> Outbox<DB> {
         let mut link = Link::of_pool(&self.pool).await?;
         format::check_on(&mut link, Step::Outbox).await?;
         side::create::<DB>(link.guarded(), OUTBOX_TABLES, Step::Outbox).await?;
+        let noted = stores::prepared::<DB>(link.connection(), &Route::of(&self.pool)).await;
+        noted.map_err(Error::database(Step::Outbox))?;
         link.disarm();
         Ok(())
     }
 }
 
-async fn migrate_on<DB: Backend>(conn: &mut DB::Connection) -> Result<(), Error> {
+async fn migrate_on<DB: Backend>(conn: &mut DB::Connection, route: &Route) -> Result<(), Error> {
     let failed = || Error::database(Step::Migrate);
     let recorded = record::read::<DB>(conn).await.map_err(failed())?;
     recorded.require_known()?;
@@ -133,6 +138,9 @@ async fn migrate_on<DB: Backend>(conn: &mut DB::Connection) -> Result<(), Error>
     if findings.is_empty() {
         if handlers().any(Handler::needs_side_tables) {
             side::create::<DB>(conn, SIDE_TABLES, Step::MigrateLetters).await?;
+        }
+        if doctor::effects::are_declared() {
+            stores::prepared::<DB>(conn, route).await.map_err(failed())?;
         }
         return record::raise::<DB>(conn, recorded).await.map_err(failed());
     }

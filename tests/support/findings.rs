@@ -16,14 +16,14 @@ pub fn steps(finding: &Finding) -> Vec<&str> {
     first.split('`').skip(1).step_by(2).collect()
 }
 
-/// Whether it is about the table, and not about the test program, whose handlers share consumers' names, or about the
-/// throw-away server, which trades durability for speed.
+/// Whether it is about the table, and not about the test program, whose handlers share consumers' names and whose
+/// tests each have a store, or about the throw-away server, which trades durability for speed.
 #[must_use]
 pub fn is_of_the_table(finding: &Finding) -> bool {
     let is_of_the_server = ["`fsync` is off", "`innodb_flush_log_at_trx_commit` is"]
         .iter()
         .any(|setting| finding.what.contains(setting));
-    finding.check != "shared-consumer" && !is_of_the_server
+    !["shared-consumer", "tenants"].contains(&finding.check) && !is_of_the_server
 }
 
 /// The test that has to walk a finding. Every file of the runtime belongs to one, including files yet to be written.
@@ -43,6 +43,10 @@ pub enum Suite {
     Effects,
     /// `findings_letters.rs`, too
     Outbox,
+    /// `group_replication.rs`
+    Group,
+    /// `tenants.rs`
+    Tenants,
     /// `findings.rs`
     Rest,
 }
@@ -58,6 +62,8 @@ impl Suite {
             ("src/doctor/letters.rs", Self::Letters),
             ("src/doctor/outbox.rs", Self::Outbox),
             ("src/doctor/side_tables.rs", Self::Letters),
+            ("src/doctor/tenants.rs", Self::Tenants),
+            ("src/doctor/mysql/primaries.rs", Self::Group),
             ("src/doctor/mysql", Self::MySql),
             ("src/doctor/sqlite", Self::Sqlite),
         ];

@@ -96,6 +96,12 @@ pub trait Dialect: Rows {
         returns_to_pool: bool,
     ) -> impl Future<Output = Result<(), Unfinished>> + Send;
 
+    /// The session's setting by which the claim has found its table. Empty if there is no such setting.
+    fn path(anchor: &Self::Anchor) -> &str {
+        let _ = anchor;
+        ""
+    }
+
     /// Proves that the transaction is still the one that [`Dialect::begin_with`] opened, unless the statement that
     /// stores a value does that itself.
     fn prove(

@@ -4,6 +4,7 @@ pub(crate) mod claiming;
 mod commit;
 pub(crate) mod engine;
 pub(crate) mod fence;
+pub(crate) mod primaries;
 pub(crate) mod rows;
 pub(crate) mod settings;
 pub(crate) mod statements;
@@ -100,6 +101,10 @@ impl Dialect for MySql {
     #[cfg(feature = "outbox")]
     async fn publish(conn: &mut MySqlConnection, anchor: &mut Anchor, events: &[EventRow]) -> Result<(), sqlx::Error> {
         anchor.publish(conn, events).await
+    }
+
+    fn path(anchor: &Anchor) -> &str {
+        anchor.database()
     }
 
     async fn prove(conn: &mut MySqlConnection, anchor: &Anchor) -> Result<(), sqlx::Error> {

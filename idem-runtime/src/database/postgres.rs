@@ -55,6 +55,10 @@ impl Dialect for Postgres {
 
     /// PostgreSQL answers the COMMIT of an aborted transaction with ROLLBACK, which sqlx takes for success. So a
     /// statement before it has to fail. <https://www.postgresql.org/docs/current/sql-commit.html>
+    fn path(anchor: &Anchor) -> &str {
+        anchor.search_path()
+    }
+
     async fn seal_and_commit(
         conn: &mut PgConnection,
         anchor: &mut Anchor,

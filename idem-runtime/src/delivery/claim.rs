@@ -123,13 +123,13 @@ pub(crate) async fn start_on<'c, DB: Backend>(
     trace.claimed(&fresh);
     let places = request.places_with_value().into_iter();
     let claim = Claim {
-        link,
         level,
         trace,
         consumer: request.consumer().to_owned(),
         places: places.map(|place| (place.day, place.key.to_owned())).collect(),
         #[cfg(feature = "outbox")]
-        events: request.pending(&fresh),
+        events: request.pending(&fresh, link.route.clone()),
+        link,
     };
     Ok(Started::Fresh(claim, fresh))
 }

@@ -10,7 +10,7 @@ use crate::protocol::connection::Link;
 use crate::protocol::points::{self, Point};
 use crate::protocol::session::begin::begin_outer;
 use crate::protocol::session::{Level, Session};
-use crate::protocol::source::Source;
+use crate::protocol::source::{Source, ready};
 use crate::protocol::trace::Trace;
 
 /// Begins a transaction for deliveries to join, from a pool or a connection. Deliveries can also join a transaction
@@ -89,7 +89,7 @@ where
 /// connection is closed.
 #[must_use = "a transaction must be committed; dropping it rolls it back"]
 pub struct Outer<'c, DB: Backend> {
-    link: Link<'c, DB>,
+    pub(crate) link: Link<'c, DB>,
     level: Level,
 }
 
@@ -116,8 +116,8 @@ impl<'c, DB: Backend> Source<'c> for &'c mut Outer<'_, DB> {
     type Database = DB;
 
     fn connect(self) -> BoxFuture<'c, Result<Link<'c, DB>, Error>> {
-        let link = Link::joining(self.link.connection());
-        Box::pin(std::future::ready(Ok(link)))
+        let route = self.link.route.clone();
+        ready(Link::joining(self.link.connection(), route))
     }
 }
 

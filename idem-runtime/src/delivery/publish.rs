@@ -14,6 +14,8 @@ use crate::error::step::Step;
 use crate::event::draft::Event;
 use crate::event::id::EventId;
 use crate::event::pending::Pending;
+use crate::message::tenant::Tenant;
+use crate::protocol::tenant::OfTenant;
 
 impl<DB: Backend> Tx<'_, DB> {
     /// Publishes an event if and only if the delivery commits.
@@ -95,7 +97,7 @@ pub async fn publish<DB: Backend>(
     event: Event,
 ) -> Result<EventId, Error> {
     let draft = event.0?;
-    let id = draft.id.unwrap_or_else(EventId::fresh);
+    let id = draft.id(transaction.tenant()).unwrap_or_else(EventId::fresh);
     let insert = events::insert(DB::KIND, "", &[draft.into_row(id)?]);
     let written = DB::run(OpenTransaction::connection(transaction), AssertSqlSafe(insert)).await;
     written.map(|()| id).map_err(Error::database(Step::Publish))
@@ -114,6 +116,24 @@ pub trait OpenTransaction: Send {
 
     #[doc(hidden)]
     fn connection(&mut self) -> &mut <Self::Database as sqlx::Database>::Connection;
+
+    #[doc(hidden)]
+    fn tenant(&self) -> Option<&Tenant> {
+        None
+    }
+}
+
+#[diagnostic::do_not_recommend]
+impl<T: OpenTransaction> OpenTransaction for OfTenant<&mut T> {
+    type Database = T::Database;
+
+    fn connection(&mut self) -> &mut <T::Database as sqlx::Database>::Connection {
+        self.source.connection()
+    }
+
+    fn tenant(&self) -> Option<&Tenant> {
+        Some(&self.tenant)
+    }
 }
 
 #[diagnostic::do_not_recommend]
@@ -128,6 +148,10 @@ impl<DB: Backend> OpenTransaction for Transaction<'_, DB> {
 #[diagnostic::do_not_recommend]
 impl<DB: Backend> OpenTransaction for Outer<'_, DB> {
     type Database = DB;
+
+    fn tenant(&self) -> Option<&Tenant> {
+        self.link.route.tenant.as_ref()
+    }
 
     fn connection(&mut self) -> &mut DB::Connection {
         self

@@ -4,11 +4,14 @@ use std::ops::{Deref, DerefMut};
 use sqlx::Transaction;
 
 use crate::database::dialect::Backend;
+use crate::database::route::Route;
 use crate::delivery::once::AsyncFunc;
 use crate::delivery::savepoint::savepoint;
 use crate::error::Error;
 #[cfg(feature = "outbox")]
 use crate::event::pending::Pending;
+use crate::protocol::connection::Link;
+use crate::protocol::source::{Connecting, Source, ready};
 use crate::verdict::received::Received;
 
 /// A handler's transaction that also knows its delivery. A handler under the attribute may declare `tx: &mut Tx<'_,
@@ -24,6 +27,7 @@ pub struct Tx<'t, DB: Backend> {
     pub(crate) business_key: Option<&'t str>,
     pub(crate) attempt: u32,
     pub(crate) received: Option<Received>,
+    pub(crate) route: Route,
     #[cfg(feature = "outbox")]
     pub(crate) events: Box<Pending>,
 }
@@ -89,6 +93,15 @@ impl<'t, DB: Backend> Tx<'t, DB> {
         E: From<Error>,
     {
         savepoint(self.transaction.connection(), body).await
+    }
+}
+
+#[diagnostic::do_not_recommend]
+impl<'c, DB: Backend> Source<'c> for &'c mut Tx<'_, DB> {
+    type Database = DB;
+
+    fn connect(self) -> Connecting<'c, DB> {
+        ready(Link::joining(self.transaction.connection(), self.route.clone()))
     }
 }
 

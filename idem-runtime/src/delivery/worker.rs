@@ -132,7 +132,7 @@ impl<'c, DB: Backend> Source<'c> for &'c mut Worker<DB> {
         Box::pin(async move {
             let mut conn = self.take().await?;
             unpark::<DB>(&mut conn).await?;
-            Ok(Link::lent(conn, &mut self.home))
+            Ok(Link::lent(conn, &mut self.home, &self.pool))
         })
     }
 
@@ -148,7 +148,7 @@ impl<'c, DB: Backend> Source<'c> for &'c mut Worker<DB> {
                     .map_err(Error::at_begin)?;
                 DB::run(&mut conn, DB::PARK).await.map_err(Error::at_begin)?;
             }
-            let mut link = Link::lent(conn, &mut self.home);
+            let mut link = Link::lent(conn, &mut self.home, &self.pool);
             link.parked = Some(self.prepared.clone());
             Ok(link)
         })

@@ -1,5 +1,6 @@
 pub(crate) mod columns;
 pub(crate) mod lost_machines;
+mod primaries;
 pub(crate) mod rights;
 pub(crate) mod table;
 
@@ -101,6 +102,7 @@ pub(crate) async fn examine_table(
         findings.push(Finding::engine(&engine));
     }
     triggers(conn, findings).await?;
+    findings.extend(primaries::find(conn).await?);
     Ok(true)
 }
 

@@ -5,13 +5,14 @@ use std::sync::OnceLock;
 use sha2::{Digest as _, Sha256};
 
 use crate::message::identity::Identity;
+use crate::message::tenant::Tenant;
 
 /// The idempotency key of an effect. It displays as 26 digits and capital letters, and parses from that or from its
 /// [`uuid`](Self::uuid).
 ///
 /// It is 122 bits of a SHA-256 digest of the [namespace](set_namespace), the consumer, the business key or else the
-/// message's key, the effect's name, and how often the effect has needed a new key. Different inputs are never encoded
-/// alike, so two keys collide as rarely as two random UUIDs.
+/// message's key, the effect's name, how often the effect has needed a new key, and the [`Tenant`](crate::Tenant) if
+/// there is one. Different inputs are never encoded alike, so two keys collide as rarely as two random UUIDs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct EffectKey(u128);
 
@@ -24,6 +25,7 @@ static NAMESPACE: OnceLock<String> = OnceLock::new();
 ///
 /// The name goes into every [`EffectKey`], so a copy of production that uses the same account at a provider does not
 /// get production's answers. Take it from your configuration, and give all processes of a deployment the same one.
+/// Several stores within a deployment each need a [`Tenant`](crate::Tenant).
 ///
 /// Only the first call counts. Returns whether this is the name in force.
 #[allow(clippy::must_use_candidate, reason = "most programs call it once")]
@@ -36,7 +38,13 @@ pub(crate) fn namespace() -> Option<&'static str> {
 }
 
 impl EffectKey {
-    pub(crate) fn derive(namespace: &str, identity: Identity<'_>, effect: &str, generation: i64) -> Self {
+    pub(crate) fn derive(
+        namespace: &str,
+        tenant: Option<&Tenant>,
+        identity: Identity<'_>,
+        effect: &str,
+        generation: i64,
+    ) -> Self {
         let version = identity.version.map(|version| version.to_string()).unwrap_or_default();
         let mut digest = Sha256::new();
         for part in [
@@ -47,7 +55,10 @@ impl EffectKey {
             &version,
             effect,
             &generation.to_string(),
-        ] {
+        ]
+        .into_iter()
+        .chain(tenant.map(Tenant::name))
+        {
             digest.update(format!("{}:{part}", part.len()));
         }
         let bits = digest
@@ -130,10 +141,17 @@ mod tests {
 
     fn key(parts: [&str; 4], version: Option<i64>, generation: i64) -> EffectKey {
         let [namespace, consumer, key, effect] = parts;
-        EffectKey::derive(namespace, Identity { consumer, key, version }, effect, generation)
+        EffectKey::derive(namespace, None, Identity { consumer, key, version }, effect, generation)
     }
 
     /// Another key for the same effect would charge again.
+    #[test]
+    fn p13_a_tenants_keys_never_change() {
+        let (tenant, consumer, key, version) = (Tenant::new("acme").unwrap(), "billing", "42", None);
+        let key = EffectKey::derive("shop", Some(&tenant), Identity { consumer, key, version }, "charge", 0);
+        assert_eq!(key.uuid(), "19100a9e-2629-8386-b76c-b01800d96c75");
+    }
+
     #[test]
     fn p13_the_key_never_changes_and_parses_in_each_form() {
         let key = key(["shop", "billing", "42", "charge"], None, 0);

@@ -60,6 +60,7 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
                 return claimed.ok_or_else(|| failed.into_error(name));
             }
         };
+        line.note_store().await;
         // Before "started", or a delivery that ends while it waits would leave its effect uncertain.
         let places = provider.concurrency.map(|calls| places::of(name, calls));
         let _place = match (places.as_ref().and_then(|places| places.try_acquire(1)), &places) {
@@ -231,7 +232,13 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
     }
 
     fn first_call(&self, generation: i64) -> Call<String> {
-        let key = EffectKey::derive(self.namespace, self.message.identity(), self.name, generation);
+        let key = EffectKey::derive(
+            self.namespace,
+            self.line.route.tenant.as_ref(),
+            self.message.identity(),
+            self.name,
+            generation,
+        );
         Call {
             key,
             request: self.request.clone(),

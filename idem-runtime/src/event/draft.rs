@@ -8,6 +8,7 @@ use crate::event::headers::{self, CONTENT_TYPE, CORRELATION_ID, Headers, TRACEPA
 use crate::event::id::{EventId, key_hash};
 use crate::message::invalid_event::{InvalidEvent, MAX_EVENT_BYTES};
 use crate::message::key::{EncodedKey, Key};
+use crate::message::tenant::Tenant;
 
 /// What a handler tells others. Pass it to [`Tx::publish`](crate::Tx::publish),
 /// [`Claim::publish`](crate::delivery::Claim::publish) or [`publish`](crate::publish()), which also report what is
@@ -32,7 +33,7 @@ pub(crate) struct Draft {
     payload: Vec<u8>,
     pub(crate) headers: Headers,
     not_before: Option<SystemTime>,
-    pub(crate) id: Option<EventId>,
+    id_from: Option<EncodedKey>,
     pub(crate) caused_by: Option<EncodedKey>,
 }
 
@@ -58,7 +59,7 @@ impl Event {
             payload: payload.into(),
             headers: Headers::new(),
             not_before: None,
-            id: None,
+            id_from: None,
             caused_by: None,
         });
         Self(draft).with_header(CONTENT_TYPE.to_owned(), content_type.into())
@@ -110,11 +111,12 @@ impl Event {
         })
     }
 
-    /// Derives its id from this key and its name, and from nothing else. Use it outside a delivery, where the id is
-    /// otherwise a fresh UUID of version 7: if a request is repeated, receivers then recognise its event.
+    /// Derives its id from this key, its name and the [`Tenant`](crate::Tenant), and from nothing else. Use it outside a
+    /// delivery, where the id is otherwise a fresh UUID of version 7: if a request is repeated, receivers then
+    /// recognise its event.
     pub fn id_from(self, key: impl Key) -> Self {
         self.set(|draft| {
-            draft.id = Some(EventId::of_key(encode("id_from", &key)?.as_str(), &draft.name));
+            draft.id_from = Some(encode("id_from", &key)?);
             Ok(())
         })
     }
@@ -144,6 +146,11 @@ impl Event {
 }
 
 impl Draft {
+    /// The id that [`Event::id_from`] asks for.
+    pub(crate) fn id(&self, tenant: Option<&Tenant>) -> Option<EventId> {
+        Some(EventId::of_key(tenant, self.id_from.as_ref()?.as_str(), &self.name))
+    }
+
     pub(crate) fn into_row(mut self, id: EventId) -> Result<EventRow, InvalidEvent> {
         let id = id.to_string();
         self.or_header(CORRELATION_ID, Some(&id));

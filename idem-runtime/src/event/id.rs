@@ -6,24 +6,29 @@ use uuid::Uuid;
 
 use crate::message::identity::Identity;
 use crate::message::key::{Key, KeyWriter};
+use crate::message::tenant::Tenant;
 
 /// The id of an event, which displays as a hyphenated UUID. Receivers use it as their key.
 ///
 /// In a delivery, it is 122 bits of a SHA-256 digest of the consumer, the business key or else the message's key, the
-/// version, the event's name, and the number of earlier events with that name. So a body that runs again publishes the
-/// same ids. Different inputs are never encoded alike, so two ids collide as rarely as two random UUIDs.
+/// version, the event's name, the number of earlier events with that name, and the [`Tenant`](crate::Tenant) if there is
+/// one. So a body that runs again publishes the same ids. Different inputs are never encoded alike, so two ids collide
+/// as rarely as two random UUIDs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct EventId(Uuid);
 
 impl EventId {
-    pub(crate) fn of_message(identity: Identity<'_>, name: &str, number: usize) -> Self {
+    pub(crate) fn of_message(tenant: Option<&Tenant>, identity: Identity<'_>, name: &str, number: usize) -> Self {
         let version = identity.version.map(|version| version.to_string()).unwrap_or_default();
         let number = number.to_string();
-        Self::derive(&["idem event", identity.consumer, identity.key, &version, name, &number])
+        Self::derive(
+            tenant,
+            &["idem event", identity.consumer, identity.key, &version, name, &number],
+        )
     }
 
-    pub(crate) fn of_key(key: &str, name: &str) -> Self {
-        Self::derive(&["idem event of a key", key, name])
+    pub(crate) fn of_key(tenant: Option<&Tenant>, key: &str, name: &str) -> Self {
+        Self::derive(tenant, &["idem event of a key", key, name])
     }
 
     pub(crate) fn fresh() -> Self {
@@ -31,17 +36,18 @@ impl EventId {
     }
 
     /// A UUID of version 8: <https://www.rfc-editor.org/rfc/rfc9562#section-5.8>
-    fn derive(parts: &[&str]) -> Self {
-        Self(uuid::Builder::from_custom_bytes(digest(parts).to_be_bytes()).into_uuid())
+    fn derive(tenant: Option<&Tenant>, parts: &[&str]) -> Self {
+        let digest = digest(parts.iter().copied().chain(tenant.map(Tenant::name)));
+        Self(uuid::Builder::from_custom_bytes(digest.to_be_bytes()).into_uuid())
     }
 }
 
 /// What stands for a key in the table: 63 bits. If two keys collide, their events merely wait for each other.
 pub(crate) fn key_hash(key: &str) -> i64 {
-    i64::try_from(digest(&[key]) >> 65).unwrap_or_default()
+    i64::try_from(digest([key]) >> 65).unwrap_or_default()
 }
 
-fn digest(parts: &[&str]) -> u128 {
+fn digest<'a>(parts: impl IntoIterator<Item = &'a str>) -> u128 {
     let mut digest = Sha256::new();
     for part in parts {
         digest.update(format!("{}:{part}", part.len()));
@@ -82,7 +88,7 @@ mod tests {
     use super::*;
 
     fn id([consumer, key, name]: [&str; 3], version: Option<i64>, number: usize) -> EventId {
-        EventId::of_message(Identity { consumer, key, version }, name, number)
+        EventId::of_message(None, Identity { consumer, key, version }, name, number)
     }
 
     /// With another id, receivers would apply an event again. With another hash, a key's events would overtake those
@@ -93,9 +99,12 @@ mod tests {
         assert_eq!(id.to_string(), "c0fa47d5-661a-87a4-89a1-733c649c9efa");
         assert_eq!(id.to_string().parse(), Ok(id));
         assert_eq!(
-            EventId::of_key("42", "orders.placed").to_string(),
+            EventId::of_key(None, "42", "orders.placed").to_string(),
             "e36c3a8f-30d5-8c3d-a8f3-f4c3e035faf6"
         );
+        let tenant = Tenant::new("acme").unwrap();
+        let id = EventId::of_key(Some(&tenant), "42", "orders.placed");
+        assert_eq!(id.to_string(), "2eda5498-0a46-8d39-8542-ceed5ef6dfff");
         assert_eq!(key_hash("42"), 7_248_587_962_382_808_208);
     }
 
@@ -111,7 +120,7 @@ mod tests {
             id(["shipping:order", "42", "sent1"], None, 1),
             id(["shipping", "|order:42", "sent1"], None, 1),
             id(["billing", "order:42", "sent1"], None, 1),
-            EventId::of_key("order:42", "sent1"),
+            EventId::of_key(None, "order:42", "sent1"),
         ]);
         assert_eq!(ids.len(), 9);
     }

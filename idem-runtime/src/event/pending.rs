@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use crate::database::events::EventRow;
+use crate::database::route::Route;
 use crate::event::draft::{Event, label};
 use crate::event::headers::{self, CAUSATION_ID, CORRELATION_ID, EVENT_KEY, MESSAGE_ID, TRACEPARENT, TRACESTATE};
 use crate::event::id::EventId;
@@ -14,6 +15,7 @@ use crate::verdict::received::Received;
 const OVERHEAD: usize = 128;
 
 pub(crate) struct Pending {
+    pub(crate) route: Route,
     origin: Origin,
     pub(crate) rows: Vec<EventRow>,
     /// For each row, the message and the name under which it is counted.
@@ -38,8 +40,9 @@ pub(crate) enum Origin {
 }
 
 impl Pending {
-    pub(crate) fn new(origin: Origin) -> Self {
+    pub(crate) fn new(route: Route, origin: Origin) -> Self {
         Self {
+            route,
             origin,
             rows: Vec::new(),
             counted: Vec::new(),
@@ -68,9 +71,10 @@ impl Pending {
         let counted = (key.clone(), draft.name.clone());
         let number = self.counts.get(&counted).copied().unwrap_or(0);
         let identity = Identity { consumer, key, version };
+        let tenant = self.route.tenant.as_ref();
         let id = draft
-            .id
-            .unwrap_or_else(|| EventId::of_message(identity, &draft.name, number));
+            .id(tenant)
+            .unwrap_or_else(|| EventId::of_message(tenant, identity, &draft.name, number));
 
         let inherited = |name| headers::inherited(received, name);
         let cause = inherited(MESSAGE_ID).map_or_else(|| headers::of_key(cause), str::to_owned);

@@ -100,6 +100,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             opened => opened,
         };
         let (on_commit, mut received, mut may_retry) = (self.on_commit.take(), None, false);
+        let route = self.line.route.clone();
         let started = trace.within(async {
             opened?;
             let link = self.line.link().await?;
@@ -136,7 +137,8 @@ impl<'c, DB: Backend> Runs<'c, DB> {
                 attempt: self.number,
                 received,
                 #[cfg(feature = "outbox")]
-                events: request.pending(&fresh),
+                events: request.pending(&fresh, route.clone()),
+                route,
             },
             undo,
             level,

@@ -101,7 +101,7 @@ impl<DB: Backend> Attempt<DB> {
 
     /// The deliveries that this one waits for may need its connection, unless that is a worker's.
     async fn wait_until_alone<'c>(&mut self, link: Link<'c, DB>, crashes: u32) -> Result<Link<'c, DB>, Error> {
-        let persistent = link.persistent;
+        let (persistent, route) = (link.persistent, link.route.clone());
         let kept = (!link.returns_to_pool()).then_some(link);
         self.turn = None;
         self.turn = Some(alone::alone(crashes).await?);
@@ -110,7 +110,7 @@ impl<DB: Backend> Attempt<DB> {
             Some(link) => link,
             None => Link::of_pool(&self.pool).await?,
         };
-        (link.persistent, link.received) = (persistent, Some(self.received.clone()));
+        (link.persistent, link.received, link.route) = (persistent, Some(self.received.clone()), route);
         Ok(link)
     }
 

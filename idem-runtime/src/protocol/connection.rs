@@ -7,6 +7,7 @@ use sqlx::pool::PoolConnection;
 
 use crate::database::dialect::{self, BoxFuture, Dialect, Limit};
 use crate::database::parked::Prepared;
+use crate::database::route::Route;
 use crate::error::Error;
 use crate::error::step::Step;
 use crate::protocol::recall::OnCommit;
@@ -23,6 +24,7 @@ pub struct Link<'c, DB: Dialect> {
     /// Set if the connection was parked when it was taken.
     pub(crate) parked: Option<Prepared>,
     pub(crate) received: Option<Received>,
+    pub(crate) route: Route,
 }
 
 /// Where a worker keeps its connection between deliveries, and since when.
@@ -71,7 +73,7 @@ impl<'c, DB: Dialect> Link<'c, DB> {
         }
     }
 
-    fn new(connection: Connection<'c, DB>) -> Self {
+    fn new(connection: Connection<'c, DB>, route: Route) -> Self {
         Self {
             connection,
             undo: Undo::nothing(),
@@ -79,33 +81,34 @@ impl<'c, DB: Dialect> Link<'c, DB> {
             persistent: true,
             parked: None,
             received: None,
+            route,
         }
     }
 
     /// Takes a connection of the pool.
     pub(crate) fn of_pool(pool: &Pool<DB>) -> BoxFuture<'c, Result<Self, Error>> {
-        let connection = pool.acquire();
+        let (connection, route) = (pool.acquire(), Route::of(pool));
         Box::pin(async move {
             let connection = connection.await.map_err(Error::database(Step::Acquire))?;
-            Ok(Self::new(Connection::Pooled(connection)))
+            Ok(Self::new(Connection::Pooled(connection), route))
         })
     }
 
-    pub(crate) fn lent(connection: PoolConnection<DB>, home: &'c mut Home<DB>) -> Self {
-        Self::new(Connection::Lent(connection, home))
+    pub(crate) fn lent(connection: PoolConnection<DB>, home: &'c mut Home<DB>, pool: &Pool<DB>) -> Self {
+        Self::new(Connection::Lent(connection, home), Route::of(pool))
     }
 
     pub(crate) fn held_of_pool(connection: &'c mut PoolConnection<DB>) -> Self {
-        Self::new(Connection::HeldOfPool(connection))
+        Self::new(Connection::HeldOfPool(connection), Route::default())
     }
 
     pub(crate) fn held(connection: &'c mut DB::Connection) -> Self {
-        Self::new(Connection::Held(connection))
+        Self::new(Connection::Held(connection), Route::default())
     }
 
     /// The caller's connection, with a transaction to join.
-    pub(crate) fn joining(connection: &'c mut DB::Connection) -> Self {
-        let mut link = Self::held(connection);
+    pub(crate) fn joining(connection: &'c mut DB::Connection, route: Route) -> Self {
+        let mut link = Self::new(Connection::Held(connection), route);
         link.joins = true;
         link
     }

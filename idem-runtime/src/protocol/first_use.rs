@@ -1,6 +1,8 @@
 //! A check that runs once for each pool, before its first delivery: whether the table of claims is transactional. On
 //! MySQL and MariaDB, a non-transactional table keeps the claim of a failed delivery. Its redelivery would then be a
 //! duplicate, and the message would be lost.
+//!
+//! It also refuses a group with several primaries. The claim does that too, but only after the delivery's effects.
 
 use std::any::Any;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -8,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use sqlx::Pool;
 
 use crate::database::dialect::Dialect;
+use crate::database::route::PoolId;
 use crate::database::which::{Kind, Which};
 use crate::error::Error;
 use crate::error::cause::Cause;
@@ -15,9 +18,6 @@ use crate::error::step::Step;
 use crate::fault::{self, Fault};
 use crate::finding::{Finding, Report};
 use crate::protocol::connection::Link;
-
-/// Identifies a pool by its options, which it shares with no other.
-pub(crate) type PoolId = Arc<dyn Any + Send + Sync>;
 
 /// Pools that passed the check. While an entry is here, no other pool's options can have the same address.
 static FIT: Mutex<Vec<Weak<dyn Any + Send + Sync>>> = Mutex::new(Vec::new());
@@ -33,7 +33,7 @@ pub(crate) async fn check<DB: Dialect>(link: &mut Link<'_, DB>, pool: PoolId) ->
     }
     let engine: Result<Option<String>, sqlx::Error> = match DB::which(link.guarded()) {
         #[cfg(feature = "mysql")]
-        Which::MySql(conn) => crate::database::mysql::engine::engine(conn).await,
+        Which::MySql(conn) => examine(conn).await,
         _ => Ok(None),
     };
     link.disarm();
@@ -52,8 +52,20 @@ pub(crate) async fn check<DB: Dialect>(link: &mut Link<'_, DB>, pool: PoolId) ->
         }),
         // The table is locked. How long to wait for that is up to the claim; the next delivery repeats the check.
         Err(error) if fault::of(&error) == Fault::LockTimeout => Ok(()),
+        Err(error) if fault::unfit(&error).is_some() => Err(Error::at_claim(error)),
         Err(error) => Err(Error::database(Step::Begin)(error)),
     }
+}
+
+/// Returns the table's engine. Without a table, `migrate` has to get through: the waiver is a comment on the table.
+#[cfg(feature = "mysql")]
+async fn examine(conn: &mut sqlx::MySqlConnection) -> sqlx::Result<Option<String>> {
+    use crate::database::mysql::{engine::engine, primaries};
+    let engine = engine(conn).await?;
+    if engine.is_some() {
+        primaries::check(conn).await?;
+    }
+    Ok(engine)
 }
 
 fn is_fit(pool: &PoolId) -> bool {

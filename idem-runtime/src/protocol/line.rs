@@ -10,12 +10,14 @@ use sqlx::pool::PoolConnection;
 use crate::database::dialect::Backend;
 use crate::database::level;
 use crate::database::portable::run::ask;
+use crate::database::route::Route;
 use crate::database::which::Kind;
 use crate::error::Error;
 use crate::fault::{self, Fault};
 use crate::protocol::connection::Link;
 use crate::protocol::received::On;
 use crate::protocol::source::{Source, Unprepared};
+use crate::protocol::stores::Deriving;
 use crate::verdict::received::Received;
 
 pub(crate) struct Line<'c, DB: Backend> {
@@ -24,6 +26,7 @@ pub(crate) struct Line<'c, DB: Backend> {
     pub(crate) pool: Option<Pool<DB>>,
     persistent: bool,
     received: Option<Received>,
+    pub(crate) route: Route,
     /// Whether the connection is known to have no transaction that sqlx does not count.
     is_checked: bool,
 }
@@ -35,6 +38,7 @@ impl<'c, DB: Backend> Line<'c, DB> {
             pool: None,
             persistent: true,
             received: None,
+            route: Route::default(),
             is_checked: false,
         }
     }
@@ -42,6 +46,7 @@ impl<'c, DB: Backend> Line<'c, DB> {
     /// Starts with the source's own connection, whose settings later ones take over.
     pub(crate) fn open(&mut self, link: Link<'c, DB>) {
         (self.persistent, self.received) = (link.persistent, link.received.clone());
+        self.route = link.route.clone();
         self.link = Some(link);
     }
 
@@ -58,6 +63,18 @@ impl<'c, DB: Backend> Line<'c, DB> {
     pub(crate) fn release(&mut self) {
         self.link
             .take_if(|link| self.pool.is_some() && (link.returns_to_pool() || !link.is_usable()));
+    }
+
+    /// Notes the store for which keys are about to be derived. An error is left for the next statement to report.
+    pub(crate) async fn note_store(&mut self) {
+        let (route, path) = (&self.route, "");
+        let deriving = Deriving { route, path };
+        if let Some(link) = self.link.as_mut().filter(|_| deriving.is_new()) {
+            if let Ok(()) | Err(sqlx::Error::Database(_)) = deriving.note::<DB>(link.guarded()).await {
+                link.disarm();
+            }
+            self.link.take_if(|link| self.pool.is_some() && !link.is_usable());
+        }
     }
 
     pub(crate) fn close(&mut self) {

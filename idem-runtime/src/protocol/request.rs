@@ -89,15 +89,18 @@ impl<'a> Request<'a> {
 
     /// Room for the events of the message, or of the fresh messages of a batch. Boxed, to keep handlers' futures small.
     #[cfg(feature = "outbox")]
-    pub(crate) fn pending(self, fresh: &[bool]) -> Box<Pending> {
-        Box::new(Pending::new(match self {
-            Self::Message(request) => Origin::Message {
-                action: request.identity().key.to_owned(),
-                version: request.identity().version,
-                name: request.name().to_owned(),
+    pub(crate) fn pending(self, fresh: &[bool], route: crate::database::route::Route) -> Box<Pending> {
+        Box::new(Pending::new(
+            route,
+            match self {
+                Self::Message(request) => Origin::Message {
+                    action: request.identity().key.to_owned(),
+                    version: request.identity().version,
+                    name: request.name().to_owned(),
+                },
+                Self::Batch(_) => Origin::Batch(self.names(fresh).into_iter().map(str::to_owned).collect()),
             },
-            Self::Batch(_) => Origin::Batch(self.names(fresh).into_iter().map(str::to_owned).collect()),
-        }))
+        ))
     }
 
     /// In its stored form. It names the effect, whichever message requests it.

@@ -2,6 +2,7 @@ use sqlx::pool::PoolConnection;
 use sqlx::{Pool, Transaction};
 
 use crate::database::dialect::{Backend, BoxFuture};
+use crate::database::route::Route;
 use crate::error::Error;
 use crate::protocol::connection::Link;
 use crate::protocol::first_use;
@@ -17,6 +18,7 @@ use crate::protocol::request::Request;
 ///   a savepoint. `Ok` then means that the savepoint is released; the effect is there once you commit. Commit with
 ///   [`Outer::commit`](crate::delivery::Outer::commit) or [`commit`](crate::commit), which notice a dead transaction,
 ///   and acknowledge after that.
+/// - A handler's [`Tx`](crate::Tx) joins in the same way, and passes its [`Tenant`](crate::Tenant) on.
 /// - [`Unprepared`] around any of these leaves no prepared statement behind.
 ///
 /// The transaction must be managed by sqlx. One that was opened by hand (`raw_sql("BEGIN")`) is not detected, and would
@@ -117,7 +119,7 @@ impl<'c, DB: Backend> Source<'c> for &'c mut Transaction<'_, DB> {
     type Database = DB;
 
     fn connect(self) -> BoxFuture<'c, Result<Link<'c, DB>, Error>> {
-        ready(Link::joining(&mut **self))
+        ready(Link::joining(&mut **self, Route::default()))
     }
 }
 
@@ -141,7 +143,7 @@ connections! {
     "sqlite" Sqlite SqliteConnection
 }
 
-fn ready<DB: Backend>(link: Link<'_, DB>) -> BoxFuture<'_, Result<Link<'_, DB>, Error>> {
+pub(crate) fn ready<DB: Backend>(link: Link<'_, DB>) -> BoxFuture<'_, Result<Link<'_, DB>, Error>> {
     Box::pin(std::future::ready(Ok(link)))
 }
 

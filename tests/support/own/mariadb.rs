@@ -161,13 +161,13 @@ impl Drop for MariaDb {
     }
 }
 
-fn is_of(pid_file: &Path, id: u32) -> bool {
+pub(super) fn is_of(pid_file: &Path, id: u32) -> bool {
     let text = std::fs::read_to_string(pid_file).unwrap_or_default();
     text.trim() == id.to_string()
 }
 
 /// Whether the server sends a client its greeting, whose first byte after the header is the protocol's version.
-fn greets(address: SocketAddr) -> bool {
+pub(super) fn greets(address: SocketAddr) -> bool {
     let patience = Duration::from_secs(1);
     let Ok(mut stream) = TcpStream::connect_timeout(&address, patience) else {
         return false;

@@ -3,6 +3,7 @@
 
 mod brokers;
 mod mariadb;
+mod mysql_group;
 mod pgbouncer;
 mod postgres;
 mod process;
@@ -15,6 +16,7 @@ use tempfile::TempDir;
 
 pub use brokers::MessageServer;
 pub use mariadb::MariaDb;
+pub use mysql_group::MySqlGroup;
 pub use pgbouncer::PgBouncer;
 pub use postgres::Postgres;
 pub use prometheus::Prometheus;

@@ -66,6 +66,12 @@ impl Anchor {
         parked.map(|parked| parked.begin.as_str())
     }
 
+    /// The database in which the claim was made.
+    pub(crate) fn database(&self) -> &str {
+        let database = self.set.as_ref().and_then(|set| set.session.database.as_deref());
+        database.unwrap_or_default()
+    }
+
     /// Whether a claim was made, and found `autocommit` on.
     pub(crate) fn commits_by_itself(&self) -> bool {
         self.set.as_ref().is_some_and(|set| set.session.commits_by_itself)

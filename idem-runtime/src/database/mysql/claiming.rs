@@ -4,7 +4,7 @@ use sqlx::MySqlConnection;
 
 use crate::database::mysql::anchor::Anchor;
 use crate::database::mysql::answer::{Answer, ask, next_number};
-use crate::database::mysql::fence;
+use crate::database::mysql::{fence, primaries};
 use crate::database::rows::Call;
 
 /// The index of the claim's own statement in the answer.
@@ -25,15 +25,18 @@ pub(crate) async fn claim(
     let before = start.matches(';').count();
     let begin = fence::begin(number, call.joins, call.in_flight);
     let end = fence::end(is_fresh, number, call, is_one);
-    match ask(conn, format!("{start}{begin}{claim}{end}"))
-        .await
-        .whole(number, before + 5)
-    {
+    let claimed = async {
+        let answer = ask(conn, format!("{start}{begin}{claim}{end}")).await;
+        let answer = answer.whole(number, before + 5)?;
+        primaries::check_claim(conn, answer.first(number)?).await?;
+        Ok(answer)
+    };
+    match claimed.await {
         Ok(mut answer) => {
             answer.done.drain(..before);
             Ok((answer, number))
         }
-        Err(error @ sqlx::Error::Database(_)) => {
+        Err(error @ (sqlx::Error::Database(_) | sqlx::Error::Configuration(_))) => {
             anchor.lift(conn, call).await?;
             Err(error)
         }

@@ -1,6 +1,7 @@
 //! The SQL that puts up the fence around a claim's transaction, and takes it down: see [`anchor`](super::anchor).
 
 use crate::database::in_flight::InFlight;
+use crate::database::mysql::primaries::SERVER;
 use crate::database::mysql::settings::FACTS;
 use crate::database::rows::Call;
 
@@ -18,7 +19,7 @@ pub(crate) fn begin(number: u64, joins: bool, in_flight: InFlight) -> String {
              /*!50720 , SESSION transaction_read_only = 1 */, @idem_autocommit = @@SESSION.autocommit, SESSION autocommit = 0"
     };
     let limit = limit(in_flight);
-    format!("SELECT CAST({number} AS UNSIGNED), {FACTS}; {fence}{limit}; ")
+    format!("SELECT CAST({number} AS UNSIGNED), {FACTS}, {SERVER}; {fence}{limit}; ")
 }
 
 /// Continues a SET. It bounds on MySQL how long the claim waits for a row, for which there is no hint. The bound is

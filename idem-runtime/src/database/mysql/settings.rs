@@ -13,7 +13,7 @@ pub(crate) const FACTS: &str = "CAST(/*M!100000 @@SESSION.tx_read_only *//*!5072
 #[derive(Debug)]
 pub(crate) struct Settings {
     pub(crate) is_read_only: bool,
-    database: Option<String>,
+    pub(crate) database: Option<String>,
     role: Option<String>,
     pub(crate) commits_by_itself: bool,
     /// Whether `timestamp` was set, which stops the clock: a claim of a later day would be pruned as one of today's.

@@ -90,6 +90,10 @@ impl Anchor {
         self.set(row, number)
     }
 
+    pub(crate) fn search_path(&self) -> &str {
+        self.set.as_ref().map_or("", |set| &set.search_path)
+    }
+
     pub(crate) fn is_set(&self) -> bool {
         self.set.is_some()
     }

@@ -7,6 +7,7 @@ use crate::event::bell;
 use crate::event::pending::Pending;
 use crate::fault::{self, Fault};
 use crate::protocol::session::Session;
+use crate::protocol::stores::Deriving;
 
 impl<'s, DB: Dialect> Session<'s, DB> {
     /// Makes the commit write these events.
@@ -18,6 +19,7 @@ impl<'s, DB: Dialect> Session<'s, DB> {
         if events.is_in_doubt {
             return Err(Error::transaction_lost());
         }
+        self.note_store(events).await.map_err(Error::at_seal)?;
         let Err(error) = DB::publish(self.conn, &mut self.undo.anchor, &events.rows).await else {
             return Ok(());
         };
@@ -26,6 +28,15 @@ impl<'s, DB: Dialect> Session<'s, DB> {
             DB::prove(self.conn, &self.undo.anchor).await.map_err(Error::at_seal)?;
         }
         Err(Error::database(Step::Publish)(error))
+    }
+
+    async fn note_store(&mut self, events: &Pending) -> sqlx::Result<()> {
+        let (route, path) = (&events.route, DB::path(&self.undo.anchor));
+        let deriving = Deriving { route, path };
+        if deriving.is_new() {
+            deriving.note::<DB>(self.conn).await?;
+        }
+        Ok(())
     }
 
     /// After the commit. In a caller's transaction, a relay would not see the events yet.

@@ -1,0 +1,174 @@
+//! Notices when this process derives keys or ids for several stores under one tenant's name, or under none.
+//!
+//! A store is a schema, a database or a file with a table of claims. Nothing here changes a key or an id.
+
+use std::any::Any;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use crate::database::dialect::Dialect;
+use crate::database::route::Route;
+use crate::database::store::Store;
+use crate::database::which::Kind;
+use crate::message::tenant::Tenant;
+
+/// How many routes are remembered. Producers may control the number of tenants.
+const CAPACITY: usize = 10_000;
+
+static STORES: Mutex<Stores> = Mutex::new(Stores {
+    asked: BTreeMap::new(),
+    delivered: BTreeSet::new(),
+    prepared: BTreeMap::new(),
+    warned: BTreeSet::new(),
+});
+
+/// While this exists, no other pool's id has the same address.
+type WeakPool = Option<Weak<dyn Any + Send + Sync>>;
+
+struct Stores {
+    /// The routes of deliveries whose store is known: the pool's address, the session's path, and the tenant.
+    asked: BTreeMap<(usize, String, Option<Tenant>), WeakPool>,
+    delivered: BTreeSet<(Store, Option<Tenant>)>,
+    /// The stores that `migrate` or `doctor` has seen, each with its latest pool and that pool's tenant.
+    prepared: BTreeMap<Store, (WeakPool, Option<Tenant>)>,
+    warned: BTreeSet<Option<Tenant>>,
+}
+
+/// A delivery that is about to derive a key or an id.
+pub(crate) struct Deriving<'a> {
+    pub(crate) route: &'a Route,
+    /// What selects the tables within the route, if the delivery knows it: see [`Dialect::path`].
+    pub(crate) path: &'a str,
+}
+
+impl Deriving<'_> {
+    /// Whether to call [`note`](Self::note), which costs a round trip or two.
+    pub(crate) fn is_new(&self) -> bool {
+        let stores = stores();
+        stores.asked.len() < CAPACITY && !stores.asked.contains_key(&self.key())
+    }
+
+    /// Asks which store the connection uses, and warns if another store has the same keys and ids.
+    pub(crate) async fn note<DB: Dialect>(&self, conn: &mut DB::Connection) -> sqlx::Result<()> {
+        let store = Store::of::<DB>(conn, self.path).await?;
+        let mut stores = stores();
+        // Nothing tells two SQLite connections of the caller's apart, and asking costs no round trip there.
+        if DB::KIND != Kind::Sqlite || self.route.pool.is_some() {
+            stores
+                .asked
+                .retain(|_, pool| pool.as_ref().is_none_or(|pool| pool.strong_count() > 0));
+            stores.asked.insert(self.key(), weak(self.route));
+        }
+        let tenant = &self.route.tenant;
+        if let Some(store) = store
+            && stores.delivered.len() < CAPACITY
+            && stores.delivered.insert((store, tenant.clone()))
+            && let Some(shared) = stores.shared().into_iter().find(|shared| shared.tenant == *tenant)
+            && stores.warned.insert(tenant.clone())
+        {
+            drop(stores);
+            shared.warn();
+        }
+        Ok(())
+    }
+
+    fn key(&self) -> (usize, String, Option<Tenant>) {
+        let pool = self.route.pool.as_ref().map_or(0, |pool| Arc::as_ptr(pool).addr());
+        (pool, self.path.to_owned(), self.route.tenant.clone())
+    }
+}
+
+/// Notes a store that is about to be used for effects or events.
+pub(crate) async fn prepared<DB: Dialect>(conn: &mut DB::Connection, route: &Route) -> sqlx::Result<()> {
+    let store = Store::of::<DB>(conn, "").await?;
+    let mut stores = stores();
+    if let Some(store) = store
+        && stores.prepared.len() < CAPACITY
+    {
+        stores.prepared.insert(store, (weak(route), route.tenant.clone()));
+    }
+    Ok(())
+}
+
+/// Notes that a pool has got its tenant, perhaps after `migrate`.
+pub(crate) fn assigned(route: &Route) {
+    let assigned = weak(route);
+    for (pool, tenant) in stores().prepared.values_mut() {
+        if pool
+            .as_ref()
+            .zip(assigned.as_ref())
+            .is_some_and(|(one, other)| one.ptr_eq(other))
+        {
+            tenant.clone_from(&route.tenant);
+        }
+    }
+}
+
+/// The groups of stores that share their keys and ids.
+pub(crate) fn shared() -> Vec<Shared> {
+    stores().shared()
+}
+
+impl Stores {
+    fn shared(&self) -> Vec<Shared> {
+        // A delivery may name its own tenant, so a pool's tenant only counts until the store's first delivery.
+        let in_use: BTreeSet<&Store> = self.delivered.iter().map(|(store, _)| store).collect();
+        let unused = self.prepared.iter().filter(|(store, _)| !in_use.contains(store));
+        let unused = unused.map(|(store, (_, tenant))| (store, tenant));
+        let mut groups: BTreeMap<&Option<Tenant>, Vec<&Store>> = BTreeMap::new();
+        for (store, tenant) in self
+            .delivered
+            .iter()
+            .map(|(store, tenant)| (store, tenant))
+            .chain(unused)
+        {
+            groups.entry(tenant).or_default().push(store);
+        }
+        let shared = groups.into_iter().filter(|(_, stores)| stores.len() > 1);
+        let shared = shared.map(|(tenant, stores)| Shared {
+            tenant: tenant.clone(),
+            stores: stores.into_iter().map(ToString::to_string).collect(),
+        });
+        shared.collect()
+    }
+}
+
+/// Stores that derive the same keys and ids.
+pub(crate) struct Shared {
+    tenant: Option<Tenant>,
+    stores: Vec<String>,
+}
+
+impl Shared {
+    pub(crate) const REMEDY: &str = "give each store its own name, with `idem::Tenant::new(name)?.assign(&pool)?`, or for one delivery with `tenant.on(source)`; one store may stay without. The guide's chapter on tenants says how to name a store that is in use";
+
+    pub(crate) fn what(&self) -> String {
+        const SHOWN: usize = 5;
+        let name = match &self.tenant {
+            Some(tenant) => format!("as the tenant `{tenant}`"),
+            None => "without a tenant".to_owned(),
+        };
+        let shown: Vec<&str> = self.stores.iter().take(SHOWN).map(String::as_str).collect();
+        format!(
+            "this process serves {} stores {name}: {}{}; messages with the same consumer and key get the same idempotency keys and event ids in each, so providers and receivers drop all but the first",
+            self.stores.len(),
+            shown.join(", "),
+            if self.stores.len() > SHOWN { ", …" } else { "" },
+        )
+    }
+
+    fn warn(&self) {
+        #[cfg(feature = "tracing")]
+        tracing::warn!(target: "idem", what = self.what(), remedy = Self::REMEDY, "stores share their keys and ids");
+        #[cfg(not(feature = "tracing"))]
+        let _ = self;
+    }
+}
+
+fn weak(route: &Route) -> WeakPool {
+    route.pool.as_ref().map(Arc::downgrade)
+}
+
+fn stores() -> MutexGuard<'static, Stores> {
+    STORES.lock().unwrap_or_else(PoisonError::into_inner)
+}
