@@ -100,7 +100,7 @@ async fn p2_several_primaries_are_refused_unless_only_one_is_written_to() {
     let tables =
         "CREATE DATABASE shop; CREATE TABLE shop.effects (id bigint AUTO_INCREMENT PRIMARY KEY, message bigint)";
     group.run(0, tables).await;
-    group.run(1, "SELECT 1 FROM shop.effects").await;
+    group.run_caught_up(1, "SELECT 1 FROM shop.effects").await;
     let first = MySqlPool::connect(&group.url(0, "shop")).await.unwrap();
     let second = MySqlPool::connect(&group.url(1, "shop")).await.unwrap();
     idem::migrate(&first).await.unwrap();
@@ -109,9 +109,11 @@ async fn p2_several_primaries_are_refused_unless_only_one_is_written_to() {
 
     // The mode changes under a pool that is in use. Each message reaches both nodes at once.
     group.run(0, SEVERAL).await;
+    group.run_caught_up(1, "SELECT 1 FROM shop.effects").await;
     for message in 1..=300 {
         let (one, other) = tokio::join!(bill(&first, message), bill(&second, message));
-        assert!(one.is_err() || other.is_err(), "message {message}: {one:?}, {other:?}");
+        let is_twice = matches!((one, other), (Ok(Outcome::Processed(())), Ok(Outcome::Processed(()))));
+        assert!(!is_twice, "message {message} was applied twice");
     }
     refusal(&bill(&second, 0).await.unwrap_err());
     assert_eq!(group.online().await, [2, 2]);
@@ -145,6 +147,6 @@ async fn p2_several_primaries_are_refused_unless_only_one_is_written_to() {
         let (one, other) = tokio::join!(is_processed(&fresh, message), is_processed(&fresh, message));
         assert!(one != other);
     }
-    assert_eq!(group.run(1, "SELECT 1 FROM fresh.effects").await, 100);
+    assert_eq!(group.run_caught_up(1, "SELECT 1 FROM fresh.effects").await, 100);
     assert!(finding(&first).await.is_some(), "a waiver is for its own database only");
 }

@@ -50,6 +50,12 @@ impl MySqlGroup {
         rows.unwrap().len()
     }
 
+    /// Like [`run`](Self::run), once the node has applied all that the group has committed.
+    pub async fn run_caught_up(&self, node: usize, sql: &str) -> usize {
+        let sql = format!("SET SESSION group_replication_consistency = 'BEFORE'; {sql}");
+        self.run(node, &sql).await
+    }
+
     /// How many members each node sees online.
     pub async fn online(&self) -> [usize; 2] {
         let members = "SELECT 1 FROM performance_schema.replication_group_members WHERE member_state = 'ONLINE'";
@@ -71,7 +77,7 @@ impl Node {
              --gtid-mode=ON --enforce-gtid-consistency=ON --plugin-load-add=group_replication.so \
              --group-replication-group-name={group} --group-replication-start-on-boot=OFF \
              --group-replication-communication-stack=MYSQL --group-replication-local-address=127.0.0.1:{port} \
-             --group-replication-group-seeds={seeds} --group-replication-consistency=BEFORE"
+             --group-replication-group-seeds={seeds}"
         );
         let mut words = vec![mysqld, "--no-defaults".to_owned(), data];
         words.extend(["socket", "pid-file"].map(|name| format!("--{name}={}", home.join(name))));
