@@ -64,7 +64,13 @@ impl Layer<Registry> for Collector {
         fields.insert("target".into(), event.metadata().target().into());
         fields.insert("level".into(), event.metadata().level().to_string());
         event.record(&mut visitor(&mut fields, ""));
-        events.lock().unwrap().push(fields);
+        // Each test has its own store, so whichever comes second would get this warning. The suite `tenants` tests it.
+        if fields
+            .get("message")
+            .is_none_or(|text| text != "stores share their keys and ids")
+        {
+            events.lock().unwrap().push(fields);
+        }
     }
 }
 
