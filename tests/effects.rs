@@ -20,8 +20,11 @@ macro_rules! suite {
             mod answers;
             mod attempts;
             mod cells;
+            mod corrections;
+            mod deploys;
             mod forms;
             mod ledger;
+            mod settling;
             mod sources;
             mod world;
             $(mod $more;)*

@@ -146,7 +146,7 @@ impl Delivery<'_> {
             steps = self.again(&steps, retries);
         }
         for effect in self.effects.iter().rev() {
-            steps = effects::before(&steps, effect, &self.codec(), &self.door);
+            steps = effects::before(&steps, effect, self.effects, &self.codec(), &self.door);
         }
         quote! {
             #new_retries

@@ -1,12 +1,14 @@
 //! Effects outside the database.
 
 pub(crate) mod answer;
+pub(crate) mod content;
 pub(crate) mod effect;
 pub(crate) mod entry;
 pub(crate) mod filter;
 pub(crate) mod guard;
 pub(crate) mod key;
 pub(crate) mod ledger;
+pub(crate) mod names;
 pub(crate) mod next;
 pub(crate) mod places;
 pub(crate) mod provider;

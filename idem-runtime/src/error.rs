@@ -125,20 +125,20 @@ pub enum Error {
     },
 
     /// An effect may have happened, and cannot safely be called again. Permanent, until someone settles it.
-    #[error(
-        "the effect `{effect}` may have happened, and another call could repeat it; ask its provider, then run `idem effects settle {key}`, or use `idem::effects::Ledger`"
-    )]
+    #[error("the effect `{effect}` may have happened, {reason}")]
     #[non_exhaustive]
     EffectUncertain {
         /// The effect's name.
         effect: String,
         /// Its idempotency key.
         key: String,
+        /// Why the delivery cannot go on, such as a corrected payload or a renamed effect, and what to do.
+        reason: String,
     },
 
     /// An effect may have happened, and its provider may have forgotten the key. Permanent, until someone settles it.
     #[error(
-        "the effect `{effect}` may have happened, too long ago for its provider to recognise the key; give it a `find`, or ask the provider and run `idem effects settle {key}`"
+        "the effect `{effect}` may have happened, too long ago for its provider to recognise the key; ask the provider, and run `idem effects settle {key}`; a `find` can only rule out calls that were sent with it"
     )]
     #[non_exhaustive]
     EffectTooOld {

@@ -82,6 +82,15 @@ async fn only_what_fits_the_status_is_settled(db: Db) {
         settle(key, options).done();
         assert_eq!(db.status_of(key), "not_done");
     }
+    for options in ["--done 1", "--done 1 --replace"] {
+        settle(&stranded, options).fails(1, &["stays undone"]);
+    }
+    assert_ne!(db.charge("evt-2", Some("ch_3")).await, stranded);
+    assert_eq!(db.status_of(&stranded), "replaced");
+    has(
+        &db.line("effects list --status replaced").done(),
+        &[&stranded, "1 effect"],
+    );
 }
 
 async fn prune_removes_effects_with_their_claims(db: Db) {

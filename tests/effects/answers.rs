@@ -121,7 +121,7 @@ async fn a_panic_is_unknown_until_a_person_settles_it() {
     assert_eq!(world.deliver().await, Uncertain);
     assert_eq!(ledger.settle_not_done(&world.key()).await.unwrap(), Settled::Now);
     assert_eq!(world.deliver().await, Charged(1));
-    assert_eq!(ledger.settle(&world.key(), &9).await.unwrap(), Settled::NoSuchKey);
+    assert_eq!(world.status_of(world.key()).await, "replaced");
     assert_eq!(
         ledger.settle_not_done(&world.bank.calls()[1].0).await.unwrap(),
         Settled::AlreadyDone

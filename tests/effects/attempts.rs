@@ -61,8 +61,8 @@ async fn the_time_that_a_lease_took_to_get_counts_towards_its_renewal() {
     let (world, is_locked) = (World::new(Once).await, tokio::sync::Notify::new());
     let (delivery, other) = (Delivery::of("billing", "m1"), &world.fixture.pool(1).await);
     world.deliver_after(Step::LoseAnswer).await;
-    // The first call has raised the token once, and taking the lease raises it again.
-    let renewed = "SELECT 1 FROM idem_effects WHERE token > 2";
+    // With `find`, taking the lease raises the token to 2^32.
+    let renewed = "SELECT 1 FROM idem_effects WHERE token > 4294967296";
     let effect = Effect::new("charge", ONCE.lease(THIRD * 3), &5, |_| async move {
         // A paused clock stands still while a blocking task runs. That task's own limit ends a wait in vain.
         let (_running, ends) = std::sync::mpsc::channel::<()>();

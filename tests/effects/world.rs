@@ -93,6 +93,14 @@ pub(super) fn end(result: sqlx::Result<Outcome<usize>>) -> End {
     }
 }
 
+/// Asserts that a delivery failed for good, with an error that says all of this.
+#[track_caller]
+pub(super) fn assert_refused<T: std::fmt::Debug>(result: sqlx::Result<T>, words: &[&str]) {
+    let error = result.unwrap_err();
+    let says_all = words.iter().all(|word| error.to_string().contains(word));
+    assert!(says_all && !idem::is_transient(&error), "{error}");
+}
+
 pub(super) struct World {
     pub(super) column: Column,
     pub(super) bank: Bank,
@@ -173,6 +181,15 @@ impl World {
 
     pub(super) fn key(&self) -> EffectKey {
         self.bank.calls()[0].0
+    }
+
+    pub(super) fn amounts(&self) -> Vec<u32> {
+        self.bank.calls().iter().map(|(_, amount)| *amount).collect()
+    }
+
+    pub(super) async fn status_of(&self, key: EffectKey) -> String {
+        let entry = Ledger::new(&self.pool).show(&key).await.unwrap();
+        entry.map_or("absent".to_owned(), |entry| entry.status.to_string())
     }
 
     /// The numbers of calls, of different keys, of charges and of receipts.

@@ -27,7 +27,7 @@ pub(crate) enum EffectsAction {
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// Only effects with this status [default: all but applied]
+    /// Only effects with this status [default: all but applied and replaced]
     #[arg(long, value_enum)]
     pub(crate) status: Option<EffectStatus>,
 
@@ -52,7 +52,7 @@ pub(crate) struct SettleArgs {
     #[command(flatten)]
     pub(crate) outcome: OutcomeArgs,
 
-    /// With --done, replace a stored result that the handler cannot read
+    /// With --done, replace a stored result that the handler cannot read, or accept the call for a corrected letter
     #[arg(long, conflicts_with_all = ["not_done", "undone"])]
     pub(crate) replace: bool,
 
@@ -100,6 +100,8 @@ pub(crate) enum EffectStatus {
     NotDone,
     /// Its message has been processed
     Applied,
+    /// A newer key has taken this one's place
+    Replaced,
 }
 
 impl From<EffectStatus> for Status {
@@ -112,6 +114,7 @@ impl From<EffectStatus> for Status {
             EffectStatus::Stranded => Self::Stranded,
             EffectStatus::NotDone => Self::NotDone,
             EffectStatus::Applied => Self::Applied,
+            EffectStatus::Replaced => Self::Replaced,
         }
     }
 }

@@ -10,7 +10,13 @@ use crate::check::effects::uses;
 use crate::handler::Effect;
 
 /// `match runs.effect(..).await { Ok(charge) => rest, Err(ended) => ended }`
-pub(super) fn before(rest: &TokenStream, effect: &Effect, codec: &TokenStream, door: &Door) -> TokenStream {
+pub(super) fn before(
+    rest: &TokenStream,
+    effect: &Effect,
+    all: &[Effect],
+    codec: &TokenStream,
+    door: &Door,
+) -> TokenStream {
     let (private, args, name) = (door.path(), &effect.args, effect.name());
     let (pattern, ty, provider) = (&effect.parameter.pat, &effect.parameter.ty, constant(effect));
     let [runs, source, message, failed, ended, built] =
@@ -31,10 +37,11 @@ pub(super) fn before(rest: &TokenStream, effect: &Effect, codec: &TokenStream, d
     let call = args.call.as_ref().map(|call| closure("called", call, given, ty, door));
     let find = args.find.iter().map(|find| closure("found", find, &["key"], ty, door));
     let ledger = args.no_ledger.as_ref().map(|_| quote!(.without_ledger()));
+    let names = all.iter().map(Effect::name);
     quote! {{
-        use #private::effects::Plain as _;
-        let #built = #private::effects::Effect::with_codecs(#name, #provider, #stored, #request, #call)
-            #(.find(#find))* #ledger;
+        use #private::effects::{Opaque as _, Plain as _, Shown as _};
+        let #built = #private::effects::Effect::with_codecs(#name, #provider, #stored, #private::effects::Probe(#request).checked(), #call)
+            .among(&[#(#names),*]) #(.find(#find))* #ledger;
         let #built = #runs.effect(#source.take(), &#message, #failed, #codec, #built).await;
         match #built {
             #private::Err(#ended) => #ended,

@@ -9,6 +9,21 @@ pub(crate) const NOT_APPLIED: u8 = 0;
 pub(crate) const APPLIED: u8 = 1;
 pub(crate) const APPLIED_BUSINESS: u8 = 2;
 
+/// The condition for the row of a key that a newer one has replaced. Its effect is the name, a space and the key, which
+/// no name can be. It is declined, unless the provider has turned out to have acted under that key after all.
+pub(crate) const REPLACED: &str = "effect LIKE '% %'";
+
+/// [`REPLACED`] for a value of the column `effect`.
+#[cfg(feature = "effects")]
+pub(crate) fn is_replaced(effect: &str) -> bool {
+    effect.contains(' ')
+}
+
+/// The name in a value of the column `effect`.
+pub(crate) fn name_of(effect: &str) -> &str {
+    effect.split_once(' ').map_or(effect, |(name, _)| name)
+}
+
 #[derive(Clone, Copy)]
 pub(crate) struct LedgerSql {
     sql: Kind,
@@ -29,7 +44,8 @@ impl LedgerSql {
         let (is_done, has_claim, now) = (self.message_is_done(), self.has_claim(), self.sql.now());
         // The body follows the call at once, so a result is not stranded before its lease would have ended.
         format!(
-            "CASE WHEN e.applied <> {NOT_APPLIED} OR {is_done} THEN 'applied' \
+            "CASE WHEN e.{REPLACED} THEN CASE WHEN e.state = 'done' THEN 'stranded' ELSE 'replaced' END \
+               WHEN e.applied <> {NOT_APPLIED} OR {is_done} THEN 'applied' \
                WHEN e.state IN ('rejected', 'declined') THEN 'not_done' \
                WHEN e.ends_at > {now} AND (e.owner <> 0 OR e.state = 'done' AND NOT {has_claim}) THEN 'in_flight' \
                WHEN e.state = 'done' THEN 'stranded' \

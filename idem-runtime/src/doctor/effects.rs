@@ -1,7 +1,7 @@
 //! Finds effects that wait for a person, and settings under which one can happen twice.
 
 use crate::database::dialect::Dialect;
-use crate::database::ledger::{LedgerSql, NOT_APPLIED};
+use crate::database::ledger::{LedgerSql, NOT_APPLIED, REPLACED, name_of};
 use crate::database::portable::run::ask;
 use crate::finding::{Finding, Severity};
 use crate::retention::registry::handlers;
@@ -33,7 +33,12 @@ pub(crate) async fn examine<DB: Dialect>(conn: &mut DB::Connection, findings: &m
             "fix what makes the messages fail, and deliver or replay them; or undo each effect, and record that with `idem effects settle --undone`",
         ));
     }
-    for group in groups::<DB>(conn, &format!("{status} NOT IN ('applied', 'not_done')")).await? {
+    for group in groups::<DB>(
+        conn,
+        &format!("{status} NOT IN ('applied', 'not_done') AND NOT ({REPLACED})"),
+    )
+    .await?
+    {
         // A program without a handler for the consumer, such as the command line, cannot tell.
         let mut own = handlers()
             .filter(|handler| handler.consumer == group.consumer)
@@ -42,7 +47,7 @@ pub(crate) async fn examine<DB: Dialect>(conn: &mut DB::Connection, findings: &m
             findings.push(Finding::warning(
                 "effect-name",
                 format!(
-                    "{} under way, but none of its handlers has an effect of that name; if it was renamed, these messages call again under a new key",
+                    "{} under way, but none of its handlers has an effect of that name; if it was renamed, these messages are refused",
                     group.text
                 ),
                 format!(
@@ -83,7 +88,11 @@ async fn groups<DB: Dialect>(conn: &mut DB::Connection, condition: &str) -> sqlx
     );
     let rows = ask(DB::which(conn), select).await?.rows;
     let groups = rows.iter().map(|row| {
-        let (consumer, effect, key) = (row.text(0)?, row.text(1)?, row.text(3)?);
+        let (consumer, effect, key) = (
+            row.text(0)?,
+            name_of(&row.text(1)?).to_owned(),
+            row.text(3)?.to_uppercase(),
+        );
         let calls = counted(row.number(2)?.unsigned_abs(), "call");
         let text = format!("the consumer `{consumer}` has {calls} of the effect `{effect}` (such as {key})");
         Ok(Group { consumer, effect, text })

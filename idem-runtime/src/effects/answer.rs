@@ -36,8 +36,8 @@ impl Failed {
         }
     }
 
-    /// This call certainly did nothing, and the provider has not stored that: a failed validation, 401, 429, or no
-    /// connection at all. The next call has the same key.
+    /// This call certainly did nothing: a failed validation, 401, 429, or no connection at all. The next call has the
+    /// same key, unless its request has changed and no earlier call can act any more.
     ///
     /// If your client retries by itself, an earlier try may have acted, so the outcome is unknown.
     pub fn rejected(error: impl Into<Source>) -> Self {
@@ -95,7 +95,8 @@ pub enum Found<T> {
     /// It has not acted, and guarantees that it never will, for example because it has cancelled the key. The effect is
     /// called again with a new key.
     Never,
-    /// It knows nothing. A request may still be on its way, or missing from its search.
+    /// It knows nothing. A request may still be on its way, or missing from its search. This says nothing about a
+    /// request that was sent before the effect had a `find`.
     NotSeen,
 }
 

@@ -21,13 +21,19 @@ pub(crate) struct Calls<'a> {
     pub(crate) name: &'a str,
     pub(crate) provider: Provider,
     pub(crate) has_ledger: bool,
+    /// The names of all effects of the handler, if it has the attribute.
+    pub(crate) declared: Option<&'a [&'a str]>,
     pub(crate) request: Json,
+    pub(crate) reread: Reread<'a>,
     pub(crate) call: Ask<'a, Json>,
     pub(crate) find: Option<Ask<'a, Found<Json>>>,
 }
 
 /// A value as JSON, or why it cannot be stored.
 pub(crate) type Json = Result<String, String>;
+
+/// Reads a stored request as the present type, and writes it again.
+pub(crate) type Reread<'a> = Box<dyn Fn(&str) -> Json + Send + Sync + 'a>;
 
 /// Nothing of the user's runs until the future is polled.
 pub(crate) type Ask<'a, T> = Box<dyn FnOnce(Call<String>) -> BoxFuture<'a, Result<T, Failed>> + Send + 'a>;
@@ -38,7 +44,8 @@ pub(crate) type Ask<'a, T> = Box<dyn FnOnce(Call<String>) -> BoxFuture<'a, Resul
 pub struct Call<R> {
     /// The idempotency key.
     pub key: EffectKey,
-    /// The request. If an earlier call with this key may have arrived, it is that call's.
+    /// The request, read back from its JSON, so every call with this key gets the same. A field under `#[serde(skip)]`
+    /// has its default.
     pub request: R,
 }
 
@@ -72,6 +79,8 @@ impl<'a, T: 'a> Effect<'a, T> {
         E: Into<Failed>,
     {
         let request = (codec.encode)(request).map_err(unfit);
+        let reread: Reread<'a> =
+            Box::new(move |stored| (codec.decode)(stored).and_then(|it| (codec.encode)(&it)).map_err(unfit));
         let call: Ask<'a, Json> = Box::new(move |Call { key, request }| {
             Box::pin(async move {
                 let request = (codec.decode)(&request).map_err(unfit);
@@ -85,7 +94,9 @@ impl<'a, T: 'a> Effect<'a, T> {
                 name,
                 provider,
                 has_ledger: true,
+                declared: None,
                 request,
+                reread,
                 call,
                 find: None,
             },
@@ -95,7 +106,7 @@ impl<'a, T: 'a> Effect<'a, T> {
     }
 
     /// Asks the provider about a call whose outcome is unknown, before anything is sent again. It must not cause the
-    /// effect. Any error means that the provider could not say.
+    /// effect. Any error means that the provider could not say, and only a repetition under the same key is then sent.
     pub fn find<F, Fut, E>(mut self, find: F) -> Self
     where
         F: FnOnce(Call<()>) -> Fut + Send + 'a,
@@ -112,6 +123,13 @@ impl<'a, T: 'a> Effect<'a, T> {
                 })
             })
         }));
+        self
+    }
+
+    /// For the attribute, which knows all effects of its handler.
+    #[doc(hidden)]
+    pub fn among(mut self, names: &'a [&'a str]) -> Self {
+        self.calls.declared = Some(names);
         self
     }
 
@@ -138,7 +156,9 @@ pub(crate) fn unfit(invalid: InvalidValue) -> String {
     match invalid {
         InvalidValue::Encode { reason } => format!("cannot be serialized ({reason})"),
         InvalidValue::TooLong { bytes } => format!("has {bytes} bytes as JSON, over the limit of {MAX_VALUE_BYTES}"),
-        InvalidValue::Altered { type_name } => format!("would come back from JSON as a different `{type_name}`"),
+        InvalidValue::Altered { type_name } => format!(
+            "would come back from JSON as a different `{type_name}`, for example without a `#[serde(skip)]` field; leave out what JSON does not keep, and give that to `call` as a parameter"
+        ),
         InvalidValue::Unreadable { type_name, reason } | InvalidValue::Decode { type_name, reason } => {
             format!("cannot be read as `{type_name}` ({reason})")
         }

@@ -1,15 +1,17 @@
 use std::fmt;
 use std::time::SystemTime;
 
+use crate::database::ledger::{is_replaced, name_of};
 use crate::database::portable::run::Row;
 use crate::effects::key::EffectKey;
+use crate::effects::record::UNDONE;
 use crate::message::tombstone::time_of;
 
 /// One effect of one message, as the [`Ledger`](crate::effects::Ledger) has it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Entry {
-    /// The idempotency key of its latest call.
+    /// The idempotency key. Each key that the effect has had is an entry of its own.
     pub key: EffectKey,
     /// The consumer.
     pub consumer: String,
@@ -27,25 +29,34 @@ pub struct Entry {
     pub error: Option<String>,
     /// When it first started, by the database's clock.
     pub first_at: SystemTime,
+    /// Whether a newer key has taken the place of this one.
+    pub is_replaced: bool,
 }
 
 impl Entry {
+    /// Whether it has happened and was [undone](crate::effects::Ledger::settle_undone).
+    #[must_use]
+    pub fn is_undone(&self) -> bool {
+        matches!(self.status, Status::NotDone | Status::Replaced) && self.error.as_deref() == Some(UNDONE)
+    }
+
     /// The status follows them.
     pub(crate) const COLUMNS: &str = "effect_key, consumer, message_id, effect, request, result, error, first_at";
 
     pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
-        let (key, status) = (row.text(0)?.parse(), row.text(8)?);
+        let (key, effect, status) = (row.text(0)?.parse(), row.text(3)?, row.text(8)?);
         let status = Status::ALL.into_iter().find(|known| known.name() == status);
         Ok(Self {
             key: key.map_err(|error| sqlx::Error::Decode(Box::new(error)))?,
             consumer: row.text(1)?,
             message: row.text(2)?,
-            effect: row.text(3)?,
+            effect: name_of(&effect).to_owned(),
             status: status.unwrap_or(Status::Uncertain),
             request: row.text(4)?,
             result: row.optional_text(5)?,
             error: row.optional_text(6)?,
             first_at: time_of(row.number(7)?),
+            is_replaced: is_replaced(&effect),
         })
     }
 }
@@ -62,16 +73,18 @@ pub enum Status {
     Uncertain,
     /// Likewise, because the provider may have forgotten the key.
     TooOld,
-    /// It has happened, but its message has not been processed.
+    /// It has happened, but its message has not been processed, or it happened under a key that was replaced.
     Stranded,
     /// It was rejected, declined or undone. The next delivery calls again.
     NotDone,
     /// Its message has been processed.
     Applied,
+    /// The effect has got a new key, because nothing happened under this one, or that was undone.
+    Replaced,
 }
 
 impl Status {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::InFlight,
         Self::Unanswered,
         Self::Uncertain,
@@ -79,6 +92,7 @@ impl Status {
         Self::Stranded,
         Self::NotDone,
         Self::Applied,
+        Self::Replaced,
     ];
 
     fn name(self) -> &'static str {
@@ -90,6 +104,7 @@ impl Status {
             Self::Stranded => "stranded",
             Self::NotDone => "not_done",
             Self::Applied => "applied",
+            Self::Replaced => "replaced",
         }
     }
 }

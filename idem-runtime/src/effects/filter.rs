@@ -5,8 +5,8 @@ use crate::database::portable::conditions::Conditions;
 use crate::database::which::Kind;
 use crate::effects::entry::{Entry, Status};
 
-/// Selects the entries of the ledger that meet all of its conditions. [Applied](Status::Applied) ones are left out,
-/// unless it asks for that status.
+/// Selects the entries of the ledger that meet all of its conditions. [Applied](Status::Applied) and
+/// [replaced](Status::Replaced) ones are left out, unless it asks for that status.
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Filter {
@@ -53,7 +53,12 @@ impl Filter {
     /// Only effects that are listed after this one, for the next page.
     pub fn after(mut self, entry: &Entry) -> Self {
         let time = entry.first_at.duration_since(UNIX_EPOCH).unwrap_or_default();
-        let condition = format!("(first_at, effect_key) > ({}, '{}')", time.as_millis(), entry.key);
+        let key = if entry.is_replaced {
+            entry.key.replaced()
+        } else {
+            entry.key.to_string()
+        };
+        let condition = format!("(first_at, effect_key) > ({}, '{key}')", time.as_millis());
         self.conditions.and(condition);
         self
     }
@@ -61,9 +66,9 @@ impl Filter {
     /// `status` is the expression for a row's status.
     pub(crate) fn condition(&self, sql: Kind, status: &str) -> String {
         let status = match self.status {
-            Some(Status::Applied) => format!("{status} = 'applied'"),
+            Some(wanted @ (Status::Applied | Status::Replaced)) => format!("{status} = '{wanted}'"),
             Some(wanted) => format!("applied = {NOT_APPLIED} AND {status} = '{wanted}'"),
-            None => format!("applied = {NOT_APPLIED} AND {status} <> 'applied'"),
+            None => format!("applied = {NOT_APPLIED} AND {status} NOT IN ('applied', 'replaced')"),
         };
         self.conditions.with(sql, status)
     }

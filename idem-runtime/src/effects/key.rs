@@ -59,6 +59,17 @@ impl EffectKey {
         Self(bits & !(0xf << 76 | 0b11 << 62) | 8 << 76 | 0b10 << 62)
     }
 
+    /// The form in which the ledger keeps a key that was replaced. It is in lower case, so that a statement about a
+    /// call under way, also one of an earlier release, never finds that row.
+    pub(crate) fn replaced(self) -> String {
+        self.to_string().to_lowercase()
+    }
+
+    /// The condition for this key's row, whether or not the key was replaced.
+    pub(crate) fn row(self) -> String {
+        format!("effect_key IN ('{self}', '{}')", self.replaced())
+    }
+
     /// The key as a hyphenated UUID of version 8 (<https://www.rfc-editor.org/rfc/rfc9562#section-5.8>).
     #[must_use]
     pub fn uuid(&self) -> String {

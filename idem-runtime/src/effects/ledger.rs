@@ -3,10 +3,13 @@ use std::fmt;
 use sqlx::Pool;
 
 use crate::database::dialect::Backend;
+use crate::database::ledger::is_replaced;
 use crate::database::portable::run::ask;
+use crate::effects::content;
 use crate::effects::entry::{Entry, Status};
 use crate::effects::filter::Filter;
 use crate::effects::key::EffectKey;
+use crate::effects::record::UNDONE;
 use crate::effects::statements::finish;
 use crate::error::Error;
 use crate::error::step::Step;
@@ -45,13 +48,14 @@ pub struct Ledger<DB: Backend> {
 pub enum Settled {
     /// The ledger has taken it.
     Now,
-    /// The effect was already done, and keeps its result.
+    /// The effect was already done, and keeps its result; or it was done and undone, and stays undone.
     AlreadyDone,
     /// A worker is calling the provider, so it is too early to say that nothing happened.
     InFlight,
     /// It cannot have been undone, because it is not [stranded](Status::Stranded).
     NotStranded,
-    /// No effect has this key: it is another deployment's, was replaced by a new key, or was pruned.
+    /// No effect has this key: it is another deployment's, or was pruned. Also the answer to
+    /// [`settle_not_done`](Ledger::settle_not_done) for a key that was replaced.
     NoSuchKey,
 }
 
@@ -91,32 +95,37 @@ impl<DB: Backend> Ledger<DB> {
     ///
     /// Those of [`list`](Self::list).
     pub async fn show(&self, key: &EffectKey) -> Result<Option<Entry>, Error> {
-        let (status, condition) = (self.status().await?, format!("effect_key = '{key}'"));
+        let (status, condition) = (self.status().await?, key.row());
         Ok(self.entries(&status, &condition, 1).await?.pop())
     }
 
-    /// Records that the effect happened, with the result that its `call` would have returned. The first result wins.
+    /// Records that the effect happened, with the result that its `call` would have returned. The first result wins,
+    /// and an effect that was undone stays undone, so a webhook may come any number of times.
+    ///
+    /// If a newer key has replaced this one, the handler never gets the result. The entry becomes
+    /// [stranded](Status::Stranded), and the message makes no further call until it is undone.
     ///
     /// # Errors
     ///
     /// [`Error::InvalidValue`] if the result cannot be stored, or a transient [`Error`] if the database fails.
     pub async fn settle<T: Replay>(&self, key: &EffectKey, result: &T) -> Result<Settled, Error> {
-        let condition = format!("effect_key = '{key}' AND result IS NULL");
-        self.change(*key, finish(DB::KIND, &Ok(result.encode()?), &condition))
+        let condition = format!("{} AND result IS NULL", key.row());
+        self.change(*key, finish(DB::KIND, &Ok(result.encode()?), "", &condition))
             .await
     }
 
     /// Like [`settle`](Self::settle), but also replaces a stored result, for one that the handler cannot read.
     ///
+    /// If a replay was refused because its letter had been corrected, this also declares that the call is right for
+    /// that payload. So it is for people, and not for webhooks.
+    ///
     /// # Errors
     ///
     /// Those of [`settle`](Self::settle).
     pub async fn replace<T: Replay>(&self, key: &EffectKey, result: &T) -> Result<Settled, Error> {
-        self.change(
-            *key,
-            finish(DB::KIND, &Ok(result.encode()?), &format!("effect_key = '{key}'")),
-        )
-        .await
+        let accept = format!(", {}", content::accept_refused());
+        self.change(*key, finish(DB::KIND, &Ok(result.encode()?), &accept, &key.row()))
+            .await
     }
 
     /// Records that the effect did not happen and never will, so it is called again with a new key. **If a request is
@@ -127,8 +136,10 @@ impl<DB: Backend> Ledger<DB> {
     ///
     /// A transient [`Error`] if the database fails.
     pub async fn settle_not_done(&self, key: &EffectKey) -> Result<Settled, Error> {
+        // Earlier releases keep the error of an undone key for the next one. It comes first: MySQL assigns in order.
         let update = format!(
-            "UPDATE idem_effects SET state = 'declined', owner = 0, token = token + 1 \
+            "UPDATE idem_effects SET error = CASE WHEN state <> 'declined' AND error = '{UNDONE}' THEN NULL ELSE error END, \
+               state = 'declined', owner = 0, token = token + 1 \
              WHERE effect_key = '{key}' AND state <> 'done' AND (owner = 0 OR ends_at <= {})",
             DB::KIND.now()
         );
@@ -149,8 +160,9 @@ impl<DB: Backend> Ledger<DB> {
         format::check(&self.pool, Step::Letters).await?;
         // Read first: on MySQL, a write that looks at claims would wait for those in flight.
         let select = format!(
-            "SELECT seen_at, {} FROM idem_effects AS e WHERE effect_key = '{key}'",
-            self.status().await?
+            "SELECT seen_at, {} FROM idem_effects AS e WHERE {}",
+            self.status().await?,
+            key.row()
         );
         let Some(row) = aside::run_on(&self.pool, &select).await?.rows.pop() else {
             return Ok(Settled::NoSuchKey);
@@ -160,9 +172,10 @@ impl<DB: Backend> Ledger<DB> {
         }
         // A delivery that has read the result since then has set `seen_at`.
         let update = format!(
-            "UPDATE idem_effects SET state = 'declined', result = NULL, error = 'it was undone', token = token + 1, seen_at = {} \
-             WHERE effect_key = '{key}' AND state = 'done' AND seen_at = {}",
+            "UPDATE idem_effects SET state = 'declined', result = NULL, error = '{UNDONE}', token = token + 1, seen_at = {} \
+             WHERE {} AND state = 'done' AND seen_at = {}",
             DB::KIND.now(),
+            key.row(),
             row.number(0).map_err(Error::at_letters)?,
         );
         let is_changed = aside::run_on(&self.pool, &update).await?.changed > 0;
@@ -198,11 +211,12 @@ async fn settle<DB: Backend>(conn: &mut DB::Connection, key: EffectKey, update: 
         ask(DB::which(conn), wake_letter(key)).await?;
         return Ok(Settled::Now);
     }
-    let select = format!("SELECT state FROM idem_effects WHERE effect_key = '{key}'");
+    let select = format!("SELECT state, error, effect FROM idem_effects WHERE {}", key.row());
     Ok(match ask(DB::which(conn), select).await?.rows.pop() {
         Some(row) if row.text(0)? == "done" => Settled::AlreadyDone,
-        Some(_) => Settled::InFlight,
-        None => Settled::NoSuchKey,
+        Some(row) if row.text(0)? == "declined" && row.text(1)? == UNDONE => Settled::AlreadyDone,
+        Some(row) if !is_replaced(&row.text(2)?) => Settled::InFlight,
+        _ => Settled::NoSuchKey,
     })
 }
 

@@ -25,6 +25,7 @@ const SETTLE: Duration = Duration::from_hours(3);
 
 /// Decides about a record whose lease is over. `find`, if there is one, was asked after the record was read.
 pub(crate) fn next<T>(provider: &Provider, record: &Record, found: Option<&Found<T>>) -> Next {
+    let found = found.filter(|found| record.was_sent_with_find() || !matches!(found, Found::NotSeen));
     let is_spoiled = record.state == State::Spoiled;
     let left = provider
         .usable()
@@ -42,7 +43,7 @@ pub(crate) fn next<T>(provider: &Provider, record: &Record, found: Option<&Found
     match settle.map(|settle| record.until_quiet_for(settle)) {
         None => Next::Uncertain,
         // Past its window, the provider may forget the old key between two repetitions.
-        Some(Duration::ZERO) if is_spoiled || provider.is_keyed() => Next::NewKey,
+        Some(Duration::ZERO) if is_spoiled || provider.is_keyed() || record.max_age.is_some() => Next::NewKey,
         Some(Duration::ZERO) => Next::Afresh,
         Some(wait) => Next::Wait(wait),
     }

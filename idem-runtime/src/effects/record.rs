@@ -3,9 +3,17 @@
 use std::time::Duration;
 
 use crate::database::portable::run::Row;
+use crate::effects::content::Content;
 use crate::effects::effect::Json;
 use crate::effects::key::EffectKey;
 use crate::protocol::points;
+
+/// The error of a declined row whose effect has happened and was undone.
+pub(crate) const UNDONE: &str = "it was undone";
+
+/// What a program with `find` adds to the token. All others add 1, earlier releases too. So the token is a multiple of
+/// this only as long as every request under the key was sent with a `find`.
+pub(crate) const WITH_FIND: i64 = 1 << 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
@@ -44,13 +52,32 @@ pub(crate) struct Record {
     pub(crate) token: i64,
     pub(crate) request: String,
     pub(crate) result: Json,
-    pub(crate) fingerprint: Option<Vec<u8>>,
+    pub(crate) content: Content,
     /// How much of the window is used up.
     pub(crate) age: Duration,
-    /// The usable window as it was declared when the key was first sent. `None` if the provider knew no keys.
+    /// The usable window at its shortest since the key was first sent. `None` if the provider knew no keys then.
     pub(crate) max_age: Option<Duration>,
     ends_at: i64,
     now: i64,
+}
+
+/// Another row of the same message, whose call may have acted.
+pub(crate) struct Other {
+    pub(crate) message: String,
+    pub(crate) effect: String,
+    pub(crate) key: EffectKey,
+}
+
+impl Other {
+    pub(crate) const COLUMNS: &str = "message_id, effect, effect_key";
+
+    pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
+        Ok(Self {
+            message: row.text(1)?,
+            effect: row.text(2)?,
+            key: key(row, 3)?,
+        })
+    }
 }
 
 impl Record {
@@ -66,24 +93,28 @@ impl Record {
         let is_long_over = owner != 0 && points::is_dead(owner);
         Ok(Self {
             state: known.find(|known| known.name() == state).unwrap_or(State::Spoiled),
-            key: row
-                .text(2)?
-                .parse()
-                .map_err(|error| sqlx::Error::Decode(Box::new(error)))?,
+            key: key(row, 2)?,
             generation: row.number(3)?,
             owner,
             token: row.number(5)?,
             request: row.text(6)?,
             result: row.optional_text(7)?.ok_or(row.text(8)?),
-            fingerprint: row
-                .optional_text(9)?
-                .map(|digits| from_hex(&digits).unwrap_or_default()),
+            content: Content::read(row.optional_text(9)?.as_deref()),
             // A cluster may have taken away the statement that brings `age` up to date.
             age: span(row.number(10)?) + span(row.number(14)?.saturating_sub(row.number(13)?)),
             ends_at: if is_long_over { 0 } else { row.number(11)? },
             max_age: row.optional_number(12)?.map(span),
             now: row.number(14)?,
         })
+    }
+
+    /// Whether `find` can see every request under this key. One that was sent without it may lack what it searches for.
+    pub(crate) fn was_sent_with_find(&self) -> bool {
+        self.token > 0 && self.token % WITH_FIND == 0
+    }
+
+    pub(crate) fn is_undone(&self) -> bool {
+        self.state == State::Declined && self.result.as_ref().is_err_and(|error| error == UNDONE)
     }
 
     /// What is left of the lease, if someone holds it.
@@ -97,10 +128,10 @@ impl Record {
     }
 }
 
-/// `None` unless the text consists of pairs of hexadecimal digits.
-fn from_hex(digits: &str) -> Option<Vec<u8>> {
-    let byte = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
-    (0..digits.len()).step_by(2).map(byte).collect()
+fn key(row: &dyn Row, column: usize) -> sqlx::Result<EffectKey> {
+    row.text(column)?
+        .parse()
+        .map_err(|error| sqlx::Error::Decode(Box::new(error)))
 }
 
 fn span(milliseconds: i64) -> Duration {

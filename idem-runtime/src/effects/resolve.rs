@@ -1,22 +1,25 @@
 //! Gets an effect's result: from the ledger, from `find`, or by calling the provider.
 
 mod call;
+mod changes;
 
 use std::time::{Duration, Instant};
 
 use crate::database::dialect::{Backend, BoxFuture};
 use crate::database::rows::Stored;
 use crate::effects::answer::{Failed, Found};
-use crate::effects::effect::{Ask, Call, Calls, Json};
+use crate::effects::effect::{Ask, Call, Calls, Json, Reread};
 use crate::effects::guard::{Deadline, Guarded};
 use crate::effects::key::{EffectKey, namespace};
 use crate::effects::next::{Next, next};
 use crate::effects::provider::Provider;
-use crate::effects::record::{Record, State};
-use crate::effects::statements::{Change, Seen, Statements};
-use crate::effects::{places, trace};
+use crate::effects::record::{Other, Record, State};
+use crate::effects::statements::Statements;
+use crate::effects::statements::run::{Change, Seen};
+use crate::effects::{content, places, trace};
 use crate::error::Error;
 use crate::error::mark::Marked;
+use crate::protocol::aside;
 use crate::protocol::backoff::Backoff;
 use crate::protocol::line::Line;
 use crate::protocol::points::{self, Stage};
@@ -37,15 +40,18 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
     const NO_NAMESPACE: &str =
         "its key needs a namespace; call `idem::effects::set_namespace(\"shop-production\")` at start-up";
     Box::pin(async move {
+        let mut statements = Statements::new(DB::KIND, message, &calls, line.letter());
+        statements.content.correction = correction(line).await?;
         let Calls {
             name,
             provider,
             has_ledger,
+            declared,
             request,
+            reread,
             call,
             find,
         } = calls;
-        let statements = Statements::new(DB::KIND, message, name, &provider, line.letter());
         let ready = match (namespace(), request) {
             (Some(namespace), Ok(request)) => Ok((namespace, request)),
             (None, _) => Err(Failed::rejected(Marked::outage(NO_NAMESPACE))),
@@ -75,8 +81,11 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
             name,
             namespace,
             provider,
+            declared,
             request,
+            reread,
             statements,
+            others: Vec::new(),
             can_find: find.is_some(),
         };
         if has_ledger {
@@ -87,14 +96,34 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
     })
 }
 
+/// The digest of the payload, if this is the replay of a letter that has another one than it came with.
+async fn correction<DB: Backend>(line: &mut Line<'_, DB>) -> Result<Option<String>, Error> {
+    let Some((id, _)) = line.letter() else {
+        return Ok(None);
+    };
+    let select = format!(
+        "SELECT corrected FROM idem_dead_letters WHERE id = {id} AND (payload IS NULL OR corrected <> payload)"
+    );
+    let row = points::spared(aside::run(line.outside_transaction().await?, &select))
+        .await?
+        .rows
+        .pop();
+    let corrected = row.map_or(Ok(None), |row| row.optional_bytes(0));
+    Ok(corrected.map_err(Error::at_letters)?.as_deref().map(content::digest))
+}
+
 struct Resolver<'a, 'c, DB: Backend> {
     line: &'a mut Line<'c, DB>,
     message: &'a MessageRequest<'a>,
     name: &'a str,
     namespace: &'a str,
     provider: Provider,
+    declared: Option<&'a [&'a str]>,
     request: String,
+    reread: Reread<'a>,
     statements: Statements,
+    /// As the last statement saw them.
+    others: Vec<Other>,
     can_find: bool,
 }
 
@@ -112,32 +141,32 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             return self.call(call, record, asked, None).await;
         }
         let found = match find.filter(|_| record.state.may_have_acted()) {
-            Some(find) => Some(self.find(find, record.key).await?),
+            Some(find) => match self.find(find, record.key).await {
+                // A repetition under the same key is safe whatever `find` would have said.
+                Err(_) if matches!(next::<()>(&self.provider, &record, None), Next::Repeat(_)) => None,
+                found => Some(found?),
+            },
             None => None,
         };
         if let Some(Found::Done(result)) = &found {
-            return self.finish(result).await;
+            return self.finish(record.key, result).await;
         } else if found.is_some() {
             points::stage(Stage::NotFound).await;
         }
         let (mut afresh, mut window) = (None, None);
         match next(&self.provider, &record, found.as_ref()) {
-            Next::Repeat(left) => window = Some(Deadline(asked, left)),
-            Next::Afresh => {
-                let request = if record.state.may_have_acted() {
-                    &record.request
-                } else {
-                    &self.request
-                };
-                afresh = Some((
-                    record.generation,
-                    Call {
-                        key: record.key,
-                        request: request.clone(),
-                    },
-                ));
+            Next::Repeat(left) => {
+                self.check_payload(&record).await?;
+                self.check_request(&record)?;
+                window = Some(Deadline(asked, left));
             }
-            Next::NewKey => afresh = Some((record.generation + 1, self.first_call(record.generation + 1))),
+            Next::Afresh if self.can_keep_key(&record) => {
+                let (key, request) = (record.key, record.request.clone());
+                afresh = Some((record.generation, Call { key, request }));
+            }
+            Next::Afresh | Next::NewKey => {
+                afresh = Some((record.generation + 1, self.first_call(record.generation + 1)))
+            }
             Next::Wait(time) => return Err(Error::effect_in_flight(self.name, time)),
             Next::Uncertain => {
                 points::stage(Stage::Uncertain).await;
@@ -156,12 +185,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         let asked = Moment::now();
         match self.change(&take).await? {
             Some(record) if self.statements.holds(&record) => self.call(call, record, asked, window).await,
-            Some(Record {
-                state: State::Done,
-                key,
-                result,
-                ..
-            }) => Ok(Resolved::Done(key, result)),
+            Some(record) if record.state == State::Done => self.done(record).await,
             other => Err(Error::effect_in_flight(
                 self.name,
                 other.and_then(|it| it.leased_for()).unwrap_or_default(),
@@ -180,7 +204,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         let (start, mut backoff) = (self.statements.start(&self.first_call(0)), Backoff::new(u32::MAX));
         loop {
             let asked = Moment::now();
-            let Seen { record, claims } = self.statements.run(self.line, Change::First(&start)).await?;
+            let Seen { record, claims, .. } = self.run(Change::First(&start)).await?;
             if !claims.is_empty() {
                 return Ok(Err(Resolved::Claimed(claims)));
             }
@@ -188,12 +212,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
                 self.statements.compare(record)?;
             }
             let lease = match record {
-                Some(Record {
-                    state: State::Done,
-                    key,
-                    result,
-                    ..
-                }) => return Ok(Err(Resolved::Done(key, result))),
+                Some(record) if record.state == State::Done => return self.done(record).await.map(Err),
                 Some(record) => match record.leased_for().filter(|_| !self.statements.holds(&record)) {
                     Some(lease) => lease,
                     None => return Ok(Ok((asked, record))),
@@ -227,7 +246,13 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
     }
 
     async fn change(&mut self, change: &str) -> Result<Option<Record>, Error> {
-        Ok(self.statements.run(self.line, Change::Later(change)).await?.record)
+        Ok(self.run(Change::Later(change)).await?.record)
+    }
+
+    async fn run(&mut self, change: Change<'_>) -> Result<Seen, Error> {
+        let mut seen = self.statements.run(self.line, change).await?;
+        self.others = std::mem::take(&mut seen.others);
+        Ok(seen)
     }
 
     fn first_call(&self, generation: i64) -> Call<String> {
@@ -239,9 +264,9 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
     }
 
     fn uncertain(&self, key: EffectKey) -> Error {
-        Error::EffectUncertain {
-            effect: self.name.to_owned(),
-            key: key.to_string(),
-        }
+        let reason = format!(
+            "and another call could repeat it; ask its provider, then run `idem effects settle {key}`, or use `idem::effects::Ledger`"
+        );
+        changes::refusal(self.name, key, reason)
     }
 }

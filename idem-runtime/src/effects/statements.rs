@@ -3,69 +3,65 @@
 //! Each change can safely be repeated, and the row is read back *after* its commit, in the same round trip: a cluster
 //! may confirm the commit of a transaction that it has already taken away.
 
-use std::time::{Duration, Instant};
+pub(crate) mod run;
 
-use crate::database::dialect::Dialect;
-use crate::database::ledger::NOT_APPLIED;
-use crate::database::number::{next_number, random_number};
+use crate::database::ledger::{NOT_APPLIED, REPLACED};
+use crate::database::number::random_number;
 use crate::database::portable::or_null;
-use crate::database::rows::Stored;
 use crate::database::which::Kind;
-use crate::effects::effect::{Call, Json};
-use crate::effects::provider::Provider;
-use crate::effects::record::{Record, State};
+use crate::effects::content::Content;
+use crate::effects::effect::{Call, Calls, Json};
+use crate::effects::key::EffectKey;
+use crate::effects::record::{Record, State, UNDONE, WITH_FIND};
 use crate::error::Error;
 use crate::message::fingerprint::Digest;
 use crate::message::key::hex;
 use crate::message::time::day::Day;
-use crate::protocol::aside;
-use crate::protocol::backoff::Backoff;
-use crate::protocol::line::Line;
 use crate::protocol::points;
 use crate::protocol::request::MessageRequest;
 use crate::verdict::group;
 
-#[derive(Clone, Copy)]
-pub(crate) enum Change<'a> {
-    /// Only the claims are read.
-    None,
-    /// Nothing is at stake yet, so it waits for a lock only once.
-    First(&'a str),
-    Later(&'a str),
-}
-
-/// What a statement has found.
-#[derive(Default)]
-pub(crate) struct Seen {
-    pub(crate) record: Option<Record>,
-    pub(crate) claims: Vec<Stored>,
-}
+/// How much of an effect's name fits into its column beside a space and a key.
+const NAME_OF_REPLACED: usize = 255 - 27;
 
 /// The statements of one delivery on one effect.
 pub(crate) struct Statements {
     sql: Kind,
     /// The values of the primary key, and the day.
     values: String,
+    /// The conditions for the message's rows, for this effect's, and for other calls that may have acted.
+    rows: String,
     row: String,
+    others: String,
+    name: String,
     /// The message's claims, from the word FROM on.
     claims: String,
     fingerprint: Option<Digest>,
+    pub(crate) content: Content,
     /// In a replay, the further condition that the letter is still this worker's.
     letter: String,
     owner: i64,
     lease: u128,
-    window: String,
+    window: Option<u128>,
+    /// What each change adds to the token.
+    step: i64,
 }
 
 impl Statements {
     pub(crate) fn new(
         sql: Kind,
         message: &MessageRequest<'_>,
-        effect: &str,
-        provider: &Provider,
+        Calls {
+            name, provider, find, ..
+        }: &Calls<'_>,
         letter: Option<(i64, i64)>,
     ) -> Self {
-        let [consumer, key, effect] = [message.consumer, message.identity().key, effect].map(|text| sql.text(text));
+        let [consumer, key, effect] = [message.consumer, message.identity().key, name].map(|text| sql.text(text));
+        // A call from before the handler had a business key is under the message's own.
+        let own = message
+            .key
+            .as_ref()
+            .map_or_else(|| key.clone(), |own| sql.text(own.as_str()));
         let places = message.places().into_iter().filter(|place| place.day.is_none());
         let keys: Vec<String> = places.map(|place| sql.text(place.key)).collect();
         let keys = or_null((!keys.is_empty()).then(|| keys.join(", ")));
@@ -80,17 +76,29 @@ impl Statements {
         };
         let owner = random_number().max(1);
         points::leases(owner);
+        // A corrected payload is meant to differ.
+        let fingerprint = message.fingerprint.filter(|_| !is_replay);
         Self {
             sql,
             values: format!("{consumer}, {key}, {effect}, {}", or_null(message.day.map(Day::number))),
+            rows: format!("consumer = {consumer} AND message_id = {key}"),
             row: format!("consumer = {consumer} AND message_id = {key} AND effect = {effect}"),
+            others: format!(
+                "consumer = {consumer} AND message_id IN ({key}, {own}) AND NOT (message_id = {key} AND effect = {effect}) \
+                 AND state NOT IN ('rejected', 'declined')"
+            ),
+            name: (*name).to_owned(),
             claims: format!("FROM processed_messages WHERE consumer = {consumer} AND message_id IN ({keys}){unless}"),
-            // A corrected payload is meant to differ.
-            fingerprint: message.fingerprint.filter(|_| !is_replay),
+            fingerprint,
+            content: Content {
+                fingerprint: fingerprint.map(|digest| hex(&digest.bytes)),
+                correction: None,
+            },
             letter: letter.unwrap_or_default(),
             owner,
             lease: provider.lease.as_millis(),
-            window: or_null(provider.usable().map(|usable| usable.as_millis())),
+            window: provider.usable().map(|usable| usable.as_millis()),
+            step: if find.is_some() { WITH_FIND } else { 1 },
         }
     }
 
@@ -100,20 +108,20 @@ impl Statements {
 
     /// Fails if the effect may have been called for other content under the same key.
     pub(crate) fn compare(&self, record: &Record) -> Result<(), Error> {
-        match (&self.fingerprint, &record.fingerprint) {
-            (Some(ours), Some(stored)) if record.state.may_have_acted() => Error::unless_same(ours.compare(stored)),
+        match (&self.fingerprint, record.content.fingerprint()) {
+            (Some(ours), Some(stored)) if record.state.may_have_acted() => Error::unless_same(ours.compare(&stored)),
             _ => Ok(()),
         }
     }
 
-    /// The fingerprint as a constant. The ledger keeps it in hexadecimal.
+    /// The column `fingerprint` as a constant.
     fn fingerprint(&self) -> String {
-        let digits = self.fingerprint.map(|digest| hex(&digest.bytes));
-        self.sql.text_or_null(digits.as_deref())
+        self.sql.text_or_null(self.content.column(None).as_deref())
     }
 
     /// Records "started" unless the message has a claim or the row exists. An existing row ages by the time that has
-    /// passed, so a clock that steps back cannot make it younger.
+    /// passed, so a clock that steps back cannot make it younger. It also takes on a shorter window, so that its status
+    /// agrees with what this delivery decides.
     pub(crate) fn start(&self, call: &Call<String>) -> String {
         let Self {
             sql,
@@ -125,12 +133,18 @@ impl Statements {
             window,
             ..
         } = self;
+        let (token, limit, window) = (
+            if self.step == WITH_FIND { WITH_FIND } else { 0 },
+            window.unwrap_or(0),
+            or_null(*window),
+        );
         format!(
-            "INSERT INTO idem_effects (consumer, message_id, effect, day, state, effect_key, request, fingerprint, owner, \
+            "INSERT INTO idem_effects (consumer, message_id, effect, day, state, effect_key, request, fingerprint, owner, token, \
                max_age, ends_at, seen_at, first_at) \
-             SELECT {values}, 'started', '{}', {}, {}, {owner}, {window}, {now} + {lease}, {now}, {now} {} \
+             SELECT {values}, 'started', '{}', {}, {}, {owner}, {token}, {window}, {now} + {lease}, {now}, {now} {} \
              WHERE NOT EXISTS (SELECT 1 {claims}){letter} {} \
                age = idem_effects.age + CASE WHEN {now} > idem_effects.seen_at THEN {now} - idem_effects.seen_at ELSE 0 END, \
+               max_age = CASE WHEN idem_effects.max_age > {limit} THEN {limit} ELSE idem_effects.max_age END, \
                seen_at = {now}, applied = {NOT_APPLIED}",
             call.key,
             sql.text(&call.request),
@@ -153,20 +167,63 @@ impl Statements {
             window,
             ..
         } = self;
-        let afresh = afresh.map(|(generation, Call { key, request })| {
-            let (request, fingerprint) = (sql.text(request), self.fingerprint());
-            format!(
-                ", generation = {generation}, effect_key = '{key}', request = {request}, fingerprint = {fingerprint}, \
-                 max_age = {window}, age = 0, seen_at = {}",
+        let mut token = seen.token.saturating_add(self.step);
+        let (mut restart, mut keep) = (String::new(), String::new());
+        if let Some((generation, Call { key, request })) = afresh {
+            // No earlier request can act, so it no longer matters how those were sent.
+            token -= token % self.step;
+            restart = format!(
+                ", generation = {generation}, effect_key = '{key}', request = {}, fingerprint = {}, error = NULL, \
+                 max_age = {}, age = 0, seen_at = {}",
+                sql.text(request),
+                self.fingerprint(),
+                or_null(*window),
                 sql.now()
-            )
-        });
+            );
+            if *key != seen.key {
+                keep = format!("; {}", self.keep_replaced(seen));
+            }
+        }
         format!(
-            "UPDATE idem_effects SET state = 'started', owner = {owner}, token = token + 1, ends_at = {} + {lease}{} \
-             WHERE {row} AND token = {} AND NOT EXISTS (SELECT 1 {claims}){letter}",
+            "UPDATE idem_effects SET state = 'started', owner = {owner}, token = {token}, ends_at = {} + {lease}{restart} \
+             WHERE {row} AND token = {} AND NOT EXISTS (SELECT 1 {claims}){letter}{keep}",
             sql.now(),
-            afresh.unwrap_or_default(),
             seen.token,
+        )
+    }
+
+    /// Gives the key that this worker has just replaced a row of its own.
+    fn keep_replaced(&self, old: &Record) -> String {
+        let Self {
+            sql, row, name, owner, ..
+        } = self;
+        let name = name
+            .get(..name.floor_char_boundary(NAME_OF_REPLACED))
+            .unwrap_or_default();
+        let error = old.result.as_ref().err().filter(|error| !error.is_empty());
+        format!(
+            "INSERT INTO idem_effects (consumer, message_id, effect, day, state, generation, effect_key, request, error, \
+               ends_at, seen_at, first_at) \
+             SELECT consumer, message_id, {}, day, 'declined', {}, '{key}', {}, {}, {now}, {now}, {now} - {} FROM idem_effects \
+             WHERE {row} AND owner = {owner} AND NOT EXISTS (SELECT 1 FROM idem_effects WHERE effect_key = '{key}')",
+            sql.text(&format!("{name} {}", old.key)),
+            old.generation,
+            sql.text(&old.request),
+            sql.text_or_null(error.map(String::as_str)),
+            old.age.as_millis(),
+            key = old.key.replaced(),
+            now = sql.now(),
+        )
+    }
+
+    /// Notes that this delivery's payload was refused, so that a person can accept the call for it.
+    pub(crate) fn refuse(&self, seen: &Record) -> String {
+        let column = seen.content.column(Some(&self.content));
+        format!(
+            "UPDATE idem_effects SET fingerprint = {} WHERE {} AND token = {}",
+            self.sql.text_or_null(column.as_deref()),
+            self.row,
+            seen.token
         )
     }
 
@@ -185,83 +242,33 @@ impl Statements {
 
     fn fenced(&self, changes: &str) -> String {
         format!(
-            "UPDATE idem_effects SET {changes}, token = token + 1 WHERE {} AND owner = {}",
-            self.row, self.owner
+            "UPDATE idem_effects SET {changes}, token = token + {} WHERE {} AND owner = {}",
+            self.step, self.row, self.owner
         )
     }
 
-    /// A success is a fact, so it needs no lease. The first result wins.
-    pub(crate) fn finish(&self, result: &Json) -> String {
-        finish(self.sql, result, &format!("{} AND result IS NULL", self.row))
-    }
-
-    /// Commits a change and reads the row back, with the message's claims.
-    ///
-    /// A lost answer could leave an effect uncertain for no reason, so this tries again on another connection.
-    pub(crate) async fn run<DB: Dialect>(&self, line: &mut Line<'_, DB>, change: Change<'_>) -> Result<Seen, Error> {
-        let patience = Duration::from_secs(if matches!(change, Change::Later(_)) { 600 } else { 30 });
-        let (started, mut backoff) = (Instant::now(), Backoff::new(u32::MAX));
-        loop {
-            match self.once(line, change).await {
-                Err(error)
-                    if line.may_retry(&error)
-                        && !matches!((change, &error), (Change::None | Change::First(_), Error::InFlight(_)))
-                        && started.elapsed() < patience =>
-                {
-                    line.release();
-                }
-                seen => return seen,
-            }
-            backoff.wait().await;
-        }
-    }
-
-    async fn once<DB: Dialect>(&self, line: &mut Line<'_, DB>, change: Change<'_>) -> Result<Seen, Error> {
-        let (Self { sql, row, claims, .. }, number) = (self, next_number());
-        let change = match change {
-            Change::None => None,
-            Change::First(change) | Change::Later(change) => Some(change),
-        };
-        let record = change.map(|_| {
-            format!(
-                "SELECT {number}, {}, {} FROM idem_effects WHERE {row}",
-                Record::COLUMNS,
-                sql.now()
-            )
-        });
-        let claims = [format!("SELECT -{number}, message_id, fingerprint, result {claims}")];
-        let reads: Vec<String> = record.into_iter().chain(claims).collect();
-        let change = change.map(|change| sql.committed(change) + "; ").unwrap_or_default();
-        let statements = change + &sql.read(&reads.join("; "));
-        let answer = points::spared(aside::send(line.outside_transaction().await?, statements)).await?;
-        let seen = answer.rows.iter().try_fold(Seen::default(), |mut seen, row| {
-            match row.number(0)? {
-                found if found == number => seen.record = Some(Record::read(&**row)?),
-                found if found == -number => seen.claims.push(Stored {
-                    key: row.text(1)?,
-                    version: None,
-                    fingerprint: row.optional_bytes(2)?,
-                    result: row.optional_text(3)?.map(String::into_bytes),
-                }),
-                _ => {
-                    return Err(sqlx::Error::Protocol(
-                        "the connection returned the answer to another statement".to_owned(),
-                    ));
-                }
-            }
-            Ok(seen)
-        });
-        seen.inspect_err(|_| line.close()).map_err(Error::at_letters)
+    /// A success is a fact, so it needs no lease, but it counts only for its own key. The first result wins.
+    pub(crate) fn finish(&self, key: EffectKey, result: &Json) -> String {
+        let condition = format!("{} AND {} AND result IS NULL", self.rows, key.row());
+        finish(self.sql, result, "", &condition)
     }
 }
 
-/// Records that the effects which meet this condition are done, even if their result cannot be stored.
-pub(crate) fn finish(sql: Kind, result: &Json, condition: &str) -> String {
+/// Records that the effects which meet this condition are done, even if their result cannot be stored, unless they were
+/// undone. `more` has further assignments, each after a comma.
+pub(crate) fn finish(sql: Kind, result: &Json, more: &str, condition: &str) -> String {
     let (result, error) = (
         sql.text_or_null(result.as_deref().ok()),
         sql.text_or_null(result.as_ref().err().map(String::as_str)),
     );
     format!(
-        "UPDATE idem_effects SET state = 'done', result = {result}, error = {error}, owner = 0, token = token + 1 WHERE {condition}"
+        "UPDATE idem_effects SET state = 'done', result = {result}, error = {error}, owner = 0, token = token + 1, \
+           applied = CASE WHEN {REPLACED} THEN {NOT_APPLIED} ELSE applied END{more} \
+         WHERE {condition} AND (state <> 'declined' OR error IS NULL OR error <> '{UNDONE}')"
     )
+}
+
+/// Undoes the pruner's note that this key's message is done, since that message has come again.
+pub(crate) fn reopen(key: EffectKey) -> String {
+    format!("UPDATE idem_effects SET applied = {NOT_APPLIED} WHERE effect_key = '{key}'")
 }

@@ -1,9 +1,12 @@
 //! The effects of a delivery, which come before its transaction.
 
+mod request;
+
 pub use core::assert;
 
 pub use crate::effects::effect::Effect;
 pub use crate::effects::provider::Provider;
+pub use crate::expansion::effects::request::{Lent, Opaque, Plain, Probe, Shown};
 pub use crate::protocol::line::EffectSource;
 
 use crate::database::dialect::{Backend, BoxFuture};
@@ -13,6 +16,7 @@ use crate::delivery::outcome::Outcome;
 use crate::effects::answer::{self, Found};
 use crate::effects::effect::{Calls, Json, unfit};
 use crate::effects::key::EffectKey;
+use crate::effects::names;
 use crate::effects::resolve::{Resolved, resolve};
 use crate::error::Error;
 use crate::expansion::bounds::Failed;
@@ -29,6 +33,7 @@ use crate::protocol::session::Session;
 use crate::protocol::session::begin::begin;
 use crate::protocol::source::Source;
 use crate::protocol::trace::Trace;
+use crate::retention::registry::handlers;
 
 impl Delivery<'_> {
     /// Gets the result of an effect, calling its provider unless the ledger has one. Run a message's effects first, and
@@ -65,6 +70,12 @@ impl Delivery<'_> {
         S: EffectSource<'c, Database = DB>,
         DB: Backend,
     {
+        // A handler with the attribute may follow, and must not take this effect for one of its own that was renamed.
+        if let Ok(message) = self.request()
+            && handlers().any(|handler| handler.consumer == message.consumer)
+        {
+            names::note(message.consumer, effect.calls.name);
+        }
         let mut runs = Runs::of::<DB::Connection>();
         match runs
             .effect::<_, _, (), _>(Some(source), self, Error::from, None, effect)
@@ -216,26 +227,6 @@ pub fn stored<T: Storable>() -> Codec<T> {
 /// Where an unsuitable request is reported.
 pub fn request<R: Storable>(request: &R) -> (Codec<R>, &R) {
     (R::codec(), request)
-}
-
-/// Lets a request be a value or a reference to one. For a reference, the inherent `value` wins over [`Plain`]'s.
-pub struct Lent<'a, R>(pub &'a R);
-
-impl<'a, R> Lent<'a, &R> {
-    #[must_use]
-    pub fn value(self) -> &'a R {
-        self.0
-    }
-}
-
-pub trait Plain<'a, R> {
-    fn value(self) -> &'a R;
-}
-
-impl<'a, R> Plain<'a, R> for Lent<'a, R> {
-    fn value(self) -> &'a R {
-        self.0
-    }
 }
 
 /// Where a `call` of the wrong type is reported.

@@ -69,6 +69,7 @@ pub(super) fn status(status: Status) -> String {
         Status::Stranded => "it has happened, but its message has not been processed",
         Status::NotDone => "the next delivery calls again",
         Status::Applied => "its message has been processed",
+        Status::Replaced => "a newer key has taken this one's place",
         _ => "it may have happened; ask the provider, and settle it",
     };
     format!("{status} ({meaning})")

@@ -43,7 +43,7 @@ pub(super) async fn run<DB: Store>(
     } else {
         (
             "done",
-            entry.status != Status::Applied && (args.replace || entry.result.is_none()),
+            entry.status != Status::Applied && !entry.is_undone() && (args.replace || entry.result.is_none()),
             "It will not be called again, and the handler gets your result.",
         )
     };
@@ -83,7 +83,7 @@ fn refusal(entry: &Entry, settled_as: &str) -> Failure {
     )
     .remedy(
         "--not-done is for uncertain and too_old effects, --undone for stranded ones, and --done for those without a \
-         result, unless you add `--replace`",
+         result, unless you add `--replace`; what was undone stays undone",
     )
 }
 

@@ -6,10 +6,11 @@ use crate::database::dialect::Backend;
 use crate::effects::answer::{Failed, Kind};
 use crate::effects::effect::{Ask, Call, Json};
 use crate::effects::guard::{Deadline, Guarded};
+use crate::effects::key::EffectKey;
 use crate::effects::record::{Record, State};
 use crate::effects::resolve::{Resolved, Resolver};
-use crate::effects::statements::{Change, Seen};
-use crate::effects::{ledger, trace};
+use crate::effects::statements::run::{Change, Seen};
+use crate::effects::{ledger, statements, trace};
 use crate::error::Error;
 use crate::protocol::aside;
 use crate::protocol::backoff::Backoff;
@@ -31,6 +32,18 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         let Record {
             key, request, token, ..
         } = record;
+        // What a request that does nothing leaves behind: an earlier one may still act.
+        let unchanged = if repeats_until.is_some() {
+            State::Started
+        } else {
+            State::Rejected
+        };
+        if let Some((rival, error)) = self.rival() {
+            let release = self.statements.release(unchanged, &error.to_string());
+            self.change(&format!("{release}; {}", statements::reopen(rival)))
+                .await?;
+            return Err(error);
+        }
         points::stage(Stage::Started).await;
         let window = repeats_until.or(self.provider.usable().map(|usable| Deadline(asked, usable)));
         let timeout = Deadline(Moment::now(), self.provider.timeout);
@@ -45,27 +58,22 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         let failed = match answer {
             Ok(result) => {
                 points::stage(Stage::Answered).await;
-                let resolved = self.finish(&result).await?;
+                let resolved = self.finish(key, &result).await?;
                 points::stage(Stage::Stored).await;
                 return Ok(resolved);
             }
             Err(failed) => failed,
         };
         let state = match failed.kind {
-            Kind::Rejected if repeats_until.is_none() => State::Rejected,
-            Kind::Rejected | Kind::Unknown => State::Started,
+            Kind::Rejected => unchanged,
+            Kind::Unknown => State::Started,
             Kind::Declined => State::Declined,
             Kind::Indeterminate => State::Spoiled,
         };
         let release = self.statements.release(state, &describe(&*failed.source));
         let is_stuck = state == State::Spoiled || state == State::Started && !self.provider.is_keyed();
         match self.change(&release).await? {
-            Some(Record {
-                state: State::Done,
-                key,
-                result,
-                ..
-            }) => Ok(Resolved::Done(key, result)),
+            Some(record) if record.state == State::Done => self.done(record).await,
             _ if is_stuck && !self.can_find => Err(self.uncertain(key)),
             // This request did nothing, but an earlier one may have.
             _ if state == State::Started => Err(Failed::unknown(failed.source).into_error(self.name)),
@@ -96,25 +104,21 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         }
     }
 
-    pub(super) async fn finish(&mut self, result: &Json) -> Result<Resolved, Error> {
-        let (finish, mut backoff) = (self.statements.finish(result), Backoff::new(5));
+    pub(super) async fn finish(&mut self, key: EffectKey, result: &Json) -> Result<Resolved, Error> {
+        let (finish, mut backoff) = (self.statements.finish(key, result), Backoff::new(5));
         loop {
-            let Seen { record, claims } = self.statements.run(self.line, Change::Later(&finish)).await?;
+            let Seen { record, claims, .. } = self.run(Change::Later(&finish)).await?;
             // Another delivery has given the message up meanwhile, perhaps as uncertain.
             if let Some(record) = &record
+                && record.state == State::Done
                 && claims.iter().any(|claim| !tombstones(claim).is_empty())
             {
                 aside::run(self.line.link().await?, &ledger::wake_letter(record.key)).await?;
             }
             match record {
-                Some(Record {
-                    state: State::Done,
-                    key,
-                    result,
-                    ..
-                }) => return Ok(Resolved::Done(key, result)),
+                Some(record) if record.state == State::Done => return self.done(record).await,
                 // A cluster has taken the transaction away.
-                Some(_) if backoff.is_left() => backoff.wait().await,
+                Some(record) if record.key == key && !record.is_undone() && backoff.is_left() => backoff.wait().await,
                 _ => {
                     return Err(
                         Failed::unknown("it was done, but the ledger did not take its result").into_error(self.name)
@@ -132,9 +136,13 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             ));
         }
         let (started, limit) = (Instant::now(), Deadline(Moment::now(), self.provider.timeout));
-        let claims = self.statements.run(self.line, Change::None).await?.claims;
+        let Seen { claims, has_ledger, .. } = self.run(Change::None).await?;
         if !claims.is_empty() {
             return Ok(Resolved::Claimed(claims));
+        }
+        // An earlier program may have called with the ledger, under another key than the first.
+        if has_ledger && (self.run(Change::Look).await?.record.is_some() || self.rival().is_some()) {
+            return self.with_ledger(call, None).await;
         }
         self.line.release();
         let first @ Call { key, .. } = self.first_call(0);

@@ -4,7 +4,7 @@
 //! of messages that are done *before* it removes any claim.
 
 use crate::database::dialect::Backend;
-use crate::database::ledger::{APPLIED, APPLIED_BUSINESS, LedgerSql, NOT_APPLIED};
+use crate::database::ledger::{APPLIED, APPLIED_BUSINESS, LedgerSql, NOT_APPLIED, REPLACED};
 use crate::database::portable::run::{Row, ask};
 use crate::database::side_tables::{EFFECTS, EFFECTS_ARCHIVE};
 use crate::error::Error;
@@ -34,11 +34,16 @@ impl<DB: Backend> Pruner<DB> {
         }
         let ledger = aside::ledger(&mut link).await?;
         drop(link);
-        let unmarked = format!("applied = {NOT_APPLIED} AND {}", ledger.message_is_done());
+        // No message uses a result that has turned up under a replaced key, so that row stays stranded.
+        let is_usable = format!("NOT ({REPLACED} AND state = 'done')");
+        let unmarked = format!(
+            "applied = {NOT_APPLIED} AND {is_usable} AND {}",
+            ledger.message_is_done()
+        );
         while let Some(keys) = self.effects_where(&unmarked).await? {
             let mark = format!(
                 "UPDATE idem_effects SET applied = CASE WHEN message_id LIKE '|%' THEN {APPLIED_BUSINESS} ELSE {APPLIED} END \
-                 WHERE {keys}"
+                 WHERE {keys} AND {is_usable}"
             );
             if aside::run_on(&self.pool, &mark).await?.changed < self.effects_of_a_chunk().into() {
                 break;
@@ -49,11 +54,15 @@ impl<DB: Backend> Pruner<DB> {
     }
 
     pub(crate) async fn prune_effects(&self, ledger: LedgerSql, pruned: &mut Pruned) -> Result<(), PruneError> {
+        let has_successor = format!(
+            "e.{REPLACED} AND EXISTS (SELECT 1 FROM idem_effects AS o \
+             WHERE o.consumer = e.consumer AND o.message_id = e.message_id AND NOT (o.{REPLACED}))"
+        );
         let mut consumer = String::new();
         while let Some((next, now)) = self.consumer_after(&consumer).await.map_err(PruneError::Database)? {
             consumer = next;
             for past in self.past_effects(&consumer, now) {
-                let unclaimed = format!("{past} AND NOT {}", ledger.has_claim());
+                let unclaimed = format!("{past} AND NOT {} AND NOT ({has_successor})", ledger.has_claim());
                 while let Some(keys) = self.effects_where(&unclaimed).await.map_err(PruneError::Database)? {
                     // A delivery that has come meanwhile has set `seen_at`.
                     let removed = self.remove_effects(&format!("{keys} AND {past}")).await?;

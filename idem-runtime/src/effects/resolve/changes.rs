@@ -1,0 +1,127 @@
+//! Refuses to go on if a deploy or an operator has changed something that an earlier call depends on.
+
+use serde_json::Value;
+
+use crate::database::dialect::Backend;
+use crate::database::ledger::{is_replaced, name_of};
+use crate::effects::key::EffectKey;
+use crate::effects::names;
+use crate::effects::record::{Other, Record};
+use crate::effects::resolve::{Resolved, Resolver};
+use crate::error::Error;
+
+impl<DB: Backend> Resolver<'_, '_, DB> {
+    /// Hands on a stored result.
+    pub(super) async fn done(&mut self, record: Record) -> Result<Resolved, Error> {
+        self.check_payload(&record).await?;
+        Ok(Resolved::Done(record.key, record.result))
+    }
+
+    /// Fails if the body would see another payload than the call was made for.
+    pub(super) async fn check_payload(&mut self, record: &Record) -> Result<(), Error> {
+        if !self.is_for_other_payload(record) {
+            return Ok(());
+        }
+        self.change(&self.statements.refuse(record)).await?;
+        let reason = format!(
+            "and its dead letter was corrected since, so the body would not see what was sent; replay the payload that it was called for, \
+             or ask its provider and run `idem effects settle {}`: with `--not-done` once it is uncertain or too old, \
+             with `--done JSON` and then `--undone` after a refund, or with `--done JSON --replace` if the call is right for this payload too",
+            record.key
+        );
+        Err(refusal(self.name, record.key, reason))
+    }
+
+    /// A request that differs proves nothing, since it may contain the time. One that is the same shows that the
+    /// correction does not concern the call, unless the effect declares none.
+    fn is_for_other_payload(&self, record: &Record) -> bool {
+        let is_same_request = record.request == self.request && self.request != "null";
+        record.content.correction != self.statements.content.correction && !is_same_request
+    }
+
+    /// Fails unless the request's present type keeps all that is stored, so that a repetition sends the same.
+    pub(super) fn check_request(&self, record: &Record) -> Result<(), Error> {
+        let why = match (self.reread)(&record.request) {
+            Ok(reread) if keeps_values(&record.request, &reread) => return Ok(()),
+            Ok(_) => "loses a value when it is read as the present type".to_owned(),
+            Err(why) => why,
+        };
+        let reason = format!(
+            "and cannot be repeated, because its stored request {why}; let `request` accept its earlier form, \
+             or ask its provider and run `idem effects settle {}`",
+            record.key
+        );
+        Err(refusal(self.name, record.key, reason))
+    }
+
+    /// Whether the stored request can be sent under its key once more, now that no earlier one can act. A provider may
+    /// have stored a rejection, so a request that has changed after one needs a new key.
+    pub(super) fn can_keep_key(&self, record: &Record) -> bool {
+        let is_fit = if record.state.may_have_acted() {
+            self.check_request(record).is_ok()
+        } else {
+            record.request == self.request
+        };
+        is_fit && !self.is_for_other_payload(record)
+    }
+
+    /// Finds another row of the message that may be this effect under another key, and says what to do about it.
+    ///
+    /// The rows are read after "started" is committed, so of two programs that start at once, one sees the other. A
+    /// repetition has to look too, because its predecessor may have died before it did.
+    pub(super) fn rival(&self) -> Option<(EffectKey, Error)> {
+        self.others.iter().find_map(|Other { message, effect, key }| {
+            let settle = format!("`idem effects settle {key}`");
+            let is_unknown = |declared: &[&str]| {
+                !declared.contains(&effect.as_str()) && !names::is_noted(self.message.consumer, effect)
+            };
+            let reason = if is_replaced(effect) {
+                format!("under an earlier key; undo that call, and run {settle} with `--undone`")
+            } else if self.declared.is_some_and(is_unknown) {
+                format!(
+                    "but the handler has no effect of that name, and `{}` could repeat it; if it was renamed, give it `name = {effect:?}`; \
+                     if it was removed, run {settle} with `--not-done` or `--undone`",
+                    self.name
+                )
+            } else if effect == self.name && message != self.message.identity().key {
+                format!(
+                    "before the handler had a `business_key`, and a call under the new key could repeat it; \
+                     finish the message without `business_key`, or run {settle} with `--not-done` or `--undone`"
+                )
+            } else {
+                return None;
+            };
+            Some((*key, refusal(name_of(effect), *key, reason)))
+        })
+    }
+}
+
+pub(super) fn refusal(effect: &str, key: EffectKey, reason: String) -> Error {
+    Error::EffectUncertain {
+        effect: effect.to_owned(),
+        key: key.to_string(),
+        reason,
+    }
+}
+
+/// Whether each value of the stored JSON is also in the other. Names and order do not count, because a field may have
+/// an alias, and a set has no order.
+fn keeps_values(stored: &str, reread: &str) -> bool {
+    let mut kept = values(reread).into_iter();
+    values(stored).into_iter().all(|value| kept.any(|other| other == value))
+}
+
+/// The strings, numbers and booleans in this JSON, sorted.
+fn values(json: &str) -> Vec<String> {
+    let (mut open, mut values) = (vec![serde_json::from_str(json).unwrap_or_default()], Vec::new());
+    while let Some(value) = open.pop() {
+        match value {
+            Value::Null => {}
+            Value::Array(items) => open.extend(items),
+            Value::Object(fields) => open.extend(fields.into_values()),
+            value => values.push(value.to_string()),
+        }
+    }
+    values.sort_unstable();
+    values
+}

@@ -1,0 +1,289 @@
+//! The guide's table of what a deploy can change between two attempts of one call.
+
+use idem::effects::{Failed, Found};
+use serde::{Deserialize, Serialize};
+
+use super::world::*;
+
+/// Handlers of one consumer, as successive programs declare them.
+macro_rules! programs {
+    ($($name:ident($($arguments:tt)*) { $($parameters:tt)* })*) => {$(
+        #[idempotent($($arguments)*, consumer = "billing", in_flight = "fail")]
+        async fn $name(#[tx] tx: &mut Conn, $($parameters)*) -> sqlx::Result<usize> {
+            receipt(tx, 1, SUCCEED).await
+        }
+    )*};
+}
+
+/// What `find` answers, whatever the bank has done.
+#[derive(Clone, Copy)]
+enum Search {
+    Absent,
+    SeesNothing,
+    Forbidden,
+}
+
+impl World {
+    async fn call(&self, provider: Provider, search: Search) -> End {
+        let bank = &self.bank;
+        let effect = Effect::new("charge", provider, &5, |call| async move { bank.charge(&call.key, 5).await });
+        let effect = match search {
+            Search::Absent => effect,
+            Search::SeesNothing => effect.find(async |_| anyhow::Ok(Found::NotSeen)),
+            Search::Forbidden => effect.find(async |_| Err(Failed::rejected("403"))),
+        };
+        let charge = Delivery::of("billing", "m1").effect(&self.pool, effect).await;
+        end(charge.map(|charge| Outcome::Processed(charge.unwrap())).map_err(Into::into))
+    }
+
+    async fn lose_answer(&self, provider: Provider, search: Search) {
+        self.bank.then(Step::LoseAnswer);
+        self.call(provider, search).await;
+    }
+}
+
+#[tokio::test]
+async fn p13_not_seen_counts_only_if_every_request_was_sent_with_find() {
+    use Search::{Absent, SeesNothing};
+    for (provider, searches, expected) in [
+        (KEYED, &[Absent][..], (TooOld, 1)),
+        (KEYED, &[Absent, SeesNothing], (TooOld, 1)),
+        (KEYED, &[SeesNothing, Absent], (TooOld, 1)),
+        (KEYED, &[SeesNothing, Absent, SeesNothing], (TooOld, 1)),
+        (ONCE.settles_within(LEASE), &[Absent], (Uncertain, 1)),
+        // Here the search is wrong, which idem cannot know.
+        (KEYED, &[SeesNothing, SeesNothing], (Charged(2), 2)),
+    ] {
+        let world = World::new(Keyed).await;
+        for search in searches {
+            world.lose_answer(provider, *search).await;
+        }
+        world.pass(DAY).await;
+        assert_eq!((world.call(provider, SeesNothing).await, world.bank.charges()), expected);
+    }
+}
+
+#[tokio::test]
+async fn p17_what_an_earlier_release_sends_counts_as_sent_without_find() {
+    // It starts the token at 0, and adds 1 when it takes the lease, and again when it gives it back.
+    for token in ["0", "1", "token + 2"] {
+        let world = World::new(Keyed).await;
+        world.lose_answer(KEYED, Search::SeesNothing).await;
+        world.run(&format!("UPDATE idem_effects SET token = {token}")).await;
+        world.pass(DAY).await;
+        assert_eq!(world.call(KEYED, Search::SeesNothing).await, TooOld);
+    }
+}
+
+#[tokio::test]
+async fn find_covers_a_call_that_follows_only_rejected_ones() {
+    let world = World::new(Keyed).await;
+    assert_eq!(world.deliver_after(Step::Reject).await, Rejected);
+    drop(world.hold(Step::DelayRequest, world.call(KEYED, Search::SeesNothing)).await);
+    world.pass(DAY).await;
+    assert_eq!(world.call(KEYED, Search::SeesNothing).await, Charged(1));
+}
+
+#[tokio::test]
+async fn a_failing_find_does_not_hold_up_a_safe_repetition() {
+    for (provider, time, expected) in [
+        (KEYED, LEASE, (Charged(1), [2, 1, 1, 0])),
+        (KEYED, DAY, (Unknown, [1, 1, 1, 0])),
+        (ONCE.settles_within(LEASE), DAY, (Unknown, [1, 1, 1, 0])),
+    ] {
+        let world = World::new(Keyed).await;
+        world.lose_answer(provider, Search::Forbidden).await;
+        world.pass(time).await;
+        assert_eq!((world.call(provider, Search::Forbidden).await, world.tally().await), expected);
+    }
+}
+
+#[tokio::test]
+async fn p13_the_stricter_provider_counts_and_the_ledger_agrees() {
+    let hour = Provider::keyed(Duration::from_hours(1));
+    for (before, after, expected) in [
+        (KEYED, hour, (TooOld, "too_old")),
+        (hour, KEYED, (TooOld, "too_old")),
+        (KEYED, KEYED.margin(Duration::from_hours(23)), (TooOld, "too_old")),
+        (KEYED, ONCE, (Uncertain, "too_old")),
+        (ONCE, KEYED, (Uncertain, "uncertain")),
+    ] {
+        let world = World::new(Keyed).await;
+        world.lose_answer(before, Search::Absent).await;
+        world.pass(Duration::from_hours(2)).await;
+        let ended = world.call(after, Search::Absent).await;
+        assert_eq!((ended, &*world.status_of(world.key()).await), expected);
+    }
+}
+
+#[tokio::test]
+async fn p13_a_shorter_lease_does_not_end_one_that_was_granted() {
+    let world = World::new(Keyed).await;
+    drop(world.hold(Step::DelayRequest, world.deliver()).await);
+    world.pass(LEASE / 2).await;
+    let effect = Effect::new("charge", KEYED.lease(LEASE / 4).timeout(LEASE / 4), &5, async |_| anyhow::Ok(1));
+    let delivery = Delivery::of("billing", "m1").in_flight(idem::InFlight::Fail);
+    assert!(matches!(delivery.effect(&world.pool, effect).await, Err(Error::InFlight(_))));
+}
+
+#[tokio::test]
+async fn a_changed_request_gets_a_new_key_once_the_old_one_did_not_act() {
+    for (first, amount, keys, sent) in [(Step::Reject, 5, 1, 5), (Step::Reject, 6, 2, 6), (Step::LoseAnswer, 6, 1, 5)] {
+        let world = World::new(Keyed).await;
+        world.deliver_after(first).await;
+        assert_eq!(world.deliver_with(&world.pool, amount, SUCCEED).await, Charged(1));
+        assert_eq!((world.tally().await, world.amounts()), ([2, keys, 1, 1], vec![5, sent]));
+    }
+}
+
+#[tokio::test]
+async fn p13_a_new_type_repeats_the_stored_request_whole_or_not_at_all() {
+    #[derive(Serialize, Deserialize, Default)]
+    struct Old { cents: u32 }
+    #[derive(Serialize, Deserialize, Default)]
+    #[serde(default)]
+    struct Renamed { amount: u32 }
+    #[derive(Serialize, Deserialize, Default)]
+    #[serde(default)]
+    struct Extended { note: String, #[serde(alias = "cents")] amount: u32 }
+
+    async fn send<R: idem::message::Replay + Send>(world: &World, request: R, amount: fn(R) -> u32) -> sqlx::Result<Option<usize>> {
+        let effect = Effect::new("charge", KEYED, &request, |call| async move {
+            world.bank.charge(&call.key, amount(call.request)).await
+        });
+        Ok(Delivery::of("billing", "m1").effect(&world.pool, effect).await?)
+    }
+    let world = World::new(Keyed).await;
+    world.bank.then(Step::LoseAnswer);
+    send(&world, Old { cents: 5 }, |old| old.cents).await.unwrap_err();
+    let words = ["stored request", "accept", &format!("idem effects settle {}", world.key())];
+    assert_refused(send(&world, Renamed::default(), |new| new.amount).await, &words);
+    assert_refused(send(&world, 6, |amount| amount).await, &words);
+    assert_refused(send(&world, (), |()| 6).await, &words);
+    assert_eq!(send(&world, Extended::default(), |new| new.amount).await.unwrap(), Some(1));
+    assert_eq!(world.amounts(), [5, 5]);
+}
+
+#[tokio::test]
+async fn a_request_that_loses_a_field_in_the_ledger_is_not_sent() {
+    #[derive(Serialize, Deserialize, PartialEq)]
+    struct Compared(u8, #[serde(skip)] u32);
+    #[derive(Serialize, Deserialize, Debug)]
+    struct Shown(std::collections::HashSet<u8>, #[serde(skip)] u32);
+    programs! {
+        compared(key = id) { id: &str, bank: &Bank, cents: u32, #[effect(via = KEYED, request = Compared(1, cents), call = bank.charge(key, request.1))] _charge: usize }
+        shown(key = id) { id: &str, bank: &Bank, cents: u32, #[effect(via = KEYED, request = Shown((0..99).collect(), cents), call = bank.charge(key, request.1))] _charge: usize }
+    }
+    let world = World::new(Keyed).await;
+    assert_refused(compared(&world.pool, "m1", &world.bank, 5).await, &["#[serde(skip)]"]);
+    assert_refused(shown(&world.pool, "m2", &world.bank, 5).await, &["#[serde(skip)]"]);
+    assert_eq!(end(compared(&world.pool, "m1", &world.bank, 0).await), Charged(1));
+    assert_eq!(end(shown(&world.pool, "m2", &world.bank, 0).await), Charged(1));
+    assert_eq!(world.amounts(), [0, 0]);
+}
+
+programs! {
+    debits(key = id) { id: &str, bank: &Bank, #[effect(via = KEYED, call = bank.charge(key, 5))] _debit: usize }
+    renamed(key = id) { id: &str, bank: &Bank, #[effect(via = KEYED, call = bank.charge(key, 5))] _payment: usize }
+    with_business_key(key = id, business_key = id.len()) { id: &str, bank: &Bank, #[effect(via = KEYED, call = bank.charge(key, 5))] _debit: usize }
+    with_fee_first(key = id) {
+        id: &str,
+        bank: &Bank,
+        #[effect(via = KEYED, call = bank.charge(key, 1))] _fee: usize,
+        #[effect(via = KEYED, request = 5, call = bank.charge(key, *request))] _charge: usize
+    }
+}
+
+#[tokio::test]
+async fn p13_a_call_under_another_name_or_identity_stops_a_new_one() {
+    for is_done in [false, true] {
+        let world = World::new(Keyed).await;
+        world.bank.then(Step::LoseAnswer);
+        debits(&world.pool, "m1", &world.bank).await.unwrap_err();
+        if is_done {
+            assert_eq!(Ledger::new(&world.pool).settle(&world.key(), &1).await.unwrap(), Settled::Now);
+        }
+        let key = world.key().to_string();
+        for _ in 0..2 {
+            assert_refused(renamed(&world.pool, "m1", &world.bank).await, &["name = \"debit\"", &key]);
+            assert_refused(with_business_key(&world.pool, "m1", &world.bank).await, &["business_key", &key]);
+        }
+        assert_eq!((end(debits(&world.pool, "m1", &world.bank).await), world.bank.charges()), (Charged(1), 1));
+    }
+}
+
+#[tokio::test]
+async fn a_renamed_effect_is_called_once_the_old_one_is_out_of_the_way() {
+    let world = World::new(Keyed).await;
+    assert_eq!(end(debits(&world.pool, "m1", &world.bank).await), Charged(1));
+    // The pruner notes that the message is done, and then its claim is forgotten.
+    idem::Pruner::new(&world.pool).run_once().await.unwrap();
+    world.run("DELETE FROM processed_messages").await;
+    world.pass(LEASE).await;
+    assert_refused(renamed(&world.pool, "m1", &world.bank).await, &["--undone"]);
+    assert_eq!(Ledger::new(&world.pool).settle_undone(&world.key()).await.unwrap(), Settled::Now);
+    assert_eq!(end(renamed(&world.pool, "m1", &world.bank).await), Charged(1));
+}
+
+#[tokio::test]
+async fn p13_a_worker_that_dies_before_it_sees_the_old_name_opens_no_way_around_it() {
+    let world = World::new(Keyed).await;
+    world.bank.then(Step::LoseAnswer);
+    debits(&world.pool, "m1", &world.bank).await.unwrap_err();
+    renamed(&world.pool, "m1", &world.bank).await.unwrap_err();
+    world.run("UPDATE idem_effects SET state = 'started', error = NULL WHERE effect = 'payment'").await;
+    assert_refused(renamed(&world.pool, "m1", &world.bank).await, &["name = \"debit\""]);
+}
+
+#[tokio::test]
+async fn effects_can_be_added_and_reordered_and_a_removed_one_stops_only_calls() {
+    let world = World::new(Keyed).await;
+    world.deliver_after(Step::LoseAnswer).await;
+    world.bank.then(Step::Answer);
+    world.bank.then(Step::LoseAnswer);
+    assert_eq!(end(with_fee_first(&world.pool, "m1", &world.bank).await), Unknown);
+    assert_eq!(world.deliver().await, Uncertain);
+    assert_eq!(Ledger::new(&world.pool).settle(&world.key(), &1).await.unwrap(), Settled::Now);
+    assert_eq!(world.deliver().await, Charged(1));
+    assert_eq!((world.amounts(), world.bank.charges()), (vec![5, 1, 5], 2));
+}
+
+#[tokio::test]
+async fn an_effect_without_the_attribute_is_not_taken_for_a_renamed_one() {
+    let world = World::new(Keyed).await;
+    let effect = Effect::new("reservation", KEYED, &(), async |_| anyhow::Ok(()));
+    Delivery::of("billing", "m1").effect(&world.pool, effect).await.unwrap();
+    assert_eq!(world.deliver().await, Charged(1));
+}
+
+#[tokio::test]
+async fn p13_a_stored_key_outlasts_the_namespace() {
+    let (world, other) = (World::new(Keyed).await, "6K25C3A447HTKAM1RZNWDJ5T4Q");
+    drop(world.hold(Step::DelayRequest, world.deliver()).await);
+    world.run(&format!("UPDATE idem_effects SET effect_key = '{other}'")).await;
+    world.pass(LEASE).await;
+    assert_eq!((world.deliver().await, world.bank.calls()[1].0), (Charged(1), other.parse().unwrap()));
+}
+
+#[tokio::test]
+async fn p13_a_call_that_began_with_the_ledger_ends_with_it() {
+    #[idempotent(key = "id", consumer = "switch", redelivery = "12h", retain = "2d")]
+    async fn cheap(
+        #[tx] tx: &mut Conn,
+        id: &str,
+        bank: &Bank,
+        #[effect(via = KEYED, call = bank.charge(key, 5), no_ledger)] charge: usize,
+    ) -> sqlx::Result<usize> {
+        receipt(tx, charge, SUCCEED).await
+    }
+    let world = World::new(Keyed).await;
+    let bank = &world.bank;
+    for step in [Step::Decline, Step::LoseAnswer] {
+        bank.then(step);
+        let effect = Effect::new("charge", KEYED, &(), |call| async move { bank.charge(&call.key, 5).await });
+        Delivery::of("switch", "m1").effect(&world.pool, effect).await.unwrap_err();
+    }
+    assert_eq!((end(cheap(&world.pool, "m1", bank).await), world.tally().await), (Charged(1), [3, 2, 1, 1]));
+    assert_eq!(end(cheap(&world.pool, "m2", bank).await), Charged(2));
+    assert_eq!(world.status_of(bank.calls()[3].0).await, "absent");
+}
