@@ -85,13 +85,16 @@ impl Payments {
         let error = anyhow!("{status}");
         match status.as_u16() {
             200 => Ok(serde_json::from_value(body)?),
-            // These are not stored, so the same key can be used again.
+            // The key was used with other parameters, and that request may have acted.
+            400 if body["error"]["type"] == "idempotency_error" => Err(Failed::unknown(error)),
+            // Some 400s are stored, and some are not. Either way, a corrected request gets a new key.
             400 => Err(Failed::rejected(error)),
+            // This is not stored, so the same key can be used again.
             429 => Err(Failed::rejected(Marked::transient(error))),
             // These are stored, so this key gets the same answer from now on.
             402 => Err(Failed::declined(error)),
             500 => Err(Failed::indeterminate(error)),
-            // Among them 409 and 422: another request with this key may have acted.
+            // Among them 409: another request with this key may have acted.
             _ => Err(Failed::unknown(error)),
         }
     }

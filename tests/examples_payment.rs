@@ -69,7 +69,12 @@ const STORY: &str = "\
    (the worker dies, and two days pass)
       provider: search 240K2T: 1 found
    processed: ch_7 for 700 cents
-OK: each of the 7 orders has one charge and one receipt.
+8. After a stored 400, a corrected request gets a new key
+      provider: charge 61M5QB: 400, stored
+   dead letter: the effect `charge` was rejected: 400 Bad Request
+      provider: charge 7N5BQ8: 200, CHARGED
+   processed: ch_8 for 800 cents
+OK: each of the 8 orders has one charge and one receipt.
 ";
 
 #[test]
@@ -86,8 +91,9 @@ fn payment_has_a_provider_that_would_charge_a_careless_client_twice() {
     };
     assert_eq!(charge("a", "visa", 0), "400 -");
     assert_eq!([charge("a", "visa", 5), charge("a", "visa", 5)], ["200 ch_1"; 2]);
-    assert_eq!(charge("a", "visa", 6), "422 -");
+    assert_eq!(charge("a", "visa", 6), "400 -");
     assert_eq!([charge("b", "empty", 5), charge("b", "empty", 5)], ["402 -"; 2]);
+    assert_eq!([charge("d", "unknown", 5), charge("d", "visa", 5)], ["400 -"; 2]);
     assert_eq!([charge("c", "faulty", 5), charge("c", "faulty", 5)], ["500 -"; 2]);
     post(&address, "/test/clock", "none", &json!(24 * 60 * 60 - 1));
     assert_eq!(charge("a", "visa", 5), "200 ch_1");

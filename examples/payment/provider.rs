@@ -1,13 +1,15 @@
-//! A payment provider that treats idempotency keys as Stripe v1 does (<https://docs.stripe.com/idempotency>).
+//! A payment provider that treats idempotency keys as Stripe v1 does (<https://docs.stripe.com/idempotency>,
+//! <https://docs.stripe.com/error-low-level>).
 //! `payment provider` runs it until its standard input ends.
 //!
 //! | `POST /v1/charges` | answer | stored under the key |
 //! |---|---|---|
 //! | a known key | the stored answer, even a 500 | |
 //! | a key whose first request is still running | 409 | no |
-//! | a known key with other parameters | 422 | no |
+//! | a known key with other parameters | 400, of the type `idempotency_error` | no |
 //! | a key from more than a day ago | as for a new key | |
 //! | no positive amount | 400 | no |
+//! | the card `unknown` | 400 | yes |
 //! | the card `busy`, the first time | 429 | no |
 //! | the card `empty`, the first time | 402 | yes |
 //! | the card `faulty` | 500, although it was charged | yes |
@@ -99,13 +101,20 @@ impl Books {
     fn answer(&mut self, key: &str, parameters: Parameters, now: u64) -> (Answer, &'static str) {
         let error = |status: StatusCode| Answer {
             status,
-            body: json!({ "error": status.canonical_reason() }),
+            body: json!({ "error": { "message": status.canonical_reason() } }),
             ready: now,
         };
         self.keys.retain(|_, stored| now < stored.started + WINDOW);
         if let Some(stored) = self.keys.get(key) {
             return if stored.parameters != parameters {
-                (error(StatusCode::UNPROCESSABLE_ENTITY), "other parameters")
+                let body = json!({ "error": { "type": "idempotency_error" } });
+                (
+                    Answer {
+                        body,
+                        ..error(StatusCode::BAD_REQUEST)
+                    },
+                    "other parameters",
+                )
             } else if now < stored.answer.ready {
                 (error(StatusCode::CONFLICT), "the first request is still running")
             } else {
@@ -118,6 +127,7 @@ impl Books {
         let is_new = self.known_cards.insert(parameters.card.clone());
         let (answer, what) = match &*parameters.card {
             "busy" if is_new => return (error(StatusCode::TOO_MANY_REQUESTS), "not stored"),
+            "unknown" => (error(StatusCode::BAD_REQUEST), "stored"),
             "empty" if is_new => (error(StatusCode::PAYMENT_REQUIRED), "declined"),
             "faulty" => {
                 self.charge(&parameters, now);
@@ -156,7 +166,10 @@ type Shared = State<Arc<Provider>>;
 
 async fn charge(provider: Shared, headers: HeaderMap, Json(parameters): Json<Parameters>) -> (StatusCode, Json<Value>) {
     let Some(key) = headers.get("Idempotency-Key").and_then(|key| key.to_str().ok()) else {
-        return (StatusCode::BAD_REQUEST, Json(json!({ "error": "no Idempotency-Key" })));
+        return (
+            StatusCode::BAD_REQUEST,
+            Json(json!({ "error": { "message": "no Idempotency-Key" } })),
+        );
     };
     let now = *provider.clock.borrow();
     let (answer, what) = provider.books.lock().await.answer(key, parameters, now);

@@ -1,4 +1,4 @@
-//! Starts the provider, delivers seven orders as a broker would, and compares the charges with the receipts.
+//! Starts the provider, delivers eight orders as a broker would, and compares the charges with the receipts.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
@@ -32,7 +32,8 @@ pub(crate) async fn tell() -> anyhow::Result<()> {
     let shop = Shop { pool, payments };
     shop.answers().await?;
     shop.delays().await?;
-    shop.compare(7).await?;
+    shop.correction().await;
+    shop.compare(8).await?;
     provider.wait()?;
     Ok(())
 }
@@ -88,6 +89,13 @@ impl Shop {
             .await?;
         self.deliver(&old).await;
         Ok(())
+    }
+
+    async fn correction(&self) {
+        let mut order = order(8, "unknown", "After a stored 400, a corrected request gets a new key");
+        self.deliver(&order).await;
+        "visa".clone_into(&mut order.card);
+        self.deliver(&order).await;
     }
 
     async fn deliver(&self, order: &Order) {
