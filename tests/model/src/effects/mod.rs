@@ -2,15 +2,17 @@
 //!
 //! | here | in `idem-runtime/src/effects` |
 //! |---|---|
-//! | [`Action::Start`] | `Resolver::start` |
-//! | [`Action::Decide`] | `Resolver::find`, then `next` |
+//! | [`Action::Start`], [`Action::StartChanged`] | `Resolver::start` |
+//! | [`Action::Decide`], [`Action::FindFails`] | `Resolver::find`, then `next` |
 //! | [`Action::Take`], [`Action::Renew`], [`Action::Finish`] | the `Statements` of those names |
 //! | [`Action::Send`], [`Action::TimeOut`] | `Guarded::advance` |
 //! | [`Action::Release`] | the end of `Resolver::call` |
-//! | [`Action::Webhook`], [`Action::SettleNotDone`] | `Ledger` |
+//! | [`Action::Webhook`], [`Action::SettleNotDone`], [`Action::Undo`] | `Ledger` |
 //!
 //! A worker freezes by taking no step while the clock ticks. All times count down, so time itself needs no bound.
 
+pub mod identity;
+mod next;
 mod properties;
 mod provider;
 mod state;
@@ -18,7 +20,7 @@ mod worker;
 
 use stateright::{Model, Property};
 
-pub use properties::{CERTAIN, CHARGED_ONCE, DUPLICATE, RECEIPT};
+pub use properties::{CERTAIN, CHARGED_ONCE, DUPLICATE, ONE_REQUEST, RECEIPT, SAME_PAYLOAD, SUCCESS_KEPT};
 pub use provider::Outcome;
 pub use state::State;
 use state::{Phase, Step};
@@ -44,8 +46,8 @@ pub struct World {
     pub calls: u8,
     /// Whether the provider can be searched.
     pub find: Find,
-    /// Whether a call after the settle time has the old key, unless that is known to be spoiled.
-    pub reuses_key: bool,
+    /// What may change between two attempts.
+    pub change: Option<Change>,
     /// The part that is removed from the protocol.
     pub mutation: Option<Mutation>,
 }
@@ -59,6 +61,17 @@ pub enum Find {
     Lags,
     /// It lags, and `settles_within` covers that.
     Settles,
+}
+
+/// What a deploy or an operator changes. Deliveries with and without the change may come in any order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Change {
+    /// Only the changed program has `find`, and only its requests carry what the search looks for.
+    Find,
+    /// The payload is corrected, and so is the request.
+    Payload,
+    /// A stranded charge is refunded, and settled as undone.
+    Refund,
 }
 
 /// A part that is removed from the protocol.
@@ -90,6 +103,24 @@ pub enum Mutation {
     NoRepeat,
     /// Workers may call between a person's look at the provider and `settle_not_done`.
     SlowOperator,
+    /// A keyed call after the settle time has the old key, unless that is known to be spoiled.
+    OldKeyAfterWindow,
+    /// Only the holder of the lease may record a success.
+    FencedSuccess,
+    /// An error of `find` ends the delivery, even within the window.
+    FindMustAnswer,
+    /// "Not seen" is believed about requests that were sent without `find`.
+    BelievesAnyFind,
+    /// A repetition without `find` leaves the row marked as sent with it.
+    MarksFirstRequest,
+    /// A corrected payload goes on with the result of the original one.
+    IgnoresCorrection,
+    /// A changed request is sent under the key of a rejected one.
+    OldKeyForNewRequest,
+    /// A success overwrites "undone".
+    RevivesUndone,
+    /// A success under an earlier key counts for the latest.
+    SuccessOfAnyKey,
 }
 
 /// What may happen. Workers are interchangeable, so a number is a position in their sorted list.
@@ -97,10 +128,14 @@ pub enum Mutation {
 pub enum Action {
     /// A delivery records "started", or reads the row.
     Start(usize),
+    /// A delivery with the world's [`Change`] does so.
+    StartChanged(usize),
     /// It asks `find`, and decides by the row that it read before.
     Decide(usize),
     /// The provider cancels the key, and `find` answers `Never`.
     FindNever(usize),
+    /// `find` fails, and the worker decides without it.
+    FindFails(usize),
     /// It tries to take the lease.
     Take(usize),
     /// A poll of the call sends the request.
@@ -119,7 +154,7 @@ pub enum Action {
     Finish(usize),
     /// It commits the claim and the receipt.
     Commit(usize),
-    /// It dies, is cancelled, or fails in `find` or the body.
+    /// It dies, is cancelled, or fails in the body.
     Die(usize),
     /// This request arrives, and its answer is lost.
     Arrive(usize, Outcome),
@@ -131,6 +166,8 @@ pub enum Action {
     LookUp,
     /// That person tells the ledger.
     SettleNotDone,
+    /// A person refunds the charge while no body runs, and tells the ledger.
+    Undo,
     /// Time passes, and overdue requests are lost.
     Tick,
 }
@@ -167,6 +204,11 @@ impl Model for World {
         actions.push(Action::Tick);
         worker::possible(*self, state, actions);
         provider::possible(state, actions);
+        let is_stranded = state.is_done() && !state.is_claimed;
+        let has_body = state.workers.iter().any(|worker| worker.step == Step::Commit);
+        if self.change == Some(Change::Refund) && is_stranded && !has_body {
+            actions.push(Action::Undo);
+        }
         let Some(row) = state.row.filter(|row| row.phase != Phase::Done) else {
             return;
         };
@@ -191,6 +233,11 @@ impl Model for World {
         let (world, mut next) = (*self, State { event: None, ..*state });
         match action {
             Action::Start(who) => next.start(world, who),
+            Action::StartChanged(who) => {
+                next.workers[who].is_changed = true;
+                next.start(world, who);
+            }
+            Action::FindFails(who) => next.find_fails(world, who),
             Action::Decide(who) => next.decide(world, who),
             Action::FindNever(who) => next.find_never(who),
             Action::Take(who) => next.take(world, who),
@@ -200,15 +247,19 @@ impl Model for World {
             Action::TimeOut(who) => next.end_call(who, Step::Release(Phase::Started)),
             Action::NeverPoll(who) => next.hear(world, who, Outcome::Reject),
             Action::Release(who) => next.release(world, who),
-            Action::Finish(who) => next.finish(who),
-            Action::Commit(who) => next.commit(who),
+            Action::Finish(who) => next.finish(world, who),
+            Action::Commit(who) => next.commit(world, who),
             Action::Die(who) => next.die(world, who),
             Action::Arrive(which, outcome) => {
-                let (key, _) = next.network[which].take()?;
-                next.arrive(world, key, outcome);
+                let (key, _, is_changed) = next.network[which].take()?;
+                next.arrive(world, key, is_changed, outcome);
             }
             Action::Forget(key) => next.keys[key].stored = None,
-            Action::Webhook => next.record(Phase::Done),
+            Action::Webhook => next.succeed(world, next.row?.key),
+            Action::Undo => {
+                next.charges -= 1;
+                next.record(Phase::Undone);
+            }
             Action::LookUp => next.is_looked_up = true,
             Action::SettleNotDone => next.record(Phase::Declined),
             Action::Tick => next.tick(),

@@ -2,8 +2,8 @@
 
 use stateright::Property;
 
-use super::state::{Event, Step, Worker};
-use super::{Find, State, World};
+use super::state::{Event, Phase, Step, Worker};
+use super::{Change, Find, State, World};
 
 /// The provider acts at most once, under all keys together.
 pub const CHARGED_ONCE: &str = "never charged twice";
@@ -13,6 +13,12 @@ pub const RECEIPT: &str = "no receipt without its charge";
 pub const DUPLICATE: &str = "a duplicate never calls";
 /// While the window lasts, only a stored 500 can make a keyed effect uncertain.
 pub const CERTAIN: &str = "keyed within the window is never uncertain";
+/// A worker that has heard of the charge records it, however late.
+pub const SUCCESS_KEPT: &str = "no success is dropped";
+/// The body sees the payload that the charge was made for.
+pub const SAME_PAYLOAD: &str = "the receipt is for what was charged";
+/// A provider may have stored its answer to the first request, even a rejection.
+pub const ONE_REQUEST: &str = "a key has one request";
 
 pub(super) fn all(world: World) -> Vec<Property<World>> {
     let always = Property::<World>::always;
@@ -22,6 +28,9 @@ pub(super) fn all(world: World) -> Vec<Property<World>> {
         always(RECEIPT, |_, s| s.charges > 0 || !s.is_claimed && !s.is_done()),
         always(DUPLICATE, |_, s| s.event != Some(Event::DuplicateCalls)),
         always(CERTAIN, |_, s| s.event != Some(Event::NeedlesslyUncertain)),
+        always(SUCCESS_KEPT, |_, s| s.event != Some(Event::SuccessDropped)),
+        always(SAME_PAYLOAD, |_, s| s.event != Some(Event::ReceiptForOtherPayload)),
+        always(ONE_REQUEST, |_, s| s.event != Some(Event::OtherRequestUnderKey)),
         sometimes("a receipt under a new key", |_, s| {
             s.is_claimed && s.row.is_some_and(|row| row.key > 0)
         }),
@@ -59,6 +68,15 @@ pub(super) fn all(world: World) -> Vec<Property<World>> {
     } else {
         all.push(sometimes("uncertain", |_, s| s.event == Some(Event::Uncertain)));
     }
+    all.extend(world.change.map(|change| match change {
+        Change::Find => sometimes("the search misses a charge for good", |_, s| {
+            s.event == Some(Event::TooOld) && s.keys[0].hidden_for == Some(0) && !s.keys[0].is_changed
+        }),
+        Change::Payload => sometimes("a correction is refused", |_, s| s.event == Some(Event::Refused)),
+        Change::Refund => sometimes("a success after the refund", |_, s| {
+            s.row.is_some_and(|row| row.phase == Phase::Undone) && any(s, |w| w.step == Step::Finish)
+        }),
+    }));
     all
 }
 

@@ -34,6 +34,8 @@ pub(super) struct Key {
     /// If there is a charge, how long until `find` sees it.
     pub(super) hidden_for: Option<u8>,
     pub(super) is_cancelled: bool,
+    /// Whether the request that charged came from a delivery with the change.
+    pub(super) is_changed: bool,
 }
 
 pub(super) fn possible(state: &State, actions: &mut Vec<Action>) {
@@ -50,7 +52,7 @@ pub(super) fn possible(state: &State, actions: &mut Vec<Action>) {
 }
 
 impl State {
-    pub(super) fn arrive(&mut self, world: World, key: u8, outcome: Outcome) -> Outcome {
+    pub(super) fn arrive(&mut self, world: World, key: u8, is_changed: bool, outcome: Outcome) -> Outcome {
         let key = &mut self.keys[usize::from(key)];
         match key.stored {
             _ if outcome == Outcome::Reject => return outcome,
@@ -64,6 +66,7 @@ impl State {
         if matches!(outcome, Outcome::Charge | Outcome::ChargeAndFail) {
             key.hidden_for
                 .get_or_insert(if world.find == Find::Absent { 0 } else { LAG });
+            key.is_changed = is_changed;
             self.charges += 1;
         }
         outcome

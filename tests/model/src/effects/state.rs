@@ -1,7 +1,7 @@
 //! The ledger's row, the workers and the passing of time.
 
 use super::provider::Key;
-use super::{CALLS, Find, Mutation, SETTLE, World};
+use super::{CALLS, Change, Find, Mutation, SETTLE, World};
 
 /// Everything in the world at one moment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -10,8 +10,8 @@ pub struct State {
     /// The claim and the receipt are committed.
     pub(super) is_claimed: bool,
     pub(super) workers: [Worker; 2],
-    /// The key and the remaining delay of each request that nobody waits for.
-    pub(super) network: [Option<(u8, u8)>; CALLS],
+    /// The key, the remaining delay and `is_changed` of each request that nobody waits for.
+    pub(super) network: [Option<(u8, u8, bool)>; CALLS],
     /// What the provider knows, by generation.
     pub(super) keys: [Key; CALLS],
     pub(super) charges: u8,
@@ -31,6 +31,11 @@ pub(super) enum Event {
     Uncertain,
     /// The window lasts, and the key is not spoiled.
     NeedlesslyUncertain,
+    SuccessDropped,
+    /// A delivery stops because the call was made for another payload.
+    Refused,
+    ReceiptForOtherPayload,
+    OtherRequestUnderKey,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -39,12 +44,13 @@ pub(super) enum Phase {
     Spoiled,
     Rejected,
     Declined,
+    Undone,
     Done,
 }
 
 impl Phase {
     pub(super) fn may_have_acted(self) -> bool {
-        !matches!(self, Self::Rejected | Self::Declined)
+        !matches!(self, Self::Rejected | Self::Declined | Self::Undone)
     }
 }
 
@@ -56,6 +62,8 @@ pub(super) struct Row {
     pub(super) window: u8,
     /// Until the settle time has passed since `ends_at`.
     pub(super) unsettled: u8,
+    /// Whether every request that may act under this key came from a delivery with the change.
+    pub(super) is_changed: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -79,6 +87,8 @@ pub(super) struct Worker {
     /// The row still has the token that this worker read.
     pub(super) has_token: bool,
     pub(super) repeats: bool,
+    /// Whether this delivery has the world's change.
+    pub(super) is_changed: bool,
     pub(super) key: u8,
     pub(super) lease: u8,
     pub(super) window: u8,
@@ -90,9 +100,11 @@ impl Worker {
         !self.has_token && !world.lacks(Mutation::NoCompareAndSet)
     }
 
-    pub(super) fn at(step: Step) -> Self {
+    /// The same delivery at a later step, without what it no longer needs.
+    pub(super) fn at(self, step: Step) -> Self {
         Self {
             step,
+            is_changed: self.is_changed,
             ..Self::default()
         }
     }
@@ -129,6 +141,16 @@ impl State {
         self.is_looked_up &= phase != Phase::Declined;
     }
 
+    /// Records that the provider has acted under this key.
+    pub(super) fn succeed(&mut self, world: World, key: u8) {
+        if let Some(row) = self.row
+            && (row.key == key || world.lacks(Mutation::SuccessOfAnyKey))
+            && (row.phase != Phase::Undone || world.lacks(Mutation::RevivesUndone))
+        {
+            self.record(Phase::Done);
+        }
+    }
+
     pub(super) fn is_done(&self) -> bool {
         self.row.is_some_and(|row| row.phase == Phase::Done)
     }
@@ -148,7 +170,7 @@ impl State {
                 Step::Wait(0) => {
                     *worker = Worker {
                         is_owner: worker.is_owner,
-                        ..Worker::at(Step::Release(Phase::Started))
+                        ..worker.at(Step::Release(Phase::Started))
                     }
                 }
                 Step::Wait(delay) => pass(delay),
@@ -156,7 +178,7 @@ impl State {
             }
         }
         for request in &mut self.network {
-            *request = request.and_then(|(key, delay)| Some((key, delay.checked_sub(1)?)));
+            *request = request.and_then(|(key, delay, is_changed)| Some((key, delay.checked_sub(1)?, is_changed)));
         }
         for key in &mut self.keys {
             key.hidden_for.iter_mut().for_each(pass);
@@ -171,13 +193,22 @@ impl State {
         {
             row.unsettled = 0;
         }
+        if let Some(row) = &mut self.row
+            && world.change == Some(Change::Find)
+        {
+            row.is_changed &= matches!(row.phase, Phase::Started | Phase::Spoiled);
+        }
         for worker in &mut self.workers {
             let is_overtaken = worker.is_overtaken(world);
             match &mut worker.step {
-                Step::Take if is_overtaken => *worker = Worker::at(Step::Take),
+                Step::Idle => *worker = Worker::default(),
+                Step::Take if is_overtaken => *worker = worker.at(Step::Take),
                 Step::Decide(row) if is_overtaken => (row.window, row.unsettled, worker.window) = (0, 0, 0),
                 _ => {}
             }
+            let sends_no_more = matches!(worker.step, Step::Release(_) | Step::Finish | Step::Commit)
+                || worker.step == Step::Take && is_overtaken;
+            worker.is_changed &= !sends_no_more || world.change == Some(Change::Payload);
         }
         self.workers.sort_unstable();
         self.network.sort_unstable();

@@ -1,8 +1,9 @@
 //! The steps of a delivery.
 
+use super::next::{Next, asks_find, has_find, is_for_other_payload, next};
 use super::provider::Key;
 use super::state::{Event, Phase, Row, Step, Worker};
-use super::{Action, DELAY, Find, Mutation, Outcome, SETTLE, State, World};
+use super::{Action, Change, DELAY, Find, Mutation, Outcome, SETTLE, State, World};
 
 pub(super) fn possible(world: World, state: &State, actions: &mut Vec<Action>) {
     let may_call = state.calls < world.calls;
@@ -10,11 +11,19 @@ pub(super) fn possible(world: World, state: &State, actions: &mut Vec<Action>) {
         let is_in_time = worker.lease > 0 && (!world.is_keyed || worker.window > 0);
         let is_polled = is_in_time || world.lacks(Mutation::OneLook);
         match worker.step {
-            Step::Idle if may_call || state.row.is_some() => actions.push(Action::Start(who)),
+            Step::Idle if may_call || state.row.is_some() => {
+                actions.push(Action::Start(who));
+                if matches!(world.change, Some(Change::Find | Change::Payload)) {
+                    actions.push(Action::StartChanged(who));
+                }
+            }
             Step::Decide(row) => {
                 actions.push(Action::Decide(who));
-                if asks_find(world, row) && state.keys[usize::from(row.key)].hidden_for.is_none() {
-                    actions.push(Action::FindNever(who));
+                if asks_find(world, *worker, row) {
+                    actions.push(Action::FindFails(who));
+                    if state.keys[usize::from(row.key)].hidden_for.is_none() {
+                        actions.push(Action::FindNever(who));
+                    }
                 }
             }
             Step::Take if may_call => actions.push(Action::Take(who)),
@@ -38,39 +47,6 @@ pub(super) fn possible(world: World, state: &State, actions: &mut Vec<Action>) {
     }
 }
 
-fn asks_find(world: World, row: Row) -> bool {
-    world.find != Find::Absent && row.phase.may_have_acted()
-}
-
-enum Next {
-    Repeat,
-    Afresh,
-    NewKey,
-    Stop(Event),
-}
-
-/// The runtime's `next`, when `find` is absent or has seen nothing.
-fn next(world: World, row: Row) -> Next {
-    let settles = match (row.phase, world.find, world.is_keyed) {
-        (Phase::Rejected, ..) => return Next::Afresh,
-        (Phase::Declined, ..) => return Next::NewKey,
-        (Phase::Started, ..) if world.lacks(Mutation::NoRepeat) => false,
-        (Phase::Started, _, true) if row.window > 0 => return Next::Repeat,
-        (Phase::Started, Find::Absent, true) => return Next::Stop(Event::TooOld),
-        (Phase::Started, _, true) => true,
-        (_, find, _) => find == Find::Settles,
-    };
-    if !settles {
-        Next::Stop(Event::Uncertain)
-    } else if row.unsettled > 0 && !world.lacks(Mutation::NoSettleTime) {
-        Next::Stop(Event::Waits)
-    } else if row.phase == Phase::Spoiled || !world.reuses_key {
-        Next::NewKey
-    } else {
-        Next::Afresh
-    }
-}
-
 impl State {
     pub(super) fn start(&mut self, world: World, who: usize) {
         match self.row {
@@ -83,7 +59,7 @@ impl State {
                     self.row = None;
                 }
             }
-            Some(_) if self.is_done() => self.leave(who),
+            Some(_) if self.is_done() => self.leave(world, who),
             Some(row) if row.lease > 0 => {}
             Some(row) => {
                 self.event = self.is_claimed.then_some(Event::DuplicateCalls);
@@ -91,7 +67,7 @@ impl State {
                     has_token: true,
                     key: row.key,
                     window: row.window,
-                    ..Worker::at(Step::Decide(row))
+                    ..self.workers[who].at(Step::Decide(row))
                 };
             }
         }
@@ -100,20 +76,25 @@ impl State {
     pub(super) fn decide(&mut self, world: World, who: usize) {
         let worker = &mut self.workers[who];
         let Step::Decide(row) = worker.step else { return };
-        if asks_find(world, row) && self.keys[usize::from(row.key)].hidden_for == Some(0) {
-            (*worker, self.event) = (Worker::at(Step::Finish), Some(Event::Found));
+        let key = self.keys[usize::from(row.key)];
+        if asks_find(world, *worker, row) && key.hidden_for == Some(0) && has_find(world, key.is_changed) {
+            *worker = Worker {
+                key: row.key,
+                ..worker.at(Step::Finish)
+            };
+            self.event = Some(Event::Found);
             return;
         }
         if worker.is_overtaken(world) {
             worker.step = Step::Take;
             return;
         }
-        match next(world, row) {
+        match next(world, *worker, row) {
             Next::Repeat => worker.repeats = true,
             Next::Afresh => {}
             Next::NewKey => worker.key += 1,
             Next::Stop(event) => {
-                let is_needless = row.phase == Phase::Started && row.window > 0;
+                let is_needless = row.phase == Phase::Started && row.window > 0 && event != Event::Refused;
                 self.event = Some(if is_needless { Event::NeedlesslyUncertain } else { event });
                 *worker = Worker::default();
                 return;
@@ -121,6 +102,19 @@ impl State {
         }
         worker.step = Step::Take;
         self.event = (row.phase.may_have_acted() && !worker.repeats).then_some(Event::Settled);
+    }
+
+    /// Only a repetition within the window needs no answer.
+    pub(super) fn find_fails(&mut self, world: World, who: usize) {
+        let worker = &mut self.workers[who];
+        let Step::Decide(row) = worker.step else { return };
+        if !matches!(next(world, *worker, row), Next::Repeat) {
+            *worker = Worker::default();
+        } else if world.lacks(Mutation::FindMustAnswer) {
+            (*worker, self.event) = (Worker::default(), Some(Event::NeedlesslyUncertain));
+        } else {
+            (worker.step, worker.repeats) = (Step::Take, true);
+        }
     }
 
     pub(super) fn find_never(&mut self, who: usize) {
@@ -136,7 +130,7 @@ impl State {
         if !self.is_claimed && !self.workers[who].is_overtaken(world) {
             self.grant(world, who);
         } else {
-            self.leave(who);
+            self.leave(world, who);
         }
     }
 
@@ -145,6 +139,17 @@ impl State {
         (worker.step, worker.lease) = (Step::Send, world.lease);
         if !worker.repeats {
             worker.window = world.usable();
+        }
+        let worker = *worker;
+        if let Some(row) = &mut self.row {
+            if row.key == worker.key && is_for_other_payload(world, worker, *row) {
+                self.event = Some(Event::OtherRequestUnderKey);
+            }
+            if !worker.repeats {
+                row.is_changed = worker.is_changed;
+            } else if !world.lacks(Mutation::MarksFirstRequest) {
+                row.is_changed &= worker.is_changed;
+            }
         }
         self.calls += 1;
         self.lease(world, who);
@@ -159,7 +164,12 @@ impl State {
     }
 
     fn lease(&mut self, world: World, who: usize) {
-        let Worker { key, window, .. } = self.workers[who];
+        let Worker {
+            key,
+            window,
+            is_changed,
+            ..
+        } = self.workers[who];
         self.write(
             Row {
                 phase: Phase::Started,
@@ -167,6 +177,7 @@ impl State {
                 lease: world.lease,
                 window,
                 unsettled: world.lease + SETTLE,
+                is_changed: self.row.map_or(is_changed, |row| row.is_changed),
             },
             Some(who),
         );
@@ -181,12 +192,15 @@ impl State {
     }
 
     pub(super) fn answer(&mut self, world: World, who: usize, outcome: Outcome) {
-        let answer = self.arrive(world, self.workers[who].key, outcome);
+        let Worker { key, is_changed, .. } = self.workers[who];
+        let answer = self.arrive(world, key, is_changed, outcome);
         self.hear(world, who, answer);
     }
 
     pub(super) fn hear(&mut self, world: World, who: usize, answer: Outcome) {
-        let Worker { repeats, is_owner, .. } = self.workers[who];
+        let Worker {
+            repeats, is_owner, key, ..
+        } = self.workers[who];
         let step = match answer {
             Outcome::Charge => Step::Finish,
             Outcome::Reject if world.lacks(Mutation::NewKeyAfterRejection) => Step::Release(Phase::Declined),
@@ -199,21 +213,26 @@ impl State {
         };
         self.workers[who] = Worker {
             is_owner,
-            ..Worker::at(step)
+            key: if step == Step::Finish { key } else { 0 },
+            ..self.workers[who].at(step)
         };
     }
 
     pub(super) fn end_call(&mut self, who: usize, then: Step) {
         let Worker {
-            step, key, is_owner, ..
+            step,
+            key,
+            is_owner,
+            is_changed,
+            ..
         } = self.workers[who];
         if let Step::Wait(delay) = step {
             // Free places are sorted first, and there is one for each call.
-            self.network[0] = Some((key, delay));
+            self.network[0] = Some((key, delay, is_changed));
         }
         self.workers[who] = Worker {
             is_owner: is_owner && then != Step::Idle,
-            ..Worker::at(then)
+            ..self.workers[who].at(then)
         };
     }
 
@@ -226,15 +245,24 @@ impl State {
         }
         let is_stuck = phase == Phase::Spoiled || phase == Phase::Started && !world.is_keyed;
         self.event = (is_stuck && world.find == Find::Absent && !self.is_done()).then_some(Event::Uncertain);
-        self.leave(who);
+        self.leave(world, who);
     }
 
-    pub(super) fn finish(&mut self, who: usize) {
-        self.record(Phase::Done);
-        self.leave(who);
+    pub(super) fn finish(&mut self, world: World, who: usize) {
+        let Worker { key, is_owner, .. } = self.workers[who];
+        let has_lease = is_owner && self.row.is_some_and(|row| row.lease > 0);
+        if has_lease || !world.lacks(Mutation::FencedSuccess) {
+            self.succeed(world, key);
+        }
+        // After a refund, the success may be that of the refunded charge.
+        self.event = (!self.is_done() && world.change != Some(Change::Refund)).then_some(Event::SuccessDropped);
+        self.leave(world, who);
     }
 
-    pub(super) fn commit(&mut self, who: usize) {
+    pub(super) fn commit(&mut self, world: World, who: usize) {
+        let charged = self.row.map(|row| self.keys[usize::from(row.key)].is_changed);
+        let is_other = world.change == Some(Change::Payload) && charged != Some(self.workers[who].is_changed);
+        self.event = is_other.then_some(Event::ReceiptForOtherPayload);
         (self.is_claimed, self.workers[who]) = (true, Worker::default());
     }
 
@@ -245,8 +273,11 @@ impl State {
         self.end_call(who, Step::Idle);
     }
 
-    /// Goes on to the transaction if the row has a result, and else returns an error.
-    fn leave(&mut self, who: usize) {
-        self.workers[who] = Worker::at(if self.is_done() { Step::Commit } else { Step::Idle });
+    /// Goes on to the transaction if the row has a result for this payload, and otherwise returns an error.
+    fn leave(&mut self, world: World, who: usize) {
+        let worker = self.workers[who];
+        let is_other = self.row.is_some_and(|row| is_for_other_payload(world, worker, row));
+        let goes_on = self.is_done() && (!is_other || world.lacks(Mutation::IgnoresCorrection));
+        self.workers[who] = worker.at(if goes_on { Step::Commit } else { Step::Idle });
     }
 }

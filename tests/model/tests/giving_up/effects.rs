@@ -1,4 +1,8 @@
-use idem_model::effects::{Action, CERTAIN, CHARGED_ONCE, DUPLICATE, Find, Mutation, Outcome, RECEIPT, World};
+use idem_model::effects::identity::{self, NOT_STALE, Second};
+use idem_model::effects::{
+    Action, CERTAIN, CHARGED_ONCE, Change, DUPLICATE, Find, Mutation, ONE_REQUEST, Outcome, RECEIPT, SAME_PAYLOAD,
+    SUCCESS_KEPT, World,
+};
 use stateright::Model;
 
 use crate::{breaks, holds};
@@ -8,8 +12,24 @@ const KEYED: World = World {
     lease: 1,
     calls: 3,
     find: Find::Absent,
-    reuses_key: true,
+    change: None,
     mutation: None,
+};
+const KEYED_FIND: World = World {
+    find: Find::Lags,
+    ..KEYED
+};
+const FIND_ADDED: World = World {
+    change: Some(Change::Find),
+    ..KEYED_FIND
+};
+const CORRECTED: World = World {
+    change: Some(Change::Payload),
+    ..KEYED
+};
+const REFUNDED: World = World {
+    change: Some(Change::Refund),
+    ..KEYED
 };
 const ONCE: World = World {
     is_keyed: false,
@@ -33,13 +53,14 @@ fn the_ledger_keeps_its_promises() {
     );
     holds("once, `find`, settle time", ONCE_SETTLES);
     holds("keyed", KEYED);
-    holds(
-        "keyed, `find`",
-        World {
-            find: Find::Lags,
-            ..KEYED
-        },
-    );
+    holds("keyed, `find`", KEYED_FIND);
+}
+
+#[test]
+fn it_keeps_them_when_something_changes_between_two_attempts() {
+    holds("keyed, `find` added or removed", FIND_ADDED);
+    holds("keyed, payload corrected", CORRECTED);
+    holds("keyed, charge refunded", REFUNDED);
 }
 
 const FOUR_CALLS: World = World {
@@ -50,13 +71,7 @@ const FOUR_CALLS: World = World {
 
 #[test]
 fn a_new_key_after_the_window_is_safe() {
-    holds(
-        "keyed, `find`, settle time, four calls, new key after the window",
-        World {
-            reuses_key: false,
-            ..FOUR_CALLS
-        },
-    );
+    holds("keyed, `find`, settle time, four calls", FOUR_CALLS);
 }
 
 /// The checker found this run, but the search takes too long to repeat.
@@ -64,6 +79,10 @@ fn a_new_key_after_the_window_is_safe() {
 fn the_old_key_after_the_window_is_not() {
     use Action::{Answer, Arrive, Decide, Die, Forget, Release, Send, Start, Take, Tick};
     use Outcome::{Charge, Decline};
+    let world = World {
+        mutation: Some(Mutation::OldKeyAfterWindow),
+        ..FOUR_CALLS
+    };
     let call: &[Action] = &[Start(0), Decide(0), Take(0), Send(0)];
     let run = [
         &[Start(0), Send(1), Answer(1, Decline), Tick, Tick, Tick],
@@ -77,12 +96,12 @@ fn the_old_key_after_the_window_is_not() {
     let end = run
         .concat()
         .into_iter()
-        .try_fold(FOUR_CALLS.init_states()[0], |state, action| {
-            let mut steps = FOUR_CALLS.next_steps(&state).into_iter();
+        .try_fold(world.init_states()[0], |state, action| {
+            let mut steps = world.next_steps(&state).into_iter();
             steps.find_map(|(possible, next)| (possible == action).then_some(next))
         });
-    let is_kept = FOUR_CALLS.property(CHARGED_ONCE).condition;
-    assert_eq!(end.map(|state| is_kept(&FOUR_CALLS, &state)), Some(false));
+    let is_kept = world.property(CHARGED_ONCE).condition;
+    assert_eq!(end.map(|state| is_kept(&world, &state)), Some(false));
 }
 
 #[test]
@@ -103,9 +122,41 @@ fn without_any_one_part_it_does_not() {
         (Mutation::NoClaimCheck, KEYED, DUPLICATE),
         (Mutation::NoRepeat, KEYED, CERTAIN),
         (Mutation::SlowOperator, KEYED, CHARGED_ONCE),
+        (Mutation::FencedSuccess, ONCE, SUCCESS_KEPT),
+        (Mutation::FindMustAnswer, KEYED_FIND, CERTAIN),
+        (Mutation::BelievesAnyFind, FIND_ADDED, CHARGED_ONCE),
+        (Mutation::MarksFirstRequest, FIND_ADDED, CHARGED_ONCE),
+        (Mutation::IgnoresCorrection, CORRECTED, SAME_PAYLOAD),
+        (Mutation::OldKeyForNewRequest, CORRECTED, ONE_REQUEST),
+        (Mutation::RevivesUndone, REFUNDED, RECEIPT),
+        (Mutation::SuccessOfAnyKey, REFUNDED, RECEIPT),
     ] {
         world.mutation = Some(mutation);
         let provider = if world.is_keyed { "keyed" } else { "once" };
         breaks(&format!("`{mutation:?}`, {provider}"), world, promise);
+    }
+}
+
+#[test]
+fn deliveries_of_one_action_never_call_under_two_keys() {
+    use identity::Mutation::{
+        IgnoresOtherRows, KeyFromMessage, LooksBeforeStarted, ReplaysWithoutLedger, RowForEachVersion, VersionsShareRow,
+    };
+    for second in [Second::SameAction, Second::Renamed, Second::ReplayWithoutLedger] {
+        holds(&format!("`{second:?}`"), identity::World { second, mutation: None });
+    }
+    for (mutation, second, promise) in [
+        (KeyFromMessage, Second::SameAction, CHARGED_ONCE),
+        (IgnoresOtherRows, Second::Renamed, CHARGED_ONCE),
+        (LooksBeforeStarted, Second::Renamed, CHARGED_ONCE),
+        (VersionsShareRow, Second::NextVersion, RECEIPT),
+        (RowForEachVersion, Second::NextVersion, NOT_STALE),
+        (ReplaysWithoutLedger, Second::ReplayWithoutLedger, CHARGED_ONCE),
+    ] {
+        let world = identity::World {
+            second,
+            mutation: Some(mutation),
+        };
+        breaks(&format!("`{mutation:?}`"), world, promise);
     }
 }
