@@ -170,7 +170,10 @@ async fn a_request_that_loses_a_field_in_the_ledger_is_not_sent() {
     struct Compared(u8, #[serde(skip)] u32);
     #[derive(Serialize, Deserialize, Debug)]
     struct Shown(std::collections::HashSet<u8>, #[serde(skip)] u32);
+    #[derive(Serialize, Deserialize)]
+    struct Opaque(u8, #[serde(skip)] u32);
     programs! {
+        opaque(key = id) { id: &str, bank: &Bank, cents: u32, #[effect(via = KEYED, request = Opaque(1, cents), call = bank.charge(key, request.1))] _charge: usize }
         compared(key = id) { id: &str, bank: &Bank, cents: u32, #[effect(via = KEYED, request = Compared(1, cents), call = bank.charge(key, request.1))] _charge: usize }
         shown(key = id) { id: &str, bank: &Bank, cents: u32, #[effect(via = KEYED, request = Shown((0..99).collect(), cents), call = bank.charge(key, request.1))] _charge: usize }
     }
@@ -179,7 +182,12 @@ async fn a_request_that_loses_a_field_in_the_ledger_is_not_sent() {
     assert_refused(shown(&world.pool, "m2", &world.bank, 5).await, &["#[serde(skip)]"]);
     assert_eq!(end(compared(&world.pool, "m1", &world.bank, 0).await), Charged(1));
     assert_eq!(end(shown(&world.pool, "m2", &world.bank, 0).await), Charged(1));
-    assert_eq!(world.amounts(), [0, 0]);
+    // Nothing can show what this type loses, but each of its calls sends the same.
+    world.bank.then(Step::LoseAnswer);
+    for (cents, expected) in [(5, Unknown), (6, Charged(1))] {
+        assert_eq!(end(opaque(&world.pool, "m3", &world.bank, cents).await), expected);
+    }
+    assert_eq!(world.amounts(), [0; 4]);
 }
 
 programs! {

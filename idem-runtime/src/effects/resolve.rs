@@ -165,7 +165,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
                 afresh = Some((record.generation, Call { key, request }));
             }
             Next::Afresh | Next::NewKey => {
-                afresh = Some((record.generation + 1, self.first_call(record.generation + 1)))
+                afresh = Some((record.generation + 1, self.first_call(record.generation + 1)));
             }
             Next::Wait(time) => return Err(Error::effect_in_flight(self.name, time)),
             Next::Uncertain => {
@@ -261,12 +261,5 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             key,
             request: self.request.clone(),
         }
-    }
-
-    fn uncertain(&self, key: EffectKey) -> Error {
-        let reason = format!(
-            "and another call could repeat it; ask its provider, then run `idem effects settle {key}`, or use `idem::effects::Ledger`"
-        );
-        changes::refusal(self.name, key, reason)
     }
 }

@@ -11,6 +11,13 @@ use crate::effects::resolve::{Resolved, Resolver};
 use crate::error::Error;
 
 impl<DB: Backend> Resolver<'_, '_, DB> {
+    pub(super) fn uncertain(&self, key: EffectKey) -> Error {
+        let reason = format!(
+            "and another call could repeat it; ask its provider, then run `idem effects settle {key}`, or use `idem::effects::Ledger`"
+        );
+        refusal(self.name, key, reason)
+    }
+
     /// Hands on a stored result.
     pub(super) async fn done(&mut self, record: Record) -> Result<Resolved, Error> {
         self.check_payload(&record).await?;
@@ -96,7 +103,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
     }
 }
 
-pub(super) fn refusal(effect: &str, key: EffectKey, reason: String) -> Error {
+fn refusal(effect: &str, key: EffectKey, reason: String) -> Error {
     Error::EffectUncertain {
         effect: effect.to_owned(),
         key: key.to_string(),

@@ -35,15 +35,15 @@ impl<DB: Backend> Pruner<DB> {
         let ledger = aside::ledger(&mut link).await?;
         drop(link);
         // No message uses a result that has turned up under a replaced key, so that row stays stranded.
-        let is_usable = format!("NOT ({REPLACED} AND state = 'done')");
+        let is_unused = format!("({REPLACED} AND state = 'done')");
         let unmarked = format!(
-            "applied = {NOT_APPLIED} AND {is_usable} AND {}",
+            "applied = {NOT_APPLIED} AND NOT {is_unused} AND {}",
             ledger.message_is_done()
         );
         while let Some(keys) = self.effects_where(&unmarked).await? {
             let mark = format!(
-                "UPDATE idem_effects SET applied = CASE WHEN message_id LIKE '|%' THEN {APPLIED_BUSINESS} ELSE {APPLIED} END \
-                 WHERE {keys} AND {is_usable}"
+                "UPDATE idem_effects SET applied = CASE WHEN {is_unused} THEN {NOT_APPLIED} \
+                   WHEN message_id LIKE '|%' THEN {APPLIED_BUSINESS} ELSE {APPLIED} END WHERE {keys}"
             );
             if aside::run_on(&self.pool, &mark).await?.changed < self.effects_of_a_chunk().into() {
                 break;
@@ -54,6 +54,7 @@ impl<DB: Backend> Pruner<DB> {
     }
 
     pub(crate) async fn prune_effects(&self, ledger: LedgerSql, pruned: &mut Pruned) -> Result<(), PruneError> {
+        // A replaced key stays as long as the message has other rows.
         let has_successor = format!(
             "e.{REPLACED} AND EXISTS (SELECT 1 FROM idem_effects AS o \
              WHERE o.consumer = e.consumer AND o.message_id = e.message_id AND NOT (o.{REPLACED}))"

@@ -81,6 +81,7 @@ pub(super) enum Step {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Worker {
     pub(super) step: Step,
     pub(super) is_owner: bool,
