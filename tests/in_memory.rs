@@ -149,6 +149,50 @@ async fn p15_without_attempts_the_policy_counts_failures_and_panics_but_no_outag
     assert_eq!(letters(&pool).await.len(), 3);
 }
 
+/// The held message asks for the longest pause, which only a success can end sooner.
+#[tokio::test]
+async fn p16_a_new_message_probes_while_the_others_pause() {
+    static CALLS: AtomicUsize = AtomicUsize::new(0);
+    let (_database, pool) = database().await;
+    let broker = InMemory::new();
+    broker.publish("held", "");
+    let handler = async |message: Message<Postgres>| {
+        let pause = Duration::from_hours(CALLS.fetch_add(1, SeqCst) as u64);
+        (message.id() == "new")
+            .then_some(())
+            .ok_or_else(|| Marked::outage("away").retry_after(pause))
+    };
+    let stop = async {
+        until("the second call", async || CALLS.load(SeqCst) == 2).await;
+        tokio::time::pause();
+        let published = tokio::time::Instant::now();
+        broker.publish("new", "");
+        until("the probe", async || CALLS.load(SeqCst) == 3).await;
+        assert!(published.elapsed() < Duration::from_secs(1));
+        tokio::time::resume();
+    };
+    consumer(&broker, Id::Producer).run(&pool, stop, handler).await.unwrap();
+}
+
+/// The messages share a key, so the good ones wait until every other one is a letter.
+#[tokio::test]
+async fn p16_the_messages_behind_eighty_panics_run() {
+    static CALLS: AtomicUsize = AtomicUsize::new(0);
+    let (_database, pool) = database().await;
+    let broker = InMemory::new();
+    (0..85).for_each(|number| broker.publish(&number.to_string(), number.to_string()));
+    let handler = async |message: Message<Postgres>| {
+        let calls = CALLS.fetch_add(1, SeqCst);
+        assert!(message.json::<u32>()? >= 80, "this message panics, in call {calls}");
+        anyhow::Ok(())
+    };
+    let stop = until("all calls", async || CALLS.load(SeqCst) >= 80 * 3 + 5);
+    let consumer = consumer(&broker, Id::Producer).order(idem_consume::Order::Header("account"));
+    consumer.run(&pool, stop, handler).await.unwrap();
+    assert_eq!(letters(&pool).await.len(), 80);
+    settled(&broker).await;
+}
+
 #[tokio::test]
 async fn p15_under_attempts_a_panic_is_a_crash() {
     let (_database, pool) = database().await;

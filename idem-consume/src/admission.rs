@@ -36,48 +36,75 @@ pub(crate) type Place<'a> = (SemaphorePermit<'a>, SemaphorePermit<'a>);
 
 /// Admits deliveries first come, first served, so that one that keeps meeting an outage cannot keep the others from
 /// showing that it is over.
+///
+/// New messages have their own line, which only their own failures close. They are the probes that tell an outage from
+/// poison, so the messages that keep failing must not hold them up.
 pub(crate) struct Gate {
     limit: Limit,
+    new: Line,
+    retries: Line,
+}
+
+/// Whether the loop has called the handler for a message before.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Call {
+    First,
+    Retry,
+}
+
+struct Line {
     /// Only as many ask the limit as it has places. So consumers that share it take turns, however many messages each
     /// has waiting, and a consumer that has it to itself wakes each delivery only once.
-    line: Semaphore,
+    front: Semaphore,
     closed_until: watch::Sender<Option<Instant>>,
 }
 
 impl Gate {
     pub(crate) fn new(limit: Limit) -> Self {
-        Self {
-            line: Semaphore::new(limit.size),
-            limit,
+        let [new, retries] = [(); 2].map(|()| Line {
+            front: Semaphore::new(limit.size),
             closed_until: watch::Sender::new(None),
-        }
+        });
+        Self { limit, new, retries }
     }
 
-    /// Takes no place while the gate is closed, since other consumers may share the limit.
+    /// Enters with the new messages.
     pub(crate) async fn enter(&self) -> Option<Place<'_>> {
-        let front = self.line.acquire().await.ok()?;
+        self.enter_for(Call::First).await
+    }
+
+    /// Takes no place while its line is closed, since other consumers may share the limit.
+    pub(crate) async fn enter_for(&self, call: Call) -> Option<Place<'_>> {
+        let line = if call == Call::First { &self.new } else { &self.retries };
+        let front = line.front.acquire().await.ok()?;
         loop {
             let place = self.limit.places.acquire().await.ok()?;
-            let Some(until) = self.closed_until.borrow().filter(|until| *until > Instant::now()) else {
+            let Some(until) = line.closed_until.borrow().filter(|until| *until > Instant::now()) else {
                 return Some((place, front));
             };
             drop(place);
-            let mut changes = self.closed_until.subscribe();
+            let mut changes = line.closed_until.subscribe();
             timeout_at(until, changes.wait_for(|now| *now != Some(until)))
                 .await
                 .ok();
         }
     }
 
-    pub(crate) fn close_for(&self, pause: Duration) {
+    /// Pauses after this call has met an outage.
+    pub(crate) fn close_for(&self, pause: Duration, call: Call) {
         // One message's `Retry-After` must not stop all others for long.
-        self.closed_until
-            .send_replace(Some(Instant::now() + pause.min(Backoff::LONGEST)));
+        let until = Some(Instant::now() + pause.min(Backoff::LONGEST));
+        self.retries.closed_until.send_replace(until);
+        if call == Call::First {
+            self.new.closed_until.send_replace(until);
+        }
     }
 
     pub(crate) fn open(&self) {
-        if self.closed_until.borrow().is_some() {
-            self.closed_until.send_replace(None);
+        for line in [&self.new, &self.retries] {
+            if line.closed_until.borrow().is_some() {
+                line.closed_until.send_replace(None);
+            }
         }
     }
 }

@@ -10,7 +10,7 @@ use sqlx::Pool;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::admission::{Backoff, Gate, Place, Turn};
+use crate::admission::{Backoff, Call, Gate, Place, Turn};
 use crate::broker::{Incoming, Letter, Receipt};
 use crate::control::Status;
 use crate::error::Error;
@@ -101,19 +101,21 @@ struct Delivery<'a, DB: Backend> {
 impl<DB: Backend> Delivery<'_, DB> {
     async fn attempts(&mut self, id: Arc<str>) -> Option<()> {
         let Shared { gate, status, .. } = self.shared;
-        let mut held = None;
+        let (mut held, mut call) = (None, Call::First);
         loop {
-            let place = self.unless_released(gate.enter()).await??;
+            let place = self.unless_released(gate.enter_for(call)).await??;
             let Judged { verdict, error } = self.call(&id).await;
             match verdict {
                 Verdict::Redeliver {
                     after,
                     reason: Reason::Outage,
-                } => gate.close_for(after),
+                } => gate.close_for(after, call),
                 Verdict::Acknowledge { .. } => gate.open(),
                 _ => {}
             }
-            drop((place, held.take_if(|_| verdict.reason() != Reason::Outage)));
+            call = Call::Retry;
+            let waits = matches!(verdict.reason(), Reason::Outage | Reason::Undecided);
+            drop((place, held.take_if(|_| !waits)));
             let (after, reason) = match verdict {
                 Verdict::Acknowledge {
                     reason: Reason::GivenUp,
@@ -130,7 +132,7 @@ impl<DB: Backend> Delivery<'_, DB> {
                 Reason::Early => *self.turn = None,
                 _ => {}
             }
-            if matches!(reason, Reason::Failed | Reason::Early) && self.postpone(after).await {
+            if matches!(reason, Reason::Failed | Reason::Undecided | Reason::Early) && self.postpone(after).await {
                 return Some(());
             }
             self.unless_released(sleep(after)).await?;

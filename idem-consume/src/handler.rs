@@ -38,7 +38,7 @@ impl Judged {
 
     /// A panic is a failed attempt. A handler with `attempts` also finds it to be a crash when it is called again.
     pub(crate) fn panicked(received: &Received) -> Self {
-        Self::of(received, &Err::<(), _>(Marked::transient("the handler panicked")))
+        Self::of(received, &Err::<(), _>(Marked::panicked()))
     }
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod chain;
 pub(crate) mod convert;
 pub(crate) mod find;
 mod held;
+pub(crate) mod io;
 pub(crate) mod letter;
 pub(crate) mod made;
 pub(crate) mod mark;
@@ -58,8 +59,7 @@ pub enum Error {
     #[error(transparent)]
     InvalidTime(#[from] InvalidTime),
 
-    /// A value cannot be stored or returned to a duplicate, or the content of a fingerprint cannot be serialized.
-    /// Permanent.
+    /// A value cannot be stored or returned to a duplicate, or a fingerprint cannot be serialized. Permanent.
     #[error(transparent)]
     InvalidValue(#[from] InvalidValue),
 
@@ -104,15 +104,13 @@ pub enum Error {
     #[error(transparent)]
     Letter(#[from] LetterError),
 
-    /// A message that may have crashed the process has to run alone, and this delivery has waited two minutes for its
-    /// turn. Transient.
+    /// This delivery has waited two minutes for a message that may have crashed the process to run alone. Transient.
     #[error(
         "not tried, because a message that may have crashed the process has to run alone, and the wait took too long; let the broker redeliver it"
     )]
     Suspended(#[source] Cause),
 
-    /// An effect's `call` or `find` failed. Transient if the outcome is unknown; a rejection is as transient as its
-    /// source.
+    /// An effect's `call` or `find` failed. Transient if the outcome is unknown, otherwise as its source is.
     #[error("the effect `{effect}` {}: {source}", if *is_unknown { "has an unknown outcome" } else { "was rejected" })]
     #[non_exhaustive]
     EffectFailed {
@@ -120,6 +118,8 @@ pub enum Error {
         effect: String,
         /// Whether the provider may have acted.
         is_unknown: bool,
+        /// Whether the provider has declined the call, and so is up.
+        is_declined: bool,
         /// The call's own error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },

@@ -2,9 +2,12 @@
 
 pub(crate) mod blame;
 pub(crate) mod breaker;
+pub(crate) mod circuit;
 pub(crate) mod group;
 pub(crate) mod judge;
 pub(crate) mod kind;
 pub(crate) mod policy;
 pub(crate) mod received;
+#[cfg(test)]
+mod simulation;
 pub(crate) mod trace;

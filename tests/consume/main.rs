@@ -63,7 +63,12 @@ on_every_broker! {
     soak::nothing_is_lost_doubled_or_wedged_under_harm,
 }
 
+on_every_broker! { delays_on_rabbitmq, Rabbit,
+    contract::p16_poison_that_fills_the_prefetch_lets_new_messages_through
+}
+
 on_every_broker! { leases_on_nats, Nats,
+    contract::p16_poison_that_fills_the_prefetch_lets_new_messages_through
     leases::what_runs_and_what_waits_is_kept_alive_and_not_counted
     leases::a_failed_message_waits_in_the_broker_and_a_shutdown_returns_the_others_at_once
     leases::p15_a_message_on_its_last_delivery_is_held_until_it_is_a_letter
@@ -72,6 +77,7 @@ on_every_broker! { leases_on_nats, Nats,
 }
 
 on_every_broker! { leases_on_redis, Redis,
+    contract::p16_poison_that_fills_the_prefetch_lets_new_messages_through
     leases::what_runs_and_what_waits_is_kept_alive_and_not_counted
     leases::a_failed_message_waits_in_the_broker_and_a_shutdown_returns_the_others_at_once
     leases::the_order_survives_a_crash
@@ -79,6 +85,7 @@ on_every_broker! { leases_on_redis, Redis,
 }
 
 on_every_broker! { leases_on_sqs, Sqs,
+    contract::p16_poison_that_fills_the_prefetch_lets_new_messages_through
     leases::what_runs_and_what_waits_is_kept_alive_and_not_counted
     leases::a_failed_message_waits_in_the_broker_and_a_shutdown_returns_the_others_at_once
     leases::p15_a_message_on_its_last_delivery_is_held_until_it_is_a_letter

@@ -1,4 +1,4 @@
-//! P4: an I/O error in the chain of sources is transient if it comes from the network; otherwise it is the handler's
+//! P4: an I/O error in the chain of sources is transient if it comes from the network or the machine; otherwise it is the handler's
 //! own.
 
 use std::io::ErrorKind;
@@ -15,6 +15,7 @@ fn p4_an_io_error_is_transient_where_it_is_of_the_network() {
         ErrorKind::ConnectionRefused,
         ErrorKind::ConnectionReset,
         ErrorKind::BrokenPipe,
+        ErrorKind::StorageFull,
         ErrorKind::TimedOut,
         ErrorKind::UnexpectedEof,
     ] {

@@ -3,8 +3,12 @@
 use std::io::{BufRead as _, BufReader};
 use std::panic::AssertUnwindSafe;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use futures_util::FutureExt as _;
+use idem_consume::testing::InMemory;
+use idem_consume::{Consumer, Id, Limit, Message};
 
 use super::world::*;
 
@@ -123,6 +127,28 @@ async fn p6_a_panic_propagates_and_counts_as_a_crash() {
         );
     }
     assert_eq!(world.redeliver("m1", "panic").await, Reason::GivenUp);
+}
+
+#[tokio::test]
+async fn p16_eighty_panics_are_no_outage() {
+    let (world, broker) = (World::by_itself().await, InMemory::new());
+    for number in 0..85 {
+        broker.publish(&format!("m{number}"), if number < 80 { "panic" } else { "succeed" });
+    }
+    let policy = Policy::new().backoff(Duration::from_millis(10), Duration::from_millis(10));
+    let consumer = Consumer::new("billing", broker.clone(), Id::Producer);
+    let consumer = consumer.policy(&policy).limit(&Limit::new(20));
+    let outages = Arc::new(AtomicUsize::new(0));
+    let (seen, watched) = (Arc::clone(&outages), policy.clone());
+    let handler = move |message: Message<Db>| {
+        seen.fetch_add(watched.outages().len(), Relaxed);
+        Box::pin(async move { bill(message.source(), message.id(), text(&message)).await })
+    };
+    let settled = tokio::time::timeout(Duration::from_mins(3), broker.settled());
+    consumer.run(&world.pool, settled, handler).await.unwrap();
+    assert_eq!(outages.load(Relaxed), 0);
+    let attempts: Vec<_> = world.list().await.iter().map(|letter| letter.attempts).collect();
+    assert_eq!((world.effects().await.len(), attempts), (5, vec![3; 80]));
 }
 
 /// More suspects than connections, beside ordinary deliveries. Each has its own database, so that only the library can

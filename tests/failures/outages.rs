@@ -1,5 +1,11 @@
 //! What is not the message's fault.
 
+use std::io;
+use std::net::ToSocketAddrs as _;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
+use idem::effects::{EffectKey, Failed, Provider};
+use idem::error::Marked;
 use sqlx::Executor as _;
 
 use super::world::*;
@@ -49,7 +55,7 @@ async fn p15_what_bodies_call_is_away_for_two_hours() {
     world.deliver("m0", "succeed").await;
     let ids = ["m1", "m2", "m3", "m4", "m5"];
     futures_util::future::join_all(ids.map(|id| world.deliver(id, "fail"))).await;
-    for _ in 0..8 {
+    for failure in 2..10 {
         world.run("UPDATE idem_attempts SET first_at = first_at - 900000").await;
         assert_eq!(
             world.redeliver("m0", "fail").await,
@@ -57,16 +63,160 @@ async fn p15_what_bodies_call_is_away_for_two_hours() {
             "a duplicate does not end it"
         );
         for id in ids {
-            assert_eq!(world.redeliver(id, "fail").await, Reason::Outage);
+            // At its 2nd and 8th failure, a message makes room for new ones.
+            let expected = if matches!(failure, 2 | 8) { Reason::Undecided } else { Reason::Outage };
+            assert_eq!(world.redeliver(id, "fail").await, expected);
         }
     }
     assert_eq!((world.counts().await, world.list().await), (vec![(0, 0); 5], vec![]));
     assert_eq!(world.redeliver("m1", "succeed").await, Reason::Done);
-    // Those that go on failing are at fault, even with nothing else in the queue.
-    for expected in [Reason::Failed, Reason::Failed, Reason::GivenUp] {
+    // Those that go on failing while new messages succeed are at fault.
+    for (round, expected) in [Reason::Failed, Reason::Failed, Reason::GivenUp].into_iter().enumerate() {
+        succeed(&world, &format!("new{round}")).await;
         for id in &ids[1..] {
             assert_eq!(world.redeliver(id, "fail").await, expected);
         }
+    }
+}
+
+/// Delivers as many new messages as it takes to prove that the provider is up.
+async fn succeed(world: &World, name: &str) {
+    for number in 0..5 {
+        assert_eq!(world.deliver(&format!("{name}-{number}"), "succeed").await, Reason::Done);
+    }
+}
+
+/// A delivery with five attempts, whose body returns this error.
+async fn fail(world: &World, id: &str, error: impl Into<anyhow::Error> + Send) -> Reason {
+    let received = world.received(id);
+    let body = async |_: &mut Conn| Err::<(), anyhow::Error>(error.into());
+    let result = Box::pin(Delivery::of("billing", id).attempt(5, received.on(&world.pool), body)).await;
+    received.verdict(&result).reason()
+}
+
+#[tokio::test]
+async fn p15_one_success_amid_an_outage_makes_no_letter() {
+    let world = World::new().await;
+    let mut ids: Vec<_> = (0..20).map(|number| format!("m{number}")).collect();
+    for round in 0..10 {
+        for id in &ids {
+            fail(&world, id, Marked::transient("503 Service Unavailable")).await;
+        }
+        match round {
+            1 => assert_eq!(world.redeliver(&ids.remove(7), "succeed").await, Reason::Done),
+            3 => assert_eq!(world.deliver("needs no provider", "succeed").await, Reason::Done),
+            _ => {}
+        }
+    }
+    assert_eq!((world.list().await, world.counts().await), (vec![], vec![(0, 0); 19]));
+    assert_eq!(world.policy.outages().len(), 1);
+    for id in &ids {
+        assert_eq!(world.redeliver(id, "succeed").await, Reason::Done);
+    }
+}
+
+/// The closure's `()` hides whether the body ran, and both the handler and the verdict see each success.
+#[tokio::test]
+async fn each_success_is_evidence_once_and_a_duplicate_is_none() {
+    let world = World::new().await;
+    for id in ["m1", "m2", "m3"] {
+        world.deliver(id, "fail").await;
+    }
+    for id in ["a", "b", "c", "d", "a", "b", "c", "d"] {
+        let received = world.received(id);
+        let result = Box::pin(bill(received.on(&world.pool), id, "succeed")).await;
+        assert_eq!(received.verdict(&result.map(drop)).reason(), Reason::Done);
+    }
+    assert_eq!(world.redeliver("m3", "fail").await, Reason::Undecided);
+    world.deliver("e", "succeed").await;
+    assert_eq!(world.redeliver("m3", "fail").await, Reason::Failed);
+}
+
+#[tokio::test]
+async fn p15_an_outage_is_recognised_however_its_errors_are_worded() {
+    let world = World::new().await;
+    for _ in 0..6 {
+        for text in ["Bad Gateway", "upstream reset", "try later (req_xKfQ)", "alpha timed out"] {
+            fail(&world, text, Marked::transient(text)).await;
+        }
+    }
+    assert_eq!((world.list().await, world.counts().await), (vec![], vec![(0, 0); 4]));
+}
+
+#[tokio::test]
+async fn p15_a_decline_always_counts() {
+    const BANK: Provider = Provider::keyed(Duration::from_hours(24));
+    async fn authorise(_: &EffectKey, calls: &AtomicU32) -> Result<u32, Failed> {
+        calls.fetch_add(1, Relaxed);
+        tokio::task::yield_now().await;
+        Err(Failed::declined(Marked::transient("insufficient funds")))
+    }
+    #[idempotent(key = "id", consumer = "billing", attempts = 5)]
+    async fn charge(
+        #[tx] tx: &mut Conn,
+        id: &str,
+        calls: &AtomicU32,
+        #[effect(via = BANK, call = authorise(key, calls))] _charge: u32,
+    ) -> anyhow::Result<()> {
+        act(tx, id, "succeed").await
+    }
+    assert!(idem::effects::set_namespace("test"));
+    let (world, calls) = (World::new().await, AtomicU32::new(0));
+    // The first decline ends this outage.
+    for id in ["m1", "m2", "m3"] {
+        world.deliver(id, "fail").await;
+    }
+    for attempt in 1..=5 {
+        for id in ["card1", "card2", "card3"] {
+            let received = world.received(id);
+            let result = Box::pin(charge(received.on(&world.pool), id, &calls)).await;
+            let expected = if attempt < 5 { Reason::Failed } else { Reason::GivenUp };
+            assert_eq!((received.verdict(&result).reason(), world.policy.outages()), (expected, vec![]));
+        }
+    }
+    assert_eq!((calls.into_inner(), world.list().await.len()), (15, 3));
+}
+
+/// Errors of a call that never reached its provider.
+fn unreachable() -> [fn() -> io::Error; 4] {
+    [
+        // A label of this length does not fit into a query, so the resolver sends none.
+        || ("x".repeat(300), 443).to_socket_addrs().unwrap_err(),
+        // EMFILE and ENFILE.
+        || io::Error::from_raw_os_error(24),
+        || io::Error::from_raw_os_error(23),
+        || io::ErrorKind::ConnectionRefused.into(),
+    ]
+}
+
+#[tokio::test]
+async fn p16_one_bad_host_pauses_nothing_and_is_given_up_once_others_succeed() {
+    for error in unreachable() {
+        let world = World::new().await;
+        for _ in 0..6 {
+            assert_eq!(fail(&world, "m1", error()).await, Reason::Undecided, "{}", error());
+        }
+        succeed(&world, "new").await;
+        for _ in 0..4 {
+            assert_eq!(fail(&world, "m1", error()).await, Reason::Failed);
+        }
+        assert_eq!(fail(&world, "m1", error()).await, Reason::GivenUp);
+        assert_eq!(world.policy.outages(), []);
+    }
+}
+
+#[tokio::test]
+async fn p15_a_host_that_several_messages_cannot_reach_makes_no_letter_although_others_succeed() {
+    for error in unreachable() {
+        let world = World::new().await;
+        for round in 0..6 {
+            for id in ["m1", "m2", "m3"] {
+                fail(&world, id, error()).await;
+            }
+            assert_eq!(world.policy.outages().len(), 1, "{}", error());
+            succeed(&world, &format!("new{round}")).await;
+        }
+        assert_eq!((world.list().await, world.counts().await), (vec![], vec![(0, 0); 3]));
     }
 }
 

@@ -73,7 +73,7 @@ fn errors_rules_and_age_decide() {
         (ErrorKind::TimedOut, 1, Reason::Permanent),
         (ErrorKind::InvalidData, 1, Reason::Permanent),
         (ErrorKind::StorageFull, 99, Reason::Outage),
-        (ErrorKind::ConnectionRefused, 99, Reason::Outage),
+        (ErrorKind::ConnectionRefused, 99, Reason::Undecided),
     ] {
         assert_eq!(
             verdict(&policy, "m1", attempt, io::Error::from(kind)).reason(),
@@ -90,7 +90,7 @@ fn errors_rules_and_age_decide() {
         verdict(&policy, "m1", 1, Marked::outage("429").retry_after(MINUTE)),
         after_a_minute(Reason::Outage)
     );
-    let old = Received::new("m1").age(2 * MINUTE).policy(&policy);
+    let old = Received::new("m2").age(2 * MINUTE).policy(&policy);
     assert_eq!(
         old.verdict(&Err::<(), _>(Marked::transient("busy"))),
         Verdict::DeadLetter { reason: Reason::TooOld }
@@ -107,15 +107,15 @@ fn no_rule_blames_a_message_for_being_in_flight() {
 }
 
 #[test]
-fn the_breaker_opens_for_one_error_of_different_messages_and_a_success_closes_it() {
-    use Reason::{Failed, Outage};
+fn the_breaker_opens_for_different_messages_and_a_success_closes_it() {
+    use Reason::{Failed, Outage, Undecided};
     let fail = |policy: &Policy, id, text| verdict(policy, id, 1, Marked::transient(format!("{text} {id}"))).reason();
     let policy = Policy::new();
     assert_eq!(
-        ["m1", "m1", "m1", "m2", "m3", "m1"].map(|id| fail(&policy, id, "busy")),
-        [Failed, Failed, Failed, Failed, Outage, Outage]
+        ["m1", "m1", "m1", "m2", "m3", "m1", "m2"].map(|id| fail(&policy, id, "busy")),
+        [Failed, Failed, Failed, Failed, Outage, Outage, Undecided]
     );
-    assert_eq!(fail(&policy, "m4", "locked"), Failed);
+    assert_eq!(fail(&policy, "m4", "locked"), Outage);
     assert_eq!(policy.outages()[0].error, "billing: busy ?");
     for (outcome, outages) in [(Outcome::Duplicate, 1), (Outcome::Processed(()), 0)] {
         let verdict = Received::new("m5").policy(&policy).verdict(&anyhow::Ok(outcome));
@@ -131,4 +131,52 @@ fn the_breaker_opens_for_one_error_of_different_messages_and_a_success_closes_it
         ["m1", "m2", "m3", "m4"].map(|id| fail(&policy, id, "busy")),
         [Failed; 4]
     );
+}
+
+fn succeed(policy: &Policy, payload: &str) {
+    let verdict = Received::new(payload).policy(policy).verdict(&anyhow::Ok(()));
+    assert_eq!(verdict.reason(), Reason::Done);
+}
+
+#[test]
+fn p15_deliveries_that_the_broker_counted_during_an_outage_are_given_back() {
+    let policy = Policy::new().attempts(3);
+    let fail = |id, attempt| verdict(&policy, id, attempt, Marked::transient("busy")).reason();
+    for attempt in 1..=20 {
+        for id in ["m1", "m2", "m3"] {
+            assert_ne!(fail(id, attempt), Reason::Exhausted);
+        }
+    }
+    for (attempt, expected) in (21..).zip([Reason::Failed, Reason::Failed, Reason::Exhausted]) {
+        (0..5).for_each(|number| succeed(&policy, &format!("new {attempt} {number}")));
+        assert_eq!(fail("m1", attempt), expected);
+    }
+}
+
+#[test]
+fn p15_messages_that_recover_show_a_partial_outage() {
+    let policy = Policy::new();
+    let fail = |id| verdict(&policy, id, 1, Marked::transient("busy")).reason();
+    for id in ["m1", "m2", "m3"] {
+        assert_eq!(fail(id), Reason::Failed);
+        succeed(&policy, id);
+    }
+    assert_eq!((fail("m4"), policy.outages()), (Reason::Undecided, vec![]));
+}
+
+#[test]
+fn no_rule_makes_an_outage_of_a_decline_or_a_panic() {
+    let policy = Policy::new().on::<Marked>(|_| Some(Rule::Outage));
+    for id in ["m1", "m2", "m3", "m4"] {
+        for error in [Marked::declined("no funds"), Marked::panicked()] {
+            assert_eq!(verdict(&policy, id, 1, error).reason(), Reason::Failed);
+        }
+    }
+}
+
+#[test]
+fn a_rule_makes_a_refused_connection_count_like_any_failure() {
+    let policy = Policy::new().on::<io::Error>(|_| Some(Rule::Retry));
+    let refused = io::Error::from(ErrorKind::ConnectionRefused);
+    assert_eq!(verdict(&policy, "m1", 1, refused).reason(), Reason::Failed);
 }

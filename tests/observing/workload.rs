@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use idem::effects::{Effect, Provider};
-use idem::failures::{Filter, Put};
+use idem::failures::{Filter, Put, Rule};
 use idem::{DeadLetters, Delivery, Event, InFlight, Outbox, Policy, Pruner, Received, Tx, idempotent};
 use idem_tests::Picky;
 use sqlx::{AssertSqlSafe, Executor, PgConnection, PgPool, Postgres};
@@ -60,7 +60,8 @@ async fn ship(_: &mut PgConnection, key: &str, result: io::Result<()>) -> anyhow
 /// `shipping` gets three letters in two new groups: one stays, one is replayed and one expires. Then an outage begins.
 async fn give_up(pool: &PgPool, number: u64) {
     let letters = DeadLetters::new(pool);
-    let received = Received::new(number.to_string()).policy(&Policy::new());
+    let policy = Policy::new().on(|it: &io::Error| (it.kind() == ErrorKind::ConnectionRefused).then_some(Rule::Outage));
+    let received = Received::new(number.to_string()).policy(&policy);
     let error = ["north", "south", "east", "west", "home"][usize::try_from(number).unwrap()];
     for kind in [ErrorKind::TimedOut, ErrorKind::ConnectionRefused] {
         let result = ship(

@@ -48,7 +48,7 @@ impl Failed {
     }
 
     /// The provider refused, and **has stored the refusal under the key**, so no request with that key can act any
-    /// more: a declined card. The next call has a new key.
+    /// more: a declined card. The next call has a new key. A decline always counts as an attempt.
     pub fn declined(error: impl Into<Source>) -> Self {
         Self {
             kind: Kind::Declined,
@@ -76,6 +76,7 @@ impl Failed {
         Error::EffectFailed {
             effect: effect.to_owned(),
             is_unknown,
+            is_declined: self.kind == Kind::Declined,
             source,
         }
     }

@@ -28,9 +28,17 @@ pub struct Marked(Mark);
 /// The link that remains in the chain behind `#[error(transparent)]`.
 pub(crate) struct Mark {
     is_transient: bool,
-    pub(crate) is_outage: bool,
+    pub(crate) says: Option<Says>,
     pub(crate) retry_after: Option<Duration>,
     error: Box<dyn Error + Send + Sync>,
+}
+
+/// What a transient mark says about whose fault its error is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Says {
+    Outage,
+    Declined,
+    Panicked,
 }
 
 impl Marked {
@@ -38,7 +46,7 @@ impl Marked {
     pub fn transient(error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self(Mark {
             is_transient: true,
-            is_outage: false,
+            says: None,
             retry_after: None,
             error: error.into(),
         })
@@ -54,8 +62,25 @@ impl Marked {
 
     /// Marks the error as an outage of something that the body calls. It is transient, and never counts as an attempt.
     pub fn outage(error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+        Self::saying(Says::Outage, error)
+    }
+
+    /// Marks the error as a provider's answer about this one message, such as "insufficient funds". It is transient,
+    /// always counts as an attempt, and shows the circuit breaker that the provider is up.
+    pub fn declined(error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+        Self::saying(Says::Declined, error)
+    }
+
+    /// The error for a panic that your loop has caught. It is transient, always counts as an attempt, and says nothing
+    /// about an outage.
+    #[must_use]
+    pub fn panicked() -> Self {
+        Self::saying(Says::Panicked, "the handler panicked")
+    }
+
+    fn saying(says: Says, error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self(Mark {
-            is_outage: true,
+            says: Some(says),
             ..Self::transient(error).0
         })
     }

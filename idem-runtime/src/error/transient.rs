@@ -1,11 +1,11 @@
 use std::error::Error as StdError;
-use std::io::ErrorKind;
 
 use sqlx::error::DatabaseError;
 
 use crate::error::Error;
 use crate::error::cause::Cause;
 use crate::error::chain::{downcast, links};
+use crate::error::io::is_transient_io;
 use crate::error::step::Step;
 use crate::error::{mark, pool};
 use crate::fault;
@@ -19,7 +19,8 @@ use crate::fault::Fault;
 /// 2. your outermost mark: a [`Marked`](crate::error::Marked) error, or an error type with
 ///    [`Transience`](crate::error::Transience). `Marked` does not override a closed or exhausted pool;
 /// 3. a [`sqlx::Error`] or a database's own error;
-/// 4. a network I/O error or tokio's `Elapsed`, which are transient.
+/// 4. tokio's `Elapsed`, or an I/O error of the network or of a resource that has run out, such as a failed DNS lookup,
+///    too many open files or a full disk. These are transient.
 ///
 /// An error with none of these in its chain is the handler's own verdict on the message, and permanent.
 ///
@@ -205,7 +206,7 @@ enum Origin<'e> {
     Sqlx(&'e sqlx::Error),
     /// What remains of a `sqlx::Error` behind `#[error(transparent)]`.
     Database(&'e dyn DatabaseError),
-    /// A connection error or a timeout.
+    /// A connection error, a timeout, or a resource that has run out.
     Network,
     /// The handler's own error.
     Own,
@@ -231,7 +232,7 @@ fn origin<'e>(error: &'e (dyn StdError + 'static)) -> Origin<'e> {
         return Origin::Marked(is_transient);
     }
     in_the_database(error).unwrap_or_else(|| {
-        if links(error).any(|link| is_of_the_network(link) || is_elapsed(link)) {
+        if links(error).any(|link| is_transient_io(link) || is_elapsed(link)) {
             Origin::Network
         } else {
             Origin::Own
@@ -245,29 +246,6 @@ fn in_the_database<'e>(error: &'e (dyn StdError + 'static)) -> Option<Origin<'e>
     }
     let database = links(error).find_map(|link| link.downcast_ref::<Box<dyn DatabaseError>>());
     database.map(|error| Origin::Database(&**error))
-}
-
-/// Not every I/O error: some mean that the message is not valid text, or names a missing file.
-fn is_of_the_network(link: &(dyn StdError + 'static)) -> bool {
-    downcast(link).is_some_and(|error: &std::io::Error| {
-        matches!(
-            error.kind(),
-            ErrorKind::AddrNotAvailable
-                | ErrorKind::BrokenPipe
-                | ErrorKind::ConnectionAborted
-                | ErrorKind::ConnectionRefused
-                | ErrorKind::ConnectionReset
-                | ErrorKind::HostUnreachable
-                | ErrorKind::Interrupted
-                | ErrorKind::NetworkDown
-                | ErrorKind::NetworkUnreachable
-                | ErrorKind::NotConnected
-                | ErrorKind::TimedOut
-                // A server went away in the middle of an answer.
-                | ErrorKind::UnexpectedEof
-                | ErrorKind::WouldBlock
-        )
-    })
 }
 
 /// Detects `tokio::time::error::Elapsed`. The library does not depend on tokio, and an optional dependency would be off

@@ -63,11 +63,11 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         };
         let (policy, identity) = (&attempt.received.0.policy, hash(message.identity()));
         let failure = match &ended.result {
-            Ok(Outcome::Processed(_)) => {
-                policy.breaker.succeeded(message.consumer, identity);
+            Ok(outcome) => {
+                attempt.received.succeeded(message.consumer, identity, outcome);
                 None
             }
-            Ok(_) | Err(Origin::Library(Error::GivenUp { .. })) => None,
+            Err(Origin::Library(Error::GivenUp { .. })) => None,
             Err(Origin::Library(error)) => Some(Failure::of(error, policy)),
             Err(Origin::Body(error)) => Some(Failure::of_body(view(error), policy)),
         };

@@ -1,6 +1,6 @@
 //! What `attempts` adds before and after a delivery.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use sqlx::{Connection as _, Pool};
 
@@ -21,7 +21,7 @@ use crate::protocol::points;
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::Connecting;
 use crate::verdict::blame::Failure;
-use crate::verdict::breaker::Charge;
+use crate::verdict::circuit::Charge;
 use crate::verdict::judge::Standing;
 use crate::verdict::kind::{Reason, Verdict};
 use crate::verdict::received::{Moment, Received, hash};
@@ -275,7 +275,7 @@ impl<DB: Backend> Attempt<DB> {
         self.received
             .0
             .policy
-            .charge(message.consumer, hash(message.identity()), failure)
+            .charge(message.consumer, hash(message.identity()), failure, Instant::now())
     }
 
     fn judge(&self, failure: &Failure, charge: Charge, count: Count) -> Verdict {

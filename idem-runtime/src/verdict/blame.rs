@@ -1,13 +1,13 @@
 //! Whether a failure is the message's fault.
 
 use std::error::Error as StdError;
-use std::io::ErrorKind;
 use std::time::Duration;
 
 use crate::error::Error;
 use crate::error::cause::Cause;
 use crate::error::chain::{downcast, links};
-use crate::error::mark::Mark;
+use crate::error::io::is_unreachable;
+use crate::error::mark::{Mark, Says};
 use crate::error::step::Step;
 use crate::error::transient::{is_conflict, is_transient};
 use crate::verdict::group;
@@ -16,13 +16,27 @@ use crate::verdict::policy::{Policy, Rule};
 
 /// What is known about a failure once its error is gone.
 pub(crate) struct Failure {
-    /// `Failed`, `InFlight`, `Early`, `Outage` or `Permanent`.
+    /// `Failed`, `InFlight`, `Early`, `Outage` or `Permanent`. The circuit breaker may change `Failed`.
     pub(crate) reason: Reason,
+    pub(crate) symptom: Symptom,
     /// The delay that the error asks for.
     pub(crate) after: Option<Duration>,
     pub(crate) text: String,
     /// Whether an earlier version is in the dead letters.
     pub(crate) is_behind_letter: bool,
+}
+
+/// What the type of an error says about the provider that the message needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Symptom {
+    /// It may be up or down.
+    Unclear,
+    /// No connection could be made. The provider is down, or the message names a bad host.
+    Unreachable,
+    /// It has answered, so it is up.
+    Declined,
+    /// The handler is at fault, whatever the provider does.
+    Panicked,
 }
 
 impl Failure {
@@ -45,15 +59,26 @@ impl Failure {
             Some(cause) if cause.is_of_unknown_form() => Some(Reason::InFlight),
             _ => library.and_then(excuse),
         };
+        let says = mark.and_then(|mark| mark.says);
+        let is_declined = matches!(library, Some(Error::EffectFailed { is_declined: true, .. }));
+        let symptom = match says {
+            _ if is_declined => Symptom::Declined,
+            Some(Says::Declined) => Symptom::Declined,
+            Some(Says::Panicked) => Symptom::Panicked,
+            _ if rule.is_none() && links(error).any(is_unreachable) => Symptom::Unreachable,
+            _ => Symptom::Unclear,
+        };
         let reason = excuse.unwrap_or_else(|| match rule {
-            Some(Rule::Outage) => Reason::Outage,
             Some(Rule::GiveUp) => Reason::Permanent,
             None if !is_transient(error) => Reason::Permanent,
-            None if mark.is_some_and(|mark| mark.is_outage) || links(error).any(is_unreachable) => Reason::Outage,
+            _ if matches!(symptom, Symptom::Declined | Symptom::Panicked) => Reason::Failed,
+            Some(Rule::Outage) => Reason::Outage,
+            None if says == Some(Says::Outage) || links(error).any(is_of_a_pool) => Reason::Outage,
             Some(Rule::Retry | Rule::RetryAfter(_)) | None => Reason::Failed,
         });
         Self {
             reason,
+            symptom,
             after: match rule {
                 Some(Rule::RetryAfter(after)) => Some(after),
                 _ => mark.and_then(|mark| mark.retry_after),
@@ -83,14 +108,8 @@ pub(crate) fn excuse(error: &Error) -> Option<Reason> {
     }
 }
 
-/// Whether no connection could be made, so the other side has seen nothing of the message.
-fn is_unreachable(link: &(dyn StdError + 'static)) -> bool {
-    use ErrorKind::{ConnectionRefused, HostUnreachable, NetworkDown, NetworkUnreachable};
-    let kind = downcast(link).map(std::io::Error::kind);
+fn is_of_a_pool(link: &(dyn StdError + 'static)) -> bool {
     matches!(
-        kind,
-        Some(ConnectionRefused | HostUnreachable | NetworkDown | NetworkUnreachable)
-    ) || matches!(
         downcast(link),
         Some(sqlx::Error::PoolTimedOut | sqlx::Error::PoolClosed)
     )

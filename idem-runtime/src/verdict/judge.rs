@@ -1,13 +1,13 @@
 //! From a failure to its verdict.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use crate::verdict::blame::Failure;
-use crate::verdict::breaker::Charge;
+use crate::verdict::blame::{Failure, Symptom};
+use crate::verdict::circuit::{Charge, Ruling};
 use crate::verdict::kind::{Reason, Verdict};
 use crate::verdict::policy::Policy;
 
-/// The longest pause during an outage, and so the longest that its end goes unnoticed.
+/// The longest pause during a known outage, and so the longest that its end goes unnoticed.
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
 /// How far a message has got towards being given up.
@@ -20,24 +20,28 @@ pub(crate) struct Standing {
 }
 
 impl Policy {
-    /// Shows a failure to the circuit breaker, which may turn it into an outage.
-    pub(crate) fn charge(&self, consumer: &str, message: u64, failure: &mut Failure) -> Charge {
-        let (threshold, longest) = match failure.reason {
-            Reason::Failed => (self.threshold, self.longest_outage),
-            Reason::Outage => (0, Duration::MAX),
-            reason => {
-                let attempts = (reason == Reason::Permanent).into();
-                return Charge {
-                    open_for: None,
-                    attempts,
+    /// Shows a failure to the circuit breaker, which may turn it into one that does not count.
+    pub(crate) fn charge(&self, consumer: &str, message: u64, failure: &mut Failure, now: Instant) -> Charge {
+        let mut charge = Charge::default();
+        match (failure.reason, failure.symptom) {
+            (Reason::Outage, _) => {
+                charge.waited = Some(self.breaker.met_outage(consumer, failure, now).min(LONGEST_PAUSE));
+            }
+            (Reason::Failed | Reason::Permanent, Symptom::Declined) => {
+                self.breaker.succeeded(consumer, message, now);
+                charge.attempts = 1;
+            }
+            (Reason::Failed, Symptom::Panicked) | (Reason::Permanent, _) => charge.attempts = 1,
+            (Reason::Failed, _) => {
+                let ruling;
+                (ruling, charge) = self.breaker.failed(consumer, message, failure, self.limits, now);
+                failure.reason = match ruling {
+                    Ruling::Counts => Reason::Failed,
+                    Ruling::Undecided => Reason::Undecided,
+                    Ruling::Outage => Reason::Outage,
                 };
             }
-        };
-        let charge = self
-            .breaker
-            .failed(consumer, message, &failure.text, threshold, longest);
-        if charge.open_for.is_some() {
-            failure.reason = Reason::Outage;
+            _ => {}
         }
         charge
     }
@@ -48,15 +52,14 @@ impl Policy {
             Reason::Failed if self.max_age.is_some_and(|age| standing.age > age) => Reason::TooOld,
             reason => reason,
         };
+        // Pausing for as long as the wait has lasted doubles the pause each time. After the first minutes it is a tenth
+        // of the wait, which bounds the calls for a message that is poison after all.
+        let pause = charge.waited.map(|waited| waited.min(LONGEST_PAUSE).max(waited / 10));
+        let pause = pause.unwrap_or_default();
         let delay = match reason {
             Reason::Permanent | Reason::Exhausted | Reason::TooOld => return Verdict::DeadLetter { reason },
-            Reason::Failed => self.delay(standing.failures),
-            // Pausing for as long as an outage has lasted doubles the pause each time.
-            _ => charge
-                .open_for
-                .unwrap_or_default()
-                .min(LONGEST_PAUSE)
-                .max(self.first_delay),
+            Reason::Failed => self.delay(standing.failures).max(pause),
+            _ => pause.max(self.first_delay),
         };
         let after = failure.after.unwrap_or_else(|| self.with_jitter(delay));
         Verdict::Redeliver { after, reason }

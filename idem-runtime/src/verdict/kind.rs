@@ -58,6 +58,9 @@ pub enum Reason {
     Exhausted,
     /// The message has exceeded [`Policy::max_age`](crate::Policy::max_age).
     TooOld,
+    /// The message failed, and only other messages can show whether an [outage](crate::failures::Outage) is the cause.
+    /// Return it to the broker, and go on fetching. This is not an attempt.
+    Undecided,
 }
 
 impl Reason {
@@ -72,6 +75,7 @@ impl Reason {
             Self::Permanent => "permanent",
             Self::Exhausted => "exhausted",
             Self::TooOld => "too_old",
+            Self::Undecided => "undecided",
         }
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::error::chain::{downcast, links};
 use crate::verdict::breaker::{Breaker, Outage};
+use crate::verdict::circuit::Limits;
 
 /// How often a failing message is tried, how long it waits in between, and which errors are outages.
 ///
@@ -31,8 +32,7 @@ use crate::verdict::breaker::{Breaker, Outage};
 pub struct Policy {
     pub(crate) attempts: u32,
     pub(crate) max_age: Option<Duration>,
-    pub(crate) threshold: u32,
-    pub(crate) longest_outage: Duration,
+    pub(crate) limits: Limits,
     pub(crate) give_up_within: Option<Duration>,
     immediate: u32,
     pub(crate) first_delay: Duration,
@@ -50,9 +50,9 @@ type Hook = Arc<dyn Fn(&FirstLetter<'_>) + Send + Sync>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Rule {
-    /// Count an attempt, and redeliver after the policy's delay.
+    /// Redeliver after the policy's delay, and count an attempt unless the circuit breaker suspects an outage.
     Retry,
-    /// Count an attempt, and redeliver after this delay, such as a provider's `Retry-After`.
+    /// The same, after this delay, such as a provider's `Retry-After`.
     RetryAfter(Duration),
     /// Redeliver for as long as it takes, and count nothing.
     Outage,
@@ -80,8 +80,10 @@ impl Policy {
         Self {
             attempts: 10,
             max_age: None,
-            threshold: 3,
-            longest_outage: Duration::from_hours(12),
+            limits: Limits {
+                threshold: 3,
+                patience: Duration::from_hours(12),
+            },
             give_up_within: None,
             immediate: 1,
             first_delay: Duration::from_secs(1),
@@ -138,21 +140,22 @@ impl Policy {
         self
     }
 
-    /// Treats a transient error as an outage once this many different messages (at least two) have started to fail
-    /// with it, without a success of their consumer in between. Default: 3.
+    /// Suspects an outage once this many different messages (at least two) fail in a row with transient errors, cannot
+    /// connect, or succeed after they had failed. Failures then only count while new messages succeed. Default: 3.
     pub fn outage_after(mut self, messages: u32) -> Self {
-        self.threshold = messages.max(2);
+        self.limits.threshold = messages.max(2);
         self
     }
 
-    /// How long such an inferred outage may last before its failures count again. Without an end, a few poison messages
-    /// that keep all others waiting would never be given up. Default: 12 hours.
+    /// How long a message may wait out a suspected outage, from its first failure in this process, before its failures
+    /// count anyway. Without an end, poison in an idle queue would never be given up. Default: 12 hours.
     pub fn longest_outage(mut self, time: Duration) -> Self {
-        self.longest_outage = time;
+        self.limits.patience = time;
         self
     }
 
-    /// Never infers an outage from the number of failing messages. Errors that say so themselves still are outages.
+    /// Never infers an outage from the number of failing messages. Errors that say so themselves still are outages, and
+    /// a message that cannot connect still waits until others succeed.
     pub fn without_breaker(self) -> Self {
         self.outage_after(u32::MAX)
     }
@@ -172,8 +175,8 @@ impl Policy {
         self
     }
 
-    /// The outages that this policy's deliveries have met, oldest first, for a health check. One lasts until its
-    /// consumer next processes a message.
+    /// The outages that this policy's deliveries have met, oldest first, for a health check. A consumer has at most
+    /// one, which lasts until it next processes a message, or its provider declines one.
     #[must_use]
     pub fn outages(&self) -> Vec<Outage> {
         self.breaker.outages()

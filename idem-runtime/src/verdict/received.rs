@@ -47,6 +47,8 @@ struct Note {
     message: u64,
     /// Under `attempts`, the text of the error that was returned, and the verdict on it.
     judged: Option<(String, Verdict)>,
+    /// Whether [`Received::succeeded`] has been called.
+    has_succeeded: bool,
 }
 
 const CORRELATION: &str = "correlation-id";
@@ -153,16 +155,15 @@ impl Received {
         let (consumer, message) = noted.unwrap_or_else(|| (String::new(), hash(self.payload())));
         let verdict = match result {
             Ok(handled) => {
-                if handled.has_run() {
-                    policy.breaker.succeeded(&consumer, message);
-                }
+                self.succeeded(&consumer, message, handled);
                 Verdict::Acknowledge { reason: Reason::Done }
             }
             Err(error) => {
                 let mut failure = Failure::of(error.as_error(), policy);
                 self.judged(&failure).unwrap_or_else(|| {
-                    let charge = policy.charge(&consumer, message, &mut failure);
-                    let (failures, limit, age) = (self.delivery_count(), policy.attempts, self.0.age);
+                    let charge = policy.charge(&consumer, message, &mut failure, Instant::now());
+                    let failures = self.delivery_count().min(charge.counted.unwrap_or(u32::MAX));
+                    let (limit, age) = (policy.attempts, self.0.age);
                     policy.judge(&failure, charge, Standing { failures, limit, age })
                 })
             }
@@ -196,7 +197,18 @@ impl Received {
             consumer,
             message,
             judged,
+            has_succeeded: false,
         });
+    }
+
+    /// Shows a success to the circuit breaker, once: a handler with `attempts` does so before the verdict is asked for.
+    pub(crate) fn succeeded(&self, consumer: &str, message: u64, handled: &impl Handled) {
+        let is_known = (self.notes().iter_mut())
+            .find(|note| (note.consumer.as_str(), note.message) == (consumer, message))
+            .is_some_and(|note| std::mem::replace(&mut note.has_succeeded, true));
+        if !is_known && handled.has_run() {
+            self.0.policy.breaker.succeeded(consumer, message, Instant::now());
+        }
     }
 
     fn notes(&self) -> MutexGuard<'_, Vec<Note>> {

@@ -34,7 +34,7 @@ pub(crate) fn circuit_opened(consumer: &str, error: &str) {
     }
 }
 
-pub(crate) fn circuits_closed(consumer: &str) {
+pub(crate) fn circuit_closed(consumer: &str) {
     #[cfg(feature = "metrics")]
     BREAKER_OPEN.series(&[label(consumer)]).gauge().set(0);
     #[cfg(feature = "tracing")]

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use idem_consume_tests::{ATTEMPTS, Act, DELAY, Kind};
+use idem::Policy;
+use idem_consume::Message;
+use idem_consume_tests::{ATTEMPTS, Act, DELAY, Kind, bill};
 
-use crate::stage::{Sent, Worker, World, many, sent, setting, until};
+use crate::stage::{Sent, Worker, World, ids, many, sent, setting, until};
 
 pub(crate) async fn p2_a_message_is_processed_once_and_its_duplicate_acknowledged(world: World) {
     let (mut worker, messages) = (world.worker().await, many("m", 100, Act::Pay));
@@ -155,4 +157,19 @@ pub(crate) async fn p15_an_outage_makes_no_letter(mut world: World) {
         copies.iter().all(|(_, reason)| reason.contains("has no id")),
         "{copies:?}"
     );
+}
+
+/// Only for brokers that can deliver a message later.
+pub(crate) async fn p16_poison_that_fills_the_prefetch_lets_new_messages_through(mut world: World) {
+    world.setup.window = 4;
+    world.declare().await;
+    let good = many("m", 5, Act::Pay);
+    world.publish(&many("poison", 6, Act::Poison)).await;
+    world.publish(&good).await;
+    let policy = Policy::new().backoff(Duration::from_secs(1), Duration::from_secs(2));
+    let handler = async |message: Message<_>| bill(message.source(), message.id(), message.json()?).await;
+    let consumer = world.setup.consumer().policy(&policy);
+    let stop = world.until_counts(good.len(), 0);
+    consumer.run(&world.pool, stop, handler).await.unwrap();
+    assert_eq!(world.effects().await, ids(&good));
 }

@@ -1,0 +1,62 @@
+//! What an I/O error says about the network and the machine.
+
+use std::error::Error as StdError;
+use std::io::{self, ErrorKind};
+
+use crate::error::chain::downcast;
+
+/// The codes that have no [`ErrorKind`]: `ENFILE`, `EMFILE`, `ENOBUFS` and `EHOSTDOWN`. On Windows, the same, and those
+/// of a failed lookup.
+const CODES: &[i32] = if cfg!(windows) {
+    &[4, 10024, 10055, 10064, 11001, 11002, 11003, 11004]
+} else if cfg!(any(target_os = "linux", target_os = "android")) {
+    &[23, 24, 105, 112]
+} else if cfg!(any(target_vendor = "apple", target_os = "freebsd")) {
+    &[23, 24, 55, 64]
+} else {
+    &[23, 24]
+};
+
+/// On Unix, a failed lookup has neither a kind nor a code. This text is the standard library's own, and a test provokes
+/// it.
+const FAILED_LOOKUP: &str = "failed to lookup address information";
+
+/// Not every I/O error: some mean that the message is not valid text, or names a missing file.
+pub(crate) fn is_transient_io(link: &(dyn StdError + 'static)) -> bool {
+    is_unreachable(link)
+        || downcast(link).is_some_and(|error: &io::Error| match error.kind() {
+            ErrorKind::BrokenPipe
+            | ErrorKind::ConnectionAborted
+            | ErrorKind::ConnectionReset
+            | ErrorKind::Interrupted
+            | ErrorKind::NotConnected
+            | ErrorKind::QuotaExceeded
+            | ErrorKind::ResourceBusy
+            | ErrorKind::StaleNetworkFileHandle
+            | ErrorKind::StorageFull
+            | ErrorKind::TimedOut
+            // A server went away in the middle of an answer.
+            | ErrorKind::UnexpectedEof
+            | ErrorKind::WouldBlock => true,
+            // Without a code, it is an allocation whose size may come from the message.
+            ErrorKind::OutOfMemory => error.raw_os_error().is_some(),
+            _ => false,
+        })
+}
+
+/// Whether no connection could be made, so the other side has seen nothing of the message.
+pub(crate) fn is_unreachable(link: &(dyn StdError + 'static)) -> bool {
+    downcast(link).is_some_and(|error: &io::Error| match error.kind() {
+        // The first two mean that no local port is free.
+        ErrorKind::AddrInUse
+        | ErrorKind::AddrNotAvailable
+        | ErrorKind::ConnectionRefused
+        | ErrorKind::HostUnreachable
+        | ErrorKind::NetworkDown
+        | ErrorKind::NetworkUnreachable => true,
+        _ => match error.raw_os_error() {
+            Some(code) => CODES.contains(&code),
+            None => error.to_string().starts_with(FAILED_LOOKUP),
+        },
+    })
+}

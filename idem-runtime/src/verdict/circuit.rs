@@ -1,0 +1,224 @@
+//! What one consumer's results say about the provider that its messages need. No error's text plays a part.
+//!
+//! While nothing speaks against the provider, a failure is presumed to be the message's fault. Two things do: several
+//! messages that fail in a row, and several that succeed after they had failed. A message that fails at such a time is
+//! *in doubt* until it is settled. It gets its presumed attempts back, and its failures only count on *proof* that the
+//! provider is up.
+//!
+//! Only new messages give proof, because they are a fair sample. Those that are tried again are not: poison fails while
+//! the provider is up, and one of many waiting messages gets through while it is almost down.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+/// How many new messages have to succeed in a row. With fewer, a provider that fails often passes too easily. With
+/// more, poison that is a tenth of the traffic rarely meets proof.
+const PROOF: u32 = 5;
+
+/// For how long the provider is distrusted after the last sign of trouble, so that a flapping outage is one outage.
+const DISTRUST: Duration = Duration::from_mins(10);
+
+/// After this time without a failure, a message has probably been settled by another process.
+const STALE: Duration = Duration::from_hours(1);
+
+/// How many failing messages are remembered. Producers control how many there are.
+pub(crate) const CAPACITY: usize = 10_000;
+
+/// The policy's settings.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Limits {
+    /// How many messages are "several".
+    pub(crate) threshold: u32,
+    /// How long a message may wait for proof.
+    pub(crate) patience: Duration,
+}
+
+/// What the breaker makes of a failure.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Charge {
+    /// What to add to the message's failures. Negative if attempts are given back.
+    pub(crate) attempts: i64,
+    /// For how long the message has waited for an outage to end, or for proof, if it does.
+    pub(crate) waited: Option<Duration>,
+    /// How many of the message's failures have counted, if some have not. A broker counts them all.
+    pub(crate) counted: Option<u32>,
+}
+
+/// Whose fault a failure is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ruling {
+    Counts,
+    Undecided,
+    Outage,
+}
+
+#[derive(Default)]
+pub(crate) struct Circuit {
+    failing: HashMap<u64, Message>,
+    /// How many messages have succeeded, which serves as a clock.
+    successes: u64,
+    /// How many new messages have succeeded since any message failed for the first time, or recovered.
+    streak: u32,
+    /// How many messages have failed since the last success, not counting those that are believed to be poison.
+    in_a_row: u32,
+    /// How many signs of trouble there have been, and when the last one was.
+    signs: Option<(u32, Instant)>,
+}
+
+#[derive(Clone, Copy)]
+struct Message {
+    first: Instant,
+    last: Instant,
+    /// The circuit's `successes` at the last failure.
+    successes: u64,
+    failures: u32,
+    /// The failures since the last success of any message, plus one if it was failing before that.
+    rounds: u32,
+    /// The failures that have counted, with and without proof.
+    proven: u32,
+    presumed: u32,
+    is_in_doubt: bool,
+    is_unreachable: bool,
+    /// Whether the last failure did not count.
+    waits: bool,
+}
+
+impl Circuit {
+    /// Notes that the provider has answered the message with this hash.
+    pub(crate) fn succeeded(&mut self, id: u64, now: Instant) {
+        self.successes = self.successes.wrapping_add(1);
+        self.in_a_row = 0;
+        self.streak = self.streak.saturating_add(1);
+        if self.failing.remove(&id).is_some() {
+            self.streak = 0;
+            self.add_signs(1, now);
+        }
+    }
+
+    /// Notes a transient failure of the message with this hash. `is_unreachable` says that no connection could be made.
+    pub(crate) fn failed(&mut self, id: u64, is_unreachable: bool, limits: Limits, now: Instant) -> (Ruling, Charge) {
+        let known = self.failing.remove(&id);
+        let mut message = known.unwrap_or(Message::new(now));
+        let follows_success = known.is_none_or(|known| known.successes != self.successes);
+        message.rounds = match known {
+            None => 1,
+            Some(_) if follows_success => 2,
+            Some(known) => known.rounds.saturating_add(1),
+        };
+        if known.is_none() {
+            self.streak = 0;
+        }
+        // Messages that succeed may not need the host that several others cannot reach.
+        let has_company = is_unreachable && self.has_unreachable(limits.threshold - 1, now);
+        let is_proven = follows_success && self.streak >= PROOF && !has_company;
+        let waited = now.saturating_duration_since(message.first);
+        let must_count = is_proven || waited >= limits.patience;
+
+        message.is_in_doubt |= has_company || self.signs(now) >= limits.threshold;
+        if follows_success && !must_count && (known.is_none() || message.is_in_doubt) {
+            self.in_a_row = self.in_a_row.saturating_add(1);
+        }
+        if self.is_open(limits) {
+            self.add_signs(limits.threshold, now);
+            message.is_in_doubt = true;
+        }
+
+        // A call that reaches nobody does no harm, so even a lone message can wait for its first proof.
+        let needs_proof = message.is_in_doubt || is_unreachable && message.proven == 0;
+        let counts = must_count || !needs_proof;
+        let given_back = if message.is_in_doubt {
+            std::mem::take(&mut message.presumed)
+        } else {
+            0
+        };
+        message.failures = message.failures.saturating_add(1);
+        message.proven = message.proven.saturating_add(must_count.into());
+        message.presumed = message.presumed.saturating_add((counts && !must_count).into());
+        (message.last, message.successes) = (now, self.successes);
+        (message.is_unreachable, message.waits) = (is_unreachable, !counts);
+        self.remember(id, message, now);
+
+        let ruling = if counts {
+            Ruling::Counts
+        } else if self.is_open(limits) && !message.makes_room() {
+            Ruling::Outage
+        } else {
+            Ruling::Undecided
+        };
+        let counted = message.proven.saturating_add(message.presumed);
+        let charge = Charge {
+            attempts: i64::from(counts) - i64::from(given_back),
+            waited: needs_proof.then_some(waited),
+            counted: (counted < message.failures).then_some(counted),
+        };
+        (ruling, charge)
+    }
+
+    pub(crate) fn is_open(&self, limits: Limits) -> bool {
+        self.in_a_row >= limits.threshold
+    }
+
+    fn signs(&self, now: Instant) -> u32 {
+        let recent = self
+            .signs
+            .filter(|(_, last)| now.saturating_duration_since(*last) < DISTRUST);
+        recent.map_or(0, |(signs, _)| signs)
+    }
+
+    fn add_signs(&mut self, signs: u32, now: Instant) {
+        self.signs = Some((self.signs(now).saturating_add(signs), now));
+    }
+
+    /// Whether at least this many messages cannot connect.
+    fn has_unreachable(&self, messages: u32, now: Instant) -> bool {
+        let unreachable = self
+            .failing
+            .values()
+            .filter(|it| it.is_unreachable && !it.is_stale(now));
+        unreachable.take(messages as usize).count() == messages as usize
+    }
+
+    /// Keeps the messages that wait, even if it has no room for a new one. Otherwise a flood of them would displace each
+    /// other, and none would reach the end of its patience.
+    fn remember(&mut self, id: u64, message: Message, now: Instant) {
+        if self.failing.len() >= CAPACITY {
+            self.failing.retain(|_, it| it.waits && !it.is_stale(now));
+        }
+        if self.failing.len() < CAPACITY {
+            self.failing.insert(id, message);
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn remembered(&self) -> usize {
+        self.failing.len()
+    }
+}
+
+impl Message {
+    fn new(now: Instant) -> Self {
+        Self {
+            first: now,
+            last: now,
+            successes: 0,
+            failures: 0,
+            rounds: 0,
+            proven: 0,
+            presumed: 0,
+            is_in_doubt: false,
+            is_unreachable: false,
+            waits: false,
+        }
+    }
+
+    /// Whether the message goes back to the broker although the circuit is open. If all were held, poison that fills
+    /// the prefetch would keep out the new messages that could close the circuit. Brokers count each return, so this
+    /// happens ever more rarely: in its 2nd, 8th, 32nd, … round.
+    fn makes_room(&self) -> bool {
+        self.rounds.is_power_of_two() && self.rounds.trailing_zeros() % 2 == 1
+    }
+
+    fn is_stale(&self, now: Instant) -> bool {
+        now.saturating_duration_since(self.last) >= STALE
+    }
+}
