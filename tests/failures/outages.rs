@@ -221,6 +221,18 @@ async fn p15_a_host_that_several_messages_cannot_reach_makes_no_letter_although_
 }
 
 #[tokio::test]
+async fn a_replay_that_cannot_connect_stays_marked() {
+    let world = World::new().await;
+    world.bury("m1").await;
+    world.mark().await;
+    for error in unreachable() {
+        let failed = move |_| std::future::ready(Err::<Outcome<()>, _>(error()));
+        let worker = DeadLetters::worker(&world.pool).on("billing", failed);
+        assert_eq!(tally(worker.run_once().await), [0, 0, 1], "{}", error());
+    }
+}
+
+#[tokio::test]
 async fn an_error_that_says_it_is_an_outage_never_counts() {
     let world = World::new().await;
     for round in 0..5 {

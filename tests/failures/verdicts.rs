@@ -154,6 +154,30 @@ fn p15_deliveries_that_the_broker_counted_during_an_outage_are_given_back() {
 }
 
 #[test]
+fn p15_each_attempt_in_doubt_needs_a_success_of_its_own() {
+    let policy = Policy::new();
+    let fail = |id| verdict(&policy, id, 1, Marked::transient("busy")).reason();
+    assert_eq!(["m1", "m2", "m3"].map(fail)[2], Reason::Outage);
+    (0..50).for_each(|number| succeed(&policy, &format!("new {number}")));
+    assert_eq!(["m3", "m3"].map(fail), [Reason::Failed, Reason::Undecided]);
+}
+
+#[tokio::test]
+async fn the_breaker_remembers_the_thousand_consumers_that_failed_last() {
+    let policy = Policy::new();
+    let pool = sqlx::SqlitePool::connect_lazy("sqlite::memory:").unwrap();
+    pool.close().await;
+    for number in 0..1010 {
+        let (received, consumer) = (Received::new("").policy(&policy), format!("tenant-{number}"));
+        let result = idem::claim(received.on(&pool), &consumer, "m1").await.map(drop);
+        assert_eq!(received.verdict(&result).reason(), Reason::Outage);
+    }
+    let outages = policy.outages();
+    assert_eq!(outages.len(), 1000);
+    assert!(outages.iter().any(|outage| outage.consumer == "tenant-1009"));
+}
+
+#[test]
 fn p15_messages_that_recover_show_a_partial_outage() {
     let policy = Policy::new();
     let fail = |id| verdict(&policy, id, 1, Marked::transient("busy")).reason();

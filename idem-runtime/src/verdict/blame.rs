@@ -10,6 +10,7 @@ use crate::error::io::is_unreachable;
 use crate::error::mark::{Mark, Says};
 use crate::error::step::Step;
 use crate::error::transient::{is_conflict, is_transient};
+use crate::verdict::circuit::Symptom;
 use crate::verdict::group;
 use crate::verdict::kind::Reason;
 use crate::verdict::policy::{Policy, Rule};
@@ -24,19 +25,6 @@ pub(crate) struct Failure {
     pub(crate) text: String,
     /// Whether an earlier version is in the dead letters.
     pub(crate) is_behind_letter: bool,
-}
-
-/// What the type of an error says about the provider that the message needs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Symptom {
-    /// It may be up or down.
-    Unclear,
-    /// No connection could be made. The provider is down, or the message names a bad host.
-    Unreachable,
-    /// It has answered, so it is up.
-    Declined,
-    /// The handler is at fault, whatever the provider does.
-    Panicked,
 }
 
 impl Failure {

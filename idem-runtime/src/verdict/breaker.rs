@@ -4,8 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::verdict::blame::{Failure, Symptom};
-use crate::verdict::circuit::{Charge, Circuit, Limits, Ruling};
+use crate::verdict::circuit::{Charge, Circuit, Limits, Ruling, Symptom};
 use crate::verdict::{group, trace};
 
 /// How many consumers are remembered, in case a program makes their names from its messages.
@@ -38,23 +37,22 @@ impl Breaker {
         &self,
         name: &str,
         message: u64,
-        failure: &Failure,
+        (error, symptom): (&str, Symptom),
         limits: Limits,
         now: Instant,
     ) -> (Ruling, Charge) {
         let mut consumers = self.lock();
         let consumer = failing(&mut consumers, name, now);
-        let is_unreachable = failure.symptom == Symptom::Unreachable;
-        let (ruling, mut charge) = consumer.circuit.failed(message, is_unreachable, limits, now);
+        let (ruling, mut charge) = consumer.circuit.failed(message, symptom, limits, now);
         if ruling != Ruling::Counts && consumer.circuit.is_open(limits) {
-            charge.waited = charge.waited.max(Some(consumer.open(name, failure, now)));
+            charge.waited = charge.waited.max(Some(consumer.open(name, error, now)));
         }
         (ruling, charge)
     }
 
     /// Notes a failure that is known to be an outage. Returns how long that has lasted.
-    pub(crate) fn met_outage(&self, name: &str, failure: &Failure, now: Instant) -> Duration {
-        failing(&mut self.lock(), name, now).open(name, failure, now)
+    pub(crate) fn met_outage(&self, name: &str, error: &str, now: Instant) -> Duration {
+        failing(&mut self.lock(), name, now).open(name, error, now)
     }
 
     /// Notes that the message with this hash was processed, or that its provider has answered it.
@@ -97,12 +95,12 @@ fn failing<'a>(consumers: &'a mut HashMap<String, Consumer>, name: &str, now: In
 
 impl Consumer {
     /// Reports an outage unless there is one. Returns how long it has lasted.
-    fn open(&mut self, name: &str, failure: &Failure, now: Instant) -> Duration {
+    fn open(&mut self, name: &str, error: &str, now: Instant) -> Duration {
         let outage = self.outage.get_or_insert_with(|| {
-            trace::circuit_opened(name, &failure.text);
+            trace::circuit_opened(name, error);
             Outage {
                 consumer: name.to_owned(),
-                error: group::pattern(&failure.text),
+                error: group::pattern(error),
                 since: now,
             }
         });

@@ -24,6 +24,19 @@ const STALE: Duration = Duration::from_hours(1);
 /// How many failing messages are remembered. Producers control how many there are.
 pub(crate) const CAPACITY: usize = 10_000;
 
+/// What the type of an error says about the provider that the message needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Symptom {
+    /// It may be up or down.
+    Unclear,
+    /// No connection could be made. The provider is down, or the message names a bad host.
+    Unreachable,
+    /// It has answered, so it is up.
+    Declined,
+    /// The handler is at fault, whatever the provider does.
+    Panicked,
+}
+
 /// The policy's settings.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
@@ -95,8 +108,9 @@ impl Circuit {
         }
     }
 
-    /// Notes a transient failure of the message with this hash. `is_unreachable` says that no connection could be made.
-    pub(crate) fn failed(&mut self, id: u64, is_unreachable: bool, limits: Limits, now: Instant) -> (Ruling, Charge) {
+    /// Notes a transient failure of the message with this hash.
+    pub(crate) fn failed(&mut self, id: u64, symptom: Symptom, limits: Limits, now: Instant) -> (Ruling, Charge) {
+        let is_unreachable = symptom == Symptom::Unreachable;
         let known = self.failing.remove(&id);
         let mut message = known.unwrap_or(Message::new(now));
         let follows_success = known.is_none_or(|known| known.successes != self.successes);

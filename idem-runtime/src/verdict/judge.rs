@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::verdict::blame::{Failure, Symptom};
-use crate::verdict::circuit::{Charge, Ruling};
+use crate::verdict::blame::Failure;
+use crate::verdict::circuit::{Charge, Ruling, Symptom};
 use crate::verdict::kind::{Reason, Verdict};
 use crate::verdict::policy::Policy;
 
@@ -25,7 +25,7 @@ impl Policy {
         let mut charge = Charge::default();
         match (failure.reason, failure.symptom) {
             (Reason::Outage, _) => {
-                charge.waited = Some(self.breaker.met_outage(consumer, failure, now).min(LONGEST_PAUSE));
+                charge.waited = Some(self.breaker.met_outage(consumer, &failure.text, now).min(LONGEST_PAUSE));
             }
             (Reason::Failed | Reason::Permanent, Symptom::Declined) => {
                 self.breaker.succeeded(consumer, message, now);
@@ -33,8 +33,9 @@ impl Policy {
             }
             (Reason::Failed, Symptom::Panicked) | (Reason::Permanent, _) => charge.attempts = 1,
             (Reason::Failed, _) => {
+                let error = (failure.text.as_str(), failure.symptom);
                 let ruling;
-                (ruling, charge) = self.breaker.failed(consumer, message, failure, self.limits, now);
+                (ruling, charge) = self.breaker.failed(consumer, message, error, self.limits, now);
                 failure.reason = match ruling {
                     Ruling::Counts => Reason::Failed,
                     Ruling::Undecided => Reason::Undecided,

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::error::mark::Marked;
 use crate::verdict::blame::Failure;
-use crate::verdict::circuit::{CAPACITY, Circuit};
+use crate::verdict::circuit::{CAPACITY, Circuit, Symptom};
 use crate::verdict::judge::Standing;
 use crate::verdict::kind::{Reason, Verdict};
 use crate::verdict::policy::Policy;
@@ -277,9 +277,9 @@ fn an_outage_buries_at_most_two_messages_that_use_up_their_attempts_before_a_thi
 fn a_flood_of_failing_messages_takes_bounded_memory_and_displaces_none_that_waits() {
     let (mut circuit, limits, start) = (Circuit::default(), Policy::new().limits, Instant::now());
     for id in 0..CAPACITY as u64 + 500 {
-        circuit.failed(id, false, limits, start);
+        circuit.failed(id, Symptom::Unclear, limits, start);
     }
     assert_eq!(circuit.remembered(), CAPACITY);
     let later = start + limits.patience;
-    assert_eq!(circuit.failed(7, false, limits, later).1.attempts, 1);
+    assert_eq!(circuit.failed(7, Symptom::Unclear, limits, later).1.attempts, 1);
 }

@@ -14,6 +14,7 @@ use crate::failures::replayer::{Handler, Replayer, Replaying, Replays};
 use crate::failures::trace;
 use crate::format;
 use crate::protocol::aside;
+use crate::verdict::circuit::Symptom;
 use crate::verdict::group;
 use crate::verdict::kind::Reason;
 
@@ -197,6 +198,7 @@ impl<DB: Backend> Replayer<'_, DB> {
                 Reason::Early if failure.is_behind_letter => End::Postponed(State::Waiting),
                 Reason::Early | Reason::InFlight => End::Postponed(State::Replay),
                 Reason::Failed if is_conflict => End::Postponed(State::Replay),
+                Reason::Failed if failure.symptom == Symptom::Unreachable => End::Outage,
                 Reason::Outage => End::Outage,
                 _ => End::Failed(failure.text),
             },
