@@ -12,6 +12,8 @@ pub(crate) mod level;
 #[cfg(feature = "mysql")]
 pub(crate) mod mysql;
 pub(crate) mod number;
+#[cfg(feature = "outbox")]
+pub(crate) mod open;
 pub(crate) mod parked;
 pub(crate) mod portable;
 #[cfg(feature = "postgres")]

@@ -1,9 +1,9 @@
 //! The doors to the outbox.
 
-use sqlx::{AssertSqlSafe, Transaction};
+use sqlx::Transaction;
 
 use crate::database::dialect::Backend;
-use crate::database::events;
+use crate::database::{events, open};
 use crate::delivery::claim::Claim;
 use crate::delivery::once::AsyncFunc;
 use crate::delivery::outer::Outer;
@@ -89,7 +89,9 @@ impl<DB: Backend> Claim<'_, DB> {
 ///
 /// # Errors
 ///
-/// [`Error::InvalidEvent`] before anything is written, and [`Error::Database`].
+/// [`Error::InvalidEvent`] before anything is written, and [`Error::Database`]. [`Error::OuterTransaction`] if the
+/// database has already ended or aborted the transaction, for example after a deadlock whose error was dropped; nothing
+/// is written then.
 pub async fn publish<DB: Backend>(
     transaction: &mut impl OpenTransaction<Database = DB>,
     event: Event,
@@ -97,8 +99,9 @@ pub async fn publish<DB: Backend>(
     let draft = event.0?;
     let id = draft.id.unwrap_or_else(EventId::fresh);
     let insert = events::insert(DB::KIND, "", &[draft.into_row(id)?]);
-    let written = DB::run(OpenTransaction::connection(transaction), AssertSqlSafe(insert)).await;
-    written.map(|()| id).map_err(Error::database(Step::Publish))
+    let written = Box::pin(open::write(DB::which(OpenTransaction::connection(transaction)), insert)).await;
+    let is_written = written.map_err(Error::database(Step::Publish))?;
+    is_written.then_some(id).ok_or_else(Error::outer_transaction)
 }
 
 /// What [`publish`] takes: a [`sqlx::Transaction`], or what [`begin`](crate::begin()) returns.
