@@ -22,6 +22,7 @@ macro_rules! suite {
             type Db = sqlx::$database;
             const WIRE: Option<idem_tests::Wire> = $wire;
 
+            mod blame;
             mod ended;
             mod events;
             mod leases;

@@ -113,14 +113,13 @@ async fn p14_an_event_that_receivers_may_have_forgotten_is_a_dead_letter() {
 }
 
 #[tokio::test]
-async fn an_event_with_damaged_headers_or_one_that_makes_its_publisher_panic_is_a_dead_letter() {
+async fn an_event_with_damaged_headers_is_a_dead_letter() {
     let world = World::new().await;
-    world.publish("a1 b1 c1").await;
-    world.broker.answer_to("c1", Answer::Panic);
+    world.publish("a1 b1").await;
     world.run("UPDATE outbox SET headers = '[' WHERE position = 1").await;
     world.relay().attempts(1).flush().await.unwrap();
     assert_eq!(world.broker.got(""), ["b1"]);
-    assert_eq!(world.count(State::Dead).await, 2);
+    assert_eq!(world.count(State::Dead).await, 1);
 }
 
 #[tokio::test]

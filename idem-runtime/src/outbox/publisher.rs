@@ -25,19 +25,36 @@ pub trait Publisher: Send + Sync {
     /// Sends one event with its id and headers. Return `Ok` only once the broker has confirmed that it has stored the
     /// event: the relay then deletes it.
     ///
-    /// The relay makes many calls at once, but one at a time among the events that keep a key's order. It may drop a call half-way. A panic counts as a refusal.
+    /// The relay makes many calls at once, but one at a time among the events that keep a key's order. It may drop a
+    /// call half-way. A panic is an outage, unless it recurs after another event of the same topic was confirmed: then
+    /// it is a refusal.
     fn publish(&self, event: &Outgoing) -> impl Future<Output = Result<(), PublishError>> + Send;
+
+    /// Whether no event is ever refused because of another one, as happens when a broker refuses a whole batch or closes
+    /// a shared channel. Default: `false`, so the relay holds its other calls back and tries a refused event alone
+    /// before it counts an attempt.
+    fn isolates_refusals(&self) -> bool {
+        false
+    }
 }
 
 impl<P: Publisher> Publisher for &P {
     fn publish(&self, event: &Outgoing) -> impl Future<Output = Result<(), PublishError>> + Send {
         P::publish(self, event)
     }
+
+    fn isolates_refusals(&self) -> bool {
+        P::isolates_refusals(self)
+    }
 }
 
 impl<P: Publisher> Publisher for Arc<P> {
     fn publish(&self, event: &Outgoing) -> impl Future<Output = Result<(), PublishError>> + Send {
         P::publish(self, event)
+    }
+
+    fn isolates_refusals(&self) -> bool {
+        P::isolates_refusals(self)
     }
 }
 
@@ -48,6 +65,10 @@ impl<A: Publisher, B: Publisher> Publisher for (A, B) {
             (_, refused @ Err(PublishError::Refused(_))) => refused,
             (first, second) => first.and(second),
         }
+    }
+
+    fn isolates_refusals(&self) -> bool {
+        self.0.isolates_refusals() && self.1.isolates_refusals()
     }
 }
 

@@ -1,6 +1,8 @@
 //! The relay. `run` is its loop: it leases `ranges`, `read`s events as far as the `horizon` allows, passes them to the
-//! `lanes` of their keys, which `send` them, and `record`s what became of them.
+//! `lanes` of their keys, which `send` them, and `record`s what became of them. `calls` tells whether a failure is the
+//! event's own.
 
+mod calls;
 mod horizon;
 mod lanes;
 mod ranges;

@@ -5,12 +5,14 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
 use crate::database::dialect::BoxFuture;
 use crate::outbox::publisher::Publisher;
+use crate::outbox::relay::calls::Calls;
 use crate::outbox::relay::send::{Fate, Queued, send};
 use crate::outbox::relay::settings::Settings;
 
@@ -39,8 +41,9 @@ pub(super) struct Known {
 
 impl<'r> Lanes<'r> {
     pub(super) fn new(publisher: &'r impl Publisher, settings: &'r Settings) -> Self {
+        let calls = Arc::new(Calls::default());
         Self {
-            send: Box::new(|queued| Box::pin(send(publisher, settings, queued))),
+            send: Box::new(move |queued| Box::pin(send(publisher, settings, Arc::clone(&calls), queued))),
             concurrency: settings.concurrency,
             known: BTreeMap::new(),
             behind: HashMap::new(),
