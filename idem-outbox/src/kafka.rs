@@ -27,13 +27,19 @@ const DEFAULTS: [(&str, &str); 8] = [
     ("topic.metadata.refresh.interval.ms", "10000"),
 ];
 
+const DURABLE: [(&str, &str); 2] = [("enable.idempotence", "true"), ("acks", "all")];
+
+const SINGLE: [(&str, &str); 1] = [("batch.num.messages", "1")];
+
 /// Produces to Kafka with an idempotent producer and `acks=all`. The event's key is the record's.
 ///
 /// The producer only recognises its own retries. An event that the relay sends again is a second record with the same
 /// header `message-id`.
 pub struct Kafka {
     config: ClientConfig,
-    link: Link<Producer>,
+    batching: Link<Producer>,
+    /// Puts each record into a batch of its own. It connects at the first refusal.
+    single: Link<Producer>,
 }
 
 impl Kafka {
@@ -48,7 +54,8 @@ impl Kafka {
         }
         Self {
             config,
-            link: Link::new(),
+            batching: Link::new(),
+            single: Link::new(),
         }
     }
 
@@ -60,19 +67,34 @@ impl Kafka {
         self
     }
 
-    fn create(&self) -> Result<Producer, Failure> {
+    /// The client reconnects by itself, but an idempotent producer that has lost track of its records may stay broken.
+    /// So it is replaced like any other connection.
+    async fn send(&self, link: &Link<Producer>, fixed: &[(&str, &str)], event: &Outgoing) -> Result<(), PublishError> {
+        let open = link.open(|| async { self.create(fixed) }).await?;
+        open.watch(open.send(event)).await
+    }
+
+    fn create(&self, fixed: &[(&str, &str)]) -> Result<Producer, Failure> {
         let mut config = self.config.clone();
-        config.set("enable.idempotence", "true").set("acks", "all");
+        for (property, value) in DURABLE.iter().chain(fixed) {
+            config.set(*property, *value);
+        }
         Ok(Producer(Some(config.create()?)))
     }
 }
 
 impl Publisher for Kafka {
-    /// The client reconnects by itself, but an idempotent producer that has lost track of its records may stay broken.
-    /// So it is replaced like any other connection.
     async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
-        let open = self.link.open(|| async { self.create() }).await?;
-        open.watch(open.send(event)).await
+        match self.send(&self.batching, &[], event).await {
+            // The broker refuses a batch as a whole, such as for one record without a key on a compacted topic.
+            Err(PublishError::Refused(_)) => Box::pin(self.send(&self.single, &SINGLE, event)).await,
+            answer => answer,
+        }
+    }
+
+    /// A record whose batch is refused is sent again in a batch of its own.
+    fn isolates_refusals(&self) -> bool {
+        true
     }
 }
 

@@ -1,8 +1,11 @@
 //! One connection that all calls share, and that is replaced when it fails.
 
+use std::future::poll_fn;
 use std::ops::Deref;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::Poll;
 use std::time::Duration;
 
 use idem::outbox::PublishError;
@@ -48,7 +51,7 @@ impl<C> Link<C> {
                 _ => sleep_until(*ended + SPACING).await,
             }
         }
-        let result = match timeout(PATIENCE, Box::pin(connect())).await {
+        let result = match timeout(PATIENCE, catching(async { connect().await })).await {
             Ok(Ok(connection)) => Ok(Arc::new(Open {
                 connection,
                 is_retired: AtomicBool::new(false),
@@ -62,6 +65,18 @@ impl<C> Link<C> {
         });
         result.map_err(PublishError::unavailable)
     }
+}
+
+/// Turns a client's panic into a failure to connect. For example, rustls panics without a provider of cryptography.
+fn catching<C>(connecting: impl Future<Output = Result<C, Failure>>) -> impl Future<Output = Result<C, Failure>> {
+    let mut connecting = Box::pin(connecting);
+    poll_fn(move |context| {
+        catch_unwind(AssertUnwindSafe(|| connecting.as_mut().poll(context))).unwrap_or_else(|panic| {
+            let text = panic.downcast_ref::<String>().map(String::as_str);
+            let text = text.or_else(|| panic.downcast_ref().copied()).unwrap_or("no message");
+            Poll::Ready(Err(format!("its client has panicked while connecting: {text}").into()))
+        })
+    })
 }
 
 impl<C> Open<C> {

@@ -15,12 +15,10 @@ use crate::link::{Failure, Link};
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The answers that concern one event or one stream.
-const REFUSALS: [ErrorCode; 4] = [
+const REFUSALS: [ErrorCode; 3] = [
     ErrorCode::STREAM_MESSAGE_EXCEEDS_MAXIMUM,
     ErrorCode::STREAM_HEADER_EXCEEDS_MAXIMUM,
     ErrorCode::STREAM_SEALED,
-    // Also that of a full stream.
-    ErrorCode::STREAM_STORE_FAILED,
 ];
 
 /// Publishes to NATS JetStream, with the event's topic as the subject and its id as `Nats-Msg-Id`.
@@ -65,6 +63,11 @@ impl Publisher for Nats {
         let open = self.link.open(|| self.connect()).await?;
         open.watch(send(&open, event)).await
     }
+
+    /// Each event has its own answer, and a lost connection is an outage.
+    fn isolates_refusals(&self) -> bool {
+        true
+    }
 }
 
 async fn send(context: &Context, event: &Outgoing) -> Result<(), PublishError> {
@@ -89,8 +92,7 @@ async fn sort(context: &Context, subject: &str, error: context::PublishError) ->
     let answer = error
         .source()
         .and_then(|source| source.downcast_ref::<jetstream::Error>());
-    let is_refusal = answer.is_some_and(|answer| REFUSALS.contains(&answer.error_code()));
-    if is_refusal || error.kind() == PublishErrorKind::MaxPayloadExceeded {
+    if answer.is_some_and(is_refusal) || error.kind() == PublishErrorKind::MaxPayloadExceeded {
         return PublishError::refused(error);
     }
     // Nobody answers for a stream that is electing its leader either. And if a subject has plain subscribers but no
@@ -102,6 +104,16 @@ async fn sort(context: &Context, subject: &str, error: context::PublishError) ->
         )),
         _ => PublishError::unavailable(error),
     }
+}
+
+/// A failing disk has the same code as a stream that is full, or an event that its store cannot hold.
+fn is_refusal(answer: &jetstream::Error) -> bool {
+    let is_limit = || {
+        ["maximum", "large"]
+            .iter()
+            .any(|word| answer.to_string().contains(word))
+    };
+    REFUSALS.contains(&answer.error_code()) || answer.error_code() == ErrorCode::STREAM_STORE_FAILED && is_limit()
 }
 
 /// Leaves out the URL and the options, which have credentials.

@@ -93,6 +93,11 @@ impl Publisher for RabbitMq {
         let open = self.link.open(|| self.connect()).await?;
         open.watch(self.send(&open, event)).await
     }
+
+    /// Each event has its own channel, and a lost connection is an outage.
+    fn isolates_refusals(&self) -> bool {
+        true
+    }
 }
 
 impl Channels {
@@ -141,14 +146,21 @@ fn properties(event: &Outgoing, frame_max: usize) -> Result<BasicProperties, Pub
     Ok(properties)
 }
 
-/// A soft error closes one channel, and so is the answer to one event. A missing exchange fails all events alike.
+/// A soft error closes one channel, and so is the answer to one event. But an exchange that is missing or forbidden
+/// fails all events alike. Only the text tells a forbidden topic from a forbidden exchange.
 fn sort(error: lapin::Error) -> PublishError {
-    match error.kind() {
-        ErrorKind::ProtocolError(reply) if matches!(reply.kind(), AMQPErrorKind::Soft(AMQPSoftError::NOTFOUND)) => {
-            PublishError::unavailable(error)
-        }
-        _ if error.is_amqp_soft_error() => PublishError::refused(error),
-        _ => PublishError::unavailable(error),
+    let is_refusal = match error.kind() {
+        ErrorKind::ProtocolError(reply) => match reply.kind() {
+            AMQPErrorKind::Soft(AMQPSoftError::ACCESSREFUSED) => reply.get_message().as_str().contains("to topic '"),
+            AMQPErrorKind::Soft(AMQPSoftError::NOTFOUND) | AMQPErrorKind::Hard(_) => false,
+            AMQPErrorKind::Soft(_) => true,
+        },
+        _ => false,
+    };
+    if is_refusal {
+        PublishError::refused(error)
+    } else {
+        PublishError::unavailable(error)
     }
 }
 

@@ -2,7 +2,7 @@ use std::fmt;
 
 use idem::outbox::{Outgoing, PublishError, Publisher};
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Client, cmd};
+use redis::{AsyncConnectionConfig, Client, RedisError, cmd};
 
 use crate::headers;
 use crate::link::{Failure, Link};
@@ -42,6 +42,11 @@ impl Publisher for Redis {
         let open = self.link.open(|| self.connect()).await?;
         open.watch(send(MultiplexedConnection::clone(&open), event)).await
     }
+
+    /// Each command has its own answer, and a lost connection is an outage.
+    fn isolates_refusals(&self) -> bool {
+        true
+    }
 }
 
 async fn send(mut connection: MultiplexedConnection, event: &Outgoing) -> Result<(), PublishError> {
@@ -57,8 +62,17 @@ async fn send(mut connection: MultiplexedConnection, event: &Outgoing) -> Result
             "there is no stream `{}`; create it with its first group",
             event.topic()
         ))),
-        Err(error) if matches!(error.code(), Some("WRONGTYPE" | "NOPERM")) => Err(PublishError::refused(error)),
+        Err(error) if is_refusal(&error) => Err(PublishError::refused(error)),
         Err(error) => Err(PublishError::unavailable(error)),
+    }
+}
+
+/// A user who may not run XADD at all gets the same code as one who may not write to this stream.
+fn is_refusal(error: &RedisError) -> bool {
+    match error.code() {
+        Some("WRONGTYPE") => true,
+        Some("NOPERM") => !error.detail().is_some_and(|text| text.contains("permissions to run")),
+        _ => false,
     }
 }
 

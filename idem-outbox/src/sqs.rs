@@ -86,6 +86,11 @@ impl Publisher for Sqs {
         id.map(drop)
             .ok_or_else(|| PublishError::unavailable("its answer lacks the message's id"))
     }
+
+    /// Each event is a request of its own.
+    fn isolates_refusals(&self) -> bool {
+        true
+    }
 }
 
 /// <https://docs.aws.amazon.com/AWSSimpleQueueService/latest/APIReference/API_SendMessage.html>

@@ -1,5 +1,6 @@
 //! The publishers of `idem-outbox`, between a real relay and `idem-consume`.
 
+mod blame;
 mod contract;
 pub(crate) mod example;
 mod soak;

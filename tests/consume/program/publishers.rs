@@ -34,6 +34,16 @@ impl Publisher for AnyPublisher {
             Self::Sqs(publisher) => Box::pin(publisher.publish(event)).await,
         }
     }
+
+    fn isolates_refusals(&self) -> bool {
+        match self {
+            Self::Rabbit(publisher) => publisher.isolates_refusals(),
+            Self::Kafka(publisher) => publisher.isolates_refusals(),
+            Self::Nats(publisher) => publisher.isolates_refusals(),
+            Self::Redis(publisher) => publisher.isolates_refusals(),
+            Self::Sqs(publisher) => publisher.isolates_refusals(),
+        }
+    }
 }
 
 impl Setup {

@@ -106,7 +106,8 @@ async fn kafka_gets_the_key_and_its_errors_are_told_apart() {
     let event = world.outgoing(world.event(0).key("order-1")).await;
     verdict(&publisher, &event).await.unwrap();
 
-    cluster.request_errors(Produce, &[TOO_LARGE]);
+    // The record is refused in its batch, and then alone.
+    cluster.request_errors(Produce, &[TOO_LARGE, TOO_LARGE]);
     assert!(verdict(&publisher, &event).await.unwrap_err().contains("too large"));
     cluster.request_errors(Produce, &vec![FEW_REPLICAS; 1000]);
     assert_unavailable(&publisher, &event).await;
