@@ -6,7 +6,7 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![allow(clippy::doc_markdown, reason = "the guide names many products")]
 
-pub use idem_macros::idempotent;
+pub use idem_macros::{effect, idempotent};
 #[cfg(feature = "memory")]
 pub use idem_runtime::Memory;
 #[cfg(any(feature = "metrics", feature = "tracing"))]

@@ -1,5 +1,6 @@
 use proc_macro2::TokenStream;
 use quote::quote;
+use syn::spanned::Spanned as _;
 use syn::{ItemFn, ReturnType, Type};
 
 use crate::args;
@@ -38,6 +39,14 @@ pub(crate) fn idempotent(args: TokenStream, item: &TokenStream) -> TokenStream {
         None => repaired(handler.item),
     };
     quote!(#errors #quiet #function)
+}
+
+/// `#[effect]` on an item. On a handler's parameter it is never expanded, since [`idempotent`] removes it first.
+pub(crate) fn effect(item: &TokenStream) -> TokenStream {
+    let mut errors = Errors::default();
+    errors.at_attribute(item.span(), handler::misplaced::EFFECT);
+    let errors = errors.into_compile_error();
+    quote!(#errors #item)
 }
 
 /// The user's function, so that editors can go on, without a second error for what was already reported.

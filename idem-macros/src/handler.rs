@@ -7,6 +7,7 @@ use crate::types::{find_impl_trait, future_output, is_not_a_result, returns_boxe
 
 mod bindings;
 mod effects;
+pub(crate) mod misplaced;
 mod transaction;
 
 pub(crate) use bindings::{Bindings, bindings};
@@ -52,6 +53,7 @@ impl Handler {
             );
         }
         let effects = effects::take(&mut item.sig, errors);
+        misplaced::take(&mut item, errors);
         let before = errors.count();
         check_kind(&item.sig, errors);
         let transaction = transaction::find(&mut item.sig, errors);

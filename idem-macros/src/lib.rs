@@ -64,3 +64,14 @@ mod types;
 pub fn idempotent(args: TokenStream, item: TokenStream) -> TokenStream {
     expand::idempotent(args.into(), &item.into()).into()
 }
+
+/// Gives a handler's parameter the result of a call to another system: see [effects].
+///
+/// It is part of [`#[idempotent]`](macro@idempotent), and needs no import. This macro only reports an `#[effect]` that
+/// stands on an item.
+///
+/// [effects]: https://docs.rs/idem-sqlx/latest/idem/effects/index.html
+#[proc_macro_attribute]
+pub fn effect(_: TokenStream, item: TokenStream) -> TokenStream {
+    expand::effect(&item.into()).into()
+}

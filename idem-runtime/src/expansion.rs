@@ -1,5 +1,7 @@
 //! What the attribute's expansion calls. Not for direct use: it changes without notice.
 
+#[cfg(feature = "effects")]
+pub mod answers;
 mod attempts;
 pub(crate) mod bounds;
 #[cfg(all(debug_assertions, any(feature = "postgres", feature = "mysql", feature = "sqlite")))]

@@ -16,6 +16,7 @@ cases! {
     arguments = "arguments.rs",
     attributes = "attributes.rs",
     crate_path = "crate-path.rs",
+    effects = "effects.rs",
     errors = "errors.rs",
     generics = "generics.rs",
     methods = "methods.rs",

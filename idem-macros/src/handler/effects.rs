@@ -3,6 +3,7 @@ use syn::{Attribute, FnArg, LitStr, Pat, PatType, Signature};
 
 use crate::args::effect::{self, EffectArgs};
 use crate::errors::Errors;
+use crate::types::text;
 
 /// A parameter under `#[effect(..)]`.
 pub(crate) struct Effect {
@@ -24,13 +25,17 @@ impl Effect {
     }
 }
 
+/// `#[effect]` or `#[idem::effect]`.
+pub(super) fn is_effect(attribute: &Attribute) -> bool {
+    matches!(text(attribute.path()).as_str(), "effect" | "idem::effect")
+}
+
 /// Removes the effects from the parameters.
 pub(super) fn take(signature: &mut Signature, errors: &mut Errors) -> Vec<Effect> {
-    let is_ours = |attribute: &Attribute| attribute.path().is_ident("effect");
     let mut effects = Vec::new();
     for pair in std::mem::take(&mut signature.inputs).into_pairs() {
         if let FnArg::Typed(parameter) = pair.value()
-            && let Some(first) = parameter.attrs.iter().position(is_ours)
+            && let Some(first) = parameter.attrs.iter().position(is_effect)
         {
             let mut parameter = parameter.clone();
             let args = effect::parse(&parameter.attrs.remove(first), errors);

@@ -76,9 +76,20 @@ pub(crate) fn by_cfg(function: &ItemFn, attribute: &TokenStream) -> Option<Token
     Some(quote!(#[cfg(#condition)] #attribute #with #[cfg(not(#condition))] #attribute #without))
 }
 
+/// Whether any parameter is meant as the transaction.
+pub(super) fn is_among(signature: &Signature) -> bool {
+    signature.inputs.iter().any(|input| {
+        matches!(input, FnArg::Typed(input) if input.attrs.iter().any(is_mark) || is_transaction(referent(&input.ty)))
+    })
+}
+
+pub(super) fn is_mark(attribute: &Attribute) -> bool {
+    attribute.path().is_ident("tx")
+}
+
 fn take_mark(attributes: &mut Vec<Attribute>) -> bool {
     let before = attributes.len();
-    attributes.retain(|attribute| !attribute.path().is_ident("tx"));
+    attributes.retain(|attribute| !is_mark(attribute));
     attributes.len() < before
 }
 

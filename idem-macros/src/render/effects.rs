@@ -1,7 +1,7 @@
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::{quote, quote_spanned};
+use syn::Expr;
 use syn::spanned::Spanned as _;
-use syn::{Expr, Type};
 
 use super::door::{Door, own};
 use super::message::borrow;
@@ -15,8 +15,9 @@ pub(super) fn before(rest: &TokenStream, effect: &Effect, codec: &TokenStream, d
     let (pattern, ty, provider) = (&effect.parameter.pat, &effect.parameter.ty, constant(effect));
     let [runs, source, message, failed, ended, built] =
         ["runs", "source", "message", "failed", "ended", "effect"].map(own);
+    let [answer, sent, called, stored, receive] = ["answer", "sent", "called", "stored", "receive"].map(own);
     let at_type = door.at(ty.span());
-    let stored = quote_spanned!(ty.span()=> #at_type::effects::stored::<#ty>());
+    let parameter = quote_spanned!(ty.span()=> #at_type::answers::parameter::<#ty, _>(&#answer).stored());
     let (span, request) = args
         .request
         .as_ref()
@@ -28,13 +29,19 @@ pub(super) fn before(rest: &TokenStream, effect: &Effect, codec: &TokenStream, d
     } else {
         &["key"]
     };
-    let call = args.call.as_ref().map(|call| closure("called", call, given, ty, door));
-    let find = args.find.iter().map(|find| closure("found", find, &["key"], ty, door));
+    let call = args.call.as_ref().map(|call| closure("called", call, given, door));
+    let find = args.find.iter().map(|find| closure("found", find, &["key"], door));
     let ledger = args.no_ledger.as_ref().map(|_| quote!(.without_ledger()));
     quote! {{
         use #private::effects::Plain as _;
-        let #built = #private::effects::Effect::with_codecs(#name, #provider, #stored, #request, #call)
-            #(.find(#find))* #ledger;
+        let #answer = #private::answers::answer();
+        let #built = match #private::answers::calling(#request, #call) {
+            (#sent, #called) => {
+                let (#stored, #receive) = #parameter;
+                let #built = #private::effects::Effect::with_codecs(#name, #provider, #stored, #sent, #called);
+                #receive(#built #(.find(#find))* #ledger)
+            }
+        };
         let #built = #runs.effect(#source.take(), &#message, #failed, #codec, #built).await;
         match #built {
             #private::Err(#ended) => #ended,
@@ -44,18 +51,17 @@ pub(super) fn before(rest: &TokenStream, effect: &Effect, codec: &TokenStream, d
 }
 
 /// `|call| async { let key = &call.key; expression.await }`, which owns the call and borrows the parameters.
-fn closure(function: &str, expression: &Expr, given: &[&str], ty: &Type, door: &Door) -> TokenStream {
+fn closure(method: &str, expression: &Expr, given: &[&str], door: &Door) -> TokenStream {
     let (span, call, future) = (expression.span(), own("call"), own("future"));
-    let (private, function) = (door.at(span), Ident::new(function, span));
     let given = given
         .iter()
         .filter(|name| uses(expression, name))
         .map(|name| Ident::new(name, span));
-    let mut located = future.clone();
-    located.set_span(future.span().located_at(span));
-    let answer = quote_spanned!(span=> #private::effects::#function::<#ty, _>(#located.await));
+    let [inferred, awaited] = ["answer", "future"].map(|name| Ident::new(name, Span::mixed_site().located_at(span)));
+    let (private, method) = (door.at(span), Ident::new(method, span));
+    let answer = quote_spanned!(span=> #private::answers::returned(&#inferred, #awaited.await).#method());
     // The `match` keeps temporaries such as `&key.uuid()` alive during the call, and the `let` drops them before `call`.
-    let answered = own("answer");
+    let answered = own("answered");
     quote! {
         |#call| async {
             let #call = { #call };

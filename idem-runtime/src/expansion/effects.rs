@@ -10,7 +10,6 @@ use crate::database::dialect::{Backend, BoxFuture};
 use crate::database::side_tables::EFFECTS;
 use crate::delivery::one::Delivery;
 use crate::delivery::outcome::Outcome;
-use crate::effects::answer::{self, Found};
 use crate::effects::effect::{Calls, Json, unfit};
 use crate::effects::key::EffectKey;
 use crate::effects::resolve::{Resolved, resolve};
@@ -207,12 +206,6 @@ impl<T: Replay> Storable for T {
     }
 }
 
-/// Where an unsuitable result is reported.
-#[must_use]
-pub fn stored<T: Storable>() -> Codec<T> {
-    T::codec()
-}
-
 /// Where an unsuitable request is reported.
 pub fn request<R: Storable>(request: &R) -> (Codec<R>, &R) {
     (R::codec(), request)
@@ -236,22 +229,4 @@ impl<'a, R> Plain<'a, R> for Lent<'a, R> {
     fn value(self) -> &'a R {
         self.0
     }
-}
-
-/// Where a `call` of the wrong type is reported.
-///
-/// # Errors
-///
-/// The call's own.
-pub fn called<T, E: Into<answer::Failed>>(answer: Result<T, E>) -> Result<T, answer::Failed> {
-    answer.map_err(Into::into)
-}
-
-/// Where a `find` of the wrong type is reported.
-///
-/// # Errors
-///
-/// Its own.
-pub fn found<T, E: Into<answer::Failed>>(answer: Result<Found<T>, E>) -> Result<Found<T>, answer::Failed> {
-    called(answer)
 }

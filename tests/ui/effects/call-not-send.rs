@@ -1,0 +1,20 @@
+#![allow(unused)]
+use idem_ui_tests::*;
+
+#[idem::idempotent(key = "id", consumer = "billing")]
+async fn bill(
+    tx: &mut sqlx::PgConnection,
+    id: &str,
+    #[effect(via = "STRIPE", call = "ask(key)")] charge: u64,
+) -> sqlx::Result<()> {
+    let _ = &charge;
+    Ok(())
+}
+
+async fn ask(_: &idem::effects::EffectKey) -> std::io::Result<u64> {
+    let shared = std::rc::Rc::new(1);
+    std::future::ready(()).await;
+    Ok(*shared)
+}
+
+fn main() {}

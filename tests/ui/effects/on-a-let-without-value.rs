@@ -1,0 +1,15 @@
+#![allow(unused)]
+use idem_ui_tests::*;
+
+#[idem::idempotent(key = "id", consumer = "billing")]
+async fn bill(
+    tx: &mut sqlx::PgConnection,
+    id: &str,
+) -> sqlx::Result<()> {
+    #[effect(via = "STRIPE", call = "pay(key, id)")]
+    let charge: u64;
+    charge.count_ones();
+    Ok(())
+}
+
+fn main() {}
