@@ -115,6 +115,10 @@ async fn p14_an_event_stays_with_its_writes_wherever_a_nested_begin_is_cancelled
         let has_ended = cancelled_after(polls, transaction.begin()).await.is_some();
         if idem::publish(&mut transaction, event("a1")).await.is_ok() {
             transaction.commit().await.ok();
+        } else {
+            drop(transaction);
+            // The proof has left the session as it was.
+            run(&mut pool.acquire().await.unwrap(), "UPDATE orders SET amount = 0").await.unwrap();
         }
         assert_eq!(world.rows("outbox").await, world.rows("orders WHERE id > 2").await, "{polls}");
         if has_ended {

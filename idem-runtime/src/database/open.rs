@@ -7,20 +7,22 @@
 use crate::database::which::{Which, of_its_database};
 
 /// Runs the statement. Returns `false`, and has written nothing, if the transaction has ended or is aborted.
+#[cfg_attr(
+    not(any(feature = "postgres", feature = "mysql", feature = "sqlite")),
+    allow(unused_variables, clippy::unused_async, reason = "there is no database")
+)]
 pub(crate) async fn write(conn: Which<'_>, statement: String) -> sqlx::Result<bool> {
     of_its_database!(conn => write(statement))
 }
 
-/// Fails outside a transaction: PostgreSQL refuses to set the savepoint, and MySQL forgets it at once.
-#[cfg(any(feature = "postgres", feature = "mysql"))]
-const PROOF: &str = "SAVEPOINT idem_open; RELEASE SAVEPOINT idem_open";
-
 #[cfg(feature = "postgres")]
 mod postgres {
-    use super::PROOF;
     use crate::database::number::next_number;
     use crate::database::postgres::answer::ask;
     use crate::fault::{self, Fault};
+
+    /// Fails outside a transaction, and in one that is aborted.
+    const PROOF: &str = "SAVEPOINT idem_open; RELEASE SAVEPOINT idem_open";
 
     pub(super) async fn write(conn: &mut sqlx::PgConnection, statement: String) -> sqlx::Result<bool> {
         let number = next_number();
@@ -37,38 +39,45 @@ mod mysql {
     use sqlx::mysql::MySqlDatabaseError;
     use sqlx::{AssertSqlSafe, MySql, Row as _};
 
-    use super::PROOF;
     use crate::database::dialect::Dialect as _;
     use crate::database::mysql::answer::{ask, next_number};
-    use crate::fault::{self, Fault};
 
-    /// With `autocommit` off, the savepoint stays even if no transaction has begun. MariaDB then says whether one has.
-    /// MySQL does not, but the fence of [`begin`](crate::begin()) makes every later transaction read-only.
+    /// MySQL has no `@@in_transaction`, but refuses SET TRANSACTION while one is open. Otherwise the ROLLBACK takes the
+    /// setting back. A savepoint would prove nothing with `autocommit` off.
+    const PROOF: &str = "/*M!100000 DO 0 *//*!50720 SET TRANSACTION READ ONLY */; \
+        /*M!100000 DO 0 *//*!50720 ROLLBACK AND NO CHAIN NO RELEASE */";
+
+    const TRANSACTION_IN_PROGRESS: u16 = 1568;
+    const READ_ONLY_TRANSACTION: u16 = 1792;
+
     pub(super) async fn write(conn: &mut sqlx::MySqlConnection, statement: String) -> sqlx::Result<bool> {
         let number = next_number();
         let question = format!(
-            "SELECT CAST({number} AS UNSIGNED), CAST(/*M!100000 @@in_transaction * */ 1 AS UNSIGNED), \
+            "SELECT CAST({number} AS UNSIGNED), CAST(/*M!100000 @@in_transaction + */ 0 AS UNSIGNED), \
              CAST(@@autocommit AS UNSIGNED); {PROOF}"
         );
-        let answer = match ask(conn, question).await.whole(number, 3) {
-            Err(error) if fault::of(&error) == Fault::NoTransaction => return Ok(false),
-            answer => answer?,
-        };
+        let mut answer = ask(conn, question).await;
+        let is_refused = answer
+            .error
+            .take_if(|error| is(error, TRANSACTION_IN_PROGRESS))
+            .is_some();
+        let answer = answer.whole(number, if is_refused { 1 } else { 3 })?;
         let row = answer.first(number)?;
-        let (is_open, is_manual) = (row.try_get::<u64, _>(1)? == 1, row.try_get::<u64, _>(2)? == 0);
-        if !is_open {
+        if !is_refused && row.try_get::<u64, _>(1)? == 0 {
             return Ok(false);
         }
+        let is_manual = row.try_get::<u64, _>(2)? == 0;
         // A command of its own, since Galera reports only between commands that it has taken the transaction away.
         match MySql::run(conn, AssertSqlSafe(statement)).await {
-            Err(error) if is_manual && is_read_only(&error) => Ok(false),
+            // The fence of `idem::begin` makes a transaction read-only that has begun in place of its own.
+            Err(error) if is_manual && is(&error, READ_ONLY_TRANSACTION) => Ok(false),
             written => written.map(|()| true),
         }
     }
 
-    fn is_read_only(error: &sqlx::Error) -> bool {
+    fn is(error: &sqlx::Error, number: u16) -> bool {
         let error = error.as_database_error().and_then(|error| error.try_downcast_ref());
-        error.is_some_and(|error: &MySqlDatabaseError| error.number() == 1792)
+        error.is_some_and(|error: &MySqlDatabaseError| error.number() == number)
     }
 }
 
