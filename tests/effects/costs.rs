@@ -42,6 +42,8 @@ async fn a_fresh_effect_costs_two_statements_and_a_duplicate_one_in_all() {
     for id in ["warm", "warm", "warmer"] {
         let _ = plain(&mut worker, id).await.unwrap();
     }
+    // The first effect also asks which store it is in.
+    let _ = once(&mut worker, "warm", order).await.unwrap();
 
     let (_, fresh, _) = cost(&proxy, plain(&mut worker, "m1")).await;
     let one = cost(&proxy, Box::pin(once(&mut worker, "m2", order))).await;
@@ -78,6 +80,7 @@ async fn on_a_pool_the_call_costs_the_pings_of_a_second_loan() {
         proxy.take().0
     };
     let _ = (plain(&pool, "warm").await.unwrap(), trips().await);
+    let _ = (once(&pool, "warm", (&world.bank, 5, SUCCEED)).await.unwrap(), trips().await);
     let (_, fresh) = (plain(&pool, "m1").await.unwrap(), trips().await);
     let charged = end(once(&pool, "m2", (&world.bank, 5, SUCCEED)).await);
     assert_eq!((charged, trips().await), (Charged(1), fresh + 2 + 2));

@@ -165,29 +165,20 @@ async fn p13_a_new_type_repeats_the_stored_request_whole_or_not_at_all() {
 }
 
 #[tokio::test]
-async fn a_request_that_loses_a_field_in_the_ledger_is_not_sent() {
-    #[derive(Serialize, Deserialize, PartialEq)]
-    struct Compared(u8, #[serde(skip)] u32);
-    #[derive(Serialize, Deserialize, Debug)]
-    struct Shown(std::collections::HashSet<u8>, #[serde(skip)] u32);
+async fn a_field_that_is_not_stored_reaches_the_call() {
     #[derive(Serialize, Deserialize)]
-    struct Opaque(u8, #[serde(skip)] u32);
+    struct Skipping(u8, #[serde(skip)] u32);
     programs! {
-        opaque(key = id) { id: &str, bank: &Bank, cents: u32, #[effect(via = KEYED, request = Opaque(1, cents), call = bank.charge(key, request.1))] _charge: usize }
-        compared(key = id) { id: &str, bank: &Bank, cents: u32, #[effect(via = KEYED, request = Compared(1, cents), call = bank.charge(key, request.1))] _charge: usize }
-        shown(key = id) { id: &str, bank: &Bank, cents: u32, #[effect(via = KEYED, request = Shown((0..99).collect(), cents), call = bank.charge(key, request.1))] _charge: usize }
+        send(key = id) { id: &str, bank: &Bank, order: &Skipping, #[effect(via = KEYED, request = order, call = bank.charge(key, u32::from(request.0) + request.1))] _charge: usize }
     }
     let world = World::new(Keyed).await;
-    assert_refused(compared(&world.pool, "m1", &world.bank, 5).await, &["#[serde(skip)]"]);
-    assert_refused(shown(&world.pool, "m2", &world.bank, 5).await, &["#[serde(skip)]"]);
-    assert_eq!(end(compared(&world.pool, "m1", &world.bank, 0).await), Charged(1));
-    assert_eq!(end(shown(&world.pool, "m2", &world.bank, 0).await), Charged(1));
-    // Nothing can show what this type loses, but each of its calls sends the same.
-    world.bank.then(Step::LoseAnswer);
-    for (cents, expected) in [(5, Unknown), (6, Charged(1))] {
-        assert_eq!(end(opaque(&world.pool, "m3", &world.bank, cents).await), expected);
+    for _ in 0..2 {
+        world.bank.then(Step::LoseAnswer);
+        assert_eq!(end(send(&world.pool, "m1", &world.bank, &Skipping(1, 50)).await), Unknown);
     }
-    assert_eq!(world.amounts(), [0; 4]);
+    // A request that has changed is not mixed with the stored one.
+    assert_eq!(end(send(&world.pool, "m1", &world.bank, &Skipping(2, 50)).await), Charged(1));
+    assert_eq!(world.amounts(), [51, 51, 1]);
 }
 
 programs! {

@@ -57,7 +57,8 @@ async fn publishing_costs_one_statement_for_all_events_and_nothing_without_any()
         let texts = texts.join(";");
         (trips, texts.split(';').count(), texts.matches("outbox (").count())
     };
-    cost("m0", "").await;
+    // The first delivery that publishes also asks which store it is in.
+    cost("m0", "a0").await;
     let (trips, statements, inserts) = cost("m1", "").await;
     assert_eq!((trips, inserts), (2, 0));
     assert_eq!(cost("m2", "a1").await, (trips, statements + 1, 1));

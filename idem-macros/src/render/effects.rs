@@ -1,7 +1,7 @@
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::{quote, quote_spanned};
+use syn::Expr;
 use syn::spanned::Spanned as _;
-use syn::{Expr, Type};
 
 use super::door::{Door, own};
 use super::message::borrow;
@@ -21,27 +21,37 @@ pub(super) fn before(
     let (pattern, ty, provider) = (&effect.parameter.pat, &effect.parameter.ty, constant(effect));
     let [runs, source, message, failed, ended, built] =
         ["runs", "source", "message", "failed", "ended", "effect"].map(own);
+    let [answer, sent, called, stored, receive] = ["answer", "sent", "called", "stored", "receive"].map(own);
     let at_type = door.at(ty.span());
-    let stored = quote_spanned!(ty.span()=> #at_type::effects::stored::<#ty>());
+    let parameter = quote_spanned!(ty.span()=> #at_type::answers::parameter::<#ty, _>(&#answer).stored());
     let (span, request) = args
         .request
         .as_ref()
         .map_or((Span::call_site(), quote!(&())), |it| (it.span(), borrow(it)));
     let at_request = door.at(span);
-    let request = quote_spanned!(span=> #at_request::effects::request(#at_request::effects::Lent(#request).value()));
+    let [lent, present] = ["lent", "present"].map(|name| Ident::new(name, Span::mixed_site().located_at(span)));
+    let with_codec = quote_spanned!(span=> #at_request::effects::request(#at_request::effects::Lent(#lent).value()));
     let given: &[&str] = if args.request.is_some() {
         &["key", "request"]
     } else {
         &["key"]
     };
-    let call = args.call.as_ref().map(|call| closure("called", call, given, ty, door));
-    let find = args.find.iter().map(|find| closure("found", find, &["key"], ty, door));
+    let call = args.call.as_ref().map(|call| closure("called", call, given, door));
+    let find = args.find.iter().map(|find| closure("found", find, &["key"], door));
     let ledger = args.no_ledger.as_ref().map(|_| quote!(.without_ledger()));
     let names = all.iter().map(Effect::name);
     quote! {{
-        use #private::effects::{Opaque as _, Plain as _, Shown as _};
-        let #built = #private::effects::Effect::with_codecs(#name, #provider, #stored, #private::effects::Probe(#request).checked(), #call)
-            .among(&[#(#names),*]) #(.find(#find))* #ledger;
+        use #private::effects::Plain as _;
+        let #answer = #private::answers::answer();
+        let #lent = #request;
+        let #present = #with_codec;
+        let #built = match #private::answers::calling(#present, #call) {
+            (#sent, #called) => {
+                let (#stored, #receive) = #parameter;
+                let #built = #private::effects::Effect::with_codecs(#name, #provider, #stored, #sent, #called);
+                #receive(#built.among(&[#(#names),*]) #(.find(#find))* #ledger)
+            }
+        };
         let #built = #runs.effect(#source.take(), &#message, #failed, #codec, #built).await;
         match #built {
             #private::Err(#ended) => #ended,
@@ -51,22 +61,25 @@ pub(super) fn before(
 }
 
 /// `|call| async { let key = &call.key; expression.await }`, which owns the call and borrows the parameters.
-fn closure(function: &str, expression: &Expr, given: &[&str], ty: &Type, door: &Door) -> TokenStream {
+fn closure(method: &str, expression: &Expr, given: &[&str], door: &Door) -> TokenStream {
     let (span, call, future) = (expression.span(), own("call"), own("future"));
-    let (private, function) = (door.at(span), Ident::new(function, span));
-    let given = given
-        .iter()
-        .filter(|name| uses(expression, name))
-        .map(|name| Ident::new(name, span));
-    let mut located = future.clone();
-    located.set_span(future.span().located_at(span));
-    let answer = quote_spanned!(span=> #private::effects::#function::<#ty, _>(#located.await));
+    let present = own("present");
+    let given = given.iter().filter(|name| uses(expression, name)).map(|&name| {
+        let local = Ident::new(name, span);
+        match name {
+            "request" => quote!(let #local = #call.request_or(#present.1);),
+            _ => quote!(let #local = &#call.#local;),
+        }
+    });
+    let [inferred, awaited] = ["answer", "future"].map(|name| Ident::new(name, Span::mixed_site().located_at(span)));
+    let (private, method) = (door.at(span), Ident::new(method, span));
+    let answer = quote_spanned!(span=> #private::answers::returned(&#inferred, #awaited.await).#method());
     // The `match` keeps temporaries such as `&key.uuid()` alive during the call, and the `let` drops them before `call`.
-    let answered = own("answer");
+    let answered = own("answered");
     quote! {
         |#call| async {
             let #call = { #call };
-            #(let #given = &#call.#given;)*
+            #(#given)*
             let #answered = match #expression { #future => #answer };
             #answered
         }

@@ -36,7 +36,13 @@ pub(crate) type Json = Result<String, String>;
 pub(crate) type Reread<'a> = Box<dyn Fn(&str) -> Json + Send + Sync + 'a>;
 
 /// Nothing of the user's runs until the future is polled.
-pub(crate) type Ask<'a, T> = Box<dyn FnOnce(Call<String>) -> BoxFuture<'a, Result<T, Failed>> + Send + 'a>;
+pub(crate) type Ask<'a, T> = Box<dyn FnOnce(Sent) -> BoxFuture<'a, Result<T, Failed>> + Send + 'a>;
+
+/// A key, and the request for it as JSON.
+pub(crate) struct Sent {
+    pub(crate) key: EffectKey,
+    pub(crate) request: String,
+}
 
 /// What to send to the provider.
 #[derive(Debug)]
@@ -45,8 +51,19 @@ pub struct Call<R> {
     /// The idempotency key.
     pub key: EffectKey,
     /// The request, read back from its JSON, so every call with this key gets the same. A field under `#[serde(skip)]`
-    /// has its default.
+    /// has its default: see [`request_or`](Self::request_or).
     pub request: R,
+    /// Whether the JSON is that of the request that this delivery has given.
+    is_present: bool,
+}
+
+impl<R> Call<R> {
+    /// The value that this delivery gave to [`Effect::new`], which you pass again here, if its JSON is the stored one.
+    /// Otherwise the stored [`request`](Self::request). So fields under `#[serde(skip)]` keep their values, unless a
+    /// repetition has to send an earlier request.
+    pub fn request_or<'a>(&'a self, present: &'a R) -> &'a R {
+        if self.is_present { present } else { &self.request }
+    }
 }
 
 impl<'a, T: 'a> Effect<'a, T> {
@@ -81,11 +98,19 @@ impl<'a, T: 'a> Effect<'a, T> {
         let request = (codec.encode)(request).map_err(unfit);
         let reread: Reread<'a> =
             Box::new(move |stored| (codec.decode)(stored).and_then(|it| (codec.encode)(&it)).map_err(unfit));
-        let call: Ask<'a, Json> = Box::new(move |Call { key, request }| {
+        let present = request.clone();
+        let call: Ask<'a, Json> = Box::new(move |Sent { key, request }| {
             Box::pin(async move {
+                let is_present = present.is_ok_and(|present| present == request);
                 let request = (codec.decode)(&request).map_err(unfit);
                 let request = request.map_err(|why| Failed::rejected(format!("its stored request {why}")))?;
-                let value = call(Call { key, request }).await.map_err(Into::into)?;
+                let value = call(Call {
+                    key,
+                    request,
+                    is_present,
+                })
+                .await
+                .map_err(Into::into)?;
                 Ok(encode(&value).map_err(unfit))
             })
         });
@@ -114,13 +139,22 @@ impl<'a, T: 'a> Effect<'a, T> {
         E: Into<Failed>,
     {
         let encode = self.encode;
-        self.calls.find = Some(Box::new(move |Call { key, .. }| {
+        self.calls.find = Some(Box::new(move |Sent { key, .. }| {
             Box::pin(async move {
-                Ok(match find(Call { key, request: () }).await.map_err(Into::into)? {
-                    Found::Done(value) => Found::Done(encode(&value).map_err(unfit)),
-                    Found::Never => Found::Never,
-                    Found::NotSeen => Found::NotSeen,
-                })
+                Ok(
+                    match find(Call {
+                        key,
+                        request: (),
+                        is_present: true,
+                    })
+                    .await
+                    .map_err(Into::into)?
+                    {
+                        Found::Done(value) => Found::Done(encode(&value).map_err(unfit)),
+                        Found::Never => Found::Never,
+                        Found::NotSeen => Found::NotSeen,
+                    },
+                )
             })
         }));
         self
@@ -156,9 +190,7 @@ pub(crate) fn unfit(invalid: InvalidValue) -> String {
     match invalid {
         InvalidValue::Encode { reason } => format!("cannot be serialized ({reason})"),
         InvalidValue::TooLong { bytes } => format!("has {bytes} bytes as JSON, over the limit of {MAX_VALUE_BYTES}"),
-        InvalidValue::Altered { type_name } => format!(
-            "would come back from JSON as a different `{type_name}`, for example without a `#[serde(skip)]` field; leave out what JSON does not keep, and give that to `call` as a parameter"
-        ),
+        InvalidValue::Altered { type_name } => format!("would come back from JSON as a different `{type_name}`"),
         InvalidValue::Unreadable { type_name, reason } | InvalidValue::Decode { type_name, reason } => {
             format!("cannot be read as `{type_name}` ({reason})")
         }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::database::dialect::{Backend, BoxFuture};
 use crate::database::rows::Stored;
 use crate::effects::answer::{Failed, Found};
-use crate::effects::effect::{Ask, Call, Calls, Json, Reread};
+use crate::effects::effect::{Ask, Calls, Json, Reread, Sent};
 use crate::effects::guard::{Deadline, Guarded};
 use crate::effects::key::{EffectKey, namespace};
 use crate::effects::next::{Next, next};
@@ -163,7 +163,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             }
             Next::Afresh if self.can_keep_key(&record) => {
                 let (key, request) = (record.key, record.request.clone());
-                afresh = Some((record.generation, Call { key, request }));
+                afresh = Some((record.generation, Sent { key, request }));
             }
             Next::Afresh | Next::NewKey => {
                 afresh = Some((record.generation + 1, self.first_call(record.generation + 1)));
@@ -233,7 +233,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         self.line.release();
         let (started, limit) = (Instant::now(), Deadline(Moment::now(), self.provider.timeout));
         let found = Guarded::within(
-            find(Call {
+            find(Sent {
                 key,
                 request: String::new(),
             }),
@@ -256,7 +256,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         Ok(seen)
     }
 
-    fn first_call(&self, generation: i64) -> Call<String> {
+    fn first_call(&self, generation: i64) -> Sent {
         let key = EffectKey::derive(
             self.namespace,
             self.line.route.tenant.as_ref(),
@@ -264,7 +264,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             self.name,
             generation,
         );
-        Call {
+        Sent {
             key,
             request: self.request.clone(),
         }

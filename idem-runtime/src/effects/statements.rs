@@ -10,7 +10,7 @@ use crate::database::number::random_number;
 use crate::database::portable::or_null;
 use crate::database::which::Kind;
 use crate::effects::content::Content;
-use crate::effects::effect::{Call, Calls, Json};
+use crate::effects::effect::{Calls, Json, Sent};
 use crate::effects::key::EffectKey;
 use crate::effects::record::{Record, State, UNDONE, WITH_FIND};
 use crate::error::Error;
@@ -122,7 +122,7 @@ impl Statements {
     /// Records "started" unless the message has a claim or the row exists. An existing row ages by the time that has
     /// passed, so a clock that steps back cannot make it younger. It also takes on a shorter window, so that its status
     /// agrees with what this delivery decides.
-    pub(crate) fn start(&self, call: &Call<String>) -> String {
+    pub(crate) fn start(&self, call: &Sent) -> String {
         let Self {
             sql,
             values,
@@ -156,7 +156,7 @@ impl Statements {
     }
 
     /// Takes the lease, unless anything has happened since the record was read. With a call, the window starts again.
-    pub(crate) fn take(&self, seen: &Record, afresh: Option<(i64, &Call<String>)>) -> String {
+    pub(crate) fn take(&self, seen: &Record, afresh: Option<(i64, &Sent)>) -> String {
         let Self {
             sql,
             row,
@@ -169,7 +169,7 @@ impl Statements {
         } = self;
         let mut token = seen.token.saturating_add(self.step);
         let (mut restart, mut keep) = (String::new(), String::new());
-        if let Some((generation, Call { key, request })) = afresh {
+        if let Some((generation, Sent { key, request })) = afresh {
             // No earlier request can act, so it no longer matters how those were sent.
             token -= token % self.step;
             restart = format!(

@@ -1,19 +1,15 @@
 //! The effects of a delivery, which come before its transaction.
 
-mod request;
-
 pub use core::assert;
 
 pub use crate::effects::effect::Effect;
 pub use crate::effects::provider::Provider;
-pub use crate::expansion::effects::request::{Lent, Opaque, Plain, Probe, Shown};
 pub use crate::protocol::line::EffectSource;
 
 use crate::database::dialect::{Backend, BoxFuture};
 use crate::database::side_tables::EFFECTS;
 use crate::delivery::one::Delivery;
 use crate::delivery::outcome::Outcome;
-use crate::effects::answer::{self, Found};
 use crate::effects::effect::{Calls, Json, unfit};
 use crate::effects::key::EffectKey;
 use crate::effects::names;
@@ -218,31 +214,27 @@ impl<T: Replay> Storable for T {
     }
 }
 
-/// Where an unsuitable result is reported.
-#[must_use]
-pub fn stored<T: Storable>() -> Codec<T> {
-    T::codec()
-}
-
 /// Where an unsuitable request is reported.
 pub fn request<R: Storable>(request: &R) -> (Codec<R>, &R) {
     (R::codec(), request)
 }
 
-/// Where a `call` of the wrong type is reported.
-///
-/// # Errors
-///
-/// The call's own.
-pub fn called<T, E: Into<answer::Failed>>(answer: Result<T, E>) -> Result<T, answer::Failed> {
-    answer.map_err(Into::into)
+/// Lets a request be a value or a reference to one. For a reference, the inherent `value` wins over [`Plain`]'s.
+pub struct Lent<'a, R>(pub &'a R);
+
+impl<'a, R> Lent<'a, &R> {
+    #[must_use]
+    pub fn value(self) -> &'a R {
+        self.0
+    }
 }
 
-/// Where a `find` of the wrong type is reported.
-///
-/// # Errors
-///
-/// Its own.
-pub fn found<T, E: Into<answer::Failed>>(answer: Result<Found<T>, E>) -> Result<Found<T>, answer::Failed> {
-    called(answer)
+pub trait Plain<'a, R> {
+    fn value(self) -> &'a R;
+}
+
+impl<'a, R> Plain<'a, R> for Lent<'a, R> {
+    fn value(self) -> &'a R {
+        self.0
+    }
 }

@@ -5,7 +5,7 @@
 //! during a delivery's own transaction, so later writes go into another transaction, and the seal fails. And after a
 //! fresh claim the *session* is read-only, which does not affect the open transaction
 //! (<https://dev.mysql.com/doc/refman/8.4/en/set-transaction.html>): a write outside of it fails with 1792, except for
-//! the first one after a deadlock, which MariaDB lets pass. A caller's transaction has neither protection, because
+//! the first one after a deadlock, which both servers let pass. A caller's transaction has neither protection, because
 //! `autocommit` cannot be turned on again without a commit, unless [`begin`](crate::begin()) began it. Anything that is
 //! left behind nevertheless fails loudly.
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::database::dialect::Backend;
 use crate::effects::answer::{Failed, Kind};
-use crate::effects::effect::{Ask, Call, Json};
+use crate::effects::effect::{Ask, Json, Sent};
 use crate::effects::guard::{Deadline, Guarded};
 use crate::effects::key::EffectKey;
 use crate::effects::record::{Record, State};
@@ -52,7 +52,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             .unwrap_or(timeout);
         let (started, lease) = (Instant::now(), Deadline(asked, self.provider.lease));
         let answer = self
-            .renewing(Guarded::new(call(Call { key, request }), limit, lease), asked, token)
+            .renewing(Guarded::new(call(Sent { key, request }), limit, lease), asked, token)
             .await;
         trace::called(self.message.consumer, self.name, key, &answer, started);
         let failed = match answer {
@@ -145,7 +145,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             return self.with_ledger(call, None).await;
         }
         self.line.release();
-        let first @ Call { key, .. } = self.first_call(0);
+        let first @ Sent { key, .. } = self.first_call(0);
         let answer = Guarded::within(call(first), limit).await;
         trace::called(self.message.consumer, self.name, key, &answer, started);
         let result = answer.map_err(|failed| failed.into_error(self.name))?;
