@@ -93,7 +93,7 @@ async fn wrong_handlers() -> [Place; 2] {
     let mut mended = Command::new(env!("CARGO_BIN_EXE_mended"));
     let output = mended.args([&fixture.url, "evt-1"]).output().unwrap();
     assert_eq!(
-        output.stdout, b"billed: false\nmailed: true\nnothing is wrong\nthe tables have format 2\n",
+        output.stdout, b"billed: false\nmailed: true\nnothing is wrong\nthe tables have format 3\n",
         "{output:?}"
     );
     [shared.place(), growth.place()]
@@ -140,7 +140,7 @@ async fn two_tables(name: &str) -> Place {
 /// A test cannot upgrade itself, so it takes the remedy's second way.
 async fn newer_format() -> Place {
     let (_fixture, pool) = table().await;
-    run(&pool, "INSERT INTO idem_format VALUES (3)").await;
+    run(&pool, "INSERT INTO idem_format VALUES (99)").await;
     let finding = find(&pool, "format").await;
     assert_eq!(finding_of(idem::migrate(&pool).await.unwrap_err()), finding);
     run(&pool, finding.remedy.split('`').nth(1).unwrap()).await;

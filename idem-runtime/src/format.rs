@@ -21,7 +21,7 @@ use crate::protocol::connection::Link;
 /// [`migrate`](crate::migrate()) records it in the table `idem_format`, and [`doctor`](crate::doctor()) reports what is
 /// recorded. If a later release has recorded a higher one, `migrate`, the pruner and the operators' changes fail with
 /// [`Error::Unfit`]. Deliveries and relays do not read the record. Nothing depends on the table's existence.
-pub const FORMAT: u32 = 2;
+pub const FORMAT: u32 = 3;
 
 /// What the user can tell about the table `idem_format`.
 pub(crate) enum Record {

@@ -15,12 +15,12 @@ async fn p17_the_format_is_shown_and_a_newer_one_stops_every_command(db: Db) {
     let format = || {
         let doctor = db.idem(&["doctor", "--json"]);
         let json: serde_json::Value = serde_json::from_str(&doctor.stdout).unwrap();
-        assert_eq!(json["known_format"], 2);
+        assert_eq!(json["known_format"], 3);
         (json["format"].as_u64(), doctor.code)
     };
-    assert_eq!(format(), (Some(2), 0));
-    db.sql("INSERT INTO idem_format VALUES (3)").await;
-    assert_eq!(format(), (Some(3), 1));
+    assert_eq!(format(), (Some(3), 0));
+    db.sql("INSERT INTO idem_format VALUES (99)").await;
+    assert_eq!(format(), (Some(99), 1));
     for line in [
         "migrate",
         "prune --retain 7d --redelivery 4d",
@@ -28,7 +28,7 @@ async fn p17_the_format_is_shown_and_a_newer_one_stops_every_command(db: Db) {
         "status",
     ] {
         let arguments: Vec<&str> = line.split(' ').collect();
-        db.idem(&arguments).fails(8, &["to format 3", "upgrade idem"]);
+        db.idem(&arguments).fails(8, &["to format 99", "upgrade idem"]);
     }
     assert_eq!(db.claims().await, 1);
     db.sql("DROP TABLE idem_format").await;
@@ -115,7 +115,7 @@ async fn the_note_about_windows_is_gone_after_its_remedy() {
     let arguments: Vec<&str> = line.split(' ').skip(1).collect();
     assert_eq!(
         db.idem(&arguments).done(),
-        "format: 2 (this program knows up to 2)\nhealthy: no findings\n"
+        "format: 3 (this program knows up to 3)\nhealthy: no findings\n"
     );
     let own = idem_tests::sites::sites("idem-cli/src", |line| line.contains("check: \""));
     assert_eq!(own.len(), 1, "each of the command line's own findings needs a walk");
