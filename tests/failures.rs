@@ -22,6 +22,7 @@ macro_rules! suite {
             type Db = sqlx::$database;
             const WIRE: Option<idem_tests::Wire> = $wire;
 
+            mod actions;
             mod attempts;
             mod bill;
             mod crashes;
@@ -30,6 +31,7 @@ macro_rules! suite {
             mod letters;
             mod outages;
             mod replays;
+            mod several;
             mod versions;
             mod world;
         }

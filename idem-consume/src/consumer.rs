@@ -33,7 +33,8 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// A consumer of this queue or topic. Its name is the handler's `consumer`, under which dead letters are stored.
+    /// A consumer of this queue or topic. Its name is the handler's `consumer`. The loop stores its own dead letters
+    /// under that name, and they can be replayed to handlers of any name.
     /// With the feature `metrics`, install the recorder first.
     pub fn new(name: impl Into<String>, broker: impl Broker, id: Id) -> Self {
         Self {
@@ -97,7 +98,7 @@ impl Consumer {
     /// Calls the closure for each message, in a task of its own, until `stop` completes. Then it finishes the running
     /// deliveries, and returns the other messages to the broker. Dropping the future is as safe as a crash.
     ///
-    /// The closure may be called more than once for a message, so it should only decode it and call a handler.
+    /// The closure may be called more than once for a message, so it should only decode it and call handlers.
     ///
     /// # Errors
     ///

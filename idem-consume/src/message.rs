@@ -8,7 +8,7 @@ use idem::{Backend, Received};
 use sqlx::Pool;
 
 /// The header in which a dead letter keeps its message's id.
-pub(crate) const ID: &str = "idem-id";
+pub(crate) const ID: &str = idem::failures::ID_HEADER;
 
 /// One delivery of a message. It derefs to its [`Received`], which has the payload, `json()`, the headers, the number
 /// of the attempt, and whether this is a redelivery.

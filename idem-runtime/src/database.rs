@@ -8,6 +8,7 @@ pub(crate) mod forgotten;
 pub(crate) mod in_flight;
 pub(crate) mod isolation;
 pub(crate) mod ledger;
+pub(crate) mod letters;
 pub(crate) mod level;
 #[cfg(feature = "mysql")]
 pub(crate) mod mysql;

@@ -7,6 +7,7 @@ pub(crate) mod filter;
 pub(crate) mod guard;
 pub(crate) mod key;
 pub(crate) mod ledger;
+mod letters;
 pub(crate) mod next;
 pub(crate) mod places;
 pub(crate) mod provider;

@@ -7,12 +7,13 @@ pub(crate) mod counts;
 pub(crate) mod dead_letters;
 pub(crate) mod filter;
 pub(crate) mod give_up;
-pub(crate) mod headers;
 pub(crate) mod letter;
 pub(crate) mod replayer;
 pub(crate) mod run;
+pub(crate) mod second;
 pub(crate) mod trace;
 
+pub use crate::database::letters::ID_HEADER;
 pub use crate::error::letter::MAX_LETTER_BYTES;
 pub use crate::protocol::letter::discard::Discarded;
 pub use crate::protocol::received::{On, PoolSource, ReceivedSource};

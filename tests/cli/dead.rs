@@ -2,6 +2,8 @@
 
 #[path = "dead/changing.rs"]
 mod changing;
+#[path = "dead/effects.rs"]
+mod effects;
 #[path = "dead/program.rs"]
 pub(crate) mod program;
 #[path = "dead/pruning.rs"]

@@ -3,7 +3,7 @@
 use super::world::*;
 
 #[tokio::test]
-async fn messages_that_ask_for_one_action_share_its_attempts_and_its_letter() {
+async fn messages_that_ask_for_one_action_share_its_attempts() {
     #[idempotent(
         key = "id",
         business_key = "order",
@@ -32,7 +32,8 @@ async fn messages_that_ask_for_one_action_share_its_attempts_and_its_letter() {
     for (id, expected) in [("m1", Reason::Failed), ("m2", Reason::GivenUp), ("m3", Reason::GivenUp)] {
         assert_eq!(deliver(id, 5).await, (expected, None));
     }
-    assert_eq!(world.only_letter().await.business_key.as_deref(), Some("7"));
+    let keys: Vec<_> = world.list().await.into_iter().map(|it| it.business_key.unwrap()).collect();
+    assert_eq!(keys, ["7", "7"], "the broker still has m1");
     assert_eq!(
         deliver("m2", 6).await,
         (Reason::Permanent, None),
@@ -42,7 +43,7 @@ async fn messages_that_ask_for_one_action_share_its_attempts_and_its_letter() {
     let worker = DeadLetters::worker(&world.pool).on("charge", async |it| {
         charge(it.source(), text(&it), 7, 5, "succeed").await
     });
-    assert_eq!(tally(worker.run_once().await), [1, 0, 0]);
+    assert_eq!(tally(worker.run_once().await), [2, 0, 0]);
     assert_eq!(deliver("m1", 5).await, (Reason::Done, Some(Outcome::Replayed(5))));
     assert_eq!(deliver("m2", 6).await, (Reason::Permanent, None));
     assert_eq!(world.effects().await, ["m2"]);

@@ -118,7 +118,7 @@ pub(crate) struct FilterArgs {
     #[arg(long)]
     pub(crate) consumer: Option<String>,
 
-    /// Only letters whose message has this key, as it is stored
+    /// Only letters whose message has this key, as it is stored, or this id if they have no key
     #[arg(long)]
     pub(crate) key: Option<String>,
 

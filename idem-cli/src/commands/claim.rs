@@ -20,7 +20,7 @@ pub(super) struct Found {
     pub(super) key: String,
     /// Claims from the plain table and the table by days.
     pub(super) claims: Vec<Claim>,
-    /// Suggestions, if there is no claim.
+    /// Suggestions if there is no claim, and letters that have the key as their id.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) hints: Vec<String>,
 }

@@ -9,7 +9,6 @@ mod list;
 mod replay;
 mod show;
 
-use idem::effects::Ledger;
 use sqlx::Pool;
 
 use crate::args::DeadAction;
@@ -66,9 +65,7 @@ pub(super) async fn run<DB: Store>(
     match action {
         DeadAction::List { limit, after, filter } => list::run(&letters, &filter, after, limit).await,
         DeadAction::Groups(filter) => groups::run(&letters, &filter).await,
-        DeadAction::Show { id, payload, original } => {
-            show::run(&letters, &Ledger::new(pool), id, payload, original).await
-        }
+        DeadAction::Show { id, payload, original } => show::run(&letters, id, payload, original).await,
         DeadAction::Replay(args) => replay::run(&letters, &args).await,
         DeadAction::Drop(args) => discard::run(&letters, &args, discard::Then::Drop).await,
         DeadAction::Archive(args) => discard::run(&letters, &args, discard::Then::Archive).await,

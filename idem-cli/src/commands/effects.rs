@@ -32,7 +32,7 @@ pub(super) async fn run<DB: Store>(
         }
         EffectsAction::Settle(args) => {
             let entry = find(ledger, database, args.key).await?;
-            settle::run(ledger, database, &entry, &args).await
+            settle::run(pool, database, &entry, &args).await
         }
     }
 }

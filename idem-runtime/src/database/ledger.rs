@@ -1,6 +1,7 @@
 //! What the claims say about a row of the ledger, as SQL. The row's alias is `e`.
 
 use crate::database::dialect::Dialect;
+use crate::database::letters::has_effect;
 use crate::database::portable::run::ask;
 use crate::database::which::Kind;
 
@@ -8,6 +9,17 @@ use crate::database::which::Kind;
 pub(crate) const NOT_APPLIED: u8 = 0;
 pub(crate) const APPLIED: u8 = 1;
 pub(crate) const APPLIED_BUSINESS: u8 = 2;
+
+/// The condition on a row of `idem_dead_letters` that no effect of its message has happened, or may have, without being
+/// applied. Claims by day count once the pruner has marked their effects.
+pub(crate) fn is_settled(sql: Kind) -> String {
+    let status = LedgerSql { sql, has_days: false }.status();
+    format!(
+        "NOT EXISTS (SELECT 1 FROM idem_effects AS e WHERE e.applied = {NOT_APPLIED} AND {} \
+         AND {status} IN ('in_flight', 'unanswered', 'uncertain', 'too_old', 'stranded'))",
+        has_effect(sql)
+    )
+}
 
 #[derive(Clone, Copy)]
 pub(crate) struct LedgerSql {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::database::dialect::Dialect;
+use crate::database::letters::is_passed;
 use crate::database::portable::run::ask;
 use crate::finding::Finding;
 use crate::message::tombstone::PINNED;
@@ -59,13 +60,15 @@ impl<DB: Dialect> Letters<'_, DB> {
             Finding::warning(
                 "letter-window",
                 format!("{letters} that should have been discarded over a day ago (window {})", Retain::For(window)),
-                "run an `idem::Pruner` in one of your programs; or, if one is running, look at its errors, and under `gapless` for an earlier version that is missing",
+                "run an `idem::Pruner` in one of your programs; or, if one is running, look at its errors, for an effect of the message that is not settled, and under `gapless` for an earlier version that is missing",
             )
         }))
     }
 
     async fn without_handler(&mut self) -> sqlx::Result<Option<Finding>> {
-        Ok(self.find("state <> 'archived'").await?.map(|letters| {
+        // A letter without a key may bear the name of a loop, whose handlers have other names.
+        let with_key = "state <> 'archived' AND coalesce(message_id, business_key) IS NOT NULL";
+        Ok(self.find(with_key).await?.map(|letters| {
             Finding::note(
                 "letter-replay",
                 format!("{letters}, but no handler in this program"),
@@ -89,13 +92,16 @@ impl<DB: Dialect> Letters<'_, DB> {
     }
 
     async fn without_claim(&mut self) -> sqlx::Result<Option<Finding>> {
-        let [key, business_key] = ["message_id", "business_key"].map(|key| {
+        let pinned = format!("l.version IS NOT NULL OR c.version = {PINNED}");
+        // Another letter may have done the action, so any claim of the business key will do.
+        let [key, business_key] = [("message_id", pinned.as_str()), ("business_key", "1 = 1")].map(|(key, fits)| {
             format!(
                 "l.{key} IS NOT NULL AND (SELECT count(*) FROM processed_messages AS c WHERE c.consumer = l.consumer \
-                 AND c.message_id = l.{key} AND (l.version IS NOT NULL OR c.version = {PINNED})) = 0"
+                 AND c.message_id = l.{key} AND ({fits})) = 0"
             )
         });
-        let gone = format!("state <> 'archived' AND ({key} OR {business_key})");
+        let is_passed = is_passed(DB::KIND);
+        let gone = format!("state <> 'archived' AND ({key} OR {business_key}) AND NOT ({is_passed})");
         Ok(self.find(&gone).await?.map(|letters| {
             Finding::warning(
                 "letter-claim",

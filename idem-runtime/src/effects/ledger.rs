@@ -170,11 +170,11 @@ impl<DB: Backend> Ledger<DB> {
     }
 
     /// The expression for a row's status.
-    async fn status(&self) -> Result<String, Error> {
+    pub(super) async fn status(&self) -> Result<String, Error> {
         Ok(aside::ledger(&mut Link::of_pool(&self.pool).await?).await?.status())
     }
 
-    async fn entries(&self, status: &str, condition: &str, limit: u32) -> Result<Vec<Entry>, Error> {
+    pub(super) async fn entries(&self, status: &str, condition: &str, limit: u32) -> Result<Vec<Entry>, Error> {
         let select = format!(
             "SELECT {}, {status} FROM idem_effects AS e WHERE {condition} ORDER BY first_at, effect_key LIMIT {limit}",
             Entry::COLUMNS

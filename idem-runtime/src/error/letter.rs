@@ -35,11 +35,35 @@ pub enum LetterError {
     #[error("the payload cannot be decoded: {0}")]
     Decode(String),
 
-    /// In a replay, the handler claimed another consumer, key or version than the letter has. Permanent.
+    /// Another message with the same business key was given up, so the action is not done, and this message did not
+    /// run. Nothing has stored it; a handler with `attempts` does that instead of returning this. Permanent.
     #[error(
-        "the handler claims another consumer, key or version than the letter has, so the message could take effect twice; replay it to its own handler, and keep its key when you correct the payload"
+        "another message with this business key was given up, so this one did not run; store it with `DeadLetters::put`, or deliver it again once that letter is replayed, or is dropped and its business key forgotten with `idem forget --business`"
+    )]
+    ActionGivenUp,
+
+    /// The message was to be stored behind another one's letter, but that letter or the connection was gone by then.
+    /// Transient: the next delivery decides anew.
+    #[error("the message could not be stored behind the dead letter that it met; let the broker redeliver it")]
+    Overtaken(#[source] Cause),
+
+    /// In a replay, a handler with another consumer, key or version than the letter's was about to run before the
+    /// letter's own. Permanent.
+    #[error(
+        "the handler claims another consumer, key or version than the letter has, so the message could take effect twice; replay it to its own handler first, and keep its key when you correct the payload"
     )]
     OtherMessage,
+
+    /// In a replay, a handler after the letter's own found no claim, but the letter is too old for that to prove that
+    /// the handler has never run. Permanent.
+    #[error(
+        "the consumer `{consumer}` may have processed the message already, because its claim may have been pruned; if it has not, deliver the payload to that handler as a new message; then drop the letter"
+    )]
+    #[non_exhaustive]
+    Forgotten {
+        /// That handler's consumer.
+        consumer: String,
+    },
 
     /// In a replay, the message's claim is no longer the one that was given up. Permanent.
     #[error(
@@ -54,6 +78,6 @@ pub enum LetterError {
 
 impl LetterError {
     pub(crate) fn is_transient(&self) -> bool {
-        matches!(self, Self::NoTables(_) | Self::TooLate(_))
+        matches!(self, Self::NoTables(_) | Self::TooLate(_) | Self::Overtaken(_))
     }
 }

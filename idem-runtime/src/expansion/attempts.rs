@@ -13,6 +13,7 @@ use crate::error::transient::is_transient;
 use crate::expansion::ended::{Ended, Reason as Origin};
 use crate::expansion::run::Runs;
 use crate::failures::attempt::Attempt;
+use crate::failures::second;
 use crate::protocol::connection::Link;
 use crate::protocol::received::ReceivedSource;
 use crate::protocol::request::{MessageRequest, Request};
@@ -61,6 +62,10 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         let (Some(mut attempt), Some(message)) = (attempt, delivery.valid()) else {
             return ended;
         };
+        if matches!(&ended.result, Err(Origin::Library(error)) if second::may_be(message, error)) {
+            let error = second::keep(self.line.link.as_mut(), message, &attempt.received).await;
+            ended.result = Err(Origin::Library(error));
+        }
         let (policy, identity) = (&attempt.received.0.policy, hash(message.identity()));
         let failure = match &ended.result {
             Ok(Outcome::Processed(_)) => {

@@ -154,7 +154,10 @@ fn result<'a, 'e: 'a, DB: Backend>(
             .is_none_or(|own| claims.iter().any(|claim| claim.key == own.as_str()));
         if has_own && !line.is_replay() {
             let value = earlier_value(message, claims)?;
-            return Ok(Err(Decision::Duplicate(Earlier { value, is_kept: false })));
+            return Ok(Err(Decision::Duplicate(Earlier {
+                value,
+                ..Earlier::default()
+            })));
         }
         // There is something to write: the key of a message whose action another has done, or the end of a letter.
         match try_claim(line.link().await?, message).await? {

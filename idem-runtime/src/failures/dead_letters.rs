@@ -138,6 +138,9 @@ impl<DB: Backend> DeadLetters<DB> {
 
     /// Deletes letters, so their messages never take effect. Each claim stays as *discarded* for another retention
     /// window, which stops late copies. Under `gapless`, the version is skipped, and its successors are replayed.
+    ///
+    /// **It undoes no effect**, such as a charge that was made before the body failed. Ask `effects` first, or select
+    /// only [settled](Filter::settled) letters.
     #[doc(alias = "drop")]
     pub async fn discard(&self, filter: &Filter) -> Result<Discarded, Error> {
         format::check(&self.pool, Step::Letters).await?;
@@ -162,7 +165,7 @@ impl<DB: Backend> DeadLetters<DB> {
 
     /// Like [`put`](Self::put), for a message without a stable id. No claim protects such a letter. **It can be stored
     /// twice**, if the broker redelivers the message. Its replay is an ordinary delivery, which recognises an earlier
-    /// effect only while that claim is retained.
+    /// effect only while that claim is retained. The consumer only says which closure replays it.
     pub async fn put_without_key(
         &self,
         consumer: &str,

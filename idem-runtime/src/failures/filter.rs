@@ -1,5 +1,7 @@
 use std::time::SystemTime;
 
+use crate::database::ledger;
+use crate::database::letters::{has_effect, has_id};
 use crate::database::portable::conditions::Conditions;
 use crate::database::portable::{milliseconds, one_of};
 use crate::database::which::Kind;
@@ -12,6 +14,9 @@ use crate::failures::letter::State;
 pub struct Filter {
     conditions: Conditions,
     state: Option<State>,
+    keys: Vec<String>,
+    pub(crate) effects: Vec<String>,
+    is_settled: bool,
 }
 
 impl Filter {
@@ -20,6 +25,9 @@ impl Filter {
         Self {
             conditions: Conditions::default(),
             state: None,
+            keys: Vec::new(),
+            effects: Vec::new(),
+            is_settled: false,
         }
     }
 
@@ -39,9 +47,10 @@ impl Filter {
         self
     }
 
-    /// Only letters whose message has this key, in its stored form.
+    /// Only letters whose message has this key, in its stored form. A letter without a key is found by its
+    /// [`message_id`](crate::failures::Letter::message_id).
     pub fn key(mut self, key: impl Into<String>) -> Self {
-        self.conditions.and_text("message_id", key.into());
+        self.keys.push(key.into());
         self
     }
 
@@ -67,6 +76,13 @@ impl Filter {
         self.and(format!("last_at < {}", milliseconds(time)))
     }
 
+    /// Only letters that leave nothing behind: no effect of their message has happened, or may have, without being
+    /// applied. The pruner discards only these.
+    pub fn settled(mut self) -> Self {
+        self.is_settled = true;
+        self
+    }
+
     fn and(mut self, condition: String) -> Self {
         self.conditions.and(condition);
         self
@@ -77,6 +93,17 @@ impl Filter {
             Some(state) => format!("state = '{state}'"),
             None => "state <> 'archived'".to_owned(),
         };
-        self.conditions.with(sql, state)
+        let mut conditions = self.conditions.clone();
+        for key in self.keys.iter().map(|key| sql.text(key)) {
+            conditions.and(format!("(message_id = {key} OR {})", has_id(sql, &key)));
+        }
+        for key in self.effects.iter().map(|key| sql.text(key)) {
+            let effect = format!("effect_key = {key} AND {}", has_effect(sql));
+            conditions.and(format!("EXISTS (SELECT 1 FROM idem_effects AS e WHERE {effect})"));
+        }
+        if self.is_settled {
+            conditions.and(ledger::is_settled(sql));
+        }
+        conditions.with(sql, state)
     }
 }

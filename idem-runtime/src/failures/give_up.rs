@@ -11,13 +11,16 @@ use crate::error::cause::Cause;
 use crate::error::letter::LetterError;
 use crate::failures::contents::{check_size, fill};
 use crate::failures::counts::{Count, Counts};
-use crate::failures::{headers, trace};
+use crate::failures::trace;
+use crate::message::identity::Identity;
 use crate::message::key::EncodedKey;
 use crate::message::tombstone::{PINNED, Tombstone};
 use crate::message::version::ClaimedVersion;
 use crate::protocol::aside;
 use crate::protocol::connection::Link;
-use crate::protocol::letter::claim::LockedClaim;
+use crate::protocol::letter::claim::{self, LockedClaim};
+use crate::protocol::letter::headers;
+use crate::protocol::letter::progress::Progress;
 use crate::protocol::request::MessageRequest;
 use crate::protocol::session::Session;
 use crate::retention::registry::{Handler, handlers};
@@ -44,10 +47,12 @@ pub(crate) enum Why {
     Crashed,
     /// An earlier version is a letter.
     Waits,
+    /// Another message with its business key or its version was given up.
+    Follows,
     Put,
 }
 
-/// How many versions of one key may wait as letters. Each takes room in the key's row, so the broker keeps the rest.
+/// How many letters may wait behind the first of a key. Each takes room in the key's row, so the broker keeps the rest.
 const MOST_WAITING: usize = 1000;
 
 pub(crate) struct GiveUp<'a> {
@@ -67,10 +72,11 @@ type Decided = (Put, Option<Tombstone>);
 impl<'a> GiveUp<'a> {
     pub(crate) fn run<DB: Dialect>(self, link: &'a mut Link<'_, DB>) -> BoxFuture<'a, Result<Decided, Error>> {
         Box::pin(async move {
-            let headers = headers::encode(self.received.headers());
-            check_size(self.received.payload().len() + headers.len(), self.error)?;
+            let size = self.received.payload().len() + headers::encode(self.received.headers()).len();
+            check_size(size, self.error)?;
+            let headers = self.progress(link).await?.encode(self.received.headers());
             let level = aside::begin(link).await?;
-            let claims = self.claim::<DB>(link.connection()).await.map_err(Error::at_claim);
+            let claims = self.claim::<DB>(link.connection()).await;
             let written = match claims {
                 Ok(Err(decided)) => {
                     Session::on(link, level).roll_back().await;
@@ -92,17 +98,59 @@ impl<'a> GiveUp<'a> {
         })
     }
 
+    /// The other handlers that were given this delivery, and are done.
+    async fn progress<DB: Dialect>(&self, link: &mut Link<'_, DB>) -> Result<Progress, Error> {
+        let (sql, called) = (DB::KIND, self.received.called().clone());
+        let mut progress = Progress::default();
+        for (consumer, key, fingerprint) in &called {
+            let version = None;
+            let action = Identity { consumer, key, version };
+            if action == self.message.identity() {
+                continue;
+            }
+            let select = format!(
+                "SELECT 1 FROM processed_messages WHERE {} AND (result IS NULL OR result NOT LIKE '!%') \
+                 AND (fingerprint IS NULL OR fingerprint = {})",
+                claim::row(sql, consumer, key),
+                fingerprint
+                    .as_ref()
+                    .map_or("fingerprint".to_owned(), |it| sql.bytes(it)),
+            );
+            match aside::run(link, &select).await {
+                Ok(answer) if !answer.rows.is_empty() => _ = progress.insert(action),
+                // The handlers may have their claims in another database than the letters.
+                Ok(_) | Err(Error::Letter(LetterError::NoTables(_))) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(progress)
+    }
+
     /// Locks the message's claims, unless one of them decides against a letter.
-    async fn claim<DB: Dialect>(&self, conn: &mut DB::Connection) -> sqlx::Result<Result<Vec<LockedClaim>, Decided>> {
-        let version = self.message.identity().version;
+    async fn claim<DB: Dialect>(&self, conn: &mut DB::Connection) -> Result<Result<Vec<LockedClaim>, Decided>, Error> {
+        let (message, version) = (self.message, self.message.identity().version);
         let mut claims = Vec::new();
-        for place in self.message.places() {
-            let claim =
-                LockedClaim::insert::<DB>(conn, self.message.consumer, place.key, self.message.fingerprint).await?;
+        for place in message.places() {
+            let claim = LockedClaim::insert::<DB>(conn, message.consumer, place.key, message.fingerprint).await;
+            let claim = claim.map_err(Error::at_claim)?;
             if let Some(earlier) = claim.tombstones.iter().find(|earlier| earlier.version == version) {
-                return Ok(Err((Put::AlreadyGivenUp, Some(*earlier))));
+                let is_own = match (message.id(), version) {
+                    (Some(id), _) => id == place.key,
+                    // A version that was dropped stays so, whatever its payload.
+                    (None, Some(_)) if earlier.is_discarded => true,
+                    (None, _) => self.has_letter::<DB>(conn).await.map_err(Error::at_letters)?,
+                };
+                if is_own {
+                    return Ok(Err((Put::AlreadyGivenUp, Some(*earlier))));
+                }
+                if claim.tombstones.len() > MOST_WAITING {
+                    return Err(LetterError::ActionGivenUp.into());
+                }
+                claims.push(claim);
+                continue;
             }
             let needs_letter = match version {
+                Some(_) if self.why == Why::Follows => false,
                 Some(version) if self.why == Why::Waits => {
                     claim.tombstones.len() <= MOST_WAITING
                         && claim
@@ -118,7 +166,31 @@ impl<'a> GiveUp<'a> {
             }
             claims.push(claim);
         }
+        // The letter that it was to follow is gone, so the message may run after all.
+        if self.why == Why::Follows && claims.iter().all(|claim| claim.is_new) {
+            return Ok(Err((Put::Done, None)));
+        }
         Ok(Ok(claims))
+    }
+
+    /// Whether a letter of the same action has this payload, which is all that identifies a message without an id.
+    async fn has_letter<DB: Dialect>(&self, conn: &mut DB::Connection) -> sqlx::Result<bool> {
+        let (sql, action, payload) = (DB::KIND, self.message.identity(), self.received.payload());
+        let (consumer, key) = (sql.text(action.consumer), sql.text(action.key));
+        let of_action = match action.version {
+            Some(version) => format!("message_id = {key} AND version = {version}"),
+            None => format!("message_id IS NULL AND business_key = {key}"),
+        };
+        let select = format!(
+            "SELECT payload FROM idem_dead_letters WHERE consumer = {consumer} AND {of_action} AND length(payload) = {}",
+            payload.len()
+        );
+        for row in ask(DB::which(conn), select).await?.rows {
+            if row.optional_bytes(0)?.unwrap_or_default() == payload {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Whether another delivery's claim could have been made and pruned since this one started.
@@ -203,7 +275,7 @@ impl<'a> GiveUp<'a> {
         let reason = match self.why {
             Why::Failed(reason) => reason.name(),
             Why::Crashed => "crashed",
-            Why::Waits => "waiting",
+            Why::Waits | Why::Follows => "waiting",
             Why::Put => "put",
         };
         trace::given_up(self.message, &letter, reason, attempts);

@@ -1,9 +1,10 @@
 use std::fmt;
 use std::time::SystemTime;
 
+use crate::database::letters::ID_HEADER;
 use crate::database::portable::run::Row;
-use crate::failures::headers;
 use crate::message::tombstone::time_of;
+use crate::protocol::letter::headers;
 use crate::verdict::received::Received;
 
 /// A message that was given up, without its payload. Times are by the database's clock.
@@ -16,6 +17,8 @@ pub struct Letter {
     pub consumer: String,
     /// The message's key in its stored form, if it has one.
     pub key: Option<String>,
+    /// If it has no key, the id in its header [`ID_HEADER`].
+    pub message_id: Option<String>,
     /// Its business key, if it has one.
     pub business_key: Option<String>,
     /// Its version, if it has one.
@@ -35,15 +38,18 @@ pub struct Letter {
 }
 
 impl Letter {
-    pub(crate) const COLUMNS: &str =
-        "id, consumer, message_id, business_key, version, state, attempts, first_at, last_at, error_group, error";
+    pub(crate) const COLUMNS: &str = "id, consumer, message_id, business_key, version, state, attempts, first_at, last_at, error_group, error, \
+         CASE WHEN message_id IS NULL THEN headers END";
 
     pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
         let state = row.text(5)?;
+        let (headers, _) = headers::decode(&row.optional_bytes(11)?.unwrap_or_default());
+        let id = headers.into_iter().rfind(|(name, _)| name == ID_HEADER);
         Ok(Self {
             id: row.number(0)?,
             consumer: row.text(1)?,
             key: row.optional_text(2)?,
+            message_id: id.and_then(|(_, id)| String::from_utf8(id).ok()),
             business_key: row.optional_text(3)?.map(|key| key.trim_start_matches('|').to_owned()),
             version: row.optional_number(4)?,
             state: State::ALL
@@ -77,20 +83,24 @@ pub struct Contents {
 
 impl Contents {
     /// The number of its columns.
-    pub(crate) const WIDTH: usize = 14;
+    pub(crate) const WIDTH: usize = 15;
 
     pub(crate) fn columns() -> String {
         format!("{}, headers, payload, corrected", Letter::COLUMNS)
     }
 
     pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
-        let mut payload = row.optional_bytes(12)?.unwrap_or_default();
+        let mut payload = row.optional_bytes(13)?.unwrap_or_default();
         let original = row
-            .optional_bytes(13)?
+            .optional_bytes(14)?
             .map(|corrected| std::mem::replace(&mut payload, corrected));
+        let mut received = Received::new(payload);
+        for (name, value) in headers::decode(&row.optional_bytes(12)?.unwrap_or_default()).0 {
+            received = received.header(name, value);
+        }
         Ok(Self {
             letter: Letter::read(row)?,
-            received: headers::decode(Received::new(payload), &row.optional_bytes(11)?.unwrap_or_default()),
+            received,
             original,
         })
     }

@@ -23,8 +23,8 @@ use crate::verdict::received::Received;
 /// Delivers the letters that are marked for replay to their handlers. Make one with
 /// [`DeadLetters::worker`](crate::DeadLetters::worker).
 ///
-/// A replay removes the letter, completes its claim and applies the handler's effect in one transaction. So it takes
-/// effect exactly once, at any age, and beside late deliveries from the broker.
+/// A replay completes the letter's claim, applies the handler's effect and records that in the letter, all in one
+/// transaction. So it takes effect exactly once, at any age, and beside late deliveries from the broker.
 ///
 /// Any number of processes may run one. A consumer's letters are replayed by one of them at a time, one by one, on one
 /// connection. A letter that fails again stays, with its new error, until it is marked again. After an outage, a
@@ -63,8 +63,8 @@ impl<'h, DB: Backend> Replayer<'h, DB> {
     /// Replays this consumer's letters with a closure, which decodes the payload and calls the handler with
     /// [`letter.source()`](Replaying::source). Letters of other consumers are left alone.
     ///
-    /// A letter with a key is one message, and is gone after one call. One without is deleted once the closure has
-    /// returned `Ok`.
+    /// The closure may call several handlers, one after the other. The letter
+    /// is deleted once the closure has returned `Ok` and, if the letter has a key, the handler that gave it up is done.
     pub fn on<F, Fut, T, E, Kind>(mut self, consumer: impl Into<String>, handler: F) -> Self
     where
         F: Fn(Replaying<DB>) -> Fut + Send + Sync + 'h,

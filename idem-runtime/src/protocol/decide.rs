@@ -7,6 +7,8 @@ use crate::database::dialect::Dialect;
 use crate::database::rows::{Call, Stored};
 use crate::error::Error;
 use crate::error::cause::Cause;
+use crate::error::letter::LetterError;
+use crate::message::key::EncodedKey;
 use crate::message::tombstone::Tombstone;
 use crate::message::value::InvalidValue;
 use crate::message::version::ClaimedVersion;
@@ -31,6 +33,8 @@ pub(crate) struct Earlier {
     /// Whether the action was claimed by another message, so this message's own key is new. That key is kept: the
     /// action is done for this message too, and its redeliveries are recognised even after the business key was pruned.
     pub(crate) is_kept: bool,
+    /// Whether the business key is new although the message is not. That claim must not be committed.
+    pub(crate) has_new_action: bool,
 }
 
 impl Decision {
@@ -101,17 +105,24 @@ async fn of_message<DB: Dialect>(
     if !are_new.contains(&false) {
         return Ok(Decision::Fresh);
     }
-    let mut new = places.iter().zip(&are_new).filter(|(_, is_new)| **is_new);
+    let is_new = |key: Option<&EncodedKey>| {
+        let mut new = places.iter().zip(&are_new).filter(|(_, is_new)| **is_new);
+        key.is_some_and(|key| new.any(|(place, _)| place.key == key.as_str()))
+    };
     let mut earlier = Earlier {
         value: None,
-        is_kept: message
-            .key
-            .as_ref()
-            .is_some_and(|own| new.any(|(place, _)| place.key == own.as_str())),
+        is_kept: is_new(message.key.as_ref()),
+        has_new_action: is_new(message.business_key.as_ref()),
     };
-    if fingerprint.is_some() || message.replays || message.has_letters {
+    let is_second = earlier.is_kept && message.business_key.is_some();
+    if fingerprint.is_some() || message.replays || message.has_letters || is_second {
         // This may include the delivery's own claims, which match and have no value yet.
         let mut stored = read::<DB>(conn, call, plain).await?;
+        let given_up = stored.iter().filter(|claim| !tombstones(claim).is_empty());
+        // The action is not done, and its letter holds another message.
+        if is_second && given_up.map(|claim| claim.key.as_str()).eq([message.identity().key]) {
+            return Err(LetterError::ActionGivenUp.into());
+        }
         stored.extend(read::<DB>(conn, call, by_day).await?);
         earlier.value = earlier_value(message, stored)?;
     }
@@ -119,7 +130,16 @@ async fn of_message<DB: Dialect>(
 }
 
 /// Checks a duplicate against its claims, and returns their value if it asks for that.
-pub(crate) fn earlier_value(message: &MessageRequest<'_>, stored: Vec<Stored>) -> Result<Option<String>, Error> {
+pub(crate) fn earlier_value(message: &MessageRequest<'_>, mut stored: Vec<Stored>) -> Result<Option<String>, Error> {
+    // If the message has a letter, the claim of its action may be that of another message, with other content.
+    let own = message.key.as_ref().map(EncodedKey::as_str);
+    let is_own = |claim: &Stored| own == Some(claim.key.as_str());
+    if stored
+        .iter()
+        .any(|claim| is_own(claim) && !tombstones(claim).is_empty())
+    {
+        stored.retain(is_own);
+    }
     for claim in &stored {
         compare(claim, message.fingerprint.as_ref())?;
     }

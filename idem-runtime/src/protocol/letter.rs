@@ -3,5 +3,7 @@
 
 pub(crate) mod claim;
 pub(crate) mod discard;
+pub(crate) mod headers;
 pub(crate) mod locked;
+pub(crate) mod progress;
 pub(crate) mod replay;

@@ -1,12 +1,14 @@
 //! Sources that carry what was received to the delivery.
 
+use std::sync::{MutexGuard, PoisonError};
+
 use sqlx::Pool;
 
 use crate::database::dialect::Backend;
 use crate::protocol::recall::Recalled;
 use crate::protocol::request::Request;
 use crate::protocol::source::{Connecting, Source, Unprepared};
-use crate::verdict::received::{Received, hash};
+use crate::verdict::received::{Called, Received, hash};
 
 impl Received {
     /// The source to pass to a handler in place of `&pool`, `&mut worker` or `&memory`. A handler with `attempts`
@@ -16,6 +18,10 @@ impl Received {
             received: self.clone(),
             source,
         }
+    }
+
+    pub(crate) fn called(&self) -> MutexGuard<'_, Vec<Called>> {
+        self.0.called.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -103,6 +109,12 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
     fn recall(&self, request: Request<'_>) -> Recalled {
         if let Request::Message(message) = request {
             self.received.note(message.consumer, hash(message.identity()), None);
+            // Versions are never pruned, and a message whose day has been dropped is refused.
+            if message.version.is_none() && message.day.is_none() {
+                let (consumer, key) = (message.consumer.to_owned(), message.identity().key.to_owned());
+                let fingerprint = message.fingerprint.map(|digest| digest.bytes.to_vec());
+                self.received.called().push((consumer, key, fingerprint));
+            }
         }
         match self.received.0.letter {
             Some(_) => Recalled::Unknown(None),

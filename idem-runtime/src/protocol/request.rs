@@ -205,6 +205,12 @@ impl<'a> MessageRequest<'a> {
         }
     }
 
+    /// The key, if it is this message's alone. The key of a version is its aggregate's.
+    pub(crate) fn id(&self) -> Option<&str> {
+        let key = self.key.as_ref().filter(|_| self.version.is_none());
+        key.map(EncodedKey::as_str)
+    }
+
     /// A readable name for the message.
     pub(crate) fn name(&self) -> &str {
         match (&self.key, &self.business_key) {

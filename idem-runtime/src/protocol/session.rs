@@ -17,7 +17,7 @@ use crate::event::pending::Pending;
 use crate::protocol::backoff::Backoff;
 use crate::protocol::connection::{Link, Undo};
 use crate::protocol::decide::{self, Decision};
-use crate::protocol::letter::replay;
+use crate::protocol::letter::replay::{self, Replay};
 use crate::protocol::points::{self, Point};
 use crate::protocol::request::Request;
 use crate::protocol::trace::Trace;
@@ -45,8 +45,7 @@ pub(crate) struct Level {
     returns_to_pool: bool,
     /// Whether statements are kept prepared.
     persistent: bool,
-    /// In a replay, the letter's id and revision.
-    letter: Option<(i64, i64)>,
+    replay: Option<Replay>,
 }
 
 impl Level {
@@ -96,7 +95,7 @@ impl<'s, DB: Dialect> Session<'s, DB> {
         match &decision {
             Ok(decision) if decision.is_fresh() => {}
             Err(error) if error.is_disconnected() => self.abandon(error.is_out_of_step()).await,
-            Ok(decision) if decision.is_kept() || self.level.letter.is_some() => self.commit().await?,
+            Ok(decision) if decision.is_kept() || self.level.replay.is_some() => self.commit().await?,
             Ok(_) | Err(_) => {
                 points::ends();
                 self.roll_back_claim().await;
@@ -113,13 +112,13 @@ impl<'s, DB: Dialect> Session<'s, DB> {
     async fn decide(&mut self, request: Request<'_>) -> Result<Decision, Error> {
         let mut backoff = Backoff::new(CLAIMS_AGAIN);
         let mut call = request.call(self.level.persistent, !self.level.is_outermost());
-        if let Some(letter) = self.level.letter {
+        if let Some(replay) = self.level.replay {
             return Box::pin(replay::claim::<DB>(
                 self.conn,
                 &mut self.undo.anchor,
                 request,
                 call,
-                letter,
+                replay,
             ))
             .await;
         }

@@ -84,7 +84,7 @@ impl Windows {
 
     /// How long to keep the dead letters of this consumer after their last failure, instead of its handler's
     /// `letter_retain`. The pruner then discards them unless they are marked for replay, so their messages never take
-    /// effect. The default window does not apply to letters.
+    /// effect. A letter whose message has an unsettled effect stays. The default window does not apply to letters.
     pub fn letter_window(mut self, consumer: impl Into<String>, retain: impl Into<Retain>) -> Self {
         self.of(consumer).letters = Some(retain.into());
         self

@@ -38,8 +38,15 @@ pub(crate) struct Inner {
     pub(crate) policy: Policy,
     /// In a replay, the letter's id and revision.
     pub(crate) letter: Option<(i64, i64)>,
+    /// In a replay, for how long after a message's first failure a consumer still has its claim, if that is known.
+    pub(crate) claims_last: fn(&str) -> Option<Duration>,
+    /// The handlers that were given this delivery. A dead letter remembers those that are done.
+    pub(crate) called: Arc<Mutex<Vec<Called>>>,
     notes: Arc<Mutex<Vec<Note>>>,
 }
+
+/// A handler's consumer, the key of its action, and its fingerprint.
+pub(crate) type Called = (String, String, Option<Vec<u8>>);
 
 /// What the delivery to one consumer leaves for the verdict.
 struct Note {
@@ -64,6 +71,8 @@ impl Received {
             arrived: Moment::now(),
             policy: DEFAULT.clone(),
             letter: None,
+            claims_last: |_| None,
+            called: Arc::default(),
             notes: Arc::default(),
         }))
     }

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
+use idem::effects::{Entry, Status};
 use idem::failures::Filter;
 use indicatif::ProgressBar;
 use serde::Serialize;
@@ -12,6 +13,7 @@ use super::groups;
 use super::letters::{Letters, count, note_unmatched};
 use crate::args::{DiscardArgs, FilterArgs, LetterState};
 use crate::commands::change::{confirm, half_way};
+use crate::commands::effects::OfEntry;
 use crate::failure::{Code, Failure};
 use crate::report::Report;
 use crate::store::Store;
@@ -43,6 +45,8 @@ struct Document<'g> {
     /// How many someone else changed or removed after they were selected.
     changed: u64,
     groups: Vec<OfGroup<'g>>,
+    /// The effects of these messages that have happened, or may have.
+    effects: Vec<OfEntry<'g>>,
 }
 
 /// The letters that the question is about. A highest id would not do: a lower one may commit later.
@@ -61,12 +65,14 @@ pub(super) async fn run<DB: Store>(
     let (change, done) = (&args.change, then.done());
     let filter = letters.filter(&change.filter);
     let selection = select(letters, &filter).await?;
-    let groups = letters.table.groups(&filter.before(selection.end)).await;
-    let groups = groups.map_err(letters.explain())?;
+    let filter = filter.before(selection.end);
+    let groups = letters.table.groups(&filter).await.map_err(letters.explain())?;
+    let effects = unsettled(letters, &filter).await;
     let mut document = Document {
         dry_run: change.dry_run,
         selected: selection.letters.len() as u64,
         groups: groups.iter().map(OfGroup::from).collect(),
+        effects: effects.iter().map(OfEntry::from).collect(),
         ..Document::default()
     };
     if document.selected == 0 {
@@ -76,9 +82,10 @@ pub(super) async fn run<DB: Store>(
     note_unmatched(&change.filter, document.selected);
     let selected = count(document.selected);
     let preface = format!(
-        "{}\n\n{}",
+        "{}\n\n{}{}",
         groups::summary(&groups),
-        consequences(&selection, &change.filter, then)
+        consequences(&selection, &change.filter, then),
+        left_behind(&effects)
     );
     if change.dry_run {
         let text = format!("{preface}\n{selected} would be {done}; nothing was changed (--dry-run)");
@@ -134,6 +141,47 @@ async fn select<DB: Store>(letters: &Letters<'_, DB>, filter: &Filter) -> Result
             return Ok(selection);
         }
     }
+}
+
+/// Discarding needs no right to the ledger, so a failure to read it is only reported.
+async fn unsettled<DB: Store>(letters: &Letters<'_, DB>, filter: &Filter) -> Vec<Entry> {
+    let mut effects = letters.table.effects(filter).await.unwrap_or_else(|error| {
+        terminal::note(format_args!(
+            "note: these messages may have effects that nothing undoes, but idem_effects cannot be read: {}",
+            text::shown(&error.to_string())
+        ));
+        Vec::new()
+    });
+    effects.retain(|entry| {
+        use Status::{InFlight, Stranded, TooOld, Unanswered, Uncertain};
+        matches!(entry.status, InFlight | Unanswered | Uncertain | TooOld | Stranded)
+    });
+    effects
+}
+
+fn left_behind(effects: &[Entry]) -> String {
+    const FEW: usize = 10;
+    if effects.is_empty() {
+        return String::new();
+    }
+    let mut out = format!(
+        "\n{} this does not undo {} that happened, or may have:",
+        terminal::paint(terminal::YELLOW, "warning:"),
+        text::count(effects.len() as u64, "effect", "effects")
+    );
+    for entry in effects.iter().take(FEW) {
+        let (effect, message) = (text::shown(&entry.effect), text::shown(&entry.message));
+        write!(out, "\n  {effect} {}: {}, for {message}", entry.key, entry.status).ok();
+    }
+    if effects.len() > FEW {
+        write!(
+            out,
+            "\n  and {} more; `idem effects list` shows them",
+            effects.len() - FEW
+        )
+        .ok();
+    }
+    out + "\nLook each up at its provider, undo it there, and record that with `idem effects settle`."
 }
 
 async fn discard<DB: Store>(

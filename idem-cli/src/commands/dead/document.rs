@@ -10,6 +10,8 @@ pub(super) struct OfLetter<'l> {
     id: i64,
     consumer: &'l str,
     key: Option<&'l str>,
+    /// For a letter without a key.
+    message_id: Option<&'l str>,
     business_key: Option<&'l str>,
     version: Option<i64>,
     state: String,
@@ -26,6 +28,7 @@ impl<'l> From<&'l Letter> for OfLetter<'l> {
             id: letter.id,
             consumer: &letter.consumer,
             key: letter.key.as_deref(),
+            message_id: letter.message_id.as_deref(),
             business_key: letter.business_key.as_deref(),
             version: letter.version,
             state: letter.state.to_string(),

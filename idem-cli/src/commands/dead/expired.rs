@@ -29,7 +29,9 @@ pub(crate) async fn expired<DB: Store>(
             ..FilterArgs::default()
         });
         for state in [State::Dead, State::Waiting, State::Archived] {
-            expired += match letters.table.count(&filter.clone().state(state)).await {
+            let due = filter.clone().state(state);
+            let due = if state == State::Archived { due } else { due.settled() };
+            expired += match letters.table.count(&due).await {
                 Err(idem::Error::Letter(LetterError::NoTables(_))) => return Ok(0),
                 count => count.map_err(letters.explain())?,
             };

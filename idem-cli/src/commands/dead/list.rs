@@ -68,7 +68,10 @@ fn key(letter: &Letter) -> String {
     let key = text::key(match (&letter.key, &letter.business_key) {
         (Some(key), _) => text::shown(key),
         (None, Some(key)) => format!("(business) {}", text::shown(key)),
-        (None, None) => "(none)".to_owned(),
+        (None, None) => match &letter.message_id {
+            Some(id) => format!("(id) {}", text::shown(id)),
+            None => "(none)".to_owned(),
+        },
     });
     match letter.version {
         Some(version) => format!("{key} v{version}"),

@@ -1,7 +1,7 @@
 use std::fmt::Write as _;
 
-use idem::effects::{Entry, Filter, Ledger};
-use idem::failures::{Contents, State};
+use idem::effects::Entry;
+use idem::failures::{Contents, Filter, State};
 use serde::Serialize;
 
 use super::document::OfLetter;
@@ -32,7 +32,6 @@ struct Header<'c> {
 
 pub(super) async fn run<DB: Store>(
     letters: &Letters<'_, DB>,
-    ledger: &Ledger<DB>,
     id: i64,
     only_payload: bool,
     original: bool,
@@ -47,7 +46,10 @@ pub(super) async fn run<DB: Store>(
             contents.original.as_deref().filter(|_| original).unwrap_or(payload),
         ));
     }
-    let effects = ledger.list(&Filter::all().letter(id), u32::MAX).await;
+    let effects = letters
+        .table
+        .effects(&Filter::all().ids([id]).state(contents.letter.state))
+        .await;
     let effects = effects.map_err(letters.explain())?;
     let document = Document {
         letter: OfLetter::from(&contents.letter),

@@ -1,5 +1,8 @@
+use idem::DeadLetters;
 use idem::effects::{Entry, Ledger, Settled, Status};
+use idem::failures::{Filter, Letter, State};
 use serde::Serialize;
+use sqlx::Pool;
 
 use super::entry;
 use crate::args::SettleArgs;
@@ -11,9 +14,6 @@ use crate::terminal;
 
 const RIGHTS: &str = "SELECT and UPDATE on idem_effects and idem_dead_letters";
 
-const GOES_ON: &str = "The message's next delivery goes on from there. If it is a dead letter, it is now marked for \
-    `idem::DeadLetters::worker`.";
-
 #[derive(Serialize)]
 struct Document {
     key: String,
@@ -22,12 +22,12 @@ struct Document {
 }
 
 pub(super) async fn run<DB: Store>(
-    ledger: &Ledger<DB>,
+    pool: &Pool<DB>,
     database: &Database,
     entry: &Entry,
     args: &SettleArgs,
 ) -> Result<Report, Failure> {
-    let (key, outcome) = (&entry.key, &args.outcome);
+    let (ledger, key, outcome) = (Ledger::new(pool), &entry.key, &args.outcome);
     let (settled_as, is_possible, warning) = if outcome.not_done {
         (
             "not done",
@@ -67,12 +67,34 @@ pub(super) async fn run<DB: Store>(
         let what = "a delivery or another session has changed the effect in the meantime; nothing was settled";
         return Err(Failure::new(Code::No, what).remedy(format!("look again with `idem effects show {key}`")));
     }
-    let next = if outcome.undone { "" } else { GOES_ON };
+    let next = if outcome.undone {
+        String::new()
+    } else {
+        // The effect is settled by now, so a failure to read the letters must not fail the command.
+        let letters = DeadLetters::new(pool).list(&Filter::all().effect(key), 10).await;
+        letters.map_or_else(
+            |_| "`idem dead list` shows whether a dead letter is marked for replay.".to_owned(),
+            |letters| goes_on(&letters),
+        )
+    };
     let document = Document {
         key: key.to_string(),
         settled_as,
     };
     Report::new(format!("settled {key} as {settled_as}\n{next}"), &document)
+}
+
+/// Settling marks only letters with the effect's consumer and key. Any other may belong to another message.
+fn goes_on(letters: &[Letter]) -> String {
+    if letters.is_empty() {
+        return "The message's next delivery goes on from there; no dead letter with its key waits for a replay."
+            .to_owned();
+    }
+    let lines = letters.iter().map(|Letter { id, state, .. }| match state {
+        State::Replay => format!("Dead letter {id} is marked for `idem::DeadLetters::worker`."),
+        _ => format!("Dead letter {id} is not marked; if it holds this message, run `idem dead replay {id}`."),
+    });
+    lines.collect::<Vec<_>>().join("\n")
 }
 
 fn refusal(entry: &Entry, settled_as: &str) -> Failure {

@@ -14,6 +14,9 @@ use crate::failures::replayer::{Handler, Replayer, Replaying, Replays};
 use crate::failures::trace;
 use crate::format;
 use crate::protocol::aside;
+use crate::protocol::letter::progress::Progress;
+use crate::retention::registry::handlers;
+use crate::retention::retain::Retain;
 use crate::verdict::group;
 use crate::verdict::kind::Reason;
 
@@ -139,6 +142,7 @@ impl<DB: Backend> Replayer<'_, DB> {
         };
         let ours = format!("id = {id} AND revision = {revision}");
         let has_key = contents.letter.key.is_some() || contents.letter.business_key.is_some();
+        let has_version = contents.letter.version.is_some();
         let mut end = if crashes > MOST_CRASHES {
             End::Failed(format!(
                 "the process crashed or stopped during {MOST_CRASHES} replays in a row"
@@ -146,20 +150,23 @@ impl<DB: Backend> Replayer<'_, DB> {
         } else {
             self.deliver(contents, revision, handler).await
         };
-        if matches!(end, End::Done) && !has_key {
-            aside::run_on(&self.pool, &format!("DELETE FROM idem_dead_letters WHERE {ours}")).await?;
-        }
-        // Only the handler's own transaction removes a letter with a key. An `Ok` alone proves nothing.
+        // An `Ok` alone does not prove that the letter's own handler is done.
         if let End::Done = end
-            && !aside::run_on(&self.pool, &format!("SELECT 1 FROM idem_dead_letters WHERE id = {id}"))
-                .await?
-                .rows
-                .is_empty()
+            && has_key
+            && self.passed_in(id).await? != Some(revision)
         {
-            end = End::Failed("the closure returned Ok without passing letter.source() to a handler".to_owned());
+            end = End::Failed(
+                "the closure returned Ok, but did not pass letter.source() to the letter's handler, or ignored its error".to_owned(),
+            );
+        }
+        // Only a letter that still holds a version is woken by its predecessor.
+        if let End::Postponed(state @ State::Waiting) = &mut end
+            && (!has_version || self.passed_in(id).await?.is_some())
+        {
+            *state = State::Replay;
         }
         let is_ours = match &end {
-            End::Done => true,
+            End::Done => self.remove(&ours).await?,
             End::Failed(error) => self.unmark(id, &ours, error).await?,
             End::Postponed(state) => self.postpone(&ours, *state).await?,
             End::Outage => self.postpone(&ours, State::Replay).await?,
@@ -189,7 +196,10 @@ impl<DB: Backend> Replayer<'_, DB> {
     async fn deliver(&self, contents: Contents, revision: i64, handler: &Handler<'_, DB>) -> End {
         let Contents { letter, received, .. } = contents;
         let received = received.attempt(letter.attempts).policy(&self.policy);
-        let received = received.with(|inner| inner.letter = Some((letter.id, revision)));
+        let received = received.with(|inner| {
+            inner.letter = Some((letter.id, revision));
+            inner.claims_last = claims_last;
+        });
         let pool = self.pool.clone();
         match caught(false, || (handler.deliver)(Replaying { letter, received, pool })).await {
             Ok(None) => End::Done,
@@ -208,6 +218,21 @@ impl<DB: Backend> Replayer<'_, DB> {
         }
     }
 
+    /// The revision in which the letter's own handler was last seen to be done.
+    async fn passed_in(&self, id: i64) -> Result<Option<i64>, Error> {
+        let select = format!("SELECT headers FROM idem_dead_letters WHERE id = {id}");
+        let row = aside::run_on(&self.pool, &select).await?.rows.pop();
+        let stored = row
+            .map_or(Ok(None), |row| row.optional_bytes(0))
+            .map_err(Error::at_letters)?;
+        Ok(stored.and_then(|stored| Progress::decode(&stored).1.passed_in))
+    }
+
+    async fn remove(&self, ours: &str) -> Result<bool, Error> {
+        let delete = format!("DELETE FROM idem_dead_letters WHERE {ours}");
+        Ok(aside::run_on(&self.pool, &delete).await?.changed > 0)
+    }
+
     async fn postpone(&self, ours: &str, state: State) -> Result<bool, Error> {
         let update = format!(
             "UPDATE idem_dead_letters SET state = '{state}', attempts = attempts - 1, crashes = 0 WHERE {ours}"
@@ -223,6 +248,17 @@ impl<DB: Backend> Replayer<'_, DB> {
         );
         change(&self.pool, id, update, ("error", group::stored(error).as_bytes())).await
     }
+}
+
+/// For how long after a message's first failure this consumer is sure to have its claim, by what its handlers declare.
+/// The claim may be a whole redelivery window older than that failure.
+fn claims_last(consumer: &str) -> Option<Duration> {
+    let own = handlers().filter(|handler| handler.consumer == consumer);
+    let windows = own.filter_map(|handler| match handler.retain? {
+        Retain::For(retain) => Some(retain.saturating_sub(handler.redelivery.unwrap_or_default())),
+        Retain::Forever => None,
+    });
+    windows.min()
 }
 
 struct Started {

@@ -3,6 +3,7 @@
 use crate::database::dialect::Dialect;
 use crate::database::portable::or_null;
 use crate::database::portable::run::ask;
+use crate::database::which::Kind;
 use crate::message::fingerprint::Digest;
 use crate::message::tombstone::Tombstone;
 
@@ -24,7 +25,7 @@ impl LockedClaim {
         key: &str,
     ) -> sqlx::Result<Option<Self>> {
         let sql = DB::KIND;
-        let condition = format!("consumer = {} AND message_id = {}", sql.text(consumer), sql.text(key));
+        let condition = row(sql, consumer, key);
         let select = format!(
             "SELECT version, result FROM processed_messages WHERE {condition} {}",
             sql.for_update()
@@ -65,6 +66,12 @@ impl LockedClaim {
             .ok_or(sqlx::Error::RowNotFound)
     }
 
+    /// Whether a letter with this version has a tombstone here. Several may share a business key or a version.
+    pub(crate) fn has_letter(&self, version: Option<i64>) -> bool {
+        let mut tombstones = self.tombstones.iter();
+        tombstones.any(|tombstone| tombstone.version == version && !tombstone.is_discarded)
+    }
+
     /// Removes and returns the tombstone of a letter with this version.
     pub(crate) fn take(&mut self, version: Option<i64>) -> Option<Tombstone> {
         let is_it = |tombstone: &Tombstone| tombstone.version == version && !tombstone.is_discarded;
@@ -92,8 +99,14 @@ impl LockedClaim {
         ask(DB::which(conn), update).await.map(drop)
     }
 
-    pub(crate) async fn delete<DB: Dialect>(self, conn: &mut DB::Connection) -> sqlx::Result<()> {
-        let delete = format!("DELETE FROM processed_messages WHERE {}", self.condition);
+    /// Deletes a row that this transaction has locked or inserted.
+    pub(crate) async fn remove<DB: Dialect>(conn: &mut DB::Connection, consumer: &str, key: &str) -> sqlx::Result<()> {
+        let delete = format!("DELETE FROM processed_messages WHERE {}", row(DB::KIND, consumer, key));
         ask(DB::which(conn), delete).await.map(drop)
     }
+}
+
+/// The condition for a claim's row.
+pub(crate) fn row(sql: Kind, consumer: &str, key: &str) -> String {
+    format!("consumer = {} AND message_id = {}", sql.text(consumer), sql.text(key))
 }

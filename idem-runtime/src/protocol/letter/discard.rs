@@ -65,8 +65,13 @@ async fn one<DB: Dialect>(
     let Some(letter) = LockedLetter::find::<DB>(conn, id, condition).await? else {
         return Ok(());
     };
-    // The keys of an archived letter may belong to a newer letter by now.
-    let keys = if letter.is_archived {
+    let is_passed = letter.progress.passed_in.is_some();
+    // The message has taken effect, and its replay is about to remove the letter.
+    if is_passed && letter.is_replaying {
+        return Ok(());
+    }
+    // Such a letter has no tombstones, and its keys may belong to a newer letter by now.
+    let keys = if letter.is_archived || is_passed {
         &[]
     } else {
         letter.keys.as_slice()
@@ -78,6 +83,10 @@ async fn one<DB: Dialect>(
         let Some(tombstone) = claim.take(letter.version) else {
             continue;
         };
+        if claim.has_letter(letter.version) {
+            claim.save::<DB>(conn).await?;
+            continue;
+        }
         match letter.version {
             Some(version) if letter.is_gapless && claim.version < version.checked_sub(1) => {
                 discarded.out_of_turn += 1;
@@ -88,6 +97,7 @@ async fn one<DB: Dialect>(
             // From now on, the pruner treats it like any claim.
             None => claim.version = None,
         }
+        claim.tombstones.retain(|earlier| earlier.version != letter.version);
         claim.tombstones.push(Tombstone {
             is_discarded: true,
             ..tombstone

@@ -1,15 +1,59 @@
-//! The claim of a replay: it removes the letter and its tombstones, and then claims like any delivery. Others see the
-//! claim go from given up to done in one step.
+//! The claims of a replay. The letter's own handler removes its tombstones, and then claims like any delivery, so others
+//! see the claim go from given up to done in one step.
+//!
+//! A closure may call several handlers, so none of them removes the letter. Each adds itself to the letter's
+//! [progress](super::progress) in its own transaction, and the replayer removes the letter when the closure is done.
+
+use std::time::Duration;
 
 use crate::database::dialect::Dialect;
 use crate::database::rows::Call;
 use crate::database::which::Kind;
 use crate::error::Error;
 use crate::error::letter::LetterError;
-use crate::protocol::decide::{Decision, decide};
+use crate::message::identity::Identity;
+use crate::protocol::connection::Link;
+use crate::protocol::decide::{Decision, Earlier, decide};
 use crate::protocol::letter::claim::LockedClaim;
 use crate::protocol::letter::locked::LockedLetter;
-use crate::protocol::request::Request;
+use crate::protocol::request::{MessageRequest, Request};
+
+/// What a handler's transaction knows about the replay that it is part of.
+#[derive(Clone, Copy)]
+pub(crate) struct Replay {
+    id: i64,
+    revision: i64,
+    claims_last: fn(&str) -> Option<Duration>,
+}
+
+impl Replay {
+    pub(crate) fn of<DB: Dialect>(link: &Link<'_, DB>) -> Option<Self> {
+        let (id, revision) = link.letter()?;
+        Some(Self {
+            id,
+            revision,
+            claims_last: link.received.as_ref()?.0.claims_last,
+        })
+    }
+
+    /// Whether a handler that is not known to be done may run, now that it has found no claim.
+    fn permits(self, letter: &LockedLetter, request: Request<'_>) -> Result<(), LetterError> {
+        if letter.keys.is_empty() {
+            return Ok(());
+        }
+        // Until the own handler has claimed the letter's keys, the closure or the payload may be the wrong one.
+        if letter.progress.passed_in != Some(self.revision) {
+            return Err(LetterError::OtherMessage);
+        }
+        let consumer = request.consumer();
+        let is_pruned = !matches!(request, Request::Message(message) if message.version.is_some());
+        if is_pruned && (self.claims_last)(consumer).is_some_and(|window| letter.age >= window) {
+            let consumer = consumer.to_owned();
+            return Err(LetterError::Forgotten { consumer });
+        }
+        Ok(())
+    }
+}
 
 /// After `Ok`, the transaction must be committed even if there is no body to run.
 pub(crate) async fn claim<DB: Dialect>(
@@ -17,7 +61,7 @@ pub(crate) async fn claim<DB: Dialect>(
     anchor: &mut DB::Anchor,
     request: Request<'_>,
     mut call: Call<'_>,
-    (id, revision): (i64, i64),
+    replay: Replay,
 ) -> Result<Decision, Error> {
     if DB::KIND == Kind::MySql {
         // There, the claim of a delivery's own transaction puts up the fence, which would be too late, and commits
@@ -25,23 +69,70 @@ pub(crate) async fn claim<DB: Dialect>(
         DB::anchor(conn, anchor).await.map_err(Error::at_begin)?;
         call.joins = true;
     }
-    let letter = LockedLetter::find::<DB>(conn, id, &format!("revision = {revision}")).await;
-    let letter = letter.map_err(Error::at_letters)?.ok_or(LetterError::Superseded)?;
-    if !is_for(&letter, request) {
-        return Err(LetterError::OtherMessage.into());
-    }
-    if !remove::<DB>(conn, &letter).await.map_err(Error::at_letters)? {
+    let letter = LockedLetter::find::<DB>(conn, replay.id, &format!("revision = {}", replay.revision)).await;
+    let mut letter = letter.map_err(Error::at_letters)?.ok_or(LetterError::Superseded)?;
+    let is_own = is_for(&letter, request);
+    let has_tombstones = is_own && letter.progress.passed_in.is_none();
+    if has_tombstones && !release::<DB>(conn, &letter).await.map_err(Error::at_letters)? {
         return Err(LetterError::ClaimChanged.into());
     }
-    let decision = decide::<DB>(conn, anchor, request, call).await?;
-    // Committing this duplicate might keep a new business key whose action was never done.
-    if request.business_key().is_some() && !decision.is_fresh() && !decision.is_kept() {
-        return Err(LetterError::ClaimChanged.into());
+    let mut decision = match request {
+        // Even without `attempts`, a claim that was given up must not be recorded as done.
+        Request::Message(message) => {
+            let message = MessageRequest {
+                has_letters: true,
+                ..message.clone()
+            };
+            decide::<DB>(conn, anchor, Request::Message(&message), call).await?
+        }
+        Request::Batch(_) => decide::<DB>(conn, anchor, request, call).await?,
+    };
+    // Committing this duplicate would keep a new business key whose action was never done.
+    if let (
+        Decision::Duplicate(Earlier {
+            has_new_action: true, ..
+        }),
+        Some(key),
+    ) = (&decision, request.business_key())
+    {
+        if has_tombstones {
+            return Err(LetterError::ClaimChanged.into());
+        }
+        let removed = LockedClaim::remove::<DB>(conn, request.consumer(), key).await;
+        removed.map_err(Error::at_letters)?;
     }
+    record(&mut letter, request, &mut decision, is_own && !has_tombstones);
+    if is_own {
+        letter.progress.passed_in = Some(replay.revision);
+    } else if decision.is_fresh() {
+        replay.permits(&letter, request)?;
+    }
+    letter.save_progress::<DB>(conn).await.map_err(Error::at_letters)?;
     Ok(decision)
 }
 
-/// Whether the request claims everything that the letter holds.
+/// Adds the request to the letter's progress. A message that is known to be done is a duplicate even if its claim is
+/// fresh, because the earlier one was pruned.
+fn record(letter: &mut LockedLetter, request: Request<'_>, decision: &mut Decision, is_done: bool) {
+    match (request, &mut *decision) {
+        (Request::Message(message), _) => {
+            let is_new = letter.progress.insert(message.identity()) && !is_done;
+            if decision.is_fresh() && !is_new {
+                *decision = Decision::Duplicate(Earlier::default());
+            }
+        }
+        // A batch cannot tell a claim that is done from one that was given up, so only its fresh messages are recorded.
+        (Request::Batch(batch), Decision::FreshOf(fresh)) => {
+            for (message, is_fresh) in batch.messages.iter().zip(fresh) {
+                let (consumer, key, version) = (batch.consumer, message.key.as_str(), None);
+                *is_fresh = *is_fresh && letter.progress.insert(Identity { consumer, key, version });
+            }
+        }
+        (Request::Batch(_), _) => {}
+    }
+}
+
+/// Whether the letter has keys, and the request claims all of them.
 fn is_for(letter: &LockedLetter, request: Request<'_>) -> bool {
     let (keys, version): (Vec<&str>, _) = match request {
         Request::Message(message) => (
@@ -54,11 +145,12 @@ fn is_for(letter: &LockedLetter, request: Request<'_>) -> bool {
         ),
     };
     let is_claimed = |key: &String| keys.contains(&key.as_str()) && version == letter.version;
-    letter.consumer == request.consumer() && letter.keys.iter().all(is_claimed)
+    !letter.keys.is_empty() && letter.consumer == request.consumer() && letter.keys.iter().all(is_claimed)
 }
 
-/// Returns `false` if a claim is not as the letter left it.
-async fn remove<DB: Dialect>(conn: &mut DB::Connection, letter: &LockedLetter) -> sqlx::Result<bool> {
+/// Removes the tombstones of the letter's action, including those of other letters for it, which then turn out to be
+/// duplicates. Returns `false` if a claim is not as the letter left it.
+async fn release<DB: Dialect>(conn: &mut DB::Connection, letter: &LockedLetter) -> sqlx::Result<bool> {
     for key in &letter.keys {
         let Some(mut claim) = LockedClaim::find::<DB>(conn, &letter.consumer, key).await? else {
             return Ok(false);
@@ -66,16 +158,15 @@ async fn remove<DB: Dialect>(conn: &mut DB::Connection, letter: &LockedLetter) -
         match (claim.take(letter.version), letter.version) {
             // The row of an aggregate is never pruned, so its version can decide even without the tombstone.
             (_, Some(_)) => {
+                while claim.take(letter.version).is_some() {}
                 claim.save::<DB>(conn).await?;
                 letter.wake_successor::<DB>(conn, &claim).await?;
             }
-            (Some(_), None) => claim.delete::<DB>(conn).await?,
+            (Some(_), None) => LockedClaim::remove::<DB>(conn, &letter.consumer, key).await?,
+            // Another letter has done the action, so its claim decides.
+            (None, None) if letter.business_key.as_ref() == Some(key) => {}
             (None, None) => return Ok(false),
         }
-    }
-    // A letter without a key may hold several messages, so the replayer deletes it once all are delivered.
-    if !letter.keys.is_empty() {
-        letter.delete::<DB>(conn).await?;
     }
     Ok(true)
 }

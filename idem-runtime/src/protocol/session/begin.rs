@@ -10,6 +10,7 @@ use crate::database::level;
 use crate::database::parked::{Parked, Prepared};
 use crate::error::Error;
 use crate::protocol::connection::{Link, Undo};
+use crate::protocol::letter::replay::Replay;
 use crate::protocol::request::Request;
 use crate::protocol::session::{Level, Session};
 
@@ -165,6 +166,6 @@ fn level_in<DB: Dialect>(link: &Link<'_, DB>, outer: usize) -> Level {
         depth: outer + 1,
         returns_to_pool: link.returns_to_pool(),
         persistent: link.persistent,
-        letter: link.letter(),
+        replay: Replay::of(link),
     }
 }

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::database::dialect::Backend;
-use crate::database::side_tables::LETTERS;
+use crate::database::ledger::is_settled;
+use crate::database::side_tables::{EFFECTS, LETTERS};
 use crate::database::which::Kind;
 use crate::error::Error;
 use crate::protocol::aside;
@@ -32,10 +33,17 @@ impl<DB: Backend> Pruner<DB> {
 
     async fn discard_past(&self, consumer: &str, window: Duration, pruned: &mut Pruned) -> Result<(), Error> {
         let (past, limit) = (past(DB::KIND, consumer, window), self.chunk.min(LARGEST_CHUNK));
+        // A letter is the only way to complete a message that has been charged for, so it waits for a person.
+        let has_ledger = aside::exists(&mut Link::of_pool(&self.pool).await?, &EFFECTS).await?;
+        let due = if has_ledger {
+            format!("{past} AND (state = 'archived' OR {})", is_settled(DB::KIND))
+        } else {
+            past.clone()
+        };
         let mut id = 0;
         loop {
             let select =
-                format!("SELECT id FROM idem_dead_letters WHERE {past} AND id > {id} ORDER BY id LIMIT {limit}");
+                format!("SELECT id FROM idem_dead_letters WHERE {due} AND id > {id} ORDER BY id LIMIT {limit}");
             let rows = aside::run_on(&self.pool, &select).await?.rows;
             if rows.is_empty() {
                 return Ok(());

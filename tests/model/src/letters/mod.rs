@@ -5,6 +5,7 @@
 
 mod properties;
 mod replay;
+pub mod several;
 mod state;
 mod worker;
 
@@ -48,7 +49,7 @@ pub enum Mutation {
     PruneGivenUp,
     /// Dropping a letter deletes its claim.
     DropDeletesClaim,
-    /// A replay deletes the letter whatever its revision.
+    /// A replay locks the letter whatever its revision.
     NoRevisionFence,
     /// The message is acknowledged although it was too late for a letter.
     AcknowledgeTooLate,

@@ -13,9 +13,9 @@ pub const NEVER_LOST: &str = "never lost";
 pub const DROPPED: &str = "a dropped letter never takes effect";
 /// A correction that was accepted is the one that takes effect.
 pub const LATEST: &str = "a superseded payload is never applied";
-/// A message never has both an effect and a letter.
+/// A message never has both an effect and a letter that would run it.
 pub const PROCESSED: &str = "a processed message is never given up";
-/// There is a letter exactly while the claim is given up.
+/// There is such a letter exactly while the claim is given up.
 pub const GUARDED: &str = "letter and claim are there together";
 
 pub(super) fn all() -> Vec<Property<World>> {
@@ -28,8 +28,8 @@ pub(super) fn all() -> Vec<Property<World>> {
         }),
         always(DROPPED, |_, s| !s.dropped || s.effects == 0),
         always(LATEST, |_, s| s.applied.is_none_or(|payload| payload == s.latest)),
-        always(PROCESSED, |_, s| s.effects == 0 || s.letter.is_none()),
-        always(GUARDED, |_, s| s.letter.is_some() == s.claim_is(Claim::GivenUp)),
+        always(PROCESSED, |_, s| s.effects == 0 || !s.has_open_letter()),
+        always(GUARDED, |_, s| s.has_open_letter() == s.claim_is(Claim::GivenUp)),
         sometimes("a letter is acknowledged", |_, s| s.acknowledged && s.letter.is_some()),
         sometimes("a correction is applied", |_, s| s.applied == Some(Payload::Corrected)),
         sometimes("a discarded claim is pruned", |_, s| s.dropped && s.claim.is_none()),
@@ -44,7 +44,10 @@ pub(super) fn all() -> Vec<Property<World>> {
             wakes_at(s, Step::CheckAge) && s.effects > 0
         }),
         sometimes("a stale token", |_, s| is_fenced(s, ReplayStep::Read)),
-        sometimes("a stale revision", |_, s| is_fenced(s, ReplayStep::Delete)),
+        sometimes("a stale revision", |_, s| is_fenced(s, ReplayStep::Lock)),
+        sometimes("a letter outlives its claim", |_, s| {
+            s.letter.is_some() && s.claim.is_none()
+        }),
     ]
 }
 

@@ -10,7 +10,7 @@ pub(super) fn possible(state: &State, actions: &mut Vec<Action>) {
     for (number, replayer) in state.replayers.iter().enumerate() {
         if let Some(Replayer { step, .. }) = *replayer {
             let waits = match step {
-                ReplayStep::Read | ReplayStep::Delete => state.letter_is_held(),
+                ReplayStep::Read | ReplayStep::Lock | ReplayStep::Remove => state.letter_is_held(),
                 ReplayStep::Claim => state.key_is_held(),
                 ReplayStep::Commit => false,
             };
@@ -23,19 +23,22 @@ pub(super) fn possible(state: &State, actions: &mut Vec<Action>) {
 }
 
 pub(super) fn mark(state: &mut State, corrects: bool) {
-    if corrects {
+    let is_passed = !state.has_open_letter();
+    // A correction comes too late for a handler that is done.
+    if corrects && !is_passed {
         state.latest = Payload::Corrected;
     }
     state.letter = Some(Letter {
         marked: true,
+        is_passed,
         payload: state.latest,
     });
-    fence_off(state, ReplayStep::Delete);
+    raise_revision(state);
 }
 
 pub(super) fn drop_letter(world: World, state: &mut State) {
+    state.dropped |= state.has_open_letter();
     state.letter = None;
-    state.dropped = true;
     if state.claim_is(Claim::GivenUp) {
         state.claim = (!world.has(Mutation::DropDeletesClaim)).then_some((Claim::Discarded, 0));
     }
@@ -48,6 +51,11 @@ pub(super) fn lease(state: &mut State, number: usize) {
         is_current: true,
         payload: Payload::Original,
     });
+}
+
+fn raise_revision(state: &mut State) {
+    fence_off(state, ReplayStep::Lock);
+    fence_off(state, ReplayStep::Remove);
 }
 
 /// Raises the token or the revision that guards this step.
@@ -63,21 +71,29 @@ pub(super) fn go_on(world: World, state: &mut State, number: usize) -> Option<Re
     let letter = state.letter?;
     replayer.step = match replayer.step {
         ReplayStep::Read if replayer.is_current => {
-            fence_off(state, ReplayStep::Delete);
+            raise_revision(state);
             replayer.payload = letter.payload;
-            ReplayStep::Delete
+            ReplayStep::Lock
         }
-        ReplayStep::Delete if replayer.is_current || world.has(Mutation::NoRevisionFence) => ReplayStep::Claim,
-        ReplayStep::Read | ReplayStep::Delete => return None,
-        ReplayStep::Claim if state.claim.is_none() || state.claim_is(Claim::GivenUp) => ReplayStep::Commit,
-        // A duplicate, so the letter is no longer needed.
-        ReplayStep::Claim => {
-            state.letter = None;
-            return None;
+        ReplayStep::Lock if replayer.is_current || world.has(Mutation::NoRevisionFence) => ReplayStep::Claim,
+        ReplayStep::Read | ReplayStep::Lock => return None,
+        ReplayStep::Claim if !letter.is_passed && (state.claim.is_none() || state.claim_is(Claim::GivenUp)) => {
+            ReplayStep::Commit
         }
-        ReplayStep::Commit => {
-            state.letter = None;
-            state.apply(replayer.payload);
+        ReplayStep::Claim | ReplayStep::Commit => {
+            if replayer.step == ReplayStep::Commit {
+                state.apply(replayer.payload);
+            }
+            // A duplicate whose claim was pruned gets a new one.
+            state.claim.get_or_insert((Claim::Done, 0));
+            state.letter = Some(Letter {
+                is_passed: true,
+                ..letter
+            });
+            ReplayStep::Remove
+        }
+        ReplayStep::Remove => {
+            state.letter.take_if(|_| replayer.is_current);
             return None;
         }
     };

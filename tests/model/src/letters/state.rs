@@ -39,6 +39,8 @@ pub(super) enum Payload {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(super) struct Letter {
     pub(super) marked: bool,
+    /// Whether its progress says that the handler is done.
+    pub(super) is_passed: bool,
     pub(super) payload: Payload,
 }
 
@@ -77,12 +79,14 @@ pub enum Step {
 pub enum ReplayStep {
     /// Raises the revision and reads the payload, in a commit that the token fences.
     Read,
-    /// Begins a transaction and deletes the letter, if its revision matches.
-    Delete,
+    /// Begins a transaction and locks the letter, if its revision matches.
+    Lock,
     /// Replaces the claim that was given up with a fresh one.
     Claim,
-    /// Commits all this with the effect.
+    /// Commits all this with the effect and the letter's progress.
     Commit,
+    /// Deletes the letter in a commit of its own, if its revision matches.
+    Remove,
 }
 
 impl State {
@@ -92,9 +96,14 @@ impl State {
         self.workers.iter().flatten().any(holds) || self.replays(ReplayStep::Commit)
     }
 
-    /// Whether an open transaction has deleted the letter.
+    /// Whether an open transaction has locked the letter.
     pub(super) fn letter_is_held(&self) -> bool {
         self.replays(ReplayStep::Claim) || self.replays(ReplayStep::Commit)
+    }
+
+    /// Whether there is a letter whose handler has yet to run.
+    pub(super) fn has_open_letter(&self) -> bool {
+        self.letter.is_some_and(|letter| !letter.is_passed)
     }
 
     pub(super) fn replays(&self, step: ReplayStep) -> bool {

@@ -1,3 +1,4 @@
+use idem_model::letters::several::{self, NEVER_HALF_DONE};
 use idem_model::letters::{
     DROPPED, GUARDED, LATEST, Mutation, NEVER_DOUBLED, NEVER_LOST, PROCESSED, REDELIVERY, World,
 };
@@ -49,4 +50,19 @@ fn giving_up_without_a_body_needs_a_lower_age_limit() {
     holds("also given up without a body, retention just over the window", world);
     world.retention = 2 * REDELIVERY;
     holds("also given up without a body, retention of two windows", world);
+}
+
+#[test]
+fn a_letter_of_several_handlers_needs_its_progress_and_its_age() {
+    use several::Mutation::{FirstHandlerRemoves, NoLetterAge, NoProgress};
+    let world = |swallows, mutation| several::World { swallows, mutation };
+    holds("two handlers", world(false, None));
+    holds("two handlers, `GivenUp` swallowed", world(true, None));
+    for (mutation, promise) in [
+        (FirstHandlerRemoves, NEVER_HALF_DONE),
+        (NoProgress, NEVER_DOUBLED),
+        (NoLetterAge, NEVER_DOUBLED),
+    ] {
+        breaks(&format!("`{mutation:?}`"), world(false, Some(mutation)), promise);
+    }
 }

@@ -1,6 +1,6 @@
 //! The stored form of headers: each name and each value after its length, as in `6:tenant4:acme`.
 
-use crate::verdict::received::Received;
+pub(crate) type Headers = Vec<(String, Vec<u8>)>;
 
 pub(crate) fn encode(headers: &[(String, Vec<u8>)]) -> Vec<u8> {
     let parts = headers.iter().flat_map(|(name, value)| [name.as_bytes(), value]);
@@ -9,12 +9,13 @@ pub(crate) fn encode(headers: &[(String, Vec<u8>)]) -> Vec<u8> {
         .collect()
 }
 
-/// Adds stored headers to what was received.
-pub(crate) fn decode(mut received: Received, mut stored: &[u8]) -> Received {
+/// Returns the headers, and the bytes that follow them.
+pub(crate) fn decode(mut stored: &[u8]) -> (Headers, &[u8]) {
+    let mut headers = Vec::new();
     while let (Some(name), Some(value)) = (part(&mut stored), part(&mut stored)) {
-        received = received.header(String::from_utf8_lossy(name), value);
+        headers.push((String::from_utf8_lossy(name).into_owned(), value.to_vec()));
     }
-    received
+    (headers, stored)
 }
 
 fn part<'a>(stored: &mut &'a [u8]) -> Option<&'a [u8]> {

@@ -1,0 +1,46 @@
+//! Conditions on a row of `idem_dead_letters` that look into its headers, or into the ledger.
+
+use crate::database::which::Kind;
+
+/// The header in which a letter without a key keeps its message's id. [`Filter::key`](crate::failures::Filter::key)
+/// finds the letter by it.
+pub const ID_HEADER: &str = "idem-id";
+
+/// Separates a letter's headers from its [progress](crate::protocol::letter::progress).
+pub(crate) const PROGRESS: &str = "!idem";
+
+/// The letter has no key, and its message's id is the value of this expression.
+pub(crate) fn has_id(sql: Kind, id: &str) -> String {
+    let name = format!("'{}:{ID_HEADER}'", ID_HEADER.len());
+    let header = match sql {
+        Kind::Postgres => format!("{name} || octet_length({id}) || ':' || {id}"),
+        Kind::MySql => format!("concat({name}, length({id}), ':', {id})"),
+        Kind::Sqlite => format!("{name} || length(CAST({id} AS blob)) || ':' || {id}"),
+    };
+    format!("idem_dead_letters.message_id IS NULL AND {}", in_headers(sql, &header))
+}
+
+/// A replay has completed the letter's own handler, so the letter only stands for other handlers now.
+pub(crate) fn is_passed(sql: Kind) -> String {
+    in_headers(sql, &format!("'{PROGRESS}0:'"))
+}
+
+/// The ledger's row `e` belongs to the letter's message. Where the letter stands for handlers of other consumers, their
+/// keys are not known, and are assumed to be the letter's own.
+pub(crate) fn has_effect(sql: Kind) -> String {
+    let keys = "idem_dead_letters.business_key, idem_dead_letters.message_id";
+    format!(
+        "(idem_dead_letters.consumer = e.consumer AND coalesce({keys}) = e.message_id \
+         OR e.message_id IN ({keys}) AND {} OR {})",
+        is_passed(sql),
+        has_id(sql, "e.message_id"),
+    )
+}
+
+fn in_headers(sql: Kind, text: &str) -> String {
+    match sql {
+        Kind::Postgres => format!("position(convert_to({text}, 'UTF8') IN headers) > 0"),
+        Kind::MySql => format!("instr(headers, CAST({text} AS binary)) > 0"),
+        Kind::Sqlite => format!("instr(headers, CAST({text} AS blob)) > 0"),
+    }
+}

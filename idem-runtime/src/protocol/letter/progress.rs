@@ -1,0 +1,69 @@
+//! Which handlers are done with a letter's message. Their claims may be pruned long before the letter is replayed, so
+//! the letter has to remember them itself.
+//!
+//! The progress follows the headers in their column, after a mark at which earlier releases stop reading. It has the
+//! form of headers: first the revision under an empty name, then each action under its consumer's name.
+
+use crate::database::letters::PROGRESS;
+use crate::message::identity::Identity;
+use crate::protocol::letter::headers::{self, Headers};
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Progress {
+    /// The letter's revision in the last replay that got past the handler that gave the message up.
+    pub(crate) passed_in: Option<i64>,
+    done: Headers,
+}
+
+impl Progress {
+    /// Splits a letter's column `headers`.
+    pub(crate) fn decode(stored: &[u8]) -> (Headers, Self) {
+        let (headers, rest) = headers::decode(stored);
+        let (mut done, _) = headers::decode(rest.strip_prefix(PROGRESS.as_bytes()).unwrap_or_default());
+        let revision = done.first().filter(|(name, _)| name.is_empty());
+        let passed_in = revision.and_then(|(_, revision)| str::from_utf8(revision).ok()?.parse().ok());
+        done.retain(|(name, _)| !name.is_empty());
+        (headers, Self { passed_in, done })
+    }
+
+    pub(crate) fn encode(&self, headers: &[(String, Vec<u8>)]) -> Vec<u8> {
+        let mut stored = headers::encode(headers);
+        if *self != Self::default() {
+            let passed_in = self.passed_in.map(|it| (String::new(), it.to_string().into_bytes()));
+            stored.extend(PROGRESS.as_bytes());
+            stored.extend(headers::encode(passed_in.as_slice()));
+            stored.extend(headers::encode(&self.done));
+        }
+        stored
+    }
+
+    /// Records that an action is done. Returns `false` if that was known.
+    pub(crate) fn insert(&mut self, action: Identity<'_>) -> bool {
+        let version = action.version.map(|version| version.to_string()).unwrap_or_default();
+        let entry = (
+            action.consumer.to_owned(),
+            format!("{version}:{}", action.key).into_bytes(),
+        );
+        let is_new = !self.done.contains(&entry);
+        self.done.extend(is_new.then_some(entry));
+        is_new
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_form_is_stable_and_no_header_has_it() {
+        let stored = b"1:a5:!idem!idem0:1:77:billing3::m1";
+        let (headers, mut progress) = Progress::decode(stored);
+        assert_eq!(headers, [("a".to_owned(), b"!idem".to_vec())]);
+        assert_eq!(progress.passed_in, Some(7));
+        let (consumer, key, version) = ("billing", "m1", None);
+        assert!(!progress.insert(Identity { consumer, key, version }));
+        assert_eq!(progress.encode(&headers), stored);
+        assert_eq!(Progress::default().encode(&headers), b"1:a5:!idem");
+        assert_eq!(Progress::decode(b"0:1:7").1, Progress::default());
+    }
+}

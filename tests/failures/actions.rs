@@ -1,0 +1,141 @@
+//! Several messages that ask for one action, or carry one version: each is kept, and only one takes effect.
+
+use super::world::*;
+
+#[idempotent(key = "id", business_key = "order", consumer = "charge", attempts = 3, fingerprint = "amount")]
+async fn charge(#[tx] tx: &mut Conn, id: &str, order: u32, amount: u32, then: &str) -> anyhow::Result<()> {
+    act(tx, id, then).await
+}
+
+async fn deliver(world: &World, id: &str, amount: u32, then: &str) -> Reason {
+    let received = world.received(&format!("[{id:?}, {amount}]"));
+    let result = Box::pin(charge(received.on(&world.pool), id, 7, amount, then)).await;
+    received.verdict(&result).reason()
+}
+
+async fn replay(world: &World, id: &str) -> [u64; 3] {
+    assert_eq!(world.letters.replay(&Filter::all().key(id)).await.unwrap(), 1);
+    let worker = DeadLetters::worker(&world.pool).on("charge", async |letter| {
+        let (id, amount) = letter.json()?;
+        charge(letter.source(), id, 7, amount, "succeed").await
+    });
+    tally(worker.run_once().await)
+}
+
+async fn drop_letter(world: &World, filter: Filter) {
+    assert_eq!(world.letters.discard(&filter).await.unwrap().letters, 1);
+}
+
+async fn keys(world: &World) -> Vec<String> {
+    world.list().await.into_iter().filter_map(|letter| letter.key).collect()
+}
+
+#[tokio::test]
+async fn p15_a_second_message_for_an_action_that_was_given_up_has_its_own_letter() {
+    for [first, second] in [["m1", "m2"], ["m2", "m1"]] {
+        let world = World::new().await;
+        for (id, then) in [("m1", "refuse"), ("m2", "panic"), ("m2", "panic"), ("m1", "panic")] {
+            assert_eq!(deliver(&world, id, 5, then).await, Reason::GivenUp);
+        }
+        assert_eq!(keys(&world).await, ["m1", "m2"]);
+        assert_eq!(replay(&world, first).await, [1, 0, 0]);
+        let findings = format!("{:?}", idem::doctor(&world.pool).await.unwrap());
+        assert!(!findings.contains("letter-claim"), "{findings}");
+        assert_eq!(replay(&world, second).await, [1, 0, 0]);
+        assert_eq!(deliver(&world, second, 5, "panic").await, Reason::Done);
+        assert_eq!(world.effects().await, [first]);
+    }
+}
+
+#[tokio::test]
+async fn p2_the_second_letter_does_not_repeat_an_action_whose_claim_is_gone() {
+    let world = World::new().await;
+    deliver(&world, "m1", 5, "refuse").await;
+    deliver(&world, "m2", 5, "panic").await;
+    replay(&world, "m2").await;
+    world.run("DELETE FROM processed_messages WHERE message_id = '|7'").await;
+    assert_eq!(replay(&world, "m1").await, [0, 1, 0]);
+    assert_eq!(world.effects().await, ["m2"]);
+}
+
+#[tokio::test]
+async fn dropping_one_letter_of_an_action_leaves_the_others_whenever_they_come() {
+    let world = World::new().await;
+    deliver(&world, "m1", 5, "refuse").await;
+    drop_letter(&world, Filter::all()).await;
+    for id in ["m2", "m3", "m1", "m3"] {
+        assert_eq!(deliver(&world, id, 5, "panic").await, Reason::GivenUp);
+    }
+    assert_eq!(keys(&world).await, ["m2", "m3"]);
+    drop_letter(&world, Filter::all().key("m2")).await;
+    assert_eq!((world.prune().await, replay(&world, "m3").await), (2, [1, 0, 0]));
+    assert_eq!(world.effects().await, ["m3"]);
+}
+
+#[tokio::test]
+async fn a_second_message_with_other_content_is_kept_too() {
+    let world = World::new().await;
+    deliver(&world, "m1", 5, "refuse").await;
+    for _ in 0..2 {
+        assert_eq!(deliver(&world, "m2", 6, "panic").await, Reason::GivenUp);
+    }
+    assert_eq!(replay(&world, "m2").await, [1, 0, 0]);
+    assert_eq!(replay(&world, "m1").await, [0, 1, 0]);
+    assert!(world.only_letter().await.error.contains("different content"));
+    assert_eq!(world.effects().await, ["m2"]);
+}
+
+#[tokio::test]
+async fn without_attempts_a_second_message_is_no_duplicate_and_can_be_put() {
+    let world = World::new().await;
+    deliver(&world, "m1", 5, "refuse").await;
+    let (received, second) = (world.received("m2"), || Delivery::with_business_key("charge", "m2", 7));
+    let body = async |tx: &mut Conn| act(tx, "m2", "panic").await;
+    let result = second().once(&world.pool, body).await;
+    assert!(matches!(received.verdict(&result), Verdict::DeadLetter { .. }), "{result:?}");
+    let put = async || world.letters.put(second(), &received, "behind").await.unwrap();
+    assert!(matches!([put().await, put().await], [Put::Stored(_), Put::AlreadyGivenUp]));
+}
+
+#[tokio::test]
+async fn a_letter_without_a_key_is_done_if_its_message_has_been_processed_meanwhile() {
+    let world = World::new().await;
+    deliver(&world, "m1", 5, "succeed").await;
+    let received = world.received("[\"m1\", 5]").header("idem-id", "m1");
+    for actions in [1, 0] {
+        world.letters.put_without_key("charge", &received, "no").await.unwrap();
+        assert_eq!(replay(&world, "m1").await, [1, 0, 0]);
+        assert_eq!(world.rows("processed_messages WHERE message_id = '|7'").await, actions);
+        world.run("DELETE FROM processed_messages WHERE message_id = '|7'").await;
+    }
+    assert_eq!(world.effects().await, ["m1"]);
+}
+
+#[tokio::test]
+async fn without_an_id_the_payload_tells_a_second_message_from_a_redelivery() {
+    let deliveries: [fn() -> Delivery<'static>; 3] = [
+        || Delivery::of("charge", "k").version(1),
+        || Delivery::of("charge", "k").version(1).gapless_from(1),
+        || Delivery::with_business_key("charge", None::<u32>, 7),
+    ];
+    for delivery in deliveries {
+        let world = World::new().await;
+        let handle = async |received: &Received| {
+            let card = text(received).to_owned();
+            let then = if card == "bad" { "refuse" } else { "succeed" };
+            let body = async |tx: &mut Conn| act(tx, &card, then).await;
+            Box::pin(delivery().attempt(3, received.on(&world.pool), body)).await
+        };
+        for card in ["bad", "old", "new", "odd", "new", "bad"] {
+            let received = world.received(card);
+            assert_eq!(received.verdict(&handle(&received).await).reason(), Reason::GivenUp);
+        }
+        let letters = world.list().await;
+        assert_eq!(letters.len(), 4);
+        drop_letter(&world, Filter::all().ids([letters[1].id])).await;
+        let worker = DeadLetters::worker(&world.pool).on("charge", async |letter| handle(&letter).await);
+        assert_eq!((world.mark().await, tally(worker.run_once().await)), (3, [2, 1, 0]));
+        assert_eq!((world.mark().await, tally(worker.run_once().await)), (1, [1, 0, 0]));
+        assert_eq!(world.effects().await, ["new"]);
+    }
+}
