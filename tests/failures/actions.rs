@@ -1,5 +1,7 @@
 //! Several messages that ask for one action, or carry one version: each is kept, and only one takes effect.
 
+use idem::effects::{Failed, Provider};
+
 use super::world::*;
 
 #[idempotent(key = "id", business_key = "order", consumer = "charge", attempts = 3, fingerprint = "amount")]
@@ -138,4 +140,34 @@ async fn without_an_id_the_payload_tells_a_second_message_from_a_redelivery() {
         assert_eq!((world.mark().await, tally(worker.run_once().await)), (1, [1, 0, 0]));
         assert_eq!(world.effects().await, ["new"]);
     }
+}
+
+#[tokio::test]
+async fn p13_a_good_card_behind_a_declined_one_is_charged_once_by_its_replay() {
+    fn authorise(card: &str) -> std::future::Ready<Result<String, Failed>> {
+        let answer = (card == "good").then(|| card.to_owned());
+        std::future::ready(answer.ok_or_else(|| Failed::declined("no funds")))
+    }
+    #[idempotent(key = "card", business_key = "order", consumer = "cards", attempts = 1)]
+    async fn pay(
+        #[tx] tx: &mut Conn,
+        (card, order): (&str, u32),
+        #[effect(via = "Provider::once()", request = "card.to_owned()", call = "authorise(request)")] paid: String,
+    ) -> anyhow::Result<()> {
+        act(tx, &paid, "succeed").await
+    }
+    assert!(idem::effects::set_namespace("test"));
+    let world = World::new().await;
+    for card in ["bad", "good", "good", "bad"] {
+        let received = world.received(card);
+        let result = Box::pin(pay(received.on(&world.pool), (card, 7))).await;
+        assert_eq!(received.verdict(&result).reason(), Reason::GivenUp);
+    }
+    assert_eq!(keys(&world).await, ["bad", "good"]);
+    let worker = DeadLetters::worker(&world.pool).on("cards", async |letter| {
+        Box::pin(pay(letter.source(), (text(&letter), 7))).await
+    });
+    assert_eq!((world.mark().await, tally(worker.run_once().await)), (2, [1, 1, 0]));
+    assert_eq!((world.mark().await, tally(worker.run_once().await)), (1, [1, 0, 0]));
+    assert_eq!(world.effects().await, ["good"]);
 }

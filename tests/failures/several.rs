@@ -1,5 +1,6 @@
 //! One message for several handlers: its letter stays until each of them is done, and none runs twice.
 
+use idem::effects::{Failed, Provider};
 use tokio::sync::Notify;
 
 use super::world::*;
@@ -82,6 +83,7 @@ async fn p2_a_letter_stays_while_a_later_handler_fails_and_knows_who_is_done() {
         assert_eq!((letter.state, &*letter.error), (state, error));
         let shown = world.letters.show(letter.id).await.unwrap().unwrap();
         assert_eq!(shown.received.headers(), []);
+        assert_eq!(shown.done_by, ["billing", "shipping"][..=usize::from(then[1] == OK)]);
         assert!(world.prune().await > 0);
     }
     let findings = format!("{:?}", idem::doctor(&world.pool).await.unwrap());
@@ -234,4 +236,66 @@ async fn a_letter_without_a_key_is_found_by_its_id_and_is_an_ordinary_delivery()
     }
     assert_eq!(replay(&world, [OK; 3]).await, [3, 0, 0]);
     is_complete(&world).await;
+}
+
+#[tokio::test]
+async fn a_handler_whose_content_differed_is_not_remembered_as_done() {
+    let world = World::new().await;
+    let deliver = async |received: &Received| {
+        let amount = text(received).to_owned();
+        let delivery = Delivery::of("billing", "m1").fingerprint(&amount);
+        let body = async |tx: &mut Conn| act(tx, &amount, OK).await;
+        Box::pin(delivery.once(received.on(&world.pool), body)).await
+    };
+    let _ = deliver(&world.received("5")).await.unwrap();
+    let other = world.received("6");
+    let error = deliver(&other).await.unwrap_err();
+    world.letters.put_without_key("orders", &other, error).await.unwrap();
+    world.run("DELETE FROM processed_messages").await;
+    let worker = DeadLetters::worker(&world.pool).on("orders", async |letter| deliver(&letter).await);
+    assert_eq!((world.mark().await, tally(worker.run_once().await)), (1, [1, 0, 0]));
+    assert_eq!(world.effects().await, ["5", "6"]);
+}
+
+#[tokio::test]
+async fn a_later_handler_that_is_behind_a_version_leaves_the_letter_marked() {
+    let world = World::new().await;
+    let version = |number| Delivery::of("stock", "k").version(number).gapless_from(1);
+    world.letters.put(version(1), &world.received(""), "no").await.unwrap();
+    world.bury("m1").await;
+    let worker = DeadLetters::worker(&world.pool).on("billing", async |letter| {
+        let _ = bill(letter.source(), "m1", OK).await?;
+        let body = async |tx: &mut Conn| act(tx, "v2", OK).await;
+        version(2).once(letter.source(), body).await
+    });
+    assert_eq!((world.mark().await, tally(worker.run_once().await)), (2, [0, 0, 1]));
+    world.letters.discard(&Filter::all().consumer("stock")).await.unwrap();
+    assert_eq!(tally(worker.run_once().await), [1, 0, 0]);
+    assert_eq!(world.effects().await, ["m1", "v2"]);
+}
+
+#[tokio::test]
+async fn a_later_handlers_stranded_effect_belongs_to_the_letter() {
+    #[idempotent(key = "id", consumer = "postage")]
+    async fn frank(
+        #[tx] tx: &mut Conn,
+        id: &str,
+        #[effect(via = "Provider::once()", request = "7_u32", call = "std::future::ready(Ok::<_, Failed>(*request))")] stamp: u32,
+    ) -> anyhow::Result<()> {
+        act(tx, &stamp.to_string(), "refuse").await
+    }
+    assert!(idem::effects::set_namespace("test"));
+    let world = World::new().await;
+    world.bury("m1").await;
+    let worker = DeadLetters::worker(&world.pool).on("billing", async |letter| {
+        let _ = bill(letter.source(), "m1", OK).await?;
+        Box::pin(frank(letter.source(), "m1")).await
+    });
+    let settled = async || world.letters.count(&Filter::all().settled()).await.unwrap();
+    assert_eq!(settled().await, 1);
+    assert_eq!((world.mark().await, tally(worker.run_once().await)), (1, [0, 1, 0]));
+    let effects = world.letters.effects(&Filter::all()).await.unwrap();
+    assert_eq!((effects.len(), &*effects[0].consumer, settled().await), (1, "postage", 0));
+    let of_effect = Filter::all().effect(&effects[0].key);
+    assert_eq!(world.letters.count(&of_effect).await.unwrap(), 1);
 }

@@ -1,7 +1,7 @@
 //! What the claims say about a row of the ledger, as SQL. The row's alias is `e`.
 
 use crate::database::dialect::Dialect;
-use crate::database::letters::has_effect;
+use crate::database::letters::{ACTION, is_for_others, is_of_others};
 use crate::database::portable::run::ask;
 use crate::database::which::Kind;
 
@@ -10,14 +10,23 @@ pub(crate) const NOT_APPLIED: u8 = 0;
 pub(crate) const APPLIED: u8 = 1;
 pub(crate) const APPLIED_BUSINESS: u8 = 2;
 
-/// The condition on a row of `idem_dead_letters` that no effect of its message has happened, or may have, without being
-/// applied. Claims by day count once the pruner has marked their effects.
+/// The statuses of an effect that has happened, or may have, without being applied.
+pub(crate) const UNSETTLED: &str = "('in_flight', 'unanswered', 'uncertain', 'too_old', 'stranded')";
+
+/// The condition on a row of `idem_dead_letters` that its message has no such effect. Claims by day count once the
+/// pruner has marked their effects.
 pub(crate) fn is_settled(sql: Kind) -> String {
     let status = LedgerSql { sql, has_days: false }.status();
+    let any = |of_letter: &str| {
+        format!(
+            "EXISTS (SELECT 1 FROM idem_effects AS e WHERE {of_letter} AND e.applied = {NOT_APPLIED} AND {status} IN {UNSETTLED})"
+        )
+    };
     format!(
-        "NOT EXISTS (SELECT 1 FROM idem_effects AS e WHERE e.applied = {NOT_APPLIED} AND {} \
-         AND {status} IN ('in_flight', 'unanswered', 'uncertain', 'too_old', 'stranded'))",
-        has_effect(sql)
+        "NOT {} AND (NOT {} OR NOT {})",
+        any(&format!("(e.consumer, e.message_id) = ({ACTION})")),
+        is_for_others(sql),
+        any(&is_of_others(sql)),
     )
 }
 

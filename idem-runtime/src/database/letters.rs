@@ -25,13 +25,20 @@ pub(crate) fn is_passed(sql: Kind) -> String {
     in_headers(sql, &format!("'{PROGRESS}0:'"))
 }
 
-/// The ledger's row `e` belongs to the letter's message. Where the letter stands for handlers of other consumers, their
-/// keys are not known, and are assumed to be the letter's own.
-pub(crate) fn has_effect(sql: Kind) -> String {
-    let keys = "idem_dead_letters.business_key, idem_dead_letters.message_id";
+/// The primary key of the ledger's rows for the letter's own handler, without the effect's name.
+pub(crate) const ACTION: &str =
+    "idem_dead_letters.consumer, coalesce(idem_dead_letters.business_key, idem_dead_letters.message_id)";
+
+/// The letter stands for handlers of any consumer.
+pub(crate) fn is_for_others(sql: Kind) -> String {
+    format!("(idem_dead_letters.message_id IS NULL OR {})", is_passed(sql))
+}
+
+/// The ledger's row `e` belongs to such a handler. Its key is not known, and is assumed to be the letter's key or its
+/// message's id. No index helps here, so ask this of few rows.
+pub(crate) fn is_of_others(sql: Kind) -> String {
     format!(
-        "(idem_dead_letters.consumer = e.consumer AND coalesce({keys}) = e.message_id \
-         OR e.message_id IN ({keys}) AND {} OR {})",
+        "(e.message_id IN (idem_dead_letters.message_id, idem_dead_letters.business_key) AND {} OR {})",
         is_passed(sql),
         has_id(sql, "e.message_id"),
     )

@@ -1,8 +1,8 @@
 //! From dead letters to the effects of their messages, and back.
 
 use crate::database::dialect::Backend;
-use crate::database::ledger::NOT_APPLIED;
-use crate::database::letters::has_effect;
+use crate::database::ledger::{NOT_APPLIED, UNSETTLED};
+use crate::database::letters::{ACTION, is_of_others};
 use crate::effects::entry::Entry;
 use crate::effects::key::EffectKey;
 use crate::effects::ledger::Ledger;
@@ -14,7 +14,7 @@ impl<DB: Backend> DeadLetters<DB> {
     /// The effects of these letters' messages that no handler has applied, the oldest first. Look at them before you
     /// [`discard`](Self::discard) the letters: that undoes nothing, so a charge would stay without its order.
     ///
-    /// A letter that stands for handlers of other consumers finds their effects by its own key, or by its message's id.
+    /// A letter that stands for handlers of other consumers finds their unsettled effects by its own key, or by its message's id.
     ///
     /// # Errors
     ///
@@ -24,8 +24,9 @@ impl<DB: Backend> DeadLetters<DB> {
         let (status, letters) = (ledger.status().await?, filter.condition(DB::KIND));
         let condition = format!(
             "applied = {NOT_APPLIED} AND {status} <> 'applied' \
-             AND EXISTS (SELECT 1 FROM idem_dead_letters WHERE {letters} AND {})",
-            has_effect(DB::KIND)
+             AND ((e.consumer, e.message_id) IN (SELECT {ACTION} FROM idem_dead_letters WHERE {letters}) \
+               OR {status} IN {UNSETTLED} AND EXISTS (SELECT 1 FROM idem_dead_letters WHERE {letters} AND {}))",
+            is_of_others(DB::KIND)
         );
         ledger.entries(&status, &condition, u32::MAX).await
     }

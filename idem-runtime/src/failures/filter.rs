@@ -1,7 +1,7 @@
 use std::time::SystemTime;
 
 use crate::database::ledger;
-use crate::database::letters::{has_effect, has_id};
+use crate::database::letters::{ACTION, has_id, is_of_others};
 use crate::database::portable::conditions::Conditions;
 use crate::database::portable::{milliseconds, one_of};
 use crate::database::which::Kind;
@@ -98,7 +98,10 @@ impl Filter {
             conditions.and(format!("(message_id = {key} OR {})", has_id(sql, &key)));
         }
         for key in self.effects.iter().map(|key| sql.text(key)) {
-            let effect = format!("effect_key = {key} AND {}", has_effect(sql));
+            let effect = format!(
+                "effect_key = {key} AND ((e.consumer, e.message_id) = ({ACTION}) OR {})",
+                is_of_others(sql)
+            );
             conditions.and(format!("EXISTS (SELECT 1 FROM idem_effects AS e WHERE {effect})"));
         }
         if self.is_settled {

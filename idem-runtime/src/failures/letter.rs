@@ -5,6 +5,7 @@ use crate::database::letters::ID_HEADER;
 use crate::database::portable::run::Row;
 use crate::message::tombstone::time_of;
 use crate::protocol::letter::headers;
+use crate::protocol::letter::progress::Progress;
 use crate::verdict::received::Received;
 
 /// A message that was given up, without its payload. Times are by the database's clock.
@@ -79,6 +80,8 @@ pub struct Contents {
     pub received: Received,
     /// The payload as it arrived, if it has been corrected since.
     pub original: Option<Vec<u8>>,
+    /// The consumers whose handlers are known to be done with the message. A replay does not run those again.
+    pub done_by: Vec<String>,
 }
 
 impl Contents {
@@ -95,13 +98,15 @@ impl Contents {
             .optional_bytes(14)?
             .map(|corrected| std::mem::replace(&mut payload, corrected));
         let mut received = Received::new(payload);
-        for (name, value) in headers::decode(&row.optional_bytes(12)?.unwrap_or_default()).0 {
+        let (headers, progress) = Progress::decode(&row.optional_bytes(12)?.unwrap_or_default());
+        for (name, value) in headers {
             received = received.header(name, value);
         }
         Ok(Self {
             letter: Letter::read(row)?,
             received,
             original,
+            done_by: progress.consumers(),
         })
     }
 }

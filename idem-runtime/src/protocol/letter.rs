@@ -1,5 +1,5 @@
-//! The two ends of a dead letter: it is replayed, or discarded. Either changes the letter and its claim in one
-//! transaction, and locks the letter first.
+//! The two ends of a dead letter: it is replayed, or discarded. Either changes the letter and its claims in one
+//! transaction, and locks the letter first. Several letters may share a claim, which then has a tombstone for each.
 
 pub(crate) mod claim;
 pub(crate) mod discard;

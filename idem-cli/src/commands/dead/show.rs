@@ -21,6 +21,8 @@ struct Document<'c> {
     payload: Bytes<'c>,
     /// The payload as it arrived, if it has been corrected.
     original: Option<Bytes<'c>>,
+    /// The consumers that a replay does not run again.
+    done_by: &'c [String],
     effects: Vec<OfEntry<'c>>,
 }
 
@@ -62,6 +64,7 @@ pub(super) async fn run<DB: Store>(
             .collect(),
         payload: Bytes::of(payload),
         original: contents.original.as_deref().map(Bytes::of),
+        done_by: &contents.done_by,
         effects: effects.iter().map(OfEntry::from).collect(),
     };
     Report::new(
@@ -79,6 +82,9 @@ fn properties<DB: Store>(letters: &Letters<'_, DB>, contents: &Contents, effects
     line("letter", &letter.id.to_string());
     line("consumer", &letter.consumer);
     line("key", letter.key.as_deref().unwrap_or("(none)"));
+    if let Some(id) = &letter.message_id {
+        line("message id", id);
+    }
     if let Some(key) = &letter.business_key {
         line("business key", key);
     }
@@ -101,6 +107,9 @@ fn properties<DB: Store>(letters: &Letters<'_, DB>, contents: &Contents, effects
     }
     line("group", &letter.group);
     line("error", &letter.error);
+    if !contents.done_by.is_empty() {
+        line("done by", &contents.done_by.join(", "));
+    }
     for entry in effects {
         line("effect", &format!("{} {}: {}", entry.effect, entry.key, entry.status));
     }

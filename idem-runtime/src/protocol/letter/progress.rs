@@ -37,6 +37,13 @@ impl Progress {
         stored
     }
 
+    /// The consumers that have done something, in that order.
+    pub(crate) fn consumers(self) -> Vec<String> {
+        let mut consumers: Vec<String> = self.done.into_iter().map(|(consumer, _)| consumer).collect();
+        consumers.dedup();
+        consumers
+    }
+
     /// Records that an action is done. Returns `false` if that was known.
     pub(crate) fn insert(&mut self, action: Identity<'_>) -> bool {
         let version = action.version.map(|version| version.to_string()).unwrap_or_default();

@@ -6,6 +6,7 @@
 mod properties;
 mod replay;
 pub mod several;
+pub mod shared;
 mod state;
 mod worker;
 

@@ -1,6 +1,6 @@
 use idem_model::letters::several::{self, NEVER_HALF_DONE};
 use idem_model::letters::{
-    DROPPED, GUARDED, LATEST, Mutation, NEVER_DOUBLED, NEVER_LOST, PROCESSED, REDELIVERY, World,
+    DROPPED, GUARDED, LATEST, Mutation, NEVER_DOUBLED, NEVER_LOST, PROCESSED, REDELIVERY, World, shared,
 };
 
 use crate::{breaks, holds};
@@ -64,5 +64,21 @@ fn a_letter_of_several_handlers_needs_its_progress_and_its_age() {
         (NoLetterAge, NEVER_DOUBLED),
     ] {
         breaks(&format!("`{mutation:?}`"), world(false, Some(mutation)), promise);
+    }
+}
+
+#[test]
+fn two_messages_for_one_action_need_a_tombstone_each() {
+    use shared::Mutation::{FirstDropDiscards, ReplayWithoutClaim, SecondNotKept};
+    holds("two messages for one action", shared::World { mutation: None });
+    for (mutation, promise) in [
+        (SecondNotKept, NEVER_LOST),
+        (FirstDropDiscards, GUARDED),
+        (ReplayWithoutClaim, NEVER_DOUBLED),
+    ] {
+        let world = shared::World {
+            mutation: Some(mutation),
+        };
+        breaks(&format!("`{mutation:?}`"), world, promise);
     }
 }
