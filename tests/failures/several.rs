@@ -197,12 +197,13 @@ async fn p2_a_later_handler_does_not_run_if_its_claim_may_have_been_pruned() {
         act(tx, "packed", OK).await
     }
     let world = World::new().await;
-    // This closure goes on after `GivenUp`.
     let handle = async |received: &Received| {
-        drop(bill(received.on(&world.pool), "m1", text(received)).await);
+        let _ = bill(received.on(&world.pool), "m1", text(received)).await?;
         pack(received.on(&world.pool), "m1").await
     };
-    let _ = handle(&world.received("refuse")).await.unwrap();
+    handle(&world.received("refuse")).await.unwrap_err();
+    // The letter cannot know of this delivery.
+    let _ = pack(&world.pool, "m1").await.unwrap();
     let worker = DeadLetters::worker(&world.pool).on("billing", async |letter| handle(&letter).await);
     let id = world.only_letter().await.id;
     world.letters.replay_corrected(id, OK.as_bytes()).await.unwrap();
@@ -211,6 +212,30 @@ async fn p2_a_later_handler_does_not_run_if_its_claim_may_have_been_pruned() {
     let error = world.only_letter().await.error;
     assert!(error.contains("`packing`") && error.contains("pruned"), "{error}");
     assert_eq!(world.effects().await, ["m1", "packed"]);
+}
+
+#[tokio::test]
+async fn p2_without_retain_an_old_letter_runs_later_handlers_only_if_its_closure_stopped() {
+    for (goes_on, replays) in [(false, [1, 0, 0]), (true, [0, 1, 0])] {
+        let world = World::new().await;
+        let received = || world.received("m1").header("bytes", [0, 255]);
+        bill(received().on(&world.pool), "m1", "refuse").await.unwrap_err();
+        for _ in 0..2 {
+            let copy = received();
+            bill(copy.on(&world.pool), "m1", "panic").await.unwrap_err();
+            if goes_on {
+                let _ = ship(copy.on(&world.pool), "m1", OK).await.unwrap();
+            }
+        }
+        let shown = world.letters.show(world.only_letter().await.id).await.unwrap().unwrap();
+        assert_eq!(shown.received.headers(), received().headers());
+        world.run("UPDATE idem_dead_letters SET first_at = 0").await;
+        world.prune().await;
+        for expected in [replays, [0, replays[1], 0]] {
+            assert_eq!(replay(&world, [OK; 3]).await, expected);
+        }
+        assert_eq!(world.rows("effects WHERE message = 'shipped'").await, 1);
+    }
 }
 
 #[tokio::test]

@@ -9,6 +9,30 @@ pub const ID_HEADER: &str = "idem-id";
 /// Separates a letter's headers from its [progress](crate::protocol::letter::progress).
 pub(crate) const PROGRESS: &str = "!idem";
 
+/// Ends a letter's progress if its closure went on to other handlers.
+pub(crate) const WENT_ON: &str = "!went on!";
+
+/// Adds that mark to the letters of this consumer that have this key or business key.
+pub(crate) fn mark_went_on(sql: Kind, consumer: &str, key: &str) -> String {
+    let mark = sql.bytes(WENT_ON.as_bytes());
+    let headers = match sql {
+        Kind::Postgres => format!("headers || {mark}"),
+        Kind::MySql => format!("concat(headers, {mark})"),
+        Kind::Sqlite => format!("CAST(headers || {mark} AS blob)"),
+    };
+    let column = if key.starts_with('|') {
+        "business_key"
+    } else {
+        "message_id"
+    };
+    format!(
+        "UPDATE idem_dead_letters SET headers = {headers} WHERE consumer = {} AND {column} = {} AND NOT ({})",
+        sql.text(consumer),
+        sql.text(key),
+        in_headers(sql, &format!("'{WENT_ON}'")),
+    )
+}
+
 /// The letter has no key, and its message's id is the value of this expression.
 pub(crate) fn has_id(sql: Kind, id: &str) -> String {
     let name = format!("'{}:{ID_HEADER}'", ID_HEADER.len());

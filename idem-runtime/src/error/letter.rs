@@ -57,7 +57,7 @@ pub enum LetterError {
     /// In a replay, a handler after the letter's own found no claim, but the letter is too old for that to prove that
     /// the handler has never run. Permanent.
     #[error(
-        "the consumer `{consumer}` may have processed the message already, because its claim may have been pruned; if it has not, deliver the payload to that handler as a new message; then drop the letter"
+        "the consumer `{consumer}` may have processed the message already, because the letter is older than its `retain` is known to cover, and its claim may have been pruned; if it has not, deliver the payload to that handler as a new message; then drop the letter"
     )]
     #[non_exhaustive]
     Forgotten {

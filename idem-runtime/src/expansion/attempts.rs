@@ -82,6 +82,9 @@ impl<'c, DB: Backend> Runs<'c, DB> {
                 Origin::Library(error) => (ended.failed)(error),
                 Origin::Body(error) => error,
             };
+            if let Verdict::Acknowledge { .. } = verdict {
+                attempt.received.has_letter(message);
+            }
             attempt
                 .received
                 .note(message.consumer, identity, Some((describe(view(&error)), verdict)));

@@ -191,7 +191,9 @@ impl<DB: Backend> DeadLetters<DB> {
             count,
         };
         let mut link = Link::of_pool(&self.pool).await?;
-        Ok(give_up.run(&mut link).await?.0)
+        let (put, _) = give_up.run(&mut link).await?;
+        received.has_letter(message);
+        Ok(put)
     }
 
     async fn mark(&self, filter: &Filter, rate: Option<u32>) -> Result<u64, Error> {

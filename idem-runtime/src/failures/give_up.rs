@@ -100,7 +100,7 @@ impl<'a> GiveUp<'a> {
 
     /// The other handlers that were given this delivery, and are done.
     async fn progress<DB: Dialect>(&self, link: &mut Link<'_, DB>) -> Result<Progress, Error> {
-        let (sql, called) = (DB::KIND, self.received.called().clone());
+        let (sql, called) = (DB::KIND, self.received.trail().called.clone());
         let mut progress = Progress::default();
         for (consumer, key, fingerprint) in &called {
             let version = None;
@@ -119,7 +119,9 @@ impl<'a> GiveUp<'a> {
             match aside::run(link, &select).await {
                 Ok(answer) if !answer.rows.is_empty() => _ = progress.insert(action),
                 // The handlers may have their claims in another database than the letters.
-                Ok(_) | Err(Error::Letter(LetterError::NoTables(_))) => {}
+                Err(Error::Letter(LetterError::NoTables(_))) => {}
+                // It may still be running. A letter without a key has no use for that.
+                Ok(_) => progress.went_on = !self.message.name().is_empty(),
                 Err(error) => return Err(error),
             }
         }

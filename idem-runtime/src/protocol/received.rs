@@ -5,10 +5,14 @@ use std::sync::{MutexGuard, PoisonError};
 use sqlx::Pool;
 
 use crate::database::dialect::Backend;
+use crate::database::letters::mark_went_on;
+use crate::error::Error;
+use crate::error::letter::LetterError;
+use crate::protocol::aside;
 use crate::protocol::recall::Recalled;
-use crate::protocol::request::Request;
+use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::{Connecting, Source, Unprepared};
-use crate::verdict::received::{Called, Received, hash};
+use crate::verdict::received::{Received, Trail, hash};
 
 impl Received {
     /// The source to pass to a handler in place of `&pool`, `&mut worker` or `&memory`. A handler with `attempts`
@@ -20,8 +24,15 @@ impl Received {
         }
     }
 
-    pub(crate) fn called(&self) -> MutexGuard<'_, Vec<Called>> {
-        self.0.called.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn trail(&self) -> MutexGuard<'_, Trail> {
+        self.0.trail.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes that this message has a letter, which must learn of any handler that is called next.
+    pub(crate) fn has_letter(&self, message: &MessageRequest<'_>) {
+        let key = message.key.as_ref().or(message.business_key.as_ref());
+        let letter = key.map(|key| (message.consumer.to_owned(), key.as_str().to_owned()));
+        self.trail().given_up.extend(letter);
     }
 }
 
@@ -113,7 +124,7 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
             if message.version.is_none() && message.day.is_none() {
                 let (consumer, key) = (message.consumer.to_owned(), message.identity().key.to_owned());
                 let fingerprint = message.fingerprint.map(|digest| digest.bytes.to_vec());
-                self.received.called().push((consumer, key, fingerprint));
+                self.received.trail().called.push((consumer, key, fingerprint));
             }
         }
         match self.received.0.letter {
@@ -126,6 +137,15 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
 fn carrying<DB: Backend>(connecting: Connecting<'_, DB>, received: Received) -> Connecting<'_, DB> {
     Box::pin(async move {
         let mut link = connecting.await?;
+        let given_up = received.trail().given_up.clone();
+        for (consumer, key) in given_up {
+            let mark = mark_went_on(DB::KIND, &consumer, &key);
+            match Box::pin(aside::run(&mut link, &mark)).await {
+                // This handler may have its claims in another database than the letter.
+                Ok(_) | Err(Error::Letter(LetterError::NoTables(_))) => {}
+                Err(error) => return Err(error),
+            }
+        }
         link.received = Some(received);
         Ok(link)
     })

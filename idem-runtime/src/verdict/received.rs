@@ -38,15 +38,20 @@ pub(crate) struct Inner {
     pub(crate) policy: Policy,
     /// In a replay, the letter's id and revision.
     pub(crate) letter: Option<(i64, i64)>,
-    /// In a replay, for how long after a message's first failure a consumer still has its claim, if that is known.
+    /// In a replay, for how long after a message's first failure a consumer still has its claim, if it declares that.
     pub(crate) claims_last: fn(&str) -> Option<Duration>,
-    /// The handlers that were given this delivery. A dead letter remembers those that are done.
-    pub(crate) called: Arc<Mutex<Vec<Called>>>,
+    pub(crate) trail: Arc<Mutex<Trail>>,
     notes: Arc<Mutex<Vec<Note>>>,
 }
 
-/// A handler's consumer, the key of its action, and its fingerprint.
-pub(crate) type Called = (String, String, Option<Vec<u8>>);
+/// What a dead letter has to know about the handlers that were given one delivery.
+#[derive(Default)]
+pub(crate) struct Trail {
+    /// Each one's consumer, the key of its action, and its fingerprint.
+    pub(crate) called: Vec<(String, String, Option<Vec<u8>>)>,
+    /// The consumer and the key of each that has given the message up.
+    pub(crate) given_up: Vec<(String, String)>,
+}
 
 /// What the delivery to one consumer leaves for the verdict.
 struct Note {
@@ -72,7 +77,7 @@ impl Received {
             policy: DEFAULT.clone(),
             letter: None,
             claims_last: |_| None,
-            called: Arc::default(),
+            trail: Arc::default(),
             notes: Arc::default(),
         }))
     }

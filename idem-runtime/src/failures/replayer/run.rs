@@ -254,9 +254,11 @@ impl<DB: Backend> Replayer<'_, DB> {
 /// The claim may be a whole redelivery window older than that failure.
 fn claims_last(consumer: &str) -> Option<Duration> {
     let own = handlers().filter(|handler| handler.consumer == consumer);
-    let windows = own.filter_map(|handler| match handler.retain? {
-        Retain::For(retain) => Some(retain.saturating_sub(handler.redelivery.unwrap_or_default())),
-        Retain::Forever => None,
+    let windows = own.filter_map(|handler| {
+        Some(match handler.retain? {
+            Retain::For(retain) => retain.saturating_sub(handler.redelivery.unwrap_or_default()),
+            Retain::Forever => Duration::MAX,
+        })
     });
     windows.min()
 }

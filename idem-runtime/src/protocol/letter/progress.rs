@@ -2,9 +2,10 @@
 //! the letter has to remember them itself.
 //!
 //! The progress follows the headers in their column, after a mark at which earlier releases stop reading. It has the
-//! form of headers: first the revision under an empty name, then each action under its consumer's name.
+//! form of headers: first the revision under an empty name, then each action under its consumer's name. A
+//! last mark may follow, which a statement can append.
 
-use crate::database::letters::PROGRESS;
+use crate::database::letters::{PROGRESS, WENT_ON};
 use crate::message::identity::Identity;
 use crate::protocol::letter::headers::{self, Headers};
 
@@ -12,6 +13,8 @@ use crate::protocol::letter::headers::{self, Headers};
 pub(crate) struct Progress {
     /// The letter's revision in the last replay that got past the handler that gave the message up.
     pub(crate) passed_in: Option<i64>,
+    /// Whether a delivery called other handlers without stopping at this letter, so they may be done too.
+    pub(crate) went_on: bool,
     done: Headers,
 }
 
@@ -19,20 +22,31 @@ impl Progress {
     /// Splits a letter's column `headers`.
     pub(crate) fn decode(stored: &[u8]) -> (Headers, Self) {
         let (headers, rest) = headers::decode(stored);
-        let (mut done, _) = headers::decode(rest.strip_prefix(PROGRESS.as_bytes()).unwrap_or_default());
+        let (mut done, rest) = headers::decode(rest.strip_prefix(PROGRESS.as_bytes()).unwrap_or(rest));
+        let went_on = rest.starts_with(WENT_ON.as_bytes());
         let revision = done.first().filter(|(name, _)| name.is_empty());
         let passed_in = revision.and_then(|(_, revision)| str::from_utf8(revision).ok()?.parse().ok());
         done.retain(|(name, _)| !name.is_empty());
-        (headers, Self { passed_in, done })
+        (
+            headers,
+            Self {
+                passed_in,
+                went_on,
+                done,
+            },
+        )
     }
 
     pub(crate) fn encode(&self, headers: &[(String, Vec<u8>)]) -> Vec<u8> {
         let mut stored = headers::encode(headers);
-        if *self != Self::default() {
+        if self.passed_in.is_some() || !self.done.is_empty() {
             let passed_in = self.passed_in.map(|it| (String::new(), it.to_string().into_bytes()));
             stored.extend(PROGRESS.as_bytes());
             stored.extend(headers::encode(passed_in.as_slice()));
             stored.extend(headers::encode(&self.done));
+        }
+        if self.went_on {
+            stored.extend(WENT_ON.as_bytes());
         }
         stored
     }
@@ -63,10 +77,10 @@ mod tests {
 
     #[test]
     fn the_stored_form_is_stable_and_no_header_has_it() {
-        let stored = b"1:a5:!idem!idem0:1:77:billing3::m1";
+        let stored = b"1:a5:!idem!idem0:1:77:billing3::m1!went on!";
         let (headers, mut progress) = Progress::decode(stored);
         assert_eq!(headers, [("a".to_owned(), b"!idem".to_vec())]);
-        assert_eq!(progress.passed_in, Some(7));
+        assert_eq!((progress.passed_in, progress.went_on), (Some(7), true));
         let (consumer, key, version) = ("billing", "m1", None);
         assert!(!progress.insert(Identity { consumer, key, version }));
         assert_eq!(progress.encode(&headers), stored);

@@ -47,7 +47,9 @@ impl Replay {
         }
         let consumer = request.consumer();
         let is_pruned = !matches!(request, Request::Message(message) if message.version.is_some());
-        if is_pruned && (self.claims_last)(consumer).is_some_and(|window| letter.age >= window) {
+        // Without a declared window, only a handler that may well have run gets the same default as in giving up.
+        let window = (self.claims_last)(consumer).or(letter.progress.went_on.then_some(Duration::from_hours(1)));
+        if is_pruned && window.is_some_and(|window| letter.age >= window) {
             let consumer = consumer.to_owned();
             return Err(LetterError::Forgotten { consumer });
         }
