@@ -8,6 +8,7 @@ pub(crate) mod filter;
 pub(crate) mod guard;
 pub(crate) mod key;
 pub(crate) mod ledger;
+mod letters;
 pub(crate) mod names;
 pub(crate) mod next;
 pub(crate) mod places;

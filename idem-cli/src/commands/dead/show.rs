@@ -1,7 +1,7 @@
 use std::fmt::Write as _;
 
-use idem::effects::{Entry, Filter, Ledger};
-use idem::failures::{Contents, State};
+use idem::effects::Entry;
+use idem::failures::{Contents, Filter, State};
 use serde::Serialize;
 
 use super::document::OfLetter;
@@ -21,6 +21,8 @@ struct Document<'c> {
     payload: Bytes<'c>,
     /// The payload as it arrived, if it has been corrected.
     original: Option<Bytes<'c>>,
+    /// The consumers that a replay does not run again.
+    done_by: &'c [String],
     effects: Vec<OfEntry<'c>>,
 }
 
@@ -32,7 +34,6 @@ struct Header<'c> {
 
 pub(super) async fn run<DB: Store>(
     letters: &Letters<'_, DB>,
-    ledger: &Ledger<DB>,
     id: i64,
     only_payload: bool,
     original: bool,
@@ -47,7 +48,10 @@ pub(super) async fn run<DB: Store>(
             contents.original.as_deref().filter(|_| original).unwrap_or(payload),
         ));
     }
-    let effects = ledger.list(&Filter::all().letter(id), u32::MAX).await;
+    let effects = letters
+        .table
+        .effects(&Filter::all().ids([id]).state(contents.letter.state))
+        .await;
     let effects = effects.map_err(letters.explain())?;
     let document = Document {
         letter: OfLetter::from(&contents.letter),
@@ -60,6 +64,7 @@ pub(super) async fn run<DB: Store>(
             .collect(),
         payload: Bytes::of(payload),
         original: contents.original.as_deref().map(Bytes::of),
+        done_by: &contents.done_by,
         effects: effects.iter().map(OfEntry::from).collect(),
     };
     Report::new(
@@ -77,6 +82,9 @@ fn properties<DB: Store>(letters: &Letters<'_, DB>, contents: &Contents, effects
     line("letter", &letter.id.to_string());
     line("consumer", &letter.consumer);
     line("key", letter.key.as_deref().unwrap_or("(none)"));
+    if let Some(id) = &letter.message_id {
+        line("message id", id);
+    }
     if let Some(key) = &letter.business_key {
         line("business key", key);
     }
@@ -99,6 +107,9 @@ fn properties<DB: Store>(letters: &Letters<'_, DB>, contents: &Contents, effects
     }
     line("group", &letter.group);
     line("error", &letter.error);
+    if !contents.done_by.is_empty() {
+        line("done by", &contents.done_by.join(", "));
+    }
     for entry in effects {
         line("effect", &format!("{} {}: {}", entry.effect, entry.key, entry.status));
     }
