@@ -66,9 +66,10 @@ fn closure(method: &str, expression: &Expr, given: &[&str], door: &Door) -> Toke
     let present = own("present");
     let given = given.iter().filter(|name| uses(expression, name)).map(|&name| {
         let local = Ident::new(name, span);
-        match name {
-            "request" => quote!(let #local = #call.request_or(#present.1);),
-            _ => quote!(let #local = &#call.#local;),
+        if name == "request" {
+            quote!(let #local = #call.request_or(#present.1);)
+        } else {
+            quote!(let #local = &#call.#local;)
         }
     });
     let [inferred, awaited] = ["answer", "future"].map(|name| Ident::new(name, Span::mixed_site().located_at(span)));

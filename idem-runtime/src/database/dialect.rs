@@ -97,10 +97,7 @@ pub trait Dialect: Rows {
     ) -> impl Future<Output = Result<(), Unfinished>> + Send;
 
     /// The session's setting by which the claim has found its table. Empty if there is no such setting.
-    fn path(anchor: &Self::Anchor) -> &str {
-        let _ = anchor;
-        ""
-    }
+    fn path(anchor: &Self::Anchor) -> &str;
 
     /// Proves that the transaction is still the one that [`Dialect::begin_with`] opened, unless the statement that
     /// stores a value does that itself.

@@ -119,6 +119,10 @@ impl Dialect for Sqlite {
         Self::run(conn, AssertSqlSafe(events::insert(Self::KIND, "", events))).await
     }
 
+    fn path(_: &Anchor) -> &'static str {
+        ""
+    }
+
     async fn prove(conn: &mut SqliteConnection, anchor: &Anchor) -> Result<(), sqlx::Error> {
         Self::run(conn, AssertSqlSafe(anchor.prove())).await
     }
