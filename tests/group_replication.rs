@@ -34,7 +34,7 @@ const PROVIDER: Provider = Provider::once();
 
 #[idempotent(key = "message", consumer = "charging")]
 async fn charge(
-    _tx: &mut MySqlConnection,
+    _: &mut MySqlConnection,
     message: i64,
     calls: &AtomicUsize,
     #[effect(

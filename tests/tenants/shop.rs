@@ -63,7 +63,7 @@ impl Bank {
 /// Returns the effect's key.
 #[idempotent(key = "id", consumer = "billing")]
 pub(super) async fn bill(
-    _tx: &mut Tx<'_, Db>,
+    _: &mut Tx<'_, Db>,
     id: &str,
     bank: &Bank,
     #[effect(via = "KEYED", call = "bank.charge(key)")] charge: String,
@@ -73,7 +73,7 @@ pub(super) async fn bill(
 
 #[idempotent(key = "id", consumer = "notifying", redelivery = "1h", retain = "7d")]
 pub(super) async fn notify(
-    _tx: &mut Tx<'_, Db>,
+    _: &mut Tx<'_, Db>,
     id: &str,
     bank: &Bank,
     #[effect(via = "KEYED", call = "bank.charge(key)", no_ledger)] mail: String,

@@ -158,8 +158,14 @@ mod tests {
     /// Another key for the same effect would charge again.
     #[test]
     fn p13_a_tenants_keys_never_change() {
-        let (tenant, consumer, key, version) = (Tenant::new("acme").unwrap(), "billing", "42", None);
-        let key = EffectKey::derive("shop", Some(&tenant), Identity { consumer, key, version }, "charge", 0);
+        let (tenant, consumer, key, version) = (Tenant::new("acme").ok(), "billing", "42", None);
+        let key = EffectKey::derive(
+            "shop",
+            tenant.as_ref(),
+            Identity { consumer, key, version },
+            "charge",
+            0,
+        );
         assert_eq!(key.uuid(), "19100a9e-2629-8386-b76c-b01800d96c75");
     }
 

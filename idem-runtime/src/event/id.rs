@@ -102,8 +102,8 @@ mod tests {
             EventId::of_key(None, "42", "orders.placed").to_string(),
             "e36c3a8f-30d5-8c3d-a8f3-f4c3e035faf6"
         );
-        let tenant = Tenant::new("acme").unwrap();
-        let id = EventId::of_key(Some(&tenant), "42", "orders.placed");
+        let tenant = Tenant::new("acme").ok();
+        let id = EventId::of_key(tenant.as_ref(), "42", "orders.placed");
         assert_eq!(id.to_string(), "2eda5498-0a46-8d39-8542-ceed5ef6dfff");
         assert_eq!(key_hash("42"), 7_248_587_962_382_808_208);
     }
