@@ -7,7 +7,7 @@ use idem::error::LetterError;
 use idem::failures::Reason;
 use idem::{Backend, DeadLetters, Policy, Received, Verdict};
 use sqlx::Pool;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::admission::{Backoff, Call, Gate, Place, Turn};
@@ -17,6 +17,9 @@ use crate::error::Error;
 use crate::handler::{Handler, Judged};
 use crate::id::Id;
 use crate::message::{ID, Message};
+
+/// How long a message that makes room stays at the broker, at most.
+const LONGEST_ABSENCE: Duration = Duration::from_mins(5);
 
 /// What all deliveries of a consumer share.
 pub(crate) struct Shared<DB: Backend> {
@@ -101,7 +104,7 @@ struct Delivery<'a, DB: Backend> {
 impl<DB: Backend> Delivery<'_, DB> {
     async fn attempts(&mut self, id: Arc<str>) -> Option<()> {
         let Shared { gate, status, .. } = self.shared;
-        let (mut held, mut call) = (None, Call::First);
+        let (mut held, mut call, arrived) = (None, Call::First, Instant::now());
         loop {
             let place = self.unless_released(gate.enter_for(call)).await??;
             let Judged { verdict, error } = self.call(&id).await;
@@ -132,7 +135,14 @@ impl<DB: Backend> Delivery<'_, DB> {
                 Reason::Early => *self.turn = None,
                 _ => {}
             }
-            if matches!(reason, Reason::Failed | Reason::Undecided | Reason::Early) && self.postpone(after).await {
+            // Brokers deliver a message that is due before a new one. So one that makes room stays away for longer than
+            // it was held, or it would take the place that the next one gives up.
+            let absence = held
+                .as_ref()
+                .map_or(after, |_| LONGEST_ABSENCE.min(2 * arrived.elapsed()));
+            if matches!(reason, Reason::Failed | Reason::Undecided | Reason::Early)
+                && self.postpone(after, absence).await
+            {
                 return Some(());
             }
             self.unless_released(sleep(after)).await?;
@@ -164,15 +174,26 @@ impl<DB: Backend> Delivery<'_, DB> {
         })
     }
 
-    /// Whether the broker has taken the message back, to deliver it later. Others would overtake it there.
-    async fn postpone(&self, after: Duration) -> bool {
-        if self.turn.is_some() || after.is_zero() {
+    /// Whether the broker has taken the message back, to deliver it later. Others would overtake it there. If the
+    /// broker cannot wait as long as is wanted, a shorter delay is tried, down to the least.
+    async fn postpone(&self, least: Duration, mut wanted: Duration) -> bool {
+        if self.turn.is_some() || least.is_zero() {
             return false;
         }
-        let postponed = self.receipt.postpone(&self.received, self.attempt, after).await;
-        postponed
-            .inspect_err(|error| self.shared.status.report(error))
-            .unwrap_or(false)
+        loop {
+            match self
+                .receipt
+                .postpone(&self.received, self.attempt, wanted.max(least))
+                .await
+            {
+                Ok(false) if wanted > least => wanted /= 2,
+                postponed => {
+                    return postponed
+                        .inspect_err(|error| self.shared.status.report(error))
+                        .unwrap_or(false);
+                }
+            }
+        }
     }
 
     /// First the table, then the broker's own route, and only then the acknowledgement.

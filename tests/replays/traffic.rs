@@ -126,6 +126,11 @@ impl<DB: Db> Traffic<DB> {
         let next = patiently(async || Ok(self.letters.list(&Filter::all(), 4).await?)).await;
         let mut random = self.random.borrow_mut().fork();
         let Some(letter) = random.choice(next) else { return };
+        // A letter outlives its replay's commit if the replayer is killed then, and that claim may have been pruned.
+        let contents = patiently(async || Ok(self.letters.show(letter.id).await?)).await;
+        if contents.is_none_or(|contents| !contents.done_by.is_empty()) {
+            return;
+        }
         let received = Received::new(letter.key.unwrap().trim_start_matches("letter")).redelivered(random.bool());
         for _ in 0..8 {
             match DB::bill(&self.pool, &received, false).await {

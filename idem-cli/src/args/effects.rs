@@ -27,7 +27,7 @@ pub(crate) enum EffectsAction {
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// Only effects with this status [default: all but applied and replaced]
+    /// Only effects with this status; earlier keys are only listed as `replaced` [default: all but applied]
     #[arg(long, value_enum)]
     pub(crate) status: Option<EffectStatus>,
 

@@ -14,7 +14,8 @@ impl<DB: Backend> DeadLetters<DB> {
     /// The effects of these letters' messages that no handler has applied, the oldest first. Look at them before you
     /// [`discard`](Self::discard) the letters: that undoes nothing, so a charge would stay without its order.
     ///
-    /// A letter that stands for handlers of other consumers finds their unsettled effects by its own key, or by its message's id.
+    /// A letter that stands for handlers of other consumers finds their unsettled effects by its own key, or by its
+    /// message's id.
     ///
     /// # Errors
     ///

@@ -63,8 +63,8 @@ impl<'h, DB: Backend> Replayer<'h, DB> {
     /// Replays this consumer's letters with a closure, which decodes the payload and calls the handler with
     /// [`letter.source()`](Replaying::source). Letters of other consumers are left alone.
     ///
-    /// The closure may call several handlers, one after the other. The letter
-    /// is deleted once the closure has returned `Ok` and, if the letter has a key, the handler that gave it up is done.
+    /// The closure may call several handlers, one after the other. The letter is deleted once the closure has returned
+    /// `Ok` and, if the letter has a key, the handler that gave it up is done.
     pub fn on<F, Fut, T, E, Kind>(mut self, consumer: impl Into<String>, handler: F) -> Self
     where
         F: Fn(Replaying<DB>) -> Fut + Send + Sync + 'h,
