@@ -132,7 +132,7 @@ async fn p2_several_primaries_are_refused_unless_only_one_is_written_to() {
     assert_eq!(finding(&first).await, None);
     assert!(is_processed(&first, 1000).await);
 
-    // Its second way is the waiver, which also lets a new database be migrated.
+    // The remedy's second way is the waiver, which also lets a new database be migrated.
     group.run(0, SEVERAL).await;
     group
         .run(0, "CREATE DATABASE fresh; CREATE TABLE fresh.effects LIKE shop.effects")

@@ -65,7 +65,7 @@ async fn p13_not_seen_counts_only_if_every_request_was_sent_with_find() {
 
 #[tokio::test]
 async fn p17_what_an_earlier_release_sends_counts_as_sent_without_find() {
-    // It starts the token at 0, and adds 1 when it takes the lease, and again when it gives it back.
+    // An earlier release starts the token at 0, and adds 1 each time it takes the lease or gives it back.
     for token in ["0", "1", "token + 2"] {
         let world = World::new(Keyed).await;
         world.lose_answer(KEYED, Search::SeesNothing).await;

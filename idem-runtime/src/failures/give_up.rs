@@ -120,7 +120,7 @@ impl<'a> GiveUp<'a> {
                 Ok(answer) if !answer.rows.is_empty() => _ = progress.insert(action),
                 // The handlers may have their claims in another database than the letters.
                 Err(Error::Letter(LetterError::NoTables(_))) => {}
-                // It may still be running. A letter without a key has no use for that.
+                // The other handler may still be running. Only the replay of a letter with a key reads this mark.
                 Ok(_) => progress.went_on = !self.message.name().is_empty(),
                 Err(error) => return Err(error),
             }
