@@ -1,0 +1,1 @@
+//! The `Idempotency-Key` header for axum: writes and the stored response commit together.

@@ -1,0 +1,1 @@
+//! SeaORM entities inside an idempotent handler.

@@ -1,0 +1,1 @@
+//! Deliveries through `SeaORM`, and through the `Idempotency-Key` header.
