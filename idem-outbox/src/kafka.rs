@@ -37,6 +37,14 @@ const SINGLE: [(&str, &str); 1] = [("batch.num.messages", "1")];
 ///
 /// The producer only recognises its own retries. An event that the relay sends again is a second record with the same
 /// header `message-id`.
+///
+/// An event is refused if its topic is unknown or forbidden, or if the record is too large or invalid. The broker
+/// refuses a batch as a whole, for example for one keyless record on a compacted topic. A second producer then sends
+/// each of those records in a batch of its own.
+///
+/// Keys are partitioned as Java's producers do it. `acks=all` is only as safe as the topic's `min.insync.replicas`.
+///
+/// CloudEvents attributes have the prefix `ce_`, and `datacontenttype` is the header `content-type`.
 pub struct Kafka {
     config: ClientConfig,
     batching: Reconnecting<Producer>,

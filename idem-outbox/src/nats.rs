@@ -29,6 +29,15 @@ const REFUSALS: [ErrorCode; 3] = [
 /// Publishes to NATS JetStream, with the event's topic as the subject and its id as `Nats-Msg-Id`.
 ///
 /// The stream drops an id that it has seen within its duplicate window, even if that event is resent on purpose.
+///
+/// An event is refused if no stream stores its subject, a stream with `Interest` retention has no consumer for it, the
+/// stream is full or sealed, or the event is too large. A failing disk is an outage. So is a forbidden subject, because
+/// the server does not answer. Events that are in flight when a connection is lost wait for five seconds.
+///
+/// By default, the server confirms before it flushes to disk, so use replicas.
+///
+/// CloudEvents attributes have the prefix `ce-`, including `ce-datacontenttype`. Spaces, `"`, `%` and all that is not
+/// ASCII are percent-encoded in their values, and `idem-consume` does not decode them.
 pub struct Nats {
     url: String,
     options: ConnectOptions,

@@ -24,6 +24,15 @@ const FRAME_OVERHEAD: usize = 1100;
 ///
 /// The id, name, correlation id and content type are also set as the properties `message_id`, `type`, `correlation_id`
 /// and `content_type`.
+///
+/// An event is refused if no queue takes its routing key, a queue is full or has failed, the event or its headers are
+/// too large, or the user may not write to that topic. A missing or forbidden exchange is an outage. So is a memory or
+/// disk alarm, during which the publisher keeps its connection.
+///
+/// Use durable queues, because a confirm from any other means nothing after a restart. Each event in flight has its own
+/// channel: up to 256 with the relay's default `concurrency`, and never more than half of `channel_max`.
+///
+/// CloudEvents attributes have the prefix `cloudEvents_`, and `datacontenttype` is the property `content_type`.
 pub struct RabbitMq {
     servers: Servers,
     exchange: String,

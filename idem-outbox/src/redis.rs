@@ -13,6 +13,11 @@ use crate::reconnecting::{Failure, Reconnecting};
 ///
 /// Redis answers before an entry is on disk or on a replica. Unless it runs with `appendfsync always`, a crash can lose
 /// events that it has confirmed, and so can any failover. Nothing trims the stream.
+///
+/// An event is refused if its stream does not exist, the key has another type, or the user may not write to it. A user
+/// who may not run `XADD` at all meets an outage. Redis never drops a repetition.
+///
+/// CloudEvents attributes have the prefix `ce-`, and `datacontenttype` is the field `content-type`.
 pub struct Redis {
     server: Server,
     connection: Reconnecting<MultiplexedConnection>,

@@ -39,6 +39,13 @@ const REFUSALS: [&str; 6] = [
 ///
 /// SQS only carries text, so an empty or binary payload is refused. Headers become attributes, of which a message has at
 /// most ten; the rest travel as a JSON object in the attribute `idem-headers`, which `idem-consume` unpacks.
+///
+/// The id, name, key, content type, `traceparent` and the four required attributes of CloudEvents always have
+/// attributes of their own. Those of CloudEvents have the prefix `ce-`, and `datacontenttype` is `content-type`.
+///
+/// Each event is one request. It is also refused if the queue does not exist, the event is too large, or its payload
+/// has control characters. Allow `sqs:GetQueueUrl` and `sqs:SendMessage`: without the first, SQS may say that the queue
+/// does not exist.
 pub struct Sqs {
     client: Client,
     /// The URLs that have been looked up, by the queues' names.

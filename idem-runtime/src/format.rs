@@ -20,6 +20,17 @@ use crate::sqlx_internals::nesting;
 /// [`migrate`](crate::migrate()) records it in the table `idem_format`, and [`doctor`](crate::doctor()) reports what is
 /// recorded. If a later release has recorded a higher one, `migrate`, the pruner and the operators' changes fail with
 /// [`Error::Unfit`]. Deliveries and relays do not read the record. Nothing depends on the table's existence.
+///
+/// So a rolling deploy does not stop the older processes, and their pruner still creates days ahead. A fingerprint that
+/// they cannot compare is the transient [`Error::UnknownFingerprint`]. The command line refuses every command on a
+/// newer format, except `doctor`.
+///
+/// To keep the record in your own migrations, on any database:
+///
+/// ```sql
+/// CREATE TABLE idem_format (version integer NOT NULL PRIMARY KEY);
+/// INSERT INTO idem_format VALUES (3);
+/// ```
 pub const FORMAT: u32 = 3;
 
 impl Record {

@@ -17,6 +17,8 @@ use crate::registry::retain::Retain;
 ///     println!("{} of {}:{} is the consumer {}", handler.name, handler.file, handler.line, handler.consumer);
 /// }
 /// ```
+///
+/// A handler is only listed if it is linked. One in a library crate of which the program uses nothing is not.
 pub fn handlers() -> impl Iterator<Item = &'static Handler> {
     inventory::iter::<Handler>.into_iter()
 }

@@ -34,6 +34,21 @@ use crate::verdict::received::Received;
 /// Any number of processes may run one. A consumer's letters are replayed by one of them at a time, one by one, on one
 /// connection. A letter that fails again stays, with its new error, until it is marked again. After an outage, a
 /// deadlock or a crash it stays marked, but only for three crashes in a row.
+///
+/// # Several handlers
+///
+/// If your closure calls `bill(..).await?` and then `ship(..).await?`, a letter of `bill` is also all that is left of
+/// `ship`'s work. Register the whole closure, under each handler's consumer and under the name of the consumer loop.
+/// Pass the letter's source to every handler, and call the handlers one after the other.
+///
+/// | If | Then |
+/// |---|---|
+/// | a later handler fails, or the replay stops | The letter stays. It remembers which handlers are done, so they do not run again, even after their claims are pruned or forgotten. |
+/// | a handler before the letter's own is not known to be done | That handler is refused with `LetterError::OtherMessage`, because the payload or the closure may be the wrong one. Replay with a closure that calls the letter's own handler first. |
+/// | the letter is older than a later handler's `retain` less its `redelivery` | That handler is refused with `LetterError::Forgotten`, because another delivery may have run it. Declare `retain` on the handler: a window that only the pruner is given cannot be checked. |
+/// | the closure went on after `GivenUp`, or ran handlers at once | A later handler may well have run. If it has no claim and declares no `retain`, it is refused once the letter is an hour old. |
+/// | two handlers have both given up | Each has a letter. The first fails with `GivenUp` until the second is replayed; mark it again then. |
+/// | the letter is dropped, or expires | No handler that has yet to run takes effect. |
 #[must_use = "a worker does nothing until it is run"]
 pub struct Replayer<'h, DB: Backend> {
     pool: Pool<DB>,
@@ -168,6 +183,10 @@ impl<'h, DB: Backend> Replayer<'h, DB> {
 
     /// The health of [`run`](Self::run). It is healthy while no letter is marked, or another worker replays them. A
     /// letter that waits for an earlier version or for an effect shows as a [wait](crate::health::Health::wait).
+    ///
+    /// It is stalled if `run` is not running, or after the [`timeout`](Self::timeout) if every run has met an outage, a
+    /// lock or an error of the database, if the database is silent, or if one replay is still going on. In the last
+    /// case, the reason names the letter.
     #[must_use]
     pub fn monitor(&self) -> Monitor {
         self.supervisor.monitor.clone()

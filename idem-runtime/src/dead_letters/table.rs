@@ -42,6 +42,49 @@ use crate::verdict::received::Received;
 /// # }
 /// ```
 ///
+/// # Letters and claims
+///
+/// Giving up writes the letter and the message's claim in one transaction, so the primary key decides between that and
+/// a late delivery that succeeds. A claim has one of three states:
+///
+/// | State | A later delivery gets | The pruner |
+/// |---|---|---|
+/// | done | `Duplicate` | removes the claim after `retain` |
+/// | given up | [`Error::GivenUp`] | leaves the claim alone |
+/// | discarded, because its letter was dropped | [`Error::GivenUp`] | removes the claim `retain` after the drop |
+///
+/// A handler without `attempts` may take the last two for a duplicate, and does not run either. The pruner's archive
+/// never gets a letter's payload, headers or error. It gets the discarded claim, with a `result` such as
+/// `!:discarded:5:1767225600000`: the number of attempts, and the time of the first in milliseconds since 1970.
+///
+/// # Business keys and versions
+///
+/// Messages with the same business key share their attempts. Once one is given up, the others do not run, even after
+/// its letter is dropped. Each of them gets a letter of its own, up to 1,000. Replay the one that you want: the action
+/// takes effect once, and the other letters are then duplicates. Without `attempts`, such a message gets the verdict
+/// `DeadLetter`.
+///
+/// If a message has only a business key, or a version, its payload tells it from a redelivery, and only while its
+/// letter exists. After a drop, a copy with only a business key becomes a letter again, and a version stays dropped
+/// whatever its payload.
+///
+/// With `version`, each version has its own letter, and one that has been overtaken is stale when it is replayed. With
+/// `gapless`, up to 1,000 later versions of a key become letters that wait. They follow by themselves once the first is
+/// replayed, dropped or expired. Dropping skips a version, and only works in order. To drop several, stop the replayer
+/// first, because it may apply one as soon as its predecessor is gone.
+///
+/// # If a process stops
+///
+/// | It stops | Then |
+/// |---|---|
+/// | after the rollback, before the failure is counted | The count is one short. If that repeats, it counts as a crash. |
+/// | after the count, before it tells the broker | The broker redelivers. |
+/// | while it gives the message up | There is neither a letter nor a claim. The broker redelivers. |
+/// | after giving up, before the acknowledgement | The redelivery gets `GivenUp`, and is acknowledged. |
+/// | during a replay | The letter stays marked, and its attempts rise. |
+/// | during a replay, after a handler's commit | The letter stays marked, and cannot be dropped until it is marked again. The next replay skips that handler. |
+/// | and resumes later to give the message up | It meets the claim. After the redelivery window it refuses with `TooLate`, because that claim may have been pruned. |
+///
 /// # Errors
 ///
 /// Every operation fails with [`LetterError::NoTables`](crate::error::LetterError::NoTables) before

@@ -64,6 +64,10 @@ impl<'a> Delivery<'a> {
     ///
     /// The stored business key has a prefix, so it may be one byte shorter than
     /// [`MAX_KEY_BYTES`](crate::message::MAX_KEY_BYTES).
+    ///
+    /// A fingerprint is compared with that of the earlier delivery that matched, by whichever key, and `replay` returns
+    /// that delivery's value. If the id belongs to one action and the business key to another, `replay` returns the
+    /// value of one of them. A fingerprint detects such a producer.
     pub fn with_business_key(consumer: &'a str, key: impl OptionalKey, business_key: impl Key) -> Self {
         let keys = key
             .encode()

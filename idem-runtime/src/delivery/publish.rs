@@ -36,6 +36,10 @@ impl<DB: Backend> Tx<'_, DB> {
     /// are rolled back with its writes. If it has published and is dropped during its RELEASE, the delivery fails with
     /// [`Error::TransactionLost`].
     ///
+    /// Other savepoints, including sqlx's own, borrow the connection, so nothing can be published while they are open.
+    /// A `SAVEPOINT` and `ROLLBACK TO` in your own SQL do not take events back, and a `COMMIT` in your own SQL commits
+    /// the claim without them.
+    ///
     /// # Errors
     ///
     /// As for [`savepoint`](crate::savepoint()).
@@ -88,6 +92,12 @@ impl<DB: Backend> Claim<'_, DB> {
 /// # Ok(())
 /// # }
 /// ```
+///
+/// It first has the server prove that a transaction is still open, which takes a second round trip on MariaDB and
+/// MySQL. On MySQL, the proof is a statement that fails with error 1568, so expect that error in the server's
+/// statistics. It cannot tell your transaction from one that has begun since: by a `BEGIN` in your own SQL, by a query
+/// on MariaDB or MySQL with `autocommit = 0`, or by a nested `begin()` on SQLite. A transaction from `idem::begin`
+/// refuses to commit in those cases.
 ///
 /// # Errors
 ///

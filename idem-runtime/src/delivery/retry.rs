@@ -30,6 +30,10 @@ use crate::protocol::trace::Trace;
 /// # }
 /// ```
 ///
+/// Conflicts are recognised by their codes, so the error type has to expose its sources. If the claim itself meets a
+/// conflict, before the body has run, idem claims again by itself, up to five times. SQLite has one writer at a time,
+/// and so has no such conflicts.
+///
 /// # Errors
 ///
 /// The unit's own: the last one, or the first that is not a conflict.

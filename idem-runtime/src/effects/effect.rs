@@ -15,6 +15,60 @@ use crate::message::value::{InvalidValue, MAX_VALUE_BYTES};
 
 /// A call to another system that must act once for each message: `#[effect]` without the attribute. Run it with
 /// [`Delivery::effect`](crate::Delivery::effect).
+///
+/// # What is stored
+///
+/// The request and the result are each stored as JSON of at most 64 KiB, and can appear in statement logs. So keep
+/// secrets out of them, and give those to the call as parameters. A field under `#[serde(skip)]` is not stored. Under
+/// the attribute, `call` gets its present value, unless the rest of the request has changed since the first call: the
+/// stored copy has that field's default.
+///
+/// A fresh effect costs two round trips, each with one write and its commit, and a duplicate costs one round trip in
+/// all. A pool adds two pings, because it takes the connection back for the call. A handler with `time`, and the replay
+/// of a dead letter, first try their claim and roll it back. On MySQL, "started" is written under READ COMMITTED, so it
+/// takes no gap locks and does not wait for a running body.
+///
+/// # If a deploy changes an effect
+///
+/// A call is *open* from "started" until its message is processed, unless it was rejected, declined or undone. A
+/// *refused* delivery calls nothing and fails with `Error::EffectUncertain`, whose text has the remedy. With
+/// `attempts`, the message becomes a dead letter, which you replay afterwards.
+///
+/// | A deploy changes | What happens to an open call |
+/// |---|---|
+/// | `keyed` to `once()`, or back | It is not repeated on the strength of its key, so it is uncertain unless `find` decides. |
+/// | The window or `margin` | The shortest that any of its deliveries has declared counts. |
+/// | `timeout`, `lease`, `concurrency` | A lease keeps its end. New values apply from the next call. |
+/// | `settles_within` | The new value applies, because it describes the provider. |
+/// | `find` is added or removed | `NotSeen` counts only if every request under the key was sent with a `find`. Otherwise the call ends too old or uncertain: settle it. |
+/// | The value of `request`, such as a timestamp in it | The stored request is repeated. After a rejection, the new one is sent under a new key. |
+/// | The type of `request`; adding or removing it | The stored request is repeated if the new type keeps all its values. Otherwise refused: let the type accept the earlier form, or settle the call. |
+/// | The result's type | A stored result that cannot be read is an error, and nothing is called. Fix the type, or use `settle --done JSON --replace`. |
+/// | `name`, or the parameter's name | Refused. Give the effect its old `name`. |
+/// | An effect is added, or the order changes | Each effect keeps its own row and key. |
+/// | An effect is removed | Its result is ignored, and `doctor` reports it. It looks like a rename, so the message's other effects are refused if they still have to call: settle the old call as not done or undone. |
+/// | `no_ledger` is added | A message that has a row goes on with the ledger. |
+/// | The namespace or the tenant | The stored key is used. |
+/// | `business_key` is added | Refused. Finish the message without it, or settle the old call as not done or undone. |
+/// | The consumer or a key, for a dead letter | The replay is refused, because the handler claims another message. |
+///
+/// The ledger cannot notice every change. After one of the following, a message that is under way **can be charged
+/// twice**. Make such a change only while no consumer runs and no call is open. With `no_ledger`, wait until the queue
+/// is drained.
+///
+/// - Changing the consumer or the key, and changing or removing `business_key`.
+/// - Sending the call to another provider or account, or giving an effect the name of another.
+/// - Changing what `find` searches for, so that it misses earlier requests.
+/// - Renaming an effect that runs through `Delivery::effect`, which does not know the message's other effects.
+/// - Removing `no_ledger`, or changing the name, the namespace or the tenant while it is set.
+///
+/// # Without the ledger
+///
+/// With `no_ledger`, the attribute checks that the provider remembers keys for longer than the handler's `redelivery`,
+/// and relies on the key alone. One read, or two if the database has a ledger, replaces the two commits. Each
+/// redelivery then calls again until the body commits. Nothing records stranded effects, stores the request, or gives a
+/// declined call a new key, and the namespace must never change. `no_ledger` does not combine with `attempts`,
+/// `business_key` or `find`.
 #[must_use = "an effect does nothing until a delivery runs it"]
 pub struct Effect<'a, T> {
     pub(crate) calls: Calls<'a>,
@@ -277,6 +331,16 @@ impl<E: Into<Source>> From<E> for Failed {
 }
 
 /// What a provider knows about the calls with one key.
+///
+/// After `NotSeen`, a keyed provider is called again with the same key while its window lasts. Past the window, it is
+/// called with a new key once nothing has been sent for `settles_within`, or else for three hours. A `once()` provider
+/// is only called again if it declares `settles_within`, and that much time has passed. `NotSeen` only counts if every
+/// earlier request was sent with a `find`, since an older request may lack what you search for. `Never` is believed
+/// about any request.
+///
+/// While that time runs, the message is redelivered to ask `find` again: after five seconds, and then at doubling
+/// intervals, about 13 times in three hours. These deliveries call nothing and are no attempts, even if `find` fails. A
+/// broker counts them all the same, so set its own limit on deliveries higher than that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Found<T> {
     /// The provider has acted, with this result.

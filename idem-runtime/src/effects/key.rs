@@ -16,6 +16,19 @@ use crate::message::tenant::Tenant;
 /// It is 122 bits of a SHA-256 digest of the [namespace](set_namespace), the consumer, the business key or else the
 /// message's key, the effect's name, how often the effect has needed a new key, and the [`Tenant`](crate::Tenant) if
 /// there is one. Different inputs are never encoded alike, so two keys collide as rarely as two random UUIDs.
+///
+/// # What providers accept
+///
+/// | Provider | Where | Length | Remembered for |
+/// |---|---|---|---|
+/// | [Stripe v1](https://docs.stripe.com/idempotency) | `Idempotency-Key` | up to 255 | at least 24 hours |
+/// | [Resend](https://resend.com/docs/dashboard/emails/idempotency-keys) | `Idempotency-Key` | up to 256 | 24 hours |
+/// | [Adyen](https://docs.adyen.com/development-resources/api-idempotency) | `idempotency-key` | up to 64 | |
+/// | [Razorpay payouts](https://razorpay.com/docs/api/x/payout-idempotency/make-request) | `X-Payout-Idempotency` | 4 to 36 letters, digits, `-`, `_` or spaces | |
+/// | [Qonto](https://docs.qonto.com/get-started/general/idempotent-requests) | `X-Qonto-Idempotency-Key` | | 30 minutes |
+/// | [SQS FIFO](https://docs.aws.amazon.com/AWSSimpleQueueService/latest/SQSDeveloperGuide/FIFO-key-terms.html) | `MessageDeduplicationId` | | 5 minutes |
+///
+/// Empty cells are figures that we could not confirm. Check your provider's current window before you declare it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct EffectKey(u128);
 

@@ -12,6 +12,27 @@ use std::time::Duration;
 /// const STRIPE: Provider = Provider::keyed(Duration::from_hours(24));
 /// const SMTP: Provider = Provider::once().timeout(Duration::from_mins(2));
 /// ```
+///
+/// # If a worker stops
+///
+/// | The worker dies, or the answer is lost | keyed | keyed, with `find` | once | once, with `find` |
+/// |---|---|---|---|---|
+/// | before "started" is committed | called | called | called | called |
+/// | after that, before the request | called with the same key | not seen, so the same | uncertain | uncertain, or called after `settles_within` |
+/// | after the request, before the result is stored | the provider answers again | found | uncertain | found |
+/// | after the result is stored | no call | no call | no call | no call |
+/// | after the handler's COMMIT | duplicate | duplicate | duplicate | duplicate |
+/// | its lease is over, but it is still alive | the same key twice, one charge | the same | uncertain, until its success arrives | uncertain, then found |
+/// | a second worker is rejected meanwhile | no new key | no new key | no new call | no new call |
+/// | it is frozen past its lease | it does not send | it does not send | it does not send | it does not send |
+/// | the provider's window has passed | too old | `find` decides | | |
+///
+/// idem checks the lease each time it polls the call. No client can close the gap between that check and the packet,
+/// and the check does not reach tasks that your client has spawned. That is why a call to a `once()` provider is not
+/// repeated when a lease ends.
+///
+/// The database's clock measures the window. If that clock steps back between two deliveries, the step hides some of
+/// the time between them, and the [`margin`](Self::margin) has to cover it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub struct Provider {

@@ -41,6 +41,39 @@ use crate::protocol::connection::ConnectionGuard;
 /// Settling an effect as done or not done marks its message's dead letter for replay, if there is one. Otherwise the next
 /// delivery goes on from there. Settling fails with [`Error::Unfit`] if the tables have a newer
 /// [format](crate::sql::FORMAT).
+///
+/// # What an operator's actions do
+///
+/// A call is *open* from "started" until its message is processed, unless it was rejected, declined or undone.
+///
+/// | An operator | What happens |
+/// |---|---|
+/// | corrects a letter whose call is not open | The corrected request is sent under a new key. |
+/// | corrects a letter whose call is open, even done | The replay goes on if the effect has a `request`, and the correction leaves it the same. Otherwise refused. |
+/// | forgets a claim | The next delivery gets the stored result, and does not call. |
+/// | drops a letter | An open call stays in the ledger until you settle it. |
+/// | settles as done, after "not done" | The result counts. |
+/// | settles as done, after "undone" | Nothing changes, so a repeated webhook cannot revive a refunded charge. Neither can a late answer. |
+/// | settles as not done, after "done" | Nothing changes. Undo the effect instead. |
+/// | settles as done under an earlier key | That entry becomes stranded, even if the message is processed. Further calls are refused until you undo it. |
+///
+/// Earlier keys stay in the ledger as long as the latest. `idem effects show KEY` finds them, and `idem effects list
+/// --status replaced` lists them. A dead letter that is being written at the very moment of the settling has to be
+/// marked for replay by hand.
+///
+/// # Retention
+///
+/// The pruner looks after the ledger, and puts what it removes into its archive.
+///
+/// | The effect's message | Its row leaves |
+/// |---|---|
+/// | was processed | With its claim, and never before. With a business key, that is the business key's claim. |
+/// | was processed, but its claim was forgotten or its day dropped | One retention window after its last delivery. Until then, a new delivery gets the stored result, and does not call. |
+/// | is not processed, and the effect was rejected, declined or undone | Likewise, but not while the message is given up. |
+/// | is not processed, and the effect has or may have happened | Never. Settle it first. |
+///
+/// Each run notes which messages are processed before it removes any claim. If a claim is removed by other means before
+/// a pruner has seen it, its effect looks stranded, so check your own records before you undo an effect.
 pub struct Ledger<DB: Backend> {
     pub(crate) pool: Pool<DB>,
 }

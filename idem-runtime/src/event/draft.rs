@@ -102,6 +102,9 @@ impl Event {
 
     /// Sets `tracestate`, which is only sent beside a `traceparent`. An empty one changes nothing. Default: that of the
     /// message that is being handled, unless the event's `traceparent` belongs to another trace.
+    ///
+    /// An inherited header may have its name in another case. Several inherited `tracestate` headers are joined, and
+    /// shortened by whole entries to 32 entries and 1,024 bytes.
     pub fn tracestate(self, tracestate: impl Into<String>) -> Self {
         let tracestate = tracestate.into();
         if tracestate.is_empty() {

@@ -15,6 +15,10 @@ use crate::message::tenant::Tenant;
 /// version, the event's name, the number of earlier events with that name, and the [`Tenant`](crate::Tenant) if there is
 /// one. So a body that runs again publishes the same ids. Different inputs are never encoded alike, so two ids collide
 /// as rarely as two random UUIDs.
+///
+/// That includes a message whose claim was pruned or forgotten: receivers that remember its first run drop the events
+/// of its second. Two services that handle the same messages and publish under the same name need different consumer
+/// names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct EventId(Uuid);
 

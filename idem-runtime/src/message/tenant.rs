@@ -21,7 +21,35 @@ use std::sync::Arc;
 ///
 /// The name is permanent, so use an id rather than something that a customer can rename. It does not select tables, and
 /// is no part of a claim: tenants that share their tables need the tenant in the handler's key instead. The guide's
-/// chapter on tenants has the recipes, and says how to give a name to a store that is in use.
+/// chapter on tenants has the recipes.
+///
+/// A *store* is a schema, a database or a file with a table of claims. If a process has effects or events in several
+/// stores with the same tenant, or with none, it logs a warning, and `doctor` reports an error. It cannot see the
+/// stores of other processes, and it takes equally named databases on two MySQL servers for one, as they are in a
+/// cluster.
+///
+/// Event ids have no namespace. If two deployments share a broker's topics, put the deployment into the tenant's name.
+/// You can rename a schema or move it to another server without changing a key or an id.
+///
+/// # Naming a store that is in use
+///
+/// A name changes the keys and ids that are derived from then on. Stored ones stay, and one store may remain without a
+/// name.
+///
+/// | What is under way | When its store gets a name |
+/// |---|---|
+/// | an effect with a row in the ledger | Safe, also during a rolling deploy: the call is repeated under its stored key. |
+/// | an event in the outbox | Safe: it keeps its id. |
+/// | a processed message that is redelivered | Safe: it is a duplicate. If you run it again, after `idem forget` or from a backup, it has new keys and ids. |
+/// | an effect with `no_ledger` | **It would be called under a second key.** |
+/// | a request whose event has `id_from` | **If it is repeated, its event has a second id.** |
+///
+/// If the last two apply to you, choose a moment after your deploy. Leave the pool unassigned, and use [`on`](Self::on)
+/// only for what was first sent after that moment, by a time that is part of the message or request. Assign the pool
+/// once nothing older can arrive. Until then, `doctor` keeps reporting the stores.
+///
+/// Stores that have run without names may already have collided. Look for message keys that several of them have
+/// processed, and compare those with the provider's records.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Tenant(Arc<str>);
 

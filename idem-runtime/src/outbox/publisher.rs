@@ -30,6 +30,10 @@ pub trait Publisher: Send + Sync {
     /// The relay makes many calls at once, but one at a time among the events that keep a key's order. The relay may
     /// drop a call half-way. A panic is an outage, unless it recurs after another event of the same topic was
     /// confirmed: then it is a refusal.
+    ///
+    /// A relay tries a refused event alone only among its own calls. If several relays share a publisher that sends
+    /// batches, the publisher has to isolate refusals itself. A publisher that wraps another should pass on its
+    /// [`isolates_refusals`](Self::isolates_refusals).
     fn publish(&self, event: &Outgoing) -> impl Future<Output = Result<(), PublishError>> + Send;
 
     /// Whether no event is ever refused because of another one, as happens when a broker refuses a whole batch or closes

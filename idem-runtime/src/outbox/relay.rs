@@ -45,6 +45,48 @@ pub use crate::outbox::relay::settings::DEFAULT_MAX_AGE;
 /// Run one in any number of processes, all with the same publisher and settings. The relays share the keys, and take
 /// over from one that dies. A relay uses one or two connections of the pool at a time. If it has had to queue for one,
 /// it keeps that for up to nine times as long. It never holds a transaction open while it publishes.
+///
+/// # How it works
+///
+/// Keys fall into 1,024 slots, which relays lease in 16 ranges. A relay reads its ranges in the order of positions,
+/// publishes, and deletes what the broker has confirmed. Attempts, backoff and dead letters are rows of
+/// `idem_outbox_blocks`, which only the holder of the lease can change. During a long outage, each key with waiting
+/// events gets a row there.
+///
+/// A cursor at the highest position read would skip events that commit late. Without a cursor, each read would pass
+/// over all deleted rows that an old snapshot keeps. So the cursor follows a *watermark*: a position that was seen
+/// before all transactions then writing to the outbox had ended. PostgreSQL shows those transactions in `pg_locks`. On
+/// MySQL, each holds a shared lock on one of two rows. Only a transaction that has itself written to the outbox holds
+/// the watermark back.
+///
+/// Before the relay sends what it has read, it looks at the 1,024 positions behind its cursor. Every few seconds it
+/// looks at all of them, for at most a hundredth of its time. It finds something only if positions have gone back, as
+/// after `TRUNCATE … RESTART IDENTITY`, or if someone has written to the tables by hand. It then reads again from the
+/// first position.
+///
+/// # If something fails
+///
+/// | If | Then |
+/// |---|---|
+/// | a relay loses its lease while it publishes | Both relays send the same ids. First occurrences stay in order. |
+/// | one relay gives an event up while another is sending it | The event is both dead and sent, and its letter then disappears. |
+/// | the broker is unavailable for an event | The event keeps its place among the concurrent calls for up to five seconds. It is then put off for a quarter of its age, at most 30 seconds. One topic's retries get at most three eighths of the places. |
+/// | a publisher that does not isolate refusals refuses an event | The relay holds its other calls back and sends the event again, alone, which takes at most half of its time. If the other calls do not end within five seconds, or the event's own does not and others begin, the event backs off and loses no attempt. |
+/// | a notification is lost, or the database restarts or fails over | The relay goes on polling. |
+///
+/// # Limits
+///
+/// - A topic whose calls start to hang can take all places once, for one `timeout`. If only some of its keys hang, its
+///   other keys slow down too.
+/// - Empty `idem_outbox_blocks` together with `outbox`. If positions go back while no relay runs, a leftover block
+///   passes to a new event of the same key at the same position. With several relays, a key's order can also break if
+///   positions go back by more than 1,024 and pass their old value within seconds.
+/// - Beside an old snapshot, reading stays cheap, but the table grows. A relay that starts or takes over slots passes
+///   over the whole table once. If a `statement_timeout` ends that read, the relay goes on in smaller steps. The checks
+///   of its health and its cursor do not, so give it a `statement_timeout` that allows for them.
+/// - On Galera, or wherever several servers hand out positions, serial transactions on different nodes may get them in
+///   the wrong order. If order matters, publish and relay on one node. Nothing is lost there, but the relay has no
+///   cursor: each read passes over the blocked events, and over the deleted ones that an old snapshot keeps.
 #[must_use = "a relay does nothing until it is run"]
 pub struct Relay<DB: Backend, P> {
     pub(crate) outbox: Outbox<DB>,
@@ -109,6 +151,11 @@ impl<DB: Backend, P: Publisher> Relay<DB, P> {
     /// A handle to the health of [`run`](Self::run). The relay is stalled if an event that is in turn has not left the
     /// outbox [for too long](Self::stall_after), whichever relay has its key, or if the database has failed for that
     /// long. Halted keys, backoff and `not_before` show as a wait, and leave it healthy.
+    ///
+    /// It is also stalled while `run` is not running and, on PostgreSQL, if row-level security may hide events, or if
+    /// events have been due for a minute in another schema where no relay runs. It only looks into other schemas from a
+    /// pool that is in `public` or has the default path, and whose user may publish there. It is healthy, with a wait,
+    /// while an open transaction holds its cursor back, or after it has left its keys to other relays.
     #[must_use]
     pub fn monitor(&self) -> Monitor {
         self.monitor.clone()
@@ -168,6 +215,9 @@ impl<DB: Backend, P: Publisher> Relay<DB, P> {
     }
 
     /// Adds the headers of CloudEvents 1.0 in binary mode, with this `source`, such as `/shop/shipping`.
+    ///
+    /// Each attribute is a header with the publisher's prefix: `specversion`, `id`, `source`, `type` (the event's
+    /// name), `time` and, if the event has them, `subject` and `partitionkey` (its key).
     pub fn cloud_events(mut self, source: impl Into<String>) -> Self {
         self.settings.cloud_events = Some(source.into());
         self

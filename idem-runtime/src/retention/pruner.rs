@@ -66,6 +66,15 @@ pub(crate) const DAYS_AHEAD: u16 = 7;
 /// or MariaDB 10.6.
 ///
 /// [`Days`]: https://docs.rs/idem-sqlx/latest/idem/retention/struct.Days.html
+///
+/// # Limits on some databases
+///
+/// idem writes times in UTC. If the default of `processed_at` on SQLite is local time, the pruner keeps all claims
+/// twelve hours longer, and `doctor` says so. A local time that another program writes without an offset cannot be told
+/// from UTC, so add twelve hours to the window.
+///
+/// On MySQL, MariaDB and SQLite, a pruner and its clones remember how far they have read past old versions and business
+/// keys, which stay. A new pruner, and so each `idem prune`, reads them all again.
 #[must_use = "a pruner does nothing until it is run"]
 pub struct Pruner<DB: Backend> {
     pool: Pool<DB>,
@@ -189,6 +198,9 @@ impl<DB: Backend> Pruner<DB> {
 
     /// The health of [`run`](Pruner::run). The pruner is healthy between runs and while another one works. It is
     /// stalled if runs keep failing, the database is silent, or another session keeps the pruners' lock.
+    ///
+    /// The first two take one [`timeout`](Pruner::timeout). The lock takes three, and the reason then names the
+    /// session. The pruner is also stalled while `run` is not running.
     #[must_use]
     pub fn monitor(&self) -> Monitor {
         self.supervisor.monitor.clone()

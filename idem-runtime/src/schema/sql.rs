@@ -18,6 +18,30 @@
 //!
 //! On PostgreSQL and SQLite, these statements skip an index if anything in the schema has its name, such as the index
 //! of a renamed table. `migrate` and the pruner then append `_2` to the name; do the same in your own migrations.
+//!
+//! # Rights
+//!
+//! Consumers need SELECT, INSERT, UPDATE and DELETE on `processed_messages` and on the [`SIDE_TABLES`]. Anyone who can
+//! read `idem_dead_letters` can read the messages in it. The other roles need less:
+//!
+//! | Table | A pruner needs | Publishing needs | A relay needs |
+//! |---|---|---|---|
+//! | `idem_attempts` | SELECT, DELETE | | |
+//! | `idem_dead_letters`, `idem_effects` | SELECT, UPDATE, DELETE | | |
+//! | `outbox` | | INSERT | SELECT, DELETE |
+//! | `idem_outbox_blocks`, `idem_leases` | | | SELECT, INSERT, UPDATE, DELETE |
+//! | `idem_outbox_sent` | | | SELECT, INSERT, DELETE |
+//! | `idem_outbox_gates` (MySQL and MariaDB) | | SELECT | SELECT, UPDATE |
+//!
+//! MySQL hides a table from a user without any right on it, so that user's pruner skips it without an error. Grant
+//! SELECT on `idem_format` to every user that migrates or prunes; otherwise nothing notices a newer [`FORMAT`].
+//!
+//! # Dumps and replication
+//!
+//! On PostgreSQL, leave the sequence of `outbox.position` at `CACHE 1`, or the events of one key leave out of order. On
+//! MySQL, keep the two rows of `idem_outbox_gates` in a dump that otherwise has no data. [`doctor`](crate::doctor())
+//! checks both. If PostgreSQL's logical replication publishes all of your tables, create `idem_format` on the
+//! subscribers first, without its row.
 
 pub use crate::backend::tables::{OUTBOX_TABLES, SIDE_TABLES, SideTable};
 pub use crate::format::FORMAT;

@@ -29,6 +29,50 @@ use crate::verdict::circuit::Limits;
 ///         _ => None,
 ///     });
 /// ```
+///
+/// # The circuit breaker
+///
+/// The breaker decides whether a transient failure counts as an attempt, if the error does not say whose fault it is.
+/// It looks at what happens to the consumer's other messages in this process, and never compares the texts of errors.
+///
+/// 1. Normally, a failure counts.
+/// 2. The breaker sees *trouble* when three different messages fail without a success between them, or when three
+///    succeed after they had failed. The first case also opens the circuit, which pauses the consumer until a message
+///    is processed or declined.
+/// 3. A message that fails within ten minutes of trouble is *in doubt* until it is settled. It gets its earlier
+///    attempts back.
+/// 4. The failure of a message in doubt only counts if there is *proof* that the provider is up: the last five new
+///    messages have succeeded, one of them since this message last failed, and no other message has recovered
+///    meanwhile. A duplicate proves nothing.
+/// 5. After [`longest_outage`](Self::longest_outage), the failures count without proof. Until then, the message's delay
+///    doubles up to 30 seconds. Later it is a tenth of the time that the message has waited, up to the policy's longest
+///    delay.
+///
+/// Proof needs new messages. So while the circuit is open, a message that keeps failing now and then gets the reason
+/// `Undecided` instead of `Outage`. Return it to the broker, so that a new message can take its place.
+///
+/// A failed DNS lookup, a refused connection, an unreachable host and too many open files are *failures to connect*.
+/// One such message pauses nothing. It waits for proof once, and its failures count from then on. While three or more
+/// messages cannot connect, none of their failures count, even if other messages succeed. If your messages name their
+/// own hosts, as webhooks do, treat these errors like any others: `policy.on::<std::io::Error>(|_| Some(Rule::Retry))`.
+///
+/// If the body loses its connection to the database, and the database accepts a new one at the first try, there is no
+/// outage: the body has broken its own connection.
+///
+/// A restart forgets all doubt, and the wait for proof starts again. The breaker remembers 10,000 failing messages for
+/// each of 1,000 consumers. Further messages count as new each time they fail.
+///
+/// # What the breaker cannot tell apart
+///
+/// Mark outages and declines wherever you can recognise them. Otherwise these cases remain:
+///
+/// | Case | What happens |
+/// |---|---|
+/// | One or two messages meet an outage, and use up their attempts before a third arrives. | They become dead letters, unless they cannot connect. More `attempts` or a longer backoff give the third message time to arrive. |
+/// | The provider is down, and most messages do not need it. | Those that need it become dead letters, unless they cannot connect. Give them a consumer of their own. |
+/// | The provider fails at random. | Five new messages can succeed by chance, so a dead letter is rare but possible, more so with few `attempts`. |
+/// | A bad message is in doubt and the queue falls idle, or half of all messages are bad. | The bad messages wait for proof, for up to 12 hours. |
+/// | Bad messages keep new ones out: they fill the prefetch twice over, or once on Kafka or under an `Order`. | The consumer reports an outage, and waits for 12 hours. A longer run of them takes that long several times. |
 #[derive(Clone)]
 #[must_use]
 pub struct Policy {
@@ -165,6 +209,10 @@ impl Policy {
     /// How old a delivery may be when it gives its message up. The age must be shorter than claims are kept: see
     /// [`LetterError::TooLate`](crate::error::LetterError::TooLate). The handler's `redelivery` applies if it is
     /// shorter. Default: that `redelivery`, and otherwise an hour.
+    ///
+    /// If you give the pruner a shorter window at run time than the handler declares, set this below that window. A
+    /// body that takes longer than this age is never given up. If the body has not run, the age is also at most the
+    /// difference between the handler's `retain` and `redelivery`.
     pub fn give_up_within(mut self, age: Duration) -> Self {
         self.give_up_within = Some(age);
         self

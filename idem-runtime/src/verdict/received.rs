@@ -102,6 +102,18 @@ impl Received {
 
     /// Sets the broker's flag for a redelivery. Without it, a message that crashes the process is never given up. If
     /// the broker has no such flag, `true` is always safe, and costs two round trips.
+    ///
+    /// Under `attempts`, a flagged delivery first commits that it has started, unless the message is done. If a later
+    /// delivery finds a start without an end, the message runs alone: the process's other deliveries with `attempts`
+    /// wait, and are redelivered after two minutes. Only a crash while it runs alone counts as an attempt.
+    ///
+    /// A kill from outside looks like a crash. It takes `attempts + 2` kills, all while the same message runs, to make
+    /// a dead letter of a healthy message. It takes fewer if the broker hands that message to other processes while it
+    /// is still running, so keep the visibility timeout above the body's duration. A cancelled delivery does not count.
+    /// Handlers without `attempts` keep running beside a message that runs alone.
+    ///
+    /// A success without the flag costs no statement. With the flag, one round trip records the start and another
+    /// deletes the message's count. A duplicate costs one more read, and a failure one round trip after its rollback.
     pub fn redelivered(self, is_redelivered: bool) -> Self {
         self.with(|inner| inner.is_redelivered = is_redelivered)
     }
@@ -180,6 +192,9 @@ impl Received {
     ///
     /// A handler with `attempts` has counted for itself. For any other, the broker's [`attempt`](Self::attempt) is
     /// compared with [`Policy::attempts`].
+    ///
+    /// The broker's count includes deliveries during an outage or a wait for an effect. A process leaves out those that
+    /// it has excused itself, but only until it restarts. Only `attempts` leaves out all of them.
     pub fn verdict<T: Handled, E: AsError<Kind>, Kind>(&self, result: &Result<T, E>) -> Verdict {
         let policy = &self.0.policy;
         let noted = self.notes().last().map(|note| (note.consumer.clone(), note.message));
