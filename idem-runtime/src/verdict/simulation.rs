@@ -16,7 +16,7 @@ use crate::verdict::policy::Policy;
 const SEEDS: u64 = 4;
 const ATTEMPTS: u32 = 5;
 const PREFETCH: usize = 80;
-/// The guide's bound for a poison message that never meets proof.
+/// The most calls for a poison message that never meets proof.
 const MOST_CALLS: u32 = 400;
 
 #[derive(Clone, Copy)]

@@ -1,5 +1,5 @@
-//! The cells of the table in `guide/src/effects.md` that a cluster can change: those in which the next delivery reaches
-//! another node, which lags behind or competes. Each test covers the table's four columns.
+//! The cells of the table in the documentation of `Provider` that a cluster can change: those in which the next delivery
+//! reaches another node, which lags behind or competes. Each test covers the table's four columns.
 
 #[path = "../../core/effects/bank.rs"]
 #[allow(dead_code, reason = "the suite `effects` uses the other answers")]

@@ -1,4 +1,4 @@
-//! The guide's table of crash points, with a test for each cell.
+//! The table of crash points in the documentation of `Provider`, with a test for each cell.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};

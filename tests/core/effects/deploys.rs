@@ -1,4 +1,4 @@
-//! The guide's table of what a deploy can change between two attempts of one call.
+//! What a deploy can change between two attempts of one call, as the documentation of `Effect` lists it.
 
 use idem::effects::{Failed, Found};
 use serde::{Deserialize, Serialize};

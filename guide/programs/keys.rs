@@ -1,0 +1,33 @@
+//! The program of the chapter on keys: one action that several messages ask for.
+
+use idem::idempotent;
+use sqlx::PgConnection;
+
+struct Bonus {
+    id: String,
+    account: i64,
+}
+
+#[idempotent(
+    key = "bonus.id",
+    business_key = "(bonus.account, \"welcome\")",
+    consumer = "bonuses"
+)]
+async fn welcome(tx: &mut PgConnection, bonus: &Bonus) -> sqlx::Result<()> {
+    let update = sqlx::query("UPDATE accounts SET credits = credits + 10 WHERE id = $1");
+    update.bind(bonus.account).execute(tx).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_second_message_for_the_same_action_is_a_duplicate() -> anyhow::Result<()> {
+    let db = crate::sandbox::open().await?;
+    idem::migrate(&db.pool).await?;
+    let bonus = |id: &str| Bonus {
+        id: id.into(),
+        account: 1,
+    };
+    assert!(welcome(&db.pool, &bonus("req-1")).await?.is_processed());
+    assert!(welcome(&db.pool, &bonus("req-2")).await?.is_duplicate());
+    db.close_with(10).await
+}
