@@ -27,6 +27,34 @@ use crate::run::Runner;
 use crate::settlement::{DEADLINE, Settlement};
 
 /// The loop that takes messages from a broker to a handler, and each verdict back.
+///
+/// # Waits
+///
+/// A failed message waits at the broker, if that can deliver it later and its delivery limit allows it. A wait that is
+/// no attempt, such as for an effect, stays in the process unless it lasts ten seconds or more, because the broker
+/// counts each return. On Kafka and under an [`Order`], a failed message waits in the process.
+///
+/// # Outages
+///
+/// Returning messages during an outage would use up the broker's delivery limit. So the loop holds them, which stops
+/// the broker from sending more, and tries again after a pause of 1 to 30 seconds. The first success ends the pause.
+/// Only a message whose error asks for more than 70 seconds goes back to the broker.
+///
+/// If an outage is only suspected, new messages are the probes that tell it from poison. Messages that fail again go
+/// back to the broker a few times to make room, for twice as long as they were held and at most five minutes.
+///
+/// An outage together with crashes can make a dead letter: the broker counts what a process holds when it dies, and a
+/// start that was recorded may count as a crash.
+///
+/// # Dead letters
+///
+/// The loop stores a letter in the table, then copies it to the broker if it was asked to, and then acknowledges the
+/// message. If a step fails, the loop holds the message and repeats the step. A letter above 4 MiB only goes to the
+/// broker.
+///
+/// A letter that a handler makes under `attempts` is stored exactly once. A letter that the loop makes, such as for a
+/// missing id, has no key. **It can be stored twice** if the process dies before the acknowledgement, and so can every
+/// copy on the broker. Replaying both is harmless while the first one's claim is retained.
 #[must_use = "a consumer does nothing until it is run"]
 pub struct Consumer {
     pub(crate) broker: Box<dyn Broker>,
@@ -79,6 +107,8 @@ impl Consumer {
     /// Give consumers that share a pool the same limit. One above the pool's size only pays if handlers call effects,
     /// which hold no connection meanwhile. The pool then bounds the transactions, and each effect's
     /// `Provider::concurrency` its calls.
+    ///
+    /// Messages that have failed before take at most half of the places.
     pub fn limit(mut self, limit: &Limit) -> Self {
         self.limit = Some(limit.clone());
         self
@@ -133,6 +163,9 @@ impl Consumer {
     /// Compares the broker's settings with what this consumer's handlers declare, and changes nothing.
     /// [`idem::doctor`](idem::doctor()) checks the database.
     ///
+    /// It does not see windows that are only given to the pruner, how long a message is held, or how long one is left
+    /// in a dead-letter queue before somebody sends it back.
+    ///
     /// # Errors
     ///
     /// If the broker is unreachable, or lacks the queue or topic.
@@ -147,6 +180,9 @@ impl Consumer {
     /// running deliveries, and returns the other messages to the broker. Dropping the future is as safe as a crash.
     ///
     /// The closure may be called more than once for a message, so it should only decode it and call handlers.
+    ///
+    /// Give the handlers `attempts`. Without it, `Policy::attempts` is the limit, a restart may forget the count, and a
+    /// message that kills its process is never given up. Such a program also has to call `DeadLetters::migrate`.
     ///
     /// # Errors
     ///
@@ -170,6 +206,8 @@ impl Consumer {
     /// Like [`run`](Self::run), for a handler with `each`. The closure gets up to `size` messages that are ready, and
     /// has to pass on all of them, in their order. If a batch fails, [`idem::batch`](idem::batch()) delivers its
     /// messages one by one. Such a handler has no `attempts`, so a message that kills the process is never given up.
+    ///
+    /// A batch is whatever is ready when a place is free, so it adds no delay.
     ///
     /// # Errors
     ///

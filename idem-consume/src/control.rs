@@ -42,6 +42,16 @@ impl fmt::Debug for Control {
 }
 
 /// A consumer's state at one moment.
+///
+/// | There is a stall at once if | There is one after `stall_after` if |
+/// |---|---|
+/// | the loop is not running, or not connected | messages wait in the process, and none is settled |
+/// | an outage holds a message, or a dead letter cannot be stored | messages wait behind one that does not move, in its key or at the broker |
+/// | three connections in a row have soon failed | messages fail in a suspected outage, and none succeeds |
+/// | the broker reports a fault, such as a forbidden group | the broker has messages, but delivers none (after half that time, the loop reconnects) |
+///
+/// While nothing arrives, the loop asks the broker for its backlog every ten seconds, which also finds a silent
+/// connection. Each of the loop's own requests has a deadline, of 40 seconds at most.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Health {

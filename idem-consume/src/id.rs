@@ -50,6 +50,14 @@ pub enum Id {
 /// behind it, until it succeeds or is given up.
 ///
 /// Messages that lack the value count as having the same one.
+///
+/// A dead letter that is replayed comes out of order. So can a message that was given up without `attempts`: it has no
+/// claim, and may succeed if a crash brings it back. If that matters, give the handler a `version`.
+///
+/// Under `gapless`, a version that arrives before its predecessor waits without blocking the other messages of its key.
+/// On SQS, NATS and Redis, an order makes it wait in the process, so **if such versions fill the prefetch, the missing
+/// one is never fetched**. `gapless` needs no order. Without one, each wait counts as a delivery at the broker, so keep
+/// the broker's limit off or high.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Order {

@@ -1,4 +1,93 @@
-//! Kafka, through [`rdkafka`]. The guide has [a chapter](idem::guide::kafka) on it.
+//! Kafka, through [`rdkafka`]. Start with [the guide](idem::guide::brokers); this page has the details.
+//!
+//! # Connecting
+//!
+//! TLS and SCRAM need rdkafka's feature `ssl` or `ssl-vendored`, and zstd its feature `zstd`. Add rdkafka in the
+//! version that this crate uses, and then [`set`](Topic::set) `security.protocol`. A private CA's file goes into
+//! `ssl.ca.location`, and a client's certificate and key into `ssl.certificate.location` and `ssl.key.location`. The
+//! properties also apply to `declare`, the doctor and the copies of dead letters.
+//!
+//! # Offsets
+//!
+//! A commit says that everything before an offset is done, while records finish in any order. So the loop commits only
+//! up to the first record that is not done:
+//!
+//! ```text
+//! offset     40    41    44    45    46    47    48
+//!            done  done  done  RUNS  done  done  waits
+//!                              ^
+//!                              commit 45; after a crash, 45 runs again, and 46 and 47 are duplicates
+//! ```
+//!
+//! Compaction and the markers of transactions leave holes, such as 42 and 43. So the loop counts the records that it
+//! has received instead of waiting for the next number, and also commits past a marker at the end.
+//!
+//! The loop commits all partitions in one request, once a second and sooner under load. It overrides
+//! `enable.auto.commit`, with which librdkafka would commit records that it has only handed out.
+//!
+//! Kafka has no flag for a redelivery, and without one, a record that kills its process would never be given up. Only
+//! the first [`ahead`](Topic::ahead) records after an assignment can have started before, so these get the flag. Under
+//! `attempts`, each of them costs two more round trips. Raise `ahead` if handlers are fast and the broker is far away,
+//! and keep it above twice the size of your batches.
+//!
+//! # Memory
+//!
+//! The consumer's `max_bytes` covers all partitions. A partition is paused when it has used up its share, or when 4 MiB
+//! of it wait beyond `ahead`.
+//!
+//! | Part of `max_bytes` | Goes to |
+//! |---|---|
+//! | 3/8 | the partitions in equal shares, so that a stuck one cannot starve the others |
+//! | 3/8 | whichever partitions need it first |
+//! | 1/4 | librdkafka's queue and a fetch, unless you set `queued.max.messages.kbytes` or `fetch.max.bytes` |
+//!
+//! A share always admits one more record, so keep `max_bytes` above three times the largest record for each partition.
+//! Each further broker adds a fetch of up to 1/8, and librdkafka inflates a compressed fetch as a whole.
+//!
+//! # Failures
+//!
+//! A record that fails waits in the process. There are no retry topics, because they would break the order. Under
+//! `gapless`, all versions of an aggregate must be in one partition, and nearly in order: a missing version cannot
+//! start if it is more than `ahead` records, or the partition's share of `max_bytes`, behind the one that waits for it.
+//!
+//! A thread of the loop keeps polling, so no slow handler, delay or outage exceeds `max.poll.interval.ms`. Kafka
+//! therefore does not notice a handler that hangs. The health does, and the consumer's `timeout` ends it.
+//!
+//! If the broker finds the copy of a dead letter too large, the loop reports that, and leaves the copy out if the table
+//! has the letter.
+//!
+//! # Rebalances
+//!
+//! When a partition is revoked, the loop starts no more of its records, commits what is done, and lets it go. Running
+//! deliveries finish, but commit no offset, even if the partition comes back. If the new owner meets such a record, the
+//! claim makes it wait for the result. A partition that is lost with an expired session gets no last commit.
+//!
+//! A consumer that is paused leaves the group, so its partitions go to the other members.
+//!
+//! # Health
+//!
+//! Every three seconds, the consumer asks the brokers for its topic and for the ends of its partitions. That needs no
+//! right beyond those for reading. A member without partitions is healthy.
+//!
+//! | Fault | The health is false |
+//! |---|---|
+//! | All brokers are away | at once |
+//! | The group or the topic is forbidden, or a batch cannot be decoded | at once, and for 10 s after the last refusal |
+//! | A broker is silent, a partition has no leader, or commits fail | after 10 to 15 s |
+//! | The topic is deleted | after 6 to 9 s; `declare` creates it again |
+//! | The member does not get to join its group | after `session.timeout.ms` and 15 s |
+//! | Its partitions have records, and none arrives | as the consumer's `stall_after` says |
+//!
+//! `Health::last_loss` reports that the broker no longer has the offset to be read next, that a topic was deleted, or
+//! that its offsets went back. The consumer then goes on where `auto.offset.reset` says. Kafka deletes a group's
+//! offsets with their topic, so a topic that is created again **while no consumer runs** leaves nothing to report.
+//!
+//! # What is not tested
+//!
+//! The tests run on Tansu and on librdkafka's mock cluster, where most faults are injected error codes. Apache Kafka,
+//! compaction and TLS are untested. Of cooperative rebalancing and the group protocol of Kafka 4, only joining and
+//! committing are tested. To avoid faults of Tansu, the tests produce one record per batch, let members expire instead
+//! of leaving their group, and delete no topic under a consumer.
 
 mod acks;
 mod commits;

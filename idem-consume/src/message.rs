@@ -18,6 +18,28 @@ use crate::origin;
 ///
 /// The key, topic, time and position are what the broker says, and are the same in a replay. They are `None` for a
 /// letter that was stored without them.
+///
+/// The loop keeps these answers in headers that start with `idem-origin-`, and first removes all such headers that the
+/// producer has sent.
+///
+/// # Payloads that do not decode
+///
+/// If `json()` fails, the message becomes a dead letter. Its error names the field at fault, or what the payload is:
+///
+/// | The payload | What to do |
+/// |---|---|
+/// | is gzip, and the feature `gzip` is off | Enable it, and replay the letters. |
+/// | is UTF-16, UTF-32, or not valid UTF-8 | Have the producer send UTF-8, or convert `payload()`. |
+/// | has `NaN`, `Infinity` or a comment | Have the producer send standard JSON. |
+/// | is empty | Check `payload()` before you decode. |
+/// | is a Kafka tombstone | Check `is_tombstone()` before you decode, and do not use `Id::Field`. |
+/// | is missing from a Redis entry | Name its field with `payload_field`. The letter has the entry's fields as headers. |
+/// | has the five-byte prefix of Confluent's Schema Registry | Decode what follows the prefix by its schema. |
+/// | is in an SNS envelope | Turn on the subscription's `RawMessageDelivery`, or use the service's `Envelope::Sns`. |
+/// | is JSON inside a JSON string, XML, an Avro file, zlib, Zstandard, LZ4, gzip in Base64, or other text | Decode `payload()` yourself. |
+///
+/// `payload()` and a dead letter always have the bytes that arrived. The inflated copy of a gzip payload lives only
+/// while your closure has the message, and the consumer's `max_bytes` does not count it.
 pub struct Message<DB: Backend> {
     pub(crate) id: Arc<str>,
     pub(crate) received: Received,

@@ -1,4 +1,93 @@
-//! NATS JetStream, through [`async_nats`]. The guide has [a chapter](idem::guide::nats) on it.
+//! NATS JetStream, through [`async_nats`]. Start with [the guide](idem::guide::brokers); this page has the details.
+//!
+//! # Connecting
+//!
+//! For a private CA or a client certificate, pass [`options`](Stream::options) with `add_root_certificates` and
+//! `add_client_certificate`. Credentials in a list of URLs have to be the same for all servers.
+//!
+//! The user has to publish to `$JS.API.CONSUMER.INFO.>`, `$JS.API.CONSUMER.MSG.NEXT.>` and `$JS.ACK.>`. Also allow
+//! `$JS.API.STREAM.INFO.*` and `$JS.API.STREAM.MSG.GET.*`, which the loop needs to find expired messages and to name
+//! malformed ones. Without the first of these two, each connection takes five seconds longer.
+//!
+//! The loop refuses a durable consumer that pushes, has no payloads, or whose `AckPolicy` is not explicit: `AckAll`
+//! would acknowledge messages that are still running. A message's subject is in the header `idem-subject`.
+//!
+//! # Acknowledgements
+//!
+//! | The loop sends | For |
+//! |---|---|
+//! | `Ack` | a success or a duplicate |
+//! | `InProgress` | every message that runs or waits, three times in each `AckWait` |
+//! | `Nak` with a delay | a failed message, which then waits in the server |
+//! | `Nak` | the messages that are left at a shutdown |
+//! | `Term` | a dead letter, once it is stored |
+//!
+//! The server matches an acknowledgement by its sequence alone, and a stream that is created again starts at 1. So
+//! before each batch of acknowledgements, the loop checks that the durable consumer is still the one that it has read
+//! from. A stream that is replaced and delivers within that one round trip could still lose a message.
+//!
+//! The copy of a dead letter gains the headers `idem-id` and `idem-reason`, and loses those that start with `Nats-`.
+//! Without [`copy_dead_letters`](Stream::copy_dead_letters), a letter that is too large for the table is held.
+//!
+//! # `MaxDeliver`
+//!
+//! When a message exceeds the limit, the server publishes an advisory, and the loop reports the message's sequence as a
+//! loss. An advisory is not stored, so a consumer that is disconnected misses it.
+//!
+//! An outage uses up no deliveries, because the loop holds its messages. A message that fails on its last delivery is
+//! held too, until it succeeds or has its letter. If the consumer is paused, stopped or disconnected meanwhile, the
+//! message exceeds the limit. Without `attempts` on the handler, each delivery counts as an attempt.
+//!
+//! # Large messages
+//!
+//! A request asks for what fits into `max_bytes`, and for 16 MiB at most. It may exceed that by the server's
+//! `max_payload` and 512 KiB, so that any message can arrive. After a lost connection, requests are a quarter of the
+//! size, and then grow again. With a `MaxDeliver`, each message is assumed to be as large as `max_payload`, because
+//! NATS 2.9 counts a redelivery that does not fit into a request.
+//!
+//! # Order
+//!
+//! After a crash, the server hands out new messages while the old ones wait for `AckWait`. So a consumer with an order
+//! first takes all pending messages, even beyond `max_bytes`, and only then runs any. That takes three seconds after a
+//! shutdown, and `AckWait` after a crash. It starts again whenever it sees that a delivery has gone elsewhere.
+//!
+//! The process that works reports progress every second, and others wait until it has been silent for three. With a
+//! `MaxAckPending` of 1, the server keeps the order for any number of processes, one message at a time.
+//!
+//! # Malformed headers
+//!
+//! async-nats drops its connection at a message whose headers it cannot parse, such as `Trace Id: 1`. The loop finds
+//! that message and postpones it, and the health names it until you delete it from the stream. Without an order, the
+//! other messages go on, and those that were cut off return after `AckWait`. With an order, all messages wait.
+//!
+//! # Losses
+//!
+//! | `Health::last_loss` reports | Limits |
+//! |---|---|
+//! | Messages that expired, or were dropped at a limit, before they were read | With a filter, the report cannot tell whether they matched it, and needs `Limits` retention. |
+//! | Unread messages that were deleted or purged | Only without a filter. A purge while no consumer runs leaves no trace. |
+//! | A stream that was created again | Only if the process has seen the earlier one. |
+//!
+//! A message that expires after its first delivery, for example while it waits for a delay, is not reported.
+//!
+//! # A server that is killed
+//!
+//! The server saves a stream and its consumers separately. After a kill, a durable consumer may therefore still wait
+//! for acknowledgements of messages that a work queue has already removed. NATS 2.9 stops delivering at each such
+//! message until something wakes it, such as the next request, and so holds back the real messages behind them. These
+//! stay in the stream. From NATS 2.10.25 on, the server skips removed messages. A stream with `Limits` retention, as
+//! `declare` creates it, removes nothing on an acknowledgement.
+//!
+//! The health looks at the messages that the server has never delivered. It does not notice a redelivery that the
+//! server holds back, so also watch the durable consumer's `num_ack_pending`.
+//!
+//! # What the doctor sees
+//!
+//! The doctor compares `MaxAge` with the handler's windows, and reports one that is below a day or shorter than the
+//! attempts may take. It warns of storage in memory, of limits that discard old messages, and of any `MaxDeliver`. It
+//! reports messages that have expired unread, and an `Interest` stream whose consumer is missing or has an
+//! `InactiveThreshold`. It does not see a single message's TTL, or a purge. What is yet to be declared is judged by the
+//! settings that it will get.
 
 mod acks;
 mod consume;

@@ -1,4 +1,51 @@
-//! Redis Streams, through [`redis`](https://docs.rs/redis). The guide has [a chapter](idem::guide::redis) on it.
+//! Redis Streams, through [`redis`](https://docs.rs/redis). Start with [the guide](idem::guide::brokers); this page has
+//! the details.
+//!
+//! # Entry ids
+//!
+//! If producers choose the entry ids, do not use `Id::Position`: in a stream that is created again, new entries may get
+//! the ids of old ones, and are then skipped as duplicates. If the chosen ids are not times, do not use
+//! `Policy::max_age` either, which reads an entry's age from its id.
+//!
+//! # Pending entries
+//!
+//! Redis never delivers an entry again by itself. So before each read, a script claims the entries that have been idle
+//! for [`claim_after`](Stream::claim_after), and learns how often each was delivered. It stops at what fits into
+//! `max_bytes`, and at 16 MiB. After a failure, reads are a quarter of the size, and then grow again. An
+//! acknowledgement only counts for an entry that still has the content that was read.
+//!
+//! Three times in each `claim_after`, the loop renews its claims with `XCLAIM … JUSTID`, which counts no delivery. It
+//! leaves alone an entry that another process has claimed meanwhile. At a shutdown, it marks the entries that are left
+//! as idle, so that others get them at once. After a lost connection, they wait for `claim_after`, and so does a
+//! consumer with an order.
+//!
+//! A failed entry waits in Redis if its delay is no longer than `claim_after`. With a longer delay, it waits in the
+//! process and takes up prefetch. Without `attempts` on the handler, each delivery counts as an attempt.
+//!
+//! Each connection is a new member of the group, named `idem-consume-…`. It removes earlier members, but only those
+//! without pending entries, which `XGROUP DELCONSUMER` would discard.
+//!
+//! With an order, a process reads nothing while another one has pending entries, and after a crash it takes those
+//! first.
+//!
+//! # Trimming
+//!
+//! If an entry is trimmed while a process has it, that process still finishes it. If the process dies, the entry is
+//! lost. In either case, once the entry has been pending for `claim_after`, the loop reports its id in
+//! `Health::last_loss`, and removes it from the pending ones. From Redis 8.2 on, trimming with `ACKED` spares the
+//! entries that a group still needs, and `DELREF` removes pending ones without a trace.
+//!
+//! From Redis 7 on, the loop also reports entries that were trimmed or deleted before they were read, and then corrects
+//! the group's `entries-read`. Redis may not know that number after `XDEL` or `XGROUP SETID`, until the group has
+//! caught up. Meanwhile a trim goes unnoticed, unless it empties the stream. A stream or group that is deleted under a
+//! running consumer is reported as a loss.
+//!
+//! # What the doctor sees
+//!
+//! The doctor compares [`trimmed_after`](Stream::trimmed_after), or the oldest entry's age if that is more, with the
+//! handler's windows. It reports a `maxmemory-policy` that evicts streams, and a server without an append-only file.
+//! From Redis 7 on, it also reports entries that were removed before the group had read them, and, without
+//! `trimmed_after`, a trimmed stream whose oldest entry is less than a day old.
 
 mod consume;
 mod inspect;

@@ -1,5 +1,79 @@
 //! A whole service: consumers with routes, the relay, the pruner and the replayer, under one start, one health and one
 //! stop. The guide has [a chapter](idem::guide::service) on it.
+//!
+//! # Testing a service
+//!
+//! This program needs no server. It sends messages, runs until they are settled, and checks the result.
+//!
+//! ```standalone_crate
+//! use idem::{Event, Tx, idempotent};
+//! use idem_consume::service::{Json, MessageId, State};
+//! use idem_consume::{Consumer, Id, Service, testing::InMemory};
+//! use sqlx::{Sqlite, sqlite::SqlitePoolOptions};
+//!
+//! #[derive(Clone)]
+//! struct App {
+//!     fee: i64,
+//! }
+//!
+//! #[derive(serde::Deserialize)]
+//! struct Paid {
+//!     order: String,
+//!     cents: i64,
+//! }
+//!
+//! #[idempotent(key = "paid.order", consumer = "billing", attempts = 5, redelivery = "7d", retain = "14d")]
+//! async fn bill(tx: &mut Tx<'_, Sqlite>, Json(paid): Json<Paid>, State(app): State<App>) -> anyhow::Result<()> {
+//!     sqlx::query("UPDATE totals SET cents = cents + ?").bind(paid.cents - app.fee).execute(&mut **tx).await?;
+//!     tx.publish(Event::new("orders.billed", &paid.order))?;
+//!     Ok(())
+//! }
+//!
+//! #[idempotent(key = "id", consumer = "statistics", attempts = 5, redelivery = "7d", retain = "14d")]
+//! async fn count(tx: &mut Tx<'_, Sqlite>, MessageId(id): MessageId) -> anyhow::Result<()> {
+//!     sqlx::query("UPDATE totals SET messages = messages + 1").execute(&mut **tx).await?;
+//!     Ok(())
+//! }
+//!
+//! #[tokio::main]
+//! async fn main() -> anyhow::Result<()> {
+//!     let pool = SqlitePoolOptions::new().max_connections(1).connect("sqlite::memory:").await?;
+//!     sqlx::raw_sql("CREATE TABLE totals AS SELECT 0 AS cents, 0 AS messages").execute(&pool).await?;
+//!     let broker = InMemory::new();
+//!     for _ in 0..2 {
+//!         broker.publish_to("orders.paid", "message-1", &[], r#"{"order": "o-1", "cents": 500}"#);
+//!     }
+//!
+//!     let orders = Consumer::new("orders", broker.clone(), Id::Producer)
+//!         .on("orders.paid", bill)
+//!         .on("orders.*", count);
+//!     Service::new(&pool, "shop-test")
+//!         .state(App { fee: 30 })
+//!         .consume(orders)
+//!         .publish_to(broker.clone())
+//!         .run_until_settled(&broker)
+//!         .await?;
+//!
+//!     // The payment has taken effect once, and its event has come back as a second message.
+//!     let totals: (i64, i64) = sqlx::query_as("SELECT cents, messages FROM totals").fetch_one(&pool).await?;
+//!     assert_eq!(totals, (470, 2));
+//!     Ok(())
+//! }
+//! ```
+//!
+//! # Replays
+//!
+//! The service replays marked letters through its routes. A handler's letter goes to that handler alone, and any other
+//! letter to all handlers of its type. Under an order, the marked letters of one key are replayed in the order in which
+//! they were given up. A letter that has to wait holds up the later ones, and one that fails again does not.
+//!
+//! The letter of an extractor that has failed has the message's `message_id`, but no `key`.
+//!
+//! # Moving from `Consumer::run`
+//!
+//! Keep the consumer's name, its `Id`, the namespace, and each handler's `consumer` and the value of its `key`. Then no
+//! key and no id changes, and earlier dead letters replay through the routes. A letter from release `d53229e` has no
+//! topic, so it matches only a route by a header or a field, or `#`.
 
 #[cfg(feature = "admin")]
 pub mod admin;

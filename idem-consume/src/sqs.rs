@@ -1,4 +1,70 @@
-//! Amazon SQS, through [`aws_sdk_sqs`]. The guide has [a chapter](idem::guide::sqs) on it.
+//! Amazon SQS, through [`aws_sdk_sqs`]. Start with [the guide](idem::guide::brokers); this page has the details.
+//!
+//! # Visibility
+//!
+//! The loop extends the [visibility timeout](Queue::visibility_timeout) of all messages that it has, running or
+//! waiting, three times in each timeout. At a shutdown, it makes them visible at once.
+//!
+//! A failed message waits in the queue: its delay, rounded up to a second, becomes its visibility timeout. SQS hides a
+//! message for at most 12 hours after it was received, so **a longer delay is cut off**. A message that the loop holds
+//! for longer is received again, and the claim lets only one copy take effect.
+//!
+//! # Requests
+//!
+//! Deletes are gathered for up to 50 ms, and sent ten to a request. SQS answers such a request with success even if
+//! entries have failed, so the loop looks at each. A failed entry returns as a duplicate.
+//!
+//! A process has one long poll open at a time, which brings at most ten messages. The poll lasts up to 5 seconds, or
+//! one second while the process has messages to give back. A shutdown waits for it, because SQS would hide messages for
+//! a poll that nobody listens to.
+//!
+//! If a request fails despite your client's retries, or has no answer after 15 seconds, the loop starts again. Messages
+//! that were waiting return when their visibility ends.
+//!
+//! # FIFO queues
+//!
+//! A message's group is in the header `idem-group`. A failed message waits in the process, and the rest of its group
+//! waits behind it, all kept invisible. Returning the rest would count a receive for each, and let the redrive policy
+//! take messages that have never run. At a shutdown they go back together, and SQS delivers them in order.
+//!
+//! SQS delivers nothing more of a group while one of its messages is in flight. So under `gapless`, a version that was
+//! sent too early blocks its group. On a standard queue, an order only preserves the order of arrival.
+//!
+//! # The redrive policy
+//!
+//! An outage costs one receive in 12 hours, because the loop holds its messages. A message that fails on its last
+//! receive is held too, until it succeeds or has its letter. If the consumer is paused, stopped or disconnected
+//! meanwhile, SQS moves the message. Without `attempts` on the handler, each receive counts as an attempt.
+//!
+//! [`copy_dead_letters`](Queue::copy_dead_letters) adds the attribute `idem-reason`. If SQS refuses that, for example
+//! as an eleventh attribute, the copy goes without it.
+//!
+//! # Health
+//!
+//! Requests that keep being denied make the health false, with the error of SQS as the reason.
+//!
+//! While nothing arrives, the loop reads the queue's counts, to find messages that wait behind its own. The counts are
+//! approximate, so on a standard queue a poll that has found nothing outweighs them. On a FIFO queue they only count
+//! while no other process has a message in flight, because the visible messages may belong to that process's groups.
+//!
+//! `Health::last_loss` reports a queue that was deleted and created again during the life of the process.
+//!
+//! # What the doctor sees
+//!
+//! The doctor compares `MessageRetentionPeriod` with the handler's windows, and reports a period that is below a day or
+//! shorter than the attempts may take. It compares `maxReceiveCount` with `attempts`. It does not add the time that a
+//! message spends in the dead-letter queue before a redrive. A queue that is yet to be declared is judged by the
+//! settings that it will get.
+//!
+//! # What is not tested
+//!
+//! The tests run on moto, an imitation of SQS, which cannot show:
+//!
+//! - a restart of the broker, credentials, real permissions, TLS, throttling, quotas and the real latency;
+//! - a standard queue's own duplicates and disorder, and counts that are only approximate;
+//! - a delete with an outdated receipt handle, which moto honours and SQS may ignore;
+//! - the order of a FIFO group after a crash, for which the tests correct moto;
+//! - the refusal of a copy for its attributes, and a message that is really held for 12 hours.
 
 mod backlog;
 mod consume;

@@ -42,6 +42,9 @@ impl<DB: Backend, S> Router<DB, S> {
     ///
     /// Every handler that matches is called, one after the other, and has its own claim, attempts and dead letter. A
     /// message that matches no route becomes a dead letter.
+    ///
+    /// A message that has to be tried again holds up its key, and waits for the longest of its handlers' delays.
+    /// Handlers without `attempts` share the broker's count.
     pub fn on<H, P, Kind>(mut self, pattern: &str, handler: H) -> Self
     where
         H: Handler<DB, P, Kind>,
