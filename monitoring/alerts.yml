@@ -1,5 +1,5 @@
-# Prometheus alert rules for idem. The thresholds are starting points; the guide's chapter "Observing" explains the
-# metrics.
+# Prometheus alert rules for idem. The thresholds are starting points; the guide's chapter "Observing" says what to
+# do about each alert, and README.md explains the metrics.
 groups:
   - name: idem
     rules:
@@ -100,7 +100,7 @@ groups:
           summary: "The circuit breaker of {{ $labels.consumer }} is open"
           description: The event "outage began" has the error. The broker keeps the messages meanwhile.
 
-      # Relays report this and the next gauge. If none is running, IdemBackgroundStopped or your own `up` has to tell.
+      # Relays report this and the next gauge. This alert is silent while no relay runs.
       - alert: IdemOutboxBehind
         expr: max by (job) (idem_outbox_oldest_seconds) > 300
         for: 5m
@@ -127,6 +127,8 @@ groups:
           summary: "The {{ $labels.task }} of {{ $labels.job }} keeps failing"
           description: Look for "pruning failed", "replaying failed" and "relaying failed" events, and run `idem doctor`.
 
+      # Only fires for a loop that has run in a process that is still up. A loop that never started has no series.
+      # README.md has a query for the jobs without a relay; make it an alert for those that should run one.
       - alert: IdemBackgroundStopped
         expr: sum by (job, task) (idem_background_loops) == 0
         for: 10m

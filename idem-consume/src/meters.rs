@@ -13,7 +13,7 @@ pub(crate) struct Meters {
 }
 
 impl Meters {
-    /// A test compares the names and meanings with the guide's table and the dashboard.
+    /// A test compares the names and meanings with `monitoring/README.md` and the dashboard.
     pub(crate) fn new(consumer: &str) -> Self {
         let gauge = |name, meaning| Gauge::new(name, meaning, consumer);
         let counter = |name, meaning| Counter::new(name, meaning, consumer);

@@ -15,8 +15,8 @@ fn p17_every_released_metric_is_there() {
         let (instrument, labels) = (format!("{:?}", metric.instrument), metric.labels.iter().copied());
         today.extend(promises(metric.name, &instrument, metric.unit.as_str(), labels));
     }
-    // This package does not build `idem-consume`. The suite `consumers` compares that crate with the guide's table.
-    let rows = include_str!("../../guide/src/observing.md").lines();
+    // This package does not build `idem-consume`. The suite `consumers` compares that crate with this table.
+    let rows = include_str!("../../monitoring/README.md").lines();
     for row in rows.filter(|row| row.starts_with("| `idem.consumer.")) {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         let labels = cells[4].split('`').skip(1).step_by(2);

@@ -50,12 +50,12 @@ async fn an_outage_pauses_the_loop_and_shows_in_the_metrics_and_spans() {
 }
 
 #[test]
-fn the_guide_and_the_dashboard_have_exactly_the_loops_metrics() {
+fn the_reference_and_the_dashboard_have_exactly_the_loops_metrics() {
     let recorder = recorder();
     let _consumer = metrics::with_local_recorder(&recorder, || Consumer::new("billing", InMemory::new(), Id::Producer));
     let page = recorder.handle().render();
 
-    let rows = include_str!("../../guide/src/observing.md").lines();
+    let rows = include_str!("../../monitoring/README.md").lines();
     let rows = rows.filter_map(|row| row.strip_prefix("| `idem.consumer."));
     let documented = rows.map(|row| {
         let cells: Vec<_> = row.trim_end_matches(" |").split(" | ").collect();

@@ -1,4 +1,4 @@
-//! A real Prometheus scrapes the exporter's output, and runs the queries of the guide, the dashboard and the alerts.
+//! A real Prometheus scrapes the exporter's output, and runs every query in the folder `monitoring`.
 //!
 //! The workload runs five times. After each round, the exporter's page is stamped one minute later than the one before,
 //! so rates are exact however long the rounds really take.
@@ -13,11 +13,11 @@ use idem_tests::own::Prometheus;
 use serde_json::Value;
 
 use crate::postgres::events::set_up;
-use crate::settings::{CHAPTER, read};
+use crate::settings::{REFERENCE, read};
 use crate::workload::{self, Bounds, Round};
 
 #[tokio::test]
-async fn prometheus_answers_the_guide_the_dashboard_and_the_alerts() {
+async fn prometheus_answers_the_reference_the_dashboard_and_the_alerts() {
     let (watch, _fixture, pool) = set_up().await;
     sqlx::raw_sql(workload::TABLES).execute(&pool).await.unwrap();
     let (mut rounds, mut pages, started) = (Vec::new(), Vec::new(), Instant::now());
@@ -29,7 +29,7 @@ async fn prometheus_answers_the_guide_the_dashboard_and_the_alerts() {
     }
     let now = UNIX_EPOCH.elapsed().unwrap().as_secs() + 1;
     let prometheus = Prometheus::start(serve(stamped(&pages, now)), &read("monitoring/alerts.yml"));
-    check_guide(&prometheus, now, &rounds, started.elapsed());
+    check_reference(&prometheus, now, &rounds, started.elapsed());
     check_dashboard(&prometheus, now);
     check_alerts(&prometheus, now);
 }
@@ -106,10 +106,10 @@ fn assert_is(answer: &Answer, expected: &[(&str, f64)]) {
     }
 }
 
-fn check_guide(prometheus: &Prometheus, now: u64, rounds: &[Round], elapsed: Duration) {
+fn check_reference(prometheus: &Prometheus, now: u64, rounds: &[Round], elapsed: Duration) {
     const ONCE: f64 = 1.0 / 60.0;
-    let chapter = read(CHAPTER);
-    let queries = chapter
+    let reference = read(REFERENCE);
+    let queries = reference
         .split("```promql")
         .skip(1)
         .filter_map(|block| block.split("```").next());
@@ -136,6 +136,7 @@ fn check_guide(prometheus: &Prometheus, now: u64, rounds: &[Round], elapsed: Dur
         stuck,
         outages,
         loops,
+        without_relay,
         failed_runs,
         stalled,
         lag,
@@ -186,6 +187,8 @@ fn check_guide(prometheus: &Prometheus, now: u64, rounds: &[Round], elapsed: Dur
     }
     assert_is(&outages, &[("shipping", 1.0)]);
     assert_is(&loops, &[("shop pruner", 0.0), ("shop replayer", 1.0)]);
+    // The workload flushes its outbox, but never starts a relay's loop.
+    assert_is(&without_relay, &[("shop", 1.0)]);
     assert_is(&failed_runs, &[("shop pruner", ONCE), ("shop replayer", 0.0)]);
     assert_is(&stalled, &[("shop pruner", 0.0), ("shop replayer", 1.0)]);
     assert_is(&pace, &[("shop", 12.0 * ONCE)]);

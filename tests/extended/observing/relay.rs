@@ -7,7 +7,7 @@ use idem_tests::Picky;
 use sqlx::{AssertSqlSafe, SqlitePool};
 use tokio::time::timeout;
 
-use crate::settings::{CHAPTER, in_own_process, read};
+use crate::settings::{REFERENCE, in_own_process, read};
 use crate::sqlite::events::set_up;
 use crate::watch::{Fields, Watch};
 
@@ -18,13 +18,13 @@ async fn hidden_keys_stay_out_of_the_events_of_a_relay() {
         idem::observe::hide_keys();
         let mut events = crate::sqlite::outbox::provoke(&watch, &pool).await;
         events.push(hide_an_event(&watch, &pool).await);
-        let chapter = read(CHAPTER);
+        let reference = read(REFERENCE);
         for event in events {
             assert!(
                 !event.contains_key("error") && !format!("{event:?}").contains("secret"),
                 "{event:?}"
             );
-            assert!(chapter.contains(&format!("| `{}` |", event["message"])), "{event:?}");
+            assert!(reference.contains(&format!("| `{}` |", event["message"])), "{event:?}");
         }
     })
     .await;

@@ -1,4 +1,4 @@
-//! Hidden keys, bounded labels, the features, and the guide's table.
+//! Hidden keys, bounded labels, the features, and the table of metrics.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use idem::observe::{MAX_CONSUMERS, METRICS};
 use crate::sqlite::events::{Body, WORKS, handler, set_up};
 use crate::watch::LEVEL;
 
-pub(crate) const CHAPTER: &str = "guide/src/observing.md";
+pub(crate) const REFERENCE: &str = "monitoring/README.md";
 
 fn path(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join(file)
@@ -62,13 +62,13 @@ async fn hidden_keys_stay_out_of_the_events_of_letters() {
         idem::observe::hide_keys();
         let events = crate::sqlite::letters::provoke(&watch, &pool).await;
         assert!(events.iter().any(|event| event["message"] == "message given up"));
-        let chapter = read(CHAPTER);
+        let reference = read(REFERENCE);
         for event in events {
             assert!(
                 !event.contains_key("error") && !format!("{event:?}").contains("secret"),
                 "{event:?}"
             );
-            assert!(chapter.contains(&format!("| `{}` |", event["message"])), "{event:?}");
+            assert!(reference.contains(&format!("| `{}` |", event["message"])), "{event:?}");
         }
     })
     .await;
@@ -118,10 +118,10 @@ fn without_the_features_nothing_is_compiled() {
 }
 
 #[test]
-fn the_guides_table_is_made_from_the_catalog() {
+fn the_table_of_metrics_is_made_from_the_catalog() {
     const HEAD: &str = "| Metric | Instrument | Unit | Labels | Meaning |";
-    let chapter = read(CHAPTER);
-    let (before, rest) = chapter.split_once(HEAD).unwrap();
+    let reference = read(REFERENCE);
+    let (before, rest) = reference.split_once(HEAD).unwrap();
     let mut expected = format!("{before}{HEAD}\n|---|---|---|---|---|");
     for metric in METRICS {
         let labels: Vec<_> = metric.labels.iter().map(|label| format!("`{label}`")).collect();
@@ -135,8 +135,8 @@ fn the_guides_table_is_made_from_the_catalog() {
     }
     expected += &rest[rest.find("\n\n").unwrap()..];
     if std::env::var_os("IDEM_OVERWRITE").is_some() {
-        std::fs::write(path(CHAPTER), &expected).unwrap();
+        std::fs::write(path(REFERENCE), &expected).unwrap();
     }
-    assert!(read(CHAPTER) == expected, "run this test with IDEM_OVERWRITE=1");
-    assert!(chapter.contains(&format!("the first {MAX_CONSUMERS} names")));
+    assert!(read(REFERENCE) == expected, "run this test with IDEM_OVERWRITE=1");
+    assert!(reference.contains(&format!("the first {MAX_CONSUMERS} names")));
 }
