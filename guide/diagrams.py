@@ -1,15 +1,14 @@
-"""Draws the guide's sequence diagrams. With --check, fails if one is out of date.
+"""Draws `diagrams/NAME.txt` as `src/images/NAME.svg`. With --check, fails if an image is out of date.
 
-A diagram's source is a comment in its chapter, and its SVG is written right below it:
+A source describes a sequence diagram:
 
-    <!-- sequence: A title for screen readers
+    A title for screen readers
     Worker | Database
     Worker -> Database: a request
     Database ~> Worker: an answer
     Worker: a note
-    -->
 
-The SVG is inline because docs.rs serves no image files. It uses the text's colour, so it follows every theme.
+The image has its own background, so that it can be read in a dark theme too.
 """
 
 import re
@@ -17,52 +16,53 @@ import sys
 from html import escape
 from pathlib import Path
 
+GUIDE = Path(__file__).parent
 WIDTH, MARGIN, ROW = 740, 110, 34
-DIAGRAM = re.compile(r"(<!-- sequence: ([^\n]+)\n(.*?)\n-->\n)(?:<div><svg.*?</svg></div>\n)?", re.DOTALL)
 
 
-def box(x, y, label, colour):
+def box(x: int, y: int, label: str, colour: str) -> list[str]:
     half = 4 * len(label) + 12
     return [
         f'<rect x="{x - half}" y="{y - 18}" width="{2 * half}" height="26" rx="4" fill="{colour}"/>',
-        f'<text x="{x}" y="{y}" fill="#111">{escape(label)}</text>',
+        f'<text x="{x}" y="{y}">{escape(label)}</text>',
     ]
 
 
-def arrow(start, end, y, label, dashes):
+def arrow(start: int, end: int, y: int, label: str, dashes: str) -> list[str]:
     back = -9 if end > start else 9
     return [
         f'<text x="{(start + end) // 2}" y="{y - 3}">{escape(label)}</text>',
-        f'<path d="M{start} {y + 4}H{end}" stroke="currentColor" stroke-dasharray="{dashes}"/>',
+        f'<path d="M{start} {y + 4}H{end}" stroke="#222" stroke-dasharray="{dashes}"/>',
         f'<path d="M{end} {y + 4}l{back} -4v8z"/>',
     ]
 
 
-def draw(diagram):
-    head, *steps = diagram[3].splitlines()
+def draw(source: str) -> str:
+    title, head, *steps = source.splitlines()
     names = head.split(" | ")
     xs = {name: MARGIN + i * (WIDTH - 2 * MARGIN) // (len(names) - 1) for i, name in enumerate(names)}
-    height = ROW * (len(steps) + 1) + 10
+    height = ROW * (len(steps) + 1) + 22
     svg = [
-        f'<div><svg role="img" aria-label="{escape(diagram[2])}" viewBox="0 0 {WIDTH} {height}"',
-        f'style="max-width:{WIDTH}px;font:14px sans-serif;margin:1em 0" fill="currentColor" text-anchor="middle">',
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}"',
+        'font-family="sans-serif" font-size="14" fill="#222" text-anchor="middle">',
+        f"<title>{escape(title)}</title>",
+        f'<rect width="{WIDTH}" height="{height}" rx="6" fill="#fff"/>',
     ]
     for name, x in xs.items():
-        svg += [f'<path d="M{x} 28V{height}" stroke="currentColor" opacity=".35"/>', *box(x, 20, name, "#c9def5")]
+        svg += [f'<path d="M{x} 38V{height - 6}" stroke="#bbb"/>', *box(x, 30, name, "#c9def5")]
     for row, step in enumerate(steps, 1):
         who, label = step.split(": ", 1)
-        y = 22 + row * ROW
+        y = 32 + row * ROW
         if ends := re.fullmatch(r"(.+) ([-~])> (.+)", who):
             svg += arrow(xs[ends[1]], xs[ends[3]], y, label, "5 4" if ends[2] == "~" else "none")
         else:
             svg += box(xs[who], y, label, "#f7e3a8")
-    return diagram[1] + "\n".join(svg) + "\n</svg></div>\n"
+    return "\n".join(svg) + "\n</svg>\n"
 
 
-for chapter in sorted(Path(__file__).parent.glob("src/*.md")):
-    old = chapter.read_text("utf-8")
-    new = DIAGRAM.sub(draw, old)
-    if new != old:
-        if "--check" in sys.argv:
-            sys.exit(f"{chapter}: a diagram is out of date; run `python3 guide/diagrams.py`")
-        chapter.write_text(new, "utf-8")
+for source in sorted(GUIDE.glob("diagrams/*.txt")):
+    image, drawn = GUIDE / f"src/images/{source.stem}.svg", draw(source.read_text("utf-8"))
+    if "--check" not in sys.argv:
+        image.write_text(drawn, "utf-8")
+    elif not image.exists() or image.read_text("utf-8") != drawn:
+        sys.exit(f"{image} is out of date; run `python3 guide/diagrams.py`")

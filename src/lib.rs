@@ -1,10 +1,8 @@
-#![doc = include_str!("links.md")]
-#![cfg_attr(
-    any(not(doctest), all(feature = "postgres", feature = "sqlite")),
-    doc = include_str!("../README.md")
-)]
+//! Idempotent consumers for sqlx.
+//!
+#![cfg_attr(all(doc, not(doctest)), doc = idem_macros::__page!(README))]
 #![cfg_attr(docsrs, feature(doc_cfg))]
-#![allow(clippy::doc_markdown, reason = "the guide names many products")]
+#![allow(rustdoc::invalid_rust_codeblocks, reason = "the guide quotes parts of programs")]
 
 pub use idem_macros::{effect, idempotent};
 #[cfg(feature = "memory")]
@@ -25,34 +23,23 @@ pub use idem_runtime::{Event, Outbox, publish};
 #[doc(hidden)]
 pub use idem_runtime::*;
 
-/// Declares a module whose documentation is the guide's chapter of the same name. Every set of features gets the text;
-/// the programs in it only become doctests when the features that they use are enabled.
+/// Declares a module whose documentation is the guide's chapter of the same name. Only rustdoc reads the chapter.
 macro_rules! chapter {
     ($name:ident $(, $($item:item)+)?) => {
-        #[cfg_attr(
-            any(
-                not(doctest),
-                all(
-                    feature = "postgres",
-                    feature = "sqlite",
-                    feature = "archive",
-                    feature = "effects",
-                    feature = "fingerprint",
-                    feature = "json",
-                    feature = "metrics",
-                    feature = "memory",
-                    feature = "outbox",
-                    feature = "replay",
-                    feature = "testing",
-                    feature = "tracing",
-                ),
-            ),
-            doc = include_str!(concat!("../guide/src/", stringify!($name), ".md"))
-        )]
+        #[cfg_attr(all(doc, not(doctest)), doc = idem_macros::__page!($name))]
+        #[cfg_attr(any(not(doc), doctest), doc = "A chapter of the guide.")]
         pub mod $name {
             $($($item)+)?
         }
     };
+}
+
+/// Keeps the paths of chapters that have become part of another one.
+macro_rules! merged {
+    ($($name:ident)+ => $target:ident) => {$(
+        #[doc = concat!("See [`", stringify!($target), "`](mod@crate::chapters::", stringify!($target), ").")]
+        pub mod $name {}
+    )+};
 }
 
 chapter!(arguments);
@@ -66,8 +53,6 @@ chapter! {
     failures,
     pub use idem_runtime::failures::*;
 }
-chapter!(frameworks);
-chapter!(limits);
 chapter! {
     outbox,
     #[cfg(feature = "outbox")]
@@ -80,40 +65,46 @@ chapter! {
     #[cfg(feature = "postgres")]
     pub use idem_runtime::retention::{DayTable, Days};
 }
+merged!(frameworks => existing_code);
 
-#[doc = include_str!("../guide/src/index.md")]
+#[doc = include_str!("limits.md")]
+pub mod limits {}
+
+#[cfg_attr(all(doc, not(doctest)), doc = idem_macros::__page!(index))]
+#[cfg_attr(any(not(doc), doctest), doc = "The guide.")]
 pub mod guide {
-    chapter!(command_line);
+    chapter!(brokers);
     chapter!(comparison);
-    chapter!(consumers);
-    chapter!(errors);
+    chapter!(console);
     chapter!(existing_code);
-    chapter!(faq);
     chapter!(how_it_works);
-    chapter!(jobs);
-    chapter!(kafka);
     chapter!(keys);
-    chapter!(legacy_inbox);
-    chapter!(messages);
-    chapter!(migrations);
-    chapter!(nats);
     chapter!(observing);
     chapter!(other_brokers);
-    chapter!(promises);
     chapter!(proving);
-    chapter!(publishers);
     chapter!(quick_start);
-    chapter!(rabbitmq);
-    chapter!(rabbitmq_by_hand);
-    chapter!(redis);
-    // This chapter's programs need `idem-consume`, which depends on this crate, so `tests/ui/lib.rs` runs them.
-    #[cfg(not(doctest))]
     chapter!(service);
     chapter!(speed);
-    chapter!(sqs);
     chapter!(tenants);
     chapter!(upgrading);
     chapter!(webhooks);
+
+    merged!(kafka nats rabbitmq redis sqs => brokers);
+    merged!(faq => comparison);
+    merged!(command_line => console);
+    merged!(legacy_inbox migrations => existing_code);
+    merged!(errors => failures);
+    merged!(promises => how_it_works);
+    merged!(rabbitmq_by_hand => other_brokers);
+    merged!(jobs publishers => outbox);
+    merged!(consumers messages => service);
+}
+
+/// Each chapter under the name of its file, for the links between them.
+#[cfg(doc)]
+mod chapters {
+    pub(crate) use crate::guide::{self as index, *};
+    pub(crate) use crate::{arguments, clusters, effects, failures, outbox, retention};
 }
 
 #[doc(hidden)]

@@ -10,6 +10,7 @@ mod duration;
 mod errors;
 mod expand;
 mod handler;
+mod page;
 mod render;
 mod types;
 
@@ -28,13 +29,13 @@ mod types;
 ///
 /// # Arguments
 ///
-/// `key` and `consumer` are required. [The reference] describes every argument, with a program for each.
+/// `key` and `consumer` are required. [The reference] describes every argument.
 ///
 /// | Question | Arguments |
 /// |---|---|
 /// | What identifies a message? | `key`, `consumer`, `business_key`, `version`, `gapless` |
 /// | What happens to a duplicate? | `replay`, `fingerprint`, `in_flight` |
-/// | How does the delivery run? | `isolation`, `retries`, `each` |
+/// | How does the delivery run? | `isolation`, `retries`, `each`, `coalesce` |
 /// | What if it keeps failing? | `attempts`, `letter_retain`, `received` |
 /// | How long are claims kept? | `retain`, `redelivery`, `business_retain`, `time`, `from_plain` |
 /// | How does it fit your code? | `pool`, `allow_pool`, `keep_type`, `crate` |
@@ -55,6 +56,51 @@ mod types;
 /// `&mut transaction`), and the result becomes `Result<Outcome<T>, E>`. On `Ok`, acknowledge the message. On `Err`, do
 /// not: the broker redelivers it.
 ///
+/// An expression may be quoted or bare. A tuple has at most 8 parts per level as a key, and 16 as a fingerprint. With
+/// `retries`, put `#[instrument]` below the attribute, because above it, it moves the parameters into the body.
+///
+/// # When it does not compile
+///
+/// | rustc says | what to do |
+/// |---|---|
+/// | `key` is missing, `consumer` is missing | Add it in the form that the message shows. |
+/// | the key mentions no parameter | A constant makes every message a duplicate of the first. Build the key from the message. |
+/// | the key names …, which is not a parameter | A typo; the message names the nearest parameter. |
+/// | `Option<String>` (or a float, `bool`, a struct) cannot be the key | Name the field that identifies the message. If it may be missing, handle such messages before the handler, or add a `business_key`. |
+/// | writes through a pool bypass the transaction | Use the transaction parameter, or `allow_pool` for reads. |
+/// | the handler's error type cannot carry the library's own errors | Add `#[error("delivery failed: {0}")] Delivery(#[from] idem::Error)` to it. |
+/// | cannot take a transaction from … | Pass `&pool`, `&mut connection` or `&mut transaction`, of the handler's database. |
+/// | the same, although you pass `&pool`; or a mismatch between two types of the same name | You may have two versions of sqlx. Check with `cargo tree -d \| grep sqlx`, and upgrade to sqlx 0.9. |
+/// | this takes a second connection from the handler's pool | Use the transaction parameter, or `allow_pool` for reads. |
+/// | a duplicate does not run the body, so it has no … to return | `keep_type` needs `Result<(), E>`. Return `()`, or remove the flag. |
+/// | an event must commit together with the writes that it reports | Pass `idem::publish` a transaction, not a pool or a connection. In a handler, use `tx.publish(event)?`. |
+/// | use of moved value: `tx` | Reborrow it for each query: `&mut *tx`; for a `&mut Transaction` or a `&mut` to a claim, `&mut **tx`. |
+/// | expected `T`, found `Outcome<T>` | The result says whether the handler ran: match the outcome, or call `.value()`. |
+/// | lifetime may not live long enough (in `once`) | Write an async closure, `async \|tx: &mut PgConnection\| { … }`, not a closure that returns an async block. |
+/// | type annotations needed (in `once`, `replay`, `savepoint`, `retry`, or the closures of a `Proof`) | Name the error: `Ok::<_, sqlx::Error>(())`. |
+/// | the trait bound `&mut Tx<…>: Executor` is not satisfied | Dereference once more: `&mut **tx`. |
+/// | patterns `Replayed(_)` and `Stale` not covered | They only occur with `replay` and `version`. `_ =>` acknowledges them like a duplicate. |
+/// | method has 1 type parameter but its trait declaration has 0 | The transaction parameter is generic for callers; `pool = "self.pool"` removes it. |
+/// | a suggestion by rustc that replaces a whole quoted expression | To rustc a string is one token. Written bare (`key = event.id`), it points into the expression. |
+/// | expected `Postgres`, found `MySql` | The pool belongs to a different database from the handler's. |
+/// | the item is gated behind the `postgres` (`mysql`, `sqlite`) feature | Enable that feature of `idem-sqlx`. This is the first error; the others follow from it. |
+/// | no function named `json_lines` (or `json_lines_gz`) found for `Archive` | They need the feature `archive`. |
+/// | `replay` (a fingerprint) needs the feature … | Enable it: `idem-sqlx = { path = "../idem", features = ["replay", "fingerprint"] }`. |
+/// | use of moved value, in previous iteration of loop (`retries`, `coalesce`) | The body may run again, so it cannot consume a parameter or a field of one. Take it by reference, or clone it in the body. |
+/// | implementation of `Deserialize` is not general enough (`replay`) | The value borrows, and cannot be returned later. Return its owned form: `String` for `&str`. |
+/// | nothing says how long the broker may redeliver | `retain` also needs `redelivery`: your broker's limit. |
+/// | claims are gone after …, but the broker may redeliver for … | A message that comes in between would run a second time: choose a longer `retain`. |
+/// | `…` is the time of arrival | It differs in each delivery. Use the producer's timestamp, and handle messages without one before the handler. |
+/// | `…` does not say when the message was created | Make it a `SystemTime` or similar, or enable the feature of its crate (`chrono`, `time`, `uuid`). |
+/// | `time` puts claims into daily partitions, which `…` does not support | Daily partitions need PostgreSQL: remove `time`. |
+/// | `…` cannot be combined with `…` | The two arguments exclude each other; the message says why, and which to remove. |
+/// | a handler with `attempts` needs the message's payload | Pass `received.on(&pool)` instead of `&pool`. |
+/// | no method named `json` found for `Received` | It needs the feature `json`. |
+/// | the effect's parameter is declared as …, but its `call` succeeds with … | Declare the type inside the call's `Ok`. If the call fails, the body does not run. |
+/// | … cannot be the error of an effect's `call` or `find` | Return an error that is `Send + Sync`, such as `Failed` or `anyhow::Error`. |
+/// | cannot find attribute `effect` (or `tx`) in this scope | It goes on a parameter, of a function under `#[idempotent]`. Ignore the suggestion of `#[expect]`. |
+/// | unused `Outcome` that must be used | Match it, or write `let _ =` if you only acknowledge. |
+///
 /// # Expansion
 ///
 /// The expansion is a thin call into the runtime; your body stays as you wrote it.
@@ -74,4 +120,18 @@ pub fn idempotent(args: TokenStream, item: TokenStream) -> TokenStream {
 #[proc_macro_attribute]
 pub fn effect(_: TokenStream, item: TokenStream) -> TokenStream {
     expand::effect(&item.into()).into()
+}
+
+/// The text of `README` or of a chapter of the guide, for the API's pages of `idem-sqlx`. Not for other crates.
+#[doc(hidden)]
+#[proc_macro]
+pub fn __page(name: TokenStream) -> TokenStream {
+    let root = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default();
+    match page::read(root.as_ref(), &name.to_string()) {
+        Ok(text) => quote::quote!(#text).into(),
+        Err(error) => {
+            let message = format!("the page `{name}`, or one of its images, cannot be read: {error}");
+            quote::quote!(::core::compile_error!(#message)).into()
+        }
+    }
 }

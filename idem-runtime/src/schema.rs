@@ -31,8 +31,8 @@ use crate::sqlx_internals::nesting;
 ///
 /// If the table of claims exists and is up to date, it is not changed, and no right to create tables is needed. `migrate`
 /// waits for its locks for a minute at most, and deliveries continue meanwhile: a slow handler delays it. Once an upgrade
-/// has its locks, deliveries on PostgreSQL and SQLite wait while it builds a missing index. With two million claims, that
-/// took half a second on PostgreSQL and under two seconds on SQLite, where it stalls every writer of the file.
+/// has its locks, deliveries on PostgreSQL and SQLite wait while it builds a missing index. On SQLite, that stalls every
+/// writer of the file, for a few seconds with millions of claims.
 ///
 /// It does not fail for what does deliveries no harm, such as an invalid index, or old times on SQLite that are not in
 /// UTC. [`doctor`](crate::doctor()) and the command `idem migrate` report those.

@@ -1,4 +1,21 @@
 //! The consumers: one contract on every broker, and each broker's own traps. The suite `in_memory` has the loop by itself.
+//!
+//! For a larger run, put the variables before this command, and the filter after it:
+//!
+//! ```sh
+//! ./test.sh cargo test --workspace --all-features --test consumers -- --nocapture
+//! ```
+//!
+//! | Variables | Filter | Shows |
+//! |---|---|---|
+//! | `IDEM_MESSAGES=100000 IDEM_SEED=1` | `under_harm` | Consumers that are killed, stopped, paused and cut off. |
+//! | `IDEM_OUTAGE=300` | `an_outage_makes_no_letter` | Five minutes without the database. |
+//! | `IDEM_EVENTS=400000 IDEM_SEED=11` | `soak_on_nats`, and likewise | Relays that are killed, frozen and cut off. |
+//! | `IDEM_MESSAGES=3000 IDEM_PAIRS=4` | `the_loop_does` | The speed against `program/by_hand.rs`; add `--release`. |
+//! | `IDEM_BY_HAND=1` | `on_rabbitmq::`, and likewise | The contract on that hand-written loop. |
+//!
+//! Tansu slows down as a topic grows, and moto is slow throughout, so give them several runs of 10,000 messages. No
+//! broker is killed in these runs. The hand-written loop has no metrics, headers, or order across a crash.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -43,7 +43,7 @@ const LAYERS: [(&str, &[&str]); 6] = [
         "deprecated",
     ]),
     ("idem-macros", &[
-        "duration errors types",
+        "duration errors page types",
         "args",
         "handler",
         "check",

@@ -9,5 +9,7 @@
 mod boundaries;
 mod imports;
 mod layers;
+mod manual;
+mod markdown;
 mod repository;
 mod source;

@@ -19,8 +19,6 @@ pub(crate) struct Source {
 
 /// All Rust files below a folder, by name.
 pub(crate) fn sources(folder: &Path) -> Vec<Source> {
-    let mut paths = paths(folder);
-    paths.sort();
     let read = |path: PathBuf| {
         let file = path.strip_prefix(folder).unwrap().to_str().unwrap().to_owned();
         let mut module: Vec<String> = file.trim_end_matches(".rs").split('/').map(str::to_owned).collect();
@@ -30,19 +28,22 @@ pub(crate) fn sources(folder: &Path) -> Vec<Source> {
         let text = fs::read_to_string(&path).unwrap();
         Source { file, module, text }
     };
-    paths.into_iter().map(read).collect()
+    files(folder, "rs").into_iter().map(read).collect()
 }
 
-fn paths(folder: &Path) -> Vec<PathBuf> {
+/// All files with this extension below a folder, by name. Hidden folders and Cargo's output are left out.
+pub(crate) fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
-        if path.is_dir() {
-            found.extend(paths(&path));
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
+        let name = path.file_name().unwrap().to_string_lossy();
+        if path.is_dir() && name != "target" && !name.starts_with('.') {
+            found.extend(files(&path, extension));
+        } else if path.extension().is_some_and(|own| own == extension) {
             found.push(path);
         }
     }
+    found.sort();
     found
 }
 

@@ -23,8 +23,3 @@ pub fn pay<R>(_: &EffectKey, _: R) -> Ready<io::Result<u64>> {
 pub fn look_up(_: &EffectKey) -> Ready<io::Result<Found<u64>>> {
     ready(Ok(Found::NotSeen))
 }
-
-/// Runs the program of the guide's chapter on the service, which needs more crates than the library has.
-#[cfg(doctest)]
-#[doc = include_str!("../../guide/src/service.md")]
-pub struct ServiceChapter;

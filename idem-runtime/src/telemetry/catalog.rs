@@ -1,4 +1,4 @@
-//! Every metric of the library. The guide's table is made from this list; `CONTRIBUTING.md` says how to add to it.
+//! Every metric of the library. The table in `monitoring/README.md` is made from this list: see `CONTRIBUTING.md`.
 
 use metrics::{Counter, Gauge, Histogram, Key, Label, Level, Metadata, Unit, with_recorder};
 

@@ -1,0 +1,27 @@
+//! The programs that the README and the guide quote, one module for each chapter. The suite `tidy` compares the quotes.
+//!
+//! rustfmt skips the modules, because their lines are broken to fit the page.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unused_async, reason = "fakes stand in for clients that wait")]
+
+#[rustfmt::skip]
+mod arguments;
+#[rustfmt::skip]
+mod brokers;
+#[rustfmt::skip]
+mod existing_code;
+#[rustfmt::skip]
+mod failures;
+#[rustfmt::skip]
+mod keys;
+#[rustfmt::skip]
+mod observing;
+#[rustfmt::skip]
+mod other_brokers;
+#[rustfmt::skip]
+mod proving;
+#[rustfmt::skip]
+mod quick_start;
+mod sandbox;
+#[rustfmt::skip]
+mod tenants;

@@ -1,0 +1,9 @@
+//! The tutorial's three programs. With `path`, two of them find the same `handlers.rs` beside them.
+#![allow(clippy::duplicate_mod, reason = "the handlers are compiled for each database")]
+#![allow(unreachable_pub, reason = "the handlers are written for a program of their own")]
+
+mod first_handler;
+#[path = "quick_start/in_memory.rs"]
+mod in_memory;
+#[path = "quick_start/on_servers.rs"]
+mod on_servers;

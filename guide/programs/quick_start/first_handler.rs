@@ -1,0 +1,27 @@
+//! The first handler, as a whole `main.rs`. The README shows it too.
+
+use idem::{Outcome, idempotent};
+use sqlx::{SqliteConnection, sqlite::SqlitePoolOptions};
+
+#[idempotent(key = "id", consumer = "billing")]
+async fn credit(tx: &mut SqliteConnection, id: &str, amount: i64) -> sqlx::Result<i64> {
+    sqlx::query_scalar("UPDATE account SET credits = credits + $1 RETURNING credits")
+        .bind(amount).fetch_one(tx).await
+}
+
+#[tokio::main]
+async fn main() -> sqlx::Result<()> {
+    let pool = SqlitePoolOptions::new().max_connections(1).connect("sqlite::memory:").await?;
+    idem::migrate(&pool).await?; // creates the table `processed_messages`
+    sqlx::raw_sql("CREATE TABLE account AS SELECT 0 AS credits").execute(&pool).await?;
+
+    assert_eq!(credit(&pool, "evt-1", 100).await?, Outcome::Processed(100));
+    assert_eq!(credit(&pool, "evt-1", 100).await?, Outcome::Duplicate);
+    println!("delivered twice, credited once");
+    Ok(())
+}
+
+#[test]
+fn credits_once() -> sqlx::Result<()> {
+    main()
+}

@@ -1,0 +1,121 @@
+//! Turns a Markdown file of the repository into rustdoc's text, so that the guide is also part of the API's pages.
+//!
+//! The files link to each other by relative paths, which lead nowhere in rustdoc. Only `cargo doc` runs this code.
+
+use std::fmt::Write as _;
+use std::path::Path;
+use std::{fs, io};
+
+const CONSUMERS: &str = "https://docs.rs/idem-consume/latest/idem_consume";
+const EXAMPLES: &str = "https://docs.rs/crate/idem-examples/latest/source";
+const LIBRARY: &str = "https://docs.rs/crate/idem-sqlx/latest/source";
+
+/// Reads `README`, or the chapter of that name, from the package at `root`.
+pub(crate) fn read(root: &Path, name: &str) -> io::Result<String> {
+    let folder = if name == "README" { "" } else { "guide/src" };
+    let text = fs::read_to_string(root.join(folder).join(format!("{name}.md")))?;
+    convert(&text, folder, &|file| fs::read(root.join(file)))
+}
+
+type ReadFile<'r> = &'r dyn Fn(&str) -> io::Result<Vec<u8>>;
+
+fn convert(text: &str, folder: &str, read_file: ReadFile<'_>) -> io::Result<String> {
+    let (mut page, mut is_code) = (String::new(), false);
+    // rustdoc gives the page its own title.
+    for line in text.lines().skip(1) {
+        if line.trim_start().starts_with("```") {
+            is_code = !is_code;
+            // The suite `guide` compiles these blocks, so rustdoc need not mark them as untested.
+            page += line.trim_end_matches(",ignore");
+        } else if is_code {
+            page += line;
+        } else {
+            let raised = line.strip_prefix('#').filter(|rest| rest.starts_with('#'));
+            push_prose(&mut page, raised.unwrap_or(line), folder, read_file)?;
+        }
+        page.push('\n');
+    }
+    Ok(page)
+}
+
+fn push_prose(page: &mut String, mut line: &str, folder: &str, read_file: ReadFile<'_>) -> io::Result<()> {
+    while let Some((before, rest)) = line.split_once("](")
+        && let Some((link, after)) = rest.split_once(')')
+    {
+        *page += before;
+        if let Some(address) = address(link, folder, read_file)? {
+            let _ = write!(page, "]({address})");
+        } else if let Some(bracket) = page.rfind('[') {
+            page.remove(bracket);
+        }
+        line = after;
+    }
+    *page += line;
+    Ok(())
+}
+
+/// Where a link leads in the API's pages. Files that are in no package, such as the tests, have no address.
+fn address(link: &str, folder: &str, read_file: ReadFile<'_>) -> io::Result<Option<String>> {
+    if link.starts_with('#') || link.contains(':') {
+        return Ok(Some(link.to_owned()));
+    }
+    let (path, anchor) = link.split_at(link.find('#').unwrap_or(link.len()));
+    let mut parts = Vec::new();
+    for part in folder.split('/').chain(path.split('/')) {
+        match part {
+            ".." => drop(parts.pop()),
+            "" | "." => {}
+            _ => parts.push(part),
+        }
+    }
+    let file = parts.join("/");
+    Ok(match parts[..] {
+        ["guide", "src", "images", name] => Some(data_url(name, &read_file(&file)?)),
+        ["guide", "src", name] => Some(format!("mod@crate::chapters::{}{anchor}", name.trim_end_matches(".md"))),
+        ["README.md"] => Some(format!("mod@crate{anchor}")),
+        ["src", "limits.md"] => Some(format!("mod@crate::limits{anchor}")),
+        ["idem-consume", "src", name] => Some(format!("{CONSUMERS}/{}/index.html", name.trim_end_matches(".rs"))),
+        ["examples", ..] => Some(format!("{EXAMPLES}/{}", parts[1..].join("/"))),
+        ["guide", "programs", ..] | ["monitoring", ..] | ["CHANGELOG.md"] => Some(format!("{LIBRARY}/{file}")),
+        _ => None,
+    })
+}
+
+/// rustdoc copies no images, so the page has to contain them.
+fn data_url(name: &str, image: &[u8]) -> String {
+    let extension = name.rsplit('.').next().unwrap_or_default();
+    let mut url = format!("data:image/{},", extension.replace("svg", "svg+xml"));
+    for &byte in image {
+        if byte.is_ascii_alphanumeric() {
+            url.push(byte.into());
+        } else {
+            let _ = write!(url, "%{byte:02X}");
+        }
+    }
+    url
+}
+
+#[cfg(test)]
+mod tests {
+    use super::convert;
+
+    #[test]
+    fn a_chapter_gets_rustdocs_headings_and_links() -> std::io::Result<()> {
+        for (chapter, page) in [
+            ("## Section", "# Section"),
+            ("```rust,ignore\n## a[0](b)\n```", "```rust\n## a[0](b)\n```"),
+            ("[a](#b), [c](https://d.org)", "[a](#b), [c](https://d.org)"),
+            ("[a\nb](keys.md#c)", "[a\nb](mod@crate::chapters::keys#c)"),
+            (
+                "[a](../../examples/shop.rs)",
+                "[a](https://docs.rs/crate/idem-examples/latest/source/shop.rs)",
+            ),
+            ("See [the\ntests](../../tests/soak).", "See the\ntests."),
+            ("![a](images/b.svg)", "![a](data:image/svg+xml,%3Csvg%3E)"),
+        ] {
+            let converted = convert(&format!("# Title\n{chapter}"), "guide/src", &|_| Ok(b"<svg>".into()))?;
+            assert_eq!(converted.trim_end(), page);
+        }
+        Ok(())
+    }
+}
