@@ -86,6 +86,7 @@ pub mod guide {
     chapter!(service);
     chapter!(speed);
     chapter!(tenants);
+    chapter!(throughput);
     chapter!(upgrading);
     chapter!(webhooks);
 

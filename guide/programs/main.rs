@@ -25,3 +25,5 @@ mod quick_start;
 mod sandbox;
 #[rustfmt::skip]
 mod tenants;
+#[rustfmt::skip]
+mod throughput;

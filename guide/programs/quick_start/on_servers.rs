@@ -12,6 +12,14 @@ async fn main() -> anyhow::Result<()> {
     let pool = sqlx::PgPool::connect(&std::env::var("DATABASE_URL")?).await?;
     sqlx::raw_sql(handlers::TABLES).execute(&pool).await?;
 
+    // With an argument, play the producer: put a payment into the outbox, and exit.
+    if let Some(payment) = std::env::args().nth(1) {
+        let event = idem::Event::bytes("payments.received", "application/json", payment);
+        let mut tx = pool.begin().await?;
+        idem::publish(&mut tx, event).await?;
+        return Ok(tx.commit().await?);
+    }
+
     let url = std::env::var("NATS_URL")?;
     let stream = Stream::new(&url, "payments", "tutorial").declare(["payments.>"]);
     let service = handlers::service(&pool, stream).publish_to(idem_outbox::Nats::new(&url));
