@@ -28,7 +28,8 @@
 //! `POST /payments` takes the same payments from your own clients, who send an `Idempotency-Key` in place of the three
 //! webhook headers, and get the same statuses
 //! (<https://datatracker.ietf.org/doc/draft-ietf-httpapi-idempotency-key-header/>). Clients send the value of
-//! `API_TOKEN` as `Authorization: Bearer …`.
+//! `API_TOKEN` as `Authorization: Bearer …`. For a new endpoint of that kind, see the example `idempotency_key`, whose
+//! layer does this work.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

@@ -1,1 +1,46 @@
-//! The `Idempotency-Key` header for axum: writes and the stored response commit together.
+#![doc = include_str!("../README.md")]
+
+mod key;
+mod layer;
+mod problem;
+mod response;
+mod running;
+mod service;
+mod transaction;
+
+pub use crate::layer::IdempotencyLayer;
+pub use crate::response::MAX_RESPONSE_BYTES;
+pub use crate::service::Idempotency;
+pub use crate::transaction::Transaction;
+
+#[doc(hidden)]
+pub use idem as __idem;
+
+/// Declares a consumer and its windows, and returns its name for [`IdempotencyLayer::new`].
+///
+/// `retain` and `redelivery` are those of `#[idempotent]`: the compiler checks them, and the pruner and the doctor read
+/// them. `redelivery` is how long clients may repeat a request. A request that is repeated after `retain` runs again.
+///
+/// ```
+/// let consumer = idem_axum::consumer!("payments", retain = "2d", redelivery = "24h");
+/// assert_eq!(consumer, "payments");
+/// ```
+#[macro_export]
+macro_rules! consumer {
+    ($name:tt, retain = $retain:tt $(, redelivery = $redelivery:tt)? $(,)?) => {{
+        use $crate::__idem;
+
+        // The attribute checks and registers the windows. The function is never called.
+        #[allow(dead_code)]
+        #[__idem::idempotent(
+            crate = "__idem", key = "key", consumer = $name, retain = $retain $(, redelivery = $redelivery)?
+        )]
+        async fn idempotency_layer<DB: __idem::Backend>(
+            _: &mut __idem::Tx<'_, DB>,
+            key: &str,
+        ) -> ::core::result::Result<(), __idem::Error> {
+            ::core::result::Result::Ok(())
+        }
+        $name
+    }};
+}

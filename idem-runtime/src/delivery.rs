@@ -22,5 +22,8 @@ pub use crate::delivery::once::AsyncFunc;
 pub use crate::delivery::outer::{Outer, begin_with};
 #[cfg(feature = "outbox")]
 pub use crate::delivery::publish::OpenTransaction;
+#[cfg(feature = "sea-orm")]
+#[doc(hidden)]
+pub use crate::delivery::savepoint::DetachedSavepoint;
 pub use crate::delivery::workers::Workers;
 pub use crate::protocol::tenant::OfTenant;

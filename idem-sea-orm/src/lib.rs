@@ -1,1 +1,8 @@
-//! SeaORM entities inside an idempotent handler.
+#![doc = include_str!("../README.md")]
+
+mod driver;
+mod orm;
+mod savepoints;
+
+pub use crate::driver::{Driver, pool};
+pub use crate::orm::Orm;

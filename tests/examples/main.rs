@@ -6,6 +6,7 @@
     reason = "a test that cannot go on fails"
 )]
 
+mod adapters;
 mod batch;
 mod first_steps;
 mod mqtt;

@@ -7,12 +7,15 @@ use crate::layers::{DATABASES, is_database};
 use crate::source::{Token, assert_none, product_code, root, sources, tree};
 
 /// The sources of the published libraries and of the command line.
-const PRODUCT: [&str; 6] = [
+const PRODUCT: [&str; 9] = [
     "src",
     "idem-runtime/src",
     "idem-macros/src",
     "idem-consume/src",
     "idem-outbox/src",
+    "idem-axum/src",
+    "idem-sea-orm/src",
+    "idem-console/src",
     "idem-cli/src",
 ];
 

@@ -9,7 +9,7 @@ use crate::source::{assert_none, root, tree};
 /// The top-level modules of each crate, lowest first. A module imports only from the entries before its own, so modules
 /// that share an entry do not import each other.
 #[rustfmt::skip]
-const LAYERS: [(&str, &[&str]); 6] = [
+const LAYERS: [(&str, &[&str]); 8] = [
     ("idem-runtime", &[
         "duration decode message sqlx_internals codes",
         "backoff finding registry",
@@ -74,6 +74,17 @@ const LAYERS: [(&str, &[&str]); 6] = [
     ("idem-outbox", &[
         "headers reconnecting",
         "kafka nats rabbitmq redis sqs",
+    ]),
+    ("idem-axum", &[
+        "response running",
+        "problem",
+        "key layer transaction",
+        "service",
+    ]),
+    ("idem-sea-orm", &[
+        "driver",
+        "savepoints",
+        "orm",
     ]),
     ("idem-cli", &[
         "failure",

@@ -70,6 +70,9 @@ fn the_oldest_rust_is_sqlxs() {
         "idem-connect",
         "idem-consume",
         "idem-outbox",
+        "idem-axum",
+        "idem-sea-orm",
+        "idem-console",
         "idem-cli",
     ] {
         assert_eq!(&package(&packages, ours)["rust_version"], sqlx, "{ours}");
@@ -88,6 +91,9 @@ fn versions_agree() {
         "idem-connect",
         "idem-consume",
         "idem-outbox",
+        "idem-axum",
+        "idem-sea-orm",
+        "idem-console",
     ] {
         assert_eq!(package(&packages, ours)["version"], version, "{ours}");
         let pinned = format!("{ours} = {{ version = \"={version}\"");

@@ -187,3 +187,53 @@ impl<DB: Backend, C: Nest<DB>> Drop for Savepoint<'_, DB, C> {
         }
     }
 }
+
+/// An open savepoint that does not borrow its connection, for `idem-sea-orm`, whose transactions share one. Its owner
+/// has to end it, innermost first. Otherwise sqlx's depth stays raised, and the delivery's seal fails.
+#[cfg(feature = "sea-orm")]
+#[derive(Debug)]
+pub struct DetachedSavepoint<DB> {
+    database: PhantomData<fn() -> DB>,
+    outer: usize,
+}
+
+#[cfg(feature = "sea-orm")]
+#[allow(clippy::missing_errors_doc, reason = "the errors are those of `savepoint`")]
+impl<C: Connection, DB: Backend<Connection = C>> DetachedSavepoint<DB> {
+    /// Opens a savepoint.
+    pub async fn set(conn: &mut C) -> Result<Self, Error> {
+        let mut savepoint = Savepoint::<DB, C>::set(conn).await?;
+        savepoint.is_over = true;
+        Ok(Self {
+            database: PhantomData,
+            outer: savepoint.outer,
+        })
+    }
+
+    /// Keeps the writes, or rolls them back if that fails.
+    pub async fn release(self, conn: &mut C) -> Result<(), Error> {
+        self.attach(conn).release().await
+    }
+
+    /// Undoes the writes.
+    pub async fn roll_back(self, conn: &mut C) {
+        self.attach(conn).roll_back().await;
+    }
+
+    /// Queues the rollback, for the connection's next use.
+    pub fn start_rollback(self, conn: &mut C) {
+        drop(self.attach(conn));
+    }
+
+    fn attach(self, nest: &mut C) -> Savepoint<'_, DB, C> {
+        Savepoint {
+            nest,
+            database: PhantomData,
+            outer: self.outer,
+            is_over: false,
+            #[cfg(feature = "outbox")]
+            events: 0,
+            is_kept: Some(false),
+        }
+    }
+}

@@ -6,12 +6,38 @@ use std::sync::Arc;
 /// The error and its sources, including the error inside an I/O error, which `source()` skips.
 pub(crate) fn links<'e>(error: &'e (dyn Error + 'static)) -> impl Iterator<Item = &'e (dyn Error + 'static)> {
     std::iter::successors(Some(error), |&error| {
+        #[cfg(feature = "sea-orm")]
+        if let Some(within) = within_orm(error) {
+            return Some(within);
+        }
         let within = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
         match within {
             Some(within) => Some(within),
             None => error.source(),
         }
     })
+}
+
+/// The error that one of SeaORM's errors holds, or stands for, without naming it as its source.
+#[cfg(feature = "sea-orm")]
+fn within_orm<'e>(link: &'e (dyn Error + 'static)) -> Option<&'e (dyn Error + 'static)> {
+    use sea_orm::{ConnAcquireErr, DbErr, RuntimeErr, TransactionError};
+
+    static TIMED_OUT: sqlx::Error = sqlx::Error::PoolTimedOut;
+    static CLOSED: sqlx::Error = sqlx::Error::PoolClosed;
+
+    if let Some(RuntimeErr::SqlxError(error)) = link.downcast_ref() {
+        return Some(&**error);
+    }
+    if let Some(error) = link.downcast_ref::<ConnAcquireErr>() {
+        return Some(match error {
+            ConnAcquireErr::Timeout => &TIMED_OUT,
+            ConnAcquireErr::ConnectionClosed => &CLOSED,
+        });
+    }
+    let (TransactionError::Connection(error) | TransactionError::Transaction(error)) =
+        downcast::<TransactionError<DbErr>>(link)?;
+    Some(error)
 }
 
 /// The link as an `E`, also if it is boxed or in an `Arc`.

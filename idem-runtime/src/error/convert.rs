@@ -28,6 +28,14 @@ impl From<Error> for sqlx::Error {
     }
 }
 
+/// For handlers that return SeaORM's error. [`Error::find`] recovers the original error.
+#[cfg(feature = "sea-orm")]
+impl From<Error> for sea_orm::DbErr {
+    fn from(error: Error) -> Self {
+        Self::Exec(sea_orm::RuntimeErr::SqlxError(sqlx::Error::from(error).into()))
+    }
+}
+
 /// An error whose chain of sources can be searched. Implemented for every `std::error::Error`, for `anyhow::Error` and
 /// for boxed errors. `Kind` distinguishes these, and is always inferred.
 #[diagnostic::on_unimplemented(

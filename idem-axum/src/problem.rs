@@ -1,0 +1,104 @@
+//! The layer's own answers, as problem details (RFC 9457).
+
+use std::sync::Arc;
+
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+
+use crate::response::MAX_RESPONSE_BYTES;
+
+#[derive(Debug)]
+pub(crate) enum Problem {
+    MissingKey,
+    MalformedKey,
+    NoScope,
+    UnreadableRequest,
+    LargeRequest { limit: usize },
+    InFlight,
+    Mismatch,
+    Panic,
+    UnreadableResponse,
+    LargeResponse,
+    NoStoredResponse,
+    NoTransaction,
+    TransactionInUse,
+    Delivery(idem::Error),
+}
+
+impl From<idem::Error> for Problem {
+    fn from(error: idem::Error) -> Self {
+        use idem::message::InvalidValue;
+        match error {
+            idem::Error::InFlight(_) => Self::InFlight,
+            idem::Error::Mismatch => Self::Mismatch,
+            idem::Error::InvalidValue(InvalidValue::TooLong { .. }) => Self::LargeResponse,
+            other => Self::Delivery(other),
+        }
+    }
+}
+
+impl Problem {
+    fn status(&self) -> StatusCode {
+        match self {
+            Self::MissingKey | Self::MalformedKey | Self::UnreadableRequest => StatusCode::BAD_REQUEST,
+            Self::NoScope => StatusCode::FORBIDDEN,
+            Self::InFlight => StatusCode::CONFLICT,
+            Self::LargeRequest { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::Mismatch => StatusCode::UNPROCESSABLE_ENTITY,
+            Self::Delivery(error) if error.is_transient() => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        }
+    }
+
+    fn detail(&self) -> String {
+        let text = match self {
+            Self::MissingKey => "The header Idempotency-Key is missing. Send a unique key, such as a random UUID.",
+            Self::MalformedKey => {
+                "The header Idempotency-Key is malformed. Send it once, with 1 to 255 printable ASCII characters in double quotes."
+            }
+            Self::NoScope => "The request does not come from an authenticated client.",
+            Self::UnreadableRequest => "The request's body could not be read. Send the request again.",
+            Self::LargeRequest { limit } => &format!("The request's body is larger than {limit} bytes."),
+            Self::InFlight => "A request with this Idempotency-Key is still being processed. Repeat it later.",
+            Self::Mismatch => {
+                "This Idempotency-Key was used with another method, path or body. Use a new key for a new request."
+            }
+            Self::Panic | Self::UnreadableResponse => "The endpoint failed, and nothing was applied.",
+            Self::LargeResponse => &format!(
+                "The endpoint's response is too large to store, so nothing was applied. The limits are {MAX_RESPONSE_BYTES} bytes of body and about 10,000 bytes of headers."
+            ),
+            Self::NoStoredResponse => {
+                "A request with this Idempotency-Key was processed, but its response is not available. Do not repeat it with a new key."
+            }
+            Self::NoTransaction => {
+                "The endpoint asks for a transaction, but no IdempotencyLayer of its database has begun one. GET, HEAD, OPTIONS and TRACE get none."
+            }
+            Self::TransactionInUse => {
+                "The endpoint has taken its transaction twice, or holds it after its response, so nothing was applied."
+            }
+            // The error's own text is not for clients, and after a lost COMMIT it is unknown what was applied.
+            Self::Delivery(_) => "The request could not be completed. Repeat it later with the same Idempotency-Key.",
+        };
+        text.to_owned()
+    }
+
+    /// The problem's `type` is the address of the API's documentation, if there is one.
+    pub(crate) fn respond(self, documentation: Option<&str>) -> Response {
+        let status = self.status();
+        let body = serde_json::json!({
+            "type": documentation.unwrap_or("about:blank"),
+            "title": status.canonical_reason(),
+            "status": status.as_u16(),
+            "detail": self.detail(),
+        });
+        let content_type = [(header::CONTENT_TYPE, "application/problem+json")];
+        let mut response = (status, content_type, body.to_string()).into_response();
+        if matches!(status, StatusCode::CONFLICT | StatusCode::SERVICE_UNAVAILABLE) {
+            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(1));
+        }
+        if let Self::Delivery(error) = self {
+            response.extensions_mut().insert(Arc::new(error));
+        }
+        response
+    }
+}

@@ -1,0 +1,125 @@
+//! `Transaction`: lends the request's transaction to its endpoint.
+
+use std::fmt;
+use std::ops::{Deref, DerefMut};
+use std::sync::{Arc, Weak};
+
+use axum::extract::FromRequestParts;
+use axum::http::{Extensions, request::Parts};
+use axum::response::Response;
+use idem::Backend;
+use idem::delivery::{Claim, Outer};
+use tokio::sync::{Mutex, OwnedMappedMutexGuard, OwnedMutexGuard};
+
+use crate::problem::Problem;
+
+/// An open transaction. Dropping it rolls it back.
+pub(crate) enum Open<DB: Backend> {
+    Claim(Box<Claim<'static, DB>>),
+    /// That of a request without a key.
+    Plain(Box<Outer<'static, DB>>),
+}
+
+impl<DB: Backend> Open<DB> {
+    pub(crate) async fn roll_back(self) {
+        match self {
+            Self::Claim(claim) => claim.rollback().await,
+            Self::Plain(outer) => outer.rollback().await,
+        }
+    }
+}
+
+pub(crate) struct Lent<DB: Backend> {
+    pub(crate) open: Open<DB>,
+    pub(crate) is_discarded: bool,
+}
+
+/// Holds the transaction while the endpoint runs.
+pub(crate) struct Slot<DB: Backend>(Arc<Mutex<Option<Lent<DB>>>>);
+
+impl<DB: Backend> Slot<DB> {
+    /// The request gets a weak reference, so a copy of its extensions cannot keep the transaction open.
+    pub(crate) fn lend(open: Open<DB>, extensions: &mut Extensions) -> Self {
+        let is_discarded = false;
+        let slot = Arc::new(Mutex::new(Some(Lent { open, is_discarded })));
+        extensions.insert(Arc::downgrade(&slot));
+        Self(slot)
+    }
+
+    /// Fails if the endpoint has moved the transaction into a task that is still writing. The transaction is then
+    /// rolled back when that task drops it.
+    pub(crate) fn take(self) -> Result<Lent<DB>, Problem> {
+        let lent = self.0.try_lock().ok().and_then(|mut lent| lent.take());
+        lent.ok_or(Problem::TransactionInUse)
+    }
+}
+
+/// The extractor for the transaction of a request behind an [`IdempotencyLayer`](crate::IdempotencyLayer). It derefs to
+/// the connection, so queries run on `&mut *tx`.
+///
+/// The layer commits the endpoint's writes together with its response. Writes through a pool are not part of that, and
+/// happen again when a failed request is repeated.
+pub struct Transaction<DB: Backend>(OwnedMappedMutexGuard<Option<Lent<DB>>, Lent<DB>>);
+
+impl<DB: Backend> Transaction<DB> {
+    /// Makes the layer roll the writes back and not store the response, whatever its status. A repeated request runs
+    /// again. Use it for a refusal that comes after a write, or that may not last.
+    pub fn discard(&mut self) {
+        self.0.is_discarded = true;
+    }
+
+    /// Publishes an event to the outbox if and only if the request commits. Call it after the endpoint's other writes.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`idem::publish`].
+    #[cfg(feature = "outbox")]
+    pub async fn publish(&mut self, event: idem::Event) -> Result<idem::outbox::EventId, idem::Error> {
+        match &mut self.0.open {
+            Open::Claim(claim) => claim.publish(event),
+            Open::Plain(outer) => idem::publish(&mut **outer, event).await,
+        }
+    }
+
+    fn of(extensions: &Extensions) -> Result<Self, Problem> {
+        let slot = extensions.get::<Weak<Mutex<Option<Lent<DB>>>>>();
+        let slot = slot.and_then(Weak::upgrade).ok_or(Problem::NoTransaction)?;
+        let guard = slot.try_lock_owned().map_err(|_| Problem::TransactionInUse)?;
+        let lent = OwnedMutexGuard::try_map(guard, Option::as_mut);
+        lent.map(Self).map_err(|_| Problem::NoTransaction)
+    }
+}
+
+impl<DB: Backend, S: Sync> FromRequestParts<S> for Transaction<DB> {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Response> {
+        Self::of(&parts.extensions).map_err(|problem| problem.respond(None))
+    }
+}
+
+impl<DB: Backend> Deref for Transaction<DB> {
+    type Target = DB::Connection;
+
+    fn deref(&self) -> &DB::Connection {
+        match &self.0.open {
+            Open::Claim(claim) => claim,
+            Open::Plain(outer) => outer,
+        }
+    }
+}
+
+impl<DB: Backend> DerefMut for Transaction<DB> {
+    fn deref_mut(&mut self) -> &mut DB::Connection {
+        match &mut self.0.open {
+            Open::Claim(claim) => claim,
+            Open::Plain(outer) => outer,
+        }
+    }
+}
+
+impl<DB: Backend> fmt::Debug for Transaction<DB> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Transaction").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,80 @@
+//! The delivery's connection and the savepoints on it, which an `Orm` shares with the transactions begun on it.
+
+use std::sync::{Arc, Weak};
+
+use idem_runtime::delivery::DetachedSavepoint;
+use sea_orm::DbErr;
+
+use crate::driver::Driver;
+
+/// Identifies a transaction of SeaORM, which is its only owner. The savepoint is abandoned once the token is dropped.
+pub(crate) type Token = Arc<()>;
+
+pub(crate) struct Savepoints<'c, DB: Driver> {
+    pub(crate) conn: &'c mut DB::Connection,
+    /// The outermost comes first.
+    open: Vec<(Weak<()>, DetachedSavepoint<DB>)>,
+}
+
+impl<'c, DB: Driver> Savepoints<'c, DB> {
+    pub(crate) fn new(conn: &'c mut DB::Connection) -> Self {
+        Self { conn, open: Vec::new() }
+    }
+
+    /// Rolls back the transactions that were dropped, and checks that the token's is the innermost that remains.
+    /// `None` stands for the delivery's own transaction.
+    ///
+    /// A statement of an outer transaction would run inside the inner one's savepoint, and be lost with its rollback.
+    pub(crate) async fn enter(&mut self, token: Option<&Token>) -> Result<(), DbErr> {
+        while self.open.iter().any(|(owner, _)| owner.strong_count() == 0) {
+            self.roll_back().await;
+        }
+        let depth = match token {
+            None => Some(0),
+            Some(token) => {
+                let mut owners = self.open.iter().map(|(owner, _)| owner.as_ptr());
+                owners.position(|owner| owner == Arc::as_ptr(token)).map(|at| at + 1)
+            }
+        };
+        match depth {
+            Some(depth) if depth == self.open.len() => Ok(()),
+            Some(_) => Err(DbErr::Custom(
+                "a transaction that was begun on this connection is still open, and a delivery has only one connection; use that transaction or end it first, and run nested saves one after the other".to_owned(),
+            )),
+            None => Err(DbErr::Custom(
+                "this transaction was rolled back with the one around it; end the inner transaction first".to_owned(),
+            )),
+        }
+    }
+
+    pub(crate) async fn set(&mut self) -> Result<Token, DbErr> {
+        let savepoint = DetachedSavepoint::set(self.conn).await?;
+        let token = Token::default();
+        self.open.push((Arc::downgrade(&token), savepoint));
+        Ok(token)
+    }
+
+    /// Keeps the writes of the innermost savepoint.
+    pub(crate) async fn release(&mut self) -> Result<(), DbErr> {
+        if let Some((_, savepoint)) = self.open.pop() {
+            savepoint.release(self.conn).await?;
+        }
+        Ok(())
+    }
+
+    /// Undoes the writes of the innermost savepoint.
+    pub(crate) async fn roll_back(&mut self) {
+        if let Some((_, savepoint)) = self.open.pop() {
+            savepoint.roll_back(self.conn).await;
+        }
+    }
+}
+
+/// The borrow of the connection ends here, so the rollbacks are queued before the delivery or its body can use it again.
+impl<DB: Driver> Drop for Savepoints<'_, DB> {
+    fn drop(&mut self) {
+        while let Some((_, savepoint)) = self.open.pop() {
+            savepoint.start_rollback(self.conn);
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! An error inside `DbErr` is judged like the same error from sqlx, however it is wrapped.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use idem::failures::{Filter, Reason, Rule};
+use idem::{DeadLetters, Policy, Received, idempotent};
+use idem_sea_orm::Orm;
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, TransactionError};
+use tokio::sync::Barrier;
+
+use super::world::{World, add};
+use super::Connection;
+
+#[derive(Debug, thiserror::Error)]
+enum Mine {
+    #[error("database: {0}")]
+    Sourced(#[source] DbErr),
+    #[error(transparent)]
+    Transparent(DbErr),
+}
+
+fn wrappings(error: &DbErr) -> [anyhow::Error; 7] {
+    let error = || error.clone();
+    [
+        error().into(),
+        anyhow::Error::from(error()).context("billing"),
+        Mine::Sourced(error()).into(),
+        Mine::Transparent(error()).into(),
+        Box::new(error()).into(),
+        TransactionError::Transaction(error()).into(),
+        TransactionError::<DbErr>::Connection(error()).into(),
+    ]
+}
+
+fn reason(policy: &Policy, payload: &str, error: anyhow::Error) -> Reason {
+    Received::new(payload)
+        .policy(policy)
+        .verdict(&Err::<(), _>(error))
+        .reason()
+}
+
+#[track_caller]
+fn assert_judged(error: &DbErr, expected: Reason) {
+    for wrapped in wrappings(error) {
+        let text = format!("{wrapped:?}");
+        assert_eq!(idem::is_transient(&*wrapped), expected != Reason::Permanent, "{text}");
+        assert_eq!(reason(&Policy::new(), "m1", wrapped), expected, "{text}");
+    }
+}
+
+/// Statements that fail with a transient error.
+fn transient(db: &impl ConnectionTrait) -> &'static str {
+    match db.get_database_backend() {
+        DbBackend::Sqlite => "PRAGMA max_page_count = 1; INSERT INTO invoices VALUES (9, zeroblob(1000000), 1)",
+        _ => "SELECT 1 FROM not_yet_migrated",
+    }
+}
+
+#[tokio::test]
+async fn p4_errors_are_judged_by_the_sqlx_error_inside() {
+    let world = World::new(1).await;
+    let fail = async |sql| {
+        let result = world.deliver(async |db| db.execute_unprepared(sql).await.map(drop));
+        result.await.unwrap_err()
+    };
+    let null = fail("INSERT INTO invoices (name, cents) VALUES (NULL, 1)").await;
+    assert_judged(&null, Reason::Permanent);
+    assert_judged(&DbErr::RecordNotUpdated, Reason::Permanent);
+    assert_judged(&idem::Error::Mismatch.into(), Reason::Permanent);
+    assert_judged(
+        &idem::Error::InFlight(sqlx::Error::RowNotFound).into(),
+        Reason::InFlight,
+    );
+    let transient = fail(transient(&world.db)).await;
+    assert_judged(&transient, Reason::Failed);
+
+    let rule = Policy::new().on::<sqlx::Error>(|_| Some(Rule::Retry));
+    assert_eq!(reason(&rule, "m1", null.into()), Reason::Failed);
+    let breaker = Policy::new();
+    let reasons = ["m1", "m2", "m3"].map(|id| reason(&breaker, id, transient.clone().into()));
+    assert_eq!(reasons, [Reason::Failed, Reason::Failed, Reason::Outage]);
+}
+
+#[tokio::test]
+async fn p15_an_exhausted_or_closed_pool_of_sea_orm_is_an_outage() {
+    let world = World::new(1).await;
+    let options = world.fixture.options(1).acquire_timeout(Duration::ZERO);
+    let pool = options.connect_lazy(&world.fixture.url).unwrap();
+    let (db, _held) = (DatabaseConnection::from(pool.clone()), pool.acquire().await);
+    assert_judged(&add(&db, "none").await.unwrap_err(), Reason::Outage);
+    world.pool().close().await;
+    assert_judged(&add(&world.db, "none").await.unwrap_err(), Reason::Outage);
+    assert_judged(&world.deliver(async |_| Ok(())).await.unwrap_err(), Reason::Outage);
+}
+
+#[idempotent(key = "id", consumer = "counted", attempts = 5, coalesce)]
+async fn counted(#[tx] tx: &mut Connection, id: &str, sql: &'static str) -> anyhow::Result<()> {
+    let db = Orm::new(tx);
+    let run = db.transaction(|inner| Box::pin(async move { inner.execute_unprepared(sql).await.context("billing") }));
+    run.await.map(drop)
+}
+
+#[tokio::test]
+async fn p15_only_a_permanent_error_makes_a_dead_letter_at_once() {
+    let world = World::new(1).await;
+    let letters = DeadLetters::new(world.pool());
+    letters.migrate().await.unwrap();
+    let null = "INSERT INTO invoices (name, cents) VALUES (NULL, 1)";
+    for (id, sql, expected) in [
+        ("m1", null, Reason::GivenUp),
+        ("m2", transient(&world.db), Reason::Failed),
+    ] {
+        let received = Received::new(id).policy(&Policy::new());
+        let result = counted(received.on(world.pool()), id, sql).await;
+        assert_eq!(received.verdict(&result).reason(), expected, "{result:?}");
+    }
+    assert_eq!(letters.count(&Filter::all()).await.unwrap(), 1);
+}
+
+#[idempotent(key = "id", consumer = "transfer", retries = 10)]
+async fn transfer(#[tx] tx: &mut Connection, id: i32, both: &Barrier, runs: &AtomicU32) -> Result<(), DbErr> {
+    let db = Orm::new(tx);
+    let update = |id: i32| format!("UPDATE invoices SET cents = cents + 1 WHERE id = {id}");
+    db.execute_unprepared(&update(id)).await?;
+    if runs.fetch_add(1, Ordering::SeqCst) < 2 {
+        both.wait().await;
+    }
+    let second = update(3 - id);
+    let run = db.transaction(|inner| Box::pin(async move { inner.execute_unprepared(&second).await }));
+    run.await.map(drop)
+}
+
+/// SQLite has one writer at a time, so there the two transfers wait for each other instead of deadlocking.
+#[tokio::test]
+async fn a_deadlock_inside_a_savepoint_is_retried() {
+    let world = World::new(2).await;
+    add(&world.db, "one").await.unwrap();
+    add(&world.db, "two").await.unwrap();
+    let deadlocks = world.db.get_database_backend() != DbBackend::Sqlite;
+    let (both, runs) = (Barrier::new(1 + usize::from(deadlocks)), AtomicU32::new(0));
+    let deliver = |id| transfer(world.pool(), id, &both, &runs);
+    let (one, two) = tokio::join!(deliver(1), deliver(2));
+    assert!(one.unwrap().is_processed() && two.unwrap().is_processed());
+    assert_eq!(runs.into_inner() > 2, deadlocks);
+    let cents = sqlx::query_scalar::<_, i64>("SELECT cents FROM invoices");
+    assert_eq!(cents.fetch_all(world.pool()).await.unwrap(), [3, 3]);
+}
