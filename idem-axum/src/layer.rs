@@ -56,6 +56,7 @@ impl<DB: Backend> IdempotencyLayer<DB> {
     }
 
     /// The largest body of a request. The layer reads it whole before it takes a connection. Default: 2 MiB.
+    /// The endpoint's extractors have a limit of their own, axum's `DefaultBodyLimit`.
     #[must_use]
     pub fn max_request_bytes(mut self, bytes: usize) -> Self {
         self.max_request_bytes = bytes;

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use futures_util::lock::{Mutex, MutexGuard};
 use sea_orm::{
-    AccessMode, ConnectionTrait, DbBackend, DbErr, ExecResult, IsolationLevel, QueryResult, RuntimeErr, Statement,
+    AccessMode, ConnectionTrait, DbBackend, DbErr, ExecResult, IsolationLevel, QueryResult, Statement,
     TransactionError, TransactionOptions, TransactionSession, TransactionTrait,
 };
 
@@ -85,14 +85,6 @@ impl<'c, DB: Driver> Orm<'c, DB> {
     }
 }
 
-fn exec_error(error: sqlx::Error) -> DbErr {
-    DbErr::Exec(RuntimeErr::SqlxError(error.into()))
-}
-
-fn query_error(error: sqlx::Error) -> DbErr {
-    DbErr::Query(RuntimeErr::SqlxError(error.into()))
-}
-
 #[async_trait]
 impl<DB: Driver> ConnectionTrait for Orm<'_, DB> {
     fn get_database_backend(&self) -> DbBackend {
@@ -101,22 +93,26 @@ impl<DB: Driver> ConnectionTrait for Orm<'_, DB> {
 
     async fn execute_raw(&self, statement: Statement) -> Result<ExecResult, DbErr> {
         let mut entered = self.enter().await?;
-        DB::orm_execute(entered.conn, statement).await.map_err(exec_error)
+        let result = DB::orm_execute(entered.conn, statement).await;
+        result.map_err(|error| DbErr::Exec(entered.failed(error)))
     }
 
     async fn execute_unprepared(&self, sql: &str) -> Result<ExecResult, DbErr> {
         let mut entered = self.enter().await?;
-        DB::orm_unprepared(entered.conn, sql).await.map_err(exec_error)
+        let result = DB::orm_unprepared(entered.conn, sql).await;
+        result.map_err(|error| DbErr::Exec(entered.failed(error)))
     }
 
     async fn query_one_raw(&self, statement: Statement) -> Result<Option<QueryResult>, DbErr> {
         let mut entered = self.enter().await?;
-        DB::orm_one(entered.conn, statement).await.map_err(query_error)
+        let result = DB::orm_one(entered.conn, statement).await;
+        result.map_err(|error| DbErr::Query(entered.failed(error)))
     }
 
     async fn query_all_raw(&self, statement: Statement) -> Result<Vec<QueryResult>, DbErr> {
         let mut entered = self.enter().await?;
-        DB::orm_all(entered.conn, statement).await.map_err(query_error)
+        let result = DB::orm_all(entered.conn, statement).await;
+        result.map_err(|error| DbErr::Query(entered.failed(error)))
     }
 }
 

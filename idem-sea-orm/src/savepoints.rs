@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use idem_runtime::delivery::DetachedSavepoint;
-use sea_orm::DbErr;
+use sea_orm::{DbBackend, DbErr, RuntimeErr};
 
 use crate::driver::Driver;
 
@@ -42,7 +42,7 @@ impl<'c, DB: Driver> Savepoints<'c, DB> {
                 "a transaction that was begun on this connection is still open, and a delivery has only one connection; use that transaction or end it first, and run nested saves one after the other".to_owned(),
             )),
             None => Err(DbErr::Custom(
-                "this transaction was rolled back with the one around it; end the inner transaction first".to_owned(),
+                "this transaction was rolled back with the one around it; end an inner transaction first, and return a deadlock's error with `?`".to_owned(),
             )),
         }
     }
@@ -52,6 +52,17 @@ impl<'c, DB: Driver> Savepoints<'c, DB> {
         let token = Token::default();
         self.open.push((Arc::downgrade(&token), savepoint));
         Ok(token)
+    }
+
+    /// Wraps a statement's error for SeaORM.
+    pub(crate) fn failed(&mut self, error: sqlx::Error) -> RuntimeErr {
+        // After a deadlock, MySQL has ended the whole transaction. A rollback to one of its savepoints would fail and
+        // cost the connection that `retries` needs. sqlx's depth stays raised, so the delivery cannot commit.
+        let code = error.as_database_error().and_then(sqlx::error::DatabaseError::code);
+        if DB::BACKEND == DbBackend::MySql && code.as_deref() == Some("40001") {
+            self.open.clear();
+        }
+        RuntimeErr::SqlxError(error.into())
     }
 
     /// Keeps the writes of the innermost savepoint.

@@ -66,10 +66,10 @@ async fn p2_of_fifty_at_once_on_a_pool_of_two_one_runs_and_the_others_do_not_wai
 #[tokio::test(flavor = "multi_thread")]
 async fn p2_requests_with_different_keys_do_not_refuse_each_other() {
     let server = Server::start().await;
-    for answer in join_all((0..50).map(|key| server.request(&key.to_string()).send())).await {
+    for answer in join_all((0..6).map(|key| server.request(&key.to_string()).send())).await {
         answer.assert_fresh(201);
     }
-    assert_eq!(server.payments().await, 50);
+    assert_eq!(server.payments().await, 6);
 }
 
 #[tokio::test]

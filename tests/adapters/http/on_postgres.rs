@@ -49,7 +49,10 @@ async fn p17_the_stored_form_does_not_change() {
         response,
         r#"{"status":201,"headers":[["note","café"],["note","1"]],"body":"Mf8A"}"#
     );
-    assert_eq!(fingerprint, "FINGERPRINT");
+    assert_eq!(
+        fingerprint,
+        "0173425b36cf33e69d0924aea28e9b63f82d4da83b9a173aa310fb0b182f90"
+    );
 }
 
 #[tokio::test]

@@ -4,14 +4,15 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures_util::future::join_all;
 use idem::failures::{Filter, Reason, Rule};
 use idem::{DeadLetters, Policy, Received, idempotent};
 use idem_sea_orm::Orm;
-use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, TransactionError};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, TransactionError, TransactionTrait};
 use tokio::sync::Barrier;
 
-use super::world::{World, add};
 use super::Connection;
+use super::world::{World, add};
 
 #[derive(Debug, thiserror::Error)]
 enum Mine {
@@ -86,9 +87,16 @@ async fn p4_errors_are_judged_by_the_sqlx_error_inside() {
 #[tokio::test]
 async fn p15_an_exhausted_or_closed_pool_of_sea_orm_is_an_outage() {
     let world = World::new(1).await;
-    let options = world.fixture.options(1).acquire_timeout(Duration::ZERO);
+    let options = world.fixture.options(1).acquire_timeout(Duration::from_millis(50));
     let pool = options.connect_lazy(&world.fixture.url).unwrap();
-    let (db, _held) = (DatabaseConnection::from(pool.clone()), pool.acquire().await);
+    // On a busy machine, connecting may take longer than the pool waits.
+    let _held = loop {
+        match pool.acquire().await {
+            Err(sqlx::Error::PoolTimedOut) => {}
+            other => break other.unwrap(),
+        }
+    };
+    let db = DatabaseConnection::from(pool);
     assert_judged(&add(&db, "none").await.unwrap_err(), Reason::Outage);
     world.pool().close().await;
     assert_judged(&add(&world.db, "none").await.unwrap_err(), Reason::Outage);
@@ -146,4 +154,35 @@ async fn a_deadlock_inside_a_savepoint_is_retried() {
     assert_eq!(runs.into_inner() > 2, deadlocks);
     let cents = sqlx::query_scalar::<_, i64>("SELECT cents FROM invoices");
     assert_eq!(cents.fetch_all(world.pool()).await.unwrap(), [3, 3]);
+}
+
+#[idempotent(key = "id", consumer = "careless")]
+async fn careless(#[tx] tx: &mut Connection, id: i32, both: &Barrier) -> Result<(), DbErr> {
+    let db = Orm::new(tx);
+    let update = |id: i32| format!("UPDATE invoices SET cents = cents + 1 WHERE id = {id}");
+    add(&db, &format!("before {id}")).await?;
+    db.execute_unprepared(&update(id)).await?;
+    both.wait().await;
+    db.begin().await?.execute_unprepared(&update(3 - id)).await.ok();
+    add(&db, &format!("after {id}")).await.ok();
+    Ok(())
+}
+
+/// PostgreSQL loses only the savepoint to a deadlock, and MySQL the whole transaction.
+#[tokio::test]
+async fn p4_a_deadlock_whose_error_is_dropped_never_commits_half_a_body() {
+    let world = World::new(2).await;
+    add(&world.db, "one").await.unwrap();
+    add(&world.db, "two").await.unwrap();
+    let backend = world.db.get_database_backend();
+    let both = Barrier::new(1 + usize::from(backend != DbBackend::Sqlite));
+    let results = join_all([1, 2].map(|id| careless(world.pool(), id, &both))).await;
+    let names = world.names().await;
+    for (id, result) in (1..).zip(&results) {
+        let writes = names.iter().filter(|name| name.ends_with(&format!(" {id}")));
+        assert_eq!(writes.count(), if result.is_ok() { 2 } else { 0 }, "{names:?}");
+    }
+    let errors: Vec<&DbErr> = results.iter().filter_map(|result| result.as_ref().err()).collect();
+    assert_eq!(errors.len(), usize::from(backend == DbBackend::MySql), "{errors:?}");
+    assert!(errors.iter().all(|error| idem::is_transient(*error)), "{errors:?}");
 }
