@@ -162,8 +162,8 @@ fn no_files_import_each_other_in_a_cycle() {
         let krate = read(name);
         // Shows that the files were found.
         let least = match name {
-            "idem-connect" => 4,
-            "idem-outbox" => 8,
+            "idem-connect" | "idem-sea-orm" => 4,
+            "idem-axum" | "idem-outbox" => 8,
             _ => 11,
         };
         assert!(krate.files().count() >= least, "{name}");
