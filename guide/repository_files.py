@@ -15,7 +15,7 @@ ROOT = Path(__file__).resolve().parent.parent
 CHAPTERS = ROOT / "guide/src"
 LANGUAGES = {".rs": "rust,ignore", ".yml": "yaml"}
 # Code is matched first, so that what looks like a link in it is left alone.
-CODE_OR_LINK = re.compile(r"^ *```.*?^ *```|`[^`\n]+`|\]\((?P<path>[^)#:\s]+)(?P<anchor>#[^)]*)?\)", re.DOTALL | re.MULTILINE)
+CODE_OR_LINK = re.compile(r"(?ms)^ *```.*?^ *```|`[^`\n]+`|\]\((?P<path>[^)#:\s]+)(?P<anchor>#[^)]*)?\)")
 
 Chapter = dict[str, Any]
 
@@ -52,12 +52,14 @@ def show(file: Path, linked: set[Path]) -> str:
         return f"# {name(file)}\n\n" + "".join(f"- `{child.name}`\n" for child in sorted(file.iterdir()))
     text = file.read_text("utf-8")
     if file.suffix == ".md":
-        return relink(text, file.parent, linked)
+        return relink(text if text.startswith("# ") else f"# {name(file)}\n\n{text}", file.parent, linked)
     return f"# {name(file)}\n\n````{LANGUAGES.get(file.suffix, file.suffix[1:])}\n{text}````\n"
 
 
-def chapter(title: str, path: str, content: str, below: list[Chapter]) -> Chapter:
-    return {"Chapter": {"name": title, "path": path, "content": content, "sub_items": below, "parent_names": []}}
+def chapter(title: str, path: str, content: str, number: list[int], below: list[Chapter]) -> Chapter:
+    """The sidebar folds chapters by the length of their `number`, which it does not show."""
+    fields = {"name": title, "path": path, "content": content, "number": number, "sub_items": below}
+    return {"Chapter": fields | {"parent_names": []}}
 
 
 def add_files(items: list[Any]) -> None:
@@ -70,8 +72,8 @@ def add_files(items: list[Any]) -> None:
         pages |= {file: show(file, linked) for file in missing}
     files = sorted(pages)
     contents = "# Linked files\n\n" + "".join(f"- [{name(file)}]({place(file)})\n" for file in files)
-    below = [chapter(name(file), place(file), pages[file], []) for file in files]
-    items.append(chapter("Linked files", "files.md", contents, below))
+    below = [chapter(name(file), place(file), pages[file], [len(items), 1], []) for file in files]
+    items.append(chapter("Linked files", "files.md", contents, [len(items)], below))
 
 
 if sys.argv[1:2] != ["supports"]:

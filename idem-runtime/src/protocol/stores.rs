@@ -132,7 +132,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) const REMEDY: &str = "give each store its own name, with `idem::Tenant::new(name)?.assign(&pool)?`, or for one delivery with `tenant.on(source)`; one store may stay without. The guide's chapter on tenants says how to name a store that is in use";
+    pub(crate) const REMEDY: &str = "give each store its own name, with `idem::Tenant::new(name)?.assign(&pool)?`, or for one delivery with `tenant.on(source)`; one store may stay without. The documentation of `Tenant` says how to name a store that is in use";
 
     pub(crate) fn what(&self) -> String {
         const SHOWN: usize = 5;

@@ -1,4 +1,4 @@
-//! Each event of a relay is in the guide, and keeps hidden keys to itself.
+//! Each event of a relay is in `monitoring/README.md`, and keeps hidden keys to itself.
 
 use std::time::Duration;
 
