@@ -24,7 +24,7 @@ use crate::registry::retain::Retain;
 use crate::registry::windows::Windows;
 use crate::retention::pruner::run;
 use crate::retention::search_path;
-use crate::{dead_letters, effects, format};
+use crate::{dead_letters, effects, engines, format};
 
 /// Looks for anything that would lose or repeat messages, or fill the disk: in the tables, the session's settings, the
 /// claims past their window, and this program's handlers. It only reads. For a check at start-up:
@@ -56,6 +56,8 @@ use crate::{dead_letters, effects, format};
 /// | `triggers`, `row-security` | the table of claims has no triggers, rules or policies, and no policy hides rows of the side tables or the outbox |
 /// | `isolation`, `clock`, `pooler` | the session's settings, and whether there is a pooler in between |
 /// | `primaries` | on MySQL, the server is not one of several primaries of a group |
+/// | `server` | the server is no unsupported engine that only speaks the protocol of PostgreSQL or MySQL |
+/// | `citus`, `two-phase` | on Citus, claims and events are on the coordinator, and commit atomically with writes to workers |
 /// | `lost-machines` | how long MySQL or MariaDB keeps the transactions of a machine that has disappeared without closing its connections |
 /// | `windows`, `prune-lag`, `growth` | windows that are too short, claims that should have been removed, claims that are kept forever |
 /// | `random-keys` | on PostgreSQL, whether a large table has mostly random UUIDs, which multiply its WAL |
@@ -122,6 +124,24 @@ async fn report<DB: Backend>(
         findings.push(Finding::error("windows", invalid.to_string(), remedy));
     }
     let mut guard = ConnectionGuard::of_pool(pool).await?;
+    let engine = guard.run(|conn| engines::find::<DB>(conn)).await;
+    let engine = engine.map_err(Error::database(Step::Doctor))?;
+    findings.extend(engine.clone());
+    let examined = examine(guard, pool, windows, outbox, findings).await;
+    examined.or_else(|error| match engines::explain(engine, error) {
+        Error::Unfit { report, .. } => Ok(report),
+        error => Err(error),
+    })
+}
+
+/// Runs the checks of the database, and adds to these findings.
+async fn examine<DB: Backend>(
+    mut guard: ConnectionGuard<'_, DB>,
+    pool: &Pool<DB>,
+    windows: &Windows,
+    outbox: Option<Purpose>,
+    mut findings: Vec<Finding>,
+) -> Result<Report, Error> {
     let failed = || Error::database(Step::Doctor);
     let record = Record::of(&mut guard).await.map_err(failed())?;
     // The other checks, and their remedies, only apply to the formats that this release knows.
@@ -202,18 +222,20 @@ pub async fn check_format<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
     format::check(pool, Step::Doctor).await
 }
 
-/// For the command line: what `migrate` neither changes nor refuses in the table's columns and indexes.
+/// For the command line: what `migrate` neither changes nor refuses in the server, and in the table's columns and
+/// indexes.
 #[doc(hidden)]
 pub async fn left_by_migrate<DB: Backend>(pool: &Pool<DB>) -> Result<Vec<Finding>, Error> {
     let mut findings: Vec<Finding> = Vec::new();
     let mut guard = ConnectionGuard::of_pool(pool).await?;
     let examined = guard.run(|conn| async {
+        findings.extend(engines::find::<DB>(conn).await?);
         DB::examine_claims(conn, &mut findings).await?;
         DB::examine_times(conn).await
     });
     let times = examined.await.map_err(Error::database(Step::Doctor))?;
     findings.extend(times);
-    findings.retain(|finding| ["columns", "index"].contains(&finding.check));
+    findings.retain(|finding| ["server", "citus", "two-phase", "columns", "index"].contains(&finding.check));
     Ok(findings)
 }
 

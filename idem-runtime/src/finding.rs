@@ -139,7 +139,7 @@ impl Finding {
     /// Whether the table of claims itself is at fault, and merges, repeats or refuses messages for everyone.
     pub(crate) fn is_of_the_table(&self) -> bool {
         let is_of_definition = matches!(self.check, "table" | "primary-key" | "columns" | "triggers");
-        let is_of_context = matches!(self.check, "search-path" | "encoding" | "row-security" | "primaries");
+        let is_of_context = ["search-path", "encoding", "row-security", "primaries", "citus"].contains(&self.check);
         self.severity == Severity::Error && (is_of_definition || is_of_context)
     }
 

@@ -36,6 +36,7 @@ pub mod doctor;
 #[doc(hidden)]
 pub mod duration;
 pub mod effects;
+mod engines;
 pub mod error;
 #[cfg(feature = "outbox")]
 mod event;

@@ -1,6 +1,7 @@
 //! Everything that is particular to PostgreSQL: its side of each trait in `backend`, and its SQL.
 
 pub(crate) mod aborted;
+mod citus;
 pub(crate) mod claims;
 pub(crate) mod deprecated;
 pub(crate) mod found;

@@ -10,6 +10,7 @@ use crate::backend::schema::Record;
 use crate::backend::tables::{SIDE_TABLES, SideTable};
 use crate::codes::{self, ErrorClass};
 use crate::dead_letters::table::DeadLetters;
+use crate::engines;
 use crate::error::Error;
 use crate::error::step::Step;
 use crate::finding::{Finding, Report};
@@ -25,6 +26,8 @@ use crate::sqlx_internals::nesting;
 ///
 /// On PostgreSQL, it also creates the table by days if one of the program's handlers has a `time`: see
 /// [`Days`]. If one has `attempts` or an effect, it creates the [side tables](sql::SIDE_TABLES).
+///
+/// On Citus, it adds the trigger that makes deliveries commit in two phases: see [`sql::POSTGRES_CITUS`].
 ///
 /// It records the [format](sql::FORMAT) of the tables in the table `idem_format`, and never lowers it. Without the
 /// right to do so, on a read-only server, or in a transaction, it succeeds without the record.
@@ -47,7 +50,9 @@ use crate::sqlx_internals::nesting;
 /// migrations create it (see [`sql`]), there is no need to call this. [`Error::Unfit`] if there is a table that merges,
 /// repeats or refuses messages: other types, another key, a rule or a trigger that may change its rows. The error says
 /// what is wrong; nothing of that is changed. [`doctor`](crate::doctor()) finds these problems too, and more. Also
-/// [`Error::Unfit`] if a newer release has recorded its format, and in a MySQL group with several primaries.
+/// [`Error::Unfit`] if a newer release has recorded its format, in a MySQL group with several primaries, on Citus if
+/// the claims are distributed or would be created on a worker node, and if a statement fails on an engine that idem
+/// does not support, such as CockroachDB.
 ///
 /// [`Days`]: https://docs.rs/idem-sqlx/latest/idem/retention/struct.Days.html
 pub async fn migrate<'c, S, DB>(source: S) -> Result<(), Error>
@@ -96,6 +101,8 @@ impl<DB: Backend> crate::outbox::table::Outbox<DB> {
         crate::format::check_on(&mut guard, Step::Outbox).await?;
         let run = guard.run(|conn| async move {
             create::<DB>(conn, sql::OUTBOX_TABLES, Step::Outbox).await?;
+            let atomic = make_commits_atomic::<DB>(conn).await;
+            atomic.map_err(Error::database(Step::Outbox))?;
             let noted = stores::prepared::<DB>(conn, &Route::of(&self.pool)).await;
             noted.map_err(Error::database(Step::Outbox))
         });
@@ -104,6 +111,17 @@ impl<DB: Backend> crate::outbox::table::Outbox<DB> {
 }
 
 async fn migrate_on<DB: Backend>(conn: &mut DB::Connection, route: &Route) -> Result<(), Error> {
+    let engine = engines::find::<DB>(conn).await;
+    let engine = engine.map_err(Error::database(Step::Migrate))?;
+    #[cfg(feature = "tracing")]
+    if let Some(Finding { what, remedy, .. }) = &engine {
+        tracing::warn!(target: "idem", what, remedy, "unsupported server");
+    }
+    let migrated = migrate_tables::<DB>(conn, route).await;
+    migrated.map_err(|error| engines::explain(engine, error))
+}
+
+async fn migrate_tables<DB: Backend>(conn: &mut DB::Connection, route: &Route) -> Result<(), Error> {
     let failed = || Error::database(Step::Migrate);
     let recorded = Record::read_retrying::<DB>(conn).await.map_err(failed())?;
     recorded.require_known()?;
@@ -123,7 +141,24 @@ async fn migrate_on<DB: Backend>(conn: &mut DB::Connection, route: &Route) -> Re
     if crate::effects::checks::are_declared() {
         stores::prepared::<DB>(conn, route).await.map_err(failed())?;
     }
+    make_commits_atomic::<DB>(conn).await.map_err(failed())?;
     recorded.raise::<DB>(conn).await.map_err(failed())
+}
+
+/// A refusal is no error, because `migrate` needs no right to change existing tables. The doctor reports what is missing.
+async fn make_commits_atomic<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result<()> {
+    // A refusal would abort the caller's transaction.
+    if nesting::depth::<DB>(conn) > 0 {
+        return Ok(());
+    }
+    match DB::make_commits_atomic(conn).await {
+        Err(error) if codes::of(&error) != ErrorClass::Disconnected => {
+            #[cfg(feature = "tracing")]
+            tracing::warn!(target: "idem", %error, "two-phase commits are not set up");
+            Ok(())
+        }
+        done => done,
+    }
 }
 
 /// Creates the side tables that are missing. Each is looked for first, so that an existing table needs no right to

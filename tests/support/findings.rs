@@ -47,6 +47,8 @@ pub enum Suite {
     Reach,
     /// The suite `group_replication`
     Group,
+    /// The suite `citus`
+    Citus,
     /// The suite `tenants`
     Tenants,
     /// The suite `findings`
@@ -58,6 +60,7 @@ impl Suite {
         // A part of the file's path, and a part of the code where a file has findings of several suites.
         let suites = [
             ("src/postgres/inspect/by_day.rs", "", Self::Days),
+            ("src/postgres/citus.rs", "", Self::Citus),
             ("/inspect/outbox.rs", "", Self::Outbox),
             ("src/postgres/inspect", "", Self::Postgres),
             ("src/finding/table.rs", "", Self::Postgres),

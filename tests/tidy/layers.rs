@@ -23,7 +23,7 @@ const LAYERS: [(&str, &[&str]); 6] = [
         "delivery coalescing",
         "health",
         "background",
-        "reach",
+        "engines reach",
         "format",
         "pruning",
         "archive",

@@ -18,6 +18,9 @@ pub trait Inspect: Transactions {
     /// user's SELECT, UPDATE or DELETE. Each row has a table's name and the user's.
     const HIDDEN_ROWS: Option<fn(&[&str]) -> String>;
 
+    /// The engines that speak this database's protocol, if there are any.
+    const OTHER_ENGINES: Option<OtherEngines> = None;
+
     /// Checks the session and the tables of claims, and returns whether the table of claims is there. `day_window` is
     /// how long day partitions are kept, unless that is forever.
     fn examine_all(
@@ -52,6 +55,23 @@ pub trait Inspect: Transactions {
     fn find_pooler(_: &<Self::Connection as Connection>::Options) -> impl Future<Output = Option<Finding>> + Send {
         ready(None)
     }
+}
+
+/// The unsupported engines that speak one database's protocol.
+pub struct OtherEngines {
+    /// A query for one text, which all of these engines can run.
+    pub(crate) identity: &'static str,
+    pub(crate) known: &'static [OtherEngine],
+    /// The supported engines to move to.
+    pub(crate) instead: &'static str,
+}
+
+pub(crate) struct OtherEngine {
+    pub(crate) name: &'static str,
+    /// A part of this engine's [identity](OtherEngines::identity).
+    pub(crate) sign: &'static str,
+    /// What stands in the way, according to the engine's makers.
+    pub(crate) obstacle: &'static str,
 }
 
 /// What a group of tables is for.

@@ -32,6 +32,12 @@ pub trait Schema: Transactions {
         ready(Ok(()))
     }
 
+    /// Makes claims and events commit atomically with writes on other nodes, if the server is part of a cluster that
+    /// does not do so by itself.
+    fn make_commits_atomic(_: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send {
+        ready(Ok(()))
+    }
+
     /// Finds `idem_format` beside the table of claims, or where that would be created, without reading its rows. An
     /// unqualified name could find another tenant's record further along the search path.
     fn locate_format(conn: &mut Self::Connection) -> impl Future<Output = sqlx::Result<Record>> + Send;

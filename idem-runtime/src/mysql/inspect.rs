@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use sqlx::{MySql, MySqlConnection, Row as _};
 
-use crate::backend::inspect::Inspect;
 #[cfg(feature = "outbox")]
 use crate::backend::inspect::Purpose;
+use crate::backend::inspect::{Inspect, OtherEngine, OtherEngines};
 use crate::backend::query::Query as _;
 use crate::backend::transactions::Transactions as _;
 use crate::finding::Finding;
@@ -27,11 +27,30 @@ const SESSION: &str = "SELECT CAST(@@autocommit AS SIGNED), CAST(@@innodb_flush_
     CAST(@@global.read_only AS SIGNED), CAST(VERSION() AS CHAR), CAST(@@global.binlog_format AS CHAR), CAST(@@global.log_bin AS SIGNED), \
     CAST(ABS(UNIX_TIMESTAMP(SYSDATE()) - UNIX_TIMESTAMP()) AS SIGNED), CAST(SUBSTRING_INDEX(USER(), '@', -1) AS CHAR)";
 
+const OTHER_ENGINES: OtherEngines = OtherEngines {
+    identity: "SELECT VERSION()",
+    known: &[
+        OtherEngine {
+            name: "TiDB",
+            sign: "-TiDB",
+            obstacle: "it lacks the read-only sessions that stop a handler's writes once its transaction is lost, so claims fail",
+        },
+        // <https://vitess.io/docs/22.0/reference/features/distributed-transaction>
+        OtherEngine {
+            name: "Vitess",
+            sign: "-Vitess",
+            obstacle: "by default it does not commit several shards atomically, so a message whose claim and writes are on different shards can be lost or applied twice",
+        },
+    ],
+    instead: "MySQL or MariaDB; for several nodes that take writes, use MariaDB Galera",
+};
+
 impl Inspect for MySql {
     const GRANTEE: Option<&str> = Some(
         "SELECT CONCAT(QUOTE(SUBSTRING_INDEX(CURRENT_USER(), '@', 1)), '@', QUOTE(SUBSTRING_INDEX(CURRENT_USER(), '@', -1)))",
     );
     const HIDDEN_ROWS: Option<fn(&[&str]) -> String> = None;
+    const OTHER_ENGINES: Option<OtherEngines> = Some(OTHER_ENGINES);
 
     async fn examine_all(
         conn: &mut MySqlConnection,

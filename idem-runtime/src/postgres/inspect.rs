@@ -10,13 +10,14 @@ use std::time::Duration;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{Connection as _, PgConnection, Postgres, Row as _};
 
-use crate::backend::inspect::Inspect;
 #[cfg(feature = "outbox")]
 use crate::backend::inspect::Purpose;
+use crate::backend::inspect::{Inspect, OtherEngine, OtherEngines};
 use crate::backend::syntax::one_of;
 use crate::backend::transactions::Transactions as _;
 use crate::finding::Finding;
 use crate::finding::table::{SELECT_COLUMNS, columns};
+use crate::postgres::citus;
 use crate::postgres::found::{found, is_found};
 use crate::postgres::inspect::table::{neighbours, table};
 use crate::sqlx_internals::timeout;
@@ -36,9 +37,37 @@ const ARE_RANDOM: &str = "SELECT count(*) FILTER (WHERE key ~* '^[0-9a-f]{8}-[0-
       unnest(histogram_bounds::text::text[]) AS key \
     WHERE pg_class.oid = 'processed_messages'::regclass AND reltuples >= 100000";
 
+/// Aurora DSQL has PostgreSQL's version text, so it is recognised by one of its system views.
+const OTHER_ENGINES: OtherEngines = OtherEngines {
+    identity: "SELECT concat(version(), (SELECT ' DSQL' FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace \
+        WHERE nspname = 'sys' AND relname = 'iam_pg_role_mappings'))",
+    known: &[
+        // <https://github.com/cockroachdb/cockroach/issues/41293>
+        OtherEngine {
+            name: "CockroachDB",
+            sign: "CockroachDB",
+            obstacle: "it lacks the BRIN index that `migrate` creates, and deliveries depend on PostgreSQL's own transactions",
+        },
+        // <https://github.com/yugabyte/yugabyte-db/issues/1337>
+        OtherEngine {
+            name: "YugabyteDB",
+            sign: "-YB-",
+            obstacle: "it lacks the BRIN index that `migrate` creates, and deliveries depend on PostgreSQL's own transactions",
+        },
+        // <https://docs.aws.amazon.com/aurora-dsql/latest/userguide/working-with-postgresql-compatibility-supported-sql-features.html>
+        OtherEngine {
+            name: "Aurora DSQL",
+            sign: " DSQL",
+            obstacle: "it lacks the plain CREATE INDEX that `migrate` runs, and the savepoints that deliveries use",
+        },
+    ],
+    instead: "PostgreSQL; to distribute your tables, add Citus",
+};
+
 impl Inspect for Postgres {
     const GRANTEE: Option<&str> = Some(USER);
     const HIDDEN_ROWS: Option<fn(&[&str]) -> String> = Some(hidden_rows);
+    const OTHER_ENGINES: Option<OtherEngines> = Some(OTHER_ENGINES);
 
     async fn examine_all(
         conn: &mut PgConnection,
@@ -64,6 +93,7 @@ impl Inspect for Postgres {
         if encoding != "UTF8" && encoding != "SQL_ASCII" {
             findings.push(Finding::encoding(Some(&encoding)));
         }
+        findings.extend(citus::examine(conn).await?);
         let has_table = is_in_search_path(conn, "processed_messages", findings).await?;
         if has_table {
             let names = sqlx::query_scalar(NAMES).persistent(false);

@@ -5,6 +5,7 @@ use sqlx::{AssertSqlSafe, PgConnection, Postgres};
 use crate::backend::query::Query as _;
 use crate::backend::schema::{DdlRetry, Record, Schema};
 use crate::format::FORMAT;
+use crate::postgres::citus;
 use crate::postgres::found::found;
 use crate::postgres::partitions::create::create_if_needed;
 use crate::retention::index;
@@ -68,6 +69,13 @@ impl Schema for Postgres {
 
     async fn create_first_days(conn: &mut PgConnection) -> sqlx::Result<()> {
         create_if_needed(conn).await
+    }
+
+    async fn make_commits_atomic(conn: &mut PgConnection) -> sqlx::Result<()> {
+        if citus::commits_in_one_phase(conn).await? {
+            change(conn, &format!("{}{}", Self::BEFORE_CREATE, sql::POSTGRES_CITUS)).await?;
+        }
+        Ok(())
     }
 
     async fn locate_format(conn: &mut PgConnection) -> sqlx::Result<Record> {

@@ -35,6 +35,7 @@ statements! {
     POSTGRES_BY_DAY: "For PostgreSQL, the table of handlers with `time`, which `retention::Days` creates with its partitions", "postgres/by_day"
     POSTGRES_BY_DAY_UPGRADE: "For PostgreSQL, if an older version created that table", "postgres/by_day_upgrade"
     POSTGRES_ARCHIVE: "For PostgreSQL, the table of [`Archive::table`](crate::archive::Archive::table)", "postgres/archive"
+    POSTGRES_CITUS: "For Citus, on the coordinator, after the tables of claims and the outbox are created", "postgres/citus"
     MYSQL: "For MySQL and MariaDB", "mysql/claims"
     MYSQL_UPGRADE: "For MySQL and MariaDB, if an older version created the table; skip what exists already", "mysql/upgrade"
     MYSQL_ARCHIVE: "For MySQL and MariaDB, the table of [`Archive::table`](crate::archive::Archive::table)", "mysql/archive"

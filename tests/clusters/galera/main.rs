@@ -9,6 +9,7 @@
 
 mod arguments;
 mod cluster;
+mod coalescing;
 mod ddl;
 mod effects;
 mod outage;

@@ -7,6 +7,7 @@
     reason = "a test that cannot go on fails"
 )]
 
+mod coalescing;
 mod faults;
 mod handlers;
 mod load;

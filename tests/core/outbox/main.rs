@@ -8,6 +8,7 @@
 )]
 
 mod broker;
+mod debezium;
 mod rounds;
 mod servers;
 mod wire;

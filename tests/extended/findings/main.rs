@@ -7,6 +7,8 @@
     reason = "a test that cannot go on fails"
 )]
 
+mod engines;
+
 use std::collections::BTreeSet;
 use std::process::Command;
 
@@ -39,6 +41,8 @@ async fn every_other_finding_is_gone_after_its_remedy() {
     walked.insert(wrong_encoding().await);
     walked.insert(no_journal().await);
     walked.insert(newer_format().await);
+    walked.insert(engines::like_postgres().await);
+    walked.insert(engines::like_mysql().await);
     findings::assert_all(Suite::Rest, &walked);
 }
 

@@ -18,7 +18,7 @@ const TABLE: &str = "SELECT \
        EXISTS (SELECT FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = indkey[0] \
           WHERE indrelid = $1::regclass AND attname = 'processed_at'), \
        relpersistence::text, relrowsecurity, \
-       (SELECT string_agg(quote_ident(tgname), ', ') FROM pg_trigger WHERE tgrelid = $1::regclass AND NOT tgisinternal AND tgenabled <> 'D' AND NOT (tgtype & 3 = 3 AND tgtype & 20 <> 0)), \
+       (SELECT string_agg(quote_ident(tgname), ', ') FROM pg_trigger WHERE tgrelid = $1::regclass AND NOT tgisinternal AND tgenabled <> 'D' AND tgname <> 'idem_two_phase' AND NOT (tgtype & 3 = 3 AND tgtype & 20 <> 0)), \
        (SELECT array_agg(wanted) FROM unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) AS wanted \
           WHERE NOT has_table_privilege($1::regclass, wanted)), \
        (SELECT string_agg(indexrelid::regclass::text, ', ') FROM pg_index WHERE indrelid = $1::regclass AND indisunique AND NOT indisprimary), \

@@ -1,0 +1,23 @@
+#!/usr/bin/env bash
+# Runs the suites for PostgreSQL on a cluster of Citus with the handlers' tables distributed, and then the suite `citus`.
+#
+#   tests/clusters/citus/run.sh postgres://postgres@127.0.0.1:5432/postgres
+#
+# The URL is the coordinator's, for a superuser. The cluster needs two workers, and 400 connections and prepared
+# transactions on each node. It has to be a throw-away one on loopback, because the soak crashes its nodes.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
+export IDEM_TEST_POSTGRES=${1:?"the coordinator's URL is missing"}
+
+sql() { psql --no-psqlrc --quiet --set ON_ERROR_STOP=1 "$IDEM_TEST_POSTGRES" "$@"; }
+sql --file tests/clusters/citus/distribute.sql
+trap 'sql --command "DROP FUNCTION public.idem_distribute CASCADE"' EXIT
+
+status=0
+suite() { cargo test --locked --workspace --all-features --test "$1" -- --test-threads=4 "${@:2}" || status=$?; }
+suite postgres contract::
+suite effects postgres::
+suite outbox postgres::
+suite coalescing postgres::
+suite citus --nocapture
+exit "$status"
