@@ -52,7 +52,7 @@ use crate::sqlx_internals::nesting;
 /// what is wrong; nothing of that is changed. [`doctor`](crate::doctor()) finds these problems too, and more. Also
 /// [`Error::Unfit`] if a newer release has recorded its format, in a MySQL group with several primaries, on Citus if
 /// the claims are distributed or would be created on a worker node, and if a statement fails on an engine that idem
-/// does not support, such as CockroachDB.
+/// does not support.
 ///
 /// [`Days`]: https://docs.rs/idem-sqlx/latest/idem/retention/struct.Days.html
 pub async fn migrate<'c, S, DB>(source: S) -> Result<(), Error>

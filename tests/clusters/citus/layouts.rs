@@ -28,7 +28,7 @@ async fn bill(tx: &mut PgConnection, message: i64) -> sqlx::Result<()> {
 
 /// Writes to one shard, and then loses a conflict on the coordinator. PostgreSQL reports that conflict at the last
 /// moment of COMMIT, after Citus has dealt with the workers, so it stands for a crash at that moment.
-#[idempotent(key = "message", consumer = "conflicts", isolation = "serializable")]
+#[idempotent(key = "message", consumer = "conflicts", isolation = "serializable", allow_pool)]
 async fn fail_at_commit(tx: &mut PgConnection, message: i64, pool: &PgPool) -> sqlx::Result<()> {
     const SKEW: &str = "INSERT INTO skew SELECT count(*) FROM skew";
     pay(tx, message).await?;

@@ -141,6 +141,6 @@ async fn p2_p3_nodes_crash_during_two_phase_commits() {
     let events = cluster
         .numbers("SELECT aggregateid::bigint FROM outbox ORDER BY 1")
         .await;
-    assert_eq!(events, Vec::from_iter(0..messages));
+    assert_eq!(events, (0..messages).collect::<Vec<_>>());
     assert!(broker.count().failed > 0);
 }

@@ -47,5 +47,5 @@ async fn p2_groups_on_all_nodes_at_once() {
     }
     assert!(in_groups > 0, "no group has formed");
     let rows = same_everywhere(&pools, "SELECT message FROM effects ORDER BY message").await;
-    assert_eq!(rows, Vec::from_iter(0..MESSAGES));
+    assert_eq!(rows, (0..MESSAGES).collect::<Vec<_>>());
 }
