@@ -162,7 +162,9 @@ impl Order {
             Self::Any => None,
             Self::Key => key.map(<[u8]>::to_vec),
             Self::EventKey => {
-                let has_key = headers.iter().any(|(name, _)| name.eq_ignore_ascii_case(EVENT_KEY));
+                // No event has an empty key. Debezium sends the header without a value if there is none.
+                let mut keys = headers.iter().filter(|(name, _)| name.eq_ignore_ascii_case(EVENT_KEY));
+                let has_key = keys.any(|(_, value)| !value.is_empty());
                 has_key.then(|| header(EVENT_KEY))
             }
             Self::Header(name) => Some(header(name)),

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the suites for PostgreSQL on a cluster of Citus with the handlers' tables distributed, and then the suite `citus`.
 #
-#   tests/clusters/citus/run.sh postgres://postgres@127.0.0.1:5432/postgres
+#   tests/clusters/citus/run.sh 'postgres://postgres@127.0.0.1:5432/postgres?sslmode=disable'
 #
 # The URL is the coordinator's, for a superuser. The cluster needs two workers, and 400 connections and prepared
 # transactions on each node. It has to be a throw-away one on loopback, because the soak crashes its nodes.
@@ -14,7 +14,8 @@ sql --file tests/clusters/citus/distribute.sql
 trap 'sql --command "DROP FUNCTION public.idem_distribute CASCADE"' EXIT
 
 status=0
-suite() { cargo test --locked --workspace --all-features --test "$1" -- --test-threads=4 "${@:2}" || status=$?; }
+# One test at a time: in Citus, the DROP SCHEMA that ends a test locks the tables of other schemas.
+suite() { cargo test --locked --workspace --all-features --test "$1" -- --test-threads=1 "${@:2}" || status=$?; }
 suite postgres contract::
 suite effects postgres::
 suite outbox postgres::

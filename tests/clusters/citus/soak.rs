@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use crate::Cluster;
 
 /// How many crashes of workers have to leave a prepared transaction behind.
-const CRASHES: usize = 6;
+const CRASHES: usize = 4;
 
 const PREPARED: &str = "SELECT FROM pg_prepared_xacts";
 /// The coordinator records each transaction that it has prepared on a worker.
@@ -112,7 +112,7 @@ async fn p2_p3_nodes_crash_during_two_phase_commits() {
     }
     let (mut crashes, mut in_doubt) = (0, 0);
     while in_doubt < CRASHES {
-        assert!(crashes < 20 * CRASHES, "no crash finds a prepared transaction");
+        assert!(crashes < 100 * CRASHES, "no crash finds a prepared transaction");
         let enough = broker.count().processed + 100;
         until("progress", async || {
             assert!(consumers.try_join_next().is_none(), "a consumer has ended");

@@ -39,7 +39,8 @@ class Printer:
                 "key": listed(keys.fromConnectData(topic, record.keySchema(), record.key())),
                 "payload": listed(values.fromConnectData(topic, record.valueSchema(), record.value())),
                 "headers": {
-                    str(it.key()): listed(headers.fromConnectHeader(topic, it.key(), it.schema(), it.value()))
+                    # Receivers read a header without a value as an empty one.
+                    str(it.key()): listed(headers.fromConnectHeader(topic, it.key(), it.schema(), it.value())) or []
                     for it in record.headers()
                 },
             }

@@ -130,10 +130,11 @@ async fn p14_debezium_replaces_the_relay() {
     a_service_takes(&pool, &records).await;
 }
 
-/// Unpacks `event-headers`, and leaves out what only Debezium sends.
+/// Unpacks `event-headers`, and leaves out what only Debezium sends: its own headers, and an empty `event-key`.
 fn as_from_the_relay(mut record: Record) -> Record {
     let packed: BTreeMap<String, String> = serde_json::from_slice(&record.headers["event-headers"]).unwrap();
-    record.headers.retain(|name, _| CARRIED.contains(&name.as_str()));
+    let is_carried = |name: &String, value: &mut Vec<u8>| CARRIED.contains(&name.as_str()) && !value.is_empty();
+    record.headers.retain(is_carried);
     record
         .headers
         .extend(packed.into_iter().map(|(name, value)| (name, value.into())));

@@ -83,6 +83,27 @@ async fn an_order_finds_its_key_in_another_case_and_in_gzip() {
     }
 }
 
+/// Debezium sends such a header for an event without a key. The first message waits until the second is done.
+#[tokio::test]
+async fn events_with_an_empty_key_have_no_order() {
+    let (_database, pool) = database().await;
+    let (broker, second) = (InMemory::new(), Arc::new(tokio::sync::Notify::new()));
+    broker.publish_with("1", &[("event-key", b"")], "");
+    broker.publish_with("2", &[("event-key", b"")], "");
+    let handler = move |message: Message<Postgres>| {
+        let second = Arc::clone(&second);
+        async move {
+            match message.id() {
+                "1" => second.notified().await,
+                _ => second.notify_one(),
+            }
+            Ok::<_, Marked>(())
+        }
+    };
+    let consumer = consumer(&broker, Id::Producer).order(Order::EventKey);
+    consumer.run(&pool, settled(&broker), handler).await.unwrap();
+}
+
 #[tokio::test]
 async fn a_field_is_read_whatever_the_other_fields_hold() {
     let (broker, deep) = (InMemory::new(), "[".repeat(100_000) + &"]".repeat(100_000));
