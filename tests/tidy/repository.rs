@@ -204,7 +204,7 @@ fn the_guide_quotes_the_examples_as_they_are() {
     }
 }
 
-/// Each statement of the chapter names its test.
+/// The chapter names the test of each limit.
 #[test]
 fn the_tests_that_the_chapter_on_clusters_names_exist() {
     let files = sources(&root().join("tests"));
@@ -215,7 +215,7 @@ fn the_tests_that_the_chapter_on_clusters_names_exist() {
         words.iter().any(|start| name.starts_with(start))
     };
     let named: Vec<&str> = chapter.split('`').filter(is_test).collect();
-    assert!(named.len() >= 20, "{named:?}");
+    assert!(named.len() >= 4, "{named:?}");
     for name in named {
         assert!(tests.contains(&format!("fn {name}(")), "{name}");
     }

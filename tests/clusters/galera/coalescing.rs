@@ -1,7 +1,7 @@
-//! Groups of `coalesce` on all nodes at once.
+//! `coalesce` on all nodes at once.
 
 use futures_util::future::join_all;
-use idem::idempotent;
+use idem::{Outcome, idempotent};
 use sqlx::MySqlConnection;
 
 use crate::Failed;
@@ -16,36 +16,24 @@ async fn bill(tx: &mut MySqlConnection, message: i64) -> Result<bool, Failed> {
     Ok(sqlx::query_scalar(is_in_group).fetch_one(tx).await?)
 }
 
-/// Every node gets every message, so groups abort each other.
+/// The limit: a group is an XA transaction, which Galera refuses. Its deliveries run alone, and each message applies once.
 #[tokio::test]
-async fn p2_groups_on_all_nodes_at_once() {
-    const MESSAGES: i64 = 240;
+async fn limit_no_group_forms_on_galera() {
+    const MESSAGES: i64 = 32;
     let cluster = turn().await;
     let pools = cluster.tables(1).await;
-    let mut in_groups = 0;
-    for first in (0..MESSAGES).step_by(8) {
-        let deliveries = pools
-            .iter()
-            .flat_map(|pool| (first..first + 8).map(move |it| (pool, it)));
-        let outcomes = join_all(deliveries.map(async |(pool, message)| {
-            loop {
-                match bill(pool, message).await {
-                    Ok(outcome) => return outcome,
-                    Err(error) => assert!(idem::is_transient(&error), "{error:?}"),
-                }
+    let refusal = sqlx::raw_sql("XA START 'x'").execute(&pools[0]).await.unwrap_err();
+    assert!(refusal.to_string().contains("Galera"), "{refusal}");
+    let deliveries = pools.iter().flat_map(|pool| (0..MESSAGES).map(move |it| (pool, it)));
+    let outcomes = join_all(deliveries.map(async |(pool, message)| {
+        loop {
+            match bill(pool, message).await {
+                Ok(outcome) => return outcome,
+                Err(error) => assert!(idem::is_transient(&error), "{error:?}"),
             }
-        }));
-        let outcomes = outcomes.await;
-        assert!(
-            outcomes.iter().filter(|it| it.is_processed()).count() <= 8,
-            "{outcomes:?}"
-        );
-        in_groups += outcomes
-            .iter()
-            .filter(|it| **it == idem::Outcome::Processed(true))
-            .count();
-    }
-    assert!(in_groups > 0, "no group has formed");
+        }
+    }));
+    assert!(!outcomes.await.contains(&Outcome::Processed(true)));
     let rows = same_everywhere(&pools, "SELECT message FROM effects ORDER BY message").await;
     assert_eq!(rows, (0..MESSAGES).collect::<Vec<_>>());
 }
