@@ -17,6 +17,7 @@ pub(crate) mod prune;
 pub(crate) mod query;
 pub(crate) mod route;
 pub(crate) mod schema;
+pub(crate) mod shortcut;
 pub(crate) mod side_queries;
 pub(crate) mod syntax;
 pub(crate) mod tables;

@@ -1,6 +1,7 @@
 //! Everything that is particular to MySQL and MariaDB: its side of each trait in `backend`, and its SQL.
 
 pub(crate) mod claims;
+mod commit;
 pub(crate) mod group;
 #[cfg(feature = "testing")]
 pub(crate) mod inject;

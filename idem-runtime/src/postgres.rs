@@ -15,6 +15,7 @@ pub(crate) mod partitions;
 pub(crate) mod prune;
 pub(crate) mod query;
 pub(crate) mod schema;
+pub(crate) mod shortcut;
 pub(crate) mod side_queries;
 pub(crate) mod single_statement;
 pub(crate) mod syntax;

@@ -33,6 +33,8 @@ struct State {
     cut: AtomicBool,
     /// Inserts a stray answer before the answer to a request with this text.
     stale_answer_before: Mutex<Option<&'static str>>,
+    /// A text in requests, and one of the same length that the server gets instead.
+    replace: Mutex<Option<(&'static str, &'static str)>>,
     /// How long each answer is delayed, so that the client always has to wait for it.
     delay: Duration,
 }
@@ -50,6 +52,7 @@ impl Proxy {
             cut_answer_to: Mutex::default(),
             cut: AtomicBool::new(false),
             stale_answer_before: Mutex::default(),
+            replace: Mutex::default(),
             delay,
         });
         let shared = Arc::clone(&state);
@@ -85,6 +88,11 @@ impl Proxy {
     /// answers nothing.
     pub fn stale_answer_before(&self, text: &'static str) {
         *self.state.stale_answer_before.lock().unwrap() = Some(text);
+    }
+
+    /// From now on, the server gets `to` wherever a request has `from`. They must have the same length.
+    pub fn replace(&self, from: &'static str, to: &'static str) {
+        *self.state.replace.lock().unwrap() = Some((from, to));
     }
 
     /// Whether the connection has been cut.
@@ -159,6 +167,12 @@ async fn requests(mut client: OwnedReadHalf, mut server: OwnedWriteHalf, state: 
                 *wanted = None;
                 fault.cut.store(true, Ordering::SeqCst);
                 state.cut.store(true, Ordering::SeqCst);
+            }
+        }
+        let replace = *state.replace.lock().unwrap();
+        if let Some((from, to)) = replace {
+            while let Some(at) = buffer[..read].windows(from.len()).position(|it| it == from.as_bytes()) {
+                buffer[at..at + to.len()].copy_from_slice(to.as_bytes());
             }
         }
         if server.write_all(&buffer[..read]).await.is_err() {

@@ -13,6 +13,7 @@ use crate::backend::claims::{ClaimOptions, Claims};
 use crate::backend::events::EventRow;
 use crate::backend::options::{GroupOptions, InFlight, Isolation};
 use crate::backend::query::Query;
+use crate::backend::shortcut::Shortcut;
 use crate::codes::{self, ErrorClass};
 use crate::sqlx_internals::nesting;
 
@@ -29,6 +30,24 @@ pub trait Transactions: Claims + Query {
 
     /// Opens a transaction at depth 0 for deliveries to join.
     fn begin_outer(isolation: Option<Isolation>) -> SqlStr;
+
+    /// Offers the cheap checks to a delivery that is about to begin its own transaction. Returns the statement that begins
+    /// it in place of [`Transactions::begin_with`], if there is one. `is_plain` says that it has one key and nothing else
+    /// to claim.
+    fn take_shortcut(
+        _tx_state: &mut Self::TxState,
+        _shortcut: Shortcut,
+        _isolation: Option<Isolation>,
+        _in_flight: InFlight,
+        _is_plain: bool,
+    ) -> Option<SqlStr> {
+        None
+    }
+
+    /// Gives up the cheap checks after their BEGIN has failed. Returns whether to begin again with the full ones.
+    fn leave_shortcut(_tx_state: &mut Self::TxState, _error: &sqlx::Error) -> bool {
+        false
+    }
 
     /// Whether a worker sends BEGIN with its claim: see [`PipelinedBegin`]. Pipelining pays only where statements are
     /// round trips.
@@ -299,7 +318,11 @@ pub(crate) struct Prepared(Arc<Mutex<Option<Vec<&'static str>>>>);
 
 impl Prepared {
     pub(crate) fn nothing_yet() -> Self {
-        Self(Arc::new(Mutex::new(Some(Vec::new()))))
+        Self::of(None)
+    }
+
+    pub(crate) fn of(name: Option<&'static str>) -> Self {
+        Self(Arc::new(Mutex::new(Some(Vec::from_iter(name)))))
     }
 
     pub(crate) fn never() -> Self {

@@ -22,8 +22,9 @@ use crate::event::pending::Pending;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::decide::Decision;
-use crate::protocol::driver::{Body, Nesting, Session, begin_group};
+use crate::protocol::driver::begin_group;
 use crate::protocol::request::{BatchRequest, Request};
+use crate::protocol::session::{Body, Nesting, Session};
 use crate::protocol::trace::Trace;
 use crate::sqlx_internals::{spawn, timeout};
 

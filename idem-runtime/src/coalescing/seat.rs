@@ -9,8 +9,8 @@ use crate::coalescing::mailbox::Mailbox;
 #[cfg(feature = "outbox")]
 use crate::event::pending::Pending;
 use crate::protocol::connection::ConnectionGuard;
-use crate::protocol::driver::{Body, Nesting};
 use crate::protocol::request::BatchEntry;
+use crate::protocol::session::{Body, Nesting};
 
 /// `P` is the permit of its queue.
 pub(crate) struct Seat<DB: Backend, P> {

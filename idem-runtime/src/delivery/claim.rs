@@ -13,8 +13,9 @@ use crate::message::time::day::Day;
 use crate::message::value::InvalidValue;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::decide::{Decision, Earlier};
-use crate::protocol::driver::{Body, Driver, Hold, Nesting, Session, Stopped, Taken};
+use crate::protocol::driver::{Driver, Hold, Stopped, Taken};
 use crate::protocol::request::{MessageRequest, Request};
+use crate::protocol::session::{Body, Nesting, Session};
 use crate::protocol::source::Source;
 use crate::protocol::trace::Trace;
 

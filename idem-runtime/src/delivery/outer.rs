@@ -9,9 +9,10 @@ use crate::backend::options::Isolation;
 use crate::backend::transactions::Unfinished;
 use crate::error::Error;
 use crate::protocol::connection::ConnectionGuard;
-use crate::protocol::driver::{Nesting, Session, begin_outer};
+use crate::protocol::driver::begin_outer;
 #[cfg(feature = "testing")]
 use crate::protocol::failpoints::{self, Point};
+use crate::protocol::session::{Nesting, Session};
 use crate::protocol::source::{Connecting, Source, ready};
 use crate::protocol::trace::Trace;
 use crate::sqlx_internals::nesting;

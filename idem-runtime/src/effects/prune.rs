@@ -13,7 +13,7 @@ use crate::backend::tables::{EFFECTS, EFFECTS_ARCHIVE};
 use crate::error::Error;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
-use crate::protocol::driver::Session;
+use crate::protocol::session::Session;
 use crate::pruning::{Context, PruneError};
 use crate::registry::retain::Retain;
 

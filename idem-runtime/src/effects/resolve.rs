@@ -25,9 +25,9 @@ use crate::effects::{names, telemetry};
 use crate::error::Error;
 use crate::error::mark::Marked;
 use crate::protocol::autonomous;
-use crate::protocol::connection::ConnectionSlot;
 use crate::protocol::failpoints::{self, Stage};
 use crate::protocol::request::{MessageRequest, Request};
+use crate::protocol::slot::ConnectionSlot;
 use crate::sqlx_internals::timeout;
 use crate::verdict::received::Moment;
 

@@ -22,9 +22,10 @@ use crate::coalescing::{group, queues};
 use crate::error::Error;
 use crate::protocol::connection::{ConnectionGuard, Held};
 use crate::protocol::decide::{Decision, Earlier};
-use crate::protocol::driver::{Driver, Fresh, Nesting, Stopped, Taken};
+use crate::protocol::driver::{Driver, Fresh, Stopped, Taken};
 use crate::protocol::failpoints;
 use crate::protocol::request::{BatchEntry, MessageRequest, Request};
+use crate::protocol::session::Nesting;
 use crate::protocol::source::{Connecting, Sharing};
 use crate::protocol::trace::Trace;
 

@@ -24,8 +24,9 @@ use crate::error::transient::is_conflict;
 use crate::expansion::coalesce::{Confirmed, Joined, Member, Turn, Watch};
 use crate::message::replay::Codec;
 use crate::protocol::connection::{Cleanup, Held};
-use crate::protocol::driver::{Body, Driver, Fresh, Hold, Nesting, Session, Stopped, Taken};
+use crate::protocol::driver::{Driver, Fresh, Hold, Stopped, Taken};
 use crate::protocol::request::Request;
+use crate::protocol::session::{Body, Nesting, Session};
 use crate::protocol::source::Source;
 use crate::protocol::trace::{SharedSpan, Trace};
 
@@ -136,7 +137,12 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             Trace::runs_again(Some(request.consumer()));
         }
         let taken = Attempt::counted(self.attempt.as_deref_mut(), taken, request);
-        let fresh = self.driver.start(taken, request, trace, Hold::Transaction).await?;
+        let held_as = if self.pipelines {
+            Hold::Connection
+        } else {
+            Hold::Transaction
+        };
+        let fresh = self.driver.start(taken, request, trace, held_as).await?;
         if let Some(attempt) = &mut self.attempt {
             attempt.has_run_body = true;
         }

@@ -9,7 +9,7 @@ use crate::backend::claims::{ClaimKey, ClaimOptions, Claims, Engine, Inserted, R
 use crate::backend::options::InFlight;
 use crate::message::version::ClaimedVersion;
 use crate::mysql::primaries;
-use crate::mysql::query::{QueryResult, affects_rows, constant, desynced, is_first, next_nonce, query};
+use crate::mysql::query::{QueryResult, affects_rows, constant, desynced, has_number, is_first, next_nonce, query};
 use crate::mysql::tx_state::{Claimed, GUARD_OF_CLAIM, TxState, after_claim, before_claim};
 
 /// To the server's parser, each key of a lookup is a SELECT of its own. Up to this number, statements are kept
@@ -307,6 +307,8 @@ pub(crate) fn text(bytes: Vec<u8>) -> sqlx::Result<String> {
 /// The index of the claim's own statement in its packet.
 const CLAIM: usize = 2;
 
+const UNKNOWN_VARIABLE: u16 = 1193;
+
 /// Claims under the write guard, which stays set if the SQL condition `is_fresh` holds. Returns the result and its
 /// nonce.
 async fn claim(
@@ -319,11 +321,17 @@ async fn claim(
 ) -> sqlx::Result<(QueryResult, u64)> {
     let nonce = next_nonce();
     let start = tx_state.begin();
-    let before = start.matches(';').count();
-    let begin = before_claim(nonce, options.joins, options.in_flight);
+    let mut before = start.matches(';').count();
+    let begin = |asks_for_cluster| before_claim(nonce, options.joins, options.in_flight, asks_for_cluster);
     let end = after_claim(is_fresh, nonce, options, is_one);
     let claimed = async {
-        let result = query(conn, format!("{start}{begin}{claim}{end}")).await;
+        let shortcut = tx_state.shortcut.as_ref();
+        let mut result = query(conn, format!("{start}{}{claim}{end}", begin(shortcut.is_some()))).await;
+        let lacks_galera = result.error.as_ref().is_some_and(|it| has_number(it, UNKNOWN_VARIABLE));
+        if let Some(shortcut) = shortcut.filter(|_| lacks_galera && result.done.len() == before) {
+            shortcut.refuse();
+            (result, before) = (query(conn, format!("{}{claim}{end}", begin(false))).await, 0);
+        }
         let result = result.whole(nonce, before + 5)?;
         primaries::check_claim(conn, result.first(nonce)?).await?;
         Ok(result)

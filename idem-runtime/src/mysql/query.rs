@@ -3,7 +3,7 @@
 //! during which a cluster may drop an error.
 
 use futures_util::StreamExt as _;
-use sqlx::mysql::{MySqlQueryResult, MySqlRow};
+use sqlx::mysql::{MySqlDatabaseError, MySqlQueryResult, MySqlRow};
 use sqlx::{AssertSqlSafe, Either, Executor as _, MySqlConnection, Row as _};
 
 /// The result of a packet of statements.
@@ -75,6 +75,12 @@ pub(crate) fn affects_rows(done: &MySqlQueryResult, nonce: u64) -> sqlx::Result<
         rows if done.last_insert_id() == nonce => Ok(rows),
         _ => Err(desynced()),
     }
+}
+
+/// Whether the server has failed a statement with this error number.
+pub(crate) fn has_number(error: &sqlx::Error, number: u16) -> bool {
+    let error = error.as_database_error().and_then(|error| error.try_downcast_ref());
+    error.is_some_and(|error: &MySqlDatabaseError| error.number() == number)
 }
 
 pub(crate) fn next_nonce() -> u64 {

@@ -10,12 +10,16 @@ use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, SqlSafeStr, SqlStr, 
 use crate::backend::claims::ClaimOptions;
 #[cfg(feature = "outbox")]
 use crate::backend::events::EventRow;
-use crate::backend::options::{GroupOptions, Isolation};
+use crate::backend::options::{GroupOptions, InFlight, Isolation};
+use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{self, PipelinedBegin, Transactions, Unfinished, Wait};
 use crate::codes::{self, ErrorClass};
+use crate::mysql::commit::commit;
 use crate::mysql::group::Group;
-use crate::mysql::query::{QueryResult, desynced, next_nonce, query};
-use crate::mysql::tx_state::{SETTINGS, Settings, TxState, restore};
+#[cfg(feature = "outbox")]
+use crate::mysql::query::has_number;
+use crate::mysql::query::{next_nonce, query};
+use crate::mysql::tx_state::TxState;
 use crate::sqlx_internals::detached::{ForgottenWhenDropped, start};
 use crate::sqlx_internals::{SQLX_SAVEPOINT, nesting, sleep};
 
@@ -36,6 +40,17 @@ impl Transactions for MySql {
         begin(isolation).into_sql_str()
     }
 
+    fn take_shortcut(
+        tx_state: &mut TxState,
+        shortcut: Shortcut,
+        _: Option<Isolation>,
+        _: InFlight,
+        _: bool,
+    ) -> Option<SqlStr> {
+        tx_state.shortcut = Some(shortcut);
+        None
+    }
+
     fn pipelined(pipelined: PipelinedBegin) -> TxState {
         TxState::pipelined(pipelined)
     }
@@ -53,18 +68,27 @@ impl Transactions for MySql {
         tx_state.group = Some(Group::new(options, level));
     }
 
+    async fn check_turn(conn: &mut MySqlConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
+        tx_state.check_turn(conn).await
+    }
+
     async fn seal_and_commit(
         conn: &mut MySqlConnection,
         tx_state: &mut TxState,
         _returns_to_pool: bool,
     ) -> Result<(), Unfinished> {
         if tx_state.is_manual() {
-            commit(conn, tx_state).await?;
+            // The delivery is committed, whatever becomes of the connection. But a connection that cannot be restored must
+            // not go on to claim in another database.
+            let now = commit(conn, tx_state).await?;
+            if tx_state.restore(conn, &now).await.is_err() {
+                Self::disconnect(conn).await;
+            }
             if tx_state.pipelined.is_none() {
                 // This ROLLBACK only lowers sqlx's depth, and is sent with the connection's next use.
                 nesting::start_rollback::<Self>(conn);
             } else if !tx_state.commits_by_itself() {
-                // Reading the claim back has begun a transaction. The effect is committed, whatever becomes of that.
+                // Reading the claim back may have begun a transaction. The effect is committed, whatever becomes of that.
                 Self::run(conn, "ROLLBACK").await.ok();
             }
         } else {
@@ -247,10 +271,6 @@ impl Transactions for MySql {
             /*M!100000 DO 0 *//*!50720 ROLLBACK AND NO CHAIN NO RELEASE */";
         const TRANSACTION_IN_PROGRESS: u16 = 1568;
         const READ_ONLY_TRANSACTION: u16 = 1792;
-        let is = |error: &sqlx::Error, code: u16| {
-            let error = error.as_database_error().and_then(|error| error.try_downcast_ref());
-            error.is_some_and(|error: &sqlx::mysql::MySqlDatabaseError| error.number() == code)
-        };
         let nonce = next_nonce();
         let select = format!(
             "SELECT CAST({nonce} AS UNSIGNED), CAST(/*M!100000 @@in_transaction + */ 0 AS UNSIGNED), \
@@ -259,7 +279,7 @@ impl Transactions for MySql {
         let mut result = query(conn, select).await;
         let is_refused = result
             .error
-            .take_if(|error| is(error, TRANSACTION_IN_PROGRESS))
+            .take_if(|error| has_number(error, TRANSACTION_IN_PROGRESS))
             .is_some();
         let result = result.whole(nonce, if is_refused { 1 } else { 3 })?;
         let row = result.first(nonce)?;
@@ -270,7 +290,7 @@ impl Transactions for MySql {
         // A command of its own, since Galera reports only between commands that it has taken the transaction away.
         match Self::run(conn, AssertSqlSafe(statement)).await {
             // The write guard of `idem::begin` makes a transaction read-only that has begun in place of its own.
-            Err(error) if is_manual && is(&error, READ_ONLY_TRANSACTION) => Ok(false),
+            Err(error) if is_manual && has_number(&error, READ_ONLY_TRANSACTION) => Ok(false),
             written => written.map(|()| true),
         }
     }
@@ -299,80 +319,4 @@ async fn set_levels(conn: &mut MySqlConnection, outer: usize) -> sqlx::Result<()
         let _ = write!(text, "; SAVEPOINT {SQLX_SAVEPOINT}{level}");
     }
     MySql::run(conn, AssertSqlSafe(text)).await
-}
-
-/// In a cluster (Galera), another node's transaction may take this one away between two statements of a packet. The
-/// server then answers OK to a COMMIT of nothing. So the claim is read back: it is there if it was committed, or if
-/// another delivery of the message has done the work since. If a single row cannot tell, COMMIT is sent as a separate
-/// command, because the cluster reports the loss at the beginning of a command.
-async fn commit(conn: &mut MySqlConnection, tx_state: &TxState) -> Result<(), Unfinished> {
-    let nonce = next_nonce();
-    let Some(set) = &tx_state.set else {
-        return Err(Unfinished::Seal(desynced()));
-    };
-    let events = tx_state.events.as_ref().map(|statement| format!("{statement}; "));
-    // Before COMMIT come the SELECT of the nonce, the seal, the statement that restores the session, and a group's
-    // XA END.
-    let before = 3 + usize::from(events.is_some()) + usize::from(tx_state.group.is_some());
-    let (end, commit) = match &tx_state.group {
-        Some(Group { xid, .. }) => (format!("; XA END {xid}"), format!("XA COMMIT {xid} ONE PHASE")),
-        None => (String::new(), "COMMIT".to_owned()),
-    };
-    let (events, seal) = (events.unwrap_or_default(), tx_state.back(&tx_state.seal()));
-    let select = format!("SELECT CAST({nonce} AS UNSIGNED), {SETTINGS}; {events}{seal}{end}");
-    let commit = format!("{commit}; {}; SELECT CAST({nonce} AS UNSIGNED)", tx_state.autocommit());
-    let now = if let Some(proof) = &set.proof {
-        let schema = set.session.schema();
-        let text = format!("{select}; {commit}, EXISTS (SELECT 1 FROM {schema}processed_messages WHERE {proof})");
-        committed(send(conn, tx_state, text).await?, nonce, before)?
-    } else {
-        let sealed = send(conn, tx_state, select).await?.whole(nonce, before);
-        let now = sealed.and_then(|sealed| Settings::new(sealed.first(nonce)?));
-        let now = now.map_err(Unfinished::Seal)?;
-        let committed = query(conn, commit).await.whole(nonce, 3);
-        committed.map_err(Unfinished::Commit)?;
-        now
-    };
-    // The delivery is committed, whatever becomes of the connection. But a connection that cannot be restored must not
-    // go on to claim in another database.
-    if restore(conn, &set.session, &now).await.is_err() {
-        MySql::disconnect(conn).await;
-    }
-    Ok(())
-}
-
-/// Sends the packet with the seal, and fails if its events were refused.
-async fn send(conn: &mut MySqlConnection, tx_state: &TxState, text: String) -> Result<QueryResult, Unfinished> {
-    let mut result = query(conn, text).await;
-    let is_at_events = tx_state.events.is_some() && result.done.len() == 1;
-    let is_refusal = |error: &mut sqlx::Error| is_at_events && error.as_database_error().is_some();
-    let Some(error) = result.error.take_if(is_refusal) else {
-        return Ok(result);
-    };
-    // The write guard refuses the events if the body has lost the transaction, and that is the error to report.
-    if !matches!(codes::of(&error), ErrorClass::Conflict | ErrorClass::Disconnected) {
-        Box::pin(tx_state.prove(conn)).await.map_err(Unfinished::Seal)?;
-    }
-    Err(Unfinished::Events(error))
-}
-
-/// Interprets a packet with this many statements before its COMMIT, and returns the session's settings from before the
-/// COMMIT.
-fn committed(result: QueryResult, nonce: u64, before: usize) -> Result<Settings, Unfinished> {
-    let unknown = |_| Unfinished::Unknown(desynced());
-    let session = result.first(nonce).and_then(Settings::new);
-    let proof = result.rows.get(1).filter(|row| row.try_get(0).ok() == Some(nonce));
-    let is_there = proof.map(|row| row.try_get::<i64, _>(1).ok() == Some(1));
-    if let Some(error) = result.error {
-        return Err(match result.done.len() {
-            done if done < before => Unfinished::Seal(error),
-            done if done == before => Unfinished::Commit(error),
-            _ => Unfinished::Unknown(error),
-        });
-    }
-    match is_there {
-        Some(true) => session.map_err(unknown),
-        Some(false) => Err(Unfinished::Lost),
-        None => Err(Unfinished::Unknown(desynced())),
-    }
 }

@@ -17,10 +17,11 @@ use crate::backend::events::{self, EventRow};
 use crate::backend::options::InFlight;
 #[cfg(feature = "outbox")]
 use crate::backend::query::Query as _;
+use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{PipelinedBegin, Transactions as _};
-use crate::mysql::group::{Group, LIFT_LIMITS};
+use crate::mysql::group::{Group, IF_SAME_SESSION, LIFT_LIMITS, WRONG_VALUE};
 use crate::mysql::primaries::SERVER;
-use crate::mysql::query::{desynced, next_nonce, query};
+use crate::mysql::query::{desynced, has_number, next_nonce, query};
 
 #[derive(Debug, Default)]
 pub struct TxState {
@@ -30,6 +31,8 @@ pub struct TxState {
     /// The statement that inserts the events of a delivery in its own transaction, to be sent in front of the seal.
     pub(super) events: Option<String>,
     pub(super) group: Option<Group>,
+    /// Lets a claim ask whether the server is in a cluster.
+    pub(super) shortcut: Option<Shortcut>,
 }
 
 #[derive(Debug)]
@@ -43,6 +46,8 @@ pub(super) struct Set {
     is_manual: bool,
     /// A condition that one row of the table meets once the claim is committed, if a single row can tell.
     pub(super) proof: Option<String>,
+    /// Whether the server is known to be a MariaDB outside any cluster.
+    pub(super) is_standalone: bool,
 }
 
 /// The result of a claim's packet.
@@ -135,6 +140,7 @@ impl TxState {
                     is_guarded: options.joins || is_fresh,
                     is_manual: !options.joins && (is_fresh || !claimed.is_one),
                     proof: claimed.proof,
+                    is_standalone: row.try_get_unchecked::<&[u8], _>(STANDALONE).is_ok_and(|it| it == b"1"),
                 });
             }
         }
@@ -144,7 +150,7 @@ impl TxState {
     /// Captures the state and sets the write guard, without a claim.
     pub(crate) async fn fetch(&mut self, conn: &mut MySqlConnection) -> sqlx::Result<()> {
         let mark = next_nonce();
-        let begin = before_claim(mark, false, InFlight::Wait);
+        let begin = before_claim(mark, false, InFlight::Wait, false);
         let text = format!("{begin}SET SESSION {READ_ONLY} = 1; SAVEPOINT idem_mark_{mark}");
         let result = query(conn, text).await.whole(mark, 4)?;
         self.set = Some(Set {
@@ -153,6 +159,7 @@ impl TxState {
             is_guarded: true,
             is_manual: true,
             proof: None,
+            is_standalone: false,
         });
         Ok(())
     }
@@ -162,12 +169,12 @@ impl TxState {
         self.set.as_ref().is_some_and(|set| set.is_manual)
     }
 
-    /// Restores `autocommit`. The statement must follow COMMIT or ROLLBACK, since turning `autocommit` on commits what
+    /// The assignment that restores `autocommit`. It must follow COMMIT or ROLLBACK, since turning `autocommit` on commits what
     /// is open. After a COMMIT that fails, the rest of the packet does not run.
     pub(super) fn autocommit(&self) -> String {
         let set = self.set.as_ref();
         let commits = set.is_none_or(|set| set.session.commits_by_itself);
-        format!("SET SESSION autocommit = {}", u8::from(commits))
+        format!("SESSION autocommit = {}", u8::from(commits))
     }
 
     /// Ends the delivery's own transaction.
@@ -176,7 +183,7 @@ impl TxState {
             Some(Group { xid, .. }) => format!("XA END {xid}; XA ROLLBACK {xid}"),
             None => "ROLLBACK".to_owned(),
         };
-        format!("{rollback}; {}; UNLOCK TABLES; ", self.autocommit())
+        format!("{rollback}; SET {}; UNLOCK TABLES; ", self.autocommit())
     }
 
     /// A statement that fails unless the claim still exists, in its transaction.
@@ -197,6 +204,30 @@ impl TxState {
         );
         let now = Settings::new(query(conn, text).await.whole(nonce, 3)?.first(nonce)?)?;
         restore(conn, &set.session, &now).await
+    }
+
+    /// Like [`prove`](Self::prove), after a turn in a group, but without a result to send: MariaDB compares the session
+    /// itself, and refuses the savepoint if that differs. Without the savepoint, the seal fails. A leftover result may pass
+    /// for this one, but a group is committed only after the seal's nonce has come back.
+    pub(crate) async fn check_turn(&self, conn: &mut MySqlConnection) -> sqlx::Result<()> {
+        let Some(Set { mark, .. }) = self.set.as_ref().filter(|set| set.is_standalone) else {
+            return self.prove(conn).await;
+        };
+        let mark = format!("SAVEPOINT idem_mark_{mark}");
+        let result = query(conn, format!("RELEASE {mark}; {IF_SAME_SESSION} {mark}")).await;
+        match (result.done.len(), result.error) {
+            (2, None) if result.rows.is_empty() => Ok(()),
+            (1, Some(error)) if has_number(&error, WRONG_VALUE) => {
+                MySql::run(conn, AssertSqlSafe(mark)).await?;
+                self.prove(conn).await
+            }
+            (_, error) => Err(error.unwrap_or_else(desynced)),
+        }
+    }
+
+    /// Restores what the body has changed.
+    pub(super) async fn restore(&self, conn: &mut MySqlConnection, now: &Settings) -> sqlx::Result<()> {
+        restore(conn, &self.set.as_ref().ok_or_else(desynced)?.session, now).await
     }
 
     /// Leaves the events to the seal's packet: with `autocommit` off, a failed seal rolls them back. In a caller's
@@ -294,7 +325,7 @@ fn quote(name: &str) -> String {
 }
 
 /// Restores what has changed, which is seldom anything.
-pub(crate) async fn restore(conn: &mut MySqlConnection, before: &Settings, now: &Settings) -> sqlx::Result<()> {
+async fn restore(conn: &mut MySqlConnection, before: &Settings, now: &Settings) -> sqlx::Result<()> {
     let mut statements = Vec::new();
     if before.database != now.database
         && let Some(database) = &before.database
@@ -324,10 +355,15 @@ pub(crate) async fn restore(conn: &mut MySqlConnection, before: &Settings, now: 
 /// The name of the read-only variable on each server.
 const READ_ONLY: &str = "/*M!100000 tx_read_only *//*!50720 transaction_read_only */";
 
+/// The index of the column after the nonce and [`SETTINGS`], which is 1 on a MariaDB outside any cluster.
+const STANDALONE: usize = 6;
+
 /// The first two statements of a claim's packet: they read the session's state, and set the write guard. The guard
 /// already covers the claim's own statement, since a cluster may take the transaction away before that. On MariaDB,
 /// [`GUARD_OF_CLAIM`] guards that statement; its setting ends with the statement, even if nobody reads the result.
-pub(crate) fn before_claim(nonce: u64, joins: bool, in_flight: InFlight) -> String {
+///
+/// With `asks_for_cluster`, they fail on a MariaDB that was built without Galera, and so lacks its variables.
+pub(crate) fn before_claim(nonce: u64, joins: bool, in_flight: InFlight, asks_for_cluster: bool) -> String {
     let write_guard = if joins {
         "SET @idem_joins = 1"
     } else {
@@ -335,7 +371,12 @@ pub(crate) fn before_claim(nonce: u64, joins: bool, in_flight: InFlight) -> Stri
              /*!50720 , SESSION transaction_read_only = 1 */, @idem_autocommit = @@SESSION.autocommit, SESSION autocommit = 0"
     };
     let limit = limit(in_flight);
-    format!("SELECT CAST({nonce} AS UNSIGNED), {SETTINGS}, {SERVER}; {write_guard}{limit}; ")
+    let standalone = if asks_for_cluster {
+        "/*M!100100 NOT (@@GLOBAL.wsrep_on OR @@wsrep_on) OR */ 0"
+    } else {
+        "0"
+    };
+    format!("SELECT CAST({nonce} AS UNSIGNED), {SETTINGS}, {standalone}, {SERVER}; {write_guard}{limit}; ")
 }
 
 /// Continues a SET with MySQL's bound on how long the claim waits for a row, for which there is no hint. The bound is

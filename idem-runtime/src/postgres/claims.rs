@@ -13,8 +13,8 @@ use crate::backend::syntax::or_null;
 use crate::backend::transactions::{PipelinedBegin, Wait, next_nonce};
 use crate::message::version::ClaimedVersion;
 use crate::postgres::query::{Packet, QueryResult, Template, check, desynced, disagrees, query, quote};
-use crate::postgres::tx_state::{self, COLUMNS, SEAL, TxState};
-use crate::postgres::wait;
+use crate::postgres::tx_state::{self, COLUMNS, KEEPS_KEYS, SEAL, SESSION_COLUMNS, TxState};
+use crate::postgres::{shortcut, wait};
 
 /// The time is that of the claim, not `now()`, which is when the transaction began: a caller's transaction may have
 /// been open for long, and the claim would be pruned before its window is over.
@@ -94,6 +94,9 @@ impl Claims for Postgres {
         tx_state: &mut TxState,
         key: &str,
     ) -> sqlx::Result<bool> {
+        if let Some(row) = shortcut::claim(conn, options, tx_state, key).await? {
+            return is_one(&row);
+        }
         let values = vec![Value::Text(key.to_owned())];
         is_one(&INSERT.run(conn, options, tx_state, 1, values).await?)
     }
@@ -218,20 +221,8 @@ fn stored(rows: &[PgRow], nonce: i64, expected: usize) -> sqlx::Result<Vec<Store
 /// A claiming statement: a SELECT over the INSERT, so that its result always has a row with the nonce.
 struct Claiming(Template);
 
-/// Checks that the encodings preserve keys: in others, some characters are merged or missing. `SQL_ASCII` takes bytes
-/// as they are. The client's encoding is set by sqlx, unless someone has changed it. A failed check looks up a
-/// nonexistent name, whose error has the message. The planner cannot evaluate that in advance, and it runs once per
-/// statement.
-const KEEPS_KEYS: &str = "(SELECT 1 WHERE CASE WHEN getdatabaseencoding() NOT IN ('UTF8', 'SQL_ASCII') \
-       THEN (quote_ident('idem needs a database in UTF8, and this is in ' || getdatabaseencoding())::text)::regconfig IS NULL \
-     WHEN current_setting('client_encoding') <> 'UTF8' \
-       THEN (quote_ident('idem needs client_encoding UTF8, and it is ' || current_setting('client_encoding'))::text)::regconfig IS NULL \
-     ELSE true END) AS encoding";
-
-/// The columns that capture the transaction state. The bounds of the wait are lifted here, for the handler's
-/// statements.
-const STATE_COLUMNS: &str = "$1::int8, txid_current_if_assigned(), current_setting('search_path'), current_setting('role'), \
-     current_setting('session_authorization'), coalesce(current_setting('idem.mark', true), ''), \
+/// The other columns of the transaction state. The bounds of the wait are lifted here, for the handler's statements.
+const STATE_COLUMNS: &str = "coalesce(current_setting('idem.mark', true), ''), \
      set_config('lock_timeout', split_part(current_setting('idem.waits'), ' ', 1), true) || \
      set_config('statement_timeout', split_part(current_setting('idem.waits'), ' ', 2), true) || \
      set_config('idem.mark', ($1::int8)::text, true)";
@@ -256,10 +247,10 @@ impl Claiming {
     /// In the template, `{encoding}` takes the place of a table, `{columns}` that of the result's first columns, and
     /// `{keys}` or `{all}` that of the column which [`are_new`] reads.
     fn new(template: &str) -> Self {
-        let columns = format!("{STATE_COLUMNS} || {}", wait::PROBES);
+        let columns = format!("{SESSION_COLUMNS}, {STATE_COLUMNS} || {}", wait::PROBES);
         Self(Template::new(
             template
-                .replace("{encoding}", KEEPS_KEYS)
+                .replace("{encoding}", &format!("(SELECT 1 WHERE {KEEPS_KEYS}) AS encoding"))
                 .replace("{columns}", &columns)
                 .replace("{keys}", KEYS)
                 .replace("{all}", &format!("'{ALL}'")),

@@ -106,6 +106,11 @@ impl Template {
         Self { sql, name }
     }
 
+    /// The name under which it is prepared.
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
     /// The statement with these constants in place of its parameters.
     pub(crate) fn with(&self, constants: &[String]) -> String {
         let mut parts = self.sql.split('$');
@@ -123,7 +128,7 @@ impl Template {
     }
 }
 
-/// Statements for one round trip on a pipelined connection. The server parses and plans each template only once:
+/// Statements for one round trip. The server parses and plans each template only once:
 /// <https://www.postgresql.org/docs/current/sql-prepare.html>
 pub(crate) struct Packet<'p> {
     prepared: &'p Prepared,
@@ -141,6 +146,10 @@ impl<'p> Packet<'p> {
             statements: 0,
             new: Vec::new(),
         }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.statements
     }
 
     pub(crate) fn push(&mut self, statement: impl std::fmt::Display) {

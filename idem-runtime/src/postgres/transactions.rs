@@ -6,16 +6,17 @@ use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, SqlSafeStr, S
 use crate::backend::claims::ClaimOptions;
 #[cfg(feature = "outbox")]
 use crate::backend::events::{self, EventRow};
-use crate::backend::options::{GroupOptions, Isolation};
+use crate::backend::options::{GroupOptions, InFlight, Isolation};
 #[cfg(feature = "outbox")]
 use crate::backend::query::Query as _;
-use crate::backend::transactions::{self, PipelinedBegin, Transactions, Unfinished, Wait, next_nonce};
+use crate::backend::shortcut::Shortcut;
+use crate::backend::transactions::{self, PipelinedBegin, Prepared, Transactions, Unfinished, Wait, next_nonce};
 use crate::codes;
 use crate::codes::ErrorClass;
 use crate::postgres::group;
-use crate::postgres::query::{Packet, QueryResult, check, code, desynced, query};
+use crate::postgres::query::{Packet, QueryResult, check, code, desynced, disagrees, query};
 use crate::postgres::tx_state::{Group, SEAL, TxState};
-use crate::postgres::{aborted, wait};
+use crate::postgres::{aborted, shortcut, wait};
 use crate::sqlx_internals::detached::{ForgottenWhenDropped, start};
 use crate::sqlx_internals::{SQLX_SAVEPOINT, nesting};
 
@@ -33,6 +34,22 @@ impl Transactions for Postgres {
 
     fn begin_outer(isolation: Option<Isolation>) -> SqlStr {
         begin(isolation).into_sql_str()
+    }
+
+    fn take_shortcut(
+        tx_state: &mut TxState,
+        shortcut: Shortcut,
+        isolation: Option<Isolation>,
+        in_flight: InFlight,
+        is_plain: bool,
+    ) -> Option<SqlStr> {
+        tx_state.shortcut = (is_plain && shortcut::suits(in_flight)).then_some(shortcut);
+        let begins = tx_state.shortcut.is_some() && tx_state.pipelined.is_none();
+        begins.then(|| AssertSqlSafe(format!("{}; {}", begin(isolation), shortcut::LOCK)).into_sql_str())
+    }
+
+    fn leave_shortcut(tx_state: &mut TxState, error: &sqlx::Error) -> bool {
+        (tx_state.shortcut.take()).is_some_and(|shortcut| shortcut::objects(&shortcut, error))
     }
 
     fn pipelined(pipelined: PipelinedBegin) -> TxState {
@@ -60,18 +77,24 @@ impl Transactions for Postgres {
         let nonce = next_nonce();
         let lift = tx_state.group.iter().flat_map(|_| group::LIFT_GUARD);
         let after = tx_state.after_seal.as_deref().into_iter().chain(lift);
-        let (before, after) = (
-            1 + after.clone().count(),
-            after.flat_map(|it| [it, "; "]).collect::<String>(),
-        );
-        if let Some(pipelined) = &tx_state.pipelined {
-            let mut packet = Packet::new(&pipelined.prepared);
-            packet.execute(&SEAL, &tx_state.seal(nonce));
-            packet.push(format_args!("{after}COMMIT"));
-            return committed(packet.send(conn).await, nonce, before);
+        let (seal, prepared, commit) = match (&tx_state.pipelined, &tx_state.sealing) {
+            (Some(pipelined), _) => (&SEAL, &pipelined.prepared, "COMMIT"),
+            (None, Some((_, prepared))) => (&shortcut::POOLED_SEAL, prepared, "COMMIT AND CHAIN"),
+            (None, None) => (&SEAL, &Prepared::never(), "COMMIT AND CHAIN"),
+        };
+        let mut packet = Packet::new(prepared);
+        packet.execute(seal, &tx_state.seal(nonce));
+        after.for_each(|statement| packet.push(statement));
+        let before = packet.len();
+        packet.push(commit);
+        let result = packet.send(conn).await;
+        if let Some((shortcut, _)) = tx_state.sealing.as_ref().filter(|_| disagrees(&result)) {
+            shortcut.refuse();
         }
-        let text = format!("{}; {after}COMMIT AND CHAIN", SEAL.with(&tx_state.seal(nonce)));
-        committed(query(conn, text).await, nonce, before)?;
+        committed(result, nonce, before)?;
+        if tx_state.pipelined.is_some() {
+            return Ok(());
+        }
         if returns_to_pool {
             // The ROLLBACK is sent with the pool's ping.
             nesting::start_rollback::<Postgres>(conn);

@@ -6,11 +6,26 @@ use std::sync::LazyLock;
 use sqlx::{PgConnection, Row as _, postgres::PgRow};
 
 use crate::backend::options::GroupOptions;
-use crate::backend::transactions::{PipelinedBegin, next_nonce};
+use crate::backend::shortcut::Shortcut;
+use crate::backend::transactions::{PipelinedBegin, Prepared, next_nonce};
 use crate::postgres::query::{Template, check, desynced, query, quote};
 
 /// How many columns of a claim's result hold the transaction state.
 pub(crate) const COLUMNS: usize = 7;
+
+/// The first of them, with the nonce $1.
+pub(crate) const SESSION_COLUMNS: &str = "$1::int8, txid_current_if_assigned(), current_setting('search_path'), \
+    current_setting('role'), current_setting('session_authorization')";
+
+/// A condition: that the encodings preserve keys. In others, some characters are merged or missing. `SQL_ASCII` takes bytes
+/// as they are. The client's encoding is set by sqlx, unless someone has changed it. A failed check looks up a
+/// nonexistent name, whose error has the message. The planner cannot evaluate that in advance, and it runs once per
+/// statement.
+pub(crate) const KEEPS_KEYS: &str = "CASE WHEN getdatabaseencoding() NOT IN ('UTF8', 'SQL_ASCII') \
+       THEN (quote_ident('idem needs a database in UTF8, and this is in ' || getdatabaseencoding())::text)::regconfig IS NULL \
+     WHEN current_setting('client_encoding') <> 'UTF8' \
+       THEN (quote_ident('idem needs client_encoding UTF8, and it is ' || current_setting('client_encoding'))::text)::regconfig IS NULL \
+     ELSE true END";
 
 /// Selects the nonce $1, divides by zero unless the transaction's id is $2, and restores what the claim ran with: the
 /// user, the `search_path`, the encoding. Names are qualified, since the body may have put its own schemas first.
@@ -30,6 +45,10 @@ pub struct TxState {
     /// `None` before the claim.
     set: Option<Set>,
     pub(crate) pipelined: Option<PipelinedBegin>,
+    /// Set until the first claim, if BEGIN has left the bound on its wait to it.
+    pub(crate) shortcut: Option<Shortcut>,
+    /// After that claim: whether the session has prepared the seal.
+    pub(crate) sealing: Option<(Shortcut, Prepared)>,
     /// A statement to send between the seal and the end.
     pub(crate) after_seal: Option<String>,
     pub(crate) group: Option<Group>,

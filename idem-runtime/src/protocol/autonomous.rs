@@ -9,7 +9,8 @@ use crate::backend::query::QueryResult;
 use crate::backend::tables::SideTable;
 use crate::error::Error;
 use crate::protocol::connection::ConnectionGuard;
-use crate::protocol::driver::{Nesting, Session, begin_outer};
+use crate::protocol::driver::begin_outer;
+use crate::protocol::session::{Nesting, Session};
 use crate::sqlx_internals::nesting;
 
 /// Runs and commits one portable statement, in one round trip.

@@ -15,9 +15,11 @@ use sqlx::{Pool, SqlStr, Transaction};
 use crate::backend::Backend;
 use crate::backend::options::{GroupOptions, InFlight, Isolation};
 use crate::backend::route::Route;
+use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{self, Limit, PipelinedBegin, Prepared};
 use crate::error::Error;
 use crate::error::step::Step;
+use crate::protocol::request::Request;
 use crate::sqlx_internals::nesting;
 use crate::verdict::received::Received;
 
@@ -43,7 +45,7 @@ pub(crate) trait Lender<DB: Backend>: Send + Sync {
 }
 
 /// A lender, and the argument for its next connection.
-type Lending<DB> = (Arc<dyn Lender<DB>>, bool);
+pub(super) type Lending<DB> = (Arc<dyn Lender<DB>>, bool);
 
 /// Returns a connection to its worker.
 type GiveBack<DB> = Box<dyn FnOnce(PoolConnection<DB>) + Send + Sync>;
@@ -264,6 +266,19 @@ impl<DB: Backend> ConnectionGuard<'_, DB> {
             begin: DB::begin_outer(isolation),
             prepared: prepared.unwrap_or_else(Prepared::never),
         });
+    }
+
+    /// Offers the cheap checks to a delivery in a transaction of its own. Returns their BEGIN, if they have one.
+    pub(crate) fn take_shortcut(&mut self, request: Request<'_>) -> Option<SqlStr> {
+        let shortcut = Shortcut::of(&self.route).filter(|_| self.persistent && self.letter().is_none())?;
+        let (isolation, in_flight) = (request.isolation(), request.in_flight());
+        DB::take_shortcut(
+            &mut self.cleanup.tx_state,
+            shortcut,
+            isolation,
+            in_flight,
+            request.is_plain(),
+        )
     }
 
     /// Makes the transaction that has begun a group's.
@@ -488,51 +503,5 @@ impl<'s, DB: Backend> Armed<'s, DB> {
         while nesting::depth::<DB>(self.conn) > self.outer && DB::CLOSES {
             nesting::start_rollback::<DB>(self.conn);
         }
-    }
-}
-
-/// Holds a delivery's connection, which can be released while an effect is called and then taken again.
-pub(crate) struct ConnectionSlot<'c, DB: Backend> {
-    pub(crate) guard: Option<ConnectionGuard<'c, DB>>,
-    /// Where to get another connection.
-    pub(crate) pool: Option<Pool<DB>>,
-    lender: Option<Lending<DB>>,
-    persistent: bool,
-    pub(super) received: Option<Received>,
-    pub(crate) route: Route,
-    /// Whether the connection is known to have no transaction that sqlx does not count.
-    pub(super) is_checked: bool,
-}
-
-impl<'c, DB: Backend> ConnectionSlot<'c, DB> {
-    pub(crate) fn new() -> Self {
-        Self {
-            guard: None,
-            pool: None,
-            lender: None,
-            persistent: true,
-            received: None,
-            route: Route::default(),
-            is_checked: false,
-        }
-    }
-
-    /// Starts with the source's own connection, whose settings apply to its replacements too.
-    pub(crate) fn open(&mut self, guard: ConnectionGuard<'c, DB>) {
-        (self.persistent, self.received) = (guard.persistent, guard.received.clone());
-        (self.route, self.lender) = (guard.route.clone(), guard.lender.clone());
-        self.guard = Some(guard);
-    }
-
-    pub(crate) async fn guard(&mut self) -> Result<&mut ConnectionGuard<'c, DB>, Error> {
-        if let (None, Some(pool)) = (&self.guard, &self.pool) {
-            let mut guard = match self.lender.clone() {
-                Some((lender, pipelines)) => lender.lend(pipelines).await?,
-                None => ConnectionGuard::of_pool(pool).await?,
-            };
-            (guard.persistent, guard.received, self.is_checked) = (self.persistent, self.received.clone(), false);
-            self.guard = Some(guard);
-        }
-        self.guard.as_mut().ok_or_else(Error::transaction_lost)
     }
 }

@@ -56,6 +56,12 @@ impl<'a> Request<'a> {
         }
     }
 
+    /// Whether there is only one claim, in the plain table, and nothing to store with it.
+    pub(crate) fn is_plain(self) -> bool {
+        matches!(self, Self::Message(request) if request.key.is_some() != request.business_key.is_some()
+            && request.day.is_none() && request.version.is_none() && request.fingerprint.is_none())
+    }
+
     /// A readable name for the message or the batch.
     #[cfg_attr(not(feature = "tracing"), allow(dead_code, reason = "it names spans"))]
     pub(crate) fn name(self) -> Cow<'a, str> {

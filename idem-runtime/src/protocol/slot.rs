@@ -1,15 +1,62 @@
-//! What effects need from a [`ConnectionSlot`]: to hold no connection during a call, and to write outside a
-//! transaction.
+//! Holds a delivery's connection, and lets an effect give it up during its call and write outside a transaction.
 #![cfg_attr(not(feature = "effects"), allow(dead_code, reason = "only effects use it"))]
 
+use sqlx::Pool;
+
 use crate::backend::Backend;
+use crate::backend::route::Route;
 use crate::codes::{self, ErrorClass};
 use crate::error::Error;
-use crate::protocol::connection::{ConnectionGuard, ConnectionSlot};
+use crate::protocol::connection::{ConnectionGuard, Lending};
 use crate::protocol::stores::Deriving;
 use crate::sqlx_internals::nesting;
+use crate::verdict::received::Received;
+
+/// Holds a delivery's connection, which can be released while an effect is called and then taken again.
+pub(crate) struct ConnectionSlot<'c, DB: Backend> {
+    pub(crate) guard: Option<ConnectionGuard<'c, DB>>,
+    /// Where to get another connection.
+    pub(crate) pool: Option<Pool<DB>>,
+    lender: Option<Lending<DB>>,
+    persistent: bool,
+    pub(super) received: Option<Received>,
+    pub(crate) route: Route,
+    /// Whether the connection is known to have no transaction that sqlx does not count.
+    is_checked: bool,
+}
 
 impl<'c, DB: Backend> ConnectionSlot<'c, DB> {
+    pub(crate) fn new() -> Self {
+        Self {
+            guard: None,
+            pool: None,
+            lender: None,
+            persistent: true,
+            received: None,
+            route: Route::default(),
+            is_checked: false,
+        }
+    }
+
+    /// Starts with the source's own connection, whose settings apply to its replacements too.
+    pub(crate) fn open(&mut self, guard: ConnectionGuard<'c, DB>) {
+        (self.persistent, self.received) = (guard.persistent, guard.received.clone());
+        (self.route, self.lender) = (guard.route.clone(), guard.lender.clone());
+        self.guard = Some(guard);
+    }
+
+    pub(crate) async fn guard(&mut self) -> Result<&mut ConnectionGuard<'c, DB>, Error> {
+        if let (None, Some(pool)) = (&self.guard, &self.pool) {
+            let mut guard = match self.lender.clone() {
+                Some((lender, pipelines)) => lender.lend(pipelines).await?,
+                None => ConnectionGuard::of_pool(pool).await?,
+            };
+            (guard.persistent, guard.received, self.is_checked) = (self.persistent, self.received.clone(), false);
+            self.guard = Some(guard);
+        }
+        self.guard.as_mut().ok_or_else(Error::transaction_lost)
+    }
+
     /// Gives the connection back, unless it is the caller's, or a worker's that still works.
     pub(crate) fn release(&mut self) {
         self.guard

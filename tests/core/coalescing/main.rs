@@ -88,6 +88,7 @@ mod mysql {
         "SET autocommit = 1",
         "LOCK TABLES effects WRITE",
         "USE information_schema",
+        "SET timestamp = 1000",
     ];
     const LIMITS: &str = "SELECT CAST(CONCAT(@@wait_timeout, @@innodb_lock_wait_timeout, @@autocommit) AS CHAR)";
     include!("world.rs");

@@ -129,7 +129,7 @@ async fn a_worker_adds_two_round_trips() {
             assert_eq!((outcome.unwrap(), counted), (expected, trips + MORE), "{statements:?}");
             let is_postgres = db::WIRE == Some(idem_tests::Wire::Postgres);
             assert_eq!(
-                statements[0].starts_with("BEGIN; EXECUTE"),
+                statements[0].starts_with("BEGIN; ") && statements[0].contains("; EXECUTE "),
                 is_postgres,
                 "{statements:?}"
             );

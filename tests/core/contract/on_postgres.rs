@@ -33,8 +33,8 @@ pub(crate) const SET_ISOLATION: &str = "SET SESSION CHARACTERISTICS AS TRANSACTI
 pub(crate) const CONNECTION_ID: &str = "SELECT pg_backend_pid()::bigint";
 pub(crate) const KILL: &str = "SELECT pg_terminate_backend({})";
 pub(crate) const IS_CONNECTED: &str = "SELECT count(*) FROM pg_stat_activity WHERE pid = {}";
-/// The start of the request that begins a transaction, and the end of the one that commits it.
-pub(crate) const BEGIN_SENT: &str = "BEGIN; SELECT set_config(";
+/// The start of the request that begins a transaction, and a part of the one that commits it.
+pub(crate) const BEGIN_SENT: &str = "BEGIN; ";
 pub(crate) const COMMIT_SENT: &[&str] = &["; COMMIT AND CHAIN"];
 pub(crate) const COMMITS_ARE_REFUSED: bool = false;
 

@@ -231,8 +231,8 @@ async fn round_trips() {
             .collect();
         assert!(sent[0].starts_with(db::BEGIN_SENT), "{statements:?}");
         assert_eq!(sent.len(), 1 + db::COMMIT_SENT.len(), "{statements:?}");
-        for (sql, end) in sent[1..].iter().zip(db::COMMIT_SENT) {
-            assert!(sql.ends_with(end), "{statements:?}");
+        for (sql, part) in sent[1..].iter().zip(db::COMMIT_SENT) {
+            assert!(sql.contains(part), "{statements:?}");
         }
         let (duplicate, statements) = count(Body::Panics, false).await;
         // On PostgreSQL, nobody waits for the ROLLBACK. The proxy shares this thread, so it has not seen that yet.

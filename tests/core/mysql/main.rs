@@ -92,9 +92,9 @@ mod db {
     pub(crate) const CONNECTION_ID: &str = "SELECT CAST(connection_id() AS SIGNED)";
     pub(crate) const KILL: &str = "KILL {}";
     pub(crate) const IS_CONNECTED: &str = "SELECT count(*) FROM information_schema.processlist WHERE id = {}";
-    /// How the statements that begin a transaction start, and how those that commit it end.
+    /// How the statements that begin a transaction start, and what those that commit it contain.
     pub(crate) const BEGIN_SENT: &str = "START TRANSACTION";
-    pub(crate) const COMMIT_SENT: &[&str] = &[")"];
+    pub(crate) const COMMIT_SENT: &[&str] = &["; COMMIT"];
     /// Locks everyone out of the table of claims until the connection is closed; then, how many sessions hold that
     /// lock, and how many wait for it.
     pub(crate) const LOCK_TABLE: &str = "LOCK TABLES processed_messages WRITE; SELECT GET_LOCK(DATABASE(), 0)";
@@ -161,6 +161,7 @@ mod particular;
 mod particular_arguments;
 mod particular_ends;
 mod particular_session;
+mod shortcut;
 
 #[path = "../contract/blame.rs"]
 mod blame;

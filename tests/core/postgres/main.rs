@@ -92,6 +92,7 @@ mod particular_copying;
 mod particular_deferred;
 mod particular_schema;
 mod particular_session;
+mod shortcut;
 
 #[path = "../contract/blame.rs"]
 mod blame;

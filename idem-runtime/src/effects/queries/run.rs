@@ -11,8 +11,8 @@ use crate::effects::queries::Statements;
 use crate::effects::record::{Other, Record};
 use crate::error::Error;
 use crate::protocol::autonomous;
-use crate::protocol::connection::ConnectionSlot;
 use crate::protocol::failpoints;
+use crate::protocol::slot::ConnectionSlot;
 
 const DESYNCED: &str = "the connection returned the answer to another statement";
 

@@ -1,0 +1,30 @@
+//! Whether a pool's deliveries may try the cheaper form of their checks, which not every server accepts.
+
+use std::any::Any;
+use std::sync::{Arc, PoisonError, RwLock, Weak};
+
+use crate::backend::route::{PoolId, Route};
+
+/// The pools whose server has refused. While an entry is here, no other pool's options can have the same address.
+static REFUSED: RwLock<Vec<Weak<dyn Any + Send + Sync>>> = RwLock::new(Vec::new());
+
+/// The permission to try. It affects only speed: a delivery whose server objects goes on with the full checks.
+#[derive(Debug)]
+pub struct Shortcut(PoolId);
+
+impl Shortcut {
+    /// `None` for a connection that the caller holds, since a refusal could not be remembered for it.
+    pub(crate) fn of(route: &Route) -> Option<Self> {
+        let pool = route.pool.as_ref()?;
+        let refused = REFUSED.read().unwrap_or_else(PoisonError::into_inner);
+        let is_refused = (refused.iter()).any(|known| std::ptr::addr_eq(known.as_ptr(), Arc::as_ptr(pool)));
+        (!is_refused).then(|| Self(Arc::clone(pool)))
+    }
+
+    /// Keeps the pool's later deliveries from trying, so that each of them does not put an error in the server's log.
+    pub(crate) fn refuse(&self) {
+        let mut refused = REFUSED.write().unwrap_or_else(PoisonError::into_inner);
+        refused.retain(|pool| pool.strong_count() > 0);
+        refused.push(Arc::downgrade(&self.0));
+    }
+}

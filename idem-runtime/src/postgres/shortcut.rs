@@ -1,0 +1,123 @@
+//! The cheap checks of a plain delivery, which send no statement that the server has to plan.
+//!
+//! The full checks bound the claim's waits with a statement in front of it. Here, BEGIN locks the table without waiting,
+//! and the claim allows itself only a short wait for its row. If the server objects to either, the delivery starts
+//! again with the full checks. The claim also reports whether this session has prepared the seal.
+
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use sqlx::postgres::PgRow;
+use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _};
+
+use crate::backend::claims::ClaimOptions;
+use crate::backend::options::{self, InFlight};
+use crate::backend::shortcut::Shortcut;
+use crate::backend::transactions::{PipelinedBegin, Prepared, Transactions as _, Wait, next_nonce};
+use crate::postgres::query::{Packet, Template, code, desynced, quote};
+use crate::postgres::tx_state::{COLUMNS, KEEPS_KEYS, SEAL, SESSION_COLUMNS, TxState};
+use crate::postgres::wait;
+
+/// Follows BEGIN. It is the lock that the claim would otherwise wait for before it can set any bound.
+pub(crate) const LOCK: &str = "LOCK processed_messages IN ROW EXCLUSIVE MODE NOWAIT";
+
+/// The seal under a name of its own, since a worker expects that a connection from the pool has none of its statements.
+pub(crate) static POOLED_SEAL: LazyLock<Template> = LazyLock::new(|| Template::new(format!("{} ", SEAL.sql)));
+
+/// Listing the prepared statements is slow, so a setting remembers that the seal was among them. That hint is used only
+/// with $4, because DEALLOCATE ALL leaves it behind. A transaction stays in one session, so this holds behind a pooler.
+/// A worker knows what it has prepared, and passes null.
+static CLAIM: LazyLock<Template> = LazyLock::new(|| {
+    Template::new(format!(
+        "WITH claimed AS (\
+           INSERT INTO processed_messages (consumer, message_id, processed_at) SELECT $2::text, $3::text, clock_timestamp() \
+           WHERE {KEEPS_KEYS} AND set_config('lock_timeout', \
+             CASE WHEN set_config('idem.waits', current_setting('lock_timeout'), true) IS NOT NULL THEN '20ms' END, true) IS NOT NULL \
+           ON CONFLICT (consumer, message_id) DO NOTHING RETURNING 1) \
+         SELECT {SESSION_COLUMNS}, '', set_config('lock_timeout', current_setting('idem.waits'), true) || {probes}, count(*), \
+           $4::bool IS NULL OR $4 AND current_setting('idem.seal', true) IS NOT DISTINCT FROM '{seal}' \
+             OR (SELECT set_config('idem.seal', name, false) FROM pg_catalog.pg_prepared_statements WHERE name = '{seal}') IS NOT NULL \
+         FROM claimed",
+        probes = wait::PROBES,
+        seal = POOLED_SEAL.name(),
+    ))
+});
+
+/// Whether the claim's short wait is negligible beside this bound, to which it is added.
+pub(crate) fn suits(in_flight: InFlight) -> bool {
+    match in_flight {
+        InFlight::Within(bound) => bound >= Duration::from_millis(250),
+        InFlight::Wait | InFlight::Fail => !options::hurries(),
+    }
+}
+
+/// Whether the full checks have to decide after this error. Remembers an objection that will not go away.
+pub(crate) fn objects(shortcut: &Shortcut, error: &sqlx::Error) -> bool {
+    match code(error).as_deref() {
+        // A lock, a missing table, a standby.
+        Some("55P03" | "42P01" | "25006") => true,
+        // Grants on columns only, a table or an engine without LOCK, or a session that loses its prepared statements.
+        Some("42501" | "42809" | "42601" | "0A000" | "26000" | "42P05") => {
+            shortcut.refuse();
+            true
+        }
+        _ => false,
+    }
+}
+
+/// Makes the delivery's first claim. Returns `None` if it has no shortcut, or after an objection; the connection is then
+/// as the full checks expect it.
+pub(crate) async fn claim(
+    conn: &mut PgConnection,
+    options: ClaimOptions<'_>,
+    tx_state: &mut TxState,
+    key: &str,
+) -> sqlx::Result<Option<PgRow>> {
+    let Some(shortcut) = tx_state.shortcut.take() else {
+        return Ok(None);
+    };
+    let nonce = next_nonce();
+    let claimed = if let Some(pipelined) = &tx_state.pipelined {
+        begin_and_claim(conn, pipelined, nonce, options.consumer, key).await
+    } else {
+        let trusts_hint = conn.cached_statements_size() > 0;
+        let claim = sqlx::query(CLAIM.sql.as_str()).bind(nonce).bind(options.consumer);
+        claim.bind(key).bind(trusts_hint).fetch_optional(&mut *conn).await
+    };
+    let row = match claimed {
+        Err(error) if objects(&shortcut, &error) => return start_again(conn, options, tx_state).await.map(|()| None),
+        claimed => claimed?.ok_or_else(desynced)?,
+    };
+    tx_state.set(&row, nonce)?;
+    let has_seal: bool = row.try_get(COLUMNS + 1).map_err(|_| desynced())?;
+    tx_state.sealing = Some((shortcut, Prepared::of(has_seal.then(|| POOLED_SEAL.name()))));
+    Ok(Some(row))
+}
+
+async fn begin_and_claim(
+    conn: &mut PgConnection,
+    pipelined: &PipelinedBegin,
+    nonce: i64,
+    consumer: &str,
+    key: &str,
+) -> sqlx::Result<Option<PgRow>> {
+    let mut packet = Packet::new(&pipelined.prepared);
+    packet.push(pipelined.begin.as_str());
+    packet.push(LOCK);
+    // A server that has the claim has the seal too, so a pooler is noticed before the body runs.
+    packet.prepare(&SEAL);
+    let constants = [format!("'{nonce}'"), quote(consumer), quote(key), "NULL".to_owned()];
+    packet.execute(&CLAIM, &constants);
+    let result = packet.send(conn).await;
+    result.error.map_or(Ok(result.rows.into_iter().next()), Err)
+}
+
+/// AND CHAIN begins a transaction at the same isolation level. On a pipelined connection, the next claim begins one.
+async fn start_again(conn: &mut PgConnection, options: ClaimOptions<'_>, tx_state: &TxState) -> sqlx::Result<()> {
+    if tx_state.pipelined.is_some() {
+        return Postgres::run(conn, "ROLLBACK").await;
+    }
+    let (in_flight, claims) = (options.in_flight, 1);
+    let bound = wait::bound(Wait { in_flight, claims });
+    Postgres::run(conn, AssertSqlSafe(format!("ROLLBACK AND CHAIN; {bound}"))).await
+}

@@ -1,0 +1,395 @@
+//! The steps of a delivery in its open transaction: the claim, and after the body the commit or the rollback.
+
+use std::time::Instant;
+
+use sqlx::SqlStr;
+
+use crate::backend::Backend;
+use crate::backend::claims::{ClaimKey, ClaimOptions};
+use crate::backend::options::{GroupOptions, InFlight};
+use crate::backend::transactions::{Unfinished, Wait};
+use crate::backoff::Retries;
+use crate::error::Error;
+use crate::error::transient::is_conflict;
+#[cfg(feature = "outbox")]
+use crate::event::{pending::Pending, wakeup};
+use crate::message::value::InvalidValue;
+use crate::protocol::connection::{Armed, Cleanup, ConnectionGuard};
+use crate::protocol::decide::{self, Decision};
+#[cfg(feature = "testing")]
+use crate::protocol::failpoints::{self, Point};
+use crate::protocol::letter::replay::{self, Replay};
+use crate::protocol::request::Request;
+use crate::protocol::trace::Trace;
+use crate::sqlx_internals::nesting;
+
+/// How often a claim is tried again after it lost a conflict with another transaction.
+const CLAIM_RETRIES: u32 = 5;
+
+/// Where a transaction or a savepoint is in sqlx's count, and what else its end needs to know.
+#[derive(Clone, Copy)]
+pub(crate) struct Nesting {
+    /// sqlx's depth outside.
+    pub(super) outer: usize,
+    returns_to_pool: bool,
+    /// Whether statements are kept prepared.
+    persistent: bool,
+    /// Set if the delivery replays a dead letter.
+    replay: Option<Replay>,
+    /// A group does not claim again after a conflict. Its members do, alone.
+    pub(super) is_group: bool,
+}
+
+impl Nesting {
+    pub(super) fn on<DB: Backend>(guard: &ConnectionGuard<'_, DB>, outer: usize) -> Self {
+        Self {
+            outer,
+            returns_to_pool: guard.returns_to_pool(),
+            persistent: guard.persistent,
+            replay: guard.letter().and_then(|_| Replay::of(guard)),
+            is_group: false,
+        }
+    }
+
+    pub(super) fn is_outermost(self) -> bool {
+        self.outer == 0
+    }
+
+    /// The statement that begins the transaction. `None` for a savepoint.
+    pub(super) fn begin<DB: Backend>(self, request: Request<'_>) -> Option<SqlStr> {
+        self.is_outermost()
+            .then(|| DB::begin_with(request.isolation(), request.wait()))
+    }
+
+    /// Whether `retries` may run the delivery again. A conflict in the caller's transaction ends that transaction.
+    pub(crate) fn may_run_again<DB: Backend>(self, cleanup: &Cleanup<DB>) -> bool {
+        self.is_outermost() && !cleanup.closes()
+    }
+}
+
+/// How a body has ended.
+pub(crate) enum Body {
+    /// With the value's JSON, if the value is to be stored.
+    Succeeded(Option<Result<String, InvalidValue>>),
+    /// With whether the error is transient, if its type can tell.
+    Failed(Option<bool>),
+}
+
+/// The steps in an open transaction or savepoint. A session only borrows the connection.
+pub(crate) struct Session<'s, DB: Backend> {
+    pub(super) armed: Armed<'s, DB>,
+    level: Nesting,
+    /// `None` unless the body has published something.
+    #[cfg(feature = "outbox")]
+    events: Option<&'s Pending>,
+}
+
+impl<'s, DB: Backend> Session<'s, DB> {
+    pub(crate) fn new(conn: &'s mut DB::Connection, cleanup: &'s mut Cleanup<DB>, level: Nesting) -> Self {
+        Self {
+            armed: Armed::new(conn, cleanup, level.outer, level.returns_to_pool),
+            level,
+            #[cfg(feature = "outbox")]
+            events: None,
+        }
+    }
+
+    /// The transaction that is open on this guard's connection.
+    pub(crate) fn on(guard: &'s mut ConnectionGuard<'_, DB>, level: Nesting) -> Self {
+        let (conn, cleanup) = guard.split();
+        Self::new(conn, cleanup, level)
+    }
+
+    /// Runs the claim, which is the first statement. Unless the claim is fresh, the transaction ends here.
+    pub(crate) async fn claim(&mut self, request: Request<'_>) -> Result<Decision, Error> {
+        let decision = self.decide(request).await;
+        let lifted = self.armed.lift_limit().await;
+        let is_lifted = lifted.is_ok();
+        let decision = match (decision, lifted) {
+            (Ok(_), Err(error)) => Err(Error::at_claim(error)),
+            (Ok(decision), Ok(())) if decision.is_fresh() => {
+                let (conn, tx_state) = self.armed.parts();
+                let guarded = DB::guard_writes(conn, tx_state).await;
+                guarded.map(|()| decision).map_err(Error::at_claim)
+            }
+            (decision, _) => decision,
+        };
+        #[cfg(feature = "testing")]
+        let decision = failpoints::claimed::<DB>(self.armed.conn, request, decision).await;
+        match &decision {
+            Ok(decision) if decision.is_fresh() => {}
+            Err(error) if error.is_disconnected() => self.armed.abandon(error.is_out_of_step()).await,
+            Ok(decision) if decision.is_kept() || self.level.replay.is_some() => self.commit().await?,
+            Ok(_) | Err(_) => {
+                #[cfg(feature = "testing")]
+                failpoints::ends();
+                self.armed.roll_back_claim().await;
+            }
+        }
+        self.armed.close_if(!is_lifted);
+        decision
+    }
+
+    /// Claims, and after a conflict claims again in a new transaction. No body has run, so nothing is repeated. There
+    /// are three such conflicts: when a transaction that others wait for rolls back, MySQL lets all but one of the
+    /// waiters deadlock; under REPEATABLE READ on PostgreSQL, the loser of a race fails; and the previous version may
+    /// have been applied in the meantime.
+    async fn decide(&mut self, request: Request<'_>) -> Result<Decision, Error> {
+        let mut options = request.options(self.level.persistent, !self.level.is_outermost());
+        let (conn, tx_state) = self.armed.parts();
+        if let Some(replay) = self.level.replay {
+            return Box::pin(replay::claim::<DB>(conn, tx_state, request, options, replay)).await;
+        }
+        let (started, mut retries) = (Instant::now(), None);
+        let claims_again = self.level.is_outermost() && !self.level.is_group;
+        loop {
+            let error = match decide::decide::<DB>(conn, tx_state, request, options).await {
+                Err(error) if claims_again && (is_conflict(&error) || decide::is_overtaken(&error)) => error,
+                decision => return decision,
+            };
+            let retries = retries.get_or_insert_with(|| Retries::new(CLAIM_RETRIES));
+            if !retries.is_left() {
+                return Err(error);
+            }
+            // The limit covers the waits for all holders of the message together.
+            options.in_flight = request.in_flight().after(started.elapsed());
+            if options.in_flight.is_over() {
+                return Err(error.in_flight());
+            }
+            drop(error);
+            Trace::claims_again(request.consumer());
+            DB::claim_again(conn, tx_state, options)
+                .await
+                .map_err(Error::at_begin)?;
+            retries.wait().await;
+            let wait = Wait {
+                in_flight: options.in_flight,
+                ..request.wait()
+            };
+            // sqlx does not see this BEGIN, and goes on counting one transaction.
+            let begin = DB::begin_with(request.isolation(), wait);
+            DB::run(conn, begin).await.map_err(Error::at_begin)?;
+        }
+    }
+
+    /// Commits after a body that succeeded, rolls back after one that failed, and ends the trace. A value is stored
+    /// with the consumer's claims under these keys. An error means that a commit was wanted and is not confirmed.
+    pub(crate) async fn finish(
+        &mut self,
+        body: Body,
+        consumer: &str,
+        keys: &[ClaimKey<'_>],
+        trace: &mut Trace,
+    ) -> Result<(), Error> {
+        match body {
+            Body::Succeeded(None) => {}
+            Body::Succeeded(Some(json)) => {
+                if let Err(error) = trace.within(self.store(consumer, keys, json)).await {
+                    trace.within(self.roll_back()).await;
+                    trace.failed(&error);
+                    return Err(error);
+                }
+            }
+            Body::Failed(is_transient) => {
+                self.fail(is_transient, trace).await;
+                return Ok(());
+            }
+        }
+        self.succeed(trace).await
+    }
+
+    /// The part of [`finish`](Self::finish) that commits, for a caller that stores no value and wants a small future.
+    pub(crate) async fn succeed(&mut self, trace: &mut Trace) -> Result<(), Error> {
+        let result = trace.within(self.commit()).await;
+        match &result {
+            Ok(()) => trace.processed(),
+            Err(error) => trace.failed(error),
+        }
+        result
+    }
+
+    /// The part of [`finish`](Self::finish) that rolls back after a body's error.
+    pub(crate) async fn fail(&mut self, is_transient: Option<bool>, trace: &mut Trace) {
+        trace.within(self.roll_back()).await;
+        trace.body_failed(is_transient);
+    }
+
+    /// Ends the turn of a group's member whose body has succeeded, with the value to store under its claim.
+    pub(crate) async fn end_turn(
+        &mut self,
+        options: GroupOptions,
+        consumer: &str,
+        claim: ClaimKey<'_>,
+        value: Option<Result<String, InvalidValue>>,
+    ) -> Result<(), Error> {
+        if options.nests {
+            DB::settle(self.armed.conn).await.map_err(Error::at_seal)?;
+            self.expect_depth(2)?;
+            DB::release(self.armed.conn).await.map_err(Error::at_seal)?;
+        }
+        let (conn, tx_state) = self.armed.parts();
+        DB::check_turn(conn, tx_state).await.map_err(Error::at_seal)?;
+        // The check has brought the depth up to date.
+        self.expect_depth(1)?;
+        match value {
+            Some(json) => Box::pin(self.store(consumer, &[claim], json)).await,
+            None => Ok(()),
+        }
+    }
+
+    /// See [`Transactions::commit_probe`](crate::backend::transactions::Transactions::commit_probe).
+    pub(crate) fn commit_probe(&mut self) -> Option<String> {
+        DB::commit_probe(self.armed.parts().1)
+    }
+
+    /// Stores the body's value with its claims, for `replay`.
+    async fn store(
+        &mut self,
+        consumer: &str,
+        keys: &[ClaimKey<'_>],
+        json: Result<String, InvalidValue>,
+    ) -> Result<(), Error> {
+        let json = json?;
+        if keys.is_empty() {
+            return Err(Error::Combination(
+                "the claim of a batch or a version cannot store the value of a single message; end it with `commit`",
+            ));
+        }
+        let options = ClaimOptions {
+            consumer,
+            in_flight: InFlight::Wait,
+            persistent: self.level.persistent,
+            joins: !self.level.is_outermost(),
+            is_batch: false,
+        };
+        self.check_depth().await?;
+        let (conn, tx_state) = self.armed.parts();
+        DB::prove(conn, tx_state).await.map_err(Error::at_seal)?;
+        let (plain, by_day) = keys.split_at(keys.partition_point(|key| key.day.is_none()));
+        let mut rows = 0;
+        for keys in [plain, by_day] {
+            if !keys.is_empty() {
+                rows += DB::store(conn, options, tx_state, keys, &json)
+                    .await
+                    .map_err(Error::at_store)?;
+            }
+        }
+        // As long as the transaction exists, the claims are its own, so each takes the value.
+        if usize::try_from(rows) != Ok(keys.len()) {
+            return Err(Error::transaction_lost());
+        }
+        Ok(())
+    }
+
+    /// Writes the events and seals, then runs COMMIT or RELEASE SAVEPOINT.
+    pub(crate) async fn commit(&mut self) -> Result<(), Error> {
+        #[cfg(feature = "testing")]
+        failpoints::ends();
+        let result = self.seal_and_commit().await;
+        self.armed.after_commit(&result);
+        match &result {
+            // In a caller's transaction, a relay would not see the events yet.
+            #[cfg(feature = "outbox")]
+            Ok(()) if self.events.is_some() && self.level.is_outermost() => wakeup::wake(),
+            Ok(()) => {}
+            // The connection is gone, unless the server reported a conflict: a ROLLBACK on it can only fail, or block.
+            Err(error @ Error::CommitUnknown(_)) if !is_conflict(error) => {
+                self.armed.abandon(error.is_out_of_step()).await;
+            }
+            Err(_) => {
+                // On a desynchronized connection, the error was an earlier statement's, and COMMIT may have run.
+                if let Some(error @ sqlx::Error::Protocol(_)) = self.armed.roll_back_body().await
+                    && self.level.is_outermost()
+                {
+                    return Err(Error::CommitUnknown(error));
+                }
+            }
+        }
+        result?;
+        #[cfg(feature = "testing")]
+        failpoints::reach::<DB>(self.armed.conn, Point::Committed).await?;
+        Ok(())
+    }
+
+    async fn seal_and_commit(&mut self) -> Result<(), Error> {
+        let is_outermost = self.level.is_outermost();
+        #[cfg(feature = "testing")]
+        failpoints::reach::<DB>(self.armed.conn, Point::BeforeCommit { is_outermost }).await?;
+        // Where another thread keeps the depth, the backend checks it after the seal, which saves a call to that
+        // thread.
+        if DB::COUNTS_HERE || !is_outermost {
+            self.check_depth().await?;
+        }
+        let at_seal: fn(sqlx::Error) -> Error = Error::at_seal;
+        #[cfg(feature = "outbox")]
+        let at_seal = match self.events {
+            Some(events) => Box::pin(self.publish(events))
+                .await
+                .map(|()| Error::at_seal_with_events)?,
+            None => at_seal,
+        };
+        let (conn, tx_state) = self.armed.parts();
+        if !is_outermost {
+            return DB::seal_and_release(conn, tx_state).await.map_err(at_seal);
+        }
+        let committed = DB::seal_and_commit(conn, tx_state, self.level.returns_to_pool).await;
+        committed.map_err(|unfinished| match unfinished {
+            Unfinished::Seal(error) => at_seal(error),
+            unfinished => unfinished.into(),
+        })
+    }
+
+    /// Checks that the body has ended every transaction that it nested. A nested `begin()` that was cancelled has
+    /// rolled everything back, and one that was forgotten would be committed in place of this transaction.
+    async fn check_depth(&mut self) -> Result<(), Error> {
+        DB::settle(self.armed.conn).await.map_err(Error::at_seal)?;
+        self.expect_depth(self.level.outer + 1)
+    }
+
+    fn expect_depth(&self, depth: usize) -> Result<(), Error> {
+        if nesting::depth::<DB>(self.armed.conn) != depth {
+            return Err(Error::transaction_lost());
+        }
+        Ok(())
+    }
+
+    /// Rolls back and waits for the result, since a rollback left to the guard's drop needs an async runtime to be
+    /// sent. If the rollback fails, the connection is abandoned.
+    pub(crate) async fn roll_back(&mut self) {
+        #[cfg(feature = "testing")]
+        failpoints::ends();
+        self.armed.roll_back_body().await;
+    }
+}
+
+#[cfg(feature = "outbox")]
+impl<'s, DB: Backend> Session<'s, DB> {
+    /// Makes the commit write these events.
+    pub(crate) fn publishes(&mut self, events: &'s Pending) {
+        self.events = Some(events).filter(|events| !events.rows.is_empty() || events.is_in_doubt);
+    }
+
+    async fn publish(&mut self, events: &Pending) -> Result<(), Error> {
+        use crate::codes::{self, ErrorClass};
+        use crate::error::step::Step;
+        use crate::protocol::stores::Deriving;
+
+        if events.is_in_doubt {
+            return Err(Error::transaction_lost());
+        }
+        let (conn, tx_state) = self.armed.parts();
+        let (route, path) = (&events.route, DB::path(tx_state));
+        let deriving = Deriving { route, path };
+        if deriving.is_new() {
+            deriving.note::<DB>(conn).await.map_err(Error::at_seal)?;
+        }
+        let Err(error) = DB::publish(conn, tx_state, &events.rows).await else {
+            return Ok(());
+        };
+        // The write guard refuses the statement if the body has lost the transaction, and that is the error to report.
+        if !matches!(codes::of(&error), ErrorClass::Conflict | ErrorClass::Disconnected) {
+            DB::prove(conn, tx_state).await.map_err(Error::at_seal)?;
+        }
+        Err(Error::database(Step::Publish)(error))
+    }
+}

@@ -1,0 +1,157 @@
+//! The cheap checks of a plain delivery, and each objection after which the full checks take over.
+
+use std::time::Duration;
+
+use idem::Worker;
+use idem_tests::Proxy;
+use sqlx::Connection as _;
+
+use crate::contract::*;
+
+/// A test whose pool has one connection, through a proxy. Each new connection first runs these statements.
+async fn watched(setup: &str) -> (Test, Proxy) {
+    let mut test = Test::new(1).await;
+    let (url, setup) = (test.fixture.url.clone(), setup.replace("NAME", test.fixture.name()));
+    let proxy = Proxy::start(db::WIRE.unwrap(), &url, Duration::ZERO).await;
+    let options = test.fixture.options(1);
+    let options = options.after_connect(move |conn, _| Box::pin(run(conn, setup.clone())));
+    test.pool = options.connect(&proxy.url(&url)).await.unwrap();
+    (test, proxy)
+}
+
+/// The first word of each statement that was sent as text, up to COMMIT.
+fn keywords(proxy: &Proxy) -> String {
+    let packets = proxy.take().1.join("; ");
+    let (packets, _) = packets[packets.find("BEGIN").unwrap()..]
+        .split_once("; COMMIT")
+        .unwrap();
+    let words: Vec<_> = packets.split("; ").filter_map(|it| it.split(' ').next()).collect();
+    words.join(" ")
+}
+
+async fn process<'c>(source: impl idem::Source<'c, Database = Db>, message: &str) {
+    let outcome = on_connection(source, message, Body::Succeeds).await;
+    assert_eq!(outcome.unwrap(), Outcome::Processed(7), "{message}");
+}
+
+#[tokio::test]
+async fn a_plain_delivery_sends_nothing_to_plan() {
+    let (test, proxy) = watched("SELECT").await;
+    process(&test.pool, "warm").await;
+    let _ = proxy.take();
+    process(&test.pool, "on a pool").await;
+    assert_eq!(keywords(&proxy), "BEGIN LOCK EXECUTE");
+
+    let (test, proxy) = watched("SELECT").await;
+    let mut worker = Worker::new(&test.pool);
+    process(&mut worker, "warm").await;
+    let _ = proxy.take();
+    process(&mut worker, "on a worker").await;
+    assert_eq!(keywords(&proxy), "BEGIN LOCK EXECUTE EXECUTE");
+}
+
+#[tokio::test]
+async fn a_worker_takes_over_a_connection_that_has_prepared_the_seal() {
+    let (test, proxy) = watched("SELECT").await;
+    process(&test.pool, "on the pool").await;
+    let mut worker = Worker::new(&test.pool);
+    process(&mut worker, "warm").await;
+    let _ = proxy.take();
+    process(&mut worker, "on a worker").await;
+    assert_eq!(keywords(&proxy), "BEGIN LOCK EXECUTE EXECUTE");
+}
+
+#[tokio::test]
+async fn grants_on_columns_refuse_the_lock_only_once() {
+    let grants = "DO $$ BEGIN CREATE ROLE NAME; EXCEPTION WHEN duplicate_object THEN END $$; \
+        GRANT USAGE ON SCHEMA NAME TO NAME; GRANT ALL ON effects TO NAME; GRANT ALL ON ALL SEQUENCES IN SCHEMA NAME TO NAME; \
+        GRANT SELECT, INSERT (consumer, message_id, processed_at) ON processed_messages TO NAME; SET ROLE NAME";
+    for on_worker in [false, true] {
+        let (test, proxy) = watched(grants).await;
+        let mut worker = Worker::new(&test.pool);
+        for message in ["evt-1", "evt-2", "evt-3"] {
+            if on_worker {
+                process(&mut worker, message).await;
+            } else {
+                process(&test.pool, message).await;
+            }
+            assert_eq!(test.effects_of(message).await, 1);
+        }
+        assert_eq!(proxy.take().1.iter().filter(|sql| sql.contains("; LOCK ")).count(), 1);
+        drop(worker);
+        let forget = format!("RESET ROLE; DROP OWNED BY {0}; DROP ROLE {0}", test.fixture.name());
+        run(&mut test.pool.acquire().await.unwrap(), forget).await.unwrap();
+    }
+}
+
+#[idempotent(key = "message", consumer = "billing", isolation = "repeatable_read")]
+async fn settings(#[tx] tx: &mut Conn, message: &str) -> Result<String, Fail> {
+    effect(tx, message).await?;
+    let select = "SELECT concat_ws(', ', current_setting('transaction_isolation'), current_setting('lock_timeout'), \
+        current_setting('statement_timeout'), current_setting('tcp_keepalives_idle'))";
+    Ok(sqlx::query_scalar(select).fetch_one(tx).await?)
+}
+
+#[tokio::test]
+async fn the_body_sees_the_same_session_after_any_objection() {
+    let claim = "BEGIN; INSERT INTO processed_messages (consumer, message_id) VALUES ('billing', 'evt-1')";
+    for on_worker in [false, true] {
+        for obstacle in [None, Some(claim), Some(db::LOCK_TABLE)] {
+            let (test, proxy) = watched("SET lock_timeout = '5min'; SET statement_timeout = '7min'").await;
+            let (mut holder, mut worker) = (Conn::connect(&test.fixture.url).await.unwrap(), Worker::new(&test.pool));
+            run(&mut holder, obstacle.unwrap_or("BEGIN")).await.unwrap();
+            let delivery = async {
+                if on_worker {
+                    settings(&mut worker, "evt-1").await
+                } else {
+                    settings(&test.pool, "evt-1").await
+                }
+            };
+            let release = async {
+                // Only the full checks set `statement_timeout`.
+                let is_bound = |sql: &String| sql.contains("set_config('statement_timeout'");
+                while obstacle.is_some() && !proxy.take().1.iter().any(is_bound) {
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+                run(&mut holder, "ROLLBACK").await.unwrap();
+            };
+            let both = tokio::time::timeout(Duration::from_mins(1), async { tokio::join!(delivery, release) });
+            let (seen, ()) = Box::pin(both).await.unwrap();
+            let expected = Outcome::Processed("repeatable read, 5min, 7min, 30".to_owned());
+            assert_eq!(seen.unwrap(), expected, "{on_worker} {obstacle:?}");
+            assert_eq!(test.effects_of("evt-1").await, 1);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_session_may_be_reset_between_deliveries() {
+    let (test, _proxy) = watched("SELECT").await;
+    for reset in ["DEALLOCATE ALL", "RESET ALL", "DISCARD ALL"] {
+        for number in 0..3 {
+            process(&test.pool, &format!("{reset} {number}")).await;
+        }
+        let mut conn = test.pool.acquire().await.unwrap();
+        conn.clear_cached_statements().await.unwrap();
+        run(&mut conn, reset).await.unwrap();
+    }
+    process(&test.pool, "last").await;
+}
+
+#[idempotent(key = "message", consumer = "billing")]
+async fn deallocates(#[tx] tx: &mut Conn, message: &str) -> Result<(), Fail> {
+    effect(tx, message).await?;
+    tx.clear_cached_statements().await?;
+    Ok(run(tx, "DEALLOCATE ALL").await?)
+}
+
+#[tokio::test]
+async fn a_body_that_deallocates_the_seal_fails_only_once() {
+    let (test, _proxy) = watched("SELECT").await;
+    process(&test.pool, "warm").await;
+    assert!(deallocates(&test.pool, "evt-1").await.unwrap_err().is_transient());
+    assert_eq!((test.claims().await, test.effects_of("evt-1").await), (1, 0));
+    for message in ["evt-1", "evt-2", "evt-3"] {
+        assert_eq!(deallocates(&test.pool, message).await.unwrap(), Outcome::Processed(()));
+    }
+}
