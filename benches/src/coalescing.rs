@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
-use idem::idempotent;
+use anyhow::{Result, bail, ensure};
+use idem::{Workers, idempotent};
 use sqlx::Connection as _;
 use tokio::task::JoinSet;
 
@@ -20,6 +20,7 @@ const ROWS: i32 = 100_000;
 enum Way {
     ByHand,
     Pool,
+    Worker,
     Coalesced,
 }
 
@@ -85,10 +86,32 @@ impl Load {
     }
 }
 
+/// The workers have a pool of their own, whose connections they keep between turns.
+type Pools<DB> = (sqlx::Pool<DB>, Workers<DB>);
+
+#[derive(Clone)]
+enum Sources {
+    Postgres(Pools<sqlx::Postgres>),
+    MySql(Pools<sqlx::MySql>),
+    Sqlite(Pools<sqlx::Sqlite>),
+}
+
+impl Sources {
+    fn new(scratch: &Scratch, pool: &Pool, connections: u32) -> Result<Self> {
+        // Workers leave one connection to their pool.
+        Ok(match (pool.clone(), scratch.connect(Setup::of(connections + 1))?) {
+            (Pool::Postgres(pool), Pool::Postgres(own)) => Self::Postgres((pool, Workers::new(&own, connections))),
+            (Pool::MySql(pool), Pool::MySql(own)) => Self::MySql((pool, Workers::new(&own, connections))),
+            (Pool::Sqlite(pool), _) => Self::Sqlite((pool.clone(), Workers::new(&pool, connections))),
+            _ => bail!("the pools are of different databases"),
+        })
+    }
+}
+
 /// Defines a caller, which delivers messages until the deadline and returns how many took effect.
 macro_rules! caller {
     ($name:ident, $database:ty, $connection:ty, $begin:literal, $claim:expr, $effect:expr) => {
-        async fn $name(way: Way, load: Load, pool: sqlx::Pool<$database>, end: Instant) -> Result<u32> {
+        async fn $name(way: Way, load: Load, (pool, workers): Pools<$database>, end: Instant) -> Result<u32> {
             async fn body(conn: &mut $connection, message: Message) -> Result<()> {
                 sqlx::query($effect).bind(message.account).execute(conn).await?;
                 if message.is_slow {
@@ -134,6 +157,7 @@ macro_rules! caller {
                 let result = match way {
                     Way::ByHand => by_hand(&pool, &id, message).await,
                     Way::Pool => single(&pool, &id, message).await.map(drop),
+                    Way::Worker => single(workers.clone(), &id, message).await.map(drop),
                     Way::Coalesced if load.has_key => by_key(&pool, &id, message).await.map(drop),
                     Way::Coalesced => coalesced(&pool, &id, message).await.map(drop),
                 };
@@ -166,14 +190,14 @@ caller!(
 );
 
 /// The messages per second, from the first call until the last has returned.
-async fn turn(way: Way, load: Load, pool: &Pool, length: Duration) -> Result<(f64, u32)> {
+async fn turn(way: Way, load: Load, sources: &Sources, length: Duration) -> Result<(f64, u32)> {
     let most = if way == Way::Coalesced { u32::MAX } else { CONNECTIONS };
     let (start, mut callers) = (Instant::now(), JoinSet::new());
     for _ in 0..load.callers.min(most) {
-        match pool.clone() {
-            Pool::Postgres(pool) => callers.spawn(on_postgres(way, load, pool, start + length)),
-            Pool::MySql(pool) => callers.spawn(on_mysql(way, load, pool, start + length)),
-            Pool::Sqlite(pool) => callers.spawn(on_sqlite(way, load, pool, start + length)),
+        match sources.clone() {
+            Sources::Postgres(pool) => callers.spawn(on_postgres(way, load, pool, start + length)),
+            Sources::MySql(pool) => callers.spawn(on_mysql(way, load, pool, start + length)),
+            Sources::Sqlite(pool) => callers.spawn(on_sqlite(way, load, pool, start + length)),
         };
     }
     let done: u32 = callers.join_all().await.into_iter().sum::<Result<_>>()?;
@@ -189,7 +213,7 @@ pub(crate) async fn run(scratch: &Scratch) -> Result<()> {
     scratch.pool.run(fill).await?;
     let loads = setting("IDEM_BENCH_LOADS", if scratch.kind == Kind::Postgres { 10 } else { 1 })?;
     println!("\n## coalesce-{}\n", scratch.kind.name());
-    println!("| | by hand, messages/s | without `coalesce` | with `coalesce` |\n|---|---|---|---|");
+    println!("| | by hand, messages/s | on the pool | on workers | with `coalesce` |\n|---|---|---|---|---|");
     for load in LOADS.into_iter().take(loads as usize) {
         Box::pin(compare(scratch, load)).await?;
     }
@@ -200,13 +224,15 @@ pub(crate) async fn run(scratch: &Scratch) -> Result<()> {
 async fn compare(scratch: &Scratch, load: Load) -> Result<()> {
     let length = Duration::from_millis(setting("IDEM_BENCH_TURN_MS", 300)?.into());
     // SQLite is fastest with its one writer on one connection.
-    let pool = scratch.connect(Setup::of(if scratch.kind == Kind::Sqlite { 1 } else { CONNECTIONS }))?;
+    let connections = if scratch.kind == Kind::Sqlite { 1 } else { CONNECTIONS };
+    let pool = scratch.connect(Setup::of(connections))?;
+    let sources = Sources::new(scratch, &pool, connections)?;
     let (mut rounds, mut expected) = (Vec::new(), pool.credits().await?);
     for _ in 0..=setting("IDEM_BENCH_ROUNDS", 7)?.max(1) {
-        let (mut order, mut rates) = ([Way::ByHand, Way::Pool, Way::Coalesced], [0.0; 3]);
+        let (mut order, mut rates) = ([Way::ByHand, Way::Pool, Way::Worker, Way::Coalesced], [0.0; 4]);
         fastrand::shuffle(&mut order);
         for way in order {
-            let (rate, done) = turn(way, load, &pool, length).await?;
+            let (rate, done) = turn(way, load, &sources, length).await?;
             (rates[way as usize], expected) = (rate, expected + i64::from(done));
         }
         rounds.push(rates);
@@ -217,12 +243,12 @@ async fn compare(scratch: &Scratch, load: Load) -> Result<()> {
         load.name
     );
     let rounds = || rounds.iter().skip(1);
-    let [single, coalesced] = [Way::Pool, Way::Coalesced].map(|way| {
+    let [single, worker, coalesced] = [Way::Pool, Way::Worker, Way::Coalesced].map(|way| {
         let [low, ratio, high] = spread(rounds().map(|rates| rates[way as usize] / rates[0]));
         format!("{ratio:.2} ({low:.2} to {high:.2})")
     });
     let by_hand = spread(rounds().map(|rates| rates[0]))[1];
-    println!("| {} | {by_hand:.0} | {single} | {coalesced} |", load.name);
+    println!("| {} | {by_hand:.0} | {single} | {worker} | {coalesced} |", load.name);
     on!(&pool, |pool| pool.close().await);
     Ok(())
 }

@@ -15,10 +15,6 @@ use crate::way::Way;
 
 /// Delivers messages for as long as the task has any.
 pub(crate) async fn run(way: Way, pool: Pool, mut task: Task) -> Result<Task> {
-    if let Way::ByHandWith(checks) = way {
-        checks.run(&pool, &mut task).await?;
-        return Ok(task);
-    }
     match &pool {
         Pool::Postgres(pool) if postgres::run(way, pool, &mut task).await? => {}
         Pool::Postgres(pool) => on_postgres(way, pool, &mut task).await?,

@@ -1,6 +1,5 @@
 //! Measures idem against the same work by hand. See `README.md`.
 
-mod checks;
 mod coalescing;
 mod cpu;
 mod database;
@@ -10,7 +9,6 @@ mod link;
 mod measure;
 #[cfg(feature = "observe")]
 mod observing;
-mod plot;
 #[cfg(feature = "relay")]
 mod relay;
 mod report;
@@ -30,7 +28,6 @@ const SUITES: &[&str] = &[
     "observing",
     "coalesce",
     "single",
-    "checks",
     "duplicates",
     "link",
     "batches",

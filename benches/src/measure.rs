@@ -145,7 +145,6 @@ mod tests {
             let scratch = Scratch::new(kind).await?;
             let mut ways = crate::suites::singles(kind);
             on!(&scratch.pool, |pool| idem::Outbox::new(pool).migrate().await?);
-            ways.extend(crate::suites::steps(kind));
             ways.extend([Way::Memory, Way::Publishing, Way::PublishingByHand]);
             if kind == Kind::Postgres {
                 ways.extend(Way::BATCHES);

@@ -7,7 +7,6 @@ use std::time::Duration;
 use anyhow::Result;
 
 use crate::measure::{Contender, Turn};
-use crate::plot::{Lines, plot};
 use crate::settings::setting;
 
 /// The comparisons of one suite on one database, each for another value of a variable.
@@ -15,20 +14,12 @@ pub(crate) struct Report {
     name: String,
     variable: &'static str,
     csv: String,
-    rates: Lines,
-    latencies: Lines,
 }
 
 impl Report {
     pub(crate) fn new(name: String, variable: &'static str) -> Self {
         let csv = format!("{variable},contender,round,messages_per_s,server_us,client_us,median_us,p99_us\n");
-        Self {
-            name,
-            variable,
-            csv,
-            rates: Lines::new(),
-            latencies: Lines::new(),
-        }
+        Self { name, variable, csv }
     }
 
     /// Each round gives every contender a turn, in random order. Ratios are to the first contender in the same round.
@@ -69,31 +60,17 @@ impl Report {
                 median(|turn| turn.client),
                 median(|turn| turn.p99 / 1000.0),
             );
-            for (lines, figure) in [
-                (&mut self.rates, rate),
-                (&mut self.latencies, median(|turn| turn.median)),
-            ] {
-                lines.entry(name.clone()).or_default().push((value.into(), figure));
-            }
         }
         Ok(())
     }
 
     pub(crate) fn save(&self) -> Result<()> {
-        if self.rates.is_empty() {
+        if self.csv.lines().count() == 1 {
             return Ok(());
         }
         let directory = Path::new("target/benches");
         std::fs::create_dir_all(directory)?;
-        let file = |ending| directory.join(format!("{}{ending}", self.name));
-        std::fs::write(file(".csv"), &self.csv)?;
-        plot(&file(".svg"), self.variable, "messages per second", &self.rates)?;
-        plot(
-            &file("-latency.svg"),
-            self.variable,
-            "median latency in µs",
-            &self.latencies,
-        )
+        Ok(std::fs::write(directory.join(format!("{}.csv", self.name)), &self.csv)?)
     }
 }
 

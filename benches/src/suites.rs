@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::checks::Checks;
 use crate::database::{Kind, Pool, Scratch, Setup, on};
 use crate::measure::Contender;
 use crate::report::Report;
@@ -28,9 +27,8 @@ pub(crate) async fn run(suite: &str, kind: Kind) -> Result<()> {
         "coalesce" => Box::pin(crate::coalescing::run(&scratch)).await,
         "pair" => by_tasks(&mut report, &scratch, &[1], &[Way::ByHand, Way::Pool], Ids::Ordered).await,
         "single" => by_tasks(&mut report, &scratch, &[1, 8], &singles(kind), Ids::Ordered).await,
-        "checks" => by_tasks(&mut report, &scratch, &[1, 8], &steps(kind), Ids::Ordered).await,
         "duplicates" => {
-            let ways = [steps(kind), vec![Way::Worker, Way::Memory]].concat();
+            let ways = [Way::ByHand, Way::Pool, Way::Worker, Way::Memory];
             by_tasks(&mut report, &scratch, &[8], &ways, Ids::Repeated).await
         }
         "tasks" => {
@@ -78,23 +76,9 @@ pub(crate) fn singles(kind: Kind) -> Vec<Way> {
         Way::ClaimOnly,
     ];
     if kind == Kind::Postgres {
-        ways.extend([
-            Way::ThreeTrips,
-            Way::ThreeTripsChecked,
-            Way::StatementByHand,
-            Way::StatementByHandGuarded,
-            Way::StatementByHandChecked,
-            Way::StatementOnPool,
-            Way::StatementOnWorker,
-        ]);
+        ways.extend([Way::StatementByHand, Way::StatementOnPool, Way::StatementOnWorker]);
     }
     ways
-}
-
-/// The ways from unchecked code to idem, each with one more check.
-pub(crate) fn steps(kind: Kind) -> Vec<Way> {
-    let checks = Checks::of(kind).iter().copied().map(Way::ByHandWith);
-    [Way::ByHand].into_iter().chain(checks).chain([Way::Pool]).collect()
 }
 
 async fn by_tasks(report: &mut Report, scratch: &Scratch, tasks: &[u32], ways: &[Way], ids: Ids) -> Result<()> {
@@ -107,15 +91,9 @@ async fn by_tasks(report: &mut Report, scratch: &Scratch, tasks: &[u32], ways: &
 }
 
 async fn link(report: &mut Report, scratch: &Scratch) -> Result<()> {
-    let sealed = Way::ByHandWith(Checks::Seal);
-    let mut ways = vec![Way::ByHand, sealed, Way::Pool, Way::Held, Way::Worker];
+    let mut ways = vec![Way::ByHand, Way::Pool, Way::Held, Way::Worker];
     if scratch.kind == Kind::Postgres {
-        ways.extend([
-            Way::ThreeTrips,
-            Way::ThreeTripsChecked,
-            Way::StatementOnPool,
-            Way::StatementOnWorker,
-        ]);
+        ways.extend([Way::StatementOnPool, Way::StatementOnWorker]);
     }
     for delay in [200, 800, 2000] {
         let setup = Setup {

@@ -1,7 +1,5 @@
 //! The ways to deliver a message. Each claims it and, if it is new, updates one row.
 
-use crate::checks::Checks;
-
 /// The messages in a batch.
 pub(crate) const BATCH: u32 = 100;
 
@@ -9,10 +7,6 @@ pub(crate) const BATCH: u32 = 100;
 pub(crate) enum Way {
     ByHand,
     ByHandHeld,
-    ByHandWith(Checks),
-    /// The least that a worker can send: BEGIN goes with the claim, and the seal with COMMIT.
-    ThreeTrips,
-    ThreeTripsChecked,
     Pool,
     Held,
     Worker,
@@ -23,32 +17,20 @@ pub(crate) enum Way {
     /// The floor: no transaction and no effect.
     ClaimOnly,
     StatementByHand,
-    /// The least that keeps a misplaced condition from applying a duplicate.
-    StatementByHandGuarded,
-    StatementByHandChecked,
     StatementOnPool,
     StatementOnWorker,
     BatchByHand,
-    BatchByHandChecked,
     Batch,
     BatchOfStatements,
 }
 
 impl Way {
-    pub(crate) const BATCHES: [Self; 4] = [
-        Self::BatchByHand,
-        Self::BatchByHandChecked,
-        Self::Batch,
-        Self::BatchOfStatements,
-    ];
+    pub(crate) const BATCHES: [Self; 3] = [Self::BatchByHand, Self::Batch, Self::BatchOfStatements];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::ByHand => "by hand on a pool",
             Self::ByHandHeld => "by hand on a held connection",
-            Self::ByHandWith(checks) => checks.name(),
-            Self::ThreeTrips => "by hand in three trips with a minimal seal",
-            Self::ThreeTripsChecked => "by hand in three trips with all checks",
             Self::Pool => "idem on a pool",
             Self::Held => "idem on a held connection",
             Self::Worker => "idem on a worker",
@@ -57,12 +39,9 @@ impl Way {
             Self::PublishingByHand => "idem on a pool with a prepared INSERT",
             Self::ClaimOnly => "only an autocommit insert",
             Self::StatementByHand => "one statement by hand on a pool",
-            Self::StatementByHandGuarded => "and refused if a duplicate changes a row",
-            Self::StatementByHandChecked => "and the other checks",
             Self::StatementOnPool => "one statement on a pool",
             Self::StatementOnWorker => "one statement on a worker",
             Self::BatchByHand => "batch by hand with one UPDATE",
-            Self::BatchByHandChecked => "and idem's checks prepared",
             Self::Batch => "batch with one UPDATE",
             Self::BatchOfStatements => "batch with an UPDATE each",
         }

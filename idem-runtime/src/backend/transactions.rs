@@ -32,13 +32,12 @@ pub trait Transactions: Claims + Query {
     fn begin_outer(isolation: Option<Isolation>) -> SqlStr;
 
     /// Offers the cheap checks to a delivery that is about to begin its own transaction. Returns the statement that begins
-    /// it in place of [`Transactions::begin_with`], if there is one. `is_plain` says that it has one key and nothing else
-    /// to claim.
+    /// it in place of [`Transactions::begin_with`], if there is one. `is_plain` says that it has only one key to claim,
+    /// and no bound of its own on the wait.
     fn take_shortcut(
         _tx_state: &mut Self::TxState,
         _shortcut: Shortcut,
         _isolation: Option<Isolation>,
-        _in_flight: InFlight,
         _is_plain: bool,
     ) -> Option<SqlStr> {
         None
@@ -290,6 +289,8 @@ pub enum Unfinished {
     Events(sqlx::Error),
     /// At the seal, whose statements run none of the user's code.
     Seal(sqlx::Error),
+    /// At the seal, which the session has lost or never had as a prepared statement. No message is to blame for that.
+    Unprepared(sqlx::Error),
     /// At COMMIT, which also runs deferred constraints and triggers.
     Commit(sqlx::Error),
     /// There was no transaction to commit.

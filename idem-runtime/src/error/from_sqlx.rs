@@ -192,6 +192,7 @@ impl From<Unfinished> for Error {
         match unfinished {
             Unfinished::Events(error) => Error::database(Step::Publish)(error),
             Unfinished::Seal(error) => Error::at_seal(error),
+            Unfinished::Unprepared(error) => Error::database(Step::Claim)(error),
             Unfinished::Commit(error) => Error::at_commit(error),
             Unfinished::Lost => Error::transaction_lost(),
             Unfinished::Unknown(error) => Error::CommitUnknown(error),

@@ -10,7 +10,7 @@ use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, SqlSafeStr, SqlStr, 
 use crate::backend::claims::ClaimOptions;
 #[cfg(feature = "outbox")]
 use crate::backend::events::EventRow;
-use crate::backend::options::{GroupOptions, InFlight, Isolation};
+use crate::backend::options::{GroupOptions, Isolation};
 use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{self, PipelinedBegin, Transactions, Unfinished, Wait};
 use crate::codes::{self, ErrorClass};
@@ -40,13 +40,7 @@ impl Transactions for MySql {
         begin(isolation).into_sql_str()
     }
 
-    fn take_shortcut(
-        tx_state: &mut TxState,
-        shortcut: Shortcut,
-        _: Option<Isolation>,
-        _: InFlight,
-        _: bool,
-    ) -> Option<SqlStr> {
+    fn take_shortcut(tx_state: &mut TxState, shortcut: Shortcut, _: Option<Isolation>, _: bool) -> Option<SqlStr> {
         tx_state.shortcut = Some(shortcut);
         None
     }

@@ -94,7 +94,7 @@ impl Claims for Postgres {
         tx_state: &mut TxState,
         key: &str,
     ) -> sqlx::Result<bool> {
-        if let Some(row) = shortcut::claim(conn, options, tx_state, key).await? {
+        if let Some(row) = shortcut::claim(conn, tx_state, options.consumer, key).await? {
             return is_one(&row);
         }
         let values = vec![Value::Text(key.to_owned())];

@@ -194,8 +194,12 @@ impl<'p> Packet<'p> {
 
 /// Whether the server lacks a statement that was prepared (`invalid_sql_statement_name`), or has one that was not
 /// (`duplicate_prepared_statement`).
+pub(crate) fn is_disagreement(error: &sqlx::Error) -> bool {
+    matches!(code(error).as_deref(), Some("26000" | "42P05"))
+}
+
 pub(crate) fn disagrees(result: &QueryResult) -> bool {
-    matches!(result.error.as_ref().and_then(code).as_deref(), Some("26000" | "42P05"))
+    result.error.as_ref().is_some_and(is_disagreement)
 }
 
 /// The SQLSTATE of an error of the server.

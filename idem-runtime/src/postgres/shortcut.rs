@@ -1,28 +1,34 @@
-//! The cheap checks of a plain delivery, which send no statement that the server has to plan.
+//! The cheap checks of a plain delivery without `in_flight`, which send no statement that the server has to plan.
 //!
 //! The full checks bound the claim's waits with a statement in front of it. Here, BEGIN locks the table without waiting,
 //! and the claim allows itself only a short wait for its row. If the server objects to either, the delivery starts
 //! again with the full checks. The claim also reports whether this session has prepared the seal.
 
+use std::io;
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use sqlx::postgres::PgRow;
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _};
 
-use crate::backend::claims::ClaimOptions;
-use crate::backend::options::{self, InFlight};
+use crate::backend::options::{InFlight, Isolation};
 use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{PipelinedBegin, Prepared, Transactions as _, Wait, next_nonce};
-use crate::postgres::query::{Packet, Template, code, desynced, quote};
+use crate::postgres::query::{Packet, Template, code, desynced, is_disagreement, quote};
 use crate::postgres::tx_state::{COLUMNS, KEEPS_KEYS, SEAL, SESSION_COLUMNS, TxState};
 use crate::postgres::wait;
+use crate::sqlx_internals::timeout;
 
 /// Follows BEGIN. It is the lock that the claim would otherwise wait for before it can set any bound.
 pub(crate) const LOCK: &str = "LOCK processed_messages IN ROW EXCLUSIVE MODE NOWAIT";
 
+/// Bounds the rare waits that neither the lock nor the claim does, such as for an index that is being moved. The
+/// connection is then given up.
+const DEADLINE: Duration = Duration::from_secs(10);
+
 /// The seal under a name of its own, since a worker expects that a connection from the pool has none of its statements.
-pub(crate) static POOLED_SEAL: LazyLock<Template> = LazyLock::new(|| Template::new(format!("{} ", SEAL.sql)));
+pub(crate) static POOLED_SEAL: LazyLock<Template> =
+    LazyLock::new(|| Template::new(format!("{} /* on a pool */", SEAL.sql)));
 
 /// Listing the prepared statements is slow, so a setting remembers that the seal was among them. That hint is used only
 /// with $4, because DEALLOCATE ALL leaves it behind. A transaction stays in one session, so this holds behind a pooler.
@@ -43,21 +49,13 @@ static CLAIM: LazyLock<Template> = LazyLock::new(|| {
     ))
 });
 
-/// Whether the claim's short wait is negligible beside this bound, to which it is added.
-pub(crate) fn suits(in_flight: InFlight) -> bool {
-    match in_flight {
-        InFlight::Within(bound) => bound >= Duration::from_millis(250),
-        InFlight::Wait | InFlight::Fail => !options::hurries(),
-    }
-}
-
 /// Whether the full checks have to decide after this error. Remembers an objection that will not go away.
 pub(crate) fn objects(shortcut: &Shortcut, error: &sqlx::Error) -> bool {
     match code(error).as_deref() {
         // A lock, a missing table, a standby.
         Some("55P03" | "42P01" | "25006") => true,
-        // Grants on columns only, a table or an engine without LOCK, or a session that loses its prepared statements.
-        Some("42501" | "42809" | "42601" | "0A000" | "26000" | "42P05") => {
+        // Grants on columns only, or a table or an engine without LOCK.
+        Some("42501" | "42809" | "42601" | "0A000") => {
             shortcut.refuse();
             true
         }
@@ -69,23 +67,31 @@ pub(crate) fn objects(shortcut: &Shortcut, error: &sqlx::Error) -> bool {
 /// as the full checks expect it.
 pub(crate) async fn claim(
     conn: &mut PgConnection,
-    options: ClaimOptions<'_>,
     tx_state: &mut TxState,
+    consumer: &str,
     key: &str,
 ) -> sqlx::Result<Option<PgRow>> {
-    let Some(shortcut) = tx_state.shortcut.take() else {
+    let Some((shortcut, isolation)) = tx_state.shortcut.take() else {
         return Ok(None);
     };
     let nonce = next_nonce();
-    let claimed = if let Some(pipelined) = &tx_state.pipelined {
-        begin_and_claim(conn, pipelined, nonce, options.consumer, key).await
-    } else {
+    let claiming = async {
+        if let Some(pipelined) = &tx_state.pipelined {
+            return begin_and_claim(conn, pipelined, nonce, consumer, key).await;
+        }
         let trusts_hint = conn.cached_statements_size() > 0;
-        let claim = sqlx::query(CLAIM.sql.as_str()).bind(nonce).bind(options.consumer);
+        let claim = sqlx::query(CLAIM.sql.as_str()).bind(nonce).bind(consumer);
         claim.bind(key).bind(trusts_hint).fetch_optional(&mut *conn).await
     };
+    let Ok(claimed) = timeout(DEADLINE, claiming).await else {
+        shortcut.refuse();
+        return Err(io::Error::new(io::ErrorKind::TimedOut, "the claim has had no answer for ten seconds").into());
+    };
     let row = match claimed {
-        Err(error) if objects(&shortcut, &error) => return start_again(conn, options, tx_state).await.map(|()| None),
+        // A worker that has met a pooler has stopped preparing, and can go on.
+        Err(error) if objects(&shortcut, &error) || tx_state.pipelined.is_some() && is_disagreement(&error) => {
+            return start_again(conn, tx_state, isolation).await.map(|()| None);
+        }
         claimed => claimed?.ok_or_else(desynced)?,
     };
     tx_state.set(&row, nonce)?;
@@ -112,12 +118,13 @@ async fn begin_and_claim(
     result.error.map_or(Ok(result.rows.into_iter().next()), Err)
 }
 
-/// AND CHAIN begins a transaction at the same isolation level. On a pipelined connection, the next claim begins one.
-async fn start_again(conn: &mut PgConnection, options: ClaimOptions<'_>, tx_state: &TxState) -> sqlx::Result<()> {
+/// On a pipelined connection, the next claim begins the transaction. AND CHAIN would not do: after an error, it forgets
+/// the isolation level.
+async fn start_again(conn: &mut PgConnection, tx_state: &TxState, isolation: Option<Isolation>) -> sqlx::Result<()> {
     if tx_state.pipelined.is_some() {
         return Postgres::run(conn, "ROLLBACK").await;
     }
-    let (in_flight, claims) = (options.in_flight, 1);
-    let bound = wait::bound(Wait { in_flight, claims });
-    Postgres::run(conn, AssertSqlSafe(format!("ROLLBACK AND CHAIN; {bound}"))).await
+    let (in_flight, claims) = (InFlight::Wait, 1);
+    let begin = Postgres::begin_with(isolation, Wait { in_flight, claims });
+    Postgres::run(conn, AssertSqlSafe(format!("ROLLBACK; {}", begin.as_str()))).await
 }

@@ -6,7 +6,7 @@ use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, SqlSafeStr, S
 use crate::backend::claims::ClaimOptions;
 #[cfg(feature = "outbox")]
 use crate::backend::events::{self, EventRow};
-use crate::backend::options::{GroupOptions, InFlight, Isolation};
+use crate::backend::options::{GroupOptions, Isolation};
 #[cfg(feature = "outbox")]
 use crate::backend::query::Query as _;
 use crate::backend::shortcut::Shortcut;
@@ -14,7 +14,7 @@ use crate::backend::transactions::{self, PipelinedBegin, Prepared, Transactions,
 use crate::codes;
 use crate::codes::ErrorClass;
 use crate::postgres::group;
-use crate::postgres::query::{Packet, QueryResult, check, code, desynced, disagrees, query};
+use crate::postgres::query::{Packet, QueryResult, check, code, desynced, is_disagreement, query};
 use crate::postgres::tx_state::{Group, SEAL, TxState};
 use crate::postgres::{aborted, shortcut, wait};
 use crate::sqlx_internals::detached::{ForgottenWhenDropped, start};
@@ -40,16 +40,15 @@ impl Transactions for Postgres {
         tx_state: &mut TxState,
         shortcut: Shortcut,
         isolation: Option<Isolation>,
-        in_flight: InFlight,
         is_plain: bool,
     ) -> Option<SqlStr> {
-        tx_state.shortcut = (is_plain && shortcut::suits(in_flight)).then_some(shortcut);
+        tx_state.shortcut = is_plain.then_some((shortcut, isolation));
         let begins = tx_state.shortcut.is_some() && tx_state.pipelined.is_none();
         begins.then(|| AssertSqlSafe(format!("{}; {}", begin(isolation), shortcut::LOCK)).into_sql_str())
     }
 
     fn leave_shortcut(tx_state: &mut TxState, error: &sqlx::Error) -> bool {
-        (tx_state.shortcut.take()).is_some_and(|shortcut| shortcut::objects(&shortcut, error))
+        (tx_state.shortcut.take()).is_some_and(|(shortcut, _)| shortcut::objects(&shortcut, error))
     }
 
     fn pipelined(pipelined: PipelinedBegin) -> TxState {
@@ -84,12 +83,15 @@ impl Transactions for Postgres {
         };
         let mut packet = Packet::new(prepared);
         packet.execute(seal, &tx_state.seal(nonce));
+        let sealing = packet.len();
         after.for_each(|statement| packet.push(statement));
         let before = packet.len();
         packet.push(commit);
-        let result = packet.send(conn).await;
-        if let Some((shortcut, _)) = tx_state.sealing.as_ref().filter(|_| disagrees(&result)) {
-            shortcut.refuse();
+        let mut result = packet.send(conn).await;
+        let is_at_seal = result.done.len() < sealing;
+        if let Some(error) = result.error.take_if(|error| is_at_seal && is_disagreement(error)) {
+            tx_state.sealing.iter().for_each(|(shortcut, _)| shortcut.refuse());
+            return Err(Unfinished::Unprepared(error));
         }
         committed(result, nonce, before)?;
         if tx_state.pipelined.is_some() {

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use sqlx::{PgConnection, Row as _, postgres::PgRow};
 
-use crate::backend::options::GroupOptions;
+use crate::backend::options::{GroupOptions, Isolation};
 use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{PipelinedBegin, Prepared, next_nonce};
 use crate::postgres::query::{Template, check, desynced, query, quote};
@@ -46,7 +46,7 @@ pub struct TxState {
     set: Option<Set>,
     pub(crate) pipelined: Option<PipelinedBegin>,
     /// Set until the first claim, if BEGIN has left the bound on its wait to it.
-    pub(crate) shortcut: Option<Shortcut>,
+    pub(crate) shortcut: Option<(Shortcut, Option<Isolation>)>,
     /// After that claim: whether the session has prepared the seal.
     pub(crate) sealing: Option<(Shortcut, Prepared)>,
     /// A statement to send between the seal and the end.

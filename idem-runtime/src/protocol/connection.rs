@@ -271,12 +271,10 @@ impl<DB: Backend> ConnectionGuard<'_, DB> {
     /// Offers the cheap checks to a delivery in a transaction of its own. Returns their BEGIN, if they have one.
     pub(crate) fn take_shortcut(&mut self, request: Request<'_>) -> Option<SqlStr> {
         let shortcut = Shortcut::of(&self.route).filter(|_| self.persistent && self.letter().is_none())?;
-        let (isolation, in_flight) = (request.isolation(), request.in_flight());
         DB::take_shortcut(
             &mut self.cleanup.tx_state,
             shortcut,
-            isolation,
-            in_flight,
+            request.isolation(),
             request.is_plain(),
         )
     }

@@ -56,9 +56,10 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Whether there is only one claim, in the plain table, and nothing to store with it.
+    /// Whether there is only one claim, in the plain table, with nothing to store and the default wait.
     pub(crate) fn is_plain(self) -> bool {
-        matches!(self, Self::Message(request) if request.key.is_some() != request.business_key.is_some()
+        self.in_flight() == InFlight::Wait
+            && matches!(self, Self::Message(request) if request.key.is_some() != request.business_key.is_some()
             && request.day.is_none() && request.version.is_none() && request.fingerprint.is_none())
     }
 

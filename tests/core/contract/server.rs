@@ -186,9 +186,10 @@ async fn round_trips() {
     let proxy = Proxy::start(db::WIRE.unwrap(), &url, Duration::ZERO).await;
     let options = test.fixture.options(1).test_before_acquire(false);
     test.pool = options.connect(&proxy.url(&url)).await.unwrap();
-    // The first delivery prepares the statements of its connection.
+    // The first deliveries prepare the statements of the cheap checks and of the full ones.
     let _ = on_connection(&test.pool, "warm", Body::Succeeds).await.unwrap();
-    test.pool.acquire().await.unwrap();
+    let held = on_connection(&mut test.pool.acquire().await.unwrap(), "held", Body::Succeeds).await;
+    assert!(held.is_ok());
     for form in FORMS {
         let message = format!("{form:?}");
         let count = async |body, held: bool| {

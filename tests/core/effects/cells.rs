@@ -104,7 +104,7 @@ async fn p13_answer_to_commit_lost(world: World) {
         let proxy = Proxy::start(wire, &world.fixture.url, Duration::ZERO).await;
         let pool = Pool::connect(&proxy.url(&world.fixture.url)).await.unwrap();
         proxy.cut_answer_to(if wire == idem_tests::Wire::MySql {
-            "COMMIT; SET"
+            "RELEASE SAVEPOINT idem_mark_"
         } else {
             "COMMIT AND CHAIN"
         });

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use idem::Worker;
+use idem::error::Step;
+use idem::{Error, Worker};
 use idem_tests::Proxy;
 use sqlx::Connection as _;
 
@@ -124,6 +125,24 @@ async fn the_body_sees_the_same_session_after_any_objection() {
     }
 }
 
+/// The lock on the table does not cover this, and the claim has set no bound yet when it opens the index.
+#[tokio::test]
+async fn p9_a_wait_for_an_index_is_bounded() {
+    let (test, proxy) = watched("SELECT").await;
+    let mut holder = Conn::connect(&test.fixture.url).await.unwrap();
+    let lock = "BEGIN; ALTER INDEX processed_messages_pkey SET TABLESPACE pg_default";
+    run(&mut holder, lock).await.unwrap();
+    let error = on_connection(&test.pool, "evt-1", Body::Panics).await.unwrap_err();
+    assert!(error.is_transient(), "{error:?}");
+    run(&mut holder, "ROLLBACK").await.unwrap();
+    let _ = proxy.take();
+    process(&test.pool, "evt-1").await;
+    assert!(
+        keywords(&proxy).starts_with("BEGIN SELECT"),
+        "the full checks have taken over"
+    );
+}
+
 #[tokio::test]
 async fn a_session_may_be_reset_between_deliveries() {
     let (test, _proxy) = watched("SELECT").await;
@@ -149,7 +168,12 @@ async fn deallocates(#[tx] tx: &mut Conn, message: &str) -> Result<(), Fail> {
 async fn a_body_that_deallocates_the_seal_fails_only_once() {
     let (test, _proxy) = watched("SELECT").await;
     process(&test.pool, "warm").await;
-    assert!(deallocates(&test.pool, "evt-1").await.unwrap_err().is_transient());
+    let error = deallocates(&test.pool, "evt-1").await.unwrap_err();
+    assert!(
+        matches!(&error, Fail::Delivery(Error::Database { step: Step::Claim, .. })),
+        "{error:?}"
+    );
+    assert!(error.is_transient());
     assert_eq!((test.claims().await, test.effects_of("evt-1").await), (1, 0));
     for message in ["evt-1", "evt-2", "evt-3"] {
         assert_eq!(deallocates(&test.pool, message).await.unwrap(), Outcome::Processed(()));
