@@ -9,7 +9,7 @@ use crate::source::{assert_none, root, tree};
 /// The top-level modules of each crate, lowest first. A module imports only from the entries before its own, so modules
 /// that share an entry do not import each other.
 #[rustfmt::skip]
-const LAYERS: [(&str, &[&str]); 6] = [
+const LAYERS: [(&str, &[&str]); 8] = [
     ("idem-runtime", &[
         "duration decode message sqlx_internals codes",
         "backoff finding registry",
@@ -74,6 +74,17 @@ const LAYERS: [(&str, &[&str]); 6] = [
     ("idem-outbox", &[
         "headers reconnecting",
         "kafka nats rabbitmq redis sqs",
+    ]),
+    ("idem-axum", &[
+        "response running",
+        "problem",
+        "key layer transaction",
+        "service",
+    ]),
+    ("idem-sea-orm", &[
+        "driver",
+        "savepoints",
+        "orm",
     ]),
     ("idem-cli", &[
         "failure",
@@ -151,8 +162,8 @@ fn no_files_import_each_other_in_a_cycle() {
         let krate = read(name);
         // Shows that the files were found.
         let least = match name {
-            "idem-connect" => 4,
-            "idem-outbox" => 8,
+            "idem-connect" | "idem-sea-orm" => 4,
+            "idem-axum" | "idem-outbox" => 8,
             _ => 11,
         };
         assert!(krate.files().count() >= least, "{name}");
