@@ -106,6 +106,11 @@ impl Template {
         Self { sql, name }
     }
 
+    /// The name under which it is prepared.
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
     /// The statement with these constants in place of its parameters.
     pub(crate) fn with(&self, constants: &[String]) -> String {
         let mut parts = self.sql.split('$');
@@ -123,7 +128,7 @@ impl Template {
     }
 }
 
-/// Statements for one round trip on a pipelined connection. The server parses and plans each template only once:
+/// Statements for one round trip. The server parses and plans each template only once:
 /// <https://www.postgresql.org/docs/current/sql-prepare.html>
 pub(crate) struct Packet<'p> {
     prepared: &'p Prepared,
@@ -141,6 +146,10 @@ impl<'p> Packet<'p> {
             statements: 0,
             new: Vec::new(),
         }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.statements
     }
 
     pub(crate) fn push(&mut self, statement: impl std::fmt::Display) {
@@ -185,8 +194,12 @@ impl<'p> Packet<'p> {
 
 /// Whether the server lacks a statement that was prepared (`invalid_sql_statement_name`), or has one that was not
 /// (`duplicate_prepared_statement`).
+pub(crate) fn is_disagreement(error: &sqlx::Error) -> bool {
+    matches!(code(error).as_deref(), Some("26000" | "42P05"))
+}
+
 pub(crate) fn disagrees(result: &QueryResult) -> bool {
-    matches!(result.error.as_ref().and_then(code).as_deref(), Some("26000" | "42P05"))
+    result.error.as_ref().is_some_and(is_disagreement)
 }
 
 /// The SQLSTATE of an error of the server.
