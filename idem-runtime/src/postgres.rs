@@ -1,6 +1,7 @@
 //! Everything that is particular to PostgreSQL: its side of each trait in `backend`, and its SQL.
 
 pub(crate) mod aborted;
+mod citus;
 pub(crate) mod claims;
 pub(crate) mod deprecated;
 pub(crate) mod found;
@@ -15,6 +16,7 @@ pub(crate) mod partitions;
 pub(crate) mod prune;
 pub(crate) mod query;
 pub(crate) mod schema;
+pub(crate) mod shortcut;
 pub(crate) mod side_queries;
 pub(crate) mod single_statement;
 pub(crate) mod syntax;
