@@ -23,7 +23,7 @@ const LAYERS: [(&str, &[&str]); 8] = [
         "delivery coalescing",
         "health",
         "background",
-        "reach",
+        "engines reach",
         "format",
         "pruning",
         "archive",

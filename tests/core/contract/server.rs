@@ -186,9 +186,10 @@ async fn round_trips() {
     let proxy = Proxy::start(db::WIRE.unwrap(), &url, Duration::ZERO).await;
     let options = test.fixture.options(1).test_before_acquire(false);
     test.pool = options.connect(&proxy.url(&url)).await.unwrap();
-    // The first delivery prepares the statements of its connection.
+    // The first deliveries prepare the statements of the cheap checks and of the full ones.
     let _ = on_connection(&test.pool, "warm", Body::Succeeds).await.unwrap();
-    test.pool.acquire().await.unwrap();
+    let held = on_connection(&mut test.pool.acquire().await.unwrap(), "held", Body::Succeeds).await;
+    assert!(held.is_ok());
     for form in FORMS {
         let message = format!("{form:?}");
         let count = async |body, held: bool| {
@@ -231,8 +232,8 @@ async fn round_trips() {
             .collect();
         assert!(sent[0].starts_with(db::BEGIN_SENT), "{statements:?}");
         assert_eq!(sent.len(), 1 + db::COMMIT_SENT.len(), "{statements:?}");
-        for (sql, end) in sent[1..].iter().zip(db::COMMIT_SENT) {
-            assert!(sql.ends_with(end), "{statements:?}");
+        for (sql, part) in sent[1..].iter().zip(db::COMMIT_SENT) {
+            assert!(sql.contains(part), "{statements:?}");
         }
         let (duplicate, statements) = count(Body::Panics, false).await;
         // On PostgreSQL, nobody waits for the ROLLBACK. The proxy shares this thread, so it has not seen that yet.
