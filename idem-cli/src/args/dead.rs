@@ -49,8 +49,8 @@ pub(crate) enum DeadAction {
 
     /// Mark letters for replay by a worker in your program
     ///
-    /// Only your program has the handlers, so nothing happens until it runs `idem::DeadLetters::worker`. A letter whose
-    /// replay succeeds is removed. One that fails is dead again, with its new error.
+    /// Only your program has the handlers, so nothing happens until it runs a `Service` or `idem::DeadLetters::worker`.
+    /// A letter whose replay succeeds is removed. One that fails is dead again, with its new error.
     Replay(ReplayArgs),
 
     /// Delete letters, so that their messages never take effect

@@ -24,7 +24,7 @@ struct Document<'g> {
     groups: Vec<OfGroup<'g>>,
 }
 
-const WORKER: &str = "Nothing is replayed unless your program runs `idem::DeadLetters::worker`.\n\
+const WORKER: &str = "Nothing is replayed unless your program runs a `Service` or `idem::DeadLetters::worker`.\n\
     `idem dead groups --state replay` shows what is still to do.";
 
 pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ReplayArgs) -> Result<Report, Failure> {
