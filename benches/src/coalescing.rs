@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
-use idem::{Workers, idempotent};
+use idem::delivery::Workers;
+use idem::idempotent;
 use sqlx::Connection as _;
 use tokio::task::JoinSet;
 
