@@ -56,6 +56,9 @@
 //! [uncertain](Evidence::uncertain_steps) ends there, without a dead letter. Under `attempts`, the proof's own faults
 //! are not counted.
 //!
+//! A handler with `coalesce` runs alone in a proof. The steps that fail it before the commit, or cancel it, do to its
+//! body what a group that is rolled back does: they undo its writes, and run it again.
+//!
 //! The library itself injects the faults. Without the feature, none of that code is compiled. With it, each point
 //! outside of a proof only checks a thread-local variable.
 

@@ -25,6 +25,7 @@ mod postgres {
     const LIMITS: &str = "SELECT concat(current_setting('lock_timeout'), current_setting('statement_timeout'))";
     include!("world.rs");
     include!("cases.rs");
+    include!("programs.rs");
 
     #[tokio::test]
     async fn p1_a_commit_that_gets_around_the_guard_loses_nothing() {
@@ -93,6 +94,7 @@ mod mysql {
     const LIMITS: &str = "SELECT CAST(CONCAT(@@wait_timeout, @@innodb_lock_wait_timeout, @@autocommit) AS CHAR)";
     include!("world.rs");
     include!("cases.rs");
+    include!("programs.rs");
 }
 
 mod sqlite {
@@ -104,4 +106,5 @@ mod sqlite {
     const LIMITS: &str = "SELECT CAST(timeout AS text) FROM pragma_busy_timeout";
     include!("world.rs");
     include!("cases.rs");
+    include!("programs.rs");
 }

@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use idem::coalescing::set_turn_limit;
 use idem::{DeadLetters, Event, Outbox, Outcome, Received, Tenant, Tx, idempotent};
 use idem_tests::{Fixture, Proxy};
+use sqlx::pool::PoolConnection;
 use sqlx::{AssertSqlSafe, Connection as _, Pool, Transaction};
 
 /// What a body may run after its write, on every database. `Act::Pay` leaves a savepoint behind.
@@ -110,18 +111,24 @@ impl World {
         Ok(claims)
     }
 
-    /// Makes the calls wait for the pool's only connection together.
+    /// Makes the calls wait for the pool's connections together.
     fn at_once<F: Future>(&self, calls: impl IntoIterator<Item = F>) -> impl Future<Output = Vec<F::Output>> {
         let boxed = |call| Box::pin(tokio::task::unconstrained(call));
         let mut calls: Vec<_> = calls.into_iter().map(boxed).collect();
         async move {
-            let held = self.pool.acquire().await.unwrap();
+            let held = self.connections().await;
             for call in &mut calls {
                 assert!(call.now_or_never().is_none());
             }
             drop(held);
             join_all(calls).await
         }
+    }
+
+    /// Takes all connections that the pool may have.
+    async fn connections(&self) -> Vec<PoolConnection<Db>> {
+        let all = (0..self.pool.options().get_max_connections()).map(|_| self.pool.acquire());
+        join_all(all).await.into_iter().map(Result::unwrap).collect()
     }
 
     /// Delivers a message for each act, with its position as its id. A panic becomes an error.

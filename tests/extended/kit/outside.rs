@@ -118,6 +118,18 @@ async fn charges_with_a_key(
     Ok(())
 }
 
+#[idempotent(key = "id", consumer = "payments", coalesce)]
+async fn charges_in_a_group(
+    #[tx] tx: &mut Connection,
+    id: &str,
+    service: &Service,
+    sends_key: bool,
+) -> Result<(), sqlx::Error> {
+    sqlx::query(NOTE).execute(&mut *tx).await?;
+    service.charge(sends_key.then(|| id.to_owned()));
+    Ok(())
+}
+
 /// A service that keeps its promise about keys.
 #[derive(Default)]
 struct Service {
@@ -161,4 +173,26 @@ async fn a_call_without_an_idempotency_key() {
         .deliver(async |pool| charges_with_a_key(pool, "evt-1", &service).await)
         .await
         .assert();
+}
+
+/// A group that is rolled back runs a body again that has succeeded, as a failure before the commit does.
+#[tokio::test]
+async fn a_handler_with_coalesce_has_to_survive_a_second_run() {
+    let (_fixture, pool) = database().await;
+    let service = Service::default();
+    let prove = async |sends_key| {
+        idem::testing::Proof::new(&pool)
+            .fresh(async |pool| {
+                service.reset();
+                fresh(pool).await
+            })
+            .state(async |pool| Ok::<_, sqlx::Error>((effect(pool).await?, service.charges.load(Ordering::SeqCst))))
+            .time_limit(std::time::Duration::from_secs(30))
+            .deliver(async |pool| charges_in_a_group(pool, "evt-1", &service, sends_key).await)
+            .await
+    };
+    let found = lines(&prove(false).await);
+    let expected = "failed before commit and redelivered: element 1: 1 -> 2";
+    assert!(found.iter().any(|found| found == expected), "{found:#?}");
+    prove(true).await.assert();
 }

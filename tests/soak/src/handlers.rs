@@ -32,7 +32,13 @@ macro_rules! handlers {
             type Db = <$connection as sqlx::Connection>::Database;
             pub(super) type Pool = sqlx::Pool<Db>;
 
-            #[idempotent(key = "message.key()", consumer = "book", retain = "7d", redelivery = "1d")]
+            #[idempotent(
+                key = "message.key()",
+                consumer = "book",
+                coalesce = "message.account",
+                retain = "7d",
+                redelivery = "1d"
+            )]
             async fn book(tx: &mut $connection, message: &Message, conduct: Conduct) -> Result<(), Fault> {
                 reach(Point::AfterClaim);
                 enter(tx, message).await?;

@@ -14,6 +14,7 @@ mod crew;
 mod database;
 mod disk;
 mod event;
+mod groups;
 mod handlers;
 mod harm;
 mod message;

@@ -108,6 +108,7 @@ fn deck(targets: Targets, random: &mut Rng) -> Vec<Harm> {
         Moment::Claims,
         Moment::Body,
         Moment::Commit,
+        Moment::GroupCommit,
     ] {
         deck.push(Harm::Trick(Trick::CutBefore, moment));
         deck.push(Harm::Trick(Trick::LoseAnswer, moment));

@@ -78,6 +78,8 @@ impl Report {
             "calls": counts(&self.calls),
             "aborts": self.tally.aborts,
             "verdicts": counts(&self.tally.verdicts),
+            "groups": counts(&self.tally.groups.formed),
+            "groups_rolled_back": counts(&self.tally.groups.rolled_back),
             "faults": self.tally.harm.total(),
             "harm": counts(&self.tally.harm),
             "mishaps": counts(&self.tally.mishaps),
@@ -143,16 +145,25 @@ impl fmt::Display for Report {
         table(f, "Poison", &self.poison)?;
         table(f, "Error of a dead letter", &self.letters)?;
         table(f, "Reason of a verdict", &tally.verdicts)?;
+        table(f, "Groups formed", &tally.groups.formed)?;
+        table(f, "Groups rolled back, by reason", &tally.groups.rolled_back)?;
         table(f, "Fault of the schedule", &tally.harm)?;
         table(f, "Mishap", &tally.mishaps)?;
         table(f, "Error of a delivery", &tally.errors)?;
         table(f, "Error of the database, as it answered", &tally.answers)?;
+        self.conclude(f)
+    }
+}
+
+impl Report {
+    /// Lists what went wrong, and says whether the run is good.
+    fn conclude(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let lists = [
             ("Lost", &self.verdict.lost),
             ("Doubled", &self.verdict.doubled),
             ("Wedged", &self.wedged),
             ("Wrong", &self.verdict.wrong),
-            ("Unexpected", &tally.unexpected),
+            ("Unexpected", &self.tally.unexpected),
             ("Harm that did not happen", &self.missing),
         ];
         for (name, list) in lists {

@@ -257,10 +257,11 @@ impl Run {
         }
     }
 
-    /// The kinds of harm in the plan that have not happened.
+    /// The kinds of harm in the plan that have not happened, and the groups that have not formed to meet it.
     fn missing(&self) -> Vec<String> {
         let mut names = plan::names(self.targets());
         names.retain(|name| self.tally.harm.of(name) == 0);
+        names.extend(self.tally.groups.missing());
         names
     }
 }

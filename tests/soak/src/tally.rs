@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::calls::Watched;
+use crate::groups::Groups;
 
 /// Counts by name.
 #[derive(Debug, Clone, Default)]
@@ -41,6 +42,8 @@ pub(crate) struct Tally {
     pub(crate) outcomes: Counts,
     /// The reasons of the verdicts, for handlers with `attempts`.
     pub(crate) verdicts: Counts,
+    /// What the workers' metrics say about groups.
+    pub(crate) groups: Groups,
     /// The deliveries with an effect.
     pub(crate) watched: Watched,
     /// How often poison aborted a worker.
@@ -90,6 +93,8 @@ impl Tally {
             "stop" => self.harm.add("worker stopped", 1),
             "abort" => self.aborts += 1,
             "verdict" => self.verdicts.add(rest, 1),
+            "group" => self.groups.formed.add(rest, 1),
+            "fallback" => self.groups.rolled_back.add(rest, 1),
             "no-leak" => self.leaks_looked_for += 1,
             "pruned" => self.mishaps.add("chunk of old claims pruned", 1),
             "not-acknowledged"

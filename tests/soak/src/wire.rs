@@ -8,10 +8,11 @@ use std::collections::HashMap;
 pub(crate) enum Moment {
     Begin,
     Claim,
-    /// The claims of a batch.
+    /// The claims of a batch or a group.
     Claims,
     Body,
     Commit,
+    GroupCommit,
 }
 
 impl Moment {
@@ -22,6 +23,7 @@ impl Moment {
             Self::Claims => "the claims of a batch",
             Self::Body => "the body",
             Self::Commit => "COMMIT",
+            Self::GroupCommit => "a group's COMMIT",
         }
     }
 
@@ -29,6 +31,11 @@ impl Moment {
     fn of(sql: &str) -> Option<Self> {
         if sql.starts_with("BEGIN") || sql.contains("START TRANSACTION") {
             Some(Self::Begin)
+        } else if sql.contains("DECLARE idem_group") {
+            // The guard of a group on PostgreSQL has the word COMMIT in its error message.
+            None
+        } else if sql.contains("CLOSE idem_group") || sql.contains("XA COMMIT") {
+            Some(Self::GroupCommit)
         } else if sql.contains("COMMIT") {
             Some(Self::Commit)
         } else if sql.contains("INTO processed_messages") {

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use crate::broker::{Arrival, Consumer};
 use crate::event::tell;
+use crate::groups;
 use crate::harm::{self, Deed, Point};
 use crate::message::{Kind, Message, Mix};
 use crate::store::Store;
@@ -91,6 +92,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     idem::effects::set_namespace("soak");
     let store = Store::new(&args.database_url, args.pool)?;
+    groups::observe(&store)?;
     let deliveries = Arc::new(Deliveries::new(store.clone(), &args));
     let pruner = args.prune.then(|| {
         let store = store.clone();
