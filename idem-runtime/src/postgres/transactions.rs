@@ -15,7 +15,7 @@ use crate::codes;
 use crate::codes::ErrorClass;
 use crate::postgres::group;
 use crate::postgres::query::{Packet, QueryResult, check, code, desynced, is_disagreement, query};
-use crate::postgres::tx_state::{Group, SEAL, TxState};
+use crate::postgres::tx_state::{Group, SEAL, TxState, has_restored};
 use crate::postgres::{aborted, shortcut, wait};
 use crate::sqlx_internals::detached::{ForgottenWhenDropped, start};
 use crate::sqlx_internals::{SQLX_SAVEPOINT, nesting};
@@ -161,7 +161,7 @@ impl Transactions for Postgres {
         }
         let is_open = nesting::depth::<Self>(conn) > outer;
         match (outer, is_open) {
-            (0, _) => roll_back_own(conn, is_open, returns_to_pool).await,
+            (0, _) => roll_back_own(conn, tx_state, is_open, returns_to_pool).await,
             (_, true) => roll_back_joined(conn, tx_state, outer).await,
             // The body has rolled back beyond its own savepoint.
             (_, false) => Err(desynced()),
@@ -331,26 +331,32 @@ async fn release(conn: &mut PgConnection, columns: String) -> sqlx::Result<()> {
 }
 
 /// Rolls the delivery's own transaction back, and proves that the connection is in sync: the body may have left a
-/// result behind.
-async fn roll_back_own(conn: &mut PgConnection, is_open: bool, returns_to_pool: bool) -> sqlx::Result<()> {
+/// result behind. Restores the session too, since no rollback undoes a SET that the body has committed by hand.
+async fn roll_back_own(
+    conn: &mut PgConnection,
+    tx_state: &TxState,
+    is_open: bool,
+    returns_to_pool: bool,
+) -> sqlx::Result<()> {
     let nonce = next_nonce();
+    let select = format!("SELECT {nonce}::pg_catalog.int8{}", tx_state.restoring());
     // AND CHAIN gives sqlx's own ROLLBACK something to end. If sqlx believes that nothing is open, a dropped BEGIN may
     // still have opened a transaction. Otherwise the ROLLBACK only makes the server log a warning.
     let end = if is_open { "ROLLBACK AND CHAIN" } else { "ROLLBACK" };
-    let text = format!("{end}; SELECT {nonce}::pg_catalog.int8");
-    match query(conn, text).await.whole(nonce) {
+    let result = match query(conn, format!("{end}; {select}")).await.whole(nonce) {
         // A refused COMMIT has already ended the transaction (no_active_sql_transaction). An error about a missing
         // savepoint would belong to something queued before, and then it is unknown which statement the result belongs
         // to.
         Err(error) if is_open && code(&error).as_deref() == Some("25P01") => {
-            let text = format!("SELECT {nonce}::pg_catalog.int8; BEGIN");
-            query(conn, text).await.whole(nonce)?;
+            query(conn, format!("{select}; BEGIN")).await.whole(nonce)?
         }
-        result => {
-            result?;
-        }
-    }
+        result => result?,
+    };
     if is_open {
+        // The new transaction holds only the restored settings, which sqlx's ROLLBACK would undo.
+        if has_restored(result.first(nonce)?) {
+            Postgres::run(conn, "COMMIT AND CHAIN").await?;
+        }
         nesting::start_rollback::<Postgres>(conn);
         if !returns_to_pool {
             // Sends what is queued. What does not fit into the buffer now goes with the connection's next use.

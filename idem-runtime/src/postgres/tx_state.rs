@@ -136,6 +136,15 @@ impl TxState {
         ))
     }
 
+    /// Columns to follow a nonce, which restore the session as the claim found it. There are none before the claim.
+    pub(crate) fn restoring(&self) -> String {
+        let Some(session) = self.set.as_ref().map(Set::session) else {
+            return String::new();
+        };
+        let columns = restore(session.each_ref().map(String::as_str), |_, _| "false".to_owned());
+        format!(", {columns}")
+    }
+
     pub(crate) fn is_set(&self) -> bool {
         self.set.is_some()
     }
@@ -193,6 +202,11 @@ impl Set {
     fn session(&self) -> [String; 3] {
         [&self.session_authorization, &self.role, &self.search_path].map(|value| quote(value))
     }
+}
+
+/// Whether one of the columns of [`TxState::restoring`] has changed a setting.
+pub(crate) fn has_restored(row: &PgRow) -> bool {
+    (1..row.len()).any(|column| matches!(row.try_get_unchecked::<Option<&[u8]>, _>(column), Ok(Some(_))))
 }
 
 /// Columns that restore the session to these values.

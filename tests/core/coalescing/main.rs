@@ -20,6 +20,7 @@ mod postgres {
         "CLOSE ALL",
         "SET LOCAL search_path = pg_catalog",
         "SET search_path = pg_catalog",
+        "ROLLBACK; SET search_path = pg_catalog",
         "SET TRANSACTION READ ONLY",
     ];
     const LIMITS: &str = "SELECT concat(current_setting('lock_timeout'), current_setting('statement_timeout'))";
@@ -40,6 +41,21 @@ mod postgres {
                 world.texts("SELECT aggregateid FROM outbox ORDER BY 1").await,
                 ["0", "2"]
             );
+        }
+    }
+
+    #[tokio::test]
+    async fn a_setting_that_a_body_has_committed_alone_does_not_reach_the_next_delivery() {
+        let world = World::new(1).await;
+        let commits = [
+            "SET search_path = pg_catalog; COMMIT",
+            "SET search_path = pg_catalog; COMMIT AND CHAIN",
+        ];
+        for act in commits.map(Act::Sql).into_iter().chain(commits.map(Act::SqlThenPanic)) {
+            world.clear().await;
+            assert!(world.deliver("0", act).await.is_err(), "{act:?}");
+            let next = world.deliver("1", Act::Pay).await;
+            assert!(is_processed(&next), "{act:?}: {next:?}");
         }
     }
 
