@@ -35,7 +35,7 @@ macro_rules! handlers {
             #[idempotent(
                 key = "message.key()",
                 consumer = "book",
-                coalesce = "message.account",
+                coalesce = "message.lane()",
                 retain = "7d",
                 redelivery = "1d"
             )]

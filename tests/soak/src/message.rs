@@ -152,6 +152,11 @@ impl Message {
         self.number / NUMBERS_OF_AN_ORDER
     }
 
+    /// Many accounts share a lane. With more lanes, or none, deliveries would seldom wait together in a pool of eight.
+    pub(crate) fn lane(&self) -> i64 {
+        self.account % 2
+    }
+
     pub(crate) fn aggregate(&self) -> i64 {
         self.account % AGGREGATES
     }

@@ -34,7 +34,7 @@ macro_rules! handlers {
                 key = "message.key()",
                 consumer = "patient",
                 attempts = 20,
-                coalesce,
+                coalesce = "message.lane()",
                 retain = "7d",
                 redelivery = "1d"
             )]
