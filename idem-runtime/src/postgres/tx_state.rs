@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use sqlx::{PgConnection, Row as _, postgres::PgRow};
+use sqlx::{PgConnection, Row as _, ValueRef as _, postgres::PgRow};
 
 use crate::backend::options::{GroupOptions, Isolation};
 use crate::backend::shortcut::Shortcut;
@@ -206,7 +206,7 @@ impl Set {
 
 /// Whether one of the columns of [`TxState::restoring`] has changed a setting.
 pub(crate) fn has_restored(row: &PgRow) -> bool {
-    (1..row.len()).any(|column| matches!(row.try_get_unchecked::<Option<&[u8]>, _>(column), Ok(Some(_))))
+    (1..row.len()).any(|column| row.try_get_raw(column).is_ok_and(|value| !value.is_null()))
 }
 
 /// Columns that restore the session to these values.
