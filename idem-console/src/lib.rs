@@ -1,1 +1,43 @@
 //! A web console for idem: dead letters, effects, the outbox, and the story of each message.
+//!
+//! `idem console` serves it from the command line, and `idem-consume`'s feature `console` on a service's admin port.
+//! To mount it in your own server, say who may enter:
+//!
+//! ```
+//! use idem_console::{Access, Console};
+//!
+//! /// What your login puts into each request.
+//! #[derive(Clone)]
+//! struct Admin(String);
+//!
+//! fn routes<DB: idem::Backend>(pool: &sqlx::Pool<DB>) -> axum::Router {
+//!     let access = Access::login(|request| Some(request.extensions.get::<Admin>()?.0.clone()));
+//!     axum::Router::new().nest_service("/idem", Console::new(pool).router(access.host("admin.example.org")))
+//! }
+//! ```
+
+mod access;
+mod app;
+mod cache;
+mod console;
+mod error;
+mod guard;
+mod jobs;
+mod log;
+mod loops;
+mod pages;
+mod params;
+mod problem;
+mod reply;
+mod routes;
+mod summary;
+mod text;
+mod view;
+mod visit;
+
+pub use access::Access;
+pub use console::{Console, Server};
+pub use error::Error;
+pub use log::Change;
+pub use loops::{Loop, Loops};
+pub use summary::{Concern, concerns};

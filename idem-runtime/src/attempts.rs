@@ -2,6 +2,7 @@
 
 pub(crate) mod alone;
 pub(crate) mod attempt;
+pub(crate) mod entry;
 pub(crate) mod prune;
 pub(crate) mod queries;
 pub(crate) mod run;

@@ -1,5 +1,6 @@
 //! Keeps the messages that were given up, and replays or discards them.
 
+pub(crate) mod backlog;
 pub(crate) mod checks;
 pub(crate) mod entry;
 pub(crate) mod filter;

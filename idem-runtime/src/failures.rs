@@ -1,6 +1,8 @@
 //! The public types of verdicts, attempts and dead letters.
 
+pub use crate::attempts::entry::Attempts;
 pub use crate::backend::letters::ID_HEADER;
+pub use crate::dead_letters::backlog::Backlog;
 pub use crate::dead_letters::entry::{Contents, Group, Letter, State};
 pub use crate::dead_letters::filter::Filter;
 pub use crate::dead_letters::give_up::Put;

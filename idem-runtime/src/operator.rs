@@ -14,6 +14,8 @@
 //! }
 //! ```
 
+mod rates;
+
 use std::time::Duration;
 
 use futures_util::TryFutureExt as _;
@@ -24,8 +26,10 @@ use crate::backend::Backend;
 use crate::backend::operations::Size;
 pub use crate::backend::operations::{Consumer, Table, Timestamp};
 use crate::backend::query::Row;
+use crate::backend::syntax::one_of;
 pub use crate::codes::Refusal;
 use crate::message::tombstone::{PINNED, Tombstone};
+pub use crate::operator::rates::Rate;
 
 /// The conditions that a claim has a [`Tombstone`] in this state. No stored value starts with `!`.
 const IS_GIVEN_UP: &str = "coalesce(result, '') LIKE '!%:given_up:%'";
@@ -133,21 +137,37 @@ impl<DB: Backend> Operator<DB> {
     /// The claims with this key, as it is stored: a business key starts with `|`. The table by days has several if the
     /// producer used the key on several days.
     pub async fn find(&self, table: Table, consumer: &str, key: &str) -> sqlx::Result<Vec<Claim>> {
+        self.claims(table, &Self::is_claim(consumer, key)).await
+    }
+
+    /// Like [`find`](Self::find), for each of these keys in each of these consumers.
+    pub async fn find_among(&self, table: Table, consumers: &[String], keys: &[String]) -> sqlx::Result<Vec<Claim>> {
+        let among = |column, texts: &[String]| one_of(column, texts.iter().map(|text| DB::SYNTAX.text(text)));
+        let condition = format!("{} AND {}", among("consumer", consumers), among("message_id", keys));
+        self.claims(table, &condition).await
+    }
+
+    /// How many claims each of the first `limit` consumers has written in each of the last `minutes`. It reads the
+    /// claims of that time. In the table by days, it reads all claims of yesterday and later days, and counts no others.
+    pub async fn rates(&self, table: Table, limit: usize, minutes: u16) -> sqlx::Result<Vec<Rate>> {
+        rates::read(&self.pool, table, self.consumers(table, limit).await?, minutes).await
+    }
+
+    async fn claims(&self, table: Table, condition: &str) -> sqlx::Result<Vec<Claim>> {
         let columns = match table {
             Table::Plain => "version, NULL",
             Table::ByDay => "NULL, CAST(day AS text)",
         };
         let select = format!(
-            "SELECT {}, fingerprint, result, {columns} FROM {} WHERE {} ORDER BY processed_at",
+            "SELECT {}, fingerprint, result, {columns}, consumer, message_id FROM {} WHERE {condition} ORDER BY processed_at",
             Self::time("processed_at"),
             table.name(),
-            Self::is_claim(consumer, key)
         );
         let read = |row: &dyn Row| {
             let claim = Claim {
                 table,
-                consumer: consumer.to_owned(),
-                key: key.to_owned(),
+                consumer: lossy(row, 6)?.unwrap_or_default(),
+                key: lossy(row, 7)?.unwrap_or_default(),
                 day: row.optional_text(5)?,
                 processed_at: time(row, 0)?.unwrap_or_default(),
                 fingerprint: row.optional_bytes(2)?.map(hex::encode),

@@ -1,5 +1,6 @@
 //! The outbox: events that commit with a delivery, and the relay that hands them to a broker.
 
+mod causes;
 pub(crate) mod checks;
 mod entry;
 mod filter;
@@ -16,6 +17,7 @@ pub(crate) mod telemetry;
 
 pub use crate::event::id::EventId;
 pub use crate::event::wakeup::wake;
+pub use crate::outbox::causes::Caused;
 pub use crate::outbox::entry::{Entry, State};
 pub use crate::outbox::filter::Filter;
 pub use crate::outbox::outgoing::Outgoing;

@@ -40,6 +40,8 @@ pub struct OperatorSql {
     pub(crate) age: fn(&str) -> String,
     /// The condition that `processed_at` is within the last `hour` or `day`.
     pub(crate) within_last: fn(&str) -> String,
+    /// The time this many minutes ago, in a form with which an index on `processed_at` can be searched.
+    pub(crate) minutes_ago: fn(u16) -> String,
     /// Writes a name or a key as a constant that means the same text in every encoding of the database.
     pub(crate) text: fn(&str) -> String,
     /// Limits one transaction's waits for locks, where the session's own limit may be missing.

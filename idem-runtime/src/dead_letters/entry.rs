@@ -159,4 +159,8 @@ pub struct Group {
     pub first_at: SystemTime,
     /// The latest [`Letter::last_at`].
     pub last_at: SystemTime,
+    /// The lowest [`Letter::id`].
+    pub first_id: i64,
+    /// The highest [`Letter::id`].
+    pub last_id: i64,
 }

@@ -41,6 +41,22 @@ impl Filter {
         self.and(format!("id > {id}"))
     }
 
+    /// Only letters with this id or a lower one.
+    pub fn up_to(self, id: i64) -> Self {
+        self.and(format!("id <= {id}"))
+    }
+
+    /// Only letters that are not marked for replay.
+    pub fn unmarked(self) -> Self {
+        self.and("state <> 'replay'".to_owned())
+    }
+
+    /// Only letters whose message has this business key, which is written without a leading `|`.
+    pub fn business_key(mut self, key: &str) -> Self {
+        self.conditions.and_text("business_key", format!("|{key}"));
+        self
+    }
+
     /// Only letters of this consumer.
     pub fn consumer(mut self, consumer: impl Into<String>) -> Self {
         self.conditions.and_text("consumer", consumer.into());

@@ -54,6 +54,20 @@ pub(crate) async fn select<DB: Backend, T>(
     read_all(&autonomous::run_on(pool, query).await?, read)
 }
 
+/// The first thousand consumers that have rows in a side table, in order. Costs one look-up in an index for each.
+pub(crate) async fn consumers_in<DB: Backend>(pool: &Pool<DB>, table: &str) -> Result<Vec<String>, Error> {
+    let mut names: Vec<String> = Vec::new();
+    while names.len() < 1000 {
+        let last = DB::SYNTAX.text(names.last().map_or("", String::as_str));
+        let next = format!("SELECT consumer FROM {table} WHERE consumer > {last} ORDER BY consumer LIMIT 1");
+        match select(pool, &next, |row| row.text(0)).await?.pop() {
+            Some(name) => names.push(name),
+            None => break,
+        }
+    }
+    Ok(names)
+}
+
 /// The condition for a message's row in `idem_attempts`. Giving the message up deletes that row.
 pub(crate) fn attempts_row(sql: &Syntax, Identity { consumer, key, version }: Identity<'_>) -> String {
     let version = version.map_or("-".to_owned(), |version| version.to_string());

@@ -85,12 +85,28 @@ impl<DB: Backend> DeadLetters<DB> {
 
     /// The letters by consumer and error, the largest group first.
     pub async fn groups(&self, filter: &Filter) -> Result<Vec<Group>, Error> {
-        let query = format!(
-            "SELECT error_group, consumer, error, letters, earliest, latest FROM idem_dead_letters JOIN (\
-               SELECT min(id) AS sample, count(*) AS letters, min(first_at) AS earliest, max(last_at) AS latest \
-               FROM idem_dead_letters WHERE {} GROUP BY consumer, error_group) AS grouped ON id = sample \
-             ORDER BY letters DESC, id",
+        self.groups_of(&format!("idem_dead_letters WHERE {}", filter.condition(DB::SYNTAX)))
+            .await
+    }
+
+    /// Like [`groups`](Self::groups), but only of the newest `limit` letters that the filter selects, which is quick
+    /// in a large table. [`Filter::up_to`] selects the letters before those.
+    pub async fn newest_groups(&self, filter: &Filter, limit: u32) -> Result<Vec<Group>, Error> {
+        let newest = format!(
+            "(SELECT id, consumer, error_group, first_at, last_at FROM idem_dead_letters WHERE {} \
+              ORDER BY id DESC LIMIT {limit}) AS newest",
             filter.condition(DB::SYNTAX)
+        );
+        self.groups_of(&newest).await
+    }
+
+    /// `letters` follows a FROM.
+    async fn groups_of(&self, letters: &str) -> Result<Vec<Group>, Error> {
+        let query = format!(
+            "SELECT error_group, consumer, error, letters, earliest, latest, sample, highest FROM idem_dead_letters JOIN (\
+               SELECT min(id) AS sample, max(id) AS highest, count(*) AS letters, min(first_at) AS earliest, \
+                 max(last_at) AS latest FROM {letters} GROUP BY consumer, error_group) AS grouped ON id = sample \
+             ORDER BY letters DESC, id"
         );
         let read = |row: &dyn Row| {
             Ok(Group {
@@ -100,6 +116,8 @@ impl<DB: Backend> DeadLetters<DB> {
                 letters: row.number(3)?.unsigned_abs(),
                 first_at: time_of(row.number(4)?),
                 last_at: time_of(row.number(5)?),
+                first_id: row.number(6)?,
+                last_id: row.number(7)?,
             })
         };
         select(&self.pool, &query, read).await

@@ -47,13 +47,12 @@ impl Entry {
 
     pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
         let (key, effect, status) = (EffectKey::read(row, 0)?, row.text(3)?, row.text(8)?);
-        let status = Status::ALL.into_iter().find(|known| known.name() == status);
         Ok(Self {
             key,
             consumer: row.text(1)?,
             message: row.text(2)?,
             effect: name_of(&effect).to_owned(),
-            status: status.unwrap_or(Status::Uncertain),
+            status: Status::named(&status),
             request: row.text(4)?,
             result: row.optional_text(5)?,
             error: row.optional_text(6)?,
@@ -96,6 +95,12 @@ impl Status {
         Self::Applied,
         Self::Replaced,
     ];
+
+    /// The status with this name. One that this release does not know counts as uncertain.
+    pub(crate) fn named(name: &str) -> Self {
+        let status = Self::ALL.into_iter().find(|known| known.name() == name);
+        status.unwrap_or(Self::Uncertain)
+    }
 
     fn name(self) -> &'static str {
         match self {

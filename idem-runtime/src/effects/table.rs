@@ -7,8 +7,10 @@ use sqlx::Pool;
 use crate::backend::Backend;
 use crate::backend::ledger::{NOT_APPLIED, UNSETTLED, is_replaced};
 use crate::backend::letters::{ACTION, is_of_others};
+use crate::backend::query::Row;
+use crate::backend::syntax::one_of;
 use crate::dead_letters::filter::Filter as LetterFilter;
-use crate::dead_letters::queries::select;
+use crate::dead_letters::queries::{consumers_in, select};
 use crate::dead_letters::table::DeadLetters;
 use crate::effects::entry::{Entry, Status};
 use crate::effects::filter::Filter;
@@ -90,6 +92,34 @@ impl<DB: Backend> Ledger<DB> {
         let query = format!("SELECT count(*) FROM idem_effects AS e WHERE {condition}");
         let counts = select(&self.pool, &query, |row| row.number(0)).await?;
         Ok(counts.iter().sum::<i64>().unsigned_abs())
+    }
+
+    /// How many entries have each status, in one pass. [Applied](Status::Applied) and [replaced](Status::Replaced)
+    /// entries are left out, and so is a status that no entry has.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`list`](Self::list).
+    pub async fn counts(&self) -> Result<Vec<(Status, u64)>, Error> {
+        let status = self.status().await?;
+        let query = format!("SELECT {status}, count(*) FROM idem_effects AS e WHERE applied = {NOT_APPLIED} GROUP BY 1");
+        let read = |row: &dyn Row| Ok((Status::named(&row.text(0)?), row.number(1)?.unsigned_abs()));
+        let mut counts = select(&self.pool, &query, read).await?;
+        counts.retain(|(status, _)| !matches!(status, Status::Applied | Status::Replaced));
+        Ok(counts)
+    }
+
+    /// The first hundred entries that any consumer has for the message with this key, whatever their status. The key is
+    /// written as in [`Entry::message`].
+    ///
+    /// # Errors
+    ///
+    /// Those of [`list`](Self::list).
+    pub async fn of_message(&self, key: &str) -> Result<Vec<Entry>, Error> {
+        let consumers = consumers_in(&self.pool, "idem_effects").await?;
+        let consumers = one_of("consumer", consumers.iter().map(|name| DB::SYNTAX.text(name)));
+        let condition = format!("{consumers} AND message_id = {}", DB::SYNTAX.text(key));
+        self.entries(&self.status().await?, &condition, 100).await
     }
 
     /// The entry with this key, whatever its status.

@@ -28,6 +28,7 @@ impl Operations for MySql {
         rfc3339: |time| format!("DATE_FORMAT({time}, '%Y-%m-%dT%H:%i:%s.%fZ')"),
         age: |time| format!("TIMESTAMPDIFF(SECOND, {time}, CURRENT_TIMESTAMP(6))"),
         within_last: |unit| format!("processed_at > CURRENT_TIMESTAMP(6) - INTERVAL 1 {unit}"),
+        minutes_ago: |minutes| format!("CURRENT_TIMESTAMP(6) - INTERVAL {minutes} MINUTE"),
         text: |text| Self::SYNTAX.text(text),
         limit_wait: None,
         limit_waits: Some(|seconds| {

@@ -38,11 +38,9 @@ impl Entry {
     }
 
     pub(super) fn read(row: &dyn Row) -> sqlx::Result<Self> {
-        let state = row.text(1)?;
-        let state = State::ALL.into_iter().find(|known| known.name() == state);
         Ok(Self {
             position: row.number(0)?,
-            state: state.unwrap_or(State::Waiting),
+            state: State::named(&row.text(1)?),
             attempts: row.count(2)?,
             due_at: row.optional_number(3)?.map(time_of),
             holds_key: row.optional_number(4)?.is_some(),
@@ -75,6 +73,12 @@ impl State {
     /// The name of the state of an event `o` with its block `b`.
     pub(super) const OF_ROW: &str = "CASE WHEN b.position IS NOT NULL AND b.due_at IS NULL THEN 'dead' \
         WHEN b.error IS NOT NULL THEN 'refused' WHEN o.not_before IS NOT NULL THEN 'later' ELSE 'waiting' END";
+
+    /// The state with this name. One that this release does not know counts as waiting.
+    pub(super) fn named(name: &str) -> Self {
+        let state = Self::ALL.into_iter().find(|known| known.name() == name);
+        state.unwrap_or(Self::Waiting)
+    }
 
     /// The state's name in lower case.
     #[must_use]

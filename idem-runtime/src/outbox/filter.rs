@@ -15,6 +15,7 @@ use crate::outbox::queries::WITH_BLOCKS;
 pub struct Filter {
     conditions: Conditions,
     pub(super) state: Option<State>,
+    holds_key: bool,
 }
 
 impl Filter {
@@ -23,6 +24,7 @@ impl Filter {
         Self {
             conditions: Conditions::default(),
             state: None,
+            holds_key: false,
         }
     }
 
@@ -61,6 +63,12 @@ impl Filter {
         self
     }
 
+    /// Only events for which the later events of their key wait.
+    pub fn holding_key(mut self) -> Self {
+        self.holds_key = true;
+        self
+    }
+
     /// Only events that were published at this time or later.
     pub fn since(self, time: SystemTime) -> Self {
         self.and(format!("o.published_at >= {}", milliseconds(time)))
@@ -80,8 +88,22 @@ impl Filter {
     pub(super) fn clauses(&self, sql: &Syntax) -> String {
         let (tables, state) = match self.state {
             Some(State::Sent) => ("idem_outbox_sent o", "1 = 1".to_owned()),
+            // These events all have a block. Saying so lets the database start from the few blocks.
+            Some(state @ (State::Refused | State::Dead)) => (
+                WITH_BLOCKS,
+                format!("b.position IS NOT NULL AND {} = '{state}'", State::OF_ROW),
+            ),
+            Some(State::Later) => (
+                WITH_BLOCKS,
+                format!("o.not_before IS NOT NULL AND {} = 'later'", State::OF_ROW),
+            ),
             Some(state) => (WITH_BLOCKS, format!("{} = '{state}'", State::OF_ROW)),
             None => (WITH_BLOCKS, "1 = 1".to_owned()),
+        };
+        let state = match (self.holds_key, self.state) {
+            (false, _) => state,
+            (true, Some(State::Sent)) => "1 = 0".to_owned(),
+            (true, _) => format!("b.holds IS NOT NULL AND {state}"),
         };
         format!("FROM {tables} WHERE {}", self.conditions.with(sql, state))
     }

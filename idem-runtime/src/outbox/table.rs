@@ -76,6 +76,33 @@ impl<DB: Backend> Outbox<DB> {
         Ok(counts.iter().sum::<i64>().unsigned_abs())
     }
 
+    /// Like [`count`](Self::count), but stops counting at `limit`.
+    pub async fn count_up_to(&self, filter: &Filter, limit: u32) -> Result<u64, Error> {
+        let clauses = filter.clauses(DB::SYNTAX);
+        let select = format!("SELECT count(*) FROM (SELECT 1 AS one {clauses} LIMIT {limit}) AS bounded");
+        let counts = self.select(&select, |row| row.number(0)).await?;
+        Ok(counts.iter().sum::<i64>().unsigned_abs())
+    }
+
+    /// The highest position in the outbox, or among the copies of [sent](State::Sent) events; 0 if there is none.
+    pub async fn last_position(&self, of_sent: bool) -> Result<i64, Error> {
+        let table = if of_sent { "idem_outbox_sent" } else { "outbox" };
+        let select = format!("SELECT max(position) FROM {table}");
+        Ok(self.select(&select, |row| row.number(0)).await?.pop().unwrap_or(0))
+    }
+
+    /// The positions and states of at most `limit` events, in order. Unlike [`list`](Self::list), it reads no payload.
+    pub async fn positions(&self, filter: &Filter, limit: u32) -> Result<Vec<(i64, State)>, Error> {
+        let state = match filter.state {
+            Some(State::Sent) => "'sent'",
+            _ => State::OF_ROW,
+        };
+        let clauses = filter.clauses(DB::SYNTAX);
+        let select = format!("SELECT o.position, {state} {clauses} ORDER BY o.position LIMIT {limit}");
+        let read = |row: &dyn Row| Ok((row.number(0)?, State::named(&row.text(1)?)));
+        self.select(&select, read).await
+    }
+
     /// At most `limit` events with their payloads, by position. [`Filter::after`] selects the next page.
     pub async fn list(&self, filter: &Filter, limit: u32) -> Result<Vec<Entry>, Error> {
         let (columns, clauses) = (Entry::columns(filter.state), filter.clauses(DB::SYNTAX));
@@ -180,7 +207,7 @@ impl<DB: Backend> Outbox<DB> {
         self.select(&select, |row| row.number(0)).await
     }
 
-    async fn select<T>(&self, select: &str, read: fn(&dyn Row) -> sqlx::Result<T>) -> Result<Vec<T>, Error> {
+    pub(super) async fn select<T>(&self, select: &str, read: fn(&dyn Row) -> sqlx::Result<T>) -> Result<Vec<T>, Error> {
         read_rows(
             &autonomous::run_on_or(&self.pool, select, Error::at_outbox).await?,
             read,

@@ -38,6 +38,7 @@ impl Operations for sqlx::Postgres {
         rfc3339: |time| format!("to_char({time} AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.US\"Z\"')"),
         age: |time| format!("extract(epoch FROM now() - {time})::bigint"),
         within_last: |unit| format!("processed_at > now() - interval '1 {unit}'"),
+        minutes_ago: |minutes| format!("now() - interval '{minutes} minutes'"),
         text: |text| format!("convert_from(decode('{}', 'hex'), 'UTF8')", hex::encode(text)),
         limit_wait: Some(LIMIT_WAIT),
         limit_waits: None,

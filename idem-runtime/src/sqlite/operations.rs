@@ -21,6 +21,7 @@ impl Operations for Sqlite {
         rfc3339: |time| format!("strftime('%Y-%m-%dT%H:%M:%fZ', {time})"),
         age: |time| format!("CAST(round((julianday('now') - julianday({time})) * 86400) AS integer)"),
         within_last: |unit| format!("julianday(processed_at) > julianday('now', '-1 {unit}')"),
+        minutes_ago: |minutes| format!("strftime('%Y-%m-%d %H:%M:%f', 'now', '-{minutes} minutes')"),
         text: |text| Self::SYNTAX.text(text),
         limit_wait: None,
         limit_waits: None,

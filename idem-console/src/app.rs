@@ -1,0 +1,84 @@
+//! The state that all requests to one console share.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use idem::doctor::Report;
+use idem::effects::Ledger;
+use idem::operator::{Operator, Rate};
+use idem::{Backend, DeadLetters, Outbox};
+use sqlx::Pool;
+use tokio::sync::Semaphore;
+
+use crate::cache::{Cache, Pace};
+use crate::jobs::Jobs;
+use crate::log::Log;
+use crate::loops::Loops;
+use crate::summary::Concern;
+use crate::visit::{Mode, Visit};
+
+/// How many pages may query at once. The pool may be a service's, whose deliveries need its connections.
+const PAGES_AT_ONCE: usize = 3;
+
+const CONCERNS: Pace = Pace {
+    factor: 100,
+    shortest: Duration::from_secs(4),
+    longest: Duration::from_secs(30),
+    timeout: Duration::from_secs(20),
+};
+
+const RATES: Pace = Pace {
+    factor: 200,
+    shortest: Duration::from_secs(4),
+    longest: Duration::from_mins(30),
+    timeout: Duration::from_mins(1),
+};
+
+const DOCTOR: Pace = Pace {
+    factor: 500,
+    shortest: Duration::from_mins(1),
+    longest: Duration::from_hours(1),
+    timeout: Duration::from_mins(2),
+};
+
+pub(crate) struct App<DB: Backend> {
+    pub(crate) pool: Pool<DB>,
+    pub(crate) claims: Operator<DB>,
+    pub(crate) letters: DeadLetters<DB>,
+    pub(crate) ledger: Ledger<DB>,
+    pub(crate) outbox: Outbox<DB>,
+    pub(crate) mode: Mode,
+    pub(crate) loops: Option<Arc<dyn Loops>>,
+    pub(crate) log: Log,
+    pub(crate) concerns: Cache<Vec<Concern>>,
+    pub(crate) rates: Cache<Vec<Rate>>,
+    pub(crate) doctor: Cache<Report>,
+    pub(crate) jobs: Jobs,
+    pub(crate) turns: Semaphore,
+}
+
+impl<DB: Backend> App<DB> {
+    pub(crate) fn new(pool: &Pool<DB>) -> Self {
+        Self {
+            pool: pool.clone(),
+            claims: Operator::new(pool),
+            letters: DeadLetters::new(pool),
+            ledger: Ledger::new(pool),
+            outbox: Outbox::new(pool),
+            mode: Mode::default(),
+            loops: None,
+            log: Log::default(),
+            concerns: Cache::new(CONCERNS),
+            rates: Cache::new(RATES),
+            doctor: Cache::new(DOCTOR),
+            jobs: Jobs::default(),
+            turns: Semaphore::new(PAGES_AT_ONCE),
+        }
+    }
+
+    /// Logs a change, and has the overview look again.
+    pub(crate) fn changed(&self, visit: &Visit, what: String) {
+        self.log.write(visit.who.as_deref().unwrap_or_default(), what);
+        self.concerns.expire();
+    }
+}

@@ -1,0 +1,90 @@
+//! Shares the overview's readings among all visitors, and repeats a reading less often the longer it takes.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::problem::Problem;
+
+/// How long a page waits for a new reading before it shows the previous one.
+const PATIENCE: Duration = Duration::from_millis(250);
+
+/// A reading that should have been repeated this long ago is not shown, because it might claim that all is well.
+const STALE: Duration = Duration::from_secs(15);
+
+/// How often a reading is repeated, while someone looks at it.
+#[derive(Clone, Copy)]
+pub(crate) struct Pace {
+    /// The pause after a reading is this many times its duration, within the two bounds.
+    pub(crate) factor: u32,
+    pub(crate) shortest: Duration,
+    pub(crate) longest: Duration,
+    pub(crate) timeout: Duration,
+}
+
+pub(crate) struct Reading<T> {
+    pub(crate) result: Result<T, Problem>,
+    pub(crate) at: SystemTime,
+}
+
+/// The last reading, or `None` while there is no recent one.
+pub(crate) type Latest<T> = Option<Arc<Reading<T>>>;
+
+pub(crate) struct Cache<T> {
+    pace: Pace,
+    slot: watch::Sender<Slot<T>>,
+}
+
+struct Slot<T> {
+    latest: Latest<T>,
+    due: Instant,
+    is_reading: bool,
+}
+
+impl<T: Send + Sync + 'static> Cache<T> {
+    pub(crate) fn new(pace: Pace) -> Self {
+        let slot = watch::Sender::new(Slot {
+            latest: None,
+            due: Instant::now(),
+            is_reading: false,
+        });
+        Self { pace, slot }
+    }
+
+    /// Runs `read` in the background if a reading is due, and returns the latest one.
+    pub(crate) async fn get(&self, read: impl Future<Output = Result<T, Problem>> + Send + 'static) -> Latest<T> {
+        let is_due = self.slot.send_if_modified(|slot| {
+            let is_due = !slot.is_reading && slot.due <= Instant::now();
+            slot.is_reading |= is_due;
+            is_due
+        });
+        if is_due {
+            tokio::spawn(refresh(self.slot.clone(), self.pace, Box::pin(read)));
+            let mut changes = self.slot.subscribe();
+            drop(timeout(PATIENCE, changes.wait_for(|slot| !slot.is_reading)).await);
+        }
+        let slot = self.slot.borrow();
+        slot.latest.clone().filter(|_| slot.due.elapsed() < STALE)
+    }
+
+    /// Makes the next visitor start a new reading.
+    pub(crate) fn expire(&self) {
+        self.slot.send_modify(|slot| slot.due = slot.due.min(Instant::now()));
+    }
+}
+
+async fn refresh<T>(slot: watch::Sender<Slot<T>>, pace: Pace, read: impl Future<Output = Result<T, Problem>>) {
+    let (began, at) = (Instant::now(), SystemTime::now());
+    let (pause, result) = match timeout(pace.timeout, read).await {
+        Ok(Ok(value)) => (began.elapsed() * pace.factor, Ok(value)),
+        Ok(Err(problem)) => (began.elapsed(), Err(problem)),
+        Err(_) => (pace.longest, Err(Problem::timed_out())),
+    };
+    slot.send_replace(Slot {
+        latest: Some(Arc::new(Reading { result, at })),
+        due: Instant::now() + pause.clamp(pace.shortest, pace.longest),
+        is_reading: false,
+    });
+}

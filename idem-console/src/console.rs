@@ -1,0 +1,120 @@
+//! Builds a console, and turns it into a router or a server.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::routing::any;
+use idem::Backend;
+use sqlx::Pool;
+use tokio::net::TcpListener;
+
+use crate::access::Access;
+use crate::app::App;
+use crate::error::Error;
+use crate::log::{Change, Log};
+use crate::loops::Loops;
+use crate::routes;
+
+/// A console for the tables that one pool reaches. It needs Tokio.
+#[must_use = "a console does nothing until it is served"]
+pub struct Console<DB: Backend>(App<DB>);
+
+impl<DB: Backend> Console<DB> {
+    /// A console that shows everything and allows changes.
+    pub fn new(pool: &Pool<DB>) -> Self {
+        Self(App::new(pool))
+    }
+
+    /// Shows this name on each page, such as `shop-production`, so that nobody mistakes one database for another.
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.0.mode.name = name.into();
+        self
+    }
+
+    /// Refuses every change.
+    pub fn read_only(mut self) -> Self {
+        self.0.mode.is_read_only = true;
+        self
+    }
+
+    /// Hides payloads, keys, headers, the requests and results of effects, and errors. A group of letters still shows
+    /// its error, with `?` for numbers, addresses and quoted values. A visitor who knows a key can still search for it.
+    pub fn hide_data(mut self) -> Self {
+        self.0.mode.hides_data = true;
+        self
+    }
+
+    /// Shows the health of a service's loops, and lets visitors pause and resume its consumers in this process.
+    pub fn loops(mut self, loops: impl Loops + 'static) -> Self {
+        self.0.loops = Some(Arc::new(loops));
+        self
+    }
+
+    /// Calls this after each change. Changes are also `tracing` events with the target `idem`, at the level `INFO`. If
+    /// neither has a listener, they are written to stderr.
+    pub fn on_change(mut self, listener: impl Fn(&Change) + Send + Sync + 'static) -> Self {
+        self.0.log = Log(Some(Arc::new(listener)));
+        self
+    }
+
+    /// The console's routes, to mount with `nest_service` under any path.
+    pub fn router(self, access: Access) -> Router {
+        let (app, access) = (Arc::new(self.0), Arc::new(access));
+        let handler = any(move |request: Request| routes::respond(Arc::clone(&app), Arc::clone(&access), request));
+        Router::new().route("/", handler.clone()).route("/{*path}", handler)
+    }
+
+    /// Listens on this address. Port 0 lets the system choose.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Exposed`] if the address is not on loopback, unless you have set a [token](Access::token).
+    /// [`Error::Listen`] if it is taken.
+    pub async fn bind(self, address: SocketAddr, access: Access) -> Result<Server, Error> {
+        // An exposed address is refused before anything listens there.
+        access.link(address, "")?;
+        let failed = |error| Error::Listen(address, error);
+        let listener = TcpListener::bind(address).await.map_err(failed)?;
+        let link = access.link(listener.local_addr().map_err(failed)?, "")?;
+        let router = self.router(access);
+        Ok(Server { listener, router, link })
+    }
+}
+
+impl<DB: Backend> fmt::Debug for Console<DB> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Console").field(&self.0.mode).finish()
+    }
+}
+
+/// A console that listens on its address.
+#[must_use = "a server answers nothing until it is run"]
+pub struct Server {
+    listener: TcpListener,
+    router: Router,
+    link: String,
+}
+
+impl Server {
+    /// The [link](Access::link) to open.
+    #[must_use]
+    pub fn link(&self) -> &str {
+        &self.link
+    }
+
+    /// Accepts connections for as long as the future is polled.
+    pub async fn run(self) {
+        // axum retries after every error of the listener, so this never returns one.
+        axum::serve(self.listener, self.router).await.ok();
+    }
+}
+
+/// Leaves out the link, which may hold the token.
+impl fmt::Debug for Server {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Server").field("listener", &self.listener).finish_non_exhaustive()
+    }
+}

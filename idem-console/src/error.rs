@@ -1,0 +1,23 @@
+//! Why a console does not start.
+
+use std::net::SocketAddr;
+
+/// Why a console does not start.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The token could be guessed, or cannot be sent in a header.
+    #[error("the console's token must have 16 to 256 visible ASCII characters; `openssl rand -hex 16` makes one")]
+    Token,
+    /// Other machines can reach this address, and no token was set.
+    #[error(
+        "other machines can reach {0}, so the console needs a token that you have set; set one, or use a loopback address such as 127.0.0.1"
+    )]
+    Exposed(SocketAddr),
+    /// The address is taken, or is not one of this machine's.
+    #[error("the console cannot listen on {0}: {1}; choose another address or port")]
+    Listen(SocketAddr, #[source] std::io::Error),
+    /// The operating system has no random numbers.
+    #[error("no random token can be made: {0}; set a token instead")]
+    Random(String),
+}

@@ -1,0 +1,111 @@
+//! One effect, with the ways in which it can be settled.
+
+use idem::Backend;
+use idem::effects::{EffectKey, Entry, Status};
+use idem::failures::{Filter, Letter};
+use maud::{Markup, html};
+
+use crate::app::App;
+use crate::pages::effects::outcome::Outcome;
+use crate::pages::rows;
+use crate::params::Params;
+use crate::problem::Problem;
+use crate::reply::{Answer, Reply};
+use crate::view::parts::{banner, error_card, exact_time, fact, heading, message_link, name};
+use crate::view::payload;
+use crate::visit::Visit;
+
+pub(super) async fn find<DB: Backend>(app: &App<DB>, key: EffectKey) -> Result<Entry, Problem> {
+    let remedy = "The key may be another deployment's, or the pruner has removed the effect.";
+    let missing = || Problem::not_found("There is no effect with this key", remedy);
+    app.ledger.show(&key).await?.ok_or_else(missing)
+}
+
+/// The letters of the effect's own consumer and message, which settling marks for replay.
+pub(super) async fn letters<DB: Backend>(app: &App<DB>, entry: &Entry) -> Result<Vec<Letter>, Problem> {
+    let filter = Filter::all().consumer(&entry.consumer);
+    let filter = match entry.message.strip_prefix('|') {
+        Some(key) => filter.business_key(key),
+        None => filter.key(&entry.message),
+    };
+    let mut letters = app.letters.list(&filter, 10).await?;
+    letters.retain(|letter| letter.key.is_some() || letter.business_key.is_some());
+    Ok(letters)
+}
+
+pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, key: EffectKey) -> Answer {
+    let entry = find(app, key).await?;
+    let (letters, status) = (letters(app, &entry).await?, rows::effect_status(entry.status));
+    let title = html! { "Effect " (name(&entry.effect)) " " (rows::state(status)) };
+    let body = html! {
+        (heading(Some((visit.url("/effects"), "Effects")), &title, &html! {}))
+        (banner(status.0, meaning(&entry)))
+        div.columns {
+            div {
+                (choices(visit, &entry))
+                @if let Some(error) = &entry.error { (error_card(visit, error)) }
+                (payload::card(visit, "Request", entry.request.as_bytes(), None))
+                @if let Some(result) = &entry.result { (payload::card(visit, "Result", result.as_bytes(), None)) }
+            }
+            div {
+                (facts(visit, &entry))
+                @if !letters.is_empty() {
+                    section.card {
+                        h2 { "Its dead letter" }
+                        ul.rows { @for letter in &letters { li { (rows::letter(visit, letter)) } } }
+                    }
+                }
+            }
+        }
+    };
+    Ok(Reply::page("Effect", body))
+}
+
+pub(super) fn facts(visit: &Visit, entry: &Entry) -> Markup {
+    html! {
+        section.card {
+            h2 { "Details" }
+            dl.facts {
+                (fact("Idempotency key", &html! { span.mono { (entry.key) } }))
+                (fact("As a UUID", &html! { span.mono { (entry.key.uuid()) } }))
+                (fact("Consumer", &name(&entry.consumer)))
+                (fact("Message", &message_link(visit, &entry.message)))
+                (fact("First call", &exact_time(entry.first_at)))
+            }
+        }
+    }
+}
+
+fn meaning(entry: &Entry) -> &'static str {
+    match entry.status {
+        _ if entry.is_undone() => "The effect happened, and was undone.",
+        Status::InFlight => "A worker is calling the provider, or has just got its result.",
+        Status::Unanswered => "A call got no answer. The next delivery repeats it with the same key, which is safe.",
+        Status::TooOld => "The call may have gone through, and the provider may have forgotten its key. Ask the provider.",
+        Status::Stranded => "The call went through, but the message was not processed. Replay it, or undo the effect.",
+        Status::NotDone => "Nothing has happened. The next delivery or replay calls again.",
+        Status::Applied => "The message has been processed. There is nothing to do.",
+        Status::Replaced => "Nothing happened under this key, and a newer one has taken its place.",
+        _ => "The call may have gone through, and cannot safely be repeated. Ask the provider.",
+    }
+}
+
+fn choices(visit: &Visit, entry: &Entry) -> Markup {
+    let possible: Vec<Outcome> = Outcome::ALL.into_iter().filter(|it| it.is_possible(entry)).collect();
+    let path = format!("/effects/{}/settle", entry.key);
+    html! {
+        @if visit.may_change() && !possible.is_empty() {
+            section.card {
+                h2 { "What does the provider say?" }
+                ul.rows {
+                    @for outcome in possible {
+                        li.concern {
+                            div.main { strong.title { (outcome.finding(entry)) } p.faint { (outcome.consequence(entry)) } }
+                            a.button href=(visit.url_with(&path, &Params::of("as", outcome))) { "Settle as " (outcome) "…" }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! The pages on dead letters.
+
+pub(crate) mod bulk;
+pub(crate) mod correct;
+mod filter;
+pub(crate) mod list;
+pub(crate) mod one;
+pub(crate) mod progress;

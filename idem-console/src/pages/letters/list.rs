@@ -1,0 +1,152 @@
+//! The dead letters by error, and a page of them.
+
+use std::time::SystemTime;
+
+use idem::Backend;
+use idem::failures::{Group, Letter, State};
+use maud::{Markup, html};
+
+use crate::app::App;
+use crate::pages::letters::filter::{self, FIELDS, STATES};
+use crate::pages::rows;
+use crate::params::Params;
+use crate::reply::{Answer, Reply};
+use crate::summary::START_A_REPLAYER;
+use crate::text::{at_least, count, number};
+use crate::view::parts::{Tone, banner, empty, heading, hidden_fields, name, pager, select, split_page, time};
+use crate::visit::Visit;
+
+/// How many of the newest letters are grouped, unless the visitor asks for all.
+const NEWEST: u32 = 20_000;
+const MOST_GROUPS: usize = 30;
+
+pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
+    let (filter, limit) = (filter::read(&visit.params, SystemTime::now())?, visit.params.limit()?);
+    let (after, counts_all) = (visit.params.parsed("after")?, visit.params.get("all").is_some());
+    let groups = if counts_all {
+        app.letters.groups(&filter).await?
+    } else {
+        app.letters.newest_groups(&filter, NEWEST).await?
+    };
+    let total: u64 = groups.iter().map(|group| group.letters).sum();
+    let is_partial = !counts_all && total == u64::from(NEWEST);
+    // The groups say between which ids the letters are, which saves the list a search.
+    let before = groups.iter().map(|group| group.first_id - 1).min().unwrap_or(0);
+    let last = groups.iter().map(|group| group.last_id).max().unwrap_or(0);
+    let page = filter.after(after.unwrap_or(before)).up_to(last);
+    let mut letters = app.letters.list(&page, limit + 1).await?;
+    let next = split_page(&mut letters, limit).map(|letter| letter.id.to_string());
+    let backlogs = app.letters.backlog(1).await?;
+    let lacks_replayer = backlogs.iter().any(|it| it.marked > 0) && !app.letters.has_active_worker().await?;
+    let consumers: Vec<String> = backlogs.into_iter().map(|backlog| backlog.consumer).collect();
+    let fields = visit.params.only(&FIELDS);
+    let title = html! { "Dead letters " @if total > 0 { span.faint { (number(total)) @if is_partial { "+" } } } };
+    let body = html! {
+        (heading(None, &title, &html! { @if total > 0 { (all_that_match(visit, &fields)) } }))
+        @if lacks_replayer {
+            (banner(Tone::Warn, &format!("Letters are marked for replay, but no replayer is at work. {START_A_REPLAYER}")))
+        }
+        (filters(visit, &fields, &consumers))
+        @if is_partial { (partial(visit, &fields, before)) }
+        @if total > 0 {
+            (by_error(visit, &fields, &groups, is_partial))
+            (list(visit, &fields, &letters))
+            (pager(visit, next))
+        } @else if fields.fields().is_empty() {
+            section.card { (empty(Tone::Good, "No dead letters", "A message appears here once its handler has given it up.")) }
+        } @else {
+            section.card { (empty(Tone::Info, "No letter matches", "They may have been replayed or dropped. Try a wider filter.")) }
+        }
+    };
+    Ok(Reply::page("Dead letters", body))
+}
+
+fn may_replay(visit: &Visit) -> bool {
+    visit.may_change() && visit.params.get("state") != Some(&State::Archived.to_string())
+}
+
+fn all_that_match(visit: &Visit, fields: &Params) -> Markup {
+    html! {
+        @if visit.may_change() { a.button.danger href=(visit.url_with("/letters/drop", fields)) { "Drop all that match…" } }
+        @if may_replay(visit) { a.button.primary href=(visit.url_with("/letters/replay", fields)) { "Replay all that match…" } }
+    }
+}
+
+fn filters(visit: &Visit, fields: &Params, consumers: &[String]) -> Markup {
+    let option = |value: &str, label: &str| (value.to_owned(), label.to_owned());
+    let (mut names, mut states) = (vec![option("", "All")], vec![option("", "All but archived")]);
+    names.extend(consumers.iter().map(|name| option(name, name)));
+    states.extend(STATES.map(|state| option(&state.to_string(), rows::letter_state(state).1)));
+    let times = [("", "Any time"), ("1", "In the last hour"), ("24", "In the last day"), ("168", "In the last week")];
+    html! {
+        form.filters action=(visit.url("/letters")) {
+            (hidden_fields(&fields.only(&["group", "up_to"])))
+            (select(visit, "Consumer", "consumer", &names))
+            (select(visit, "State", "state", &states))
+            (select(visit, "Last failure", "within", &times.map(|(value, label)| option(value, label))))
+            button { "Filter" }
+            @for (field, label) in [("group", "One error"), ("up_to", "Older letters")] {
+                @if fields.get(field).is_some() {
+                    a.chip href=(visit.url_with("/letters", &fields.without(field))) title="Remove this filter" { (label) " ✕" }
+                }
+            }
+        }
+    }
+}
+
+fn partial(visit: &Visit, fields: &Params, older: i64) -> Markup {
+    html! {
+        p.banner.info {
+            "This page covers the newest " (number(NEWEST.into())) " letters that match. "
+            a href=(visit.url_with("/letters", &fields.with("up_to", older))) { "See older ones" } ", or "
+            a href=(visit.url_with("/letters", &fields.with("all", 1))) { "count them all" } ", which reads the whole table."
+        }
+    }
+}
+
+fn by_error(visit: &Visit, fields: &Params, groups: &[Group], is_partial: bool) -> Markup {
+    html! {
+        section.card id="groups" {
+            div.head { h2 { "By error" } span.faint { (at_least(groups.len() as u64, is_partial, "group")) } }
+            ul.rows {
+                @for group in groups.iter().take(MOST_GROUPS) {
+                    @let fields = fields.with("consumer", &group.consumer).with("group", &group.id);
+                    li.group {
+                        span.figure { (number(group.letters)) @if is_partial { "+" } }
+                        div.main {
+                            a.title href=(visit.url_with("/letters", &fields)) { (name(&group.error)) }
+                            div.meta {
+                                span { (name(&group.consumer)) }
+                                span { "first " (time(group.first_at)) }
+                                span { "last " (time(group.last_at)) }
+                            }
+                        }
+                        @if may_replay(visit) { a.button.small href=(visit.url_with("/letters/replay", &fields)) { "Replay…" } }
+                    }
+                }
+            }
+            @if groups.len() > MOST_GROUPS {
+                p.pad.faint { "And " (count((groups.len() - MOST_GROUPS) as u64, "smaller group")) ". Choose a consumer to see them." }
+            }
+        }
+    }
+}
+
+fn list(visit: &Visit, fields: &Params, letters: &[Letter]) -> Markup {
+    html! {
+        form.card id="letters" action=(visit.url("/letters/replay")) {
+            (hidden_fields(&fields.only(&["state"]).with("ticked", 1)))
+            div.head {
+                @if visit.may_change() { input type="checkbox" data-all aria-label="Select all on this page"; }
+                h2 { "Letters" }
+                div.actions.end {
+                    @if may_replay(visit) { button.small data-needs-ticks { "Replay selected…" } }
+                    @if visit.may_change() {
+                        button.small.danger data-needs-ticks formaction=(visit.url("/letters/drop")) { "Drop selected…" }
+                    }
+                }
+            }
+            ul.rows { @for letter in letters { li { (rows::checkbox(visit, "id", letter.id)) (rows::letter(visit, letter)) } } }
+        }
+    }
+}

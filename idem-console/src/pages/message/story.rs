@@ -1,0 +1,137 @@
+//! Collects what the tables know about one message.
+
+use idem::failures::{self, Attempts, Letter};
+use idem::operator::{Claim, State};
+use idem::outbox::{self, EventId, Outgoing};
+use idem::{Backend, effects};
+
+use crate::app::App;
+use crate::problem::{Problem, if_used};
+use crate::text;
+
+const MOST_CONSUMERS: usize = 1000;
+
+/// For how many of a message's claims events are looked for.
+const MOST_CAUSES: usize = 10;
+
+/// Ids of events have no index, so the event that a message came from is only looked for among this many.
+const NEWEST_EVENTS: i64 = 50_000;
+
+#[derive(Default)]
+pub(super) struct Story {
+    pub(super) claims: Vec<Claim>,
+    pub(super) attempts: Vec<Attempts>,
+    pub(super) effects: Vec<effects::Entry>,
+    pub(super) letters: Vec<Letter>,
+    /// The event that has the message's id.
+    pub(super) origin: Option<outbox::Entry>,
+    /// The events that the message has caused, and the claims that have their ids.
+    pub(super) events: Vec<outbox::Entry>,
+    pub(super) received: Vec<Claim>,
+    /// What could not be looked for.
+    pub(super) gaps: Vec<&'static str>,
+}
+
+impl Story {
+    pub(super) async fn read<DB: Backend>(app: &App<DB>, id: &str) -> Result<Self, Problem> {
+        // The id may be a stored key, a business key, or text in which the library has escaped the separators.
+        let mut keys = vec![id.to_owned(), id.trim().to_owned(), id.replace('\\', "\\\\").replace('|', "\\|")];
+        keys.extend(keys.clone().iter().map(|key| format!("|{key}")));
+        keys.sort();
+        keys.dedup();
+        let mut story = Self {
+            claims: claims(app, &keys).await?,
+            ..Self::default()
+        };
+        if if_used(story.read_failures(app, &keys).await)?.is_none() {
+            story.gaps.push("This database has no tables for attempts, dead letters and effects.");
+        }
+        if if_used(story.read_events(app, id.trim()).await)?.is_none() {
+            story.gaps.push("This database has no outbox.");
+        }
+        Ok(story)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        let rows = self.claims.len() + self.attempts.len() + self.effects.len() + self.letters.len();
+        rows == 0 && self.origin.is_none()
+    }
+
+    async fn read_failures<DB: Backend>(&mut self, app: &App<DB>, keys: &[String]) -> Result<(), Problem> {
+        let (consumers, mut filters) = (app.letters.consumers().await?, Vec::new());
+        for key in keys {
+            self.attempts.extend(app.letters.attempts(key).await?);
+            self.effects.extend(app.ledger.of_message(key).await?);
+            if !key.starts_with('|') {
+                filters.extend(consumers.iter().map(|name| failures::Filter::all().consumer(name).key(key)));
+            }
+        }
+        // These two searches are slower, so they are only made if a claim says that there is something to find.
+        for claim in &self.claims {
+            let filter = failures::Filter::all().consumer(&claim.consumer);
+            match (claim.state, claim.key.strip_prefix('|')) {
+                (State::GivenUp, Some(key)) => filters.push(filter.business_key(key)),
+                (State::Discarded, None) => filters.push(filter.key(&claim.key).state(failures::State::Archived)),
+                _ => {}
+            }
+        }
+        for filter in &filters {
+            self.letters.extend(app.letters.list(filter, 50).await?);
+        }
+        self.letters.sort_by_key(|letter| letter.id);
+        self.letters.dedup_by_key(|letter| letter.id);
+        Ok(())
+    }
+
+    async fn read_events<DB: Backend>(&mut self, app: &App<DB>, id: &str) -> Result<(), Problem> {
+        for is_sent in [false, true] {
+            let last = app.outbox.last_position(is_sent).await?;
+            if is_sent && last == 0 {
+                self.gaps.push("Events that have been sent are gone, because the relay has no `keep_sent`.");
+            }
+            if let (Ok(id), None) = (id.parse::<EventId>(), &self.origin) {
+                let filter = outbox::Filter::all().ids([id]).after(last - NEWEST_EVENTS);
+                let filter = if is_sent { filter.state(outbox::State::Sent) } else { filter };
+                self.origin = app.outbox.list(&filter, 1).await?.pop();
+            }
+        }
+        let causes: Vec<&Claim> = self.claims.iter().filter(|claim| claim.state == State::Done).collect();
+        let mut is_partial = causes.len() > MOST_CAUSES;
+        for claim in causes.into_iter().take(MOST_CAUSES) {
+            let at = text::of_rfc3339(&claim.processed_at.rfc3339);
+            let caused = app.outbox.caused_by(&claim.consumer, &claim.key, claim.version, at).await?;
+            is_partial |= caused.is_partial;
+            for entry in caused.events {
+                if self.events.iter().all(|known| known.event.id() != entry.event.id()) {
+                    self.events.push(entry);
+                }
+            }
+        }
+        if is_partial {
+            self.gaps.push("Only the events that came soon after each claim were searched, so some may be missing.");
+        }
+        let ids: Vec<String> = self.events.iter().map(|entry| entry.event.id().to_owned()).collect();
+        if !ids.is_empty() {
+            self.received = claims(app, &ids).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The claims that any consumer has for these keys.
+pub(crate) async fn claims<DB: Backend>(app: &App<DB>, keys: &[String]) -> Result<Vec<Claim>, Problem> {
+    let (shape, mut claims) = (app.claims.shape().await?, Vec::new());
+    if !shape.missing_columns.is_empty() {
+        return Err(Problem::no_claims(&shape.place));
+    }
+    for table in shape.tables() {
+        let consumers = app.claims.consumers(table, MOST_CONSUMERS).await?;
+        claims.extend(app.claims.find_among(table, &consumers, keys).await?);
+    }
+    Ok(claims)
+}
+
+/// The id of the message whose handler has published an event.
+pub(crate) fn cause_of(event: &Outgoing) -> Option<&str> {
+    event.headers().find(|(name, _)| *name == "causation-id").map(|(_, id)| id)
+}

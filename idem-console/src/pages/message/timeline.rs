@@ -1,0 +1,136 @@
+//! Puts the parts of a message's story in the order of their times.
+
+use std::time::SystemTime;
+
+use idem::failures::{Attempts, Letter};
+use idem::operator::{Claim, State};
+use idem::{effects, outbox};
+use maud::{Markup, html};
+
+use crate::pages::message::story::{Story, cause_of};
+use crate::pages::rows;
+use crate::text::{self, count};
+use crate::view::parts::{Tone, data, icon, message_link, name, time};
+use crate::visit::Visit;
+
+struct Step {
+    at: SystemTime,
+    tone: Tone,
+    title: Markup,
+    detail: Markup,
+}
+
+pub(super) fn render(visit: &Visit, story: &Story) -> Markup {
+    let mut steps: Vec<Step> = story.origin.iter().map(|entry| origin(visit, entry)).collect();
+    steps.extend(story.effects.iter().map(|entry| effect(visit, entry)));
+    steps.extend(story.attempts.iter().filter(|it| it.failures > 0 || it.crashes > 0).map(attempts));
+    // A letter says more than the claim that only points to it.
+    let has_letter = |claim: &Claim| story.letters.iter().any(|letter| letter.consumer == claim.consumer);
+    let claims = story.claims.iter().filter(|it| it.state != State::GivenUp || !has_letter(it));
+    steps.extend(claims.map(|it| claim(visit, it)));
+    steps.extend(story.letters.iter().map(|it| letter(visit, it)));
+    steps.extend(story.events.iter().map(|entry| event(visit, entry, &story.received)));
+    steps.sort_by_key(|step| step.at);
+    html! {
+        ol.timeline {
+            @for step in steps {
+                li {
+                    (icon(step.tone))
+                    div.main {
+                        p.title { (step.title) }
+                        div.detail { (step.detail) }
+                        div.meta { span { (text::utc(step.at)) " UTC" } (time(step.at)) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn origin(visit: &Visit, entry: &outbox::Entry) -> Step {
+    Step {
+        at: entry.event.published_at(),
+        tone: Tone::Plain,
+        title: html! {
+            "Began as the event " a href=(rows::event_url(visit, entry)) { (name(entry.event.name())) }
+            " " (rows::state(rows::event_state(entry.state)))
+        },
+        detail: html! { @if let Some(cause) = cause_of(&entry.event) { "Caused by " (message_link(visit, cause)) } },
+    }
+}
+
+fn effect(visit: &Visit, entry: &effects::Entry) -> Step {
+    let status = rows::effect_status(entry.status);
+    Step {
+        at: entry.first_at,
+        tone: status.0,
+        title: html! {
+            strong { (name(&entry.consumer)) } " called "
+            a href=(visit.url(format!("/effects/{}", entry.key))) { (name(&entry.effect)) } " " (rows::state(status))
+        },
+        detail: html! {
+            "Request " code { (data(visit, &entry.request, 200)) }
+            @if let Some(result) = &entry.result { ", result " code { (data(visit, result, 200)) } }
+        },
+    }
+}
+
+fn attempts(attempts: &Attempts) -> Step {
+    Step {
+        at: attempts.first_at,
+        tone: Tone::Warn,
+        title: html! {
+            strong { (name(&attempts.consumer)) } " failed " (count(attempts.failures.into(), "time"))
+            @if attempts.crashes > 0 { " and crashed " (count(attempts.crashes.into(), "time")) }
+        },
+        detail: html! { "Last counted " (time(attempts.last_at)) ". These errors are only in your logs." },
+    }
+}
+
+fn claim(visit: &Visit, claim: &Claim) -> Step {
+    let (tone, what) = match claim.state {
+        State::Done => (Tone::Good, " processed it"),
+        State::Discarded => (Tone::Warn, " gave it up, and its letter was dropped or archived"),
+        _ => (Tone::Bad, " gave it up"),
+    };
+    Step {
+        at: text::of_rfc3339(&claim.processed_at.rfc3339),
+        tone,
+        title: html! { strong { (name(&claim.consumer)) } (what) },
+        detail: html! {
+            @if claim.key.starts_with('|') { "The claim is for a business key. " }
+            @if let Some(version) = claim.version { "The claim is at version " (version) "; earlier versions are not kept. " }
+            @if let Some(result) = &claim.result { "Result " code { (data(visit, result, 200)) } }
+        },
+    }
+}
+
+fn letter(visit: &Visit, letter: &Letter) -> Step {
+    let state = rows::letter_state(letter.state);
+    Step {
+        at: letter.last_at,
+        tone: state.0,
+        title: html! {
+            strong { (name(&letter.consumer)) } " gave it up after " (count(letter.attempts.into(), "attempt")) ": "
+            a href=(visit.url(format!("/letters/{}", letter.id))) { "letter #" (letter.id) } " " (rows::state(state))
+        },
+        detail: html! { p.reason { (data(visit, &letter.error, 500)) } },
+    }
+}
+
+fn event(visit: &Visit, entry: &outbox::Entry, received: &[Claim]) -> Step {
+    let (state, id) = (rows::event_state(entry.state), entry.event.id());
+    let claims = received.iter().filter(|claim| claim.key == id);
+    let consumers: Vec<&str> = claims.map(|claim| claim.consumer.as_str()).collect();
+    Step {
+        at: entry.event.published_at(),
+        tone: if entry.error.is_some() { state.0 } else { Tone::Plain },
+        title: html! {
+            "Published " a href=(rows::event_url(visit, entry)) { (name(entry.event.name())) } " " (rows::state(state))
+        },
+        detail: html! {
+            @if let Some(error) = &entry.error { p.reason { (data(visit, error, 500)) } }
+            @else { (rows::became(visit, id, &consumers)) }
+        },
+    }
+}

@@ -1,0 +1,129 @@
+//! How a letter, an effect and an event look in a list, and the words for their states.
+
+use idem::failures::Letter;
+use idem::{effects, failures, outbox};
+use maud::{Markup, html};
+
+use crate::params::Params;
+use crate::text::count;
+use crate::view::parts::{Tone, badge, data, message_link, name, time};
+use crate::visit::Visit;
+
+pub(super) fn letter_state(state: failures::State) -> (Tone, &'static str) {
+    match state {
+        failures::State::Waiting => (Tone::Warn, "waiting"),
+        failures::State::Replay => (Tone::Info, "marked for replay"),
+        failures::State::Archived => (Tone::Plain, "archived"),
+        _ => (Tone::Bad, "dead"),
+    }
+}
+
+pub(super) fn effect_status(status: effects::Status) -> (Tone, &'static str) {
+    match status {
+        effects::Status::InFlight => (Tone::Info, "in flight"),
+        effects::Status::Unanswered => (Tone::Warn, "unanswered"),
+        effects::Status::TooOld => (Tone::Bad, "too old"),
+        effects::Status::Stranded => (Tone::Bad, "stranded"),
+        effects::Status::NotDone => (Tone::Plain, "not done"),
+        effects::Status::Applied => (Tone::Good, "applied"),
+        effects::Status::Replaced => (Tone::Plain, "replaced"),
+        _ => (Tone::Bad, "uncertain"),
+    }
+}
+
+pub(super) fn event_state(state: outbox::State) -> (Tone, &'static str) {
+    let tone = match state {
+        outbox::State::Dead => Tone::Bad,
+        outbox::State::Refused => Tone::Warn,
+        outbox::State::Sent => Tone::Good,
+        _ => Tone::Plain,
+    };
+    (tone, state.name())
+}
+
+pub(super) fn state((tone, label): (Tone, &str)) -> Markup {
+    badge(tone, label)
+}
+
+/// The key under which a letter's message is known.
+pub(super) fn key_of(letter: &Letter) -> Option<&str> {
+    let keys = [&letter.key, &letter.message_id, &letter.business_key];
+    keys.into_iter().find_map(Option::as_deref)
+}
+
+pub(super) fn letter(visit: &Visit, letter: &Letter) -> Markup {
+    html! {
+        div.main {
+            a.title href=(visit.url(format!("/letters/{}", letter.id))) {
+                span.faint { "#" (letter.id) " " } (data(visit, &letter.error, 300))
+            }
+            div.meta {
+                span { (name(&letter.consumer)) }
+                @if let Some(key) = key_of(letter) { span { (message_link(visit, key)) } }
+                span { (count(letter.attempts.into(), "attempt")) }
+                (time(letter.last_at))
+            }
+        }
+        (state(letter_state(letter.state)))
+    }
+}
+
+pub(super) fn effect(visit: &Visit, entry: &effects::Entry) -> Markup {
+    html! {
+        div.main {
+            a.title href=(visit.url(format!("/effects/{}", entry.key))) {
+                (name(&entry.effect)) " " span.faint.mono { (data(visit, &entry.request, 100)) }
+            }
+            div.meta {
+                span { (name(&entry.consumer)) }
+                span { (message_link(visit, &entry.message)) }
+                (time(entry.first_at))
+            }
+        }
+        (state(effect_status(entry.status)))
+    }
+}
+
+/// The fields that tell a copy of a sent event from the event that has the same position in the outbox.
+pub(super) fn table_of(entry: &outbox::Entry) -> Params {
+    match entry.state {
+        outbox::State::Sent => Params::of("state", entry.state),
+        _ => Params::default(),
+    }
+}
+
+pub(super) fn event_url(visit: &Visit, entry: &outbox::Entry) -> String {
+    visit.url_with(format!("/outbox/{}", entry.position), &table_of(entry))
+}
+
+pub(super) fn event(visit: &Visit, entry: &outbox::Entry) -> Markup {
+    let event = &entry.event;
+    html! {
+        div.main {
+            a.title href=(event_url(visit, entry)) { span.faint { "#" (entry.position) " " } (name(event.name())) }
+            @if let Some(error) = &entry.error { p.reason { (data(visit, error, 300)) } }
+            div.meta {
+                @if event.topic() != event.name() { span { "to " (name(event.topic())) } }
+                @if let Some(key) = event.key() { span { "key " span.mono { (data(visit, key, 100)) } } }
+                (time(event.published_at()))
+                @if let Some(due) = entry.due_at { span { "next try " (time(due)) } }
+            }
+        }
+        (state(event_state(entry.state)))
+    }
+}
+
+/// The links to the messages that an event has become.
+pub(super) fn became(visit: &Visit, id: &str, consumers: &[&str]) -> Markup {
+    html! {
+        @if consumers.is_empty() { span.faint { "No consumer in this database has a claim under its id." } }
+        @else {
+            "Became " a href=(visit.url_with("/message", &Params::of("id", id))) { "a message" } " of "
+            @for (index, consumer) in consumers.iter().enumerate() { @if index > 0 { ", " } strong { (name(consumer)) } }
+        }
+    }
+}
+
+pub(super) fn checkbox(visit: &Visit, field: &str, value: i64) -> Markup {
+    html! { @if visit.may_change() { input type="checkbox" name=(field) value=(value) aria-label={ "Select #" (value) }; } }
+}

@@ -1,0 +1,137 @@
+//! Why a request cannot be answered, and what to do about it.
+
+use std::error::Error;
+
+use axum::http::StatusCode;
+use idem::error::{LetterError, Step};
+use idem::operator::Refusal;
+use sqlx::error::DatabaseError;
+
+/// What an error page says. Backticks in its texts mark code.
+#[derive(Debug, Clone)]
+pub(crate) struct Problem {
+    pub(crate) status: StatusCode,
+    pub(crate) title: String,
+    pub(crate) remedy: String,
+    /// The words of the database or the library.
+    pub(crate) cause: Option<String>,
+    /// Whether a table is missing, which is normal for a feature that is not used.
+    pub(crate) lacks_table: bool,
+}
+
+const NO_ANSWER: &str = "The database does not answer";
+const CHECK_SERVER: &str = "Check that it is running and can be reached from this machine, and then reload the page.";
+
+impl Problem {
+    pub(crate) fn new(status: StatusCode, title: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self {
+            status,
+            title: title.into(),
+            remedy: remedy.into(),
+            cause: None,
+            lacks_table: false,
+        }
+    }
+
+    pub(crate) fn bad_request(remedy: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "This request cannot be used", remedy)
+    }
+
+    pub(crate) fn not_found(title: impl Into<String>, remedy: &str) -> Self {
+        Self::new(StatusCode::NOT_FOUND, title, remedy)
+    }
+
+    pub(crate) fn forbidden(title: &str, remedy: impl Into<String>) -> Self {
+        Self::new(StatusCode::FORBIDDEN, title, remedy)
+    }
+
+    /// Someone else was quicker.
+    pub(crate) fn changed(title: impl Into<String>) -> Self {
+        let remedy = "Nothing was changed. Go back, reload the page, and look again.";
+        Self::new(StatusCode::CONFLICT, title, remedy)
+    }
+
+    pub(crate) fn timed_out() -> Self {
+        Self::unavailable("The database has not answered in time", CHECK_SERVER)
+    }
+
+    pub(crate) fn no_claims(place: &str) -> Self {
+        let cause = Some(format!("`processed_messages` was looked for in {place}"));
+        let remedy = "Check that this is the right database. If it is, run `idem migrate`.";
+        let problem = Self::missing("The table of claims is missing or out of date", remedy);
+        Self { cause, ..problem }
+    }
+
+    fn unavailable(title: &str, remedy: &str) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, title, remedy)
+    }
+
+    fn missing(title: &str, remedy: &str) -> Self {
+        let lacks_table = true;
+        Self {
+            lacks_table,
+            ..Self::unavailable(title, remedy)
+        }
+    }
+
+    fn of(error: &(dyn Error + 'static)) -> Self {
+        let chain = || std::iter::successors(Some(error), |error| (**error).source());
+        let of_sqlx = chain().find_map(|error| error.downcast_ref::<sqlx::Error>());
+        let boxed = || chain().find_map(|error| error.downcast_ref::<Box<dyn DatabaseError>>());
+        let database = of_sqlx.and_then(sqlx::Error::as_database_error);
+        let refusal = database.or_else(|| boxed().map(|error| &**error)).and_then(Refusal::of);
+        let problem = match (error.downcast_ref(), refusal, of_sqlx) {
+            (Some(idem::Error::Unfit { .. }), ..) => {
+                Self::unavailable("The database is not fit for this", "`idem doctor` says what to do.")
+            }
+            (Some(idem::Error::Letter(LetterError::NoTables(_))), ..) => Self::missing(
+                "The tables for dead letters and effects are missing",
+                "If your handlers have `attempts` or effects, run `idem migrate --letters`.",
+            ),
+            (Some(idem::Error::Database { step: Step::Outbox, .. }), Some(Refusal::NoTable), _) => Self::missing(
+                "The tables of the outbox are missing",
+                "If your handlers publish events, run `idem migrate --outbox`.",
+            ),
+            (_, Some(refusal), _) => Self::of_refusal(refusal),
+            (.., Some(sqlx::Error::Io(_) | sqlx::Error::PoolTimedOut | sqlx::Error::PoolClosed)) => {
+                Self::unavailable(NO_ANSWER, CHECK_SERVER)
+            }
+            _ => Self::unavailable("The database has failed", "Try again. If it fails again, run `idem doctor`."),
+        };
+        let cause = Some(idem::failures::describe(error));
+        Self { cause, ..problem }
+    }
+
+    fn of_refusal(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::NoTable | Refusal::NoSchema => Self::missing("A table is missing", "Run `idem migrate`."),
+            Refusal::NotAllowed => Self::unavailable(
+                "The database's user lacks a right",
+                "`idem doctor` prints the `GRANT` that is needed.",
+            ),
+            Refusal::ReadOnly => Self::unavailable("The database is read-only", "Connect the console to the primary."),
+            Refusal::Locked => Self::unavailable("Another session holds a lock", "Try again in a moment."),
+            _ => Self::unavailable(NO_ANSWER, CHECK_SERVER),
+        }
+    }
+}
+
+impl From<idem::Error> for Problem {
+    fn from(error: idem::Error) -> Self {
+        Self::of(&error)
+    }
+}
+
+impl From<sqlx::Error> for Problem {
+    fn from(error: sqlx::Error) -> Self {
+        Self::of(&error)
+    }
+}
+
+/// Returns `None` if the tables of a feature are missing.
+pub(crate) fn if_used<T>(result: Result<T, impl Into<Problem>>) -> Result<Option<T>, Problem> {
+    match result.map_err(Into::into) {
+        Err(problem) if problem.lacks_table => Ok(None),
+        result => result.map(Some),
+    }
+}

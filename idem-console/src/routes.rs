@@ -1,0 +1,121 @@
+//! Leads each request past the guard to its page.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::request::Parts;
+use axum::http::{Method, StatusCode};
+use axum::response::Response;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use idem::Backend;
+use tokio::time::timeout;
+
+use crate::access::Access;
+use crate::app::App;
+use crate::guard;
+use crate::pages::{effects, letters, message, outbox, overview};
+use crate::problem::Problem;
+use crate::reply::{self, Answer, Reply};
+use crate::visit::Visit;
+
+/// How long a visitor waits for the database.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+pub(crate) async fn respond<DB: Backend>(app: Arc<App<DB>>, access: Arc<Access>, request: Request) -> Response {
+    let (request, body) = request.into_parts();
+    let mut visit = Visit {
+        mode: app.mode.clone(),
+        path: request.uri.path().to_owned(),
+        ..Visit::default()
+    };
+    let response = guarded(app, &access, (&request, body), &mut visit).await;
+    reply::secured(response.unwrap_or_else(|problem| Reply::of_problem(&problem).into_response(&visit)))
+}
+
+async fn guarded<DB: Backend>(
+    app: Arc<App<DB>>,
+    access: &Access,
+    (request, body): (&Parts, Body),
+    visit: &mut Visit,
+) -> Result<Response, Problem> {
+    visit.base = guard::base(request)?;
+    if let Some(asset) = reply::asset(&visit.path) {
+        return Ok(asset);
+    }
+    guard::check_host(access, request)?;
+    if let Some(response) = guard::admit(access, request, body, visit).await? {
+        return Ok(response);
+    }
+    let is_change = request.method == Method::POST;
+    if is_change {
+        visit.require_changes()?;
+    }
+    // The page runs in its own task. Otherwise a closed tab could stop a change between its statement and its log.
+    let page = tokio::spawn(answer(app, visit.clone(), is_change));
+    match timeout(TIMEOUT, page).await {
+        Ok(Ok(answer)) => Ok(answer?.into_response(visit)),
+        _ if is_change => Err(Problem::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "The database has not confirmed the change",
+            "It may still be made. Look at the page again before you repeat it.",
+        )),
+        _ => Err(Problem::timed_out()),
+    }
+}
+
+async fn answer<DB: Backend>(app: Arc<App<DB>>, visit: Visit, is_change: bool) -> Answer {
+    let path: Vec<&str> = visit.path.split('/').filter(|part| !part.is_empty()).collect();
+    // These two wait for no turn, so that they work while the database hangs.
+    match (is_change, &path[..]) {
+        (false, []) => return overview::show(&app, &visit).await,
+        (true, ["loops"]) => return overview::set_paused(&app, &visit),
+        _ => {}
+    }
+    let _turn = timeout(TIMEOUT, app.turns.acquire()).await.map_err(|_| Problem::timed_out())?;
+    let page = if is_change { change(&app, &visit, &path) } else { read(&app, &visit, &path) };
+    // A connection that has died silently must not keep the turn forever.
+    let answer = timeout(TIMEOUT * 8, page.ok_or_else(no_page)?).await;
+    answer.unwrap_or_else(|_| Err(Problem::timed_out()))
+}
+
+fn read<'a, DB: Backend>(app: &'a App<DB>, visit: &'a Visit, path: &[&str]) -> Option<BoxFuture<'a, Answer>> {
+    Some(match *path {
+        ["message"] => message::show(app, visit).boxed(),
+        ["letters"] => letters::list::show(app, visit).boxed(),
+        ["letters", "replay"] => letters::bulk::ask(app, visit, false).boxed(),
+        ["letters", "drop"] => letters::bulk::ask(app, visit, true).boxed(),
+        ["letters", "jobs", id] => letters::progress::show(app, visit, id.parse().ok()?).boxed(),
+        ["letters", id] => letters::one::show(app, visit, id.parse().ok()?).boxed(),
+        ["letters", id, "payload"] => letters::one::download(app, visit, id.parse().ok()?).boxed(),
+        ["letters", id, "correct"] => letters::correct::edit(app, visit, id.parse().ok()?).boxed(),
+        ["effects"] => effects::list::show(app, visit).boxed(),
+        ["effects", key] => effects::one::show(app, visit, key.parse().ok()?).boxed(),
+        ["effects", key, "settle"] => effects::settle::ask(app, visit, key.parse().ok()?).boxed(),
+        ["outbox"] => outbox::list::show(app, visit).boxed(),
+        ["outbox", "drop"] => outbox::change::ask(app, visit, true).boxed(),
+        ["outbox", "resend"] => outbox::change::ask(app, visit, false).boxed(),
+        ["outbox", position] => outbox::one::show(app, visit, position.parse().ok()?).boxed(),
+        ["outbox", position, "payload"] => outbox::one::download(app, visit, position.parse().ok()?).boxed(),
+        _ => return None,
+    })
+}
+
+fn change<'a, DB: Backend>(app: &'a Arc<App<DB>>, visit: &'a Visit, path: &[&str]) -> Option<BoxFuture<'a, Answer>> {
+    Some(match *path {
+        ["letters", "replay"] => async { letters::bulk::start(app, visit, false) }.boxed(),
+        ["letters", "drop"] => async { letters::bulk::start(app, visit, true) }.boxed(),
+        ["letters", id, "correct"] => letters::correct::submit(app, visit, id.parse().ok()?).boxed(),
+        ["effects", key, "settle"] => effects::settle::submit(app, visit, key.parse().ok()?).boxed(),
+        ["outbox", "retry"] => outbox::change::retry(app, visit).boxed(),
+        ["outbox", "drop"] => outbox::change::submit(app, visit, true).boxed(),
+        ["outbox", "resend"] => outbox::change::submit(app, visit, false).boxed(),
+        _ => return None,
+    })
+}
+
+fn no_page() -> Problem {
+    Problem::not_found("There is no such page", "Check the address, or start from the overview.")
+}

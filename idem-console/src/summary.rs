@@ -1,0 +1,178 @@
+//! Finds what needs a person, for the overview and for `idem status`.
+
+use std::time::Duration;
+
+use idem::doctor::{Report, Severity};
+use idem::effects::{Ledger, Status};
+use idem::failures::Backlog;
+use idem::operator::Operator;
+use idem::{Backend, DeadLetters, Outbox};
+use sqlx::Pool;
+
+use crate::problem::{Problem, if_used};
+use crate::text::{self, MOST_COUNTED, at_least, count};
+
+/// Something that needs a person. Backticks in its texts mark code.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Concern {
+    /// `letters`, `no_replayer`, `uncertain_effects`, `too_old_effects`, `stranded_effects`, `dead_events`,
+    /// `refused_events`, `no_relay`, `outbox_lag`, `doctor` or `unreadable`.
+    pub kind: &'static str,
+    /// How many letters, effects or events it is about, if that is known.
+    pub count: Option<u64>,
+    /// Whether counting stopped early, so that there may be more.
+    pub may_be_more: bool,
+    /// What is wrong.
+    pub what: String,
+    /// What to do next.
+    pub next_step: String,
+    /// The command that shows more.
+    pub command: &'static str,
+    /// The console's page that shows more, and the label of its link.
+    pub(crate) page: Option<(&'static str, &'static str)>,
+}
+
+impl Concern {
+    /// The errors among the doctor's findings.
+    #[must_use]
+    pub fn of_report(report: &Report) -> Vec<Self> {
+        let errors = report.findings.iter().filter(|it| it.severity == Severity::Error);
+        errors.map(|it| Self::new("doctor", it.what.clone(), &it.remedy)).collect()
+    }
+
+    pub(crate) fn of_problem(problem: &Problem) -> Self {
+        let cause = problem.cause.as_ref().map(|cause| format!(" ({cause})"));
+        let next_step = format!("{}{}", problem.remedy, cause.unwrap_or_default());
+        Self::new("unreadable", problem.title.clone(), &next_step)
+    }
+
+    pub(crate) fn new(kind: &'static str, what: String, next_step: &str) -> Self {
+        Self {
+            kind,
+            count: None,
+            may_be_more: false,
+            what,
+            next_step: next_step.to_owned(),
+            command: "idem doctor",
+            page: None,
+        }
+    }
+
+    fn counting(self, count: u64, may_be_more: bool) -> Self {
+        let count = Some(count);
+        Self { count, may_be_more, ..self }
+    }
+
+    fn shown_by(self, command: &'static str, page: &'static str, label: &'static str) -> Self {
+        let page = Some((page, label));
+        Self { command, page, ..self }
+    }
+}
+
+/// What needs a person among the effects, the dead letters and the outbox. Letters are counted up to 10,000 for each
+/// consumer. The doctor is not asked, since that can take long: see [`Concern::of_report`].
+///
+/// A feature whose tables do not exist has no concerns. A failure to read is itself a concern.
+pub async fn concerns<DB: Backend>(pool: &Pool<DB>) -> Vec<Concern> {
+    match Operator::new(pool).shape().await {
+        Ok(shape) if shape.missing_columns.is_empty() => {}
+        Ok(shape) => return vec![Concern::of_problem(&Problem::no_claims(&shape.place))],
+        Err(error) => return vec![Concern::of_problem(&error.into())],
+    }
+    let effects = Ledger::new(pool).counts().await.map(|counts| of_effects(&counts));
+    let letters = of_letters(&DeadLetters::new(pool)).await;
+    let outbox = Outbox::new(pool).status().await.map(of_outbox);
+    let each = [effects, letters, outbox].into_iter().flat_map(|part| match if_used(part) {
+        Ok(concerns) => concerns.unwrap_or_default(),
+        Err(problem) => vec![Concern::of_problem(&problem)],
+    });
+    each.collect()
+}
+
+fn of_effects(counts: &[(Status, u64)]) -> Vec<Concern> {
+    const ASK: &str = "Ask the provider whether the call went through, and settle the effect with the answer.";
+    let all = [
+        (
+            (Status::Uncertain, "uncertain_effects", "may or may not have happened", ASK),
+            ("idem effects list --status uncertain", "/effects?status=uncertain"),
+        ),
+        (
+            (Status::TooOld, "too_old_effects", "went unanswered for too long", ASK),
+            ("idem effects list --status too_old", "/effects?status=too_old"),
+        ),
+        (
+            (
+                Status::Stranded,
+                "stranded_effects",
+                "happened, but the message was not processed",
+                "Replay the message to finish it, or undo the effect at the provider and record that.",
+            ),
+            ("idem effects list --status stranded", "/effects?status=stranded"),
+        ),
+    ];
+    let found = all.into_iter().filter_map(|((status, kind, what, next_step), (command, page))| {
+        let (_, effects) = counts.iter().find(|(counted, _)| *counted == status)?;
+        let concern = Concern::new(kind, format!("{} {what}", count(*effects, "effect")), next_step);
+        Some(concern.counting(*effects, false).shown_by(command, page, "Settle effects"))
+    });
+    found.collect()
+}
+
+async fn of_letters<DB: Backend>(letters: &DeadLetters<DB>) -> Result<Vec<Concern>, idem::Error> {
+    let (backlogs, mut concerns) = (letters.backlog(MOST_COUNTED).await?, Vec::new());
+    let total = |of: fn(&Backlog) -> [u64; 2]| {
+        let counts = || backlogs.iter().flat_map(of);
+        (counts().sum(), counts().any(|count| count == u64::from(MOST_COUNTED)))
+    };
+    let (dead, may_be_more) = total(|backlog| [backlog.dead, backlog.waiting]);
+    let (marked, more_are_marked) = total(|backlog| [backlog.marked, 0]);
+    if dead > 0 {
+        let owners = backlogs.iter().filter(|backlog| backlog.dead + backlog.waiting > 0);
+        let owners = match &owners.collect::<Vec<_>>()[..] {
+            [only] => format!("`{}`", only.consumer),
+            several => count(several.len() as u64, "consumer"),
+        };
+        let what = format!("{} in {owners}", at_least(dead, may_be_more, "dead letter"));
+        let concern = Concern::new("letters", what, "Fix the cause or correct the payload, and then replay.");
+        let concern = concern.counting(dead, may_be_more);
+        concerns.push(concern.shown_by("idem dead groups", "/letters", "Review letters"));
+    }
+    if marked > 0 && !letters.has_active_worker().await? {
+        let letters = at_least(marked, more_are_marked, "letter");
+        let what = format!("{letters} marked for replay, but no replayer is at work");
+        let concern = Concern::new("no_replayer", what, START_A_REPLAYER).counting(marked, more_are_marked);
+        concerns.push(concern.shown_by("idem dead groups --state replay", "/letters?state=replay", "See letters"));
+    }
+    Ok(concerns)
+}
+
+pub(crate) const START_A_REPLAYER: &str = "A replayer picks up marked letters within seconds. If these stay, start your \
+    service, or run `DeadLetters::worker` for their consumer.";
+
+pub(crate) fn of_outbox(status: idem::outbox::Status) -> Vec<Concern> {
+    let mut concerns = Vec::new();
+    if status.dead > 0 {
+        let what = format!("{} could not be sent", count(status.dead, "event"));
+        let next_step = "Fix what the broker objects to, and retry. Later events of the same key may be waiting.";
+        let concern = Concern::new("dead_events", what, next_step).counting(status.dead, false);
+        concerns.push(concern.shown_by("idem outbox list --state dead", "/outbox?state=dead", "Unblock events"));
+    }
+    if status.refused > 0 {
+        let what = format!("The broker has not taken {}", count(status.refused, "event"));
+        let next_step = "The relay keeps trying. Look at the error, and at the broker.";
+        let concern = Concern::new("refused_events", what, next_step).counting(status.refused, false);
+        concerns.push(concern.shown_by("idem outbox list --state refused", "/outbox?state=refused", "See events"));
+    }
+    let lag = status.oldest.unwrap_or_default();
+    let waited = format!("An event has waited for {}", text::duration(lag));
+    let stuck = if lag > Duration::from_mins(1) && status.ranges_without_owner > 0 || status.schemas_without_relay > 0 {
+        let next_step = "Start your service, or run `Outbox::relay` for each outbox. If a relay runs, look at its errors.";
+        Some(Concern::new("no_relay", "Events are waiting, and no relay sends them".to_owned(), next_step))
+    } else {
+        let next_step = "Unless a blocked key holds it up, look at the broker, or run more relays.";
+        (lag > Duration::from_mins(5)).then(|| Concern::new("outbox_lag", waited, next_step))
+    };
+    concerns.extend(stuck.map(|concern| concern.shown_by("idem outbox status", "/outbox", "See the outbox")));
+    concerns
+}

@@ -1,0 +1,118 @@
+//! The frame around each page, and the pages that need no database.
+
+use maud::{DOCTYPE, Markup, html};
+
+use crate::problem::Problem;
+use crate::text::{count, visible};
+use crate::view::parts::{Tone, badge, icon, prose};
+use crate::visit::Visit;
+
+const SECTIONS: [(&str, &str); 4] = [
+    ("/", "Overview"),
+    ("/letters", "Dead letters"),
+    ("/effects", "Effects"),
+    ("/outbox", "Outbox"),
+];
+
+pub(crate) fn page(visit: &Visit, title: &str, body: &Markup) -> Markup {
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (title) " · idem" }
+                link rel="icon" href=(visit.url("/assets/icon.svg"));
+                link rel="stylesheet" href=(visit.url("/assets/style.css"));
+                script src=(visit.url("/assets/script.js")) {}
+            }
+            body {
+                a.skip href="#main" { "Skip to the content" }
+                (header(visit))
+                main id="main" {
+                    p.banner.bad id="offline" role="alert" hidden {
+                        "The console does not answer, so this page may be out of date. Trying again…"
+                    }
+                    @if let Some(notice) = notice(visit) { p.banner.good role="status" { (notice) } }
+                    (body)
+                }
+            }
+        }
+    }
+}
+
+fn header(visit: &Visit) -> Markup {
+    let is_current = |path: &str| visit.path == path || path != "/" && visit.path.starts_with(path);
+    html! {
+        header.top { div.bar {
+            a.brand href=(visit.url("/")) { img src=(visit.url("/assets/icon.svg")) alt="" width="24" height="24"; "idem" }
+            @if visit.who.is_some() {
+                div.place {
+                    span.name title=(visit.mode.name) { (visit.mode.name) }
+                    @if !visit.may_change() { (badge(Tone::Info, "read-only")) }
+                    @if !visit.shows_data() { (badge(Tone::Info, "data hidden")) }
+                }
+                form.search action=(visit.url("/message")) role="search" {
+                    input id="search" type="search" name="id" placeholder="Find a message by its id" required
+                        aria-label="Find a message by its id" aria-keyshortcuts="/" autocomplete="off" spellcheck="false";
+                    kbd aria-hidden="true" { "/" }
+                }
+            }
+            button.theme id="theme" type="button" aria-label="Switch between light and dark" title="Light or dark" {
+                svg viewBox="0 0 20 20" aria-hidden="true" {
+                    circle cx="10" cy="10" r="7" {}
+                    path.solid d="M10 3a7 7 0 0 1 0 14z" {}
+                }
+            }
+            @if visit.who.is_some() {
+                nav aria-label="Sections" {
+                    @for (path, label) in SECTIONS {
+                        a href=(visit.url(path)) aria-current=[is_current(path).then_some("page")] { (label) }
+                    }
+                }
+            }
+        } }
+    }
+}
+
+/// What the last change did. The address only chooses among these texts, so a link cannot put words on the page.
+fn notice(visit: &Visit) -> Option<String> {
+    let number = |name| visit.params.parsed::<u64>(name).ok().flatten().unwrap_or(0);
+    let events = count(number("changed"), "event");
+    let notice = match visit.params.get("notice").filter(|_| visit.who.is_some())? {
+        "paused" => "The consumer is paused in this process. Its running deliveries still finish.".to_owned(),
+        "resumed" => "The consumer is resumed.".to_owned(),
+        "settled" => "The effect is settled.".to_owned(),
+        "retried" => format!("{events} will be tried again at once."),
+        "dropped" => format!("Dropped {events}."),
+        "resent" => format!("Put {events} back into the outbox."),
+        _ => return None,
+    };
+    Some(match number("spared") {
+        0 => notice,
+        spared => format!("{notice} Spared {} that had changed since you were asked.", count(spared, "event")),
+    })
+}
+
+pub(crate) fn problem(problem: &Problem) -> Markup {
+    html! {
+        section.card.message role="alert" {
+            (icon(if problem.lacks_table { Tone::Info } else { Tone::Bad }))
+            h1 { (problem.title) }
+            p { (prose(&problem.remedy)) }
+            @if let Some(cause) = &problem.cause { pre.cause { (visible(cause)) } }
+        }
+    }
+}
+
+pub(crate) fn sign_in(action: &str, was_wrong: bool) -> Markup {
+    html! {
+        form.card.message.narrow method="post" action=(action) {
+            h1 { "Sign in" }
+            p { "Open the link that the console printed when it started, or enter its token." }
+            @if was_wrong { p.banner.bad role="alert" { "That token is wrong. A random token changes with each start." } }
+            label.field { "Token" input type="password" name="token" required autofocus autocomplete="current-password"; }
+            button.primary { "Sign in" }
+        }
+    }
+}

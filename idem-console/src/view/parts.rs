@@ -1,0 +1,196 @@
+//! Small pieces that several pages share.
+
+use std::time::SystemTime;
+
+use maud::{Markup, html};
+
+use crate::params::Params;
+use crate::text::{self, clipped, visible};
+use crate::visit::Visit;
+
+/// The colour of a badge, an icon or a banner.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tone {
+    Good,
+    Warn,
+    Bad,
+    Info,
+    Plain,
+}
+
+impl Tone {
+    pub(crate) fn class(self) -> &'static str {
+        match self {
+            Self::Good => "good",
+            Self::Warn => "warn",
+            Self::Bad => "bad",
+            Self::Info => "info",
+            Self::Plain => "plain",
+        }
+    }
+}
+
+pub(crate) fn badge(tone: Tone, label: &str) -> Markup {
+    html! { span class={ "badge " (tone.class()) } { (label) } }
+}
+
+pub(crate) fn icon(tone: Tone) -> Markup {
+    let path = match tone {
+        Tone::Good => "M5.5 10.5l3 3 6-7",
+        Tone::Warn | Tone::Bad => "M10 5v6M10 14.6v.1",
+        Tone::Info => "M10 9v6M10 5.3v.1",
+        Tone::Plain => "M5 10h10M11 6l4 4-4 4",
+    };
+    html! { span class={ "icon " (tone.class()) } { svg viewBox="0 0 20 20" aria-hidden="true" { path d=(path) {} } } }
+}
+
+/// Text in which backticks mark code.
+pub(crate) fn prose(text: &str) -> Markup {
+    html! {
+        @for (index, part) in visible(text).split('`').enumerate() {
+            @if index % 2 == 0 { (part) } @else { code { (part) } }
+        }
+    }
+}
+
+pub(crate) fn banner(tone: Tone, text: &str) -> Markup {
+    html! { p class={ "banner " (tone.class()) } { (prose(text)) } }
+}
+
+/// A page's heading, below the link to its section.
+pub(crate) fn heading(back: Option<(String, &str)>, title: &Markup, actions: &Markup) -> Markup {
+    html! {
+        div.heading {
+            div {
+                @if let Some((url, label)) = back { a.back href=(url) { "← " (label) } }
+                h1 { (title) }
+            }
+            div.actions { (actions) }
+        }
+    }
+}
+
+pub(crate) fn empty(tone: Tone, title: &str, text: &str) -> Markup {
+    html! { div.empty { (icon(tone)) strong { (title) } p { (prose(text)) } } }
+}
+
+/// Stands in for a reading that is under way, and makes the script ask again soon.
+pub(crate) fn loading(text: &str) -> Markup {
+    html! { p.loading data-loading { (text) } }
+}
+
+pub(crate) fn time(time: SystemTime) -> Markup {
+    let utc = text::utc(time);
+    html! { time datetime={ (utc) "Z" } title={ (utc) " UTC" } { (text::relative(time)) } }
+}
+
+pub(crate) fn exact_time(at: SystemTime) -> Markup {
+    html! { (format!("{:.19} UTC", text::utc(at))) " " span.faint { "· " (time(at)) } }
+}
+
+/// A name from the program, such as a consumer's or a topic's.
+pub(crate) fn name(name: &str) -> Markup {
+    html! { bdi { (visible(name)) } }
+}
+
+pub(crate) fn hidden() -> Markup {
+    html! { span.withheld { "hidden" } }
+}
+
+/// Text that may be personal, up to this many bytes.
+pub(crate) fn data(visit: &Visit, text: &str, bytes: usize) -> Markup {
+    if visit.shows_data() { name(&clipped(text, bytes)) } else { hidden() }
+}
+
+/// A message's key, as a link to its story.
+pub(crate) fn message_link(visit: &Visit, key: &str) -> Markup {
+    if !visit.shows_data() {
+        return hidden();
+    }
+    html! { a.mono href=(visit.url_with("/message", &Params::of("id", key))) { (name(&clipped(key, 200))) } }
+}
+
+pub(crate) fn fact(label: &str, value: &Markup) -> Markup {
+    html! { div { dt { (label) } dd { (value) } } }
+}
+
+pub(crate) fn error_card(visit: &Visit, error: &str) -> Markup {
+    html! { section.card { h2 { "Last error" } pre.error { (data(visit, error, 16 << 10)) } } }
+}
+
+pub(crate) fn headers_card(visit: &Visit, headers: &[(&str, &[u8])]) -> Markup {
+    const MOST: usize = 100;
+    html! {
+        section.card {
+            h2 { "Headers" }
+            @if !visit.shows_data() { p.pad { (hidden()) } }
+            @else if headers.is_empty() { p.pad.faint { "There are none." } }
+            @else {
+                dl.facts.mono {
+                    @for (header, value) in headers.iter().take(MOST) {
+                        @let value = str::from_utf8(value).map_or_else(|_| format!("0x{}", hex::encode(value)), str::to_owned);
+                        div { dt { (data(visit, header, 200)) } dd { (data(visit, &value, 2000)) } }
+                    }
+                }
+                @if headers.len() > MOST { p.pad.faint { "Only the first " (MOST) " are shown." } }
+            }
+        }
+    }
+}
+
+pub(crate) fn hidden_fields(params: &Params) -> Markup {
+    html! { @for (name, value) in params.fields() { input type="hidden" name=(name) value=(value); } }
+}
+
+/// A form that is only a button, for a change that needs no question.
+pub(crate) fn post_button(action: &str, fields: &Params, class: &str, label: &str) -> Markup {
+    html! { form method="post" action=(action) { (hidden_fields(fields)) button class=(class) { (label) } } }
+}
+
+/// A drop-down list of values and their labels.
+pub(crate) fn select(visit: &Visit, label: &str, field: &str, options: &[(String, String)]) -> Markup {
+    let chosen = visit.params.get(field).unwrap_or_default();
+    html! {
+        label.field { (label)
+            select name=(field) {
+                @for (value, label) in options { option value=(value) selected[value == chosen] { (visible(label)) } }
+                @if options.iter().all(|(value, _)| value != chosen) { option value=(chosen) selected { (visible(chosen)) } }
+            }
+        }
+    }
+}
+
+/// Links that set one field of this page's filter.
+pub(crate) fn tabs(visit: &Visit, filter: &Params, field: &str, tabs: &[(String, Markup)]) -> Markup {
+    let chosen = filter.get(field).unwrap_or_default();
+    html! {
+        nav.tabs aria-label="Filter" {
+            @for (value, label) in tabs {
+                @let filter = if value.is_empty() { filter.without(field) } else { filter.with(field, value) };
+                a href=(visit.url_with(&visit.path, &filter)) aria-current=[(value == chosen).then_some("true")] { (label) }
+            }
+        }
+    }
+}
+
+/// Removes the row that was read to learn whether a page follows. Returns the last row of this page if one does.
+pub(crate) fn split_page<T>(rows: &mut Vec<T>, limit: u32) -> Option<&T> {
+    let has_more = rows.len() > limit as usize;
+    rows.truncate(limit as usize);
+    rows.last().filter(|_| has_more)
+}
+
+/// The links to the first page, and to the one after the row `next`.
+pub(crate) fn pager(visit: &Visit, next: Option<String>) -> Markup {
+    let (first, is_first) = (visit.params.without("after"), visit.params.get("after").is_none());
+    html! {
+        @if !is_first || next.is_some() {
+            div.pager {
+                @if !is_first { a.button href=(visit.url_with(&visit.path, &first)) { "First page" } }
+                @if let Some(next) = next {
+                    a.button rel="next" href=(visit.url_with(&visit.path, &first.with("after", next))) { "Next page →" }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Shows a payload as formatted JSON, as text or in hexadecimal, and shows how two payloads differ.
+
+use std::time::Duration;
+
+use maud::{Markup, html};
+use serde_json::value::RawValue;
+use similar::{ChangeTag, TextDiff};
+
+use crate::text::{count, is_deceptive, visible};
+use crate::view::parts::hidden;
+use crate::visit::Visit;
+
+/// The largest payload that is formatted, or can be corrected in a form.
+pub(crate) const MOST_FORMATTED: usize = 128 << 10;
+
+/// How much of a binary payload is shown.
+const MOST_DUMPED: usize = 4 << 10;
+
+/// Deeper levels of JSON are not indented further. Otherwise nothing but brackets could fill gigabytes.
+const MOST_INDENTED: usize = 12;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Form {
+    Json,
+    Text,
+    Hex,
+}
+
+impl Form {
+    /// The form in which a browser can show the payload, and send it back unchanged.
+    pub(crate) fn of(payload: &[u8]) -> Self {
+        match str::from_utf8(payload) {
+            Ok(text) if text.len() <= MOST_FORMATTED && check_json(text).is_ok() => Self::Json,
+            Ok(text) if !text.contains(|it: char| it.is_ascii() && is_deceptive(it)) => Self::Text,
+            _ => Self::Hex,
+        }
+    }
+
+    pub(crate) fn label(self) -> &'static str {
+        match self {
+            Self::Json => "JSON",
+            Self::Text => "text",
+            Self::Hex => "binary, in hexadecimal",
+        }
+    }
+}
+
+pub(crate) fn check_json(text: &str) -> serde_json::Result<()> {
+    serde_json::from_str::<&RawValue>(text).map(drop)
+}
+
+/// The payload as it is edited and compared.
+pub(crate) fn editable(payload: &[u8], form: Form) -> String {
+    let text = String::from_utf8_lossy(payload);
+    match form {
+        Form::Json if check_json(&text).is_ok() => tokens(&text).into_iter().map(|(_, token)| token).collect(),
+        Form::Json | Form::Text => text.into_owned(),
+        Form::Hex => payload.chunks(16).map(|line| spaced(line) + "\n").collect(),
+    }
+}
+
+fn spaced(bytes: &[u8]) -> String {
+    let pairs: Vec<String> = bytes.iter().map(|byte| hex::encode([*byte])).collect();
+    pairs.join(" ")
+}
+
+/// Indents valid JSON, and gives each token its class. Parsing it into values would round large numbers, and would
+/// drop repeated keys.
+fn tokens(json: &str) -> Vec<(Option<&'static str>, String)> {
+    let line = |depth: usize| format!("\n{}", "  ".repeat(depth.min(MOST_INDENTED)));
+    let (mut tokens, mut rest, mut depth) = (Vec::new(), json.trim(), 0_usize);
+    while let Some(first) = rest.chars().next() {
+        let length = match first {
+            '"' => string_length(rest),
+            '{' | '[' | '}' | ']' | ',' | ':' => 1,
+            _ => rest.find([',', '}', ']']).unwrap_or(rest.len()),
+        };
+        let (token, after) = rest.split_at(length);
+        rest = after.trim_start();
+        tokens.push(match first {
+            '{' | '[' if rest.starts_with(['}', ']']) => {
+                let (close, after) = rest.split_at(1);
+                rest = after.trim_start();
+                (None, format!("{token}{close}"))
+            }
+            '{' | '[' => {
+                depth += 1;
+                (None, format!("{token}{}", line(depth)))
+            }
+            '}' | ']' => {
+                depth = depth.saturating_sub(1);
+                (None, line(depth) + token)
+            }
+            ',' => (None, format!(",{}", line(depth))),
+            ':' => (None, ": ".to_owned()),
+            '"' if rest.starts_with(':') => (Some("key"), token.to_owned()),
+            '"' => (Some("string"), token.to_owned()),
+            _ => (Some("literal"), token.trim_end().to_owned()),
+        });
+    }
+    tokens
+}
+
+/// The length of the string at the start of `json`, with its quotes.
+fn string_length(json: &str) -> usize {
+    let mut is_escaped = false;
+    let end = json.bytes().skip(1).position(|byte| {
+        let is_end = byte == b'"' && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+        is_end
+    });
+    end.map_or(json.len(), |end| end + 2)
+}
+
+pub(crate) fn card(visit: &Visit, title: &str, payload: &[u8], download: Option<String>) -> Markup {
+    let form = Form::of(payload);
+    let most = if form == Form::Hex { MOST_DUMPED } else { MOST_FORMATTED };
+    html! {
+        section.card {
+            div.head {
+                h2 { (title) }
+                span.faint { (count(payload.len() as u64, "byte")) ", " (form.label()) }
+                @if let Some(url) = download.filter(|_| visit.shows_data()) { a.end href=(url) download { "Download" } }
+            }
+            @if visit.shows_data() {
+                (block(payload.get(..most).unwrap_or(payload), form))
+                @if payload.len() > most { p.pad.faint { "Only the first " (most >> 10) " KiB are shown." } }
+            } @else { p.pad { (hidden()) } }
+        }
+    }
+}
+
+fn block(payload: &[u8], form: Form) -> Markup {
+    let printable = |byte: &u8| if byte.is_ascii_graphic() || *byte == b' ' { char::from(*byte) } else { '.' };
+    html! {
+        pre.payload.dump[form == Form::Hex] tabindex="0" {
+            @match form {
+                Form::Json => {
+                    @for (class, token) in tokens(&String::from_utf8_lossy(payload)) {
+                        @if let Some(class) = class { span class=(class) { (visible(&token)) } } @else { (token) }
+                    }
+                }
+                Form::Text => { (visible(&String::from_utf8_lossy(payload))) }
+                Form::Hex => {
+                    @for (index, line) in payload.chunks(16).enumerate() {
+                        span.faint { (format!("{:04x}  ", index * 16)) } (format!("{:49}", spaced(line)))
+                        span.string { (line.iter().map(printable).collect::<String>()) } "\n"
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// The lines that differ, with three lines around each.
+pub(crate) fn diff(old: &[u8], new: &[u8]) -> Markup {
+    let is_binary = [old, new].iter().any(|payload| Form::of(payload) == Form::Hex);
+    let form = if is_binary { Form::Hex } else { Form::Json };
+    let [old, new] = [old, new].map(|payload| editable(payload, form).trim_end_matches('\n').to_owned() + "\n");
+    let diff = TextDiff::configure().timeout(Duration::from_millis(200)).diff_lines(old.as_str(), new.as_str());
+    let hunks = diff.grouped_ops(3);
+    html! {
+        @if hunks.is_empty() { p.pad.faint { "The payloads differ at most in their white space." } }
+        @for hunk in &hunks {
+            div.diff {
+                @for change in hunk.iter().flat_map(|operation| diff.iter_changes(operation)) {
+                    @let line = visible(change.value().trim_end_matches('\n'));
+                    @match change.tag() {
+                        ChangeTag::Delete => { del { "− " (line) } }
+                        ChangeTag::Insert => { ins { "+ " (line) } }
+                        ChangeTag::Equal => { span { "  " (line) } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn formatting_changes_nothing_but_white_space() {
+        let json = br#" {"b":[1e400 , 123456789012345678901234567890,{ }],"a":"x\\","a":"\",:{[" ,"c":[]} "#;
+        let expected = "{\n  \"b\": [\n    1e400,\n    123456789012345678901234567890,\n    {}\n  ],\n  \
+            \"a\": \"x\\\\\",\n  \"a\": \"\\\",:{[\",\n  \"c\": []\n}";
+        assert_eq!(editable(json, Form::of(json)), expected);
+    }
+
+    #[test]
+    fn deep_nesting_does_not_multiply_the_size() {
+        let json = "[".repeat(60_000) + &"]".repeat(60_000);
+        assert!(editable(json.as_bytes(), Form::Json).len() < json.len() * 30);
+    }
+
+    #[test]
+    fn what_a_form_would_change_is_edited_in_hexadecimal() {
+        for payload in [&b"a\r\nb"[..], b"a\0", b"\xff"] {
+            assert_eq!(Form::of(payload), Form::Hex);
+        }
+        assert_eq!(Form::of(b"a\n\tb"), Form::Text);
+    }
+}

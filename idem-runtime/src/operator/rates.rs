@@ -1,0 +1,53 @@
+//! Counts the claims of the last minutes, for a chart of each consumer's rate.
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::backend::operations::Table;
+use crate::backend::syntax::one_of;
+
+/// How many claims a consumer has written in each of the last minutes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Rate {
+    /// The consumer's name.
+    pub consumer: String,
+    /// A count for each minute, the oldest first. The last minute ends now.
+    pub claims: Vec<u64>,
+}
+
+pub(super) async fn read<DB: Backend>(
+    pool: &Pool<DB>,
+    table: Table,
+    consumers: Vec<String>,
+    minutes: u16,
+) -> sqlx::Result<Vec<Rate>> {
+    let sql = DB::OPERATOR_SQL;
+    let days = match table {
+        Table::Plain => "",
+        // The table by days has no index on the time, so only the newest partitions are read.
+        Table::ByDay => "AND day >= current_date - 1",
+    };
+    let select = format!(
+        "SELECT consumer, age - age % 60, count(*) FROM (SELECT consumer, {} AS age FROM {} \
+           WHERE {} AND processed_at > {} {days}) AS recent GROUP BY 1, 2",
+        (sql.age)("processed_at"),
+        table.name(),
+        one_of("consumer", consumers.iter().map(|name| DB::SYNTAX.text(name))),
+        (sql.minutes_ago)(minutes),
+    );
+    let idle = |consumer| Rate {
+        consumer,
+        claims: vec![0; minutes.into()],
+    };
+    let mut rates: Vec<Rate> = consumers.into_iter().map(idle).collect();
+    let mut conn = pool.acquire().await?;
+    for row in DB::query(&mut conn, DB::SYNTAX.read(&select)).await?.rows {
+        let (consumer, minutes_ago) = (row.text(0)?, row.count(1)? / 60);
+        let rate = rates.iter_mut().find(|rate| rate.consumer == consumer);
+        if let Some(claims) = rate.and_then(|rate| rate.claims.iter_mut().nth_back(minutes_ago as usize)) {
+            *claims += row.number(2)?.unsigned_abs();
+        }
+    }
+    Ok(rates)
+}

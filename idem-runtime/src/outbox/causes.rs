@@ -1,0 +1,110 @@
+//! Finds the events that a message has caused. No index leads there, so the search starts at the time of its claim.
+
+use std::time::{Duration, SystemTime};
+
+use crate::backend::Backend;
+use crate::backend::route::Route;
+use crate::backend::syntax::{milliseconds, one_of};
+use crate::error::Error;
+use crate::event::headers::CAUSATION_ID;
+use crate::event::id::EventId;
+use crate::message::key::Identity;
+use crate::outbox::entry::{Entry, State};
+use crate::outbox::filter::Filter;
+use crate::outbox::table::Outbox;
+
+/// How many events are examined in the outbox, and as many among the copies of sent events.
+const EXAMINED: u32 = 10_000;
+
+/// The most events that are returned from each table, and the most names for which ids are derived.
+const MOST: u32 = 50;
+
+/// Positions ascend with the time only roughly, so the search starts this much earlier.
+const SLACK: Duration = Duration::from_secs(1);
+
+/// The events that a message has caused.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Caused {
+    /// The events that are still in the outbox, and then the copies of those that were sent.
+    pub events: Vec<Entry>,
+    /// Whether the search reached one of its limits, and may have missed events.
+    pub is_partial: bool,
+}
+
+impl<DB: Backend> Outbox<DB> {
+    /// The events that a consumer published when it processed the message with this key, in its stored form. They are
+    /// recognised by their [ids](EventId), or by a `causation-id` that equals the key.
+    ///
+    /// It examines the first 10,000 events from `processed_at` on, and returns at most 50; the same goes for the copies
+    /// of sent events. A sent event is found only if the relay [keeps a copy](crate::outbox::Relay::keep_sent).
+    ///
+    /// # Errors
+    ///
+    /// Those that [`Outbox`] lists.
+    pub async fn caused_by(
+        &self,
+        consumer: &str,
+        key: &str,
+        version: Option<i64>,
+        processed_at: SystemTime,
+    ) -> Result<Caused, Error> {
+        let since = milliseconds(processed_at).saturating_sub(SLACK.as_millis());
+        let first = self.first_position(since).await?;
+        let waiting = format!("FROM outbox WHERE position >= {first} ORDER BY position");
+        let sent = format!("FROM idem_outbox_sent WHERE sent_at >= {since} ORDER BY sent_at");
+        let (identity, mut caused) = (Identity { consumer, key, version }, Caused::default());
+        for (rows, filter) in [(waiting, Filter::all()), (sent, Filter::all().state(State::Sent))] {
+            let examined = format!("(SELECT position, id, type, headers {rows} LIMIT {EXAMINED}) AS o");
+            let (positions, is_partial) = self.positions_among(&examined, identity).await?;
+            caused.is_partial |= is_partial;
+            if !positions.is_empty() {
+                caused.events.extend(self.list(&filter.positions(positions), MOST).await?);
+            }
+        }
+        Ok(caused)
+    }
+
+    /// The positions of the message's events among the `examined` rows, and whether a limit was reached.
+    async fn positions_among(&self, examined: &str, identity: Identity<'_>) -> Result<(Vec<i64>, bool), Error> {
+        // Only MySQL and MariaDB run the casts in the comments, which make them compare bytes.
+        let name = "/*! CAST( */ o.type /*! AS BINARY) */";
+        let names = format!("SELECT {name}, count(*) FROM {examined} GROUP BY 1 LIMIT {MOST}");
+        let names = self.select(&names, |row| Ok((row.text(0)?, row.count(1)?))).await?;
+        if names.is_empty() {
+            return Ok((Vec::new(), false));
+        }
+        let (tenant, mut ids) = (Route::of(&self.pool).tenant, Vec::new());
+        for (name, _) in &names {
+            let id = |number| EventId::of_message(tenant.as_ref(), identity, name, number);
+            ids.extend((0..MOST as usize).map(|number| format!("'{}'", id(number))));
+        }
+        let header = format!("\"{CAUSATION_ID}\":{}", serde_json::Value::from(identity.key));
+        let headers = "/*! CAST( */ o.headers /*! AS BINARY) */";
+        let query = format!(
+            "SELECT o.position FROM {examined} WHERE {} OR replace({headers}, {}, '') <> {headers} LIMIT {MOST}",
+            one_of("o.id", ids),
+            DB::SYNTAX.text(&header)
+        );
+        let positions = self.select(&query, |row| row.number(0)).await?;
+        let rows: u32 = names.iter().map(|(_, rows)| rows).sum();
+        let is_partial = rows == EXAMINED || names.len().max(positions.len()) == MOST as usize;
+        Ok((positions, is_partial))
+    }
+
+    /// Bisects the positions for the first event that was published at this time or later.
+    async fn first_position(&self, since: u128) -> Result<i64, Error> {
+        /// The bisection stops once so few positions are left that examining them costs less than another query.
+        const CLOSE_ENOUGH: i64 = 500;
+        let (mut low, mut high) = (0, self.last_position(false).await?);
+        while high - low > CLOSE_ENOUGH {
+            let middle = low.midpoint(high);
+            let query = format!("SELECT published_at FROM outbox WHERE position >= {middle} ORDER BY position LIMIT 1");
+            match self.select(&query, |row| row.number(0)).await?.pop() {
+                Some(time) if u128::from(time.unsigned_abs()) < since => low = middle,
+                _ => high = middle,
+            }
+        }
+        Ok(low)
+    }
+}
