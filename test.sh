@@ -68,6 +68,8 @@ if [[ $tier != short ]]; then
     command -v redis-server >/dev/null || missing+=(redis-server)
     command -v mosquitto >/dev/null || missing+=(mosquitto)
     command -v prometheus >/dev/null || missing+=(prometheus)
+    # The tests of the console drive a browser.
+    { command -v chromium && command -v chromedriver; } >/dev/null || missing+=(chromium chromium-driver)
     # A test of the command line makes a certificate for its server.
     command -v openssl >/dev/null || missing+=(openssl)
     # The tests' client for RabbitMQ takes its TLS from OpenSSL.

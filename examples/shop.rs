@@ -1,25 +1,32 @@
 //! A whole service. One stream has orders that are placed, paid and cancelled; the shop charges a card at a provider that
-//! fails now and then, ships, publishes an event, and keeps a projection. It runs until Ctrl-C.
+//! fails now and then, ships, publishes an event, and keeps a projection. It prints the link to its console, and runs
+//! until Ctrl-C.
 //!
 //! ```text
-//! cargo run --example shop --features shop                      # on SQLite and a broker in memory
+//! cargo run --example shop                      # on SQLite and a broker in memory
 //! DATABASE_URL=postgres://… BROKER_URL=nats://… cargo run --example shop --features shop    # or amqp://…
 //! ```
 //!
-//! `shop/service.rs` is what you would write. `shop/world.rs` plays the storefront and the payment provider. `ADMIN` is
-//! the address of `/healthz` and `/metrics`, and `STREAM` the name of the stream or queue.
+//! `shop/service.rs` is what you would write. `shop/world.rs` plays the storefront and the payment provider, and
+//! `shop/trouble.rs` gives the console something to mend. `ADMIN` is the address of the console, `/healthz` and
+//! `/metrics`; if it is not on loopback, set `IDEM_CONSOLE_TOKEN`. `STREAM` is the name of the stream or queue, and
+//! `SHOP_FILE` that of the SQLite file.
 
+#[path = "shop/trouble.rs"]
+mod trouble;
 #[path = "shop/world.rs"]
 mod world;
 
+use idem_console::{Access, Console};
+use idem_consume::Service;
 use idem_consume::testing::InMemory;
-use idem_consume::{Service, nats, rabbitmq};
-use sqlx::sqlite::SqlitePoolOptions;
-use sqlx::{PgPool, Pool};
+use sqlx::Pool;
+use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions};
 
 use crate::world::{Payments, REVENUE, TABLES};
 
 // Your service has one database. This one is compiled for two.
+#[cfg(feature = "shop")]
 mod on_postgres {
     type Db = sqlx::Postgres;
     include!("shop/service.rs");
@@ -31,42 +38,68 @@ mod on_sqlite {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let Ok(url) = std::env::var("BROKER_URL") else {
-        // A database in memory lasts only as long as its connection.
-        let options = SqlitePoolOptions::new()
-            .max_connections(1)
-            .idle_timeout(None)
-            .max_lifetime(None);
-        let (pool, broker) = (options.connect("sqlite::memory:").await?, InMemory::new());
-        let revenue = async || sqlx::query_as(REVENUE).fetch_one(&pool).await;
-        sqlx::raw_sql(TABLES).execute(&pool).await?;
-        return open(on_sqlite::shop(&pool, broker.clone(), broker), &pool, revenue).await;
-    };
-    let pool = PgPool::connect(&setting("DATABASE_URL", "postgres://postgres@127.0.0.1:5432/postgres")).await?;
-    let name = setting("STREAM", "orders");
-    let shop = if url.starts_with("amqp") {
-        let queue = rabbitmq::Queue::new(&url, name).declare().bind("amq.topic", "orders.#");
-        let publisher = idem_outbox::RabbitMq::new(&url, "amq.topic");
-        on_postgres::shop(&pool, queue.single_active_consumer(), publisher)
-    } else {
-        let stream = nats::Stream::new(&url, name, "shop").declare(["orders.>"]);
-        on_postgres::shop(&pool, stream, idem_outbox::Nats::new(&url))
-    };
-    sqlx::raw_sql(TABLES).execute(&pool).await?;
-    open(shop, &pool, async || sqlx::query_as(REVENUE).fetch_one(&pool).await).await
+    match std::env::var("BROKER_URL") {
+        #[cfg(feature = "shop")]
+        Ok(url) => Box::pin(on_servers(&url)).await,
+        #[cfg(not(feature = "shop"))]
+        Ok(_) => anyhow::bail!("BROKER_URL needs the brokers' clients; add `--features shop`, or unset it"),
+        Err(_) => Box::pin(without_servers()).await,
+    }
 }
 
-/// Runs the shop beside its storefront, which prints the revenue whenever it changes.
+async fn without_servers() -> anyhow::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let file = std::env::var_os("SHOP_FILE").map_or_else(|| directory.path().join("shop.db"), Into::into);
+    let options = SqliteConnectOptions::new().filename(file).create_if_missing(true);
+    let options = options.journal_mode(SqliteJournalMode::Wal);
+    let pool = SqlitePoolOptions::new()
+        .max_connections(1)
+        .connect_with(options)
+        .await?;
+    sqlx::raw_sql(TABLES).execute(&pool).await?;
+    let broker = InMemory::new();
+    let shop = trouble::extend(on_sqlite::shop(&pool, broker.clone(), broker.clone()), &pool, broker);
+    let revenue = async || sqlx::query_as(REVENUE).fetch_one(&pool).await;
+    open(shop, &pool, revenue, trouble::bustle(&pool)).await
+}
+
+#[cfg(feature = "shop")]
+async fn on_servers(url: &str) -> anyhow::Result<()> {
+    use idem_consume::{nats, rabbitmq};
+
+    let pool = sqlx::PgPool::connect(&setting("DATABASE_URL", "postgres://postgres@127.0.0.1:5432/postgres")).await?;
+    let name = setting("STREAM", "orders");
+    let shop = if url.starts_with("amqp") {
+        let queue = rabbitmq::Queue::new(url, name).declare().bind("amq.topic", "orders.#");
+        let publisher = idem_outbox::RabbitMq::new(url, "amq.topic");
+        on_postgres::shop(&pool, queue.single_active_consumer(), publisher)
+    } else {
+        let stream = nats::Stream::new(url, name, "shop").declare(["orders.>"]);
+        on_postgres::shop(&pool, stream, idem_outbox::Nats::new(url))
+    };
+    sqlx::raw_sql(TABLES).execute(&pool).await?;
+    let revenue = async || sqlx::query_as(REVENUE).fetch_one(&pool).await;
+    open(shop, &pool, revenue, std::future::pending()).await
+}
+
+/// Runs the shop with its console, beside the storefront's first orders and then the rest of the day.
 async fn open<DB: idem::Backend>(
     shop: Service<DB, Payments>,
     pool: &Pool<DB>,
     revenue: impl AsyncFn() -> sqlx::Result<(i64, i64)>,
+    rest_of_the_day: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
-    let storefront = Box::pin(world::storefront(pool, shop.monitor(), revenue));
+    let access = std::env::var("IDEM_CONSOLE_TOKEN").map_or_else(|_| Access::random_token(), Access::token)?;
+    let shop = shop.console(Console::new(pool).name("shop-example"), access);
+    let monitor = shop.monitor();
+    let day = Box::pin(async {
+        world::storefront(pool, monitor, revenue).await?;
+        rest_of_the_day.await
+    });
     tokio::select! {
         // A throw-away database does not flush its commits to disk.
         ended = shop.waive("durability").run() => Ok(ended?),
-        ended = storefront => ended,
+        ended = day => ended,
     }
 }
 

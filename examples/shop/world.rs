@@ -16,6 +16,9 @@ use tokio::time::sleep;
 
 pub(crate) const REVENUE: &str = "SELECT orders, cents FROM revenue";
 
+/// How many of the first ten orders are paid. Later orders are not printed.
+const PAID_ORDERS: usize = 8;
+
 /// In your project, these belong in the migrations.
 pub(crate) const TABLES: &str = "
     CREATE TABLE IF NOT EXISTS orders (id text PRIMARY KEY, cents bigint NOT NULL, state text NOT NULL);
@@ -40,7 +43,9 @@ impl Payments {
         }
         let number = charges.len() + 1;
         charges.insert(key.to_string(), number);
-        println!("charged {cents} cents");
+        if number <= PAID_ORDERS {
+            println!("charged {cents} cents");
+        }
         if number % 3 == 0 {
             return Err(Failed::unknown(Marked::transient("the provider's answer was lost")));
         }
@@ -49,6 +54,7 @@ impl Payments {
 }
 
 /// Places ten orders, of which it cancels two and pays the others twice, and sends one message that is not an order.
+/// Prints the revenue until it includes them.
 pub(crate) async fn storefront<DB: Backend>(
     pool: &Pool<DB>,
     shop: Monitor,
@@ -57,9 +63,11 @@ pub(crate) async fn storefront<DB: Backend>(
     while !shop.health().is_healthy() {
         sleep(Duration::from_millis(100)).await;
     }
-    if let Some(address) = shop.admin_address() {
+    if let Some((address, link)) = shop.admin_address().zip(shop.console_link()) {
         println!("the shop is open: http://{address}/healthz");
+        println!("its console: {link}");
     }
+    let (before, _) = revenue().await?;
     let (mut tx, run) = (pool.begin().await?, std::process::id());
     idem::publish(&mut tx, Event::new("orders.placed", &json!({ "cents": "a lot" }))).await?;
     for number in 1..=10 {
@@ -82,6 +90,9 @@ pub(crate) async fn storefront<DB: Backend>(
         let (orders, cents) = revenue().await?;
         if last.replace(orders) != Some(orders) {
             println!("revenue: {cents} cents from {orders} orders");
+        }
+        if usize::try_from(orders - before).is_ok_and(|orders| orders >= PAID_ORDERS) {
+            return Ok(());
         }
         sleep(Duration::from_millis(200)).await;
     }

@@ -1,5 +1,6 @@
 //! The commands and options, as clap parses them. The doc comments are the text of `--help`.
 
+mod console;
 mod dead;
 mod effects;
 mod outbox;
@@ -14,6 +15,7 @@ use clap_complete::Shell;
 
 use crate::failure::Code;
 
+pub(crate) use console::ConsoleArgs;
 pub(crate) use dead::{DeadAction, DiscardArgs, FilterArgs, LetterState, ReplayArgs};
 pub(crate) use effects::{EffectsAction, ListArgs, SettleArgs};
 pub(crate) use outbox::{EventChangeArgs, EventFilterArgs, EventState, OutboxAction};
@@ -25,6 +27,7 @@ Examples:
   export DATABASE_URL=postgres://app@db.example.org/shop
   idem migrate
   idem status
+  idem console
   idem show billing evt-42
   idem dead groups
   idem outbox status
@@ -125,10 +128,17 @@ pub(crate) enum Command {
         outbox: bool,
     },
 
-    /// Show how many rows each consumer has, how old they are, and how many are new
+    /// Serve the web console, and print its link
     ///
-    /// Numbers for a large table are estimated and marked with `~`; `?` means that there is no estimate. Never makes a
-    /// consumer wait. Duplicates leave no trace in the table, so they are not counted.
+    /// It shows what needs attention and the story of each message, and mends dead letters, effects and the outbox.
+    /// Each change is logged on stderr. It runs until it is stopped.
+    Console(ConsoleArgs),
+
+    /// Show what needs attention, and how many claims each consumer has
+    ///
+    /// First come dead letters, effects in doubt, a stuck outbox and, unless the tables are large, the errors of
+    /// `doctor`. They do not change the exit code. Numbers for a large table are estimated and marked with `~`; `?` means
+    /// that there is no estimate. Never makes a consumer wait. Duplicates leave no trace, so they are not counted.
     Status {
         /// Count even a large table, which reads all of it
         #[arg(long)]

@@ -2,6 +2,7 @@
 
 mod claim;
 mod completions;
+mod console;
 mod days;
 mod dead;
 mod doctor;
@@ -52,6 +53,7 @@ pub(crate) async fn run(cli: Cli) -> Result<Report, Failure> {
         }
         Command::Completions { shell } => return completions::run(*shell),
         Command::Man { directory } => return man::run(directory.as_deref()),
+        Command::Console(args) => drop(console::access(args)?),
         Command::Dead(action) => dead::check(action, cli.global.json)?,
         Command::Outbox(action) => outbox::check(action, cli.global.json)?,
         Command::Prune(args) => prune::check(args)?,
@@ -63,25 +65,23 @@ pub(crate) async fn run(cli: Cli) -> Result<Report, Failure> {
     match options {
         Options::Postgres(options) => {
             let connecting = connect_to_postgres(options, limit);
-            run_on::<Postgres>(Database::open(target, limit, connecting).await?, cli.command).await
+            run_on::<Postgres>(Database::open(target, limit, connecting).await?, cli).await
         }
-        Options::MySql(options) => {
-            run_on::<MySql>(Database::open(target, limit, connect(options)).await?, cli.command).await
-        }
+        Options::MySql(options) => run_on::<MySql>(Database::open(target, limit, connect(options)).await?, cli).await,
         Options::Sqlite(options) => {
             let connecting = connect(options.busy_timeout(limit));
-            run_on::<Sqlite>(Database::open(target, limit, connecting).await?, cli.command).await
+            run_on::<Sqlite>(Database::open(target, limit, connecting).await?, cli).await
         }
     }
 }
 
-async fn run_on<DB: Backend>(database: Database<DB>, command: Command) -> Result<Report, Failure> {
-    let result = dispatch(&database, command).await;
+async fn run_on<DB: Backend>(database: Database<DB>, cli: Cli) -> Result<Report, Failure> {
+    let result = dispatch(&database, cli.command, cli.global.json).await;
     database.pool.close().await;
     result
 }
 
-async fn dispatch<DB: Backend>(database: &Database<DB>, command: Command) -> Result<Report, Failure> {
+async fn dispatch<DB: Backend>(database: &Database<DB>, command: Command, is_json: bool) -> Result<Report, Failure> {
     // No command may misread the tables, or work on the wrong ones. `migrate` and `doctor` report that themselves.
     if !matches!(command, Command::Migrate { .. } | Command::Doctor { .. }) {
         let explain = database.explain("the right to read the catalogue");
@@ -94,6 +94,7 @@ async fn dispatch<DB: Backend>(database: &Database<DB>, command: Command) -> Res
             letters,
             outbox,
         } => migrate::run(database, by_day, letters, outbox).await,
+        Command::Console(args) => console::run(database, &args, is_json).await,
         Command::Status { exact, estimate } => status::run(database, exact, estimate).await,
         Command::Show(args) => claim::show(database, &args).await,
         Command::Forget { claim, yes } => forget::run(database, &claim, yes).await,

@@ -131,6 +131,8 @@ pub(crate) fn are_equal(one: &str, other: &str) -> bool {
 /// Leaves out the token.
 impl fmt::Debug for Access {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Access").field("hosts", &self.hosts).finish_non_exhaustive()
+        f.debug_struct("Access")
+            .field("hosts", &self.hosts)
+            .finish_non_exhaustive()
     }
 }

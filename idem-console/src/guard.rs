@@ -32,7 +32,11 @@ pub(crate) async fn admit(
     let query = request.uri.query().unwrap_or_default();
     if query.len() > MOST_QUERY_BYTES {
         let remedy = "A query may have up to 16 KiB.";
-        return Err(Problem::new(StatusCode::URI_TOO_LONG, "The address is too long", remedy));
+        return Err(Problem::new(
+            StatusCode::URI_TOO_LONG,
+            "The address is too long",
+            remedy,
+        ));
     }
     let token = match &access.proof {
         Proof::Token(token) => Some(token),
@@ -66,7 +70,10 @@ pub(crate) fn check_host(access: &Access, request: &Parts) -> Result<(), Problem
         return Ok(());
     }
     let remedy = "Use `localhost` or an IP address, or allow the name with `idem console --host` or `Access::host`.";
-    Err(Problem::forbidden("The console does not answer under this name", remedy))
+    Err(Problem::forbidden(
+        "The console does not answer under this name",
+        remedy,
+    ))
 }
 
 /// The path under which the console is mounted. It goes into links and cookies, and part of it may be a parameter.
@@ -78,13 +85,18 @@ pub(crate) fn base(request: &Parts) -> Result<String, Problem> {
     let base = whole.strip_suffix(own).unwrap_or(whole).trim_end_matches('/');
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%+*".contains(&byte);
     if base.starts_with("//") || !base.bytes().all(is_plain) {
-        return Err(Problem::bad_request("The console's path may only have letters, digits and `/-._~%+*`."));
+        return Err(Problem::bad_request(
+            "The console's path may only have letters, digits and `/-._~%+*`.",
+        ));
     }
     Ok(base.to_owned())
 }
 
 fn text<'r>(request: &'r Parts, name: &str) -> Option<&'r str> {
-    request.headers.get(name).map(|value| value.to_str().unwrap_or_default())
+    request
+        .headers
+        .get(name)
+        .map(|value| value.to_str().unwrap_or_default())
 }
 
 fn host(request: &Parts) -> Option<&str> {
@@ -93,7 +105,9 @@ fn host(request: &Parts) -> Option<&str> {
 
 fn has_cookie(request: &Parts, token: &Token) -> bool {
     let (wanted, headers) = (token.cookie(), request.headers.get_all(header::COOKIE));
-    let mut cookies = headers.iter().flat_map(|list| list.as_bytes().split(|byte| *byte == b';'));
+    let mut cookies = headers
+        .iter()
+        .flat_map(|list| list.as_bytes().split(|byte| *byte == b';'));
     cookies.any(|cookie| are_equal(String::from_utf8_lossy(cookie).trim(), &wanted))
 }
 
@@ -111,7 +125,11 @@ fn check_origin(request: &Parts, is_script: bool) -> Result<(), Problem> {
 }
 
 async fn form(body: Body, is_admitted: bool) -> Result<Params, Problem> {
-    let limit = if is_admitted { MOST_BODY_BYTES } else { MOST_STRANGER_BYTES };
+    let limit = if is_admitted {
+        MOST_BODY_BYTES
+    } else {
+        MOST_STRANGER_BYTES
+    };
     match timeout(Duration::from_mins(1), to_bytes(body, limit)).await {
         Ok(Ok(bytes)) => Ok(Params::parse(&bytes)),
         Ok(Err(_)) => Err(Problem::new(
@@ -139,7 +157,11 @@ fn sign_in(token: &Token, request: &Parts, visit: &Visit) -> Option<Response> {
     }
     let is_https = text(request, "x-forwarded-proto") == Some("https") || request.uri.scheme_str() == Some("https");
     let secure = if is_https { "; Secure" } else { "" };
-    let cookie = format!("{}; Path={}; HttpOnly; SameSite=Lax{secure}", token.cookie(), visit.url("/"));
+    let cookie = format!(
+        "{}; Path={}; HttpOnly; SameSite=Lax{secure}",
+        token.cookie(),
+        visit.url("/")
+    );
     let mut response = Reply::Redirect(wanted).into_response(visit);
     if let Ok(cookie) = HeaderValue::try_from(cookie) {
         response.headers_mut().insert(header::SET_COOKIE, cookie);

@@ -66,7 +66,13 @@ impl Jobs {
         if jobs.len() == MOST_JOBS {
             let ended = jobs.iter().position(|job| job.progress().phase == Phase::Ended);
             let remedy = "Nothing was changed. Wait for some to end, and check that a replayer is running.";
-            let busy = || Problem::new(StatusCode::TOO_MANY_REQUESTS, "Too many replays and drops are running", remedy);
+            let busy = || {
+                Problem::new(
+                    StatusCode::TOO_MANY_REQUESTS,
+                    "Too many replays and drops are running",
+                    remedy,
+                )
+            };
             jobs.remove(ended.ok_or_else(busy)?);
         }
         // The time keeps a link from leading to another job after a restart.
@@ -160,7 +166,9 @@ impl Job {
                     *left = letters.count(&filter).await?;
                 }
             }
-            let (marked, left) = chunks.iter().fold((0, 0), |sum, chunk| (sum.0 + chunk.1, sum.1 + chunk.2));
+            let (marked, left) = chunks
+                .iter()
+                .fold((0, 0), |sum, chunk| (sum.0 + chunk.1, sum.1 + chunk.2));
             let (replayed, failed) = (ids.len() as u64 - left, left.saturating_sub(marked + spared));
             let before = self.progress();
             if (replayed, failed) != (before.replayed, before.failed) {

@@ -49,7 +49,9 @@ impl Params {
             0 if self.get("ticked").is_some() => Err(Problem::bad_request("Go back, and tick at least one row.")),
             0 => Ok(None),
             ticked if ticked <= MOST_ROWS as usize => Ok(Some(rows)),
-            _ => Err(Problem::bad_request(format!("Select at most {MOST_ROWS} rows, or use a filter."))),
+            _ => Err(Problem::bad_request(format!(
+                "Select at most {MOST_ROWS} rows, or use a filter."
+            ))),
         }
     }
 
@@ -93,7 +95,10 @@ impl Params {
     }
 
     fn retained(&self, is_wanted: impl Fn(&str) -> bool) -> Self {
-        let fields = self.0.iter().filter(|(name, value)| is_wanted(name) && !value.is_empty());
+        let fields = self
+            .0
+            .iter()
+            .filter(|(name, value)| is_wanted(name) && !value.is_empty());
         Self(fields.cloned().collect())
     }
 }

@@ -96,7 +96,10 @@ impl Problem {
             (.., Some(sqlx::Error::Io(_) | sqlx::Error::PoolTimedOut | sqlx::Error::PoolClosed)) => {
                 Self::unavailable(NO_ANSWER, CHECK_SERVER)
             }
-            _ => Self::unavailable("The database has failed", "Try again. If it fails again, run `idem doctor`."),
+            _ => Self::unavailable(
+                "The database has failed",
+                "Try again. If it fails again, run `idem doctor`.",
+            ),
         };
         let cause = Some(idem::failures::describe(error));
         Self { cause, ..problem }

@@ -74,8 +74,14 @@ async fn answer<DB: Backend>(app: Arc<App<DB>>, visit: Visit, is_change: bool) -
         (true, ["loops"]) => return overview::set_paused(&app, &visit),
         _ => {}
     }
-    let _turn = timeout(TIMEOUT, app.turns.acquire()).await.map_err(|_| Problem::timed_out())?;
-    let page = if is_change { change(&app, &visit, &path) } else { read(&app, &visit, &path) };
+    let _turn = timeout(TIMEOUT, app.turns.acquire())
+        .await
+        .map_err(|_| Problem::timed_out())?;
+    let page = if is_change {
+        change(&app, &visit, &path)
+    } else {
+        read(&app, &visit, &path)
+    };
     // A connection that has died silently must not keep the turn forever.
     let answer = timeout(TIMEOUT * 8, page.ok_or_else(no_page)?).await;
     answer.unwrap_or_else(|_| Err(Problem::timed_out()))
@@ -117,5 +123,8 @@ fn change<'a, DB: Backend>(app: &'a Arc<App<DB>>, visit: &'a Visit, path: &[&str
 }
 
 fn no_page() -> Problem {
-    Problem::not_found("There is no such page", "Check the address, or start from the overview.")
+    Problem::not_found(
+        "There is no such page",
+        "Check the address, or start from the overview.",
+    )
 }

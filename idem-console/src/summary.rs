@@ -38,7 +38,9 @@ impl Concern {
     #[must_use]
     pub fn of_report(report: &Report) -> Vec<Self> {
         let errors = report.findings.iter().filter(|it| it.severity == Severity::Error);
-        errors.map(|it| Self::new("doctor", it.what.clone(), &it.remedy)).collect()
+        errors
+            .map(|it| Self::new("doctor", it.what.clone(), &it.remedy))
+            .collect()
     }
 
     pub(crate) fn of_problem(problem: &Problem) -> Self {
@@ -61,7 +63,11 @@ impl Concern {
 
     fn counting(self, count: u64, may_be_more: bool) -> Self {
         let count = Some(count);
-        Self { count, may_be_more, ..self }
+        Self {
+            count,
+            may_be_more,
+            ..self
+        }
     }
 
     fn shown_by(self, command: &'static str, page: &'static str, label: &'static str) -> Self {
@@ -83,10 +89,12 @@ pub async fn concerns<DB: Backend>(pool: &Pool<DB>) -> Vec<Concern> {
     let effects = Ledger::new(pool).counts().await.map(|counts| of_effects(&counts));
     let letters = of_letters(&DeadLetters::new(pool)).await;
     let outbox = Outbox::new(pool).status().await.map(of_outbox);
-    let each = [effects, letters, outbox].into_iter().flat_map(|part| match if_used(part) {
-        Ok(concerns) => concerns.unwrap_or_default(),
-        Err(problem) => vec![Concern::of_problem(&problem)],
-    });
+    let each = [effects, letters, outbox]
+        .into_iter()
+        .flat_map(|part| match if_used(part) {
+            Ok(concerns) => concerns.unwrap_or_default(),
+            Err(problem) => vec![Concern::of_problem(&problem)],
+        });
     each.collect()
 }
 
@@ -94,7 +102,12 @@ fn of_effects(counts: &[(Status, u64)]) -> Vec<Concern> {
     const ASK: &str = "Ask the provider whether the call went through, and settle the effect with the answer.";
     let all = [
         (
-            (Status::Uncertain, "uncertain_effects", "may or may not have happened", ASK),
+            (
+                Status::Uncertain,
+                "uncertain_effects",
+                "may or may not have happened",
+                ASK,
+            ),
             ("idem effects list --status uncertain", "/effects?status=uncertain"),
         ),
         (
@@ -111,11 +124,17 @@ fn of_effects(counts: &[(Status, u64)]) -> Vec<Concern> {
             ("idem effects list --status stranded", "/effects?status=stranded"),
         ),
     ];
-    let found = all.into_iter().filter_map(|((status, kind, what, next_step), (command, page))| {
-        let (_, effects) = counts.iter().find(|(counted, _)| *counted == status)?;
-        let concern = Concern::new(kind, format!("{} {what}", count(*effects, "effect")), next_step);
-        Some(concern.counting(*effects, false).shown_by(command, page, "Settle effects"))
-    });
+    let found = all
+        .into_iter()
+        .filter_map(|((status, kind, what, next_step), (command, page))| {
+            let (_, effects) = counts.iter().find(|(counted, _)| *counted == status)?;
+            let concern = Concern::new(kind, format!("{} {what}", count(*effects, "effect")), next_step);
+            Some(
+                concern
+                    .counting(*effects, false)
+                    .shown_by(command, page, "Settle effects"),
+            )
+        });
     found.collect()
 }
 
@@ -134,7 +153,11 @@ async fn of_letters<DB: Backend>(letters: &DeadLetters<DB>) -> Result<Vec<Concer
             several => count(several.len() as u64, "consumer"),
         };
         let what = format!("{} in {owners}", at_least(dead, may_be_more, "dead letter"));
-        let concern = Concern::new("letters", what, "Fix the cause or correct the payload, and then replay.");
+        let concern = Concern::new(
+            "letters",
+            what,
+            "Fix the cause or correct the payload, and then replay.",
+        );
         let concern = concern.counting(dead, may_be_more);
         concerns.push(concern.shown_by("idem dead groups", "/letters", "Review letters"));
     }
@@ -142,7 +165,11 @@ async fn of_letters<DB: Backend>(letters: &DeadLetters<DB>) -> Result<Vec<Concer
         let letters = at_least(marked, more_are_marked, "letter");
         let what = format!("{letters} marked for replay, but no replayer is at work");
         let concern = Concern::new("no_replayer", what, START_A_REPLAYER).counting(marked, more_are_marked);
-        concerns.push(concern.shown_by("idem dead groups --state replay", "/letters?state=replay", "See letters"));
+        concerns.push(concern.shown_by(
+            "idem dead groups --state replay",
+            "/letters?state=replay",
+            "See letters",
+        ));
     }
     Ok(concerns)
 }
@@ -162,13 +189,22 @@ pub(crate) fn of_outbox(status: idem::outbox::Status) -> Vec<Concern> {
         let what = format!("The broker has not taken {}", count(status.refused, "event"));
         let next_step = "The relay keeps trying. Look at the error, and at the broker.";
         let concern = Concern::new("refused_events", what, next_step).counting(status.refused, false);
-        concerns.push(concern.shown_by("idem outbox list --state refused", "/outbox?state=refused", "See events"));
+        concerns.push(concern.shown_by(
+            "idem outbox list --state refused",
+            "/outbox?state=refused",
+            "See events",
+        ));
     }
     let lag = status.oldest.unwrap_or_default();
     let waited = format!("An event has waited for {}", text::duration(lag));
     let stuck = if lag > Duration::from_mins(1) && status.ranges_without_owner > 0 || status.schemas_without_relay > 0 {
-        let next_step = "Start your service, or run `Outbox::relay` for each outbox. If a relay runs, look at its errors.";
-        Some(Concern::new("no_relay", "Events are waiting, and no relay sends them".to_owned(), next_step))
+        let next_step =
+            "Start your service, or run `Outbox::relay` for each outbox. If a relay runs, look at its errors.";
+        Some(Concern::new(
+            "no_relay",
+            "Events are waiting, and no relay sends them".to_owned(),
+            next_step,
+        ))
     } else {
         let next_step = "Unless a blocked key holds it up, look at the broker, or run more relays.";
         (lag > Duration::from_mins(5)).then(|| Concern::new("outbox_lag", waited, next_step))

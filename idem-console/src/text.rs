@@ -50,7 +50,10 @@ pub(crate) fn utc(time: SystemTime) -> String {
     let time = DateTime::from_timestamp_millis(milliseconds(time)).unwrap_or_default();
     let day = format!("{}-{:02}-{:02}", time.year(), time.month(), time.day());
     let (hour, minute, second) = (time.hour(), time.minute(), time.second());
-    format!("{day} {hour:02}:{minute:02}:{second:02}.{:03}", time.timestamp_subsec_millis())
+    format!(
+        "{day} {hour:02}:{minute:02}:{second:02}.{:03}",
+        time.timestamp_subsec_millis()
+    )
 }
 
 pub(crate) fn milliseconds(time: SystemTime) -> i64 {

@@ -4,6 +4,8 @@
 #[cfg(feature = "admin")]
 pub mod admin;
 mod builder;
+#[cfg(feature = "console")]
+mod console;
 mod content;
 mod extract;
 mod handler;

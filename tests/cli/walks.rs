@@ -19,7 +19,7 @@ use operator::Operator;
 const PRUNE: &str = "prune --retain 7d --redelivery 4d";
 
 /// The files in `commands` whose failures those commands never return.
-const OTHER_COMMANDS: [&str; 5] = ["claim", "completions", "forget", "man", "schema"];
+const OTHER_COMMANDS: [&str; 6] = ["claim", "completions", "console", "forget", "man", "schema"];
 
 /// Errors that are not walked, by file and a part of their code. None of them has a remedy.
 const NOT_WALKED: [(&str, &str); 6] = [

@@ -19,10 +19,10 @@ pub fn build(example: &str) -> PathBuf {
         .join(format!("examples/{example}{EXE_SUFFIX}"))
 }
 
-/// Builds an example that needs no feature, as its readers do. This is where the library runs with SQLite alone.
+/// Builds an example that needs no feature, without any. This is where the library runs with SQLite alone.
 #[must_use]
 pub fn build_without_features(example: &str) -> PathBuf {
-    cargo_build(&["--example", example]).join(format!("examples/{example}{EXE_SUFFIX}"))
+    cargo_build(&["--no-default-features", "--example", example]).join(format!("examples/{example}{EXE_SUFFIX}"))
 }
 
 /// Runs `cargo build` in the root of the repository. Returns the directory of the programs.

@@ -1,4 +1,6 @@
-//! `idem status` shows each consumer's claims in figures.
+//! `idem status` shows what needs a person, and each consumer's claims in figures.
+
+mod attention;
 
 use std::fmt::Write as _;
 
@@ -13,11 +15,15 @@ use crate::report::Report;
 use crate::terminal;
 use crate::text::{self, Align};
 
+use attention::Attention;
+
 #[derive(Serialize)]
 struct Document {
     database: &'static str,
     /// The time by the database's clock.
     now: String,
+    #[serde(flatten)]
+    attention: Attention,
     #[serde(serialize_with = "tables")]
     tables: Vec<Status>,
 }
@@ -83,6 +89,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, exact: bool, estim
     let document = Document {
         database: database.target.kind.id(),
         now,
+        attention: Attention::read(database, tables.iter().any(|table| table.is_estimate)).await,
         tables,
     };
     let head = format!(
@@ -96,6 +103,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, exact: bool, estim
 
 fn text(head: &str, document: &Document) -> String {
     let mut out = format!("{head}\n");
+    document.attention.write(&mut out).ok();
     for status in &document.tables {
         out.push('\n');
         write_table(&mut out, status, document).ok();

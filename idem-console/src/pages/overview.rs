@@ -8,7 +8,7 @@ use maud::{Markup, html};
 use sqlx::Pool;
 
 use crate::app::App;
-use crate::cache::{Latest, Reading};
+use crate::cache::Reading;
 use crate::loops::Loop;
 use crate::params::Params;
 use crate::problem::Problem;
@@ -36,7 +36,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
             (heading(None, &html! { "Overview" }, &checked))
             (attention(visit, found.as_deref(), report.as_deref(), &loops))
             div.columns[!loops.is_empty()] {
-                div { (consumers(rates.as_deref())) (doctor(&report)) }
+                div { (consumers(rates.as_deref())) (doctor(report.as_deref())) }
                 @if !loops.is_empty() {
                     section.card id="loops" {
                         div.head { h2 { "Loops" } span.faint { "in this process" } }
@@ -51,8 +51,15 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
 
 pub(crate) fn set_paused<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let (name, is_paused): (String, bool) = (visit.params.required("name")?, visit.params.required("paused")?);
-    if !app.loops.as_ref().is_some_and(|loops| loops.set_paused(&name, is_paused)) {
-        return Err(Problem::not_found("No such loop can be paused", "Only the consumers of this process can."));
+    if !app
+        .loops
+        .as_ref()
+        .is_some_and(|loops| loops.set_paused(&name, is_paused))
+    {
+        return Err(Problem::not_found(
+            "No such loop can be paused",
+            "Only the consumers of this process can.",
+        ));
     }
     let done = if is_paused { "paused" } else { "resumed" };
     app.changed(visit, format!("{done} {name}"));
@@ -65,7 +72,11 @@ async fn read_rates<DB: Backend>(pool: Pool<DB>) -> Result<Vec<Rate>, Problem> {
     for table in operator.shape().await?.tables() {
         for rate in operator.rates(table, MOST_CONSUMERS, MINUTES).await? {
             match all.iter_mut().find(|known| known.consumer == rate.consumer) {
-                Some(known) => known.claims.iter_mut().zip(rate.claims).for_each(|(sum, more)| *sum += more),
+                Some(known) => known
+                    .claims
+                    .iter_mut()
+                    .zip(rate.claims)
+                    .for_each(|(sum, more)| *sum += more),
                 None => all.push(rate),
             }
         }
@@ -110,7 +121,11 @@ fn attention(
 fn of_loop(state: &Loop) -> Option<Concern> {
     let (kind, what, next_step) = match (&state.stall, state.is_paused) {
         (Some(_), _) => ("stalled", "is stalled", "The list of loops below says why."),
-        (None, Some(true)) => ("paused", "is paused", "This process takes none of its messages until you resume it."),
+        (None, Some(true)) => (
+            "paused",
+            "is paused",
+            "This process takes none of its messages until you resume it.",
+        ),
         _ => return None,
     };
     Some(Concern::new(kind, format!("`{}` {what}", state.name), next_step))
@@ -161,12 +176,16 @@ fn consumers(rates: Option<&Reading<Vec<Rate>>>) -> Markup {
     }
 }
 
-fn doctor(report: &Latest<Report>) -> Markup {
+fn doctor(report: Option<&Reading<Report>>) -> Markup {
     let Some(reading) = report else {
         return html! { section.card { (loading("The doctor is looking at the database…")) } };
     };
     let Ok(report) = &reading.result else { return html! {} };
-    let advice: Vec<_> = report.findings.iter().filter(|it| it.severity != Severity::Error).collect();
+    let advice: Vec<_> = report
+        .findings
+        .iter()
+        .filter(|it| it.severity != Severity::Error)
+        .collect();
     html! {
         @if !advice.is_empty() {
             details.card id="doctor" {

@@ -10,7 +10,11 @@ const STEP: usize = 8;
 /// One bar for each minute, the oldest first.
 pub(crate) fn bars(minutes: &[u64]) -> Markup {
     let highest = minutes.iter().copied().max().unwrap_or(0);
-    let label = format!("Up to {} a minute in the last {} minutes", number(highest), minutes.len());
+    let label = format!(
+        "Up to {} a minute in the last {} minutes",
+        number(highest),
+        minutes.len()
+    );
     html! {
         svg.chart viewBox={ "0 0 " (minutes.len() * STEP) " " (HEIGHT) } preserveAspectRatio="none" role="img" aria-label=(label) {
             @for (index, claims) in minutes.iter().enumerate() {

@@ -90,7 +90,10 @@ fn notice(visit: &Visit) -> Option<String> {
     };
     Some(match number("spared") {
         0 => notice,
-        spared => format!("{notice} Spared {} that had changed since you were asked.", count(spared, "event")),
+        spared => format!(
+            "{notice} Spared {} that had changed since you were asked.",
+            count(spared, "event")
+        ),
     })
 }
 

@@ -99,7 +99,11 @@ pub(crate) fn hidden() -> Markup {
 
 /// Text that may be personal, up to this many bytes.
 pub(crate) fn data(visit: &Visit, text: &str, bytes: usize) -> Markup {
-    if visit.shows_data() { name(&clipped(text, bytes)) } else { hidden() }
+    if visit.shows_data() {
+        name(&clipped(text, bytes))
+    } else {
+        hidden()
+    }
 }
 
 /// A message's key, as a link to its story.

@@ -131,7 +131,13 @@ pub(crate) fn card(visit: &Visit, title: &str, payload: &[u8], download: Option<
 }
 
 fn block(payload: &[u8], form: Form) -> Markup {
-    let printable = |byte: &u8| if byte.is_ascii_graphic() || *byte == b' ' { char::from(*byte) } else { '.' };
+    let printable = |byte: &u8| {
+        if byte.is_ascii_graphic() || *byte == b' ' {
+            char::from(*byte)
+        } else {
+            '.'
+        }
+    };
     html! {
         pre.payload.dump[form == Form::Hex] tabindex="0" {
             @match form {
@@ -157,7 +163,9 @@ pub(crate) fn diff(old: &[u8], new: &[u8]) -> Markup {
     let is_binary = [old, new].iter().any(|payload| Form::of(payload) == Form::Hex);
     let form = if is_binary { Form::Hex } else { Form::Json };
     let [old, new] = [old, new].map(|payload| editable(payload, form).trim_end_matches('\n').to_owned() + "\n");
-    let diff = TextDiff::configure().timeout(Duration::from_millis(200)).diff_lines(old.as_str(), new.as_str());
+    let diff = TextDiff::configure()
+        .timeout(Duration::from_millis(200))
+        .diff_lines(old.as_str(), new.as_str());
     let hunks = diff.grouped_ops(3);
     html! {
         @if hunks.is_empty() { p.pad.faint { "The payloads differ at most in their white space." } }

@@ -107,10 +107,26 @@ fn metrics() -> Response {
     }
 }
 
+/// The consoles of a server's services, by their paths. Services join a server that is already running, so these cannot
+/// be among its routes.
+#[cfg(feature = "console")]
+type Consoles = Arc<Mutex<BTreeMap<String, (Monitor, axum::Router)>>>;
+
+#[cfg(feature = "console")]
+async fn to_console(consoles: axum::extract::State<Consoles>, request: axum::extract::Request) -> Response {
+    let path = format!("/{}", request.uri().path().split('/').nth(1).unwrap_or_default());
+    let console = lock(&consoles).get(&path).map(|(_, router)| router.clone());
+    // A router is always ready, and an empty one answers 404.
+    let Ok(response) = tower::Service::call(&mut console.unwrap_or_default(), request).await;
+    response
+}
+
 /// A server, which ends when its last service does.
 struct Server {
     address: SocketAddr,
     monitors: Monitors,
+    #[cfg(feature = "console")]
+    consoles: Consoles,
     _stop: DropGuard,
 }
 
@@ -120,7 +136,12 @@ impl Server {
         listener.set_nonblocking(true)?;
         let (listener, monitors) = (tokio::net::TcpListener::from_std(listener)?, Monitors::default());
         let (address, stop) = (listener.local_addr()?, CancellationToken::new());
-        let serving = axum::serve(listener, routes::<()>(Arc::clone(&monitors)));
+        let routes = routes::<()>(Arc::clone(&monitors));
+        #[cfg(feature = "console")]
+        let consoles = Consoles::default();
+        #[cfg(feature = "console")]
+        let routes = routes.fallback_service(axum::routing::any(to_console).with_state(Arc::clone(&consoles)));
+        let serving = axum::serve(listener, routes);
         tokio::spawn(
             serving
                 .with_graceful_shutdown(stop.clone().cancelled_owned())
@@ -129,6 +150,8 @@ impl Server {
         Ok(Self {
             address,
             monitors,
+            #[cfg(feature = "console")]
+            consoles,
             _stop: stop.drop_guard(),
         })
     }
@@ -142,6 +165,24 @@ impl Membership {
     /// Takes a service that was stopped on purpose off the list.
     pub(super) fn leave(self) {
         lock(&self.0.monitors).retain(|other| !other.is(&self.1));
+        #[cfg(feature = "console")]
+        lock(&self.0.consoles).retain(|_, (owner, _)| !owner.is(&self.1));
+    }
+
+    /// Serves the service's console under this path.
+    #[cfg(feature = "console")]
+    pub(super) fn mount(&self, path: &str, console: axum::Router) -> Result<(), Error> {
+        let mut consoles = lock(&self.0.consoles);
+        if consoles.get(path).is_some_and(|(owner, _)| !self.1.replaces(owner)) {
+            return Err(Error::Settings(format!(
+                "another service already has its console at `{path}` of this admin address; give each service a `tenant`, or its own address"
+            )));
+        }
+        consoles.insert(
+            path.to_owned(),
+            (self.1.clone(), axum::Router::new().nest_service(path, console)),
+        );
+        Ok(())
     }
 }
 

@@ -39,6 +39,8 @@ pub(super) struct Settings<DB: Backend> {
     pub(super) monitor: Monitor,
     #[cfg(feature = "admin")]
     pub(super) admin: Option<String>,
+    #[cfg(feature = "console")]
+    pub(super) console: Option<(axum::Router, idem_console::Access)>,
 }
 
 /// Who sends the events that handlers publish.
@@ -67,6 +69,8 @@ impl<DB: Backend> Service<DB> {
             replay_every: Duration::from_secs(5),
             #[cfg(feature = "admin")]
             admin: None,
+            #[cfg(feature = "console")]
+            console: None,
         };
         Self {
             state: (),

@@ -25,6 +25,8 @@ struct State {
     parts: Vec<Watched>,
     #[cfg(feature = "admin")]
     admin_address: Option<std::net::SocketAddr>,
+    #[cfg(feature = "console")]
+    console_link: Option<String>,
 }
 
 struct Watched {
@@ -121,6 +123,27 @@ impl Monitor {
         self.state().admin_address = Some(address);
     }
 
+    /// The link to the service's [console](crate::Service::console), once it is served. It may hold the token.
+    #[cfg(feature = "console")]
+    #[must_use]
+    pub fn console_link(&self) -> Option<String> {
+        self.state().console_link.clone()
+    }
+
+    #[cfg(feature = "console")]
+    pub(super) fn set_console_link(&self, link: String) {
+        self.state().console_link = Some(link);
+    }
+
+    /// The handle of the part with this name, if that is a consumer.
+    #[cfg(feature = "console")]
+    pub(super) fn control(&self, name: &str) -> Option<Control> {
+        match &self.state().parts.iter().find(|part| part.name == name)?.probe {
+            Probe::Consumer(control) => Some(control.clone()),
+            Probe::Background(_) => None,
+        }
+    }
+
     #[cfg(feature = "admin")]
     pub(super) fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
@@ -146,6 +169,8 @@ impl Monitor {
             parts: Vec::new(),
             #[cfg(feature = "admin")]
             admin_address: None,
+            #[cfg(feature = "console")]
+            console_link: None,
         })))
     }
 

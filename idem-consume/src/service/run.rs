@@ -56,6 +56,8 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         let admin = self.settings.admin.as_deref();
         #[cfg(feature = "admin")]
         let admin = admin.map(|address| super::admin::join(address, &monitor)).transpose()?;
+        #[cfg(feature = "console")]
+        super::console::mount(&self.settings, admin.as_ref())?;
         let _running = Running(monitor.clone());
         monitor.set_idle(Some("the service is starting"));
         let ended = Box::pin(self.start_and_run(stop)).await;

@@ -43,7 +43,9 @@ impl<DB: Backend> DeadLetters<DB> {
                 )
             });
             let query = format!("SELECT {}", counts.join(", "));
-            let rows = select(&self.pool, &query, |row| Ok([row.count(0)?, row.count(1)?, row.count(2)?]));
+            let rows = select(&self.pool, &query, |row| {
+                Ok([row.count(0)?, row.count(1)?, row.count(2)?])
+            });
             let [dead, waiting, marked] = rows.await?.pop().unwrap_or_default().map(u64::from);
             backlogs.push(Backlog {
                 consumer,

@@ -102,7 +102,8 @@ impl<DB: Backend> Ledger<DB> {
     /// Those of [`list`](Self::list).
     pub async fn counts(&self) -> Result<Vec<(Status, u64)>, Error> {
         let status = self.status().await?;
-        let query = format!("SELECT {status}, count(*) FROM idem_effects AS e WHERE applied = {NOT_APPLIED} GROUP BY 1");
+        let query =
+            format!("SELECT {status}, count(*) FROM idem_effects AS e WHERE applied = {NOT_APPLIED} GROUP BY 1");
         let read = |row: &dyn Row| Ok((Status::named(&row.text(0)?), row.number(1)?.unsigned_abs()));
         let mut counts = select(&self.pool, &query, read).await?;
         counts.retain(|(status, _)| !matches!(status, Status::Applied | Status::Replaced));

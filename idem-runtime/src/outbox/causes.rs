@@ -59,7 +59,9 @@ impl<DB: Backend> Outbox<DB> {
             let (positions, is_partial) = self.positions_among(&examined, identity).await?;
             caused.is_partial |= is_partial;
             if !positions.is_empty() {
-                caused.events.extend(self.list(&filter.positions(positions), MOST).await?);
+                caused
+                    .events
+                    .extend(self.list(&filter.positions(positions), MOST).await?);
             }
         }
         Ok(caused)

@@ -34,9 +34,14 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let (mut entries, counts) = tokio::try_join!(app.ledger.list(&filter, limit + 1), app.ledger.counts())?;
     let next = split_page(&mut entries, limit).map(|entry| entry.key.to_string());
     let tab = |value: String, label: &str, status: Option<Status>| {
-        let counts = counts.iter().filter(|(counted, _)| status.is_none_or(|status| status == *counted));
+        let counts = counts
+            .iter()
+            .filter(|(counted, _)| status.is_none_or(|status| status == *counted));
         let count: u64 = counts.map(|(_, count)| count).sum();
-        (value, html! { (label) @if count > 0 { span.tally { (number(count)) } } })
+        (
+            value,
+            html! { (label) @if count > 0 { span.tally { (number(count)) } } },
+        )
     };
     let mut all = vec![tab(String::new(), "all open", None)];
     all.extend(STATUSES.map(|status| tab(status.to_string(), rows::effect_status(status).1, Some(status))));

@@ -81,7 +81,9 @@ fn meaning(entry: &Entry) -> &'static str {
         _ if entry.is_undone() => "The effect happened, and was undone.",
         Status::InFlight => "A worker is calling the provider, or has just got its result.",
         Status::Unanswered => "A call got no answer. The next delivery repeats it with the same key, which is safe.",
-        Status::TooOld => "The call may have gone through, and the provider may have forgotten its key. Ask the provider.",
+        Status::TooOld => {
+            "The call may have gone through, and the provider may have forgotten its key. Ask the provider."
+        }
         Status::Stranded => "The call went through, but the message was not processed. Replay it, or undo the effect.",
         Status::NotDone => "Nothing has happened. The next delivery or replay calls again.",
         Status::Applied => "The message has been processed. There is nothing to do.",

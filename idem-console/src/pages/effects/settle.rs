@@ -46,7 +46,10 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, key: Effec
     if settled != Settled::Now {
         return Err(Problem::changed(CHANGED));
     }
-    app.changed(visit, format!("settled the effect {key} of {} as {outcome}", entry.consumer));
+    app.changed(
+        visit,
+        format!("settled the effect {key} of {} as {outcome}", entry.consumer),
+    );
     let notice = Params::of("notice", "settled");
     Ok(Reply::Redirect(visit.url_with(format!("/effects/{key}"), &notice)))
 }
@@ -56,7 +59,9 @@ fn outcome(visit: &Visit, entry: &Entry) -> Result<Outcome, Problem> {
     let outcome = outcome.ok_or_else(|| Problem::bad_request("The field `as` is missing."))?;
     if !outcome.is_possible(entry) {
         let status = rows::effect_status(entry.status).1;
-        return Err(Problem::changed(format!("An effect that is {status} cannot be settled as {outcome}")));
+        return Err(Problem::changed(format!(
+            "An effect that is {status} cannot be settled as {outcome}"
+        )));
     }
     Ok(outcome)
 }
@@ -68,7 +73,10 @@ fn digest(entry: &Entry) -> String {
 
 async fn question<DB: Backend>(app: &App<DB>, visit: &Visit, entry: &Entry, fault: Option<String>) -> Answer {
     let (outcome, letters) = (outcome(visit, entry)?, one::letters(app, entry).await?);
-    let (back, label) = (visit.url(format!("/effects/{}", entry.key)), format!("Settle as {outcome}"));
+    let (back, label) = (
+        visit.url(format!("/effects/{}", entry.key)),
+        format!("Settle as {outcome}"),
+    );
     let title = html! { "Settle " (name(&entry.effect)) " as " (outcome) "?" };
     let body = html! {
         div.focus {

@@ -31,7 +31,11 @@ fn selection(params: &Params, as_of: SystemTime, is_drop: bool) -> Result<Filter
     if let Some(ids) = params.ticked("id")? {
         filter = filter.ids(ids);
     }
-    Ok(if is_drop && params.get("state").is_none() { filter.unmarked() } else { filter })
+    Ok(if is_drop && params.get("state").is_none() {
+        filter.unmarked()
+    } else {
+        filter
+    })
 }
 
 pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool) -> Answer {
@@ -43,7 +47,10 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool
         let remedy = "They may be gone by now. To drop letters that are marked for replay, filter by that state first.";
         return Err(Problem::not_found("No letter matches", remedy));
     }
-    let letters = app.letters.list(&filter, MOST_ROWS.min(total.try_into().unwrap_or(MOST_ROWS))).await?;
+    let letters = app
+        .letters
+        .list(&filter, MOST_ROWS.min(total.try_into().unwrap_or(MOST_ROWS)))
+        .await?;
     let mut effects = Vec::new();
     if is_drop {
         let ids: Vec<i64> = letters.iter().map(|letter| letter.id).collect();
@@ -123,11 +130,20 @@ async fn run<DB: Backend>(app: Arc<App<DB>>, visit: Visit, job: Job, selection: 
         Action::Replay(_) => ("replay", "marked for replay"),
     };
     // The start is logged too, because the process may end half-way.
-    let (letters, filter) = (count(asked.confirmed, "dead letter"), visit.params.only(&FIELDS).query());
-    app.changed(&visit, format!("asked to {verb} {letters} {filter}").trim_end().to_owned());
+    let (letters, filter) = (
+        count(asked.confirmed, "dead letter"),
+        visit.params.only(&FIELDS).query(),
+    );
+    app.changed(
+        &visit,
+        format!("asked to {verb} {letters} {filter}").trim_end().to_owned(),
+    );
     let mut result = job.change(&app.letters, selection, &mut ids).await;
     let changed = count(job.progress().changed, "dead letter");
-    let ending = result.as_ref().err().map(|problem| format!(", and stopped: {}", problem.title));
+    let ending = result
+        .as_ref()
+        .err()
+        .map(|problem| format!(", and stopped: {}", problem.title));
     let (tried, ending) = (text::some_of(&ids), ending.unwrap_or_default());
     app.changed(&visit, format!("{done} {changed} (tried ids: {tried}){ending}"));
     if result.is_ok() && asked.action != Action::Drop {

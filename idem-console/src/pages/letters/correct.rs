@@ -69,7 +69,11 @@ async fn find<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> Result<Cont
         return Err(Problem::bad_request("An archived letter cannot be replayed."));
     }
     if contents.received.payload().len() > MOST_FORMATTED {
-        return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "The payload is too large", TOO_LARGE));
+        return Err(Problem::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            "The payload is too large",
+            TOO_LARGE,
+        ));
     }
     Ok(contents)
 }
@@ -77,7 +81,12 @@ async fn find<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> Result<Cont
 /// Changes if someone else corrects or replays the letter.
 fn digest(contents: &Contents) -> String {
     let (letter, payload) = (&contents.letter, Sha256::digest(contents.received.payload()));
-    format!("{}-{}-{}", letter.state, milliseconds(letter.last_at), hex::encode(payload))
+    format!(
+        "{}-{}-{}",
+        letter.state,
+        milliseconds(letter.last_at),
+        hex::encode(payload)
+    )
 }
 
 fn decode(text: &str, form: Form) -> Result<Vec<u8>, String> {

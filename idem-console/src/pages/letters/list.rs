@@ -77,7 +77,12 @@ fn filters(visit: &Visit, fields: &Params, consumers: &[String]) -> Markup {
     let (mut names, mut states) = (vec![option("", "All")], vec![option("", "All but archived")]);
     names.extend(consumers.iter().map(|name| option(name, name)));
     states.extend(STATES.map(|state| option(&state.to_string(), rows::letter_state(state).1)));
-    let times = [("", "Any time"), ("1", "In the last hour"), ("24", "In the last day"), ("168", "In the last week")];
+    let times = [
+        ("", "Any time"),
+        ("1", "In the last hour"),
+        ("24", "In the last day"),
+        ("168", "In the last week"),
+    ];
     html! {
         form.filters action=(visit.url("/letters")) {
             (hidden_fields(&fields.only(&["group", "up_to"])))

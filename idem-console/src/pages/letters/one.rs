@@ -64,7 +64,9 @@ pub(crate) async fn download<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64)
 
 fn actions(visit: &Visit, letter: &Letter) -> Markup {
     let only = Params::of("id", letter.id).with("state", letter.state);
-    let as_it_is = only.with("count", 1).with("as_of", milliseconds(letter.last_at).saturating_add(1));
+    let as_it_is = only
+        .with("count", 1)
+        .with("as_of", milliseconds(letter.last_at).saturating_add(1));
     html! {
         @if visit.may_change() {
             a.button.danger href=(visit.url_with("/letters/drop", &only)) { "Drop…" }

@@ -22,9 +22,12 @@ pub(super) fn redirect(visit: &Visit, job: &Job) -> Reply {
 }
 
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> Answer {
-    let remedy = "Only the process that started a replay or a drop knows its progress. The dead letters show what is left.";
+    let remedy =
+        "Only the process that started a replay or a drop knows its progress. The dead letters show what is left.";
     let job = app.jobs.find(id);
-    let progress = job.ok_or_else(|| Problem::not_found("This progress is not known here", remedy))?.progress();
+    let progress = job
+        .ok_or_else(|| Problem::not_found("This progress is not known here", remedy))?
+        .progress();
     let (is_drop, has_ended) = (progress.action == Action::Drop, progress.phase == Phase::Ended);
     let tried = progress.replayed + progress.failed;
     let is_waiting = !is_drop && progress.phase != Phase::Changing && tried < progress.changed;
@@ -81,7 +84,9 @@ fn warnings(progress: &Progress, is_waiting: bool, lacks_replayer: bool) -> Mark
 }
 
 fn figures(progress: &Progress) -> Markup {
-    let spared = progress.confirmed.saturating_sub(progress.changed + progress.out_of_turn);
+    let spared = progress
+        .confirmed
+        .saturating_sub(progress.changed + progress.out_of_turn);
     let figure = |label: &str, value| html! { div { dt { (label) } dd { (number(value)) } } };
     html! {
         dl.figures {

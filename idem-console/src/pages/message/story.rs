@@ -35,7 +35,11 @@ pub(super) struct Story {
 impl Story {
     pub(super) async fn read<DB: Backend>(app: &App<DB>, id: &str) -> Result<Self, Problem> {
         // The id may be a stored key, a business key, or text in which the library has escaped the separators.
-        let mut keys = vec![id.to_owned(), id.trim().to_owned(), id.replace('\\', "\\\\").replace('|', "\\|")];
+        let mut keys = vec![
+            id.to_owned(),
+            id.trim().to_owned(),
+            id.replace('\\', "\\\\").replace('|', "\\|"),
+        ];
         keys.extend(keys.clone().iter().map(|key| format!("|{key}")));
         keys.sort();
         keys.dedup();
@@ -44,7 +48,9 @@ impl Story {
             ..Self::default()
         };
         if if_used(story.read_failures(app, &keys).await)?.is_none() {
-            story.gaps.push("This database has no tables for attempts, dead letters and effects.");
+            story
+                .gaps
+                .push("This database has no tables for attempts, dead letters and effects.");
         }
         if if_used(story.read_events(app, id.trim()).await)?.is_none() {
             story.gaps.push("This database has no outbox.");
@@ -63,7 +69,11 @@ impl Story {
             self.attempts.extend(app.letters.attempts(key).await?);
             self.effects.extend(app.ledger.of_message(key).await?);
             if !key.starts_with('|') {
-                filters.extend(consumers.iter().map(|name| failures::Filter::all().consumer(name).key(key)));
+                filters.extend(
+                    consumers
+                        .iter()
+                        .map(|name| failures::Filter::all().consumer(name).key(key)),
+                );
             }
         }
         // These two searches are slower, so they are only made if a claim says that there is something to find.
@@ -87,19 +97,27 @@ impl Story {
         for is_sent in [false, true] {
             let last = app.outbox.last_position(is_sent).await?;
             if is_sent && last == 0 {
-                self.gaps.push("Events that have been sent are gone, because the relay has no `keep_sent`.");
+                self.gaps
+                    .push("Events that have been sent are gone, because the relay has no `keep_sent`.");
             }
             if let (Ok(id), None) = (id.parse::<EventId>(), &self.origin) {
                 let filter = outbox::Filter::all().ids([id]).after(last - NEWEST_EVENTS);
-                let filter = if is_sent { filter.state(outbox::State::Sent) } else { filter };
+                let filter = if is_sent {
+                    filter.state(outbox::State::Sent)
+                } else {
+                    filter
+                };
                 self.origin = app.outbox.list(&filter, 1).await?.pop();
             }
         }
-        let causes: Vec<&Claim> = self.claims.iter().filter(|claim| claim.state == State::Done).collect();
-        let mut is_partial = causes.len() > MOST_CAUSES;
-        for claim in causes.into_iter().take(MOST_CAUSES) {
+        let done: Vec<&Claim> = self.claims.iter().filter(|claim| claim.state == State::Done).collect();
+        let mut is_partial = done.len() > MOST_CAUSES;
+        for claim in done.into_iter().take(MOST_CAUSES) {
             let at = text::of_rfc3339(&claim.processed_at.rfc3339);
-            let caused = app.outbox.caused_by(&claim.consumer, &claim.key, claim.version, at).await?;
+            let caused = app
+                .outbox
+                .caused_by(&claim.consumer, &claim.key, claim.version, at)
+                .await?;
             is_partial |= caused.is_partial;
             for entry in caused.events {
                 if self.events.iter().all(|known| known.event.id() != entry.event.id()) {
@@ -108,7 +126,8 @@ impl Story {
             }
         }
         if is_partial {
-            self.gaps.push("Only the events that came soon after each claim were searched, so some may be missing.");
+            self.gaps
+                .push("Only the events that came soon after each claim were searched, so some may be missing.");
         }
         let ids: Vec<String> = self.events.iter().map(|entry| entry.event.id().to_owned()).collect();
         if !ids.is_empty() {
@@ -133,5 +152,8 @@ pub(crate) async fn claims<DB: Backend>(app: &App<DB>, keys: &[String]) -> Resul
 
 /// The id of the message whose handler has published an event.
 pub(crate) fn cause_of(event: &Outgoing) -> Option<&str> {
-    event.headers().find(|(name, _)| *name == "causation-id").map(|(_, id)| id)
+    event
+        .headers()
+        .find(|(name, _)| *name == "causation-id")
+        .map(|(_, id)| id)
 }

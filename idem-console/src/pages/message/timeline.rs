@@ -23,10 +23,19 @@ struct Step {
 pub(super) fn render(visit: &Visit, story: &Story) -> Markup {
     let mut steps: Vec<Step> = story.origin.iter().map(|entry| origin(visit, entry)).collect();
     steps.extend(story.effects.iter().map(|entry| effect(visit, entry)));
-    steps.extend(story.attempts.iter().filter(|it| it.failures > 0 || it.crashes > 0).map(attempts));
+    steps.extend(
+        story
+            .attempts
+            .iter()
+            .filter(|it| it.failures > 0 || it.crashes > 0)
+            .map(attempts),
+    );
     // A letter says more than the claim that only points to it.
     let has_letter = |claim: &Claim| story.letters.iter().any(|letter| letter.consumer == claim.consumer);
-    let claims = story.claims.iter().filter(|it| it.state != State::GivenUp || !has_letter(it));
+    let claims = story
+        .claims
+        .iter()
+        .filter(|it| it.state != State::GivenUp || !has_letter(it));
     steps.extend(claims.map(|it| claim(visit, it)));
     steps.extend(story.letters.iter().map(|it| letter(visit, it)));
     steps.extend(story.events.iter().map(|entry| event(visit, entry, &story.received)));

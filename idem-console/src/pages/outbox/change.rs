@@ -34,7 +34,11 @@ pub(crate) async fn retry<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
 
 pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool) -> Answer {
     visit.require_changes()?;
-    let params = if is_drop { visit.params.clone() } else { visit.params.with("state", State::Sent) };
+    let params = if is_drop {
+        visit.params.clone()
+    } else {
+        visit.params.with("state", State::Sent)
+    };
     if is_drop && params.get("state") == Some(State::Sent.name()) {
         return Err(Problem::bad_request("A sent event cannot be dropped."));
     }
@@ -42,12 +46,19 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool
     let has_more = events.len() > MOST as usize;
     events.truncate(MOST as usize);
     if events.is_empty() {
-        return Err(Problem::not_found("No event matches", "They may have been sent or dropped by now."));
+        return Err(Problem::not_found(
+            "No event matches",
+            "They may have been sent or dropped by now.",
+        ));
     }
     let first: Vec<i64> = events.iter().take(5).map(|(position, _)| *position).collect();
     let first = filter::read(&params.only(&["state"]))?.positions(first);
     let first = app.outbox.list(&first, 5).await?;
-    let label = format!("{} {}", if is_drop { "Drop" } else { "Resend" }, count(events.len() as u64, "event"));
+    let label = format!(
+        "{} {}",
+        if is_drop { "Drop" } else { "Resend" },
+        count(events.len() as u64, "event")
+    );
     let back = visit.url_with("/outbox", &params.only(&FIELDS));
     let body = html! {
         div.focus {
@@ -85,22 +96,37 @@ fn by_state(events: &[(i64, State)]) -> Params {
 }
 
 pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool) -> Answer {
-    let (states, done): (&[State], _) = if is_drop { (&DROPPED_IN_ORDER, "dropped") } else { (&[State::Sent], "resent") };
+    let (states, done): (&[State], _) = if is_drop {
+        (&DROPPED_IN_ORDER, "dropped")
+    } else {
+        (&[State::Sent], "resent")
+    };
     let (mut filters, mut all) = (Vec::new(), Vec::new());
     for state in states {
         let positions = visit.params.get(state.name()).unwrap_or_default().split_whitespace();
         let positions: Result<Vec<i64>, _> = positions.map(str::parse).collect();
         let positions = positions.map_err(|_| Problem::bad_request("A position is not a number."))?;
         // MariaDB scans the table for a list of a thousand.
-        filters.extend(positions.chunks(400).map(|chunk| Filter::all().state(*state).positions(chunk.to_vec())));
+        filters.extend(
+            positions
+                .chunks(400)
+                .map(|chunk| Filter::all().state(*state).positions(chunk.to_vec())),
+        );
         all.extend(positions);
     }
     if all.is_empty() || all.len() > MOST as usize {
-        return Err(Problem::bad_request(format!("Name from 1 to {} events.", number(MOST.into()))));
+        return Err(Problem::bad_request(format!(
+            "Name from 1 to {} events.",
+            number(MOST.into())
+        )));
     }
     let (mut changed, mut failure) = (0, None);
     for filter in &filters {
-        let result = if is_drop { app.outbox.discard(filter).await } else { app.outbox.resend(filter).await };
+        let result = if is_drop {
+            app.outbox.discard(filter).await
+        } else {
+            app.outbox.resend(filter).await
+        };
         match result {
             Ok(events) => changed += events,
             Err(error) => {
@@ -109,14 +135,21 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: b
             }
         }
     }
-    let ending = failure.as_ref().map(|problem| format!(", and stopped: {}", problem.title));
+    let ending = failure
+        .as_ref()
+        .map(|problem| format!(", and stopped: {}", problem.title));
     let (events, ending) = (count(changed, "event"), ending.unwrap_or_default());
-    app.changed(visit, format!("{done} {events} (tried positions: {}){ending}", some_of(&all)));
+    app.changed(
+        visit,
+        format!("{done} {events} (tried positions: {}){ending}", some_of(&all)),
+    );
     if let Some(mut problem) = failure {
         problem.remedy = format!("At least {events} had been {done} by then. {}", problem.remedy);
         return Err(problem);
     }
     let spared = (all.len() as u64).saturating_sub(changed);
-    let notice = Params::of("notice", done).with("changed", changed).with("spared", spared);
+    let notice = Params::of("notice", done)
+        .with("changed", changed)
+        .with("spared", spared);
     Ok(Reply::Redirect(visit.url_with("/outbox", &notice)))
 }

@@ -12,7 +12,9 @@ use crate::problem::Problem;
 use crate::reply::{Answer, Reply};
 use crate::summary::of_outbox;
 use crate::text::{self, MOST_COUNTED, at_least, count, number};
-use crate::view::parts::{Tone, banner, data, empty, heading, hidden_fields, name, pager, post_button, split_page, tabs, time};
+use crate::view::parts::{
+    Tone, banner, data, empty, heading, hidden_fields, name, pager, post_button, split_page, tabs, time,
+};
 use crate::visit::Visit;
 
 const MOST_BLOCKED: u32 = 5;
@@ -21,7 +23,10 @@ const MOST_BEHIND: u32 = 1000;
 
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let (filter, limit) = (filter::read(&visit.params)?, visit.params.limit()?);
-    let (state, page) = (visit.params.choice("state", &State::ALL)?, visit.params.parsed("after")?);
+    let (state, page) = (
+        visit.params.choice("state", &State::ALL)?,
+        visit.params.parsed("after")?,
+    );
     let status = app.outbox.status().await?;
     let blocked = blocked_keys(app, visit, status).await?;
     let total = app.outbox.count_up_to(&filter, MOST_COUNTED).await?;
@@ -77,7 +82,9 @@ async fn blocked_keys<DB: Backend>(app: &App<DB>, visit: &Visit, status: Status)
     }
     let mut blocked = Vec::new();
     for entry in app.outbox.list(&Filter::all().holding_key(), MOST_BLOCKED).await? {
-        let later = Filter::all().key(entry.event.key().unwrap_or_default()).after(entry.position);
+        let later = Filter::all()
+            .key(entry.event.key().unwrap_or_default())
+            .after(entry.position);
         let behind = app.outbox.count_up_to(&later, MOST_BEHIND).await?;
         blocked.push(blocked_key(visit, &entry, behind));
     }
@@ -128,7 +135,11 @@ fn filters(visit: &Visit, fields: &Params) -> Markup {
 
 fn nothing(state: Option<State>, fields: &Params) -> Markup {
     match state {
-        Some(State::Sent) => empty(Tone::Info, "No copy matches", "Sent events are only kept if the relay has `keep_sent`."),
+        Some(State::Sent) => empty(
+            Tone::Info,
+            "No copy matches",
+            "Sent events are only kept if the relay has `keep_sent`.",
+        ),
         _ if fields.fields().is_empty() => empty(Tone::Good, "The outbox is empty", "Every event has been sent."),
         _ => empty(Tone::Info, "No event matches", "Try another tab, or a wider filter."),
     }
@@ -136,7 +147,11 @@ fn nothing(state: Option<State>, fields: &Params) -> Markup {
 
 fn list(visit: &Visit, fields: &Params, state: Option<State>, entries: &[Entry], total: u64) -> Markup {
     let is_sent = state == Some(State::Sent);
-    let (path, verb) = if is_sent { ("/outbox/resend", "Resend") } else { ("/outbox/drop", "Drop") };
+    let (path, verb) = if is_sent {
+        ("/outbox/resend", "Resend")
+    } else {
+        ("/outbox/drop", "Drop")
+    };
     let has_failed = matches!(state, Some(State::Dead | State::Refused));
     html! {
         form.card id="events" action=(visit.url(path)) {

@@ -1,0 +1,33 @@
+//! The options of `idem console`.
+
+use std::net::SocketAddr;
+
+use clap::Args;
+
+#[derive(Debug, Args)]
+pub(crate) struct ConsoleArgs {
+    /// The address and port to listen on; port 0 lets the system choose
+    ///
+    /// An address that is not on loopback needs a token of your own. The console speaks plain HTTP, so put a proxy with
+    /// TLS in front of it, or reach it through a tunnel.
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:4336")]
+    pub(crate) listen: SocketAddr,
+
+    /// The token that visitors need, of at least 16 characters; without it, the link has a random one
+    ///
+    /// Other users of the machine can read the command line, so prefer the variable.
+    #[arg(long, env = "IDEM_CONSOLE_TOKEN", hide_env_values = true)]
+    pub(crate) token: Option<String>,
+
+    /// Also answer under this host name; `localhost` and IP addresses always work
+    #[arg(long, value_name = "NAME")]
+    pub(crate) host: Vec<String>,
+
+    /// Refuse every change
+    #[arg(long)]
+    pub(crate) read_only: bool,
+
+    /// Hide payloads, keys, headers and errors
+    #[arg(long)]
+    pub(crate) hide_data: bool,
+}

@@ -1,0 +1,70 @@
+//! The part of `idem status` that says what needs a person, as the console's overview does.
+
+use std::fmt::{self, Write as _};
+
+use idem::Backend;
+use idem_console::Concern;
+use serde::Serialize;
+
+use crate::database::Database;
+use crate::{terminal, text};
+
+#[derive(Serialize)]
+pub(super) struct Attention {
+    attention: Vec<OfConcern>,
+    /// Whether the doctor's errors are included.
+    has_doctor: bool,
+}
+
+#[derive(Serialize)]
+struct OfConcern {
+    kind: &'static str,
+    count: Option<u64>,
+    may_be_more: bool,
+    what: String,
+    next_step: String,
+    command: &'static str,
+}
+
+impl Attention {
+    /// The doctor reads every letter, so it is left out if the tables are large.
+    pub(super) async fn read<DB: Backend>(database: &Database<DB>, is_estimate: bool) -> Self {
+        let mut concerns = idem_console::concerns(&database.pool).await;
+        let mut report = None;
+        if !is_estimate && !concerns.iter().any(|concern| concern.may_be_more) {
+            report = idem::doctor(&database.pool).await.ok();
+        }
+        concerns.extend(report.iter().flat_map(Concern::of_report));
+        let attention = concerns.into_iter().map(|concern| OfConcern {
+            kind: concern.kind,
+            count: concern.count,
+            may_be_more: concern.may_be_more,
+            what: concern.what,
+            next_step: concern.next_step,
+            command: concern.command,
+        });
+        Self {
+            attention: attention.collect(),
+            has_doctor: report.is_some(),
+        }
+    }
+
+    pub(super) fn write(&self, out: &mut String) -> fmt::Result {
+        let title = if self.attention.is_empty() {
+            terminal::paint(terminal::GREEN, "nothing needs attention")
+        } else {
+            terminal::paint(terminal::YELLOW, "needs attention")
+        };
+        let without = if self.has_doctor {
+            ""
+        } else {
+            " (`idem doctor` was not run)"
+        };
+        writeln!(out, "\n{title}{without}")?;
+        for concern in &self.attention {
+            let (what, next_step) = (text::shown(&concern.what), text::shown(&concern.next_step));
+            writeln!(out, "  {what}: `{}`\n    -> {next_step}", concern.command)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,75 @@
+//! Shows a service's loops in the console, and puts the console on the admin port.
+
+use std::fmt::Write as _;
+
+use idem::Backend;
+use idem_console::{Access, Console, Loop, Loops};
+
+use crate::error::Error;
+use crate::service::admin::Membership;
+use crate::service::builder::{Service, Settings};
+use crate::service::health::Monitor;
+
+impl<DB: Backend, S> Service<DB, S> {
+    /// Serves this console on the [admin](Self::admin) port, with the health of each loop, and with buttons that pause
+    /// and resume the consumers. Its path is `/console`, or `/console-NAME` for a [tenant](Self::tenant).
+    /// [`Monitor::console_link`] has the link.
+    ///
+    /// If the admin address is not on loopback, the service refuses to start without an [`Access::token`].
+    pub fn console(mut self, console: Console<DB>, access: Access) -> Self {
+        self.settings.console = Some((console.loops(self.monitor()).router(access.clone()), access));
+        self
+    }
+}
+
+/// Adds the service's console to its admin server, if it has a console.
+pub(super) fn mount<DB: Backend>(settings: &Settings<DB>, admin: Option<&Membership>) -> Result<(), Error> {
+    const NO_ADMIN: &str = "the console is served on the admin port; call `admin(\"127.0.0.1:9090\")` on the service";
+    let Some((router, access)) = &settings.console else {
+        return Ok(());
+    };
+    let admin = admin.zip(settings.monitor.admin_address());
+    let (admin, address) = admin.ok_or_else(|| Error::Settings(NO_ADMIN.to_owned()))?;
+    let mut path = "/console".to_owned();
+    for byte in settings
+        .tenant
+        .iter()
+        .flat_map(|tenant| format!("-{tenant}").into_bytes())
+    {
+        if byte.is_ascii_alphanumeric() || b"-_.".contains(&byte) {
+            path.push(byte.into());
+        } else {
+            write!(path, "%{byte:02X}").ok();
+        }
+    }
+    let link = access
+        .link(address, &path)
+        .map_err(|error| Error::Settings(error.to_string()))?;
+    admin.mount(&path, router.clone())?;
+    settings.monitor.set_console_link(link);
+    Ok(())
+}
+
+impl Loops for Monitor {
+    fn loops(&self) -> Vec<Loop> {
+        let loops = self.health().parts.into_iter().map(|part| {
+            let mut state = Loop::default();
+            state.is_paused = self.control(&part.name).map(|control| control.health().is_paused);
+            (state.name, state.stall, state.wait, state.last_loss) = (part.name, part.stall, part.wait, part.last_loss);
+            state
+        });
+        loops.collect()
+    }
+
+    fn set_paused(&self, name: &str, is_paused: bool) -> bool {
+        let Some(control) = self.control(name) else {
+            return false;
+        };
+        if is_paused {
+            control.pause();
+        } else {
+            control.resume();
+        }
+        true
+    }
+}
