@@ -187,6 +187,7 @@ async fn p17_letters_and_effects_have_every_released_field() {
         assert!(matches!(put, Ok(idem::failures::Put::Stored(_))), "{put:?}");
     }
     script.run(0, "status --exact");
+    script.run(2, "console --token short");
     script.run(0, "show billing a");
     script.run(0, "show stock d");
     script.run(0, "dead list");

@@ -7,6 +7,7 @@
 )]
 
 mod claims;
+mod console;
 mod days;
 mod db;
 mod dead;

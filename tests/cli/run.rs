@@ -30,7 +30,7 @@ pub(crate) fn command(arguments: &[&str]) -> Command {
 fn remove_settings(command: &mut Command) {
     let database = ["DATABASE_URL", "PGUSER", "PGPASSWORD", "PGHOST"];
     let terminal = ["CI", "CLICOLOR", "CLICOLOR_FORCE", "COLUMNS", "IDEM_DEBUG", "NO_COLOR"];
-    for variable in database.into_iter().chain(terminal) {
+    for variable in database.into_iter().chain(terminal).chain(["IDEM_CONSOLE_TOKEN"]) {
         command.env_remove(variable);
     }
 }

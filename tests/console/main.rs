@@ -1,1 +1,44 @@
 //! The console, over HTTP and in a browser.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    reason = "a test fails by panicking"
+)]
+#![allow(clippy::duplicate_mod, reason = "`changes.rs` is compiled once for each database")]
+
+mod browser;
+mod guard;
+mod http;
+mod safety;
+mod scale;
+mod service;
+mod store;
+mod stories;
+
+#[path = "."]
+mod postgres {
+    type Db = sqlx::Postgres;
+    mod changes;
+}
+
+#[path = "."]
+mod mysql {
+    type Db = sqlx::MySql;
+    mod changes;
+}
+
+#[path = "."]
+mod sqlite {
+    type Db = sqlx::Sqlite;
+    mod changes;
+}
+
+/// Waits until the condition holds.
+async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let deadline = std::time::Instant::now() + idem_tests::examples::PATIENCE * 2;
+    while !condition().await {
+        assert!(std::time::Instant::now() < deadline, "waited in vain for {what}");
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
+}

@@ -1,0 +1,130 @@
+//! Who is admitted, and which requests are refused.
+
+use axum::Router;
+use idem_console::{Access, Console, Error};
+use sqlx::Sqlite;
+
+use crate::http::{BEARER, Site, TOKEN};
+use crate::store::Store;
+
+#[tokio::test]
+async fn the_token_becomes_a_cookie_and_leaves_the_address() {
+    let store = Store::<Sqlite>::new().await;
+    let site = Site::of(Console::new(&store.pool).name("secret-name")).await;
+    for headers in [
+        &[][..],
+        &[("authorization", "Bearer wrong")],
+        &[("cookie", "idem_console=1")],
+    ] {
+        for path in ["/", "/letters", "/letters/1/payload", "/nowhere", "/?token=wrong"] {
+            let answer = site.send("GET", path, headers, "").await;
+            assert!(!answer.has(401, &["Sign in"]).body.contains("secret-name"));
+        }
+    }
+    let signed_in = site
+        .send("GET", &format!("/letters?state=dead&token={TOKEN}"), &[], "")
+        .await;
+    assert_eq!(signed_in.header("location"), "/letters?state=dead");
+    let (cookie, attributes) = signed_in.header("set-cookie").split_once("; ").unwrap();
+    assert_eq!(attributes, "Path=/; HttpOnly; SameSite=Lax");
+    assert!(!cookie.contains(TOKEN));
+    let page = site.send("GET", "/letters", &[("cookie", cookie)], "").await;
+    let policy = page.has(200, &["secret-name"]).header("content-security-policy");
+    assert!(policy.starts_with("default-src 'none'") && !policy.contains("unsafe"));
+    let elsewhere = site
+        .send("GET", &format!("//other.invalid/?token={TOKEN}"), &[], "")
+        .await;
+    assert_eq!(elsewhere.header("location"), "/other.invalid/");
+
+    let (own, cookie) = (("origin", site.origin.as_str()), ("cookie", cookie));
+    for foreign in [
+        &[cookie][..],
+        &[cookie, ("origin", "null")],
+        &[cookie, ("origin", "http://127.0.0.1:1")],
+        &[cookie, own, ("sec-fetch-site", "same-site")],
+    ] {
+        let answer = site.send("POST", "/outbox/retry", foreign, "").await;
+        answer.has(403, &["did not come from the console"]);
+    }
+    site.send("POST", "/outbox/retry", &[own], "").await.has(401, &[]);
+    site.get("/outbox/retry").await.has(404, &[]);
+    assert_eq!(site.log(), [""; 0]);
+    site.send("POST", "/outbox/retry", &[cookie, own], "")
+        .await
+        .has(303, &[]);
+}
+
+#[tokio::test]
+async fn a_foreign_host_and_input_past_a_limit_are_refused() {
+    let store = Store::<Sqlite>::new().await;
+    let site = Site::of(Console::new(&store.pool)).await;
+    for (host, status) in [
+        ("localhost:1", 200),
+        ("[::1]:1", 200),
+        ("[::1]", 200),
+        ("localhost.invalid", 403),
+    ] {
+        site.send("GET", "/letters", &[BEARER, ("host", host)], "")
+            .await
+            .has(status, &[]);
+    }
+    site.get("/letters?limit=201").await.has(400, &["from 1 to 200"]);
+    site.get("/letters?state=odd").await.has(400, &["must be one of"]);
+    site.get("/letters/drop?ticked=1").await.has(400, &["at least one row"]);
+    site.get(&format!("/letters/drop?{}", "id=1&".repeat(201)))
+        .await
+        .has(400, &["at most 200"]);
+    site.get(&format!("/message?id={}", "x".repeat(2000)))
+        .await
+        .has(400, &["bytes"]);
+    site.get(&format!("/?x={}", "x".repeat(17_000)))
+        .await
+        .has(414, &["16 KiB"]);
+    site.get("/message?id=%00%ff%27").await.has(200, &["Nothing is kept"]);
+    site.post("/letters/drop", &"x".repeat((2 << 20) + 1))
+        .await
+        .has(413, &["2048 KiB"]);
+    site.post("/letters/drop", "").await.has(400, &["as_of"]);
+}
+
+#[tokio::test]
+async fn a_mounted_console_asks_the_login_and_keeps_to_its_path() {
+    let store = Store::<Sqlite>::new().await;
+    let access = Access::login(|request| Some(request.headers.get("x-user")?.to_str().ok()?.to_owned()));
+    let console = Console::new(&store.pool).router(access.host("admin.invalid"));
+    let router = Router::new().nest("/a", console.clone()).nest_service("/b/c", console);
+    let site = Site::serve(router).await;
+    let admitted = [("x-user", "on-call"), ("host", "admin.invalid:8443")];
+    for (base, path) in [
+        ("/a", ""),
+        ("/a", "/letters"),
+        ("/b/c", ""),
+        ("/b/c", "/"),
+        ("/b/c", "/outbox"),
+    ] {
+        let path = format!("{base}{path}");
+        site.get(&path).await.has(403, &["You may not enter"]);
+        let links = [
+            format!("href=\"{base}/effects\""),
+            format!("href=\"{base}/assets/style.css\""),
+        ];
+        site.send("GET", &path, &admitted, "")
+            .await
+            .has(200, &[&links[0], &links[1]]);
+    }
+}
+
+#[test]
+fn only_a_token_that_was_set_is_enough_beyond_loopback() {
+    let (own, any) = ("127.0.0.1:1".parse().unwrap(), "0.0.0.0:1".parse().unwrap());
+    let [one, other] = [(); 2].map(|()| Access::random_token().unwrap());
+    assert_ne!(one.link(own, "").unwrap(), other.link(own, "").unwrap());
+    for access in [one, Access::login(|_| None)] {
+        assert!(matches!(access.link(any, ""), Err(Error::Exposed(_))));
+    }
+    assert_eq!(
+        Access::token(TOKEN).unwrap().link(any, "").unwrap(),
+        "http://0.0.0.0:1/"
+    );
+    assert!(matches!(Access::token("short"), Err(Error::Token)));
+}

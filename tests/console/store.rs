@@ -1,0 +1,74 @@
+//! A database with letters, effects and events, written by the library itself.
+
+use idem::effects::{Effect, EffectKey, Failed, Ledger, Provider};
+use idem::failures::{Filter, Put};
+use idem::{Backend, DeadLetters, Delivery, Event, Outbox, Received, Tenant};
+use idem_tests::{Fixture, Picky, Server};
+use sqlx::Pool;
+
+pub(crate) struct Store<DB: Backend + Server<Db = DB>> {
+    pub(crate) pool: Pool<DB>,
+    pub(crate) letters: DeadLetters<DB>,
+    pub(crate) ledger: Ledger<DB>,
+    pub(crate) outbox: Outbox<DB>,
+    _fixture: Fixture<DB>,
+}
+
+impl<DB: Backend + Server<Db = DB>> Store<DB> {
+    pub(crate) async fn new() -> Self {
+        assert!(idem::effects::set_namespace("test"));
+        let fixture = Fixture::<DB>::new().await;
+        let pool = fixture.pool(4).await;
+        Tenant::new(fixture.name()).unwrap().assign(&pool).unwrap();
+        let (letters, ledger, outbox) = (DeadLetters::new(&pool), Ledger::new(&pool), Outbox::new(&pool));
+        letters.migrate().await.unwrap();
+        outbox.migrate().await.unwrap();
+        Self {
+            pool,
+            letters,
+            ledger,
+            outbox,
+            _fixture: fixture,
+        }
+    }
+
+    /// Gives up a message of `billing`.
+    pub(crate) async fn give_up(&self, key: &str, payload: &[u8], error: &str) {
+        let (delivery, received) = (Delivery::of("billing", key), Received::new(payload));
+        let put = self.letters.put(delivery, &received, error).await.unwrap();
+        assert!(matches!(put, Put::Stored(_)), "{put:?}");
+    }
+
+    /// The id and the state of each letter.
+    pub(crate) async fn states(&self) -> Vec<String> {
+        let letters = self.letters.list(&Filter::all(), 100).await.unwrap();
+        letters.iter().map(|it| format!("{} {}", it.id, it.state)).collect()
+    }
+
+    /// Runs an effect of `billing`. Without a result, the provider does not answer.
+    pub(crate) async fn charge(&self, name: &str, message: &str, result: Option<&str>) -> EffectKey {
+        let answer = result
+            .map(str::to_owned)
+            .ok_or(Failed::unknown(format!("no answer for {message}")));
+        let effect = Effect::new(name, Provider::once(), &message.to_owned(), async |_| answer);
+        let charged = Delivery::of("billing", message).effect(&self.pool, effect).await;
+        assert_eq!(charged.is_ok(), result.is_some());
+        self.ledger.of_message(message).await.unwrap()[0].key
+    }
+
+    /// Runs a relay that refuses one topic, and returns the payloads that it has sent.
+    pub(crate) async fn relay(&self, refused: &'static str) -> Vec<String> {
+        let publisher = Picky::refusing(refused);
+        let relay = self.outbox.relay(&publisher).attempts(1);
+        relay
+            .keep_sent(std::time::Duration::from_hours(1))
+            .flush()
+            .await
+            .unwrap();
+        publisher.payloads()
+    }
+}
+
+pub(crate) fn event(topic: &str, key: &str, payload: &str) -> Event {
+    Event::bytes(topic, "text/plain", payload).key(key)
+}
