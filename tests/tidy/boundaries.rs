@@ -7,12 +7,15 @@ use crate::layers::{DATABASES, is_database};
 use crate::source::{Token, assert_none, product_code, root, sources, tree};
 
 /// The sources of the published libraries and of the command line.
-const PRODUCT: [&str; 6] = [
+const PRODUCT: [&str; 9] = [
     "src",
     "idem-runtime/src",
     "idem-macros/src",
     "idem-consume/src",
     "idem-outbox/src",
+    "idem-axum/src",
+    "idem-sea-orm/src",
+    "idem-console/src",
     "idem-cli/src",
 ];
 
@@ -169,6 +172,14 @@ fn the_command_line_has_no_sql() {
     assert_none(
         "the command line gets its statements from the library",
         &sql(&root().join("idem-cli/src")),
+    );
+}
+
+#[test]
+fn the_console_has_no_sql() {
+    assert_none(
+        "the console gets its statements from the library",
+        &sql(&root().join("idem-console/src")),
     );
 }
 

@@ -70,6 +70,9 @@ fn the_oldest_rust_is_sqlxs() {
         "idem-connect",
         "idem-consume",
         "idem-outbox",
+        "idem-axum",
+        "idem-sea-orm",
+        "idem-console",
         "idem-cli",
     ] {
         assert_eq!(&package(&packages, ours)["rust_version"], sqlx, "{ours}");
@@ -88,6 +91,9 @@ fn versions_agree() {
         "idem-connect",
         "idem-consume",
         "idem-outbox",
+        "idem-axum",
+        "idem-sea-orm",
+        "idem-console",
     ] {
         assert_eq!(package(&packages, ours)["version"], version, "{ours}");
         let pinned = format!("{ours} = {{ version = \"={version}\"");
@@ -151,6 +157,15 @@ fn the_readme_is_short_and_its_links_lead_to_files() {
     for (label, link) in links {
         assert!(root().join(link.split('#').next().unwrap()).is_file(), "{link}");
         assert!(front_page.contains(&format!("{label}]: ")), "{label}] in src/links.md");
+    }
+}
+
+#[test]
+fn the_examples_without_features_build_no_broker_client() {
+    let tree = cargo(&["tree", "--prefix", "none", "-p", "idem-examples"]);
+    assert!(tree.contains("\nidem-console v"), "{tree}");
+    for (_, client) in CLIENTS {
+        assert!(!tree.contains(&format!("\n{client} v")), "{client}");
     }
 }
 
