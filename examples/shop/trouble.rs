@@ -28,13 +28,13 @@ struct Sale {
 }
 
 /// The line drops during the charge of one sale.
-async fn swipe(sale: &Sale) -> Result<String, Failed> {
+async fn swipe(sale: &str, cents: i64) -> Result<String, Failed> {
     tokio::time::sleep(Duration::from_millis(20)).await;
-    match sale.id.as_str() {
+    match sale {
         "sale-3" => Err(Failed::unknown(Marked::transient(
             "the terminal hung up before it answered",
         ))),
-        id => Ok(format!("slip-{id}")),
+        _ => Ok(format!("slip-{cents}")),
     }
 }
 
@@ -42,7 +42,7 @@ async fn swipe(sale: &Sale) -> Result<String, Failed> {
 async fn sold(
     tx: &mut Tx<'_, Sqlite>,
     Json(sale): Json<Sale>,
-    #[effect(via = "TERMINAL", request = "sale.cents", call = "swipe(&sale)")] charge: String,
+    #[effect(via = "TERMINAL", request = "sale.cents", call = "swipe(&sale.id, *request)")] charge: String,
 ) -> anyhow::Result<()> {
     if sale.currency != "EUR" {
         return Err(Marked::permanent(format!("no exchange rate for the currency {:?}", sale.currency)).into());

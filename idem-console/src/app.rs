@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use idem::doctor::Report;
 use idem::effects::Ledger;
+use idem::failures::{Filter, Letter};
 use idem::operator::{Operator, Rate};
 use idem::{Backend, DeadLetters, Outbox};
 use sqlx::Pool;
@@ -74,6 +75,14 @@ impl<DB: Backend> App<DB> {
             jobs: Jobs::default(),
             turns: Semaphore::new(PAGES_AT_ONCE),
         }
+    }
+
+    /// The first letters of a filter that names a message.
+    pub(crate) async fn letters_of(&self, message: &Filter) -> Result<Vec<Letter>, idem::Error> {
+        // With a low limit, PostgreSQL expects to find enough by reading the table in order, and ignores the index.
+        let mut letters = self.letters.list(message, 100_000).await?;
+        letters.truncate(50);
+        Ok(letters)
     }
 
     /// Logs a change, and has the overview look again.

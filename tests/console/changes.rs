@@ -210,7 +210,8 @@ async fn ship(tx: &mut Tx<'_, Db>, id: &str) -> anyhow::Result<()> {
 async fn a_story_leads_from_a_claim_to_the_messages_that_its_events_became() {
     let (store, site) = open().await;
     for id in ["order-1", "order-2"] {
-        assert!(ship(&store.pool, id).await.unwrap().is_processed());
+        let received = Received::new("{}");
+        assert!(ship(received.on(&store.pool), id).await.unwrap().is_processed());
     }
     let [first, second] = <[String; 2]>::try_from(PUBLISHED.lock().unwrap().clone()).unwrap();
     let claim = Delivery::of("revenue", &first);

@@ -137,7 +137,10 @@ fn concern(visit: &Visit, concern: &Concern) -> Markup {
         li.concern {
             (icon(if is_mild { Tone::Warn } else { Tone::Bad }))
             div.main {
-                strong.title { @if concern.kind == "doctor" { "Doctor: " } (prose(&concern.what)) }
+                @if concern.kind == "doctor" {
+                    strong.title { "The doctor has found an error" }
+                    p.small { (prose(&concern.what)) }
+                } @else { strong.title { (prose(&concern.what)) } }
                 p.faint { (prose(&concern.next_step)) }
             }
             @if let Some((page, label)) = concern.page { a.button href=(visit.url(page)) { (label) } }

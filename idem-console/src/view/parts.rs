@@ -85,7 +85,7 @@ pub(crate) fn time(time: SystemTime) -> Markup {
 }
 
 pub(crate) fn exact_time(at: SystemTime) -> Markup {
-    html! { (format!("{:.19} UTC", text::utc(at))) " " span.faint { "· " (time(at)) } }
+    html! { (format!("{:.19} UTC", text::utc(at))) " " (time(at)) }
 }
 
 /// A name from the program, such as a consumer's or a topic's.

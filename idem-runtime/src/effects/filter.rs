@@ -1,7 +1,7 @@
 //! Selects entries of the ledger, and writes that selection as a condition in SQL.
 
 use crate::backend::ledger::NOT_APPLIED;
-use crate::backend::syntax::{Conditions, Syntax, milliseconds};
+use crate::backend::syntax::{Conditions, Syntax, milliseconds, one_of};
 use crate::effects::entry::{Entry, Status};
 
 /// Selects the entries of the ledger that meet all of its conditions. [Applied](Status::Applied) and
@@ -11,6 +11,7 @@ use crate::effects::entry::{Entry, Status};
 pub struct Filter {
     conditions: Conditions,
     status: Option<Status>,
+    messages: Option<Vec<String>>,
 }
 
 impl Filter {
@@ -19,6 +20,7 @@ impl Filter {
         Self {
             conditions: Conditions::default(),
             status: None,
+            messages: None,
         }
     }
 
@@ -31,6 +33,12 @@ impl Filter {
     /// Only effects of the message with this key, written as in [`Entry::message`].
     pub fn message(mut self, key: impl Into<String>) -> Self {
         self.conditions.and_text("message_id", key.into());
+        self
+    }
+
+    /// Like [`message`](Self::message), for any of these keys; none if there are no keys.
+    pub fn messages(mut self, keys: impl IntoIterator<Item = String>) -> Self {
+        self.messages = Some(keys.into_iter().collect());
         self
     }
 
@@ -69,6 +77,10 @@ impl Filter {
             Some(wanted) => format!("applied = {NOT_APPLIED} AND {status} = '{wanted}'"),
             None => format!("applied = {NOT_APPLIED} AND {status} NOT IN ('applied', 'replaced')"),
         };
-        self.conditions.with(sql, status)
+        let mut conditions = self.conditions.clone();
+        if let Some(keys) = &self.messages {
+            conditions.and(one_of("message_id", keys.iter().map(|key| sql.text(key))));
+        }
+        conditions.with(sql, status)
     }
 }

@@ -28,7 +28,7 @@ pub(super) async fn letters<DB: Backend>(app: &App<DB>, entry: &Entry) -> Result
         Some(key) => filter.business_key(key),
         None => filter.key(&entry.message),
     };
-    let mut letters = app.letters.list(&filter, 10).await?;
+    let mut letters = app.letters_of(&filter).await?;
     letters.retain(|letter| letter.key.is_some() || letter.business_key.is_some());
     Ok(letters)
 }

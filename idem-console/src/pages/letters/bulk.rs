@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use idem::Backend;
-use idem::effects::{Entry, Status};
+use idem::effects::{self, Entry, Status};
 use idem::failures::{Filter, Letter};
 use maud::{Markup, html};
 
@@ -42,20 +42,17 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool
     visit.require_changes()?;
     let as_of = text::of_rfc3339(&app.claims.now().await?);
     let filter = selection(&visit.params, as_of, is_drop)?.before(as_of);
-    let total = app.letters.count(&filter).await?;
+    let (total, letters) = tokio::try_join!(app.letters.count(&filter), app.letters.list(&filter, MOST_ROWS))?;
     if total == 0 {
         let remedy = "They may be gone by now. To drop letters that are marked for replay, filter by that state first.";
         return Err(Problem::not_found("No letter matches", remedy));
     }
-    let letters = app
-        .letters
-        .list(&filter, MOST_ROWS.min(total.try_into().unwrap_or(MOST_ROWS)))
-        .await?;
     let mut effects = Vec::new();
     if is_drop {
-        let ids: Vec<i64> = letters.iter().map(|letter| letter.id).collect();
-        effects = app.letters.effects(&Filter::all().ids(ids)).await?;
-        effects.retain(|entry| !matches!(entry.status, Status::NotDone | Status::Replaced));
+        // A letter may stand for the handlers of other consumers, so their effects count too.
+        let messages = effects::Filter::all().messages(letters.iter().flat_map(keys));
+        effects = app.ledger.list(&messages, 1000).await?;
+        effects.retain(|entry| entry.status != Status::NotDone);
     }
     let fields = visit.params.only(&[&FIELDS[..], &["id"]].concat());
     let fields = fields.with("count", total).with("as_of", text::milliseconds(as_of));
@@ -76,6 +73,14 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool
         }
     };
     Ok(Reply::page(label, body))
+}
+
+/// The keys under which the ledger may know a letter's message.
+fn keys(letter: &Letter) -> impl Iterator<Item = String> {
+    let business_key = letter.business_key.as_ref().map(|key| format!("|{key}"));
+    [letter.key.clone(), letter.message_id.clone(), business_key]
+        .into_iter()
+        .flatten()
 }
 
 fn about_replaying() -> Markup {

@@ -86,7 +86,7 @@ impl Story {
             }
         }
         for filter in &filters {
-            self.letters.extend(app.letters.list(filter, 50).await?);
+            self.letters.extend(app.letters_of(filter).await?);
         }
         self.letters.sort_by_key(|letter| letter.id);
         self.letters.dedup_by_key(|letter| letter.id);

@@ -77,7 +77,8 @@ fn figures(status: Status) -> Markup {
 }
 
 async fn blocked_keys<DB: Backend>(app: &App<DB>, visit: &Visit, status: Status) -> Result<Markup, Problem> {
-    if status.held_keys == 0 {
+    let is_elsewhere = matches!(visit.params.get("state"), Some("waiting" | "later" | "sent"));
+    if status.held_keys == 0 || is_elsewhere || visit.params.get("after").is_some() {
         return Ok(html! {});
     }
     let mut blocked = Vec::new();
@@ -108,7 +109,7 @@ fn blocked_key(visit: &Visit, entry: &Entry, behind: u64) -> Markup {
                 @if let Some(error) = &entry.error { p.reason { (data(visit, error, 300)) } }
                 div.meta {
                     span { (name(entry.event.name())) }
-                    span { (at_least(behind, behind == u64::from(MOST_BEHIND), "event")) " behind it" }
+                    @if behind > 0 { span { (at_least(behind, behind == u64::from(MOST_BEHIND), "event")) " behind it" } }
                     (time(entry.event.published_at()))
                 }
             }
