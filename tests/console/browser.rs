@@ -98,5 +98,5 @@ impl Browser {
     }
 }
 
-/// WebDriver's code for the key Enter.
+/// The driver's code for the key Enter.
 pub(crate) const ENTER: char = '\u{e007}';

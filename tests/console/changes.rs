@@ -3,6 +3,7 @@
 use std::sync::Mutex;
 
 use idem::effects::Status;
+use idem::error::Marked;
 use idem::operator::{Operator, Table};
 use idem::{DeadLetters, Delivery, Event, Received, Tx, idempotent, outbox};
 use idem_console::Console;
@@ -199,7 +200,9 @@ static PUBLISHED: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 #[idempotent(key = "id", consumer = "shipping", attempts = 5)]
 async fn ship(tx: &mut Tx<'_, Db>, id: &str) -> anyhow::Result<()> {
-    anyhow::ensure!(id != "failing", "out of stock");
+    if id == "failing" {
+        return Err(Marked::transient("out of stock").into());
+    }
     let shipped = tx.publish(event("orders.shipped", "k", id))?;
     tx.publish(event("orders.labelled", "k", id).id_from(id))?;
     PUBLISHED.lock().unwrap().push(shipped.to_string());
@@ -221,10 +224,10 @@ async fn a_story_leads_from_a_claim_to_the_messages_that_its_events_became() {
 
     let link = format!("/message?id={first}");
     let steps = ["processed it", "letter #1", "orders.shipped", "orders.labelled", &link];
-    let story = site.get("/message?id=order-1").await;
-    story.has(200, &steps).has(200, &["no <code>keep_sent</code>"]);
-    assert_eq!(story.body.matches("Published").count(), 2, "{story:?}");
-    assert!(!story.body.contains(&second));
+    let page = site.get("/message?id=order-1").await;
+    page.has(200, &steps).has(200, &["no <code>keep_sent</code>"]);
+    assert_eq!(page.body.matches("Published").count(), 2, "{page:?}");
+    assert!(!page.body.contains(&second));
     store.relay("").await;
     assert_eq!(store.outbox.count(&outbox::Filter::all()).await.unwrap(), 0);
     site.get("/message?id=order-1").await.has(200, &steps);

@@ -156,11 +156,11 @@ async fn hidden_data_is_on_no_page() {
         let answer = site.get(&page).await;
         assert!(!answer.has(200, &[]).body.contains("personal"), "{page}: {answer:?}");
     }
-    let story = site.get("/message?id=personal").await;
+    let page = site.get("/message?id=personal").await;
     assert_eq!(
-        story.has(200, &["letter #1"]).body.matches("personal").count(),
+        page.has(200, &["letter #1"]).body.matches("personal").count(),
         1,
-        "{story:?}"
+        "{page:?}"
     );
     for page in ["/letters/1/payload", "/letters/1/correct", "/outbox/1/payload"] {
         site.get(page).await.has(403, &["hides payloads"]);
