@@ -64,7 +64,7 @@ fn man_pages_are_there_for_each_command() {
 /// The program accepts each of these lines.
 #[test]
 fn the_guide_shows_commands_that_exist() {
-    let chapter = include_str!("../../guide/src/command_line.md");
+    let chapter = include_str!("../../guide/src/console.md");
     let blocks = chapter.split("```").skip(1).step_by(2);
     let lines: Vec<&str> = blocks
         .flat_map(str::lines)

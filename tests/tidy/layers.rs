@@ -23,7 +23,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "delivery coalescing",
         "health",
         "background",
-        "reach",
+        "engines reach",
         "format",
         "pruning",
         "archive",
@@ -43,7 +43,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "deprecated",
     ]),
     ("idem-macros", &[
-        "duration errors types",
+        "duration errors page types",
         "args",
         "handler",
         "check",
