@@ -158,7 +158,6 @@ impl Job {
         // Each chunk, with how many of its letters are still marked and how many still exist.
         let mut chunks: Vec<(&[i64], u64, u64)> = ids.chunks(CHUNK).map(|ids| (ids, 1, 0)).collect();
         loop {
-            let began = Instant::now();
             for (ids, marked, left) in &mut chunks {
                 if *marked > 0 {
                     let filter = Filter::all().ids(ids.to_vec());
@@ -179,8 +178,9 @@ impl Job {
             if marked == 0 {
                 return Ok(());
             }
-            let pause = (began.elapsed() * 10).clamp(Duration::from_millis(500), Duration::from_mins(1));
-            tokio::time::sleep(pause).await;
+            // Each round costs two queries for each chunk that is not finished, so large jobs look less often.
+            let unfinished = chunks.iter().filter(|(_, marked, _)| *marked > 0).count() as u64;
+            tokio::time::sleep(Duration::from_millis((unfinished * 50).clamp(500, 60_000))).await;
         }
     }
 }

@@ -47,8 +47,9 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
                         @if original.len().max(current.len()) <= MOST_FORMATTED { (payload::diff(original, current)) }
                     }
                 }
+                (headers_card(visit, &headers))
             }
-            div { (facts(visit, &contents)) (headers_card(visit, &headers)) }
+            (facts(visit, &contents))
         }
     };
     Ok(Reply::page(format!("Letter #{id}"), body))
