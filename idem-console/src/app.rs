@@ -31,7 +31,7 @@ const CONCERNS: Pace = Pace {
 const RATES: Pace = Pace {
     factor: 200,
     shortest: Duration::from_secs(4),
-    longest: Duration::from_mins(30),
+    longest: Duration::from_mins(2),
     timeout: Duration::from_mins(1),
 };
 
