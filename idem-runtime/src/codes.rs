@@ -42,6 +42,7 @@ pub(crate) fn of(error: &sqlx::Error) -> ErrorClass {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the database is not set up as required")]
 pub(crate) enum Unfit {
+    Distributed,
     Encoding,
     Journal,
     Primaries,

@@ -147,6 +147,7 @@ impl Finding {
     #[track_caller]
     pub(crate) fn of_claim(unfit: Unfit) -> Self {
         match unfit {
+            Unfit::Distributed => Self::distributed("processed_messages"),
             Unfit::Encoding => Self::encoding(None),
             Unfit::Journal => Self::no_journal("`main`, or of one that is attached,"),
             Unfit::Primaries => Self::error(
@@ -155,6 +156,17 @@ impl Finding {
                 "`SELECT group_replication_switch_to_single_primary_mode()`; or, if all your programs write to the same node, say so: `ALTER TABLE processed_messages COMMENT = 'idem: one writer'`",
             ),
         }
+    }
+
+    #[track_caller]
+    pub(crate) fn distributed(table: &str) -> Self {
+        Self::error(
+            "citus",
+            format!(
+                "Citus has distributed `{table}` to other nodes, where the library's statements fail: only your own tables may be distributed"
+            ),
+            format!("`SELECT undistribute_table('{table}')`, and then {}", table::MIGRATE),
+        )
     }
 
     /// Encodings other than UTF-8 merge keys, or lack some of their characters.

@@ -45,11 +45,7 @@ pub(super) async fn commits_in_one_phase(conn: &mut PgConnection) -> sqlx::Resul
 
 fn finding(name: &str, place: &str) -> Finding {
     match place {
-        "distributed" => Finding::error(
-            "citus",
-            format!("Citus has distributed `{name}` to other nodes, where the library's statements fail: only your own tables may be distributed"),
-            format!("`SELECT undistribute_table('{name}')`, and then {MIGRATE}"),
-        ),
+        "distributed" => Finding::distributed(name),
         "new on a worker" => Finding::error(
             "citus",
             "the server is a worker node of Citus: it would get claims of its own, and a message that reaches two nodes would be applied twice",

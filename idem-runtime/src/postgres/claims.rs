@@ -11,6 +11,7 @@ use sqlx::{PgConnection, Postgres, Row as _};
 use crate::backend::claims::{ClaimKey, ClaimOptions, Claims, Engine, Inserted, NoDay, Row, Stored, keys};
 use crate::backend::syntax::or_null;
 use crate::backend::transactions::{PipelinedBegin, Wait, next_nonce};
+use crate::codes::Unfit;
 use crate::message::version::ClaimedVersion;
 use crate::postgres::query::{Packet, QueryResult, Template, check, desynced, disagrees, query, quote};
 use crate::postgres::tx_state::{self, COLUMNS, KEEPS_KEYS, SEAL, SESSION_COLUMNS, TxState};
@@ -195,7 +196,19 @@ impl Claims for Postgres {
 /// Whether the claim returned a row.
 fn is_one(row: &PgRow) -> sqlx::Result<bool> {
     let count: i64 = row.try_get(COLUMNS).map_err(|_| desynced())?;
+    if count == 1 {
+        require_local(row)?;
+    }
     Ok(count == 1)
+}
+
+/// Refuses a fresh claim that has not given the transaction an id, which means that Citus has written it on another node.
+/// Otherwise the body would run, and be blamed for the seal's failure.
+fn require_local(row: &PgRow) -> sqlx::Result<()> {
+    match row.try_get::<Option<i64>, _>(1).map_err(|_| desynced())? {
+        Some(_) => Ok(()),
+        None => Err(sqlx::Error::Configuration(Box::new(Unfit::Distributed))),
+    }
 }
 
 /// The claims that [`READ`] found, if its result is complete.
@@ -347,6 +360,9 @@ impl Claiming {
 /// Whether each claim is new. The keys of the new claims follow the columns of the transaction state.
 fn are_new(row: &PgRow, rows: &[Row<'_>]) -> sqlx::Result<Vec<bool>> {
     let mut keys: &str = row.try_get(COLUMNS).map_err(|_| desynced())?;
+    if !keys.is_empty() && !rows.is_empty() {
+        require_local(row)?;
+    }
     if keys == ALL {
         return Ok(vec![true; rows.len()]);
     }

@@ -26,6 +26,11 @@ async fn bill(tx: &mut PgConnection, message: i64) -> sqlx::Result<()> {
     pay(tx, message).await
 }
 
+#[idempotent(key = "message", consumer = "batches", each = "message in messages")]
+async fn bill_all(tx: &mut PgConnection, messages: Vec<i64>) -> sqlx::Result<()> {
+    pay(tx, messages[0]).await
+}
+
 /// Writes to one shard, and then loses a conflict on the coordinator. PostgreSQL reports that conflict at the last
 /// moment of COMMIT, after Citus has dealt with the workers, so it stands for a crash at that moment.
 #[idempotent(key = "message", consumer = "conflicts", isolation = "serializable", allow_pool)]
@@ -88,8 +93,11 @@ async fn distributed_claims() -> Place {
     run(pool, distribute).await;
     let finding = refusal(&idem::migrate(pool).await.unwrap_err());
     assert_eq!(found(pool).await, std::slice::from_ref(&finding));
-    let error = bill(pool, 2).await.unwrap_err();
-    assert!(idem::is_transient(&error), "{error}");
+    assert_eq!(refusal(&bill(pool, 2).await.unwrap_err()).what, finding.what);
+    assert_eq!(
+        refusal(&bill_all(pool, vec![2, 3]).await.unwrap_err()).what,
+        finding.what
+    );
 
     run(pool, steps(&finding)[0]).await;
     idem::migrate(pool).await.unwrap();
