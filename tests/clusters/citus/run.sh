@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the suites for PostgreSQL on a cluster of Citus with the handlers' tables distributed, and then the suite `citus`.
+# Runs the suite `citus` on a cluster, and then the suites for PostgreSQL with the handlers' tables distributed.
 #
 #   tests/clusters/citus/run.sh 'postgres://postgres@127.0.0.1:5432/postgres?sslmode=disable'
 #
@@ -16,9 +16,9 @@ trap 'sql --command "DROP FUNCTION public.idem_distribute CASCADE"' EXIT
 status=0
 # One test at a time: in Citus, the DROP SCHEMA that ends a test locks the tables of other schemas.
 suite() { cargo test --locked --workspace --all-features --test "$1" -- --test-threads=1 "${@:2}" || status=$?; }
+suite citus --nocapture
+suite coalescing postgres::
 suite postgres contract::
 suite effects postgres::
 suite outbox postgres::
-suite coalescing postgres::
-suite citus --nocapture
 exit "$status"
