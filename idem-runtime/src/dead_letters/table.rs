@@ -42,6 +42,49 @@ use crate::verdict::received::Received;
 /// # }
 /// ```
 ///
+/// # Letters and claims
+///
+/// Giving up writes the letter and the message's claim in one transaction, so the primary key decides between that and
+/// a late delivery that succeeds. A claim has one of three states:
+///
+/// | State | A later delivery gets | The pruner |
+/// |---|---|---|
+/// | done | `Duplicate` | removes the claim after `retain` |
+/// | given up | [`Error::GivenUp`] | leaves the claim alone |
+/// | discarded, because its letter was dropped | [`Error::GivenUp`] | removes the claim `retain` after the drop |
+///
+/// A handler without `attempts` may take the last two for a duplicate, and does not run either. The pruner's archive
+/// never gets a letter's payload, headers or error. It gets the discarded claim, with a `result` such as
+/// `!:discarded:5:1767225600000`: the number of attempts, and the time of the first in milliseconds since 1970.
+///
+/// # Business keys and versions
+///
+/// Messages with the same business key share their attempts. Once one is given up, the others do not run, even after
+/// its letter is dropped. Each of them gets a letter of its own, up to 1,000. Replay the one that you want: the action
+/// takes effect once, and the other letters are then duplicates. Without `attempts`, such a message gets the verdict
+/// `DeadLetter`.
+///
+/// If a message has only a business key, or a version, its payload tells it from a redelivery, and only while its
+/// letter exists. After a drop, a copy with only a business key becomes a letter again, and a version stays dropped
+/// whatever its payload.
+///
+/// With `version`, each version has its own letter, and one that has been overtaken is stale when it is replayed. With
+/// `gapless`, up to 1,000 later versions of a key become letters that wait. They follow by themselves once the first is
+/// replayed, dropped or expired. Dropping skips a version, and only works in order. To drop several, stop the replayer
+/// first, because it may apply one as soon as its predecessor is gone.
+///
+/// # If a process stops
+///
+/// | It stops | Then |
+/// |---|---|
+/// | after the rollback, before the failure is counted | The count is one short. If that repeats, it counts as a crash. |
+/// | after the count, before it tells the broker | The broker redelivers. |
+/// | while it gives the message up | There is neither a letter nor a claim. The broker redelivers. |
+/// | after giving up, before the acknowledgement | The redelivery gets `GivenUp`, and is acknowledged. |
+/// | during a replay | The letter stays marked, and its attempts rise. |
+/// | during a replay, after a handler's commit | The letter stays marked, and cannot be dropped until it is marked again. The next replay skips that handler. |
+/// | and resumes later to give the message up | It meets the claim. After the redelivery window it refuses with `TooLate`, because that claim may have been pruned. |
+///
 /// # Errors
 ///
 /// Every operation fails with [`LetterError::NoTables`](crate::error::LetterError::NoTables) before
@@ -85,12 +128,28 @@ impl<DB: Backend> DeadLetters<DB> {
 
     /// The letters by consumer and error, the largest group first.
     pub async fn groups(&self, filter: &Filter) -> Result<Vec<Group>, Error> {
-        let query = format!(
-            "SELECT error_group, consumer, error, letters, earliest, latest FROM idem_dead_letters JOIN (\
-               SELECT min(id) AS sample, count(*) AS letters, min(first_at) AS earliest, max(last_at) AS latest \
-               FROM idem_dead_letters WHERE {} GROUP BY consumer, error_group) AS grouped ON id = sample \
-             ORDER BY letters DESC, id",
+        self.groups_of(&format!("idem_dead_letters WHERE {}", filter.condition(DB::SYNTAX)))
+            .await
+    }
+
+    /// Like [`groups`](Self::groups), but only of the newest `limit` letters that the filter selects, which is quick
+    /// in a large table. [`Filter::up_to`] selects the letters before those.
+    pub async fn newest_groups(&self, filter: &Filter, limit: u32) -> Result<Vec<Group>, Error> {
+        let newest = format!(
+            "(SELECT id, consumer, error_group, first_at, last_at FROM idem_dead_letters WHERE {} \
+              ORDER BY id DESC LIMIT {limit}) AS newest",
             filter.condition(DB::SYNTAX)
+        );
+        self.groups_of(&newest).await
+    }
+
+    /// `letters` follows a FROM.
+    async fn groups_of(&self, letters: &str) -> Result<Vec<Group>, Error> {
+        let query = format!(
+            "SELECT error_group, consumer, error, letters, earliest, latest, sample, highest FROM idem_dead_letters JOIN (\
+               SELECT min(id) AS sample, max(id) AS highest, count(*) AS letters, min(first_at) AS earliest, \
+                 max(last_at) AS latest FROM {letters} GROUP BY consumer, error_group) AS grouped ON id = sample \
+             ORDER BY letters DESC, id"
         );
         let read = |row: &dyn Row| {
             Ok(Group {
@@ -100,6 +159,8 @@ impl<DB: Backend> DeadLetters<DB> {
                 letters: row.number(3)?.unsigned_abs(),
                 first_at: time_of(row.number(4)?),
                 last_at: time_of(row.number(5)?),
+                first_id: row.number(6)?,
+                last_id: row.number(7)?,
             })
         };
         select(&self.pool, &query, read).await

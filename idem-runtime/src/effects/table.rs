@@ -7,8 +7,10 @@ use sqlx::Pool;
 use crate::backend::Backend;
 use crate::backend::ledger::{NOT_APPLIED, UNSETTLED, is_replaced};
 use crate::backend::letters::{ACTION, is_of_others};
+use crate::backend::query::Row;
+use crate::backend::syntax::one_of;
 use crate::dead_letters::filter::Filter as LetterFilter;
-use crate::dead_letters::queries::select;
+use crate::dead_letters::queries::{consumers_in, select};
 use crate::dead_letters::table::DeadLetters;
 use crate::effects::entry::{Entry, Status};
 use crate::effects::filter::Filter;
@@ -41,6 +43,39 @@ use crate::protocol::connection::ConnectionGuard;
 /// Settling an effect as done or not done marks its message's dead letter for replay, if there is one. Otherwise the next
 /// delivery goes on from there. Settling fails with [`Error::Unfit`] if the tables have a newer
 /// [format](crate::sql::FORMAT).
+///
+/// # What an operator's actions do
+///
+/// A call is *open* from "started" until its message is processed, unless it was rejected, declined or undone.
+///
+/// | An operator | What happens |
+/// |---|---|
+/// | corrects a letter whose call is not open | The corrected request is sent under a new key. |
+/// | corrects a letter whose call is open, even done | The replay goes on if the effect has a `request`, and the correction leaves it the same. Otherwise refused. |
+/// | forgets a claim | The next delivery gets the stored result, and does not call. |
+/// | drops a letter | An open call stays in the ledger until you settle it. |
+/// | settles as done, after "not done" | The result counts. |
+/// | settles as done, after "undone" | Nothing changes, so a repeated webhook cannot revive a refunded charge. Neither can a late answer. |
+/// | settles as not done, after "done" | Nothing changes. Undo the effect instead. |
+/// | settles as done under an earlier key | That entry becomes stranded, even if the message is processed. Further calls are refused until you undo it. |
+///
+/// Earlier keys stay in the ledger as long as the latest. `idem effects show KEY` finds them, and `idem effects list
+/// --status replaced` lists them. A dead letter that is being written at the very moment of the settling has to be
+/// marked for replay by hand.
+///
+/// # Retention
+///
+/// The pruner looks after the ledger, and puts what it removes into its archive.
+///
+/// | The effect's message | Its row leaves |
+/// |---|---|
+/// | was processed | With its claim, and never before. With a business key, that is the business key's claim. |
+/// | was processed, but its claim was forgotten or its day dropped | One retention window after its last delivery. Until then, a new delivery gets the stored result, and does not call. |
+/// | is not processed, and the effect was rejected, declined or undone | Likewise, but not while the message is given up. |
+/// | is not processed, and the effect has or may have happened | Never. Settle it first. |
+///
+/// Each run notes which messages are processed before it removes any claim. If a claim is removed by other means before
+/// a pruner has seen it, its effect looks stranded, so check your own records before you undo an effect.
 pub struct Ledger<DB: Backend> {
     pub(crate) pool: Pool<DB>,
 }
@@ -90,6 +125,35 @@ impl<DB: Backend> Ledger<DB> {
         let query = format!("SELECT count(*) FROM idem_effects AS e WHERE {condition}");
         let counts = select(&self.pool, &query, |row| row.number(0)).await?;
         Ok(counts.iter().sum::<i64>().unsigned_abs())
+    }
+
+    /// How many entries have each status, in one pass. [Applied](Status::Applied) and [replaced](Status::Replaced)
+    /// entries are left out, and so is a status that no entry has.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`list`](Self::list).
+    pub async fn counts(&self) -> Result<Vec<(Status, u64)>, Error> {
+        let status = self.status().await?;
+        let query =
+            format!("SELECT {status}, count(*) FROM idem_effects AS e WHERE applied = {NOT_APPLIED} GROUP BY 1");
+        let read = |row: &dyn Row| Ok((Status::named(&row.text(0)?), row.number(1)?.unsigned_abs()));
+        let mut counts = select(&self.pool, &query, read).await?;
+        counts.retain(|(status, _)| !matches!(status, Status::Applied | Status::Replaced));
+        Ok(counts)
+    }
+
+    /// The first hundred entries that any consumer has for the message with this key, whatever their status. The key is
+    /// written as in [`Entry::message`].
+    ///
+    /// # Errors
+    ///
+    /// Those of [`list`](Self::list).
+    pub async fn of_message(&self, key: &str) -> Result<Vec<Entry>, Error> {
+        let consumers = consumers_in(&self.pool, "idem_effects").await?;
+        let consumers = one_of("consumer", consumers.iter().map(|name| DB::SYNTAX.text(name)));
+        let condition = format!("{consumers} AND message_id = {}", DB::SYNTAX.text(key));
+        self.entries(&self.status().await?, &condition, 100).await
     }
 
     /// The entry with this key, whatever its status.
