@@ -32,11 +32,12 @@ fn man_pages_are_there_for_each_command() {
     let directory = TempDir::new().unwrap();
     let pages = directory.path().join("man1");
     let written = run(&["man", pages.to_str().unwrap()]).done();
-    assert!(written.starts_with("32 man pages written to"), "{written}");
+    assert!(written.starts_with("33 man pages written to"), "{written}");
     for command in [
         "",
         "-schema",
         "-migrate",
+        "-console",
         "-status",
         "-show",
         "-forget",
@@ -63,7 +64,7 @@ fn man_pages_are_there_for_each_command() {
 /// The program accepts each of these lines.
 #[test]
 fn the_guide_shows_commands_that_exist() {
-    let chapter = include_str!("../../guide/src/command_line.md");
+    let chapter = include_str!("../../guide/src/console.md");
     let blocks = chapter.split("```").skip(1).step_by(2);
     let lines: Vec<&str> = blocks
         .flat_map(str::lines)
