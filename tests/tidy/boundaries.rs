@@ -176,6 +176,14 @@ fn the_command_line_has_no_sql() {
 }
 
 #[test]
+fn the_console_has_no_sql() {
+    assert_none(
+        "the console gets its statements from the library",
+        &sql(&root().join("idem-console/src")),
+    );
+}
+
+#[test]
 fn sql_is_told_from_advice() {
     for (code, is_found) in [
         ("f(\"SELECT consumer FROM processed_messages\")", true),

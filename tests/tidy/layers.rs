@@ -9,7 +9,7 @@ use crate::source::{assert_none, root, tree};
 /// The top-level modules of each crate, lowest first. A module imports only from the entries before its own, so modules
 /// that share an entry do not import each other.
 #[rustfmt::skip]
-const LAYERS: [(&str, &[&str]); 8] = [
+const LAYERS: [(&str, &[&str]); 9] = [
     ("idem-runtime", &[
         "duration decode message sqlx_internals codes",
         "backoff finding registry",
@@ -85,6 +85,17 @@ const LAYERS: [(&str, &[&str]); 8] = [
         "driver",
         "savepoints",
         "orm",
+    ]),
+    ("idem-console", &[
+        "error loops problem text",
+        "access cache jobs log params summary",
+        "visit",
+        "view",
+        "reply",
+        "app guard",
+        "pages",
+        "routes",
+        "console",
     ]),
     ("idem-cli", &[
         "failure",

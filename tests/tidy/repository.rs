@@ -147,6 +147,15 @@ fn every_example_is_run_and_named() {
 }
 
 #[test]
+fn the_examples_without_features_build_no_broker_client() {
+    let tree = cargo(&["tree", "--prefix", "none", "-p", "idem-examples"]);
+    assert!(tree.contains("\nidem-console v"), "{tree}");
+    for (_, client) in CLIENTS {
+        assert!(!tree.contains(&format!("\n{client} v")), "{client}");
+    }
+}
+
+#[test]
 fn the_short_tier_builds_no_broker_client() {
     let tiers = read("tests/tiers.toml");
     let packages = tiers.lines().find_map(|line| line.strip_prefix("packages = ")).unwrap();
