@@ -42,7 +42,7 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool
     visit.require_changes()?;
     let as_of = text::of_rfc3339(&app.claims.now().await?);
     let filter = selection(&visit.params, as_of, is_drop)?.before(as_of);
-    let (total, letters) = tokio::try_join!(app.letters.count(&filter), app.letters.list(&filter, MOST_ROWS))?;
+    let (total, letters) = count_and_list(app, visit, filter).await?;
     if total == 0 {
         let remedy = "They may be gone by now. To drop letters that are marked for replay, filter by that state first.";
         return Err(Problem::not_found("No letter matches", remedy));
@@ -73,6 +73,22 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool
         }
     };
     Ok(Reply::page(label, body))
+}
+
+/// How many letters match, and the first of them.
+async fn count_and_list<DB: Backend>(
+    app: &App<DB>,
+    visit: &Visit,
+    filter: Filter,
+) -> Result<(u64, Vec<Letter>), idem::Error> {
+    if visit.params.get("group").is_none() {
+        return tokio::try_join!(app.letters.count(&filter), app.letters.list(&filter, MOST_ROWS));
+    }
+    // An index finds the group's first id. Without that id, the list would read all older letters on its way there.
+    let groups = app.letters.groups(&filter).await?;
+    let before = groups.iter().map(|group| group.first_id - 1).min().unwrap_or(i64::MAX);
+    let letters = app.letters.list(&filter.after(before), MOST_ROWS).await?;
+    Ok((groups.iter().map(|group| group.letters).sum(), letters))
 }
 
 /// The keys under which the ledger may know a letter's message.
