@@ -100,7 +100,11 @@ pub(crate) async fn bustle(pool: &SqlitePool) -> anyhow::Result<()> {
         idem::publish(&mut tx, Event::new("orders.placed", &order).key(id)).await?;
     }
     tx.commit().await?;
-    for number in 1000_i64.. {
+    // A file from an earlier run already has orders.
+    let earlier: i64 = sqlx::query_scalar("SELECT count(*) FROM orders")
+        .fetch_one(pool)
+        .await?;
+    for number in 1000 + earlier.. {
         let order = Purchase {
             id: format!("order-{number}"),
             cents: 500 + number * 37 % 4000,

@@ -149,16 +149,17 @@ async fn nothing_can_be_changed(browser: &Browser, site: &Site, pages: &[String]
 #[tokio::test]
 async fn hidden_data_is_on_no_page() {
     let store = Store::<Sqlite>::new().await;
-    let pages = fill(&store, "mail", "personal").await.concat();
+    let pages = fill(&store, "mail", "classified").await.concat();
     let site = Site::of(Console::new(&store.pool).hide_data()).await;
     site.wait_for("/", "2 dead letters").await;
+    site.wait_for("/", "id=\"doctor\"").await;
     for page in pages {
         let answer = site.get(&page).await;
-        assert!(!answer.has(200, &[]).body.contains("personal"), "{page}: {answer:?}");
+        assert!(!answer.has(200, &[]).body.contains("classified"), "{page}: {answer:?}");
     }
-    let page = site.get("/message?id=personal").await;
+    let page = site.get("/message?id=classified").await;
     assert_eq!(
-        page.has(200, &["letter #1"]).body.matches("personal").count(),
+        page.has(200, &["letter #1"]).body.matches("classified").count(),
         1,
         "{page:?}"
     );
