@@ -38,7 +38,7 @@ const RATES: Pace = Pace {
 const DOCTOR: Pace = Pace {
     factor: 500,
     shortest: Duration::from_mins(1),
-    longest: Duration::from_hours(1),
+    longest: Duration::from_mins(10),
     timeout: Duration::from_mins(2),
 };
 

@@ -16,8 +16,8 @@ use crate::text::{self, MOST_COUNTED, at_least, count};
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Concern {
-    /// `letters`, `no_replayer`, `uncertain_effects`, `too_old_effects`, `stranded_effects`, `dead_events`,
-    /// `refused_events`, `no_relay`, `outbox_lag`, `doctor` or `unreadable`.
+    /// `letters`, `marked_letters`, `no_replayer`, `uncertain_effects`, `too_old_effects`, `stranded_effects`,
+    /// `dead_events`, `refused_events`, `no_relay`, `outbox_lag`, `doctor` or `unreadable`.
     pub kind: &'static str,
     /// How many letters, effects or events it is about, if that is known.
     pub count: Option<u64>,
@@ -161,10 +161,15 @@ async fn of_letters<DB: Backend>(letters: &DeadLetters<DB>) -> Result<Vec<Concer
         let concern = concern.counting(dead, may_be_more);
         concerns.push(concern.shown_by("idem dead groups", "/letters", "Review letters"));
     }
-    if marked > 0 && !letters.has_active_worker().await? {
-        let letters = at_least(marked, more_are_marked, "letter");
-        let what = format!("{letters} marked for replay, but no replayer is at work");
-        let concern = Concern::new("no_replayer", what, START_A_REPLAYER).counting(marked, more_are_marked);
+    if marked > 0 {
+        let what = format!("{} marked for replay", at_least(marked, more_are_marked, "letter"));
+        // A replayer that is at work may be another consumer's, or be stuck on one letter.
+        let (kind, what) = if letters.has_active_worker().await? {
+            ("marked_letters", what)
+        } else {
+            ("no_replayer", format!("{what}, but no replayer is at work"))
+        };
+        let concern = Concern::new(kind, what, START_A_REPLAYER).counting(marked, more_are_marked);
         concerns.push(concern.shown_by(
             "idem dead groups --state replay",
             "/letters?state=replay",

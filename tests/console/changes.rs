@@ -168,6 +168,18 @@ async fn an_effect_is_only_settled_as_its_status_allows() {
 }
 
 #[tokio::test]
+async fn an_effect_is_not_undone_while_its_letter_is_replayed() {
+    let (store, site) = open().await;
+    let settle = format!("/effects/{}/settle", store.charge("charge", "a", Some("ch_1")).await);
+    store.give_up("a", b"{}", "the body failed").await;
+    let form = site.get(&format!("{settle}?as=undone")).await.form();
+    store.letters.replay(&idem::failures::Filter::all()).await.unwrap();
+    site.post(&settle, &form).await.has(409, &[]);
+    site.get(&format!("{settle}?as=undone")).await.has(409, &[]);
+    assert_eq!(site.log().len(), 0);
+}
+
+#[tokio::test]
 async fn events_are_dropped_and_resent_unless_they_have_changed() {
     let (store, site) = open().await;
     let events = [

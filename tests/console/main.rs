@@ -13,6 +13,7 @@ mod http;
 mod safety;
 mod scale;
 mod service;
+mod sparing;
 mod store;
 mod stories;
 

@@ -18,7 +18,7 @@ const MARKUP: &str = "\"'></textarea></title><xmp/id=pwned>&lt;";
 /// read, and the questions.
 async fn fill(store: &Store<Sqlite>, name: &'static str, personal: &str) -> [Vec<String>; 2] {
     let received = Received::new(serde_json::json!({ personal: personal }).to_string()).header(personal, personal);
-    let error = format!("no account `{personal}`");
+    let error = format!("no account {personal}");
     store
         .letters
         .put(Delivery::of(name, personal), &received, &error)

@@ -3,6 +3,7 @@
 use axum::http::StatusCode;
 use idem::Backend;
 use idem::effects::{EffectKey, Entry, Settled};
+use idem::failures::{Letter, State};
 use maud::html;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -30,7 +31,7 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, key: Effec
     if visit.params.get("seen") != Some(&digest(&entry)) {
         return Err(Problem::changed(CHANGED));
     }
-    let outcome = outcome(visit, &entry)?;
+    let outcome = outcome(visit, &entry, &one::letters(app, &entry).await?)?;
     let settled = match outcome {
         Outcome::NotDone => app.ledger.settle_not_done(&key).await?,
         Outcome::Undone => app.ledger.settle_undone(&key).await?,
@@ -54,7 +55,7 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, key: Effec
     Ok(Reply::Redirect(visit.url_with(format!("/effects/{key}"), &notice)))
 }
 
-fn outcome(visit: &Visit, entry: &Entry) -> Result<Outcome, Problem> {
+fn outcome(visit: &Visit, entry: &Entry, letters: &[Letter]) -> Result<Outcome, Problem> {
     let outcome = visit.params.choice("as", &Outcome::ALL)?;
     let outcome = outcome.ok_or_else(|| Problem::bad_request("The field `as` is missing."))?;
     if !outcome.is_possible(entry) {
@@ -62,6 +63,15 @@ fn outcome(visit: &Visit, entry: &Entry) -> Result<Outcome, Problem> {
         return Err(Problem::changed(format!(
             "An effect that is {status} cannot be settled as {outcome}"
         )));
+    }
+    // The replay would use the effect's result, or call the provider again, while someone is undoing the effect.
+    if outcome == Outcome::Undone && letters.iter().any(|letter| letter.state == State::Replay) {
+        let remedy = "Undo nothing yet. Wait for the replay to end, or drop the letter first.";
+        return Err(Problem::new(
+            StatusCode::CONFLICT,
+            "The effect's message is being replayed",
+            remedy,
+        ));
     }
     Ok(outcome)
 }
@@ -72,7 +82,8 @@ fn digest(entry: &Entry) -> String {
 }
 
 async fn question<DB: Backend>(app: &App<DB>, visit: &Visit, entry: &Entry, fault: Option<String>) -> Answer {
-    let (outcome, letters) = (outcome(visit, entry)?, one::letters(app, entry).await?);
+    let letters = one::letters(app, entry).await?;
+    let outcome = outcome(visit, entry, &letters)?;
     let (back, label) = (
         visit.url(format!("/effects/{}", entry.key)),
         format!("Settle as {outcome}"),

@@ -92,7 +92,7 @@ async fn count_and_list<DB: Backend>(
 }
 
 /// The keys under which the ledger may know a letter's message.
-fn keys(letter: &Letter) -> impl Iterator<Item = String> {
+pub(super) fn keys(letter: &Letter) -> impl Iterator<Item = String> {
     let business_key = letter.business_key.as_ref().map(|key| format!("|{key}"));
     [letter.key.clone(), letter.message_id.clone(), business_key]
         .into_iter()

@@ -119,7 +119,10 @@ fn by_error(visit: &Visit, fields: &Params, groups: &[Group], is_partial: bool) 
                     li.group {
                         span.figure { (number(group.letters)) @if is_partial { "+" } }
                         div.main {
-                            a.title href=(visit.url_with("/letters", &fields)) { (name(&group.error)) }
+                            a.title href=(visit.url_with("/letters", &fields)) {
+                                // An error keeps any name that it does not quote.
+                                @if visit.shows_data() { (name(&group.error)) } @else { "Group " (group.id) }
+                            }
                             div.meta {
                                 span { (name(&group.consumer)) }
                                 span { "first " (time(group.first_at)) }

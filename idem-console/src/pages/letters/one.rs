@@ -6,6 +6,7 @@ use idem::failures::{Contents, Letter, State};
 use maud::{Markup, html};
 
 use crate::app::App;
+use crate::pages::letters::bulk;
 use crate::pages::rows;
 use crate::params::Params;
 use crate::problem::Problem;
@@ -27,7 +28,9 @@ pub(super) async fn find<DB: Backend>(app: &App<DB>, id: i64) -> Result<Contents
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> Answer {
     let contents = find(app, id).await?;
     let (letter, current) = (&contents.letter, contents.received.payload());
-    let effects = app.ledger.list(&effects::Filter::all().letter(id), 20).await?;
+    // A letter may stand for the handlers of other consumers, so their effects count too.
+    let messages = effects::Filter::all().messages(bulk::keys(letter));
+    let effects = app.ledger.list(&messages, 20).await?;
     let lacks_replayer = letter.state == State::Replay && !app.letters.has_active_worker().await?;
     let headers = contents.received.headers().iter();
     let headers: Vec<_> = headers.map(|(name, value)| (name.as_str(), &value[..])).collect();

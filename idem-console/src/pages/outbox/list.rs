@@ -48,7 +48,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
         (figures(status))
         (blocked)
         div.toolbar { (tabs(visit, &fields, "state", &all)) (filters(visit, &fields)) }
-        @if entries.is_empty() { section.card { (nothing(state, &fields)) } }
+        @if entries.is_empty() { section.card { (nothing(state, &fields, total)) } }
         @else { (list(visit, &fields, state, &entries, total)) }
         (pager(visit, next))
     };
@@ -134,8 +134,13 @@ fn filters(visit: &Visit, fields: &Params) -> Markup {
     }
 }
 
-fn nothing(state: Option<State>, fields: &Params) -> Markup {
+fn nothing(state: Option<State>, fields: &Params, total: u64) -> Markup {
     match state {
+        _ if total > 0 => empty(
+            Tone::Info,
+            "Nothing more",
+            "The first page shows the events that are left.",
+        ),
         Some(State::Sent) => empty(
             Tone::Info,
             "No copy matches",

@@ -28,13 +28,15 @@ pub(crate) enum Then {
 
 /// Discards the letters that meet this condition, each in its own transaction, lower versions first.
 pub(crate) async fn discard<DB: Backend>(pool: &Pool<DB>, condition: &str, then: Then) -> Result<Discarded, Error> {
-    let select = format!("SELECT id, last_at FROM idem_dead_letters WHERE {condition} ORDER BY version, id");
+    let select = format!("SELECT id, last_at, state FROM idem_dead_letters WHERE {condition} ORDER BY version, id");
     let mut discarded = Discarded::default();
     for row in autonomous::run_on(pool, &select).await?.rows {
         let [id, last_at] = [0, 1].map(|column| row.number(column).map_err(Error::at_letters));
-        // A letter that has failed anew since is not the one that was meant. Its state is not compared, because
-        // discarding its predecessor changes that.
-        let (id, unchanged) = (id?, format!("last_at = {}", last_at?));
+        // A letter that has failed anew since, or a dead one that someone has marked, is not the one that was meant. Other
+        // states are not compared, because discarding a predecessor changes them.
+        let is_dead = row.text(2).map_err(Error::at_letters)? == "dead";
+        let state = if is_dead { " AND state = 'dead'" } else { "" };
+        let (id, unchanged) = (id?, format!("last_at = {}{state}", last_at?));
         discard_if(pool, id, &unchanged, then, &mut discarded).await?;
     }
     Ok(discarded)
