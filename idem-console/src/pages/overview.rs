@@ -132,7 +132,14 @@ fn of_loop(state: &Loop) -> Option<Concern> {
 }
 
 fn concern(visit: &Visit, concern: &Concern) -> Markup {
-    let is_mild = ["refused_events", "outbox_lag", "no_replayer", "paused"].contains(&concern.kind);
+    let is_mild = [
+        "refused_events",
+        "outbox_lag",
+        "marked_letters",
+        "no_replayer",
+        "paused",
+    ]
+    .contains(&concern.kind);
     html! {
         li.concern {
             (icon(if is_mild { Tone::Warn } else { Tone::Bad }))
