@@ -319,11 +319,7 @@ pub(crate) struct Prepared(Arc<Mutex<Option<Vec<&'static str>>>>);
 
 impl Prepared {
     pub(crate) fn nothing_yet() -> Self {
-        Self::of(None)
-    }
-
-    pub(crate) fn of(name: Option<&'static str>) -> Self {
-        Self(Arc::new(Mutex::new(Some(Vec::from_iter(name)))))
+        Self(Arc::new(Mutex::new(Some(Vec::new()))))
     }
 
     pub(crate) fn never() -> Self {

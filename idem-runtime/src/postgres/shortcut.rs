@@ -13,8 +13,8 @@ use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _};
 
 use crate::backend::options::{InFlight, Isolation};
 use crate::backend::shortcut::Shortcut;
-use crate::backend::transactions::{PipelinedBegin, Prepared, Transactions as _, Wait, next_nonce};
-use crate::postgres::query::{Packet, Template, code, desynced, is_disagreement, quote};
+use crate::backend::transactions::{PipelinedBegin, Transactions as _, Wait, next_nonce};
+use crate::postgres::query::{Packet, Template, code, desynced, is_disagreement, query, quote};
 use crate::postgres::tx_state::{COLUMNS, KEEPS_KEYS, SEAL, SESSION_COLUMNS, TxState};
 use crate::postgres::wait;
 use crate::sqlx_internals::timeout;
@@ -27,12 +27,10 @@ pub(crate) const LOCK: &str = "LOCK processed_messages IN ROW EXCLUSIVE MODE NOW
 const DEADLINE: Duration = Duration::from_secs(10);
 
 /// The seal under a name of its own, since a worker expects that a connection from the pool has none of its statements.
-pub(crate) static POOLED_SEAL: LazyLock<Template> =
-    LazyLock::new(|| Template::new(format!("{} /* on a pool */", SEAL.sql)));
+static POOLED_SEAL: LazyLock<Template> = LazyLock::new(|| Template::new(format!("{} /* on a pool */", SEAL.sql)));
 
-/// Listing the prepared statements is slow, so a setting remembers that the seal was among them. That hint is used only
-/// with $4, because DEALLOCATE ALL leaves it behind. A transaction stays in one session, so this holds behind a pooler.
-/// A worker knows what it has prepared, and passes null.
+/// Listing the prepared statements is slow, so the setting `idem.seal` remembers that the seal is among them. A transaction
+/// stays in one session, so that also holds behind a pooler.
 static CLAIM: LazyLock<Template> = LazyLock::new(|| {
     Template::new(format!(
         "WITH claimed AS (\
@@ -41,9 +39,7 @@ static CLAIM: LazyLock<Template> = LazyLock::new(|| {
              CASE WHEN set_config('idem.waits', current_setting('lock_timeout'), true) IS NOT NULL THEN '20ms' END, true) IS NOT NULL \
            ON CONFLICT (consumer, message_id) DO NOTHING RETURNING 1) \
          SELECT {SESSION_COLUMNS}, '', set_config('lock_timeout', current_setting('idem.waits'), true) || {probes}, count(*), \
-           $4::bool IS NULL OR $4 AND current_setting('idem.seal', true) IS NOT DISTINCT FROM '{seal}' \
-             OR (SELECT set_config('idem.seal', name, false) FROM pg_catalog.pg_prepared_statements WHERE name = '{seal}') IS NOT NULL \
-         FROM claimed",
+           current_setting('idem.seal', true) IS NOT DISTINCT FROM '{seal}' FROM claimed",
         probes = wait::PROBES,
         seal = POOLED_SEAL.name(),
     ))
@@ -74,14 +70,14 @@ pub(crate) async fn claim(
     let Some((shortcut, isolation)) = tx_state.shortcut.take() else {
         return Ok(None);
     };
-    let nonce = next_nonce();
+    // DEALLOCATE ALL leaves the setting behind, but a program that sends it has to empty sqlx's cache, too.
+    let (nonce, may_be_reset) = (next_nonce(), conn.cached_statements_size() == 0);
     let claiming = async {
         if let Some(pipelined) = &tx_state.pipelined {
             return begin_and_claim(conn, pipelined, nonce, consumer, key).await;
         }
-        let trusts_hint = conn.cached_statements_size() > 0;
         let claim = sqlx::query(CLAIM.sql.as_str()).bind(nonce).bind(consumer);
-        claim.bind(key).bind(trusts_hint).fetch_optional(&mut *conn).await
+        claim.bind(key).fetch_optional(&mut *conn).await
     };
     let Ok(claimed) = timeout(DEADLINE, claiming).await else {
         shortcut.refuse();
@@ -95,9 +91,32 @@ pub(crate) async fn claim(
         claimed => claimed?.ok_or_else(desynced)?,
     };
     tx_state.set(&row, nonce)?;
-    let has_seal: bool = row.try_get(COLUMNS + 1).map_err(|_| desynced())?;
-    tx_state.sealing = Some((shortcut, Prepared::of(has_seal.then(|| POOLED_SEAL.name()))));
+    if tx_state.pipelined.is_none() && !tx_state.holds_nothing() && conn.cached_statements_size() > 0 {
+        let is_remembered: bool = row.try_get(COLUMNS + 1).map_err(|_| desynced())?;
+        let has_seal = is_remembered && !may_be_reset || Box::pin(look_for_seal(conn)).await?;
+        tx_state.sealing = Some((shortcut, has_seal));
+    }
     Ok(Some(row))
+}
+
+/// Whether the session has prepared the seal. If so, the session remembers that from this transaction's commit on.
+async fn look_for_seal(conn: &mut PgConnection) -> sqlx::Result<bool> {
+    let (nonce, name) = (next_nonce(), POOLED_SEAL.name());
+    let text = format!(
+        "SELECT {nonce}::pg_catalog.int8; \
+         SELECT set_config('idem.seal', name, false) FROM pg_catalog.pg_prepared_statements WHERE name = '{name}'"
+    );
+    Ok(query(conn, text).await.whole(nonce)?.rows.len() > 1)
+}
+
+/// Adds the seal to a packet on a pooled connection, after preparing it if the session lacks it.
+pub(crate) fn seal(packet: &mut Packet<'_>, has_seal: bool, constants: &[String]) {
+    let (name, sql) = (POOLED_SEAL.name(), &POOLED_SEAL.sql);
+    if !has_seal {
+        packet.push(format_args!("PREPARE {name} AS {sql}"));
+        packet.push(format_args!("SET idem.seal = '{name}'"));
+    }
+    packet.push(format_args!("EXECUTE {name}({})", constants.join(", ")));
 }
 
 async fn begin_and_claim(
@@ -112,7 +131,7 @@ async fn begin_and_claim(
     packet.push(LOCK);
     // A server that has the claim has the seal too, so a pooler is noticed before the body runs.
     packet.prepare(&SEAL);
-    let constants = [format!("'{nonce}'"), quote(consumer), quote(key), "NULL".to_owned()];
+    let constants = [format!("'{nonce}'"), quote(consumer), quote(key)];
     packet.execute(&CLAIM, &constants);
     let result = packet.send(conn).await;
     result.error.map_or(Ok(result.rows.into_iter().next()), Err)

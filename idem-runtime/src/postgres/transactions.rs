@@ -76,13 +76,15 @@ impl Transactions for Postgres {
         let nonce = next_nonce();
         let lift = tx_state.group.iter().flat_map(|_| group::LIFT_GUARD);
         let after = tx_state.after_seal.as_deref().into_iter().chain(lift);
-        let (seal, prepared, commit) = match (&tx_state.pipelined, &tx_state.sealing) {
-            (Some(pipelined), _) => (&SEAL, &pipelined.prepared, "COMMIT"),
-            (None, Some((_, prepared))) => (&shortcut::POOLED_SEAL, prepared, "COMMIT AND CHAIN"),
-            (None, None) => (&SEAL, &Prepared::never(), "COMMIT AND CHAIN"),
+        let (prepared, commit) = match &tx_state.pipelined {
+            Some(pipelined) => (&pipelined.prepared, "COMMIT"),
+            None => (&Prepared::never(), "COMMIT AND CHAIN"),
         };
         let mut packet = Packet::new(prepared);
-        packet.execute(seal, &tx_state.seal(nonce));
+        match tx_state.sealing {
+            Some((_, has_seal)) => shortcut::seal(&mut packet, has_seal, &tx_state.seal(nonce)),
+            None => packet.execute(&SEAL, &tx_state.seal(nonce)),
+        }
         let sealing = packet.len();
         after.for_each(|statement| packet.push(statement));
         let before = packet.len();

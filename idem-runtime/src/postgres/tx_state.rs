@@ -7,7 +7,7 @@ use sqlx::{PgConnection, Row as _, ValueRef as _, postgres::PgRow};
 
 use crate::backend::options::{GroupOptions, Isolation};
 use crate::backend::shortcut::Shortcut;
-use crate::backend::transactions::{PipelinedBegin, Prepared, next_nonce};
+use crate::backend::transactions::{PipelinedBegin, next_nonce};
 use crate::postgres::query::{Template, check, desynced, query, quote};
 
 /// How many columns of a claim's result hold the transaction state.
@@ -47,8 +47,8 @@ pub struct TxState {
     pub(crate) pipelined: Option<PipelinedBegin>,
     /// Set until the first claim, if BEGIN has left the bound on its wait to it.
     pub(crate) shortcut: Option<(Shortcut, Option<Isolation>)>,
-    /// After that claim: whether the session has prepared the seal.
-    pub(crate) sealing: Option<(Shortcut, Prepared)>,
+    /// After that claim on a pool: whether the session has prepared the seal.
+    pub(crate) sealing: Option<(Shortcut, bool)>,
     /// A statement to send between the seal and the end.
     pub(crate) after_seal: Option<String>,
     pub(crate) group: Option<Group>,

@@ -51,6 +51,24 @@ async fn a_plain_delivery_sends_nothing_to_plan() {
     assert_eq!(keywords(&proxy), "BEGIN LOCK EXECUTE EXECUTE");
 }
 
+/// The server plans a prepared statement five times, and goes on doing so if its parameters make those plans cheaper.
+#[tokio::test]
+async fn the_server_keeps_its_plans() {
+    #[idempotent(key = "message", consumer = "billing")]
+    async fn most_plans(#[tx] tx: &mut Conn, message: u32) -> Result<i64, Fail> {
+        Ok(number(tx, "SELECT max(custom_plans) FROM pg_prepared_statements").await?)
+    }
+    let test = Test::new(2).await;
+    let mut worker = Worker::new(&test.pool);
+    for message in 0..10 {
+        let on_worker = most_plans(&mut worker, message).await.unwrap();
+        let on_pool = most_plans(&test.pool, 10 + message).await.unwrap();
+        for plans in [on_worker, on_pool] {
+            assert!(matches!(plans, Outcome::Processed(1..=5)), "{message}: {plans:?}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn a_worker_takes_over_a_connection_that_has_prepared_the_seal() {
     let (test, proxy) = watched("SELECT").await;
