@@ -32,7 +32,8 @@ async fn the_console_is_served_at_the_link_that_it_prints(db: Db) {
     let link = console.wait_for("the link", |_| true).strip_prefix("http://").unwrap();
     let (address, token) = link.split_once("/?token=").unwrap();
     let letters = request(address, "GET /letters", token);
-    has(&letters, &["200 OK", "no account ?"]);
+    has(&letters, &["200 OK", "By error", "Group "]);
+    assert!(!letters.contains("no account"), "{letters}");
     assert!(!letters.contains("evt-1"), "{letters}");
     has(&request(address, "GET /letters", "wrong"), &["401"]);
     has(&request(address, "POST /letters/drop", token), &["403", "read-only"]);
