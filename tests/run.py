@@ -33,7 +33,6 @@ class Suite:
     threads: int = 4
     alone: bool = False
     targets: list[str] = field(default_factory=list)
-    command: list[str] = field(default_factory=list)
 
 
 class Run:
@@ -41,7 +40,7 @@ class Run:
 
     def __init__(self, suite: Suite, cargo_test: list[str]) -> None:
         targets = suite.targets or ["--test", suite.name]
-        command = suite.command or [*cargo_test, "--no-fail-fast", *targets, "--", f"--test-threads={suite.threads}"]
+        command = [*cargo_test, "--no-fail-fast", *targets, "--", f"--test-threads={suite.threads}"]
         self.suite = suite
         self.log = LOGS / f"{suite.name}.log"
         self.seconds = 0.0
@@ -94,7 +93,7 @@ def outside_the_tiers(suites: list[Suite]) -> list[str]:
     metadata = subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=ROOT)
     targets = [target for package in json.loads(metadata)["packages"] for target in package["targets"]]
     flags = {flag for suite in suites for flag in suite.targets}
-    names = {suite.name for suite in suites if not suite.targets and not suite.command}
+    names = {suite.name for suite in suites if not suite.targets}
     flag_of = {"lib": "--lib", "proc-macro": "--lib", "bin": "--bins", "example": "--examples", "bench": "--benches"}
     missing = []
     for target in targets:
@@ -144,7 +143,7 @@ def main() -> int:
     cargo_test = ["cargo", "test", "--locked", *tier["packages"]]
 
     started = time.monotonic()
-    targets = [flag for suite in suites if not suite.command for flag in suite.targets or ["--test", suite.name]]
+    targets = [flag for suite in suites for flag in suite.targets or ["--test", suite.name]]
     builds = [[*cargo_test, "--no-run", *(flag for flag in targets if flag != "--doc")], *tier.get("builds", [])]
     for build in builds:
         if subprocess.run(build, cwd=ROOT, check=False).returncode != 0:

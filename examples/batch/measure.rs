@@ -80,8 +80,8 @@ pub(crate) async fn measure(pool: &PgPool, number: usize) -> anyhow::Result<()> 
     let mut statements = [0; WAYS.len()];
     let mut rates = [const { Vec::new() }; WAYS.len()];
     for round in 0..=ROUNDS {
-        // Counting takes time, so only the first round does it.
-        let counting = (round == 0).then(|| tracing::subscriber::set_default(CountStatements));
+        // Counting takes time, so only one round does it. The warm-up would also count what a connection does only once.
+        let counting = (round == 1).then(|| tracing::subscriber::set_default(CountStatements));
         for turn in 0..WAYS.len() {
             let way = (round + turn) % WAYS.len();
             let messages = events(&format!("{round}-{way}"), number);
@@ -94,7 +94,8 @@ pub(crate) async fn measure(pool: &PgPool, number: usize) -> anyhow::Result<()> 
             if counting.is_some() {
                 // sqlx does not report BEGIN.
                 statements[way] = STATEMENTS.swap(0, Ordering::Relaxed) + transactions;
-            } else {
+            }
+            if round > 0 {
                 rates[way].push(float(number) / time.as_secs_f64());
             }
         }

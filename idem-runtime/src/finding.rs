@@ -7,6 +7,8 @@ use std::panic::Location;
 
 use crate::codes::Unfit;
 
+pub(crate) const MIGRATE: &str = "run `idem::migrate(&pool).await?` or `idem migrate`";
+
 /// What [`doctor`](crate::doctor()) found, the worst first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -165,7 +167,7 @@ impl Finding {
             format!(
                 "Citus has distributed `{table}` to other nodes, where the library's statements fail: only your own tables may be distributed"
             ),
-            format!("`SELECT undistribute_table('{table}')`, and then {}", table::MIGRATE),
+            format!("`SELECT undistribute_table('{table}')`, and then {MIGRATE}"),
         )
     }
 

@@ -1,9 +1,7 @@
 //! Findings about the table of claims that several databases share, and the statements in their remedies.
 
 use crate::codes::{self, ErrorClass};
-use crate::finding::Finding;
-
-pub(crate) const MIGRATE: &str = "run `idem::migrate(&pool).await?` or `idem migrate`";
+use crate::finding::{Finding, MIGRATE};
 
 /// Fails unless the table of claims has the columns that the library uses on every database.
 pub(crate) const SELECT_COLUMNS: &str =

@@ -8,8 +8,7 @@
 
 use sqlx::PgConnection;
 
-use crate::finding::Finding;
-use crate::finding::table::MIGRATE;
+use crate::finding::{Finding, MIGRATE};
 
 const IS_INSTALLED: &str = "SELECT to_regclass('pg_catalog.pg_dist_partition') IS NOT NULL";
 

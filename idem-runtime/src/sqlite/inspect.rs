@@ -9,7 +9,8 @@ use sqlx::{Sqlite, SqliteConnection};
 
 use crate::backend::inspect::Inspect;
 use crate::backend::transactions::Transactions as _;
-use crate::finding::table::{MIGRATE, SELECT_COLUMNS, columns};
+use crate::finding::MIGRATE;
+use crate::finding::table::{SELECT_COLUMNS, columns};
 use crate::finding::{Finding, merge};
 use crate::sqlite::found::found;
 use crate::sqlite::inspect::files::{durability, writing};

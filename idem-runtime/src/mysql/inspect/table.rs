@@ -4,8 +4,8 @@ use sqlx::{MySqlConnection, Row as _};
 
 use crate::codes;
 use crate::doctor::side_tables::RIGHTS;
-use crate::finding::Finding;
-use crate::finding::table::{MIGRATE, each};
+use crate::finding::table::each;
+use crate::finding::{Finding, MIGRATE};
 use crate::mysql::primaries::check;
 
 /// Statements refer to the pruner's index by name, so `migrate` cannot choose another.

@@ -3,8 +3,8 @@
 use sqlx::postgres::PgRow;
 use sqlx::{PgConnection, Row as _};
 
-use crate::finding::Finding;
-use crate::finding::table::{MIGRATE, each};
+use crate::finding::table::each;
+use crate::finding::{Finding, MIGRATE};
 use crate::retention::index;
 
 /// What the catalogue says about a table: its key, columns, index and rights.
