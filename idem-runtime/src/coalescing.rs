@@ -18,7 +18,8 @@
 //! A call runs alone on a `Worker`, a connection or a transaction, from within another such body, in the replay of a dead
 //! letter, in the testing kit, and under `attempts` if it is a redelivery. Declare a connection or a `Tx`, because a
 //! `sqlx::Transaction` needs a savepoint for each member. On MySQL and MariaDB, a group is an XA transaction, and calls run
-//! alone where the server refuses that.
+//! alone where the server refuses that. On MariaDB, groups are fastest if no body sends SET, USE or ROLLBACK TO: once one
+//! has, each turn is followed by a check, as on the other databases.
 //!
 //! # If a body ends the transaction
 //!

@@ -22,6 +22,14 @@ use tokio::sync::{Notify, Semaphore};
 const CONNECTIONS: u32 = 8;
 const PREFETCH: u16 = 256;
 
+/// Each way, and the length of its backlog. The first is the yardstick.
+const BACKLOGS: [(Way, usize); 4] = [
+    (Way::ByHand, 2000),
+    (Way::Workers, 2000),
+    (Way::Coalesced, 3000),
+    (Way::Coalesced, 30_000),
+];
+
 static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -180,6 +188,10 @@ impl Turn {
                 channel
                     .basic_publish("".into(), queue, options, &payload, lapin::BasicProperties::default())
                     .await?;
+                // The client keeps each unread confirmation, which would count as the consumer's memory.
+                if spacing.is_zero() && number % 1000 == 0 {
+                    channel.wait_for_confirms().await?;
+                }
             }
             channel.wait_for_confirms().await?;
             connection.close(200, "done".into()).await?;
@@ -194,10 +206,18 @@ impl Turn {
     }
 }
 
-/// Works off a backlog, or keeps up with a producer of this rate. Returns the rate, and the median and 99th percentile
-/// of the latency in milliseconds.
-async fn turn(pool: &PgPool, url: &str, way: Way, produced: Option<f64>) -> [f64; 3] {
-    let is_fast = way == Way::Coalesced && produced.is_none();
+/// The most memory that this process has used since the last call, in MB.
+/// <https://man7.org/linux/man-pages/man5/proc_pid_clear_refs.5.html>
+fn peak_memory() -> f64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    std::fs::write("/proc/self/clear_refs", "5").unwrap();
+    let mut words = status.split_whitespace().skip_while(|word| *word != "VmHWM:");
+    words.nth(1).unwrap().parse::<f64>().unwrap() / 1e3
+}
+
+/// Works off a backlog, or keeps up with a producer of this rate. Returns the rate, the peak memory, and the median and
+/// 99th percentile of the latency in milliseconds.
+async fn turn(pool: &PgPool, url: &str, (way, messages): (Way, usize), produced: Option<f64>) -> [f64; 4] {
     let turn = Arc::new(Turn {
         pool: pool.clone(),
         url: url.to_owned(),
@@ -205,7 +225,7 @@ async fn turn(pool: &PgPool, url: &str, way: Way, produced: Option<f64>) -> [f64
             "q{}",
             EPOCH.elapsed().as_micros() + 1_000_000_000 * u128::from(std::process::id())
         ),
-        messages: if is_fast { 6000 } else { 2000 },
+        messages,
         done: Mutex::default(),
         ended: Notify::new(),
     });
@@ -216,6 +236,7 @@ async fn turn(pool: &PgPool, url: &str, way: Way, produced: Option<f64>) -> [f64
     if produced.is_none() {
         turn.publish(Duration::ZERO).await.unwrap();
     }
+    peak_memory();
     let produce = async {
         if let Some(rate) = produced {
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -232,7 +253,7 @@ async fn turn(pool: &PgPool, url: &str, way: Way, produced: Option<f64>) -> [f64
     let rate = f64::from(u32::try_from(done.len()).unwrap()) / (done[done.len() - 1].0 - done[0].0).as_secs_f64();
     done.sort_by_key(|(_, latency)| *latency);
     let latency = |percent: usize| done[done.len() * percent / 100].1.as_secs_f64() * 1e3;
-    [rate, latency(50), latency(99)]
+    [rate, peak_memory(), latency(50), latency(99)]
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -246,26 +267,28 @@ async fn from_a_broker_to_postgres() {
     sqlx::raw_sql(accounts).execute(&pool).await.unwrap();
     let amqp = std::env::var("IDEM_TEST_AMQP").unwrap();
     for (broker, url) in [("NATS", nats.url()), ("RabbitMQ", &amqp)] {
-        let (mut rounds, mut ways) = (Vec::new(), [Way::ByHand, Way::Workers, Way::Coalesced]);
+        let (mut rounds, mut order) = (Vec::new(), [0, 1, 2, 3]);
         for _ in 0..setting("IDEM_BENCH_ROUNDS", 15) {
-            let mut rates = [0.0; 3];
-            ways.rotate_left(1);
-            for way in ways {
-                rates[way as usize] = Box::pin(turn(&pool, url, way, None)).await[0];
+            let mut round = [[0.0; 4]; 4];
+            order.rotate_left(1);
+            for index in order {
+                round[index] = Box::pin(turn(&pool, url, BACKLOGS[index], None)).await;
             }
-            rounds.push(rates);
+            rounds.push(round);
         }
-        let spread = |figure: &dyn Fn(&[f64; 3]) -> f64| {
+        let spread = |figure: &dyn Fn(&[[f64; 4]; 4]) -> f64| {
             let mut figures: Vec<f64> = rounds.iter().map(figure).collect();
             figures.sort_by(f64::total_cmp);
             [0, figures.len() / 2, figures.len() - 1].map(|place| figures[place])
         };
-        let by_hand = spread(&|rates| rates[0])[1];
-        for way in ways {
-            let [low, ratio, high] = spread(&|rates| rates[way as usize] / rates[0]);
-            let [_, median, p99] = Box::pin(turn(&pool, url, way, Some(by_hand / 2.0))).await;
+        let by_hand = spread(&|round| round[0][0])[1];
+        for (index, (way, messages)) in BACKLOGS.into_iter().enumerate() {
+            let [low, ratio, high] = spread(&|round| round[index][0] / round[0][0]);
+            let memory = spread(&|round| round[index][1])[1];
+            let [.., median, p99] = Box::pin(turn(&pool, url, (way, 2000), Some(by_hand / 2.0))).await;
             println!(
-                "{broker}, {way:?}: {ratio:.2} ({low:.2} to {high:.2}) of {by_hand:.0}/s; p50 {median:.1} ms, p99 {p99:.1} ms"
+                "{broker}, {way:?}, {messages}: {ratio:.2} ({low:.2} to {high:.2}) of {by_hand:.0}/s; {memory:.0} MB; \
+                 p50 {median:.1} ms, p99 {p99:.1} ms"
             );
         }
     }

@@ -90,6 +90,8 @@ pub struct GroupOptions {
     pub(crate) persistent: bool,
     /// Whether each member has a savepoint, because its handler declares a `sqlx::Transaction`.
     pub(crate) nests: bool,
+    /// Whether each turn is checked, even where one check after the last turn could replace that.
+    pub(crate) checks_turns: bool,
 }
 
 impl GroupOptions {

@@ -108,6 +108,11 @@ pub trait Transactions: Claims + Query {
     /// applies the group's limits.
     fn open_group(_tx_state: &mut Self::TxState, _options: GroupOptions) {}
 
+    /// The BEGIN of a group, if it differs from that of a batch.
+    fn begin_group(_options: GroupOptions) -> Option<SqlStr> {
+        None
+    }
+
     /// Proves after a member's turn that the transaction still has all the group's work, even if the body has returned
     /// to another member's savepoint. Restores the session for the next member.
     fn check_turn(
@@ -115,6 +120,14 @@ pub trait Transactions: Claims + Query {
         tx_state: &mut Self::TxState,
     ) -> impl Future<Output = sqlx::Result<()>> + Send {
         Self::prove(conn, tx_state)
+    }
+
+    /// After the last turn, returns `false` if the turns were not checked, and a body has done something that needs that.
+    fn check_group(
+        _conn: &mut Self::Connection,
+        _tx_state: &Self::TxState,
+    ) -> impl Future<Output = sqlx::Result<bool>> + Send {
+        async { Ok(true) }
     }
 
     /// A query for after the end of a group's transaction: if that was committed, it returns a row and restores the

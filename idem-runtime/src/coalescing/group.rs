@@ -1,10 +1,11 @@
-//! One group's transaction: the claims of all members, each member's turn with a check after it, and the commit.
+//! One group's transaction: the claims of all members, each member's turn, the checks, and the commit.
 //!
 //! A task of its own runs it, so that no member has to be polled for the others to go on. Members learn their outcomes
 //! only at the end. After any failure nothing is committed, and each runs alone. `tests/model` has the protocol.
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use sqlx::Pool;
@@ -27,6 +28,9 @@ use crate::protocol::request::{BatchRequest, Request};
 use crate::protocol::session::{Body, Nesting, Session};
 use crate::protocol::trace::Trace;
 use crate::sqlx_internals::{spawn, timeout};
+
+/// In a smaller group, a check after each turn costs less than the one that could replace them.
+const FEWEST_UNCHECKED: usize = 8;
 
 type Guard<DB> = Box<ConnectionGuard<'static, DB>>;
 
@@ -143,7 +147,9 @@ impl<DB: Backend> Group<DB> {
             in_flight: InFlight::Within(queue.options.turn_limit),
             isolation: queue.options.isolation,
         };
-        let level = begin_group(guard, Request::Batch(&claims), queue.options).await?;
+        let mut options = queue.options;
+        options.checks_turns |= self.members.len() < FEWEST_UNCHECKED || queue.needs_checks.load(Relaxed);
+        let level = begin_group(guard, Request::Batch(&claims), options).await?;
         if let Decision::FreshOf(fresh) = Session::on(guard, level).claim(Request::Batch(&claims)).await? {
             self.fresh = fresh;
         }
@@ -165,6 +171,11 @@ impl<DB: Backend> Group<DB> {
             if self.measured.time_of_turns > options.backstop() {
                 return Err(Fallback::Slow);
             }
+        }
+        let mut session = Session::on(guard.as_mut().ok_or(Fallback::Cancelled)?, level);
+        if !session.check_group().await.map_err(|_| Fallback::Check)? {
+            self.permit.queue.needs_checks.store(true, Relaxed);
+            return Err(Fallback::Check);
         }
         // A delivery that was cancelled must not take effect later than it could have alone.
         if members.iter().any(|seat| seat.has_left()) {

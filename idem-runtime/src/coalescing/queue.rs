@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::collections::hash_map::{Entry, HashMap};
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -20,6 +20,8 @@ pub(crate) type Call<DB> = seat::Call<DB, Permit<DB>>;
 pub(crate) struct Queue<DB: Backend> {
     pub(super) consumer: &'static str,
     pub(super) options: GroupOptions,
+    /// Set once a body has done something after which its turn has to be checked.
+    pub(super) needs_checks: AtomicBool,
     state: Mutex<State<DB>>,
 }
 
@@ -57,6 +59,7 @@ impl<DB: Backend> Queue<DB> {
         Self {
             consumer,
             options,
+            needs_checks: AtomicBool::new(false),
             state: Mutex::new(state),
         }
     }

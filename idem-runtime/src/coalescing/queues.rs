@@ -105,6 +105,7 @@ pub(crate) fn of<DB: Backend>(
         isolation,
         persistent: sharing.persistent,
         nests,
+        checks_turns: nests,
     };
     let permits = sharing.pool.options().get_max_connections().min(DB::MOST_WRITERS) as usize;
     let new = || {

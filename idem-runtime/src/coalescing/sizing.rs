@@ -132,6 +132,7 @@ mod tests {
             isolation: None,
             persistent: true,
             nests: false,
+            checks_turns: false,
         })
     }
 

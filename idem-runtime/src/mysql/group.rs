@@ -2,9 +2,15 @@
 //!
 //! A group's transaction is an XA transaction, in which COMMIT, ROLLBACK and every statement that commits implicitly
 //! fail: <https://dev.mysql.com/doc/refman/8.4/en/xa-states.html>. It is never prepared, so it ends with its connection.
+//!
+//! So a body can harm a neighbour only by changing the session, or by returning to the neighbour's savepoint. MariaDB counts
+//! the statements that do so. If that count is the same after the last turn as before the first, no turn needs a check.
+
+use sqlx::{MySqlConnection, Row as _};
 
 use crate::backend::options::GroupOptions;
 use crate::backend::transactions::random_number;
+use crate::mysql::query::{next_nonce, query};
 
 #[derive(Debug)]
 pub(crate) struct Group {
@@ -12,19 +18,14 @@ pub(crate) struct Group {
     pub(crate) xid: String,
     /// Replaces the empty transaction that sqlx has begun.
     pub(crate) begin: String,
+    pub(crate) checks_turns: bool,
+    /// The [`count`] before the first turn, if it replaces the turns' checks.
+    pub(crate) count: Option<u64>,
 }
 
 /// Continues a SET, and restores the session's own limits.
 pub(crate) const LIFT_LIMITS: &str = ", SESSION wait_timeout = @idem_idle, SESSION innodb_lock_wait_timeout = @idem_lock, \
     SESSION /*M!100100 max_statement_time *//*!50720 max_execution_time */ = @idem_time";
-
-/// Makes the statement after it fail with [`WRONG_VALUE`], unless the session has the database and the role with which the
-/// group began, and a running clock. The variable that it sets does not matter.
-pub(crate) const IF_SAME_SESSION: &str = "SET STATEMENT sql_warnings = IF(\
-    BINARY DATABASE() <=> BINARY @idem_database AND BINARY CURRENT_ROLE() <=> BINARY @idem_role \
-    AND ABS(TIMESTAMPDIFF(SECOND, NOW(6), SYSDATE(6))) < 1, 0, 2) FOR";
-
-pub(crate) const WRONG_VALUE: u16 = 1231;
 
 impl Group {
     /// `level` is empty, or a statement that sets the isolation level.
@@ -32,13 +33,33 @@ impl Group {
         let (xid, seconds) = (format!("'idem-{}'", random_number()), options.backstop().as_secs());
         let begin = format!(
             "ROLLBACK AND NO CHAIN NO RELEASE; \
-             SET @idem_database = DATABASE(), @idem_role = CURRENT_ROLE(), \
-               @idem_idle = @@SESSION.wait_timeout, @idem_lock = @@SESSION.innodb_lock_wait_timeout, \
+             SET @idem_idle = @@SESSION.wait_timeout, @idem_lock = @@SESSION.innodb_lock_wait_timeout, \
                @idem_time = /*M!100100 @@SESSION.max_statement_time *//*!50720 @@SESSION.max_execution_time */, \
                SESSION wait_timeout = {seconds}, SESSION innodb_lock_wait_timeout = {seconds}, \
                SESSION /*M!100100 max_statement_time = {seconds} *//*!50720 max_execution_time = {seconds}000 */; \
              {level}XA START {xid}; "
         );
-        Self { xid, begin }
+        Self {
+            xid,
+            begin,
+            checks_turns: options.checks_turns,
+            count: None,
+        }
+    }
+}
+
+/// How often the session has run SET, USE or ROLLBACK TO, also within a stored program or a prepared statement. `None` if the
+/// server does not say. FLUSH STATUS would reset the count, but commits implicitly.
+/// <https://mariadb.com/kb/en/server-status-variables/>
+pub(crate) async fn count(conn: &mut MySqlConnection) -> sqlx::Result<Option<u64>> {
+    let nonce = next_nonce();
+    let select = format!(
+        "SELECT CAST({nonce} AS UNSIGNED), IF(COUNT(*) = 3, CAST(SUM(variable_value) AS UNSIGNED), NULL) \
+         FROM information_schema.session_status \
+         WHERE variable_name IN ('COM_SET_OPTION', 'COM_CHANGE_DB', 'COM_ROLLBACK_TO_SAVEPOINT')"
+    );
+    match query(conn, select).await.whole(nonce, 1) {
+        Err(sqlx::Error::Database(_)) => Ok(None),
+        result => result?.first(nonce)?.try_get(1),
     }
 }

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, SqlSafeStr, SqlStr, Transaction};
+use sqlx::{AssertSqlSafe, Connection as _, MySql, MySqlConnection, Row as _, SqlSafeStr, SqlStr, Transaction};
 
 use crate::backend::claims::ClaimOptions;
 #[cfg(feature = "outbox")]
@@ -15,7 +15,7 @@ use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{self, PipelinedBegin, Transactions, Unfinished, Wait};
 use crate::codes::{self, ErrorClass};
 use crate::mysql::commit::commit;
-use crate::mysql::group::Group;
+use crate::mysql::group::{self, Group};
 #[cfg(feature = "outbox")]
 use crate::mysql::query::has_number;
 use crate::mysql::query::{next_nonce, query};
@@ -54,7 +54,12 @@ impl Transactions for MySql {
     }
 
     async fn guard_writes(conn: &mut MySqlConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
-        tx_state.guard_writes(conn).await
+        tx_state.guard_writes(conn).await?;
+        let is_standalone = tx_state.set.as_ref().is_some_and(|set| set.is_standalone);
+        if let Some(group) = tx_state.group.as_mut().filter(|it| is_standalone && !it.checks_turns) {
+            group.count = group::count(conn).await?;
+        }
+        Ok(())
     }
 
     fn open_group(tx_state: &mut TxState, options: GroupOptions) {
@@ -63,7 +68,16 @@ impl Transactions for MySql {
     }
 
     async fn check_turn(conn: &mut MySqlConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
-        tx_state.check_turn(conn).await
+        match tx_state.group {
+            // The next body must not get the error of a statement that this one has dropped.
+            Some(Group { count: Some(_), .. }) => conn.flush().await,
+            _ => tx_state.prove(conn).await,
+        }
+    }
+
+    async fn check_group(conn: &mut MySqlConnection, tx_state: &TxState) -> sqlx::Result<bool> {
+        let before = tx_state.group.as_ref().and_then(|group| group.count);
+        Ok(before.is_none() || group::count(conn).await? == before)
     }
 
     async fn seal_and_commit(

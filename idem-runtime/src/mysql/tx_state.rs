@@ -19,9 +19,9 @@ use crate::backend::options::InFlight;
 use crate::backend::query::Query as _;
 use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{PipelinedBegin, Transactions as _};
-use crate::mysql::group::{Group, IF_SAME_SESSION, LIFT_LIMITS, WRONG_VALUE};
+use crate::mysql::group::{Group, LIFT_LIMITS};
 use crate::mysql::primaries::SERVER;
-use crate::mysql::query::{desynced, has_number, next_nonce, query};
+use crate::mysql::query::{desynced, next_nonce, query};
 
 #[derive(Debug, Default)]
 pub struct TxState {
@@ -204,25 +204,6 @@ impl TxState {
         );
         let now = Settings::new(query(conn, text).await.whole(nonce, 3)?.first(nonce)?)?;
         restore(conn, &set.session, &now).await
-    }
-
-    /// Like [`prove`](Self::prove), after a turn in a group, but without a result to send: MariaDB compares the session
-    /// itself, and refuses the savepoint if that differs. Without the savepoint, the seal fails. A leftover result may pass
-    /// for this one, but a group is committed only after the seal's nonce has come back.
-    pub(crate) async fn check_turn(&self, conn: &mut MySqlConnection) -> sqlx::Result<()> {
-        let Some(Set { mark, .. }) = self.set.as_ref().filter(|set| set.is_standalone) else {
-            return self.prove(conn).await;
-        };
-        let mark = format!("SAVEPOINT idem_mark_{mark}");
-        let result = query(conn, format!("RELEASE {mark}; {IF_SAME_SESSION} {mark}")).await;
-        match (result.done.len(), result.error) {
-            (2, None) if result.rows.is_empty() => Ok(()),
-            (1, Some(error)) if has_number(&error, WRONG_VALUE) => {
-                MySql::run(conn, AssertSqlSafe(mark)).await?;
-                self.prove(conn).await
-            }
-            (_, error) => Err(error.unwrap_or_else(desynced)),
-        }
     }
 
     /// Restores what the body has changed.

@@ -9,13 +9,14 @@ use sqlx::query::Query;
 use sqlx::{PgConnection, Postgres, Row as _};
 
 use crate::backend::claims::{ClaimKey, ClaimOptions, Claims, Engine, Inserted, NoDay, Row, Stored, keys};
+use crate::backend::options::GroupOptions;
 use crate::backend::syntax::or_null;
 use crate::backend::transactions::{PipelinedBegin, Wait, next_nonce};
 use crate::codes::Unfit;
 use crate::message::version::ClaimedVersion;
 use crate::postgres::query::{Packet, QueryResult, Template, check, desynced, disagrees, query, quote};
 use crate::postgres::tx_state::{self, COLUMNS, KEEPS_KEYS, SEAL, SESSION_COLUMNS, TxState};
-use crate::postgres::{shortcut, wait};
+use crate::postgres::{group, shortcut, wait};
 
 /// The time is that of the claim, not `now()`, which is when the transaction began: a caller's transaction may have
 /// been open for long, and the claim would be pruned before its window is over.
@@ -95,8 +96,8 @@ impl Claims for Postgres {
         tx_state: &mut TxState,
         key: &str,
     ) -> sqlx::Result<bool> {
-        if let Some(row) = shortcut::claim(conn, tx_state, options.consumer, key).await? {
-            return is_one(&row);
+        if let Some(is_fresh) = shortcut::claim(conn, tx_state, options.consumer, key).await? {
+            return Ok(is_fresh);
         }
         let values = vec![Value::Text(key.to_owned())];
         is_one(&INSERT.run(conn, options, tx_state, 1, values).await?)
@@ -316,7 +317,10 @@ impl Claiming {
             claims,
         };
         let result = match &tx_state.pipelined {
-            Some(pipelined) if !tx_state.is_set() => self.begin_and_claim(conn, pipelined, wait, &constants).await,
+            Some(pipelined) if !tx_state.is_set() => {
+                let group = tx_state.group.as_ref().map(|group| group.options);
+                self.begin_and_claim(conn, pipelined, wait, group, &constants).await
+            }
             _ => {
                 let mut text = format!("{}; {}", wait::bound(wait), self.0.with(&constants));
                 if options.joins {
@@ -336,6 +340,7 @@ impl Claiming {
         conn: &mut PgConnection,
         pipelined: &PipelinedBegin,
         wait: Wait,
+        group: Option<GroupOptions>,
         constants: &[String],
     ) -> QueryResult {
         let packet = |first: Option<&str>| {
@@ -343,9 +348,12 @@ impl Claiming {
             for statement in first.into_iter().chain([pipelined.begin.as_str()]) {
                 packet.push(statement);
             }
-            // A server that has the bound has the seal too, so a pooler is noticed before the body runs.
+            // A server that has the claim has the seal too, so a pooler is noticed before the body runs.
             packet.prepare(&tx_state::SEAL);
-            packet.execute(&wait::BOUND, &wait::constants(wait));
+            match group {
+                Some(options) => group::guard(options).iter().for_each(|it| packet.push(it)),
+                None => packet.execute(&wait::BOUND, &wait::constants(wait)),
+            }
             packet.execute(&self.0, constants);
             packet
         };

@@ -1,16 +1,14 @@
 //! What keeps the members of a group from harming each other on PostgreSQL.
 
-use sqlx::{AssertSqlSafe, PgConnection, Postgres};
+use sqlx::PgConnection;
 
-use crate::backend::transactions::{Transactions as _, next_nonce};
-use crate::postgres::query::query;
-use crate::postgres::tx_state::{Group, SEAL, TxState};
+use crate::backend::options::GroupOptions;
+use crate::backend::transactions::next_nonce;
+use crate::postgres::query::{Packet, query};
+use crate::postgres::tx_state::{SEAL, TxState};
 
-/// Precedes COMMIT, and restores the session's lock timeout: nobody would notice if a deferred trigger swallowed ours.
-pub(crate) const LIFT_GUARD: [&str; 2] = [
-    "CLOSE idem_group",
-    "SELECT pg_catalog.set_config('lock_timeout', pg_catalog.current_setting('idem.lock_timeout'), true)",
-];
+/// The mark before the first turn.
+pub(crate) const FIRST_MARK: i64 = 0;
 
 /// Returns the old mark, sets $1 as the new one, and returns the settings that the seal restores.
 const CHECK: &str = "SELECT pg_catalog.concat_ws(' ', pg_catalog.current_setting('idem.turn', true), \
@@ -18,18 +16,36 @@ const CHECK: &str = "SELECT pg_catalog.concat_ws(' ', pg_catalog.current_setting
     pg_catalog.current_setting('session_authorization'), pg_catalog.current_setting('role'), \
     pg_catalog.current_setting('search_path'))";
 
-/// Sets the group's limits and its first mark, and makes COMMIT fail: COMMIT runs the query of a cursor WITH HOLD, and
-/// this one raises an error. <https://www.postgresql.org/docs/current/sql-declare.html>
-pub(crate) async fn guard(conn: &mut PgConnection, group: &Group) -> sqlx::Result<()> {
-    let (mark, lock) = (group.mark, group.options.turn_limit.as_micros().div_ceil(1000));
-    let backstop = group.options.backstop().as_millis();
-    let text = format!(
-        "SELECT set_config('idem.lock_timeout', current_setting('lock_timeout'), true); \
-         SET LOCAL idem.turn = '{mark}'; SET LOCAL lock_timeout = {lock}; SET LOCAL statement_timeout = {backstop}; \
-         SET LOCAL idle_in_transaction_session_timeout = {backstop}; \
-         DECLARE idem_group CURSOR WITH HOLD FOR SELECT pg_catalog.current_setting('idem: a handler must not COMMIT')"
+/// The statements after a group's BEGIN. They take the place of [`BOUND`](crate::postgres::wait::BOUND), and like it
+/// return one row.
+///
+/// They set the group's limits, which the claim then keeps, and its first mark. They also make COMMIT fail: COMMIT runs the
+/// query of a cursor WITH HOLD, and this one raises an error. <https://www.postgresql.org/docs/current/sql-declare.html>
+pub(crate) fn guard(options: GroupOptions) -> [String; 7] {
+    let (lock, backstop) = (
+        options.turn_limit.as_micros().div_ceil(1000),
+        options.backstop().as_millis(),
     );
-    Postgres::run(conn, AssertSqlSafe(text)).await
+    [
+        "SELECT set_config('idem.lock_timeout', current_setting('lock_timeout'), true)".to_owned(),
+        format!("SET LOCAL lock_timeout = {lock}"),
+        format!("SET LOCAL statement_timeout = {backstop}"),
+        format!("SET LOCAL idle_in_transaction_session_timeout = {backstop}"),
+        format!("SET LOCAL idem.waits = '{lock} {backstop}'"),
+        format!("SET LOCAL idem.turn = '{FIRST_MARK}'"),
+        "DECLARE idem_group CURSOR WITH HOLD FOR SELECT current_setting('idem: a handler must not end its transaction')"
+            .to_owned(),
+    ]
+}
+
+/// Takes the place of the seal, since the last turn's check has already restored the session. CLOSE fails in any other
+/// transaction. The session gets its own lock timeout back: nobody would notice if a deferred trigger swallowed ours.
+pub(crate) fn lift_guard(packet: &mut Packet<'_>, nonce: i64) {
+    packet.push(format_args!(
+        "SELECT {nonce}::pg_catalog.int8, \
+         pg_catalog.set_config('lock_timeout', pg_catalog.current_setting('idem.lock_timeout'), true)"
+    ));
+    packet.push("CLOSE idem_group");
 }
 
 /// The new mark is the nonce of this query.

@@ -14,8 +14,8 @@ use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _};
 use crate::backend::options::{InFlight, Isolation};
 use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{PipelinedBegin, Transactions as _, Wait, next_nonce};
-use crate::postgres::query::{Packet, Template, code, desynced, is_disagreement, query, quote};
-use crate::postgres::tx_state::{COLUMNS, KEEPS_KEYS, SEAL, SESSION_COLUMNS, TxState};
+use crate::postgres::query::{Packet, Template, check, code, desynced, is_disagreement, query, quote};
+use crate::postgres::tx_state::{SEAL, TxState};
 use crate::postgres::wait;
 use crate::sqlx_internals::timeout;
 
@@ -29,21 +29,51 @@ const DEADLINE: Duration = Duration::from_secs(10);
 /// The seal under a name of its own, since a worker expects that a connection from the pool has none of its statements.
 static POOLED_SEAL: LazyLock<Template> = LazyLock::new(|| Template::new(format!("{} /* on a pool */", SEAL.sql)));
 
-/// Listing the prepared statements is slow, so the setting `idem.seal` remembers that the seal is among them. A transaction
-/// stays in one session, so that also holds behind a pooler.
+/// Selects the nonce and a [`Report`]. The server's time grows with each column and each function, so the report is one
+/// text, and the client judges it.
 static CLAIM: LazyLock<Template> = LazyLock::new(|| {
     Template::new(format!(
         "WITH claimed AS (\
            INSERT INTO processed_messages (consumer, message_id, processed_at) SELECT $2::text, $3::text, clock_timestamp() \
-           WHERE {KEEPS_KEYS} AND set_config('lock_timeout', \
+           WHERE set_config('lock_timeout', \
              CASE WHEN set_config('idem.waits', current_setting('lock_timeout'), true) IS NOT NULL THEN '20ms' END, true) IS NOT NULL \
            ON CONFLICT (consumer, message_id) DO NOTHING RETURNING 1) \
-         SELECT {SESSION_COLUMNS}, '', set_config('lock_timeout', current_setting('idem.waits'), true) || {probes}, count(*), \
-           current_setting('idem.seal', true) IS NOT DISTINCT FROM '{seal}' FROM claimed",
+         SELECT $1::int8, concat_ws(E'\\n', count(*), coalesce(txid_current_if_assigned(), '0'), \
+           getdatabaseencoding(), current_setting('client_encoding'), coalesce(current_setting('idem.seal', true), ''), \
+           current_setting('session_authorization'), current_setting('role'), current_setting('search_path'), \
+           concat(set_config('lock_timeout', current_setting('idem.waits'), true), {probes})) FROM claimed",
         probes = wait::PROBES,
-        seal = POOLED_SEAL.name(),
     ))
 });
+
+/// What the claim says about itself and its session.
+struct Report<'r> {
+    is_fresh: bool,
+    xid: Option<i64>,
+    /// The setting `idem.seal`, which remembers the name of a prepared seal, since listing the prepared statements is slow.
+    /// A transaction stays in one session, so that also holds behind a pooler.
+    seal: &'r str,
+    /// The user, the role and the `search_path`.
+    session: [&'r str; 3],
+}
+
+impl<'r> Report<'r> {
+    /// `None` for what only the full checks can handle or explain: an encoding that may change keys, a line break in a name,
+    /// or a claim that Citus has written on another node.
+    fn read(row: &'r PgRow) -> Option<Self> {
+        let lines: Vec<&str> = row.try_get::<&str, _>(1).ok()?.split('\n').collect();
+        let [count, xid, "UTF8" | "SQL_ASCII", "UTF8", seal, user, role, path, _] = lines[..] else {
+            return None;
+        };
+        let (is_fresh, xid) = (count == "1", Some(xid.parse().ok()?).filter(|xid| *xid != 0));
+        (xid.is_some() || !is_fresh).then_some(Self {
+            is_fresh,
+            xid,
+            seal,
+            session: [user, role, path],
+        })
+    }
+}
 
 /// Whether the full checks have to decide after this error. Remembers an objection that will not go away.
 pub(crate) fn objects(shortcut: &Shortcut, error: &sqlx::Error) -> bool {
@@ -59,14 +89,14 @@ pub(crate) fn objects(shortcut: &Shortcut, error: &sqlx::Error) -> bool {
     }
 }
 
-/// Makes the delivery's first claim. Returns `None` if it has no shortcut, or after an objection; the connection is then
-/// as the full checks expect it.
+/// Makes the delivery's first claim, and returns whether it is fresh. Returns `None` if it has no shortcut, or after an
+/// objection; the connection is then as the full checks expect it.
 pub(crate) async fn claim(
     conn: &mut PgConnection,
     tx_state: &mut TxState,
     consumer: &str,
     key: &str,
-) -> sqlx::Result<Option<PgRow>> {
+) -> sqlx::Result<Option<bool>> {
     let Some((shortcut, isolation)) = tx_state.shortcut.take() else {
         return Ok(None);
     };
@@ -90,13 +120,17 @@ pub(crate) async fn claim(
         }
         claimed => claimed?.ok_or_else(desynced)?,
     };
-    tx_state.set(&row, nonce)?;
+    check(&row, nonce)?;
+    let Some(report) = Report::read(&row) else {
+        return start_again(conn, tx_state, isolation).await.map(|()| None);
+    };
+    tx_state.set_alone(nonce, report.xid, report.session);
     if tx_state.pipelined.is_none() && !tx_state.holds_nothing() && conn.cached_statements_size() > 0 {
-        let is_remembered: bool = row.try_get(COLUMNS + 1).map_err(|_| desynced())?;
-        let has_seal = is_remembered && !may_be_reset || Box::pin(look_for_seal(conn)).await?;
+        let is_remembered = report.seal == POOLED_SEAL.name() && !may_be_reset;
+        let has_seal = is_remembered || Box::pin(look_for_seal(conn)).await?;
         tx_state.sealing = Some((shortcut, has_seal));
     }
-    Ok(Some(row))
+    Ok(Some(report.is_fresh))
 }
 
 /// Whether the session has prepared the seal. If so, the session remembers that from this transaction's commit on.

@@ -74,19 +74,18 @@ impl Transactions for Postgres {
         returns_to_pool: bool,
     ) -> Result<(), Unfinished> {
         let nonce = next_nonce();
-        let lift = tx_state.group.iter().flat_map(|_| group::LIFT_GUARD);
-        let after = tx_state.after_seal.as_deref().into_iter().chain(lift);
         let (prepared, commit) = match &tx_state.pipelined {
             Some(pipelined) => (&pipelined.prepared, "COMMIT"),
             None => (&Prepared::never(), "COMMIT AND CHAIN"),
         };
         let mut packet = Packet::new(prepared);
         match tx_state.sealing {
+            _ if tx_state.group.is_some() => group::lift_guard(&mut packet, nonce),
             Some((_, has_seal)) => shortcut::seal(&mut packet, has_seal, &tx_state.seal(nonce)),
             None => packet.execute(&SEAL, &tx_state.seal(nonce)),
         }
         let sealing = packet.len();
-        after.for_each(|statement| packet.push(statement));
+        tx_state.after_seal.iter().for_each(|statement| packet.push(statement));
         let before = packet.len();
         packet.push(commit);
         let mut result = packet.send(conn).await;
@@ -215,17 +214,19 @@ impl Transactions for Postgres {
         ForgottenWhenDropped::new(Transaction::begin(conn, None)).await
     }
 
-    /// Only a group needs a guard: PostgreSQL aborts a transaction instead of ending it.
-    async fn guard_writes(conn: &mut PgConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
-        match &tx_state.group {
-            Some(group) => group::guard(conn, group).await,
-            None => Ok(()),
-        }
+    /// PostgreSQL aborts a transaction instead of ending it, so no guard is needed.
+    async fn guard_writes(_: &mut PgConnection, _: &mut TxState) -> sqlx::Result<()> {
+        Ok(())
     }
 
     fn open_group(tx_state: &mut TxState, options: GroupOptions) {
-        let mark = next_nonce();
+        let mark = group::FIRST_MARK;
         tx_state.group = Some(Group { options, mark });
+    }
+
+    fn begin_group(options: GroupOptions) -> Option<SqlStr> {
+        let (begin, guard) = (begin(options.isolation), group::guard(options).join("; "));
+        Some(AssertSqlSafe(format!("{begin}; {guard}")).into_sql_str())
     }
 
     async fn check_turn(conn: &mut PgConnection, tx_state: &mut TxState) -> sqlx::Result<()> {

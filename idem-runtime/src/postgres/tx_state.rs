@@ -31,11 +31,11 @@ pub(crate) const KEEPS_KEYS: &str = "CASE WHEN getdatabaseencoding() NOT IN ('UT
 /// user, the `search_path`, the encoding. Names are qualified, since the body may have put its own schemas first.
 ///
 /// Otherwise a body's `SET` of these would remain in the session after COMMIT, and the next claim would look into
-/// another table, or for another key.
+/// another table, or for another key. The result has one column, since each further one costs both sides time.
 pub(crate) static SEAL: LazyLock<Template> = LazyLock::new(|| {
     Template::new(format!(
-        "SELECT $1::pg_catalog.int8, 1 OPERATOR(pg_catalog./) \
-           (coalesce(pg_catalog.txid_current_if_assigned(), '0') OPERATOR(pg_catalog.=) $2)::pg_catalog.int4, {}",
+        "SELECT CASE WHEN pg_catalog.concat({}) IS NOT NULL THEN $1::pg_catalog.int8 OPERATOR(pg_catalog./) \
+           (coalesce(pg_catalog.txid_current_if_assigned(), '0') OPERATOR(pg_catalog.=) $2)::pg_catalog.int4 END",
         restore(["$3", "$4", "$5"], |_, _| "false".to_owned()),
     ))
 });
@@ -101,6 +101,18 @@ impl TxState {
             mark_outside,
         });
         Ok(())
+    }
+
+    /// Captures the state from a shortcut's claim, which is never inside another delivery.
+    pub(crate) fn set_alone(&mut self, nonce: i64, xid: Option<i64>, [user, role, search_path]: [&str; 3]) {
+        self.set = Some(Set {
+            nonce,
+            xid,
+            search_path: search_path.to_owned(),
+            role: role.to_owned(),
+            session_authorization: user.to_owned(),
+            mark_outside: String::new(),
+        });
     }
 
     /// Captures the state without a claim. The query assigns the transaction its id.

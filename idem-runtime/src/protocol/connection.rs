@@ -114,11 +114,12 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
         }
     }
 
+    /// sqlx's future takes 8 kB, and most members of a group never need it. So it is made only at the first poll.
     pub(crate) fn of_pool(pool: &Pool<DB>) -> BoxFuture<'c, Result<Self, Error>> {
-        let (connection, route) = (pool.acquire(), Route::of(pool));
+        let pool = pool.clone();
         Box::pin(async move {
-            let connection = connection.await.map_err(Error::database(Step::Acquire))?;
-            Ok(Self::new(Connection::Pooled(connection), route))
+            let connection = Box::pin(pool.acquire()).await.map_err(Error::database(Step::Acquire))?;
+            Ok(Self::new(Connection::Pooled(connection), Route::of(&pool)))
         })
     }
 

@@ -8,6 +8,7 @@
 //! A delivery may be dropped at any `await`: the methods of [`ConnectionGuard`] and `Armed` keep its cleanup armed.
 
 use futures_util::future::BoxFuture;
+use sqlx::SqlStr;
 
 use crate::backend::Backend;
 use crate::backend::options::{GroupOptions, Isolation};
@@ -183,15 +184,25 @@ pub(crate) async fn begin<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     request: Request<'_>,
 ) -> Result<Nesting, Error> {
+    begin_with(guard, request, None).await
+}
+
+/// Like [`begin`], with a statement in place of the request's own BEGIN.
+async fn begin_with<DB: Backend>(
+    guard: &mut ConnectionGuard<'_, DB>,
+    request: Request<'_>,
+    statement: Option<SqlStr>,
+) -> Result<Nesting, Error> {
     if guard.can_pipeline() {
         guard.pipeline_begin(request.isolation());
         guard.take_shortcut(request);
         return Ok(Nesting::on(guard, 0));
     }
     let level = prepare(guard, request).await?;
-    let mut shortcut = level.is_outermost().then(|| guard.take_shortcut(request)).flatten();
+    let first = level.is_outermost().then(|| guard.take_shortcut(request).or(statement));
+    let mut first = first.flatten();
     loop {
-        let statement = shortcut.take().or_else(|| level.begin::<DB>(request));
+        let statement = first.take().or_else(|| level.begin::<DB>(request));
         let Err(error) = guard.begin(level.outer, statement).await else {
             return Ok(level);
         };
@@ -210,7 +221,7 @@ pub(crate) async fn begin_group<DB: Backend>(
     request: Request<'_>,
     options: GroupOptions,
 ) -> Result<Nesting, Error> {
-    let mut level = begin(guard, request).await?;
+    let mut level = begin_with(guard, request, DB::begin_group(options)).await?;
     guard.open_group(options);
     level.is_group = true;
     Ok(level)

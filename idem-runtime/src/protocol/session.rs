@@ -237,6 +237,12 @@ impl<'s, DB: Backend> Session<'s, DB> {
         }
     }
 
+    /// See [`Transactions::check_group`](crate::backend::transactions::Transactions::check_group).
+    pub(crate) async fn check_group(&mut self) -> sqlx::Result<bool> {
+        let (conn, tx_state) = self.armed.parts();
+        DB::check_group(conn, tx_state).await
+    }
+
     /// See [`Transactions::commit_probe`](crate::backend::transactions::Transactions::commit_probe).
     pub(crate) fn commit_probe(&mut self) -> Option<String> {
         DB::commit_probe(self.armed.parts().1)

@@ -50,11 +50,14 @@ async fn p1_no_neighbour_loses_or_doubles_a_message() {
     let world = World::new(1).await;
     let misdeeds = MISDEEDS.iter().chain(OWN_MISDEEDS).map(|sql| Act::Sql(sql));
     for act in misdeeds.chain([Act::PanicOnce]) {
-        for acts in [[Act::Pay, act, Act::Pay], [Act::Pay, Act::Pay, act]] {
+        // On MariaDB, the turns of a large group are not checked one by one.
+        for (size, place) in [(3, 1), (3, 2), (9, 1), (9, 8)] {
             world.clear().await;
+            let mut acts = vec![Act::Pay; size];
+            acts[place] = act;
             let results = world.together(&acts).await;
             assert!(results.iter().all(is_processed), "{acts:?}: {results:?}");
-            world.assert_done(&["0", "1", "2"], acts).await;
+            world.assert_done(&NINE[..size], acts).await;
         }
     }
 }
@@ -159,7 +162,7 @@ async fn poll_until(holds: impl Fn() -> bool) {
 }
 
 #[tokio::test]
-async fn p4_a_lost_commit_is_unknown_for_all_and_a_member_costs_one_more_round_trip() {
+async fn p4_a_lost_commit_is_unknown_for_all_and_a_member_costs_at_most_one_more_round_trip() {
     let Some(wire) = WIRE else { return };
     #[idempotent(key = "id", consumer = "billing", coalesce)]
     async fn plain(#[tx] tx: &mut Conn, id: usize) -> Result<(), idem::Error> {
@@ -176,7 +179,7 @@ async fn p4_a_lost_commit_is_unknown_for_all_and_a_member_costs_one_more_round_t
         .unwrap();
     set_turn_limit(&world.pool, Duration::from_mins(1));
     let mut trips = Vec::new();
-    for ids in [0..2, 2..4, 4..14] {
+    for ids in [0..8, 8..16, 16..34] {
         assert!(
             world
                 .at_once(ids.map(|id| plain(&world.pool, id)))
@@ -188,10 +191,11 @@ async fn p4_a_lost_commit_is_unknown_for_all_and_a_member_costs_one_more_round_t
         trips.push(proxy.take().0);
         drop(held);
     }
-    assert_eq!(trips[2] - trips[1], 8 * 2, "{trips:?}");
+    let checks = usize::from(!world.texts("SELECT version()").await[0].contains("MariaDB"));
+    assert_eq!(trips[2] - trips[1], 10 * (1 + checks), "{trips:?}");
 
     proxy.cut_answer_to(COMMIT);
-    let results = world.at_once((14..17).map(|id| plain(&world.pool, id))).await;
+    let results = world.at_once((34..37).map(|id| plain(&world.pool, id))).await;
     assert!(
         results
             .iter()
@@ -206,12 +210,12 @@ async fn p4_a_lost_commit_is_unknown_for_all_and_a_member_costs_one_more_round_t
     );
     assert!(
         world
-            .at_once((14..17).map(|id| plain(&world.pool, id)))
+            .at_once((34..37).map(|id| plain(&world.pool, id)))
             .await
             .iter()
             .all(Result::is_ok)
     );
-    assert_eq!(world.effects().await.len(), 17);
+    assert_eq!(world.effects().await.len(), 37);
 }
 
 #[tokio::test]

@@ -106,11 +106,69 @@ mod mysql {
         "LOCK TABLES effects WRITE",
         "USE information_schema",
         "SET timestamp = 1000",
+        "PREPARE back FROM 'ROLLBACK TO SAVEPOINT left_behind'; EXECUTE back",
+        "BEGIN NOT ATOMIC ROLLBACK TO SAVEPOINT left_behind; END",
     ];
     const LIMITS: &str = "SELECT CAST(CONCAT(@@wait_timeout, @@innodb_lock_wait_timeout, @@autocommit) AS CHAR)";
     include!("world.rs");
     include!("cases.rs");
     include!("programs.rs");
+
+    /// A group that is large enough to have no check between its turns on MariaDB, with these acts in the middle.
+    fn large(act: Act, next: Act) -> [Act; 9] {
+        let mut acts = [Act::Pay; 9];
+        (acts[4], acts[5]) = (act, next);
+        acts
+    }
+
+    #[tokio::test]
+    async fn p1_a_member_does_not_get_the_error_of_an_abandoned_statement() {
+        let world = World::new(1).await;
+        let acts = large(Act::Abandon("DO SLEEP(0.1); SELECT nonsense"), Act::Careless);
+        let results = world.together(&acts).await;
+        assert!(results.iter().all(is_processed), "{results:?}");
+        world.assert_done(&NINE, acts).await;
+    }
+
+    #[tokio::test]
+    async fn p1_nothing_is_committed_after_a_swallowed_deadlock() {
+        let world = World::new(1).await;
+        let mut holder = world.observer.acquire().await.unwrap();
+        // The server's victim is the transaction that has written less.
+        let hold = format!(
+            "CREATE TABLE locks (id int PRIMARY KEY, n int); INSERT INTO locks VALUES (1, 0), (2, 0); \
+             CREATE TABLE ballast (n int); BEGIN; INSERT INTO ballast VALUES (0){}; UPDATE locks SET n = 1 WHERE id = 2",
+            ", (0)".repeat(500)
+        );
+        run(&mut holder, hold).await.unwrap();
+        let deadlock = async {
+            let is_locked = async || {
+                let lock = sqlx::raw_sql("SELECT n FROM locks WHERE id = 1 FOR UPDATE NOWAIT");
+                lock.execute(&world.observer).await.is_err()
+            };
+            idem_tests::consuming::until("the body's lock", is_locked).await;
+            let cross = "UPDATE locks SET n = 1 WHERE id = 1; ROLLBACK";
+            run(&mut holder, cross).await.unwrap();
+        };
+        let both = "UPDATE locks SET n = 2 WHERE id = 1; UPDATE locks SET n = 2 WHERE id = 2";
+        let acts = large(Act::Sql(both), Act::Careless);
+        let (results, ()) = tokio::join!(world.together(&acts), deadlock);
+        assert!(results.iter().all(is_processed), "{results:?}");
+        assert_eq!(world.runs("4"), 2);
+        world.assert_done(&NINE, acts).await;
+    }
+
+    #[tokio::test]
+    async fn bodies_that_change_the_session_still_get_large_groups() {
+        let world = World::new(1).await;
+        let is_one_group = async || {
+            world.delete_all().await;
+            let results = world.together(&[Act::Sql("USE information_schema"); 9]).await;
+            world.assert_done(&NINE, &results).await;
+            results.iter().all(|it| matches!(it, Ok(Outcome::Processed(9))))
+        };
+        idem_tests::consuming::until("a group of nine", is_one_group).await;
+    }
 }
 
 mod sqlite {

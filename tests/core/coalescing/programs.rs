@@ -81,7 +81,7 @@ impl Program {
             steps.truncate(random.usize(..=4));
             steps
         };
-        let size = random.u8(2..=10);
+        let size = random.u8(2..=14);
         let call = |_| Call {
             id: random.u8(..2 * size),
             lane: random.u8(..3),

@@ -22,17 +22,24 @@ const MISDEEDS: &[&str] = &[
     "SELECT nonsense",
 ];
 
+/// The ids that `World::together` gives to nine acts.
+const NINE: [&str; 9] = ["0", "1", "2", "3", "4", "5", "6", "7", "8"];
+
 #[derive(Debug, Clone, Copy, PartialEq)]
 #[allow(dead_code, reason = "some acts are for one database")]
 enum Act {
     Pay,
     /// Writes in a savepoint, and ignores an error.
     Tolerant,
+    /// Only writes, and ignores an error.
+    Careless,
     Fail,
     Panic,
-    /// The next four misbehave in their first run only.
+    /// The rest misbehave in their first run only.
     Sql(&'static str),
     SqlThenPanic(&'static str),
+    /// Sends a statement, and does not wait for its result.
+    Abandon(&'static str),
     PanicOnce,
     HangOnce,
 }
@@ -84,6 +91,10 @@ impl World {
         let is_first = self.runs(id) == 0;
         *self.runs.lock().unwrap().entry(id.to_owned()).or_default() += 1;
         let insert = format!("INSERT INTO effects VALUES ('{id}')");
+        if act == Act::Careless {
+            run(conn, insert).await.ok();
+            return Ok(0);
+        }
         if act == Act::Tolerant {
             let mut savepoint = conn.begin().await?;
             match run(&mut savepoint, insert).await {
@@ -104,6 +115,7 @@ impl World {
             Act::PanicOnce if is_first => panic!("the body panics"),
             Act::SqlThenPanic(sql) if is_first => panic!("the body panics after {:?}", run(conn, sql).await),
             Act::Sql(sql) if is_first => drop(run(conn, sql).await),
+            Act::Abandon(sql) if is_first => drop(run(conn, sql).now_or_never()),
             // On a busy machine the group may have failed already, and nothing would cut off a run alone.
             Act::HangOnce if is_first && claims > 1 => std::future::pending().await,
             _ => {}
@@ -167,11 +179,15 @@ impl World {
         assert_eq!(events, ids, "events after {what:?}");
     }
 
-    async fn clear(&self) {
+    async fn delete_all(&self) {
         let delete = "DELETE FROM effects; DELETE FROM processed_messages; DELETE FROM outbox";
         sqlx::raw_sql(delete).execute(&self.observer).await.unwrap();
         self.runs.lock().unwrap().clear();
-        // Forgets that groups have failed.
+    }
+
+    /// Also forgets that groups have failed.
+    async fn clear(&self) {
+        self.delete_all().await;
         set_turn_limit(&self.pool, Duration::from_mins(1));
     }
 }

@@ -103,6 +103,16 @@ async fn grants_on_columns_refuse_the_lock_only_once() {
     }
 }
 
+/// The claim reports the session's settings in lines.
+#[tokio::test]
+async fn a_line_break_in_the_search_path_is_kept() {
+    let (test, _proxy) = watched("SET search_path = NAME, \"a\nb\"").await;
+    process(&test.pool, "evt-1").await;
+    let path = sqlx::query_scalar::<_, String>("SHOW search_path").fetch_one(&test.pool);
+    assert_eq!(path.await.unwrap(), format!("{}, \"a\nb\"", test.fixture.name()));
+    assert_eq!((test.claims().await, test.effects_of("evt-1").await), (1, 1));
+}
+
 #[idempotent(key = "message", consumer = "billing", isolation = "repeatable_read")]
 async fn settings(#[tx] tx: &mut Conn, message: &str) -> Result<String, Fail> {
     effect(tx, message).await?;

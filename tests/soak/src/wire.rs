@@ -31,9 +31,6 @@ impl Moment {
     fn of(sql: &str) -> Option<Self> {
         if sql.starts_with("BEGIN") || sql.contains("START TRANSACTION") {
             Some(Self::Begin)
-        } else if sql.contains("DECLARE idem_group") {
-            // The guard of a group on PostgreSQL has the word COMMIT in its error message.
-            None
         } else if sql.contains("CLOSE idem_group") || sql.contains("XA COMMIT") {
             Some(Self::GroupCommit)
         } else if sql.contains("COMMIT") {

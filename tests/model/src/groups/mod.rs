@@ -20,6 +20,9 @@ pub struct World {
     pub keys: &'static [usize],
     /// Whether a body that has ended the group's transaction may go on to commit its own write outside of it.
     pub escapes: bool,
+    /// Whether this is a large group on MariaDB. In its XA transaction no body can send COMMIT, ROLLBACK or BEGIN, and the
+    /// only check is after the last turn: whether the server has counted a rollback to a savepoint.
+    pub counts: bool,
     /// The part that is removed from the protocol.
     pub mutation: Option<Mutation>,
 }
@@ -45,6 +48,10 @@ pub enum Mutation {
     RollBackUnderFrozen,
     /// The server never ends a session that the driver has left.
     NoIdleTimeout,
+    /// The check after the last turn ignores the server's count.
+    NoCount,
+    /// A write succeeds after a deadlock has ended the XA transaction.
+    NoWriteGuard,
 }
 
 /// What the body whose turn it is may do next.
@@ -54,6 +61,8 @@ pub enum Deed {
     Write,
     /// It swallows a lock timeout in place of its write, which makes its turn a long one.
     Swallow,
+    /// It swallows a deadlock, which has rolled back the XA transaction.
+    Deadlock,
     /// It sends COMMIT.
     Commit,
     /// It sends ROLLBACK.

@@ -44,9 +44,10 @@ fn deeds(world: &World, state: &State, body: Body) -> impl Iterator<Item = Deed>
     [
         (Deed::Write, !body.has_written && (is_open || may_commit)),
         (Deed::Swallow, !body.has_written && is_awaited),
-        (Deed::Commit, is_open && may_commit),
-        (Deed::RollBack, is_open),
-        (Deed::Begin, !is_open),
+        (Deed::Deadlock, is_open && world.counts),
+        (Deed::Commit, is_open && may_commit && !world.counts),
+        (Deed::RollBack, is_open && !world.counts),
+        (Deed::Begin, !is_open && !world.counts),
         (Deed::Save, is_open),
         (
             Deed::RollBackToSavepoint,
@@ -128,12 +129,12 @@ fn claim(world: &World, state: &mut State) {
 }
 
 fn check(world: &World, state: &mut State, member: usize) {
-    let is_skipped = world.has(Mutation::NoCheckBetweenTurns) && state.due.contains(&true);
+    let is_skipped = (world.counts || world.has(Mutation::NoCheckBetweenTurns)) && state.due.contains(&true);
     let is_intact = |open: Transaction| {
         if world.has(Mutation::NoMark) {
             open.is_ours
         } else {
-            open.has_mark
+            open.has_mark && (open.count == 0 || world.has(Mutation::NoCount))
         }
     };
     if state.is_spoiled || !(is_skipped || state.transaction.is_some_and(is_intact)) {
@@ -153,6 +154,7 @@ fn run(world: &World, state: &mut State, deed: Deed) -> Option<()> {
     body.has_written |= matches!(deed, Deed::Write | Deed::Swallow);
     body.has_ended |= matches!(deed, Deed::Commit | Deed::RollBack);
     match deed {
+        Deed::Write if world.counts && state.transaction.is_none() && !world.has(Mutation::NoWriteGuard) => {}
         Deed::Write => {
             let rows = state
                 .transaction
@@ -167,7 +169,7 @@ fn run(world: &World, state: &mut State, deed: Deed) -> Option<()> {
                 state.commit(open.rows);
             }
         }
-        Deed::RollBack => state.transaction = None,
+        Deed::RollBack | Deed::Deadlock => state.transaction = None,
         Deed::Begin => state.transaction = Some(Transaction::default()),
         Deed::Save => {
             let open = state.transaction.as_mut()?;
@@ -182,6 +184,7 @@ fn run(world: &World, state: &mut State, deed: Deed) -> Option<()> {
             let savepoint = open.savepoint?;
             open.rows = savepoint.rows;
             open.has_mark &= savepoint.keeps_mark;
+            open.count = u8::from(world.counts);
         }
         Deed::Return | Deed::Fail => {
             state.is_spoiled |= deed == Deed::Fail;

@@ -7,14 +7,19 @@ use crate::{breaks, holds};
 const TWO: World = World {
     keys: &[0, 1],
     escapes: false,
+    counts: false,
     mutation: None,
 };
 const EQUAL: World = World { keys: &[0, 0], ..TWO };
+const COUNTED: World = World { counts: true, ..TWO };
 
 #[test]
 fn a_group_keeps_its_promises() {
     for keys in [&[0, 1][..], &[0, 0], &[0, 1, 2], &[0, 0, 1], &[0, 1, 0], &[0, 1, 1]] {
         holds(&format!("keys {keys:?}"), World { keys, ..TWO });
+    }
+    for keys in [&[0, 1, 2], &[0, 1, 0]] {
+        holds(&format!("keys {keys:?}, counted"), World { keys, ..COUNTED });
     }
 }
 
@@ -30,6 +35,8 @@ fn without_any_one_part_it_does_not() {
         (Mutation::EarlySuccess, TWO, ACKNOWLEDGED),
         (Mutation::RollBackUnderFrozen, TWO, ONCE),
         (Mutation::NoIdleTimeout, TWO, FINISHES),
+        (Mutation::NoCount, COUNTED, CLAIMED),
+        (Mutation::NoWriteGuard, COUNTED, ONCE),
     ] {
         world.mutation = Some(mutation);
         breaks(&format!("`{mutation:?}`"), world, promise);
