@@ -156,8 +156,27 @@ impl<DB: Backend> Group<DB> {
         Ok(level)
     }
 
-    /// Gives each fresh member its turn. The guard is gone if a member has not returned it.
+    /// Runs the turns, and decides whether the group may commit. The guard is gone if a member has not returned it.
     async fn serve(&mut self, guard: &mut Option<Guard<DB>>, level: Nesting) -> Result<(), Fallback> {
+        let turns = self.turns(guard, level).await;
+        // Also after a turn has failed, since an earlier body's change to the session may be the cause.
+        if let Some(guard) = guard {
+            let checked = Session::on(guard, level).check_group().await;
+            if !checked.map_err(|_| turns.err().unwrap_or(Fallback::Check))? {
+                self.permit.queue.needs_checks.store(true, Relaxed);
+                return Err(Fallback::Check);
+            }
+        }
+        turns?;
+        // A delivery that was cancelled must not take effect later than it could have alone.
+        if self.members.iter().any(|seat| seat.has_left()) {
+            return Err(Fallback::Cancelled);
+        }
+        Ok(())
+    }
+
+    /// Gives each fresh member its turn.
+    async fn turns(&mut self, guard: &mut Option<Guard<DB>>, level: Nesting) -> Result<(), Fallback> {
         let (members, options) = (Arc::clone(&self.members), self.permit.queue.options);
         let first = Instant::now();
         for (seat, index) in members.iter().zip(0..) {
@@ -171,15 +190,6 @@ impl<DB: Backend> Group<DB> {
             if self.measured.time_of_turns > options.backstop() {
                 return Err(Fallback::Slow);
             }
-        }
-        let mut session = Session::on(guard.as_mut().ok_or(Fallback::Cancelled)?, level);
-        if !session.check_group().await.map_err(|_| Fallback::Check)? {
-            self.permit.queue.needs_checks.store(true, Relaxed);
-            return Err(Fallback::Check);
-        }
-        // A delivery that was cancelled must not take effect later than it could have alone.
-        if members.iter().any(|seat| seat.has_left()) {
-            return Err(Fallback::Cancelled);
         }
         Ok(())
     }

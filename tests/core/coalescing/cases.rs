@@ -179,7 +179,7 @@ async fn p4_a_lost_commit_is_unknown_for_all_and_a_member_costs_at_most_one_more
         .unwrap();
     set_turn_limit(&world.pool, Duration::from_mins(1));
     let mut trips = Vec::new();
-    for ids in [0..8, 8..16, 16..34] {
+    for ids in [0..8, 8..16, 16..30] {
         assert!(
             world
                 .at_once(ids.map(|id| plain(&world.pool, id)))
@@ -192,10 +192,10 @@ async fn p4_a_lost_commit_is_unknown_for_all_and_a_member_costs_at_most_one_more
         drop(held);
     }
     let checks = usize::from(!world.texts("SELECT version()").await[0].contains("MariaDB"));
-    assert_eq!(trips[2] - trips[1], 10 * (1 + checks), "{trips:?}");
+    assert_eq!(trips[2] - trips[1], 6 * (1 + checks), "{trips:?}");
 
     proxy.cut_answer_to(COMMIT);
-    let results = world.at_once((34..37).map(|id| plain(&world.pool, id))).await;
+    let results = world.at_once((30..33).map(|id| plain(&world.pool, id))).await;
     assert!(
         results
             .iter()
@@ -210,12 +210,12 @@ async fn p4_a_lost_commit_is_unknown_for_all_and_a_member_costs_at_most_one_more
     );
     assert!(
         world
-            .at_once((34..37).map(|id| plain(&world.pool, id)))
+            .at_once((30..33).map(|id| plain(&world.pool, id)))
             .await
             .iter()
             .all(Result::is_ok)
     );
-    assert_eq!(world.effects().await.len(), 37);
+    assert_eq!(world.effects().await.len(), 33);
 }
 
 #[tokio::test]
