@@ -91,7 +91,8 @@ impl Cluster {
     /// Waits until all nodes are there and up to date.
     pub(crate) async fn whole(&self) {
         for node in &self.nodes {
-            let pool = pool(&node.url("mysql"), 1).await;
+            // A node that is still joining may drop a connection, so connecting is part of the wait.
+            let pool = MySqlPool::connect_lazy(&node.url("mysql")).unwrap();
             until("three nodes are synced", &pool, STATE).await;
         }
     }
