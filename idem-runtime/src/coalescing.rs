@@ -5,11 +5,11 @@
 //! has the connection.
 //!
 //! A group has one BEGIN, one claim statement, the bodies in turn, and one COMMIT. It has at most [`MAX_GROUP_SIZE`]
-//! members. Groups shrink after a failure, and pause while failures cost more than groups save. The metrics
-//! `idem.group.size` and `idem.group.fallbacks` show that; the reason is `claim`, `body`, `slow`, `cancelled`, `check` or
-//! `commit`. When a group is rolled back, only a member's run alone counts as an attempt. A lost COMMIT is
-//! `Error::CommitUnknown` for every member. If a body's future is no longer polled, the server ends its session after two
-//! seconds; SQLite keeps its lock.
+//! members, and waiting calls are divided evenly among the pool's connections. Groups shrink after a failure, and pause
+//! while failures cost more than groups save. The metrics `idem.group.size` and `idem.group.fallbacks` show that; the
+//! reason is `claim`, `body`, `slow`, `cancelled`, `check` or `commit`. When a group is rolled back, only a member's run
+//! alone counts as an attempt. A lost COMMIT is `Error::CommitUnknown` for every member. If a body's future is no longer
+//! polled, the server ends its session after two seconds; SQLite keeps its lock.
 //!
 //! Calls with the same value of `coalesce` keep their order, unless one holds up the others for two seconds. For a promise
 //! of order, use `idem-consume`'s `Order`. Members share the connection that one of them took, so if `before_acquire`

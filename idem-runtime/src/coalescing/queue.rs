@@ -17,6 +17,9 @@ use crate::coalescing::sizing::{Measured, Sizing};
 pub(crate) type Seat<DB> = seat::Seat<DB, Permit<DB>>;
 pub(crate) type Call<DB> = seat::Call<DB, Permit<DB>>;
 
+/// Fewer deliveries than this are not divided among connections, since each transaction has its own cost.
+const SMALLEST_SHARE: usize = 8;
+
 pub(crate) struct Queue<DB: Backend> {
     pub(super) consumer: &'static str,
     pub(super) options: GroupOptions,
@@ -26,8 +29,11 @@ pub(crate) struct Queue<DB: Backend> {
 }
 
 struct State<DB: Backend> {
-    /// How many more permits there may be.
+    /// How many permits there may be, and how many of them are not given out.
+    permits: usize,
     free: usize,
+    /// How many deliveries are in groups that have not ended.
+    grouped: usize,
     ready: VecDeque<Arc<Seat<DB>>>,
     lanes: HashMap<u64, Lane<DB>>,
     /// When a permit was last given out.
@@ -50,7 +56,9 @@ pub(crate) struct Permit<DB: Backend> {
 impl<DB: Backend> Queue<DB> {
     pub(super) fn new(consumer: &'static str, options: GroupOptions, permits: usize) -> Self {
         let state = State {
+            permits,
             free: permits,
+            grouped: 0,
             ready: VecDeque::new(),
             lanes: HashMap::new(),
             moved: Instant::now(),
@@ -112,6 +120,12 @@ impl<DB: Backend> Queue<DB> {
 }
 
 impl<DB: Backend> State<DB> {
+    /// A leader's even share of all deliveries. If it took all that are ready, the other connections would run single ones.
+    fn share(&self) -> usize {
+        let all = 1 + self.ready.len() + self.grouped;
+        all.div_ceil(self.permits.max(1)).max(SMALLEST_SHARE)
+    }
+
     /// Marks the seat's lane as held, and returns it.
     fn hold(&mut self, seat: &Seat<DB>) -> Option<u64> {
         self.lanes.get_mut(&seat.lane?)?.held = Some(Instant::now());
@@ -161,19 +175,26 @@ fn can_join<DB: Backend>(seat: &Seat<DB>) -> bool {
 }
 
 impl<DB: Backend> Permit<DB> {
-    /// Takes the waiting deliveries that join the leader, and returns the whole group in its order.
+    /// Takes the waiting deliveries that join the leader, and returns the whole group in its order. A group of several
+    /// has to report to [`Permit::ended`].
     pub(crate) fn gather(&mut self, leader: &Arc<Seat<DB>>) -> Vec<Arc<Seat<DB>>> {
         let mut state = self.queue.state();
         let (size, mut members) = (state.sizing.size(Instant::now()), vec![Arc::clone(leader)]);
+        let share = state.share();
         while members.len() < size {
             if let Some(seat) = self.lanes.last().and_then(|lane| state.next_of(*lane)) {
                 members.push(seat);
-            } else if let Some(seat) = state.next_if(can_join) {
+            } else if members.len() < share
+                && let Some(seat) = state.next_if(can_join)
+            {
                 self.lanes.extend(state.hold(&seat));
                 members.push(seat);
             } else {
                 break;
             }
+        }
+        if members.len() > 1 {
+            state.grouped += members.len();
         }
         members
     }
@@ -181,6 +202,7 @@ impl<DB: Backend> Permit<DB> {
     /// Records how a group has ended, and queues these members to run alone, in their order and before all others.
     pub(super) fn ended(&self, measured: &Measured, alone: Vec<Arc<Seat<DB>>>) {
         let state = &mut *self.queue.state();
+        state.grouped -= measured.size;
         state.sizing.learn(measured, Instant::now());
         for seat in alone.into_iter().rev() {
             seat.runs_alone.store(true, Relaxed);

@@ -60,6 +60,22 @@ mod postgres {
     }
 
     #[tokio::test]
+    async fn waiting_calls_are_divided_evenly_among_the_connections() {
+        #[idempotent(key = "id", consumer = "billing", coalesce)]
+        async fn transaction_of(#[tx] tx: &mut Conn, id: usize) -> anyhow::Result<i64> {
+            Ok(sqlx::query_scalar("SELECT txid_current()").fetch_one(tx).await?)
+        }
+        let world = World::new(2).await;
+        for ids in [0..22, 22..44] {
+            let mut sizes = HashMap::<Option<i64>, usize>::new();
+            for result in world.at_once(ids.map(|id| transaction_of(&world.pool, id))).await {
+                *sizes.entry(result.unwrap().value()).or_default() += 1;
+            }
+            assert_eq!(sizes.values().max(), Some(&11), "{sizes:?}");
+        }
+    }
+
+    #[tokio::test]
     async fn the_metrics_count_a_delivery_once_and_show_its_group() {
         let builder = metrics_exporter_prometheus::PrometheusBuilder::new();
         let recorder = builder.with_recommended_naming(true).build_recorder();
