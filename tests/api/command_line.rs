@@ -15,10 +15,8 @@ use idem_tests::{Fixture, Picky};
 use serde_json::Value;
 use sqlx::{Postgres, Sqlite, SqlitePool};
 
+use crate::json::note;
 use crate::releases::{Promises, assert_kept};
-
-/// The fields whose values are words from a fixed set, which scripts compare.
-const WORDS: [&str; 6] = ["database", "settled_as", "severity", "state", "status", "table"];
 
 /// The program, without the settings of whoever runs the tests.
 pub(crate) fn idem() -> Command {
@@ -67,40 +65,9 @@ impl Script {
             return Value::Null;
         }
         let document = serde_json::from_slice(&output.stdout).unwrap();
-        self.note(&format!("{line}: "), &document);
+        note(&mut self.seen, &format!("{line}: "), &document);
         document
     }
-
-    fn note(&mut self, path: &str, value: &Value) {
-        let kind = match value {
-            // A field that is null today may get a value later.
-            Value::Null => return,
-            Value::Bool(_) => "a boolean".to_owned(),
-            Value::Number(_) => "a number".to_owned(),
-            // The name of a day's table has its date.
-            Value::String(word) if is_word(path) && !word.contains(|c: char| c.is_ascii_digit()) => value.to_string(),
-            Value::String(_) => "a string".to_owned(),
-            Value::Array(items) => {
-                for item in items {
-                    self.note(&format!("{path}[]"), item);
-                }
-                "an array".to_owned()
-            }
-            Value::Object(fields) => {
-                for (name, field) in fields {
-                    let path = format!("{path}.{name}");
-                    self.note(&path, field);
-                    self.seen.insert(path);
-                }
-                return;
-            }
-        };
-        self.seen.insert(format!("{path} is {kind}"));
-    }
-}
-
-fn is_word(path: &str) -> bool {
-    path.rsplit('.').next().is_some_and(|field| WORDS.contains(&field))
 }
 
 async fn execute(pool: &SqlitePool, sql: &'static str) {

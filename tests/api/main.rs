@@ -13,9 +13,11 @@
     reason = "a test fails by panicking"
 )]
 
+mod admin;
 mod command_line;
 mod deprecated;
 mod help;
+mod json;
 mod library;
 mod metrics;
 mod pools;

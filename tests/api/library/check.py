@@ -19,7 +19,10 @@ from listing import Listing
 API = ROOT / "tests/api"
 
 # The published libraries, with their directories. An item is named by its path in the first that has it.
-LIBRARIES = {"idem": ".", "idem_runtime": "idem-runtime", "idem_consume": "idem-consume", "idem_outbox": "idem-outbox"}
+LIBRARIES = {"idem": "."} | {
+    directory.replace("-", "_"): directory
+    for directory in ["idem-runtime", "idem-consume", "idem-outbox", "idem-axum", "idem-sea-orm", "idem-console"]
+}
 
 OWN_PATH = re.compile(rf"\b(?:{'|'.join(LIBRARIES)})(?:::\w+)+")
 
@@ -33,7 +36,7 @@ def features(root: Path) -> set[str]:
     """Each feature, and the others of its package that it turns on."""
     lines = set()
     for crate, directory in LIBRARIES.items():
-        for name, parts in tomllib.loads((root / directory / "Cargo.toml").read_text())["features"].items():
+        for name, parts in tomllib.loads((root / directory / "Cargo.toml").read_text()).get("features", {}).items():
             lines.add(f"feature {crate} {name}")
             lines.update(f"feature {crate} {name} enables {part}" for part in parts if part.isidentifier())
     return lines

@@ -49,6 +49,9 @@ class Build:
             cargo = [CARGO, "test", "--locked", "--workspace", "--all-features", "--doc"]
             messages = run([*cargo, "--message-format=json-render-diagnostics"], RUSTDOC=str(recorder))
             calls = [call.read_text().splitlines() for call in Path(directory).glob("rustdoc.*")]
+        # Some libraries are used by examples only.
+        example = [CARGO, "build", "--locked", "--workspace", "--all-features", "--example=quickstart"]
+        messages += run([*example, "--message-format=json-render-diagnostics"])
         libraries: dict[str, set[str]] = {}
         for message in map(json.loads, messages.splitlines()):
             if message["reason"] == "compiler-artifact":
