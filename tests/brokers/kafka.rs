@@ -21,6 +21,21 @@ pub(crate) fn in_one_partition(count: usize) -> Vec<Sent> {
     messages.map(|message| Sent { key: 0, ..message }).collect()
 }
 
+/// The other tests rely on this. Otherwise a busy machine would cause redeliveries that they do not expect.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tests_only_consumer_keeps_its_partitions_through_a_freeze() {
+    let world = World::new(Kind::Kafka).await;
+    let mut worker = world.worker().await;
+    let messages = [sent("slow", Act::WaitInside)];
+    world.publish(&messages).await;
+    worker.until_said("inside ", 1).await;
+    worker.freeze(Duration::from_secs(5)).await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    worker.tell("go").await;
+    world.finish(&mut worker, &messages, 0).await;
+    assert_eq!(worker.starts().len(), 1);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_head_holds_back_the_commit_and_bounds_what_starts() {
     let mut world = World::new(Kind::Kafka).await;

@@ -76,6 +76,8 @@ async fn a_key_keeps_its_order_when_its_partition_is_revoked_and_comes_back() {
         ..sent("other", Act::Pay)
     };
     let (mut world, cluster) = cluster_with(&[sent("first", Act::WaitBefore), sent("second", Act::Pay), other]).await;
+    // The cluster takes about this long to assign the partition again.
+    world.setup.session = Duration::from_secs(10);
     world.setup.is_ordered = true;
     let mut worker = world.worker().await;
     worker.until_said("done other", 1).await;

@@ -12,7 +12,7 @@
 //! | `IDEM_OUTAGE=300` | `an_outage_makes_no_letter` | Five minutes without the database. |
 //! | `IDEM_EVENTS=400000 IDEM_SEED=11` | `soak_on_nats`, and likewise | Relays that are killed, frozen and cut off. |
 //! | `IDEM_MESSAGES=3000 IDEM_PAIRS=4` | `the_loop_does` | The speed against `program/by_hand.rs`; add `--release`. |
-//! | `IDEM_BY_HAND=1` | `on_rabbitmq::`, and likewise | The contract on that hand-written loop. |
+//! | `IDEM_BY_HAND=1` | `promises::on_rabbitmq::`, and likewise | The contract on that hand-written loop. |
 //!
 //! Tansu slows down as a topic grows, and moto is slow throughout, so give them several runs of 10,000 messages. No
 //! broker is killed in these runs. The hand-written loop has no metrics, headers, or order across a crash.
@@ -62,24 +62,30 @@ macro_rules! on_every_broker {
     };
 }
 
+/// The contract, which every CI run includes.
+mod promises {
+    on_every_broker! {
+        contract::p2_a_message_is_processed_once_and_its_duplicate_acknowledged,
+        contract::p4_a_transient_failure_comes_again_after_its_delay,
+        contract::p15_what_cannot_succeed_is_a_letter_in_both_homes,
+        contract::p15_a_message_that_kills_its_process_is_a_letter_and_its_neighbours_are_not,
+        contract::p15_an_outage_makes_no_letter,
+        contract::p2_a_kill_between_commit_and_acknowledgement_doubles_nothing,
+        contract::a_shutdown_finishes_what_runs_and_returns_the_rest,
+        contract::p5_a_shutdown_cancels_what_outlasts_its_grace,
+        contract::a_cut_connection_loses_and_doubles_nothing,
+        contract::messages_change_hands_in_the_middle,
+        contract::thirty_two_deliveries_share_a_pool_of_eight,
+        contract::a_key_keeps_its_order_while_others_go_on,
+        contract::a_batch_isolates_its_bad_messages,
+        contract::p16_effects_that_wait_for_hours_give_up_their_places,
+        contract::p16_a_silent_broker_makes_the_health_false_and_delays_no_stop,
+        contract::a_success_costs_no_statement_more,
+        getters::are_the_brokers_word_also_in_a_retry_and_a_replay,
+    }
+}
+
 on_every_broker! {
-    contract::p2_a_message_is_processed_once_and_its_duplicate_acknowledged,
-    contract::p4_a_transient_failure_comes_again_after_its_delay,
-    contract::p15_what_cannot_succeed_is_a_letter_in_both_homes,
-    contract::p15_a_message_that_kills_its_process_is_a_letter_and_its_neighbours_are_not,
-    contract::p15_an_outage_makes_no_letter,
-    contract::p2_a_kill_between_commit_and_acknowledgement_doubles_nothing,
-    contract::a_shutdown_finishes_what_runs_and_returns_the_rest,
-    contract::p5_a_shutdown_cancels_what_outlasts_its_grace,
-    contract::a_cut_connection_loses_and_doubles_nothing,
-    contract::messages_change_hands_in_the_middle,
-    contract::thirty_two_deliveries_share_a_pool_of_eight,
-    contract::a_key_keeps_its_order_while_others_go_on,
-    contract::a_batch_isolates_its_bad_messages,
-    contract::p16_effects_that_wait_for_hours_give_up_their_places,
-    contract::p16_a_silent_broker_makes_the_health_false_and_delays_no_stop,
-    contract::a_success_costs_no_statement_more,
-    getters::are_the_brokers_word_also_in_a_retry_and_a_replay,
     paired::the_loop_does_what_a_loop_by_hand_does,
     soak::nothing_is_lost_doubled_or_wedged_under_harm,
 }

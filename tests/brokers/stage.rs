@@ -128,11 +128,11 @@ impl World {
             is_by_hand: setting("IDEM_BY_HAND", 0) == 1,
             batch: None,
             // A lease must not run out just because the machine is busy.
-            session: Duration::from_secs(if matches!(kind, Kind::Rabbit | Kind::Kafka) {
-                3
-            } else {
-                12
-            }),
+            session: match kind {
+                Kind::Rabbit => Duration::from_secs(3),
+                Kind::Kafka => line::UNTIL_REPLACED,
+                Kind::Nats | Kind::Redis | Kind::Sqs => Duration::from_secs(12),
+            },
             grace: Duration::from_mins(2),
         };
         Self {
@@ -201,7 +201,9 @@ impl World {
 
     /// For tests that wait for leases to run out, and do not mind if one runs out early.
     pub(crate) fn hasty(mut self) -> Self {
-        self.setup.session = Duration::from_secs(3);
+        if self.setup.kind != Kind::Kafka {
+            self.setup.session = Duration::from_secs(3);
+        }
         self
     }
 

@@ -1,6 +1,7 @@
 //! A proxy through which a test cuts or delays the connections to a server.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, copy};
 use tokio::net::{TcpListener, TcpStream};
@@ -152,6 +153,7 @@ async fn carry(
             if request[4..6] == LEAVE_GROUP {
                 return Ok(());
             }
+            shorten_session(&mut request[4..]);
             to_server.write_all(&request).await?;
         }
     };
@@ -159,6 +161,25 @@ async fn carry(
         forwarded = forward => forwarded,
         copied = copy(&mut from_server, &mut to_client) => copied.map(drop),
         _ = is_up.changed() => Ok(()),
+    }
+}
+
+/// The session timeout of a Kafka consumer that stays in its group until the next consumer joins, however slow it is.
+///
+/// The client's timers outlast the test, while Tansu is told three seconds. Tansu expires a member only when another
+/// member sends a request. It also delays each join by half of the timeout, so it cannot be told the long one.
+pub(super) const UNTIL_REPLACED: Duration = Duration::from_mins(4);
+
+fn shorten_session(request: &mut [u8]) {
+    const JOIN_GROUP: [u8; 2] = 11_u16.to_be_bytes();
+    if request[..2] != JOIN_GROUP {
+        return;
+    }
+    // Up to version 5, the timeout follows eight bytes of header, the client's name and the group's name.
+    let after_string = |at: usize| at + 2 + usize::from(u16::from_be_bytes([request[at], request[at + 1]]));
+    let at = after_string(after_string(8));
+    if request[at..at + 4] == u32::try_from(UNTIL_REPLACED.as_millis()).unwrap().to_be_bytes() {
+        request[at..at + 4].copy_from_slice(&3000_u32.to_be_bytes());
     }
 }
 

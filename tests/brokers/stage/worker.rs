@@ -128,6 +128,16 @@ impl Worker {
         assert!(self.child.wait().await.unwrap().success());
     }
 
+    /// Stops the process for this long, as a busy machine may.
+    pub(crate) async fn freeze(&self, time: Duration) {
+        let id = self.child.id().unwrap().to_string();
+        let signal =
+            async |name: &str| assert!(Command::new("kill").args([name, &id]).status().await.unwrap().success());
+        signal("-STOP").await;
+        tokio::time::sleep(time).await;
+        signal("-CONT").await;
+    }
+
     pub(crate) async fn kill(&mut self) {
         self.child.kill().await.unwrap();
         until("the consumer's end", async || self.has_ended()).await;

@@ -20,7 +20,7 @@ async fn waits_a_little(#[tx] tx: &mut Conn, message: &str, body: Body) -> Resul
     body.end()
 }
 
-#[idempotent(key = "message", consumer = "billing", in_flight = "1m")]
+#[idempotent(key = "message", consumer = "billing", in_flight = "1h")]
 async fn waits_long(#[tx] tx: &mut Conn, message: &str, body: Body) -> Result<u64, Fail> {
     effect(tx, message).await?;
     body.end()
@@ -33,7 +33,13 @@ async fn waits(#[tx] tx: &mut Conn, message: &str, body: Body) -> Result<u64, Fa
 }
 
 const A_LITTLE: InFlight = InFlight::Within(Duration::from_millis(300));
-const LONG: InFlight = InFlight::Within(Duration::from_mins(1));
+const LONG: InFlight = InFlight::Within(Duration::from_hours(1));
+
+/// The bound for a delivery that has to succeed. `Within` also limits the claim's own work, which a busy machine may
+/// delay, whereas `Fail` only limits waits for locks.
+fn unhurried(in_flight: InFlight) -> InFlight {
+    if in_flight == A_LITTLE { LONG } else { in_flight }
+}
 
 /// A limit for waits that would never end.
 pub(crate) const A_WHILE: Duration = Duration::from_mins(2);
@@ -95,7 +101,7 @@ async fn p9_fails_at_once_or_within_its_bound() {
             assert!(start.elapsed() >= Duration::from_millis(least), "{message}");
             first.rollback().await;
             for expected in [Outcome::Processed(7), Outcome::Duplicate] {
-                let outcome = deliver(way, in_flight, &test.pool, &message, Body::Succeeds).await;
+                let outcome = deliver(way, unhurried(in_flight), &test.pool, &message, Body::Succeeds).await;
                 assert_eq!(outcome.unwrap(), expected, "{message}");
             }
             assert_eq!(test.effects_of(&message).await, 1, "{message}");
@@ -107,7 +113,7 @@ async fn p9_fails_at_once_or_within_its_bound() {
 /// The other delivery ends before the time limit.
 #[tokio::test]
 async fn p9_waits_for_the_verdict() {
-    let test = Test::new(2).await;
+    let test = patient().await;
     for way in WAYS {
         for in_flight in [InFlight::Wait, LONG] {
             for commits in [false, true] {
@@ -115,9 +121,14 @@ async fn p9_waits_for_the_verdict() {
                 let mut first = start(&test.pool, &message).await;
                 effect(&mut first, &message).await.unwrap();
                 let (pool, id) = (test.pool.clone(), message.clone());
-                let mut second = tokio::spawn(async move { deliver(way, in_flight, &pool, &id, Body::Succeeds).await });
-                let early = timeout(Duration::from_millis(50), &mut second).await;
-                assert!(early.is_err(), "no verdict yet: {early:?}");
+                let second = tokio::spawn(async move { deliver(way, in_flight, &pool, &id, Body::Succeeds).await });
+                loop {
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                    assert!(!second.is_finished(), "no verdict yet: {:?}", second.await);
+                    if test.number(db::WAITS_FOR_ROWS).await > 0 {
+                        break;
+                    }
+                }
                 let expected = if commits {
                     first.commit().await.unwrap();
                     Outcome::Duplicate
@@ -150,7 +161,7 @@ async fn p9_in_flight_in_an_outer_transaction_leaves_that_usable() {
             assert_in_flight(result, &message);
             effect(&mut outer, &format!("after {message}")).await.unwrap();
             first.rollback().await;
-            let outcome = deliver(way, in_flight, &mut outer, &message, Body::Succeeds).await;
+            let outcome = deliver(way, unhurried(in_flight), &mut outer, &message, Body::Succeeds).await;
             assert_eq!(outcome.unwrap(), Outcome::Processed(7), "{message}");
             idem::commit(outer).await.unwrap();
             for part in ["before ", "", "after "] {

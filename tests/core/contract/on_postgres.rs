@@ -24,6 +24,8 @@ pub(crate) const OWN_WAIT: &str = "SELECT setting::bigint FROM pg_settings WHERE
 pub(crate) const SET_OWN_WAIT: &str = "SET lock_timeout = 7000";
 pub(crate) const WAIT_A_DAY: &str = "SET lock_timeout = '1d'";
 pub(crate) const SET: i64 = 7000;
+/// How many statements of this program wait for another transaction.
+pub(crate) const WAITS_FOR_ROWS: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND application_name = current_setting('application_name')";
 /// Records the applied versions, in order.
 pub(crate) const LOG: &str = "CREATE TABLE log (id bigserial PRIMARY KEY, version bigint NOT NULL)";
 

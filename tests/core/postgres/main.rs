@@ -54,8 +54,6 @@ mod db {
     /// The text before the limit on waits for locks, in a claim and in a migration.
     pub(crate) const CLAIM_LIMIT: &str = "coalesce('";
     pub(crate) const MIGRATION_LIMIT: &str = "set_config('lock_timeout', '";
-    /// How many statements of this program wait for another transaction.
-    pub(crate) const WAITS_FOR_ROWS: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND application_name = current_setting('application_name')";
     /// The session's limits on waiting.
     pub(crate) const SETTINGS: &str =
         "SELECT current_setting('lock_timeout') || ' ' || current_setting('statement_timeout')";

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use idem_tests::consuming::until;
 use tokio::task::JoinSet;
 
 use super::*;
@@ -47,41 +48,40 @@ async fn work(
     refused
 }
 
-/// Keeps one transaction after another open for a second, with deliveries in it.
-async fn hold(clocked: Arc<Clocked>, stop: Arc<AtomicBool>) -> Vec<(SystemTime, Fail)> {
+/// Creates a day and drops the oldest, beside an open transaction that has claims in that day. The transaction ends only
+/// after the consumers have made progress while the drop waits for it, so a drop that blocks them cannot pass.
+async fn rotate(clocked: &Clocked, keep: u32, ahead: u16, delivered: &AtomicU64) {
+    const DROP_WAITS: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' \
+        AND query LIKE 'ALTER TABLE%' AND application_name = current_setting('application_name')";
     let pool = clocked.test.fixture.pool(1).await;
-    let mut refused = Vec::new();
-    let mut round = 0;
-    while !stop.load(Ordering::SeqCst) {
-        round += 1;
-        let mut outer = pool.begin().await.unwrap();
-        for days in [-BEHIND, -BEHIND + round, -1, 0] {
-            let event = clocked.event(format!("held {round} {days}"), days.min(0));
-            match event.deliver(Way::Once, &mut outer, Body::Succeeds).await {
-                Ok(_) => {}
-                Err(error) => refused.push((event.time, error)),
-            }
-        }
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        idem::commit(outer).await.unwrap();
-    }
-    refused
-}
-
-/// How often a delivery was seen waiting half a second for a table.
-async fn watch(clocked: Arc<Clocked>, stop: Arc<AtomicBool>) -> i64 {
-    let name = clocked.test.fixture.name().to_owned();
-    let mut seen = 0;
-    while !stop.load(Ordering::SeqCst) {
-        let waiting = format!(
-            "SELECT count(*) FROM pg_stat_activity WHERE application_name = '{name}' AND wait_event_type = 'Lock' \
-             AND wait_event = 'relation' AND query LIKE '%INSERT INTO processed_messages_by_day%' \
-             AND clock_timestamp() - query_start > interval '500 ms'"
+    let mut outer = pool.begin().await.unwrap();
+    let [oldest, newest] = [-i64::from(keep) - 1, 0].map(|days| clocked.event(format!("held {keep} {days}"), days));
+    assert!(
+        oldest
+            .deliver(Way::Once, &mut outer, Body::Succeeds)
+            .await
+            .unwrap()
+            .is_processed()
+    );
+    assert_eq!(clocked.days(keep).ahead(ahead).create().await.unwrap(), 1);
+    let dropping = async { assert_eq!(clocked.days(keep).drop_expired().await.unwrap(), 1, "{keep}") };
+    let holding = async {
+        until("the drop to wait", async || clocked.test.number(DROP_WAITS).await > 0).await;
+        let before = delivered.load(Ordering::SeqCst);
+        until("further deliveries", async || {
+            delivered.load(Ordering::SeqCst) >= before + 20
+        })
+        .await;
+        assert!(
+            newest
+                .deliver(Way::Once, &mut outer, Body::Succeeds)
+                .await
+                .unwrap()
+                .is_processed()
         );
-        seen += clocked.test.number(waiting).await;
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    seen
+        idem::commit(outer).await.unwrap();
+    };
+    tokio::join!(dropping, holding);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -95,23 +95,13 @@ async fn p12_days_are_made_and_dropped_under_load() {
         let (clocked, stop, delivered) = (Arc::clone(&clocked), Arc::clone(&stop), Arc::clone(&delivered));
         consumers.spawn(work(clocked, worker, stop, delivered));
     }
-    consumers.spawn(hold(Arc::clone(&clocked), Arc::clone(&stop)));
-    let watcher = tokio::spawn(watch(Arc::clone(&clocked), Arc::clone(&stop)));
-    let mut first = None;
     for keep in (2..behind).rev() {
-        let before = delivered.load(Ordering::SeqCst);
         let ahead = u16::try_from(behind - keep).unwrap();
-        assert_eq!(clocked.days(keep).ahead(ahead).create().await.unwrap(), 1);
-        assert_eq!(clocked.days(keep).drop_expired().await.unwrap(), 1, "{keep}");
-        first = clocked.list().await.first().map(|day| day.day);
-        // The consumers continue.
-        while delivered.load(Ordering::SeqCst) < before + 20 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        Box::pin(rotate(&clocked, keep, ahead, &delivered)).await;
     }
     stop.store(true, Ordering::SeqCst);
     let refused: Vec<_> = consumers.join_all().await.into_iter().flatten().collect();
-    let first = first.unwrap();
+    let first = clocked.list().await[0].day;
     assert_eq!(first.to_string(), "2126-11-28");
     for (time, error) in &refused {
         let is_refused = matches!(error, Fail::Delivery(Error::Expired { .. } | Error::NoDay { .. }));
@@ -125,5 +115,4 @@ async fn p12_days_are_made_and_dropped_under_load() {
     let without_claim = "SELECT count(*) FROM effects LEFT JOIN processed_messages_by_day ON message_id = message \
         WHERE message_id IS NULL AND (message LIKE '0 %' OR message LIKE '-1 %')";
     assert_eq!(clocked.test.number(without_claim).await, 0);
-    assert_eq!(watcher.await.unwrap(), 0, "deliveries waited for a drop");
 }
