@@ -7,5 +7,7 @@
 )]
 
 mod backlog;
+mod mixed_deploy;
 mod soak;
 mod speed;
+mod world;

@@ -4,45 +4,9 @@
 //! IDEM_ORDERS=200000 IDEM_SEED=2 ./test.sh cargo test --release -p idem-shop-tests -- soak --nocapture --test-threads=1
 //! ```
 
-use std::process::Command;
-use std::time::{Duration, Instant};
+use idem_tests::own::{MessageServer, RabbitMq};
 
-use idem::failures::{Filter, State};
-use idem::{DeadLetters, Event, Outbox};
-use idem_tests::Fixture;
-use idem_tests::consuming::{setting, until};
-use idem_tests::examples::Process;
-use idem_tests::own::{MessageServer, Postgres, RabbitMq, Settings};
-use serde_json::json;
-use sqlx::{AssertSqlSafe, PgPool};
-use tokio::task::block_in_place;
-use tokio::time::sleep;
-
-/// The shop's tables, and triggers that log each shipment and each projection under the order's number. An order that is
-/// shipped before it is placed changes no row, so it is missing from the log.
-const TABLES: &str = "
-    CREATE TABLE orders (id text PRIMARY KEY, cents bigint NOT NULL, state text NOT NULL);
-    CREATE TABLE receipts (order_id text NOT NULL, charge text NOT NULL);
-    CREATE TABLE revenue AS SELECT 0::bigint AS orders, 0::bigint AS cents;
-    CREATE TABLE log (what text, number bigint);
-    CREATE FUNCTION state() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO log VALUES (new.state, new.cents); RETURN NULL; END $$;
-    CREATE FUNCTION sum() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO log VALUES ('projected', new.cents - old.cents); RETURN NULL; END $$;
-    CREATE TRIGGER state AFTER UPDATE ON orders FOR EACH ROW EXECUTE FUNCTION public.state();
-    CREATE TRIGGER sum AFTER UPDATE ON revenue FOR EACH ROW EXECUTE FUNCTION public.sum()";
-
-const PROVIDER: &str = "CREATE TABLE charges (key text PRIMARY KEY, number bigint NOT NULL);
-    CREATE TABLE provider AS SELECT true AS is_up, true AS declines";
-
-#[derive(Debug, Clone, Copy)]
-enum Fault {
-    Kill,
-    Freeze,
-    Stop,
-    CrashDatabase,
-    RestartBroker,
-    ProviderOutage,
-    Replay,
-}
+use crate::world::{Broker, Fault, Program, World, soak};
 
 const FAULTS: [Fault; 7] = [
     Fault::Kill,
@@ -54,243 +18,20 @@ const FAULTS: [Fault; 7] = [
     Fault::Stop,
 ];
 
-enum Broker {
-    Nats(MessageServer),
-    Rabbit(RabbitMq),
-}
-
-struct World {
-    processes: Vec<Process>,
-    broker: Broker,
-    server: Postgres,
-    pool: PgPool,
-    provider: (Fixture<sqlx::Postgres>, PgPool),
-    random: fastrand::Rng,
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p1_on_nats() {
-    soak(Broker::Nats(MessageServer::nats())).await;
+    soak(
+        World::start(Broker::Nats(MessageServer::nats()), Program::current()).await,
+        &FAULTS,
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p1_on_rabbitmq() {
-    soak(Broker::Rabbit(RabbitMq::start())).await;
-}
-
-/// Sends the orders in slices. Each slice has one poison message, and meets a fault while the shop works on it.
-async fn soak(broker: Broker) {
-    let orders = i64::try_from(setting("IDEM_ORDERS", 700)).unwrap();
-    let (mut world, start) = (World::start(broker).await, Instant::now());
-    let slice = (orders / 7).clamp(1, 4000);
-    let mut slices = 0;
-    for (first, fault) in (1..=orders)
-        .step_by(usize::try_from(slice).unwrap())
-        .zip(FAULTS.iter().cycle())
-    {
-        world.send(first, orders.min(first + slice - 1)).await;
-        world
-            .until_reaches("SELECT count(*) FROM orders", orders.min(first + slice / 4))
-            .await;
-        println!("[{:.0?}] {fault:?} from order {first}", start.elapsed());
-        world.inject(*fault).await;
-        slices += 1;
-    }
-    let paid: Vec<i64> = (1..=orders).filter(|number| number % 10 != 0).collect();
-    world
-        .until_done(orders, i64::try_from(paid.len()).unwrap(), slices)
-        .await;
-    for process in &mut world.processes {
-        process.signal("TERM");
-        block_in_place(|| process.wait());
-    }
-
-    let logged = |what| format!("SELECT number FROM log WHERE what = '{what}' ORDER BY 1");
-    let receipts = "SELECT cents FROM receipts JOIN orders ON id = order_id ORDER BY 1".to_owned();
-    let charges = "SELECT number FROM charges ORDER BY 1".to_owned();
-    let cancelled: Vec<i64> = (10..=orders).step_by(10).collect();
-    for (pool, select, wanted) in [
-        (&world.provider.1, charges, &paid),
-        (&world.pool, receipts, &paid),
-        (&world.pool, logged("shipped"), &paid),
-        (&world.pool, logged("projected"), &paid),
-        (&world.pool, logged("cancelled"), &cancelled),
-    ] {
-        let found: Vec<i64> = sqlx::query_scalar(AssertSqlSafe(select.clone()))
-            .fetch_all(pool)
-            .await
-            .unwrap();
-        let difference = found.iter().zip(wanted).find(|(found, wanted)| found != wanted);
-        assert!(
-            found == *wanted,
-            "{select}: {} rows, first difference {difference:?}",
-            found.len()
-        );
-    }
-    // Each poison message has a letter, or two if its acknowledgement was lost.
-    let poison = "SELECT count(DISTINCT payload) FROM idem_dead_letters";
-    assert_eq!(world.number(poison).await, slices);
-    println!("{orders} orders, {slices} faults, {:.0?}", start.elapsed());
-}
-
-impl World {
-    async fn start(broker: Broker) -> Self {
-        let (server, provider) = (
-            Postgres::start(Settings::default()),
-            Fixture::<sqlx::Postgres>::new().await,
-        );
-        let (pool, books) = (
-            PgPool::connect(&server.url("postgres")).await.unwrap(),
-            provider.pool(1).await,
-        );
-        sqlx::raw_sql(TABLES).execute(&pool).await.unwrap();
-        sqlx::raw_sql(PROVIDER).execute(&books).await.unwrap();
-        let mut world = Self {
-            processes: Vec::new(),
-            broker,
-            server,
-            pool,
-            provider: (provider, books),
-            random: fastrand::Rng::with_seed(setting("IDEM_SEED", 1)),
-        };
-        // All three migrate and declare at once.
-        world.processes = (0..3).map(|_| world.process()).collect();
-        for process in &mut world.processes {
-            block_in_place(|| process.wait_for("health", |line| line == "stalled: []").len());
-        }
-        world
-    }
-
-    fn process(&self) -> Process {
-        let broker = match &self.broker {
-            Broker::Nats(nats) => nats.url().to_owned(),
-            Broker::Rabbit(rabbit) => rabbit.url(),
-        };
-        let mut command = Command::new(env!("CARGO_BIN_EXE_shop-process"));
-        command.env("BROKER_URL", broker).env("ADMIN", "127.0.0.1:0");
-        command.env("DATABASE_URL", self.server.url("postgres"));
-        Process::start(command.env("PROVIDER_URL", &self.provider.0.url), "shop")
-    }
-
-    /// Places each order, and cancels every tenth. The others are paid, and some of these twice.
-    async fn send(&self, first: i64, last: i64) {
-        let mut tx = self.pool.begin().await.unwrap();
-        let poison = Event::new("orders.placed", &json!({ "poison": first }));
-        idem::publish(&mut tx, poison).await.unwrap();
-        for number in first..=last {
-            let order = json!({ "id": format!("order-{number}"), "cents": number });
-            let next: &[&str] = match number % 10 {
-                0 => &["orders.cancelled"],
-                1 => &["orders.paid"; 2],
-                _ => &["orders.paid"],
-            };
-            for name in ["orders.placed"].iter().chain(next) {
-                idem::publish(&mut tx, Event::new(*name, &order).key(number))
-                    .await
-                    .unwrap();
-            }
-        }
-        tx.commit().await.unwrap();
-    }
-
-    async fn inject(&mut self, fault: Fault) {
-        let (victim, time) = (
-            self.random.usize(..3),
-            Duration::from_millis(self.random.u64(1000..6000)),
-        );
-        match fault {
-            // With an order, only one process consumes at a time. Two victims are likely to include it.
-            Fault::Kill | Fault::Stop => {
-                for victim in [victim, (victim + 1) % 3] {
-                    if matches!(fault, Fault::Kill) {
-                        self.processes[victim].kill();
-                    } else {
-                        self.processes[victim].signal("TERM");
-                        block_in_place(|| self.processes[victim].wait());
-                    }
-                    self.processes[victim] = self.process();
-                    // Only a process that has started is sure to listen for signals.
-                    block_in_place(|| {
-                        self.processes[victim]
-                            .wait_for("a start", |line| !line.contains("\"service\""))
-                            .len()
-                    });
-                }
-            }
-            Fault::Freeze => {
-                let victims = [&self.processes[victim], &self.processes[(victim + 1) % 3]];
-                for process in victims {
-                    process.signal("STOP");
-                }
-                sleep(time + Duration::from_secs(3)).await;
-                for process in victims {
-                    process.signal("CONT");
-                }
-            }
-            Fault::CrashDatabase => block_in_place(|| self.server.restart_immediate()),
-            Fault::RestartBroker => block_in_place(|| match &mut self.broker {
-                Broker::Nats(nats) => nats.restart_with(&[]),
-                Broker::Rabbit(rabbit) => ["stop_app", "start_app"]
-                    .into_iter()
-                    .for_each(|it| rabbit.control(&[it])),
-            }),
-            Fault::ProviderOutage => {
-                self.provider("is_up = false").await;
-                sleep(time).await;
-                self.provider("is_up = true").await;
-            }
-            Fault::Replay => {
-                self.provider("declines = NOT declines").await;
-                DeadLetters::new(&self.pool).replay(&Filter::all()).await.unwrap();
-            }
-        }
-    }
-
-    /// Waits until each paid order is billed or a letter, and then replays the letters with no card declined.
-    async fn until_done(&self, orders: i64, paid: i64, poison: i64) {
-        const BILLED: &str = "SELECT (SELECT count(*) FROM receipts) + count(DISTINCT message_id) FROM idem_dead_letters \
-            WHERE consumer = 'billing' AND NOT EXISTS (SELECT FROM receipts WHERE order_id = message_id)";
-        self.until_reaches("SELECT count(*) FROM orders", orders).await;
-        self.until_reaches(BILLED, paid).await;
-        self.provider("declines = false").await;
-        let (letters, marked) = (DeadLetters::new(&self.pool), Filter::all().state(State::Replay));
-        until("earlier replays", async || letters.count(&marked).await.unwrap() == 0).await;
-        letters.replay(&Filter::all()).await.unwrap();
-        self.until_reaches("SELECT count(*) FROM receipts", paid).await;
-        self.until_reaches("SELECT count(*) FROM log", orders + paid).await;
-        let stored = "SELECT count(DISTINCT payload) FROM idem_dead_letters WHERE consumer = 'orders'";
-        self.until_reaches(stored, poison).await;
-        until("the last replays", async || letters.count(&marked).await.unwrap() == 0).await;
-        let outbox = Outbox::new(&self.pool);
-        until("an empty outbox", async || {
-            outbox.status().await.unwrap().oldest.is_none()
-        })
-        .await;
-    }
-
-    /// Waits until the number is at least this. Only a number that stands still fails the test.
-    async fn until_reaches(&self, select: &str, wanted: i64) {
-        let mut last = self.number(select).await;
-        while last < wanted {
-            until(&format!("{select} to go from {last} to {wanted}"), async || {
-                // Counting is not free.
-                sleep(Duration::from_micros(10 * last.unsigned_abs())).await;
-                self.number(select).await != last
-            })
-            .await;
-            last = self.number(select).await;
-        }
-    }
-
-    async fn number(&self, select: &str) -> i64 {
-        sqlx::query_scalar(AssertSqlSafe(select))
-            .fetch_one(&self.pool)
-            .await
-            .unwrap()
-    }
-
-    async fn provider(&self, assignment: &str) {
-        let update = AssertSqlSafe(format!("UPDATE provider SET {assignment}"));
-        sqlx::query(update).execute(&self.provider.1).await.unwrap();
-    }
+    soak(
+        World::start(Broker::Rabbit(RabbitMq::start()), Program::current()).await,
+        &FAULTS,
+    )
+    .await;
 }

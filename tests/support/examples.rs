@@ -22,7 +22,8 @@ pub fn build(example: &str) -> PathBuf {
 /// Builds an example that needs no feature, without any. This is where the library runs with SQLite alone.
 #[must_use]
 pub fn build_without_features(example: &str) -> PathBuf {
-    cargo_build(&["--no-default-features", "--example", example]).join(format!("examples/{example}{EXE_SUFFIX}"))
+    cargo_build(&["--package=idem-examples", "--no-default-features", "--example", example])
+        .join(format!("examples/{example}{EXE_SUFFIX}"))
 }
 
 /// Runs `cargo build` in the root of the repository. Returns the directory of the programs.
@@ -32,14 +33,7 @@ pub fn cargo_build(arguments: &[&str]) -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let target = test.ancestors().nth(3).unwrap();
     let mut cargo = Command::new(env!("CARGO"));
-    // Cargo sets these for a test. The build script of `ring` watches them, so it and sqlx would be built again.
-    for (name, _) in std::env::vars_os() {
-        let variable = name.to_string_lossy();
-        if variable.starts_with("CARGO_PKG_") || variable.starts_with("CARGO_MANIFEST_") || variable == "OUT_DIR" {
-            cargo.env_remove(&name);
-        }
-    }
-    let output = cargo
+    let output = outside_cargo(&mut cargo)
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap())
         .args(["build", "--locked", "--target-dir"])
         .arg(target)
@@ -48,6 +42,18 @@ pub fn cargo_build(arguments: &[&str]) -> PathBuf {
         .unwrap();
     assert!(output.status.success(), "{}", text(&output.stderr));
     target.join("debug")
+}
+
+/// Removes the variables that Cargo sets for a test. The build script of `ring` watches them, so a build that a test starts
+/// would compile it and sqlx again.
+pub fn outside_cargo(command: &mut Command) -> &mut Command {
+    for (name, _) in std::env::vars_os() {
+        let variable = name.to_string_lossy();
+        if variable.starts_with("CARGO_PKG_") || variable.starts_with("CARGO_MANIFEST_") || variable == "OUT_DIR" {
+            command.env_remove(&name);
+        }
+    }
+    command
 }
 
 /// Output as text.
