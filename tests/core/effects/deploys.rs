@@ -181,6 +181,23 @@ async fn a_field_that_is_not_stored_reaches_the_call() {
     assert_eq!(world.amounts(), [51, 51, 1]);
 }
 
+/// The chapter "Upgrading" gives this remedy to programs of `d53229e`.
+#[tokio::test]
+async fn p17_a_cloned_request_borrows_nothing() {
+    programs! {
+        send(key = id) {
+            id: &str, bank: &Bank, note: String, shared: &std::sync::Mutex<String>,
+            #[effect(via = KEYED, request = note.clone(), call = bank.charge(key, request.parse()?), find = { drop(note); bank.find(key) })] _first: usize,
+            #[effect(via = KEYED, request = shared.lock().unwrap().clone(), call = bank.charge(key, request.parse()?))] _second: usize
+        }
+    }
+    let world = World::new(Keyed).await;
+    let shared = "6".to_owned().into();
+    let sent = futures_util::FutureExt::boxed(send(&world.pool, "m1", &world.bank, "5".to_owned(), &shared));
+    assert_eq!(end(sent.await), Charged(1));
+    assert_eq!(world.amounts(), [5, 6]);
+}
+
 programs! {
     debits(key = id) { id: &str, bank: &Bank, #[effect(via = KEYED, call = bank.charge(key, 5))] _debit: usize }
     renamed(key = id) { id: &str, bank: &Bank, #[effect(via = KEYED, call = bank.charge(key, 5))] _payment: usize }
