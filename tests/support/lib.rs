@@ -17,6 +17,7 @@ mod fixture;
 pub mod own;
 mod proxy;
 mod publisher;
+mod shared_servers;
 mod shuffle;
 pub mod sites;
 

@@ -18,7 +18,10 @@ pub(crate) const OLDEST: &str = "SELECT (extract(epoch FROM clock_timestamp() - 
 pub(crate) const FORGET: &str = "DELETE FROM processed_messages; DELETE FROM processed_messages_by_day";
 
 /// The time of all messages, because midnight may pass during a test.
-static NOW: LazyLock<SystemTime> = LazyLock::new(SystemTime::now);
+static NOW: LazyLock<SystemTime> = LazyLock::new(|| match std::env::var("IDEM_TEST_NOW") {
+    Ok(seconds) => UNIX_EPOCH + Duration::from_secs(seconds.parse().expect("a number")),
+    Err(_) => SystemTime::now(),
+});
 
 /// The same time for every message.
 pub(crate) fn time_of<T: ?Sized>(_: &T) -> SystemTime {
@@ -75,12 +78,8 @@ where
     of(consumer, key).once(source, body).await
 }
 
-/// The arguments for another process that delivers.
-pub(crate) fn arguments() -> Vec<String> {
+/// The environment for another process that delivers, whose messages need the same time.
+pub(crate) fn variables() -> [(&'static str, String); 1] {
     let seconds = NOW.duration_since(UNIX_EPOCH).expect("it is later").as_secs();
-    let mut arguments = vec![seconds.to_string()];
-    if FROM_PLAIN {
-        arguments.push("from-plain".to_owned());
-    }
-    arguments
+    [("IDEM_TEST_NOW", seconds.to_string())]
 }

@@ -24,7 +24,7 @@ pub(crate) fn push<'p, 'a>(batch: &'p mut Batch<'a>, key: impl Key) -> BatchMess
     batch.push(key)
 }
 
-/// The arguments for another process that delivers.
-pub(crate) fn arguments() -> Vec<String> {
-    Vec::new()
+/// The environment for another process that delivers.
+pub(crate) fn variables() -> [(&'static str, String); 0] {
+    []
 }

@@ -51,14 +51,24 @@ async fn p2_many_deliveries_at_once() {
     race(&test, 5).await;
 }
 
+/// The workers are further processes of this test, which find the database's URL in their environment.
 #[tokio::test]
 async fn p2_many_processes_at_once() {
+    if let Ok(url) = std::env::var("IDEM_TEST_WORKER") {
+        let pool = Pool::connect(&url).await.unwrap();
+        for number in 0..40 {
+            let outcome = until_acknowledged(Form::Once, &pool, &format!("message {number}")).await;
+            println!("{outcome:?}");
+        }
+        return;
+    }
     let test = Test::new(2).await;
     let workers: Vec<_> = (0..3)
         .map(|_| {
-            Command::new(env!("CARGO_BIN_EXE_deliver"))
-                .args([&test.fixture.url, "40"])
-                .args(db::arguments())
+            Command::new(std::env::current_exe().unwrap())
+                .args(["--exact", "contract::race::p2_many_processes_at_once", "--nocapture"])
+                .env("IDEM_TEST_WORKER", &test.fixture.url)
+                .envs(db::variables())
                 .stdout(std::process::Stdio::piped())
                 .spawn()
                 .expect("a process")
@@ -69,7 +79,7 @@ async fn p2_many_processes_at_once() {
         let output = worker.wait_with_output().await.unwrap();
         assert!(output.status.success(), "{output:?}");
         let printed = String::from_utf8(output.stdout).unwrap();
-        processed += printed.trim().parse::<i32>().unwrap();
+        processed += printed.matches("Processed").count();
     }
     assert_eq!(processed, 40);
     for number in 0..40 {

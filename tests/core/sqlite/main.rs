@@ -6,6 +6,11 @@
     reason = "a test that cannot go on fails"
 )]
 
+// The contract finds its helpers under this name.
+extern crate self as idem_tests;
+mod support;
+use support::{Fixture, Proxy, Wire, cancelled_after, poll_times, shuffled};
+
 #[path = "../contract/mod.rs"]
 mod contract;
 
@@ -49,6 +54,8 @@ mod db {
     pub(crate) const SET_OWN_WAIT: &str = "PRAGMA busy_timeout = 7000";
     pub(crate) const WAIT_A_DAY: &str = "PRAGMA busy_timeout = 86400000";
     pub(crate) const SET: i64 = 7000;
+    /// SQLite does not show who waits, so tests have to assume that somebody does.
+    pub(crate) const WAITS_FOR_ROWS: &str = "SELECT 1";
     /// What was applied, in order.
     pub(crate) const LOG: &str = "CREATE TABLE log (id integer PRIMARY KEY AUTOINCREMENT, version integer NOT NULL)";
     /// The age of the oldest claim in milliseconds.
