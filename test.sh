@@ -3,31 +3,35 @@
 #
 #   ./test.sh                                          the short tier: the promises on three databases
 #   ./test.sh --full                                   every suite, with brokers and clusters
+#   ./test.sh --suites=ci,clusters                     the suites of these tiers and slices
 #   ./test.sh cargo test -p idem-tests --test mysql    one command, with all servers up
 #   ./test.sh --servers=newest [COMMAND...]            on the newest PostgreSQL and on MySQL, from conda-forge
 #   ./test.sh --servers=own COMMAND...                 on throw-away databases, even if others answer
 #   ./test.sh --servers=durable COMMAND...             the same, flushing each commit to disk, for measurements
 #   ./test.sh --rabbitmq=newest [COMMAND...]           on a throw-away RabbitMQ 4, from conda-forge
+#   ./test.sh --redis=newest [COMMAND...]              on Redis 8, from conda-forge
 #   ./test.sh --sqlx=oldest [COMMAND...]               with the oldest sqlx that Cargo.toml accepts
 #   ./test.sh --example=consume_kafka                  an example that has a feature of its name, on these servers
 #
-# tests/tiers.toml lists the suites of each tier. A tier runs on throw-away databases, unless IDEM_TEST_POSTGRES or
+# tests/tiers.toml lists the tiers and slices. Their suites run on throw-away databases, unless IDEM_TEST_POSTGRES or
 # IDEM_TEST_MYSQL names a running server. IDEM_TEST_AMQP says where RabbitMQ is, and IDEM_TEST_AMQP_PATH lists the
 # directories of its programs and Erlang's, for throw-away nodes. IDEM_TEST_TANSU is the program that stands in for
 # Kafka, and IDEM_TEST_MOTO the directory of the Python packages that stand in for SQS.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 
-tier='' servers='' rabbitmq='' sqlx='' example=''
+tier='' servers='' rabbitmq='' redis='' sqlx='' example=''
 while [[ ${1-} == --* ]]; do
     case $1 in
         --full) tier=full ;;
+        --suites=?*) tier=${1#*=} ;;
         --servers=newest | --servers=own | --servers=durable) servers=${1#*=} ;;
         --rabbitmq=newest) rabbitmq=newest ;;
+        --redis=newest) redis=newest ;;
         --sqlx=oldest) sqlx=oldest ;;
         --example=?*) example=${1#*=} ;;
         --) shift && break ;;
-        *) printf 'test.sh: %s: the options are --full, --servers=newest, --servers=own, --servers=durable, --rabbitmq=newest, --sqlx=oldest and --example=NAME\n' "$1" >&2 && exit 2 ;;
+        *) printf 'test.sh: %s: the options are --full, --suites=NAMES, --servers=newest, --servers=own, --servers=durable, --rabbitmq=newest, --redis=newest, --sqlx=oldest and --example=NAME\n' "$1" >&2 && exit 2 ;;
     esac
     shift
 done
@@ -36,12 +40,14 @@ if [[ $# == 0 && ! $example ]]; then
     tier=${tier:-short}
     # Servers that are already running flush each commit to disk, and accept too few connections for suites side by side.
     if [[ ! ${IDEM_TEST_POSTGRES-}${IDEM_TEST_MYSQL-} ]]; then servers=${servers:-own}; fi
+elif [[ $tier ]]; then
+    echo 'test.sh: --full and --suites take neither a command nor --example' >&2 && exit 2
+fi
+if [[ $tier || $servers == own || $servers == newest ]]; then
     # The suites make and drop thousands of tables, which takes less of the processor in memory. Some files are programs.
     if [[ $(findmnt --noheadings --output OPTIONS /dev/shm) != *noexec* ]] && (($(df -BG --output=avail /dev/shm | tr -dc 0-9) >= 12)); then
         export TMPDIR=${TMPDIR:-/dev/shm}
     fi
-elif [[ $tier ]]; then
-    echo 'test.sh: --full runs a tier, so it takes neither a command nor --example' >&2 && exit 2
 fi
 
 # shellcheck source=tests/servers.sh
@@ -81,6 +87,10 @@ if [[ ${#missing[@]} != 0 ]]; then install_packages "${missing[@]}"; fi
 
 if [[ $servers == newest && ! (${IDEM_TEST_POSTGRES_BIN-} && ${IDEM_TEST_MYSQL_BIN-}) ]]; then newest_servers; fi
 if [[ $rabbitmq && ! ${IDEM_TEST_AMQP_PATH-} ]]; then install_rabbitmq; fi
+if [[ $redis && ! ${IDEM_TEST_REDIS_BIN-} ]]; then
+    IDEM_TEST_REDIS_BIN=$(.ci/tools "$newest_redis")/bin
+    export IDEM_TEST_REDIS_BIN
+fi
 # Asked again, since an installation may have started its service despite the above.
 take_turn
 if [[ $servers == newest ]]; then
@@ -125,7 +135,8 @@ if [[ $sqlx == oldest ]]; then
 fi
 if [[ $tier ]]; then
     # The compile errors are tested offline, where Cargo asks for what other platforms need, too.
-    if [[ $tier == full ]]; then cargo fetch --locked; fi
-    set -- python3 tests/run.py "$tier"
+    if [[ $tier != short ]]; then cargo fetch --locked; fi
+    IFS=, read -ra names <<<"$tier"
+    set -- python3 tests/run.py "${names[@]}"
 fi
 "$@"

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Builds and runs a tier of `tiers.toml`, several suites at once. `test.sh` calls this once the servers are up.
+"""Builds and runs suites of `tiers.toml`, several at once. `test.sh` calls this once the servers are up.
 
 cargo-nextest does not fit: it gives each test a process, and the tests of a suite share a cluster, a broker or a lock.
 """
@@ -21,6 +21,7 @@ from typing import Any
 ROOT = Path(__file__).resolve().parent.parent
 LOGS = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "logs"
 CORES = len(os.sched_getaffinity(0))
+TIERS: dict[str, Any] = tomllib.loads((ROOT / "tests/tiers.toml").read_text())
 # A suite that runs for longer than this hangs.
 LIMIT_SECONDS = 25 * 60
 
@@ -33,6 +34,22 @@ class Suite:
     threads: int = 4
     alone: bool = False
     targets: list[str] = field(default_factory=list)
+    only: list[str] = field(default_factory=list)
+
+    def label(self) -> str:
+        return f"{self.name}.{self.only[0].strip(':_')}" if self.only else self.name
+
+    def filters(self) -> list[str]:
+        parts = (other for other in suites_of(["full"]) if other.name == self.name)
+        return self.only or [f"--skip={name}" for part in parts for name in part.only]
+
+
+def suites_of(names: list[str]) -> list[Suite]:
+    """The suites of these tiers and slices. `ci` includes `short`, and `full` includes everything."""
+    tables = {**TIERS["slices"], "ci": TIERS["ci"], "short": TIERS["short"]}
+    wanted = set(tables) if "full" in names else {*names, "short"} if "ci" in names else set(names)
+    entries = (entry for name, table in tables.items() if name in wanted for entry in table.get("suites", {}).items())
+    return [Suite(name, **fields) for name, fields in entries]
 
 
 class Run:
@@ -40,9 +57,9 @@ class Run:
 
     def __init__(self, suite: Suite, cargo_test: list[str]) -> None:
         targets = suite.targets or ["--test", suite.name]
-        command = [*cargo_test, "--no-fail-fast", *targets, "--", f"--test-threads={suite.threads}"]
+        command = [*cargo_test, "--no-fail-fast", *targets, "--", f"--test-threads={suite.threads}", *suite.filters()]
         self.suite = suite
-        self.log = LOGS / f"{suite.name}.log"
+        self.log = LOGS / f"{suite.label()}.log"
         self.seconds = 0.0
         self.started = time.monotonic()
         with self.log.open("wb") as log:
@@ -68,7 +85,8 @@ class Run:
         return sum(int(count) for count in re.findall(r"^test result: .*? (\d+) passed", self.output(), re.MULTILINE))
 
     def has_passed(self) -> bool:
-        return self.process.returncode == 0
+        # A filter that no longer matches would otherwise go unnoticed.
+        return self.process.returncode == 0 and self.tests() > 0
 
 
 def run_all(suites: list[Suite], cargo_test: list[str], jobs: int) -> Iterator[Run]:
@@ -88,19 +106,23 @@ def run_all(suites: list[Suite], cargo_test: list[str], jobs: int) -> Iterator[R
             run.kill()
 
 
-def outside_the_tiers(suites: list[Suite]) -> list[str]:
-    """The workspace's tests that none of these suites runs."""
+def unlisted() -> list[str]:
+    """The workspace's tests that no tier and no slice runs."""
+    suites = suites_of(["full"])
     metadata = subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=ROOT)
     targets = [target for package in json.loads(metadata)["packages"] for target in package["targets"]]
     flags = {flag for suite in suites for flag in suite.targets}
-    names = {suite.name for suite in suites if not suite.targets}
+    names = {suite.name for suite in suites if not suite.targets and not suite.only} | set(TIERS["manual"])
+    commands = (command for table in TIERS["slices"].values() for command in table.get("commands", []))
+    # A command that ends with its target has no filter, and so runs the whole suite.
+    names |= {name for command in commands for name in re.findall(r"\$TEST --test (\w+)$", command)}
     flag_of = {"lib": "--lib", "proc-macro": "--lib", "bin": "--bins", "example": "--examples", "bench": "--benches"}
     missing = []
     for target in targets:
         name, kind = target["name"], target["kind"][0]
         is_run = name in names if kind == "test" else not target["test"] or flag_of.get(kind) in flags
         if not is_run:
-            missing.append(f"the {kind} target `{name}` is in no tier: add it to tests/tiers.toml")
+            missing.append(f"the {kind} target `{name}` is in no tier or slice: add it to tests/tiers.toml")
         if target["doctest"] and "--doc" not in flags:
             missing.append(f"the doctests of `{name}` are in no tier: add `--doc` to tests/tiers.toml")
     # Cargo does not look for targets in this folder, so it would ignore a file that the manifest does not name.
@@ -118,33 +140,34 @@ def report(runs: list[Run]) -> bool:
     for run in failed:
         lines = [line for line in run.output().splitlines() if not re.fullmatch(r"test .* \.\.\. .*ok.{0,8}", line)]
         hangs = f" (ended after {minutes(LIMIT_SECONDS)})" if run.seconds > LIMIT_SECONDS else ""
-        print(f"\n== {run.suite.name} failed{hangs}", *lines, sep="\n")
+        print(f"\n== {run.suite.label()} failed{hangs}", *lines, sep="\n")
     print("\n== the slowest suites")
     for run in sorted(runs, key=lambda run: -run.seconds)[:8]:
-        print(f"{minutes(run.seconds):>7}  {run.suite.name}")
+        print(f"{minutes(run.seconds):>7}  {run.suite.label()}")
     if failed:
-        print(f"\n== FAILED: {', '.join(run.suite.name for run in failed)}; the whole output is in {LOGS}")
+        print(f"\n== FAILED: {', '.join(run.suite.label() for run in failed)}; the whole output is in {LOGS}")
     return not failed
 
 
 def main() -> int:
-    tiers: dict[str, Any] = tomllib.loads((ROOT / "tests/tiers.toml").read_text())
+    slices = [name for name, table in TIERS["slices"].items() if "suites" in table]
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("tier", choices=tiers)
-    parser.add_argument("--build", action="store_true", help="only build the tier")
+    parser.add_argument("names", nargs="+", choices=["short", "ci", "full", *slices], help="tiers or slices")
+    parser.add_argument("--build", action="store_true", help="only build their suites")
     arguments = parser.parse_args()
 
-    short, rest = ([Suite(name, **entry) for name, entry in tiers[tier]["suites"].items()] for tier in ("short", "full"))
-    if missing := outside_the_tiers(rest + short + [Suite(name) for name in tiers["full"]["elsewhere"]]):
+    if missing := unlisted():
         print(*missing, sep="\n", file=sys.stderr)
         return 1
-    suites = short if arguments.tier == "short" else rest + short
-    tier = tiers[arguments.tier]
+    suites = suites_of(arguments.names)
+    tier = TIERS["short" if arguments.names == ["short"] else "ci"]
     cargo_test = ["cargo", "test", "--locked", *tier["packages"]]
 
     started = time.monotonic()
     targets = [flag for suite in suites for flag in suite.targets or ["--test", suite.name]]
-    builds = [[*cargo_test, "--no-run", *(flag for flag in targets if flag != "--doc")], *tier.get("builds", [])]
+    builds = [[*cargo_test, "--no-run", *(flag for flag in targets if flag != "--doc")]]
+    if "programs" in tier:
+        builds.append(["cargo", "build", "--locked", *tier["packages"], *tier["programs"]])
     for build in builds:
         if subprocess.run(build, cwd=ROOT, check=False).returncode != 0:
             return 1
@@ -161,11 +184,13 @@ def main() -> int:
     for run in run_all(suites, cargo_test, jobs):
         runs.append(run)
         verdict = "ok" if run.has_passed() else "FAILED"
-        print(f"{minutes(run.seconds):>7}  {run.suite.name:<20} {run.tests():>5} passed  {verdict}", flush=True)
+        print(f"{minutes(run.seconds):>7}  {run.suite.label():<22} {run.tests():>5} passed  {verdict}", flush=True)
+    failed = sum(not run.has_passed() for run in runs)
+    print(f"suites: {len(runs) - failed} passed, {failed} failed")
     if not report(runs):
         return 1
     print(
-        f"\n== the {arguments.tier} tier passed: {sum(run.tests() for run in runs)} tests, "
+        f"\n== {', '.join(arguments.names)} passed: {sum(run.tests() for run in runs)} tests, "
         f"built in {minutes(built - started)} and run in {minutes(time.monotonic() - built)}"
     )
     return 0

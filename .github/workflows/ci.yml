@@ -1,0 +1,54 @@
+# The checks are in the scripts that this workflow calls, so that they also run on a contributor's machine.
+name: CI
+
+on:
+  pull_request:
+  push:
+    branches: [main]
+  schedule:
+    - cron: "17 4 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  checks:
+    name: ${{ matrix.script }}
+    runs-on: ubuntu-latest
+    # The scripts install Debian's servers, and a soak mounts a small disk in order to fill it.
+    container:
+      image: rust:1-bookworm
+      options: --init --privileged
+    timeout-minutes: 180
+    strategy:
+      fail-fast: false
+      matrix:
+        script: ${{ fromJSON((github.event_name == 'pull_request' || github.event_name == 'push') && '["run"]' || '["release", "newest-sqlx"]') }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The compatibility tests build earlier releases.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: git config --global --add safe.directory "$PWD" && rustup toolchain install
+      - run: .ci/${{ matrix.script }}
+
+  minimum-rust:
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 45
+    strategy:
+      matrix:
+        os: [ubuntu-latest, macos-latest]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: .ci/minimum-rust
