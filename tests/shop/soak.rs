@@ -8,7 +8,7 @@ use idem_tests::own::{MessageServer, RabbitMq};
 
 use crate::world::{Broker, Fault, Program, World, soak};
 
-const FAULTS: [Fault; 7] = [
+const FAULTS: [Fault<'_>; 7] = [
     Fault::Kill,
     Fault::ProviderOutage,
     Fault::CrashDatabase,
