@@ -50,6 +50,8 @@ pub struct Handler {
     pub has_business_key: bool,
     /// Whether the claims are versions of aggregates, which are never pruned.
     pub has_version: bool,
+    /// Whether the versions have to be consecutive: `gapless`.
+    pub is_gapless: bool,
     /// Whether the handler takes batches: `each`.
     pub is_batch: bool,
     /// Whether concurrent deliveries share a transaction: `coalesce`.
@@ -89,6 +91,7 @@ impl Handler {
             letter_retain: None,
             has_business_key: false,
             has_version: false,
+            is_gapless: false,
             is_batch: false,
             coalesces: false,
             time: None,
@@ -143,6 +146,12 @@ impl Handler {
     #[must_use]
     pub const fn version(mut self) -> Self {
         self.has_version = true;
+        self
+    }
+
+    #[must_use]
+    pub const fn gapless(mut self) -> Self {
+        self.is_gapless = true;
         self
     }
 

@@ -25,13 +25,14 @@ pub(super) fn call(args: &Args, name: &Ident, key: &Written, effects: &[Effect],
         .map(Effect::name)
         .collect();
     let effects = (!effects.is_empty()).then(|| quote!(.effects(&[#(#effects),*])));
+    let gapless = args.has("gapless").then(|| quote!(.gapless()));
     let attempts = args.attempts.iter();
     let time = args.time.iter().map(|time| &time.text);
     quote! {
         #private::register!(
             #private::Handler::new(#consumer, #name, #key)
                 #(.retain(#retain))* #(.redelivery_ms(#redelivery))* #business_key
-                #(.business_retain(#business_retain))* #version #each #coalesce #(.time(#time))*
+                #(.business_retain(#business_retain))* #version #gapless #each #coalesce #(.time(#time))*
                 #(.attempts(#attempts))* #(.letter_retain(#letter_retain))* #effects
         );
     }
