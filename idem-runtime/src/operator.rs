@@ -86,6 +86,7 @@ impl<DB: Backend> Operator<DB> {
             has_index: row.number(1)? != 0,
             has_days: row.number(2)? != 0,
             place: (sql.place)(&row.text(0)?),
+            is_in_memory: DB::SYNTAX.is_embedded && row.text(0)?.is_empty(),
         })
     }
 
@@ -324,6 +325,8 @@ pub struct Shape {
     pub has_days: bool,
     /// Where the tables were looked for, in words: the search path, the database or the file.
     pub place: String,
+    /// Whether the database has no file, and ends with this process.
+    pub is_in_memory: bool,
 }
 
 impl Shape {

@@ -42,6 +42,12 @@ pub trait Publisher: Send + Sync {
     fn isolates_refusals(&self) -> bool {
         false
     }
+
+    /// Whether confirmed events only live in this process, as in a broker for tests. A service then warns at its start.
+    /// A publisher that wraps another should pass this on. Default: `false`.
+    fn is_in_memory(&self) -> bool {
+        false
+    }
 }
 
 impl<P: Publisher> Publisher for &P {
@@ -52,6 +58,10 @@ impl<P: Publisher> Publisher for &P {
     fn isolates_refusals(&self) -> bool {
         P::isolates_refusals(self)
     }
+
+    fn is_in_memory(&self) -> bool {
+        P::is_in_memory(self)
+    }
 }
 
 impl<P: Publisher> Publisher for Arc<P> {
@@ -61,6 +71,10 @@ impl<P: Publisher> Publisher for Arc<P> {
 
     fn isolates_refusals(&self) -> bool {
         P::isolates_refusals(self)
+    }
+
+    fn is_in_memory(&self) -> bool {
+        P::is_in_memory(self)
     }
 }
 
@@ -75,6 +89,10 @@ impl<A: Publisher, B: Publisher> Publisher for (A, B) {
 
     fn isolates_refusals(&self) -> bool {
         self.0.isolates_refusals() && self.1.isolates_refusals()
+    }
+
+    fn is_in_memory(&self) -> bool {
+        self.0.is_in_memory() || self.1.is_in_memory()
     }
 }
 

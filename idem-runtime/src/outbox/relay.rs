@@ -161,6 +161,11 @@ impl<DB: Backend, P: Publisher> Relay<DB, P> {
         self.monitor.clone()
     }
 
+    /// The publisher that gets the events.
+    pub fn publisher(&self) -> &P {
+        &self.publisher
+    }
+
     /// Relays until nothing is due, and returns how many events the broker has confirmed. This method is meant for
     /// tests and short-lived programs, and leaves the keys of other relays alone. While the broker is unavailable, it
     /// waits.
