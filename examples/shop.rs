@@ -60,7 +60,8 @@ async fn without_servers() -> anyhow::Result<()> {
     let broker = InMemory::new();
     let shop = trouble::extend(on_sqlite::shop(&pool, broker.clone(), broker.clone()), &pool, broker);
     let revenue = async || sqlx::query_as(REVENUE).fetch_one(&pool).await;
-    open(shop, &pool, revenue, trouble::bustle(&pool)).await
+    // This demonstration may lose what its broker holds at the end. A real shop needs a real broker.
+    open(shop.waive("in-memory"), &pool, revenue, trouble::bustle(&pool)).await
 }
 
 #[cfg(feature = "shop")]

@@ -7,9 +7,11 @@ use idem::{Backend, Received, Verdict};
 use tokio::time::Instant;
 
 use crate::handler::{Handler, Judged};
+use crate::reader::Opened;
 
 /// Finds the handlers of a message. An error makes the message a dead letter.
-pub(crate) type Route<DB> = Box<dyn Fn(&Received) -> Result<Vec<Arc<Target<DB>>>, String> + Send + Sync>;
+pub(crate) type Route<DB> =
+    Box<dyn Fn(&Received, Option<&Opened>) -> Result<Vec<Arc<Target<DB>>>, String> + Send + Sync>;
 
 /// A handler that messages are routed to.
 pub(crate) struct Target<DB: Backend> {
@@ -24,7 +26,7 @@ pub(crate) fn always<DB: Backend>(handler: Handler<DB>) -> Route<DB> {
         handler,
         declared: None,
     });
-    Box::new(move |_| Ok(vec![Arc::clone(&target)]))
+    Box::new(move |_, _| Ok(vec![Arc::clone(&target)]))
 }
 
 /// The call of one handler for one message.

@@ -21,8 +21,10 @@ use crate::delivery::{LONG_WAIT, Shared};
 use crate::doctor::{self, Finding, RedeliveryInfo};
 use crate::error::Error;
 use crate::handler::{self, Handler};
+use crate::hazards;
 use crate::id::{Id, Order};
 use crate::message::Message;
+use crate::reader::Reader;
 use crate::run::Runner;
 use crate::settlement::{DEADLINE, Settlement};
 
@@ -58,8 +60,7 @@ use crate::settlement::{DEADLINE, Settlement};
 #[must_use = "a consumer does nothing until it is run"]
 pub struct Consumer {
     pub(crate) broker: Box<dyn Broker>,
-    pub(crate) id: Id,
-    pub(crate) order: Order,
+    pub(crate) reader: Reader,
     pub(crate) limit: Option<Limit>,
     pub(crate) policy: Policy,
     pub(crate) grace: Duration,
@@ -75,14 +76,11 @@ impl Consumer {
     /// under that name, and they can be replayed to handlers of any name.
     /// With the feature `metrics`, install the recorder first.
     pub fn new(name: impl Into<String>, broker: impl Broker, id: Id) -> Self {
+        let capabilities = broker.capabilities();
+        let order = if capabilities.order { Order::Key } else { Order::Any };
         Self {
-            order: if broker.capabilities().order {
-                Order::Key
-            } else {
-                Order::Any
-            },
             broker: Box::new(broker),
-            id,
+            reader: Reader::new(capabilities.system, id, order),
             limit: None,
             policy: Policy::new(),
             grace: Duration::from_secs(20),
@@ -97,7 +95,7 @@ impl Consumer {
     /// Which messages run one after the other. Default: [`Order::Key`] on Kafka and on a FIFO queue of SQS,
     /// otherwise [`Order::Any`].
     pub fn order(mut self, order: Order) -> Self {
-        self.order = order;
+        self.reader.order = order;
         self
     }
 
@@ -172,7 +170,8 @@ impl Consumer {
     pub async fn doctor(&self) -> Result<Vec<Finding>, Error> {
         let name = &self.status.consumer;
         let own: Vec<_> = handlers().filter(|handler| handler.consumer == name).collect();
-        let info = examine(&*self.broker, &self.order).await?;
+        let mut info = examine(&*self.broker, &self.reader.order).await?;
+        info.losses.extend(hazards::of_settings(name, &self.reader));
         Ok(doctor::findings(name, &own, 0, &self.policy, &info))
     }
 
@@ -264,8 +263,9 @@ impl Consumer {
         route: Route<DB>,
         limit: Limit,
     ) -> Result<Runner<DB>, Error> {
-        self.id.check(&self.broker.capabilities())?;
-        self.order.check()?;
+        self.reader.check(&self.broker.capabilities())?;
+        self.status
+            .warn(hazards::of_settings(&self.status.consumer, &self.reader));
         let spacing = self.spacing()?;
         let settlement = Settlement {
             status: self.status,
@@ -275,7 +275,7 @@ impl Consumer {
         let system = self.broker.capabilities().system;
         Ok(Runner {
             broker: self.broker,
-            order: self.order,
+            reader: Arc::new(self.reader),
             grace: self.grace,
             // The wait for the rate is deliberate, so it does not count towards a stall.
             stall_after: self.stall_after.saturating_add(spacing.unwrap_or_default()),
@@ -283,7 +283,6 @@ impl Consumer {
             budget: Budget::new(self.max_bytes),
             shared: Arc::new(Shared {
                 system,
-                id: self.id,
                 workers,
                 policy: self.policy,
                 route,
@@ -326,6 +325,7 @@ pub(crate) async fn examine(broker: &dyn Broker, order: &Order) -> Result<Redeli
     if *order != Order::Any {
         info.losses.append(&mut info.with_order);
     }
+    info.holds_early_versions &= *order != Order::Any;
     Ok(info)
 }
 
@@ -333,8 +333,8 @@ impl fmt::Debug for Consumer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Consumer")
             .field("name", &self.status.consumer)
-            .field("id", &self.id)
-            .field("order", &self.order)
+            .field("id", &self.reader.id)
+            .field("order", &self.reader.order)
             .finish_non_exhaustive()
     }
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use idem::health::Condition;
 use tokio::sync::watch;
 
+use crate::doctor::Finding;
 use crate::error::{Error, describe};
 use crate::meters::{Counted, Meters};
 use crate::progress::Progress;
@@ -73,6 +74,9 @@ pub struct Health {
     pub last_loss: Option<Condition>,
     /// The loop's last error, which it may have got over since.
     pub last_error: Option<String>,
+    /// Warnings about the consumer's id, order and messages. They leave it healthy. Each is also logged once, or written
+    /// to stderr if no `tracing` subscriber would show it.
+    pub findings: Vec<Finding>,
 }
 
 impl Health {
@@ -101,6 +105,7 @@ struct Notes {
     impairments: Vec<Weak<Condition>>,
     last_loss: Option<Condition>,
     last_error: Option<Condition>,
+    findings: Vec<Finding>,
 }
 
 impl Status {
@@ -115,6 +120,7 @@ impl Status {
                 impairments: Vec::new(),
                 last_loss: None,
                 last_error: None,
+                findings: Vec::new(),
             }),
             consumer,
         }
@@ -150,6 +156,7 @@ impl Status {
                 .and_then(|stall_after| self.progress.wait(stall_after)),
             last_loss: notes.last_loss.clone(),
             last_error: notes.last_error.as_ref().map(|error| error.reason.clone()),
+            findings: notes.findings.clone(),
         }
     }
 
@@ -207,6 +214,17 @@ impl Status {
         tracing::error!(target: "idem", consumer = self.consumer, loss = loss.reason, "the broker has dropped messages");
         self.meters.losses.increment();
         self.notes().last_loss = Some(loss);
+    }
+
+    /// Announces a finding once, and keeps it for the health. Its text must not vary from message to message.
+    pub(crate) fn warn(&self, finding: Option<Finding>) {
+        let Some(finding) = finding else { return };
+        let mut notes = self.notes();
+        if !notes.findings.contains(&finding) {
+            notes.findings.push(finding.clone());
+            drop(notes);
+            finding.announce();
+        }
     }
 
     pub(crate) fn report(&self, error: &Error) {

@@ -1,6 +1,7 @@
 //! Compares what a broker's settings mean for redelivery with what the handlers declare.
 
 use std::fmt;
+use std::io::Write as _;
 use std::time::Duration;
 
 use idem::Policy;
@@ -14,7 +15,7 @@ use idem::retention::{Handler, Retain};
 pub struct Finding {
     /// How serious the finding is.
     pub severity: Severity,
-    /// The check's name: `broker`, `consumer`, `delivery-limit`, `loss`, `order` or `redelivery`.
+    /// The check's name: `broker`, `consumer`, `delivery-limit`, `id`, `loss`, `order` or `redelivery`.
     pub check: &'static str,
     /// What is wrong, and why it matters.
     pub what: String,
@@ -33,6 +34,21 @@ impl Finding {
             remedy: remedy.to_owned(),
             is_past: false,
         }
+    }
+
+    pub(crate) fn warning(check: &'static str, what: impl Into<String>, remedy: &str) -> Self {
+        Self::new(Severity::Warning, check, what, remedy)
+    }
+
+    /// Logs the finding, or writes it to stderr if no subscriber would show it.
+    pub(crate) fn announce(&self) {
+        #[cfg(feature = "tracing")]
+        if tracing::event_enabled!(target: "idem", tracing::Level::WARN) {
+            tracing::warn!(target: "idem", finding = %self, "messages are at risk");
+            return;
+        }
+        // `eprintln!` would panic if stderr is closed.
+        writeln!(std::io::stderr(), "idem: {self}").ok();
     }
 
     /// A way in which the broker drops messages that nobody has handled.
@@ -80,6 +96,8 @@ pub struct RedeliveryInfo {
     pub(crate) losses: Vec<Finding>,
     /// What only matters to a consumer with an order.
     pub(crate) with_order: Vec<Finding>,
+    /// Whether an order keeps a version that comes too early in the process, where it takes up the prefetch.
+    pub(crate) holds_early_versions: bool,
     /// Why the rest is unknown, and what to do about that.
     pub(crate) unknown: Option<(String, &'static str)>,
 }
@@ -116,6 +134,7 @@ pub(crate) fn findings(
             let of_times = |finding: Option<Finding>| finding.map(|finding| Finding { is_past, ..finding });
             findings.extend(of_times(window(handler, most_attempts, policy, info)));
             findings.extend(limit(handler, info));
+            findings.extend(early_versions(handler, info));
             findings.extend(of_times(expiry(handler, policy, info)));
         }
     }
@@ -167,6 +186,22 @@ fn window(handler: &Handler, most_attempts: u32, policy: &Policy, info: &Redeliv
     };
     let what = format!("the broker may redeliver {time} ({because}), but `{name}` {declared}");
     Some(Finding::new(severity, "redelivery", what, &remedy))
+}
+
+/// Checks that versions which wait for their predecessor cannot keep it from being fetched.
+fn early_versions(handler: &Handler, info: &RedeliveryInfo) -> Option<Finding> {
+    (handler.is_gapless && info.holds_early_versions).then(|| {
+        let what = format!(
+            "`{}` is `gapless`, and its consumer has an order; if early versions fill the prefetch, the missing one is \
+             never fetched",
+            handler.name
+        );
+        Finding::warning(
+            "order",
+            what,
+            "use `Order::Any`, since `gapless` keeps the order by itself",
+        )
+    })
 }
 
 /// Checks the broker's delivery limit. A message that kills its process is delivered twice before idem suspects it,

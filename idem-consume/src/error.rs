@@ -42,6 +42,12 @@ impl Error {
         matches!(self, Self::Broker { source, .. } if source.is::<Resubscribe>())
     }
 
+    /// Wraps the error of a query with which a service checks its database.
+    pub(crate) fn at_check(source: sqlx::Error) -> Self {
+        let step = idem::error::Step::Doctor;
+        Self::Database(idem::Error::Database { step, source })
+    }
+
     /// Wraps a client's error in `map_err`, so that it reads "cannot ACTION".
     pub(crate) fn cannot<E>(action: impl Into<String>) -> impl FnOnce(E) -> Self
     where

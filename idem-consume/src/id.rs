@@ -8,20 +8,26 @@ use std::sync::Arc;
 
 use idem::Received;
 use idem::decode::{self, exact_header};
-use idem::failures::ID_HEADER;
 use serde_json::Value;
 
-use crate::broker::{Capabilities, Incoming};
+use crate::broker::Capabilities;
 use crate::error::{Error, describe};
 use crate::origin::{self, POSITION, PRODUCER_ID};
 
-type Headers = [(String, Vec<u8>)];
+pub(crate) type Headers = [(String, Vec<u8>)];
 
 const EVENT_KEY: &str = "event-key";
+
+/// What precedes the name of a CloudEvent's attribute in the bindings for NATS and HTTP, Kafka, and AMQP.
+pub(crate) const CLOUD_EVENTS_PREFIXES: [&str; 4] = ["ce-", "ce_", "cloudEvents_", "cloudEvents:"];
+
+pub(crate) const NEEDS_ENVELOPE: &str = "needs an envelope; call `envelope(…)` on the consumer's routes, in a service";
 
 /// Where a message's id comes from. The id must be the same in every delivery, and differ between messages.
 ///
 /// A message without an id becomes a dead letter. No id is ever made up.
+///
+/// If a service's routes have an `Envelope`, an id that is not on the message as it arrived is looked for inside.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Id {
@@ -44,12 +50,18 @@ pub enum Id {
     Position,
     /// What a closure returns. [`Id::with`] makes one.
     With(IdFn),
+    /// The id that the routes' `Envelope` gives the message: `source` and `id` of a CloudEvent, the `MessageId` of SNS,
+    /// or the `messageId` of MassTransit. A consumer that has processed messages adopts it with `Router::switch_id`.
+    Envelope,
+    /// An id that is only looked for inside the routes' `Envelope`. [`Id::inside`] makes one.
+    Inside(Box<Id>),
 }
 
 /// Which messages run one after the other, in the order in which they arrived. A message that fails holds up those
 /// behind it, until it succeeds or is given up.
 ///
-/// Messages that lack the value count as having the same one.
+/// Messages that lack the value count as having the same one. With `Header` and `Field`, the first such message
+/// causes a warning. If a service's routes have an `Envelope`, the value is also looked for inside it.
 ///
 /// A dead letter that is replayed comes out of order. So can a message that was given up without `attempts`: it has no
 /// claim, and may succeed if a crash brings it back. If that matters, give the handler a `version`.
@@ -76,7 +88,7 @@ pub enum Order {
 }
 
 impl Id {
-    /// The id that this closure returns, for one that is binary, has several parts, or is inside Protobuf or an envelope.
+    /// The id that this closure returns, for one that is binary, has several parts, or is inside Protobuf.
     ///
     /// The closure must depend on nothing but the message, and must not block. If it fails, panics or returns an empty
     /// id, the message becomes a dead letter.
@@ -94,11 +106,52 @@ impl Id {
         Self::With(IdFn::new(Arc::new(read)))
     }
 
+    /// What this `Id` finds inside the envelope, even if the envelope has a field of the same name. For example,
+    /// `Id::inside(Id::Field("/id"))` is the `id` in a CloudEvent's data, and not the event's own.
+    #[must_use]
+    pub fn inside(id: Self) -> Self {
+        if id.needs_envelope() {
+            id
+        } else {
+            Self::Inside(Box::new(id))
+        }
+    }
+
+    pub(crate) fn needs_envelope(&self) -> bool {
+        matches!(self, Self::Envelope | Self::Inside(_))
+    }
+
+    /// Whether this reads the attribute `id` of a CloudEvent from a header.
+    pub(crate) fn is_cloud_events_header(&self) -> bool {
+        match self {
+            Self::Header(name) => CLOUD_EVENTS_PREFIXES
+                .iter()
+                .any(|prefix| name.eq_ignore_ascii_case(&format!("{prefix}id"))),
+            Self::Inside(id) => id.is_cloud_events_header(),
+            _ => false,
+        }
+    }
+
+    /// The name under which a service records that it uses this `Id`. It must never change.
+    pub(crate) fn stored_name(&self) -> String {
+        match self {
+            Self::Producer => "producer".to_owned(),
+            Self::Event => "event".to_owned(),
+            Self::Header(name) => format!("header:{name}"),
+            Self::Field(pointer) => format!("field:{pointer}"),
+            Self::Position => "position".to_owned(),
+            Self::With(_) => "closure".to_owned(),
+            Self::Envelope => "envelope".to_owned(),
+            Self::Inside(id) => format!("inside:{}", id.stored_name()),
+        }
+    }
+
     pub(crate) fn check(&self, capabilities: &Capabilities) -> Result<(), Error> {
         let lacks = match self {
             Self::Producer => !capabilities.producer_id,
             Self::Position => !capabilities.position,
-            Self::Event | Self::Header(_) | Self::With(_) => false,
+            Self::Event | Self::Header(_) | Self::With(_) | Self::Envelope => false,
+            Self::Inside(id) => return id.check(capabilities),
             Self::Field(pointer) => return check_pointer(pointer),
         };
         if lacks {
@@ -110,23 +163,14 @@ impl Id {
         Ok(())
     }
 
-    /// Reads the id, and adds it and the message's origin to the headers, where getters and dead letters find them.
-    pub(crate) fn identify(&self, message: &mut Incoming) -> Result<String, String> {
-        origin::stamp(message);
-        let id = self.read(&message.payload, &message.headers);
-        // Remove any such header that the producer has sent. Otherwise a message without an id could get one from a
-        // header that its producer has copied.
-        message.headers.retain(|(name, _)| name != ID_HEADER);
-        if let Ok(id) = &id {
-            message.headers.push((ID_HEADER.to_owned(), id.clone().into_bytes()));
-        }
-        id
-    }
-
     /// The id of a message or a letter whose headers have its origin, or why it has none.
     pub(crate) fn read(&self, payload: &[u8], headers: &Headers) -> Result<String, String> {
-        let value = self.value(payload, headers);
-        value.map_err(|fault| format!("the message has no id: `Id::{self:?}` {fault}"))
+        self.value(payload, headers).map_err(|fault| self.missing(&fault))
+    }
+
+    /// The reason for the dead letter of a message without an id.
+    pub(crate) fn missing(&self, fault: &str) -> String {
+        format!("the message has no id: `Id::{self:?}` {fault}")
     }
 
     /// The text in this place of a message, or the end of a sentence that says why there is none.
@@ -143,6 +187,7 @@ impl Id {
             Self::Field(pointer) => field(payload, headers, pointer),
             Self::Position => of_origin(POSITION),
             Self::With(read) => read.call(payload, headers).map(String::into_bytes),
+            Self::Envelope | Self::Inside(_) => Err(NEEDS_ENVELOPE.to_owned()),
         };
         // Replacing the invalid bytes would merge different ids.
         let fault = match bytes.map(String::from_utf8) {
@@ -227,6 +272,11 @@ fn field(payload: &[u8], headers: &Headers, pointer: &str) -> Result<Vec<u8>, St
 pub struct Arrival(pub(crate) Received);
 
 impl Arrival {
+    pub(crate) fn new(payload: &[u8], headers: &Headers) -> Self {
+        let add = |received: Received, (name, value)| received.header(name, value);
+        Self(headers.iter().cloned().fold(Received::new(payload), add))
+    }
+
     origin::getters!();
 }
 
@@ -250,8 +300,7 @@ impl IdFn {
 
     /// Calls the closure. A panic counts as an error, since the message would cause it again in each redelivery.
     pub(crate) fn call(&self, payload: &[u8], headers: &[(String, Vec<u8>)]) -> Result<String, String> {
-        let add = |received: Received, (name, value)| received.header(name, value);
-        let arrival = Arrival(headers.iter().cloned().fold(Received::new(payload), add));
+        let arrival = Arrival::new(payload, headers);
         let read = || (self.0.0)(&arrival).map_err(|error| format!("has failed: {}", describe(&*error)));
         catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|panic| {
             let text = panic.downcast_ref::<String>().map(String::as_str);

@@ -28,6 +28,7 @@ mod delivery;
 mod doctor;
 mod error;
 mod handler;
+mod hazards;
 mod id;
 #[cfg(feature = "kafka")]
 pub mod kafka;
@@ -41,6 +42,7 @@ mod otel;
 mod progress;
 #[cfg(feature = "rabbitmq")]
 pub mod rabbitmq;
+mod reader;
 #[cfg(feature = "redis")]
 pub mod redis;
 mod run;

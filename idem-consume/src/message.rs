@@ -12,6 +12,7 @@ use sqlx::Pool;
 
 use crate::id::Id;
 use crate::origin;
+use crate::reader::Opened;
 
 /// One delivery of a message. It derefs to its [`Received`], which has the payload, `json()`, the headers, the number
 /// of the attempt, and whether this is a redelivery.
@@ -44,6 +45,8 @@ pub struct Message<DB: Backend> {
     pub(crate) id: Arc<str>,
     pub(crate) received: Received,
     pub(crate) workers: Workers<DB>,
+    /// What the envelope holds, if the loop has kept that.
+    pub(crate) opened: Option<Arc<Opened>>,
 }
 
 impl<DB: Backend> Message<DB> {
@@ -68,11 +71,17 @@ impl<DB: Backend> Message<DB> {
     ///
     /// [`LetterError::Decode`] if the message still has no id.
     pub fn of_letter_with(letter: &Replaying<DB>, id: &Id) -> Result<Self, idem::Error> {
+        Self::of_letter_or(letter, || id.read(letter.payload(), letter.headers()))
+    }
+
+    pub(crate) fn of_letter_or(
+        letter: &Replaying<DB>,
+        read_id: impl FnOnce() -> Result<String, String>,
+    ) -> Result<Self, idem::Error> {
         if let Some(id) = origin::text(letter, ID_HEADER) {
             return Ok(Self::replayed(letter, id));
         }
-        let id = id.read(letter.payload(), letter.headers());
-        Ok(Self::replayed(letter, &id.map_err(LetterError::Decode)?))
+        Ok(Self::replayed(letter, &read_id().map_err(LetterError::Decode)?))
     }
 
     fn replayed(letter: &Replaying<DB>, id: &str) -> Self {
@@ -82,6 +91,7 @@ impl<DB: Backend> Message<DB> {
             id: id.into(),
             received: received.clone(),
             workers: Workers::new(pool, 0),
+            opened: None,
         }
     }
 
@@ -120,6 +130,7 @@ impl<DB: Backend> Clone for Message<DB> {
             id: Arc::clone(&self.id),
             received: self.received.clone(),
             workers: self.workers.clone(),
+            opened: self.opened.clone(),
         }
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Fuse, FusedFuture as _};
 use idem::Backend;
+use idem::failures::ID_HEADER;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::error::Elapsed;
@@ -21,8 +22,11 @@ use crate::budget::Budget;
 use crate::control::{Impairment, Status};
 use crate::delivery::{Shared, deliver};
 use crate::error::{Error, describe};
+use crate::hazards::{self, Sample};
 use crate::id::Order;
+use crate::origin;
 use crate::progress::later;
+use crate::reader::{Opened, Opening, Reader};
 
 /// How long closing may take, at least and at most, if that much of the grace is left.
 const CLOSE_TIMEOUT: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(8));
@@ -36,7 +40,7 @@ const STABLE: Duration = Duration::from_mins(1);
 /// Opens one session after the other, and starts a delivery for each message.
 pub(crate) struct Runner<DB: Backend> {
     pub(crate) broker: Box<dyn Broker>,
-    pub(crate) order: Order,
+    pub(crate) reader: Arc<Reader>,
     pub(crate) grace: Duration,
     /// For how long messages may wait without moving.
     pub(crate) stall_after: Duration,
@@ -50,6 +54,7 @@ pub(crate) struct Runner<DB: Backend> {
 struct Work {
     deliveries: JoinSet<()>,
     lanes: Lanes,
+    sample: Sample,
     /// How many sessions in a row have failed early, and what says so in the health.
     failures: (u32, Option<Impairment>),
 }
@@ -154,7 +159,7 @@ impl<DB: Backend> Runner<DB> {
         let (status, mut guard) = (self.status(), SessionGuard(CancellationToken::new(), None));
         let connecting = self.broker.connect(SessionOptions {
             capacity: self.capacity,
-            is_ordered: self.order != Order::Any,
+            is_ordered: self.reader.order != Order::Any,
             cancelled: guard.0.clone(),
             budget: self.budget.clone(),
             stall_after: self.stall_after,
@@ -219,19 +224,30 @@ impl<DB: Backend> Runner<DB> {
 
     fn start(
         &self,
-        incoming: Incoming,
+        mut incoming: Incoming,
         work: &mut Work,
         session: &CancellationToken,
         failures: &mpsc::UnboundedSender<Error>,
     ) {
-        let key = self
-            .order
-            .of(&incoming.payload, &incoming.headers, incoming.key.as_deref());
+        origin::stamp(&mut incoming);
+        let reader = Arc::clone(&self.reader);
+        let opening = reader.open(&incoming.payload, &incoming.headers);
+        let key = reader.lane(&incoming.payload, &incoming.headers, incoming.key.as_deref(), &opening);
+        if let Ok(opened) = &opening {
+            self.inspect(&incoming, opened.as_ref(), key.as_deref(), &work.sample);
+        }
         let lane = (key.as_ref()).map(|key| BuildHasherDefault::<DefaultHasher>::new().hash_one(key));
         let (tracked, mut key_permit) = (self.status().progress.track(lane), key.map(|key| work.lanes.join(key)));
         let (shared, session, failures) = (Arc::clone(&self.shared), session.clone(), failures.clone());
         work.deliveries.spawn(async move {
-            let delivery = pin!(deliver(&shared, incoming, (tracked, &mut key_permit), failures.clone()));
+            let identified = identify(&reader, &mut incoming, opening, &shared.settlement.status);
+            let delivery = pin!(deliver(
+                &shared,
+                incoming,
+                identified,
+                (tracked, &mut key_permit),
+                failures.clone()
+            ));
             // A policy's hook can panic. Only a new session gets the message again.
             if AssertUnwindSafe(delivery).catch_unwind().await.is_err() {
                 // Cancel the other messages before this one gives up its key's permit. Otherwise its successor would
@@ -242,6 +258,24 @@ impl<DB: Backend> Runner<DB> {
             }
         });
         while work.deliveries.try_join_next().is_some() {}
+    }
+
+    /// Warns about the hazards that only a message shows.
+    fn inspect(&self, incoming: &Incoming, opened: Option<&Opened>, lane: Option<&[u8]>, sample: &Sample) {
+        let status = self.status();
+        let name = &status.consumer;
+        status.warn(hazards::unordered(name, &self.reader.order, lane));
+        status.warn(hazards::undated(name, &self.reader, opened));
+        if sample.takes_next() {
+            let id = self.reader.newest_id();
+            status.warn(hazards::of_payload(
+                name,
+                id,
+                &incoming.payload,
+                &incoming.headers,
+                opened,
+            ));
+        }
     }
 
     async fn close(&self, open: Option<Open<'_>>, mut work: Work) {
@@ -271,4 +305,21 @@ impl<DB: Backend> Runner<DB> {
     fn status(&self) -> &Arc<Status> {
         &self.shared.settlement.status
     }
+}
+
+/// Reads the id, and adds it to the headers, where a dead letter keeps it.
+fn identify(
+    reader: &Reader,
+    message: &mut Incoming,
+    opening: Opening,
+    status: &Status,
+) -> Result<(String, Option<Opened>), String> {
+    let id = reader.id(&message.payload, &message.headers, &opening);
+    // Remove any such header that the producer has sent. Otherwise a message without an id could get one from a header
+    // that its producer has copied.
+    message.headers.retain(|(name, _)| name != ID_HEADER);
+    let id = id?;
+    message.headers.push((ID_HEADER.to_owned(), id.clone().into_bytes()));
+    status.warn(hazards::placeholder(&status.consumer, &id));
+    Ok((id, opening?))
 }

@@ -81,9 +81,11 @@ mod builder;
 #[cfg(feature = "console")]
 mod console;
 mod content;
+mod envelope;
 mod extract;
 mod handler;
 mod health;
+mod id_change;
 mod parts;
 mod pattern;
 mod router;
@@ -93,7 +95,8 @@ mod start;
 mod supervise;
 
 pub use builder::Service;
-pub use content::{Content, Envelope, RouteBy};
+pub use content::{Content, RouteBy};
+pub use envelope::Envelope;
 pub use extract::{Bytes, FromMessage, Headers, Json, Key, MessageId, State};
 pub use handler::{Handler, Parameter, Parameters};
 pub use health::{Health, Monitor, Part};

@@ -122,20 +122,20 @@ async fn simulate(seed: u64, safeguards: Safeguards) -> Result<(), String> {
 
 fn process(world: &World, status: &Arc<Status>, pool: &SqlitePool, safeguards: Safeguards) -> Runner<Sqlite> {
     let handling = world.clone();
+    let order = if world.state().is_ordered {
+        Order::Key
+    } else {
+        Order::Any
+    };
     Runner {
         broker: Box::new(world.clone()),
-        order: if world.state().is_ordered {
-            Order::Key
-        } else {
-            Order::Any
-        },
+        reader: Arc::new(crate::reader::Reader::new("simulation", Id::Position, order)),
         grace: GRACE,
         stall_after: safeguards.stall_after,
         capacity: PERMITS,
         budget: Budget::new(safeguards.budget),
         shared: Arc::new(Shared {
             system: "simulation",
-            id: Id::Position,
             workers: idem::delivery::Workers::new(pool, 0),
             policy: idem::Policy::new(),
             route: crate::calls::always(Box::new(move |message| Box::pin(handling.clone().handle(message)))),

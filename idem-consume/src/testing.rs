@@ -45,8 +45,13 @@ use crate::broker::{Broker, Capabilities, Incoming, Letter, Origin, Session, Ses
 use crate::doctor::RedeliveryInfo;
 use crate::error::Error;
 
+pub(crate) const SYSTEM: &str = "in_memory";
+
 /// A queue for one consumer at a time, which gets every unacknowledged message when it connects. It works with every
 /// [`Id`](crate::Id). Clones are the same queue.
+///
+/// **Its messages are lost when the process ends**, and so are the events that a relay has handed to it. A service warns
+/// about that at its start and in its health, unless it runs under `run_until_settled` or its database is in memory too.
 #[derive(Debug, Clone, Default)]
 pub struct InMemory {
     unacknowledged: watch::Sender<BTreeMap<u64, Stored>>,
@@ -116,6 +121,10 @@ impl idem::outbox::Publisher for InMemory {
         self.publish_to(event.topic(), event.id(), &headers, event.payload());
         Ok(())
     }
+
+    fn is_in_memory(&self) -> bool {
+        true
+    }
 }
 
 impl Broker for InMemory {
@@ -140,7 +149,7 @@ impl Broker for InMemory {
 
     fn capabilities(&self) -> Capabilities {
         Capabilities {
-            system: "in_memory",
+            system: SYSTEM,
             producer_id: true,
             position: true,
             order: false,

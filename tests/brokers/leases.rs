@@ -6,8 +6,8 @@ mod tls;
 use std::time::Duration;
 
 use idem::doctor::Severity;
-use idem_consume::{Broker, Consumer, Id};
-use idem_consume_tests::{ATTEMPTS, Act};
+use idem_consume::{Broker, Consumer, Id, Order};
+use idem_consume_tests::{ATTEMPTS, Act, Kind};
 
 use crate::stage::{Sent, World, effects, ids, many, sent};
 
@@ -75,6 +75,28 @@ pub(crate) async fn what_is_only_checked_has_to_exist(mut world: World) {
     world.setup.declares = false;
     let refusal = world.refusal().await;
     assert!(refusal.starts_with("cannot find the "), "{refusal}");
+}
+
+pub(crate) async fn p18_an_order_beside_gapless_warns(world: World) {
+    #[allow(dead_code, reason = "the doctor only needs its registration")]
+    #[idem::idempotent(key = "account", consumer = "balances", version = "version", gapless)]
+    async fn apply(tx: &mut sqlx::PgConnection, account: i64, version: i64) -> sqlx::Result<()> {
+        sqlx::query("SELECT 1").execute(tx).await.map(drop)
+    }
+    world.declare().await;
+    for (order, warns) in [(Order::Key, true), (Order::Any, false)] {
+        let consumer = match world.setup.kind {
+            Kind::Nats => Consumer::new("balances", world.setup.nats(), Id::Event),
+            Kind::Redis => Consumer::new("balances", world.setup.redis(), Id::Event),
+            _ => Consumer::new("balances", world.setup.sqs(), Id::Event),
+        };
+        let findings = consumer.order(order).doctor().await.unwrap();
+        assert_eq!(
+            findings.iter().any(|it| it.what.contains("`apply` is `gapless`")),
+            warns,
+            "{findings:?}"
+        );
+    }
 }
 
 /// The first one waits in its body.

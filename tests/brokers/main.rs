@@ -95,6 +95,7 @@ on_every_broker! { leases_on_nats, Nats,
     leases::p15_a_message_on_its_last_delivery_is_held_until_it_is_a_letter
     leases::the_order_survives_a_crash
     leases::what_is_only_checked_has_to_exist
+    leases::p18_an_order_beside_gapless_warns
 }
 
 on_every_broker! { leases_on_redis, Redis,
@@ -103,6 +104,7 @@ on_every_broker! { leases_on_redis, Redis,
     leases::a_failed_message_waits_in_the_broker_and_a_shutdown_returns_the_others_at_once
     leases::the_order_survives_a_crash
     leases::what_is_only_checked_has_to_exist
+    leases::p18_an_order_beside_gapless_warns
 }
 
 on_every_broker! { leases_on_sqs, Sqs,
@@ -111,4 +113,5 @@ on_every_broker! { leases_on_sqs, Sqs,
     leases::a_failed_message_waits_in_the_broker_and_a_shutdown_returns_the_others_at_once
     leases::p15_a_message_on_its_last_delivery_is_held_until_it_is_a_letter
     leases::what_is_only_checked_has_to_exist
+    leases::p18_an_order_beside_gapless_warns
 }

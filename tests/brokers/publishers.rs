@@ -36,6 +36,7 @@ with_publishers!(to_rabbitmq: Rabbit, to_kafka: Kafka, to_nats: Nats, to_redis: 
     contract::p14_of_many_in_flight_only_the_unroutable_are_refused,
     contract::p14_a_cut_connection_is_an_outage_that_ends,
     contract::correlation_and_key_pass_through_three_services,
+    contract::p18_a_cloud_event_has_the_same_id_on_every_broker,
 ]);
 
 with_publishers!(soak_on_rabbitmq: Rabbit, soak_on_kafka: Kafka, soak_on_nats: Nats => [

@@ -32,6 +32,7 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
     }));
     let max_age = Some(config.max_age).filter(|age| !age.is_zero());
     Ok(RedeliveryInfo {
+        holds_early_versions: true,
         redelivery: max_age,
         expiry: max_age,
         because: max_age.map_or_else(

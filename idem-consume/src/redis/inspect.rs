@@ -47,6 +47,7 @@ pub(super) async fn examine(group: &Group, trimmed_after: Option<Duration>) -> R
     }
     let seen = oldest.filter(|_| removed > 0);
     Ok(RedeliveryInfo {
+        holds_early_versions: true,
         redelivery: trimmed_after.map(|age| age.max(oldest.unwrap_or_default())),
         expiry: trimmed_after.or(seen),
         is_observed: trimmed_after.map_or(seen.is_some(), |age| Some(age) < oldest),

@@ -33,6 +33,8 @@ pub(super) struct Settings<DB: Backend> {
     pub(super) pruner: Option<Pruner<DB>>,
     pub(super) workers: u32,
     pub(super) migrates: bool,
+    /// Whether the service stops only once the broker in memory is empty.
+    pub(super) settles: bool,
     pub(super) waived: Vec<String>,
     pub(super) grace: Duration,
     pub(super) replay_every: Duration,
@@ -64,6 +66,7 @@ impl<DB: Backend> Service<DB> {
             pruner: Some(Pruner::new(pool)),
             workers: default_workers(pool),
             migrates: true,
+            settles: false,
             waived: Vec::new(),
             grace: Duration::from_secs(25),
             replay_every: Duration::from_secs(5),
@@ -196,6 +199,7 @@ pub(super) trait AnyRelay: Send + Sync {
     fn flush(&self) -> BoxFuture<'_, Result<u64, idem::Error>>;
     fn doctor(&self) -> BoxFuture<'_, Result<Report, idem::Error>>;
     fn monitor(&self) -> idem::health::Monitor;
+    fn is_in_memory(&self) -> bool;
 }
 
 impl<DB: Backend, P: Publisher> AnyRelay for Relay<DB, P> {
@@ -213,5 +217,9 @@ impl<DB: Backend, P: Publisher> AnyRelay for Relay<DB, P> {
 
     fn monitor(&self) -> idem::health::Monitor {
         self.monitor()
+    }
+
+    fn is_in_memory(&self) -> bool {
+        self.publisher().is_in_memory()
     }
 }

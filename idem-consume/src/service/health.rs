@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use idem::health::Condition;
 
 use crate::control::Control;
+use crate::doctor::Finding;
 
 pub(super) const NOT_RUNNING: &str = "the service is not running";
 pub(super) const NO_RELAY: &str = "no relay sends them; call `publish_to(…)` on the service, or `relay_elsewhere()` if \
@@ -50,7 +51,8 @@ pub struct Health {
     pub name: String,
     /// The service itself, then each consumer, the relay, the pruner and the replayer.
     pub parts: Vec<Part>,
-    /// What the doctors found at the start and did not refuse: warnings, past losses, and what was waived.
+    /// What the doctors found at the start and did not refuse: warnings, past losses, and what was waived. It also
+    /// has the warnings about messages and handlers that have come up since.
     pub findings: Vec<String>,
 }
 
@@ -106,7 +108,12 @@ impl Monitor {
             parts: std::iter::once(service)
                 .chain(state.parts.iter().map(Watched::part))
                 .collect(),
-            findings: state.findings.clone(),
+            findings: state
+                .findings
+                .iter()
+                .cloned()
+                .chain(state.parts.iter().flat_map(Watched::findings))
+                .collect(),
         }
     }
 
@@ -204,6 +211,17 @@ impl Monitor {
         }
     }
 
+    /// Like `add_finding`, for a finding that has to be seen even without a subscriber.
+    pub(super) fn warn(&self, finding: &Finding) {
+        let text = finding.to_string();
+        let mut state = self.state();
+        if !state.findings.contains(&text) {
+            state.findings.push(text);
+            drop(state);
+            finding.announce();
+        }
+    }
+
     /// Adds a part, and returns the handle through which its supervisor reports.
     pub(super) fn add_part(&self, name: String, probe: Probe) -> Reporter {
         let parts = &mut self.state().parts;
@@ -228,6 +246,13 @@ impl fmt::Debug for Monitor {
 }
 
 impl Watched {
+    fn findings(&self) -> Vec<String> {
+        match &self.probe {
+            Probe::Consumer(control) => control.health().findings.iter().map(Finding::to_string).collect(),
+            Probe::Background(_) => Vec::new(),
+        }
+    }
+
     fn part(&self) -> Part {
         let (stall, wait, last_loss) = match &self.probe {
             Probe::Consumer(control) => {

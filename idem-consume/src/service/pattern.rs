@@ -1,50 +1,77 @@
 //! Matches a message's type against a route's pattern, with the wildcards of both NATS and AMQP.
 
-/// Words between dots. `*` stands for one word, `#` for any number, and a final `>` for at least one.
+/// What may separate words. A dot always does, and any other only in a pattern that has it next to a wildcard.
+const SEPARATORS: [char; 5] = ['.', ':', '/', '-', '_'];
+
+/// Words between separators. `*` stands for one word, `#` for any number, and a final `>` for at least one.
 #[derive(Debug, Clone)]
-pub(super) struct Pattern(pub(super) String);
+pub(super) struct Pattern {
+    pub(super) text: String,
+    separators: Vec<char>,
+}
 
 impl Pattern {
+    pub(super) fn new(text: &str) -> Self {
+        let mut separators = vec!['.'];
+        let mut words = split(text, &SEPARATORS).peekable();
+        while let Some((before, word)) = words.next() {
+            let after = words.peek().and_then(|(separator, _)| *separator);
+            if matches!((word, after), ("*" | "#", _) | (">", None)) {
+                separators.extend(before.into_iter().chain(after));
+            }
+        }
+        Self {
+            text: text.to_owned(),
+            separators,
+        }
+    }
+
     /// Says why no type would ever match as its author meant.
     pub(super) fn check(&self) -> Result<(), String> {
-        let words: Vec<&str> = self.0.split('.').collect();
+        let words: Vec<&str> = self.text.split(&self.separators[..]).collect();
         let is_partial = |word: &&str| word.len() > 1 && word.contains('*');
-        let fault = if self.0.is_empty() {
+        let fault = if self.text.is_empty() {
             "is empty; write the message's type, or `#` for all types"
         } else if words.iter().any(is_partial) {
-            "has a `*` within a word, but a wildcard stands for a whole word between dots, as in `orders.*`"
+            "has a `*` within a word, but a wildcard stands for a whole word between `.`, `:`, `/`, `-` or `_`, as in \
+             `orders.*`"
         } else if words.iter().rev().skip(1).any(|word| *word == ">") {
             "has a `>` before its end; write `#` for any number of words"
         } else {
             return Ok(());
         };
-        Err(format!("the pattern `{}` {fault}", self.0))
+        Err(format!("the pattern `{}` {fault}", self.text))
     }
 
     /// Takes time in proportion to the product of the two lengths at worst, whatever a producer sends.
     pub(super) fn matches(&self, kind: &str) -> bool {
-        let (mut pattern, mut words) = (self.0.split('.'), kind.split('.'));
-        // The rest of the pattern after the last `#`, and the words that this wildcard has not taken.
-        let mut retry = None;
-        loop {
-            let before = words.clone();
-            match (pattern.next(), words.next()) {
-                (Some("#"), _) => {
-                    words = before;
-                    retry = Some((pattern.clone(), words.clone()));
-                }
-                (None, None) | (Some(">"), Some(_)) => return true,
-                (Some(wanted), Some(word)) if wanted == "*" || wanted == word => {}
-                _ => {
-                    let Some((rest, left)) = &mut retry else { return false };
-                    if left.next().is_none() {
-                        return false;
-                    }
-                    (pattern, words) = (rest.clone(), left.clone());
-                }
-            }
+        if !self.text.contains(['*', '#', '>']) {
+            return self.text == kind;
         }
+        // For each word of the type, whether the part of the pattern that was read so far can end with it.
+        let mut ends = vec![false; split(kind, &self.separators).count()];
+        let mut can_be_empty = true;
+        for (wanted_separator, wanted) in split(&self.text, &self.separators) {
+            let takes_many = matches!(wanted, "#" | ">");
+            let mut can_start = can_be_empty;
+            let mut is_taken = false;
+            for ((separator, word), end) in split(kind, &self.separators).zip(&mut ends) {
+                let fits = (separator.is_none() || separator == wanted_separator)
+                    && (takes_many || wanted == "*" || wanted == word);
+                is_taken = (can_start && fits) || (takes_many && is_taken);
+                can_start = *end;
+                *end = is_taken || (wanted == "#" && *end);
+            }
+            can_be_empty &= wanted == "#";
+        }
+        ends.last() == Some(&true)
     }
+}
+
+/// Each word, with the separator before it.
+fn split<'a>(text: &'a str, separators: &'a [char]) -> impl Iterator<Item = (Option<char>, &'a str)> {
+    let found = text.chars().filter(|it| separators.contains(it)).map(Some);
+    std::iter::once(None).chain(found).zip(text.split(separators))
 }
 
 #[cfg(test)]
@@ -62,8 +89,15 @@ mod tests {
             ("#.c", "c a.c a.c.c", "c.a a"),
             ("a.#.b.#.c", "a.b.c a.b.b.x.c a.x.b.c.c", "a.c a.b.c.x a.c.b"),
             ("#.*", "a a.b ..", ""),
+            ("a.*", "a.b:c a.b/c a.b-c_d", "a:b"),
+            ("a.b:*", "a.b:c a.b:c-d", "a.b a.b.c a:b:c a.b:c:d a.b:c.d"),
+            ("#:c", "c a:c a.b:c", "a.c a:cc"),
+            ("a.b:#", "a.b a.b:c a.b:c.d", "a.b.c:d"),
+            ("a/*/c/>", "a/b/c/d a/b:b/c/d/e", "a/b/c a/b.c/d"),
+            ("a_*-c", "a_b-c", "a-b_c"),
+            ("C#.List<T>", "C#.List<T>", "C.List<T>"),
         ] {
-            let pattern = Pattern(pattern.to_owned());
+            let pattern = Pattern::new(pattern);
             assert_eq!(pattern.check(), Ok(()));
             for kind in matching.split(' ') {
                 assert!(pattern.matches(kind), "{pattern:?} {kind}");
@@ -77,11 +111,7 @@ mod tests {
     #[test]
     fn a_pattern_that_cannot_be_meant_is_refused() {
         for (pattern, remedy) in [("", "`#` for all"), ("orders*", "`orders.*`"), ("a.>.b", "write `#`")] {
-            assert!(
-                Pattern(pattern.to_owned())
-                    .check()
-                    .is_err_and(|fault| fault.contains(remedy))
-            );
+            assert!(Pattern::new(pattern).check().is_err_and(|fault| fault.contains(remedy)));
         }
     }
 }

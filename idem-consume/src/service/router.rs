@@ -5,7 +5,11 @@ use std::fmt;
 use idem::Backend;
 
 use crate::consumer::Consumer;
-use crate::service::content::{Envelope, RouteBy};
+use crate::id::Id;
+use crate::reader::Switch;
+use crate::service::content::RouteBy;
+use crate::service::envelope::Envelope;
+use crate::service::envelope::json::seconds;
 use crate::service::handler::{Handler, Parameters, declared, erase};
 use crate::service::pattern::Pattern;
 use crate::service::routes::{Entry, Routes};
@@ -16,7 +20,7 @@ use crate::service::routes::{Entry, Routes};
 pub struct Router<DB: Backend, S = ()> {
     pub(super) consumer: Consumer,
     pub(super) routes: Routes<DB, S>,
-    /// The first function that could not be added, which the service's start reports.
+    /// The first function or setting that could not be added, which the service's start reports.
     pub(super) fault: Option<String>,
 }
 
@@ -38,7 +42,8 @@ impl Consumer {
 
 impl<DB: Backend, S> Router<DB, S> {
     /// Calls this handler for each message whose type matches. In a pattern, `*` stands for one word between dots, `#`
-    /// for any number, and a final `>` for at least one.
+    /// for any number, and a final `>` for at least one. If a wildcard stands next to `:`, `/`, `-` or `_`, that
+    /// character separates words too, as in `ObjectCreated:*` and `shop/#`.
     ///
     /// Every handler that matches is called, one after the other, and has its own claim, attempts and dead letter. A
     /// message that matches no route becomes a dead letter.
@@ -50,7 +55,7 @@ impl<DB: Backend, S> Router<DB, S> {
         H: Handler<DB, P, Kind>,
         P: Parameters<S>,
     {
-        let pattern = Pattern(pattern.to_owned());
+        let pattern = Pattern::new(pattern);
         let entries = &mut self.routes.entries;
         match declared::<H>() {
             Ok(declared) => match entries.iter_mut().find(|it| std::ptr::eq(it.declared, declared)) {
@@ -69,7 +74,7 @@ impl<DB: Backend, S> Router<DB, S> {
     /// Acknowledges the messages that match this pattern and no route, without a dead letter. `"#"` ignores every
     /// unknown type.
     pub fn ignore(mut self, pattern: &str) -> Self {
-        self.routes.ignored.push(Pattern(pattern.to_owned()));
+        self.routes.ignored.push(Pattern::new(pattern));
         self
     }
 
@@ -79,9 +84,51 @@ impl<DB: Backend, S> Router<DB, S> {
         self
     }
 
-    /// Takes each message out of this envelope, before it is routed.
+    /// Takes each message out of this envelope, before its id, its order and its routes are found.
     pub fn envelope(mut self, envelope: Envelope) -> Self {
         self.routes.envelope = Some(envelope);
+        self.routes.reader.envelope = Some(envelope.opener());
+        self
+    }
+
+    /// Gives this id to the messages whose [`Envelope`] is dated at or after `from`, a time in RFC 3339 format. Earlier
+    /// messages keep the consumer's own [`Id`], and with it their claims, dead letters and the keys of their effects.
+    ///
+    /// ```
+    /// # use idem_consume::service::{Envelope, Router};
+    /// # use idem_consume::Id;
+    /// # fn switch(routes: Router<sqlx::Postgres>) -> Router<sqlx::Postgres> {
+    /// routes.envelope(Envelope::CloudEvents).switch_id(Id::Envelope, "2030-06-01T03:00:00Z")
+    /// # }
+    /// ```
+    ///
+    /// Until that time, replicas with and without the switch agree on every id, so a rolling deploy is safe.
+    ///
+    /// 1. Choose a time by which **every replica will have the switch**, with room for a slow deploy and for producers
+    ///    whose clocks are ahead. After it, do not go back to a program without the switch.
+    /// 2. Deploy. Moving the time is another such deploy, which has to finish before both times.
+    /// 3. Leave the switch in place. Or, once no earlier message can come again, pass the new id to `Consumer::new`, and
+    ///    start once with `waive("id-change")`.
+    ///
+    /// The service records the switch as one claim per handler, whose key starts with `idem-id:`. If a handler has claims,
+    /// it refuses to start with a time that passed before it was recorded, or with an unrecorded [`Id::Envelope`] or
+    /// [`Id::inside`].
+    ///
+    /// # Limits
+    ///
+    /// - A message without a time keeps the old id, and causes a warning.
+    /// - If a producer sends a message before `from`, and again with a new time after it, both copies take effect.
+    /// - One message's new id must not be another's old id, as it could be if both are counters.
+    pub fn switch_id(mut self, id: Id, from: &str) -> Self {
+        let fault = match (seconds(from), &self.routes.reader.switch) {
+            (Some(from), None) => {
+                self.routes.reader.switch = Some(Switch { id, from });
+                return self;
+            }
+            (None, _) => format!("`switch_id` cannot read the time `{from}`; write it as in `2030-06-01T03:00:00Z`"),
+            (_, Some(_)) => "a consumer can have only one `switch_id`; finish the earlier switch first".to_owned(),
+        };
+        self.fault.get_or_insert(fault);
         self
     }
 

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use idem::decode::exact_header;
-use idem::error::Marked;
+use idem::error::{AsError as _, Marked};
 use idem::failures::Replaying;
 use idem::retention::Handler as Declared;
 use idem::{Backend, Policy, Received};
@@ -14,10 +13,12 @@ use crate::calls::{Route, Target};
 use crate::consumer::Consumer;
 use crate::error::Error;
 use crate::handler::{limited, single};
-use crate::id::{Id, Order};
+use crate::hazards::{self, Sample};
 use crate::message::Message;
 use crate::origin;
-use crate::service::content::{Content, Envelope, RouteBy};
+use crate::reader::{Opened, Reader};
+use crate::service::content::{Content, RouteBy, inner};
+use crate::service::envelope::Envelope;
 use crate::service::handler::{Erased, Failure, Ran};
 use crate::service::health::Monitor;
 use crate::service::pattern::Pattern;
@@ -27,9 +28,7 @@ pub(super) const UNROUTED: &str = "no route leads this letter to its handler; ad
 /// The routes of one consumer.
 pub(super) struct Routes<DB: Backend, S> {
     pub(super) name: String,
-    system: &'static str,
-    id: Id,
-    order: Order,
+    pub(super) reader: Reader,
     pub(super) policy: Policy,
     timeout: Option<Duration>,
     pub(super) entries: Vec<Entry<DB, S>>,
@@ -49,17 +48,16 @@ pub(super) struct Entry<DB: Backend, S> {
 /// What all handlers of a service are called with.
 pub(super) struct Context<S> {
     pub(super) state: S,
-    /// Where to report that a handler publishes, if no relay would send its events.
-    pub(super) without_relay: Option<Monitor>,
+    pub(super) monitor: Monitor,
+    /// Whether anything sends the events that handlers publish.
+    pub(super) has_relay: bool,
 }
 
 impl<DB: Backend, S> Routes<DB, S> {
     pub(super) fn new(consumer: &Consumer) -> Self {
         Self {
             name: consumer.status.consumer.clone(),
-            system: consumer.broker.capabilities().system,
-            id: consumer.id.clone(),
-            order: consumer.order.clone(),
+            reader: consumer.reader.clone(),
             policy: consumer.policy.clone(),
             timeout: consumer.timeout,
             entries: Vec::new(),
@@ -77,7 +75,7 @@ impl<DB: Backend, S> Routes<DB, S> {
         for pattern in patterns.chain(&self.ignored) {
             pattern.check().map_err(Error::Settings)?;
             // A pattern is a type that it matches itself. Routes that meet in other ways are found by their messages.
-            let matching = self.matching(std::slice::from_ref(&pattern.0));
+            let matching = self.matching(std::slice::from_ref(&pattern.text));
             self.check_consumers(&matching).map_err(Error::Settings)?;
         }
         Ok(())
@@ -118,9 +116,8 @@ impl<DB: Backend, S> Routes<DB, S> {
     }
 
     /// The indexes of a message's handlers, or why it becomes a dead letter. An ignored message has none.
-    fn find(&self, received: &Received) -> Result<Vec<usize>, String> {
-        let (inner, types) = Envelope::open(self.envelope, received)?;
-        let types = self.by.types(&inner, types)?;
+    fn find(&self, received: &Received, opened: Option<&Opened>) -> Result<Vec<usize>, String> {
+        let types = self.by.types(received, opened)?;
         let matching = self.matching(&types);
         if matching.is_empty() && !any_match(&self.ignored, &types) {
             let shown = types
@@ -145,8 +142,7 @@ impl<DB: Backend, S> Routes<DB, S> {
 
     /// What a letter shares with those that it must not overtake.
     pub(super) fn lane(&self, letter: &Received) -> Option<Vec<u8>> {
-        let key = exact_header(letter.headers(), origin::KEY);
-        let lane = self.order.of(letter.payload(), letter.headers(), key)?;
+        let lane = self.reader.lane_of_letter(letter.payload(), letter.headers())?;
         Some([self.name.as_bytes(), &[0], &lane].concat())
     }
 
@@ -155,7 +151,10 @@ impl<DB: Backend, S> Routes<DB, S> {
         let consumer = letter.letter().consumer.as_str();
         let name = origin::text(letter, origin::LOOP).unwrap_or(consumer);
         let leads_to_it = |routes: &&Arc<Self>| {
-            let found = routes.find(letter).unwrap_or_default();
+            let opening = routes.reader.open(letter.payload(), letter.headers());
+            let found = opening
+                .and_then(|opened| routes.find(letter, opened.as_ref()))
+                .unwrap_or_default();
             routes.select(&found).any(|entry| entry.declared.consumer == consumer)
         };
         let named = all.iter().find(|routes| routes.name == name);
@@ -167,10 +166,14 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
     /// The routes in the form that the consumer's loop takes. Calls that join no group also keep to `alone`.
     pub(super) fn for_loop(self: &Arc<Self>, context: &Arc<Context<S>>, alone: Option<&Limit>) -> Route<DB> {
         let target = |entry: &Entry<DB, S>| {
-            let (call, envelope, context) = (Arc::clone(&entry.call), self.envelope, Arc::clone(context));
+            let shared = Arc::new((Arc::clone(context), Arc::clone(&entry.call), self.reader.clone()));
+            let name = entry.declared.name;
             let handler = move |message| {
-                let (call, context) = (Arc::clone(&call), Arc::clone(&context));
-                async move { context.call(&call, envelope, &message).await }
+                let shared = Arc::clone(&shared);
+                async move {
+                    let (context, call, reader) = &*shared;
+                    context.call(name, call, reader, &message).await
+                }
             };
             let handler = single(handler, self.timeout);
             Arc::new(Target {
@@ -182,8 +185,16 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
             })
         };
         let (targets, routes): (Vec<_>, _) = (self.entries.iter().map(target).collect(), Arc::clone(self));
-        Box::new(move |received| {
-            let found = routes.find(received)?;
+        let monitor = context.monitor.clone();
+        let sample = Sample::default();
+        Box::new(move |received, opened| {
+            if opened.is_none()
+                && sample.takes_next()
+                && let Some(finding) = hazards::unopened(&routes.name, received.payload())
+            {
+                monitor.warn(&finding);
+            }
+            let found = routes.find(received, opened)?;
             Ok(found.iter().filter_map(|index| targets.get(*index)).cloned().collect())
         })
     }
@@ -192,8 +203,11 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
     /// first error, after every handler has had its turn.
     pub(super) async fn replay(&self, letter: &Replaying<DB>, context: &Context<S>) -> Result<(), Failure> {
         let permanent = |reason: String| Failure::new(Marked::permanent(reason));
-        let message = Message::of_letter_with(letter, &self.id).map_err(Failure::new)?;
-        let found = self.find(letter).map_err(permanent)?;
+        let opening = self.reader.open(letter.payload(), letter.headers());
+        let read_id = || self.reader.id(letter.payload(), letter.headers(), &opening);
+        let mut message = Message::of_letter_or(letter, read_id).map_err(Failure::new)?;
+        message.opened = opening.map_err(permanent)?.map(Arc::new);
+        let found = self.find(letter, message.opened.as_deref()).map_err(permanent)?;
         let mut entries: Vec<_> = self.select(&found).collect();
         let consumer = &letter.letter().consumer;
         // A letter lets other handlers run only after the one that gave it up.
@@ -211,10 +225,10 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
         }
         let mut result = Ok(());
         for entry in entries {
-            let called = context.call(&entry.call, self.envelope, &message);
+            let called = context.call(entry.declared.name, &entry.call, &self.reader, &message);
             #[cfg(feature = "opentelemetry")]
             let called = {
-                let span = crate::otel::span(self.system, &self.name, None, &message);
+                let span = crate::otel::span(self.reader.system, &self.name, None, &message);
                 crate::otel::run(span, called, |result| result.is_err().then(|| "failed".to_owned()))
             };
             result = result.and(called.await.map(drop));
@@ -238,9 +252,7 @@ impl<DB: Backend> Routes<DB, ()> {
         );
         Routes {
             name: self.name,
-            system: self.system,
-            id: self.id,
-            order: self.order,
+            reader: self.reader,
             policy: self.policy,
             timeout: self.timeout,
             entries: entries.collect(),
@@ -255,17 +267,34 @@ impl<DB: Backend> Routes<DB, ()> {
 impl<S> Context<S> {
     async fn call<DB: Backend>(
         &self,
+        name: &str,
         call: &Erased<DB, S>,
-        envelope: Option<Envelope>,
+        reader: &Reader,
         message: &Message<DB>,
     ) -> Result<Ran, Failure> {
-        let (inner, _) = Envelope::open(envelope, message).map_err(|fault| Failure::new(Marked::permanent(fault)))?;
+        let inner = if let Some(opened) = &message.opened {
+            inner(message, Some(opened))
+        } else {
+            let opening = reader.open(message.payload(), message.headers());
+            inner(
+                message,
+                opening
+                    .map_err(|fault| Failure::new(Marked::permanent(fault)))?
+                    .as_ref(),
+            )
+        };
         let id = Arc::clone(&message.id);
         let source = message.worker();
         let delivery = call(source, &Content { id, inner }, &self.state).map_err(Failure::new)?;
         let result = delivery.await;
-        if let Some(monitor) = self.without_relay.as_ref().filter(|_| message.has_published()) {
-            monitor.lacks_relay();
+        if !self.has_relay && message.has_published() {
+            self.monitor.lacks_relay();
+        }
+        // The retry may be a duplicate, which would leave no trace of the half-applied message.
+        if let Err(error) = &result
+            && let Some(finding) = hazards::lost_transaction(name, error.as_error())
+        {
+            self.monitor.warn(&finding);
         }
         result
     }

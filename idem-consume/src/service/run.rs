@@ -15,8 +15,11 @@ use tokio::time::{sleep, timeout};
 
 use crate::admission::Limit;
 use crate::error::Error;
+use crate::hazards;
+use crate::id::Id;
 use crate::meters::Meters;
 use crate::service::builder::{Events, Service, Settings};
+use crate::service::envelope::Envelope;
 use crate::service::handler::Failure;
 use crate::service::health::{Monitor, NOT_RUNNING};
 use crate::service::parts::Parts;
@@ -74,7 +77,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
     /// # Errors
     ///
     /// As for [`run_until`](Self::run_until).
-    pub async fn run_until_settled(self, broker: &InMemory) -> Result<(), Error> {
+    pub async fn run_until_settled(mut self, broker: &InMemory) -> Result<(), Error> {
         const PAUSE: Duration = Duration::from_millis(20);
         let (pool, monitor) = (self.settings.pool.clone(), self.monitor());
         let relays = matches!(self.settings.events, Events::Relay(_));
@@ -86,6 +89,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         // A database in memory ends with its last connection, and the pool loses one that a loop is just taking when it
         // is stopped. So another connection stays open until the pool is sure to have one again.
         let keeper = DB::Connection::connect_with(&pool.connect_options()).await;
+        self.settings.settles = true;
         let ended = self.waive("durability").replay_every(PAUSE).run_until(settled).await;
         drop(pool.acquire().await);
         drop(keeper);
@@ -97,7 +101,8 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         name_the_store(&settings)?;
         let context = Arc::new(Context {
             state: self.state,
-            without_relay: matches!(settings.events, Events::Nobody).then(|| settings.monitor.clone()),
+            monitor: settings.monitor.clone(),
+            has_relay: !matches!(settings.events, Events::Nobody),
         });
         let (loops, routes) = build(self.routers, &settings, &context)?;
         tokio::select! {
@@ -205,6 +210,11 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
             status.meters = Meters::new(&routes.name);
         }
         consumer.status.meters.stalled.set(true);
+        consumer.reader = routes.reader.clone();
+        let id = routes.reader.newest_id();
+        if routes.envelope == Some(Envelope::CloudEvents) && *id == Id::Field("/id") {
+            consumer.status.warn(Some(hazards::without_source(&routes.name, id)));
+        }
         consumer.grace = consumer.grace.min(settings.grace / 3 * 2);
         let (limit, further) = match consumer.limit.take() {
             Some(limit) => (limit, None),
@@ -222,7 +232,7 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
 
 /// Prepares the database, and checks the brokers that answer. Each other broker is checked by its own loop, later.
 async fn start<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoop<DB>]) -> Result<(), Error> {
-    prepare_database(settings).await?;
+    prepare_database(settings, loops).await?;
     let checks = loops.iter().map(|checked| timeout(BROKERS_TIMEOUT, checked.check()));
     for checked in join_all(checks).await {
         if let Ok(Err(Ended::Refused(error))) = checked {

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use idem::doctor::Severity;
-use idem::operator::Refusal;
+use idem::operator::{Operator, Refusal};
 use idem::outbox::Filter;
 use idem::retention::Handler as Declared;
 use idem::{Backend, DeadLetters, Outbox};
@@ -18,7 +18,9 @@ use crate::error::{Error, describe};
 use crate::run::Runner;
 use crate::service::builder::{Events, Settings};
 use crate::service::health::{Monitor, NO_RELAY};
+use crate::service::id_change::IdChange;
 use crate::service::supervise::Ended;
+use crate::testing;
 
 /// How long one try to prepare the database may take. A migration may have to build an index on a large table, so each
 /// further try gets twice as long.
@@ -84,10 +86,18 @@ impl Judge {
 }
 
 /// Migrates and checks the database, and waits for as long as it is away.
-pub(super) async fn prepare_database<DB: Backend>(settings: &Settings<DB>) -> Result<(), Error> {
+pub(super) async fn prepare_database<DB: Backend>(
+    settings: &Settings<DB>,
+    loops: &[CheckedLoop<DB>],
+) -> Result<(), Error> {
     let (mut pauses, mut limit) = (0, FIRST_TIMEOUT);
     loop {
-        let reason = match timeout(limit, Box::pin(try_database(settings))).await {
+        let prepared = async {
+            try_database(settings).await?;
+            check_memory(settings, loops).await?;
+            check_ids(settings, loops).await
+        };
+        let reason = match timeout(limit, Box::pin(prepared)).await {
             Ok(Err(Error::Database(error))) if is_away(&error) => describe(&error),
             Ok(prepared) => return prepared,
             Err(_) => {
@@ -138,6 +148,49 @@ async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<(), Error>
     }
 }
 
+/// Warns if the database outlasts the process, and a broker does not.
+async fn check_memory<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoop<DB>]) -> Result<(), Error> {
+    let is_in_memory = loops.iter().any(|it| it.runner.reader.system == testing::SYSTEM)
+        || matches!(&settings.events, Events::Relay(relay) if relay.is_in_memory());
+    if !is_in_memory || settings.settles {
+        return Ok(());
+    }
+    if Operator::new(&settings.pool)
+        .shape()
+        .await
+        .map_err(Error::at_check)?
+        .is_in_memory
+    {
+        return Ok(());
+    }
+    let finding = doctor::Finding::warning(
+        "in-memory",
+        "THIS SERVICE LOSES MESSAGES: its broker is in memory, but its database is not; whatever the broker holds at a \
+         stop or a crash is gone, including committed events that have left the outbox",
+        "use a real broker; in a test, call `run_until_settled`, or `waive(\"in-memory\")`",
+    );
+    if Judge::new(settings).waives(finding.check) {
+        settings.monitor.add_finding(finding.to_string());
+    } else {
+        settings.monitor.warn(&finding);
+    }
+    Ok(())
+}
+
+/// Refuses ids that would change for processed messages. Records are claims too, so they are written last.
+async fn check_ids<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoop<DB>]) -> Result<(), Error> {
+    let changes: Vec<_> = loops.iter().flat_map(CheckedLoop::id_changes).collect();
+    let mut findings = Vec::new();
+    for change in &changes {
+        findings.extend(change.examine(&settings.pool).await?);
+    }
+    Judge::new(settings).judge(findings.iter().map(|it| (it.check, true, it)))?;
+    for change in &changes {
+        change.record(&settings.pool).await?;
+    }
+    Ok(())
+}
+
 /// Whether waiting may help. Deliveries also wait for a missing right or table, but at the start, that is a mistake.
 fn is_away(error: &idem::Error) -> bool {
     let mut causes = std::iter::successors(Some::<&dyn std::error::Error>(error), |error| error.source());
@@ -173,6 +226,13 @@ impl<DB: Backend> CheckedLoop<DB> {
         }
     }
 
+    fn id_changes(&self) -> impl Iterator<Item = IdChange> {
+        let name = &self.runner.shared.settlement.status.consumer;
+        self.handlers
+            .iter()
+            .filter_map(|handler| IdChange::new(name, &self.runner.reader, handler.consumer))
+    }
+
     /// Compares the broker's settings with the handlers', unless that has passed already.
     pub(super) async fn check(&self) -> Result<(), Ended> {
         self.checked.get_or_try_init(|| self.examine()).await?;
@@ -181,8 +241,9 @@ impl<DB: Backend> CheckedLoop<DB> {
 
     async fn examine(&self) -> Result<(), Error> {
         let Runner {
-            broker, order, shared, ..
+            broker, reader, shared, ..
         } = &self.runner;
+        let order = &reader.order;
         let mut info = examine(&**broker, order).await;
         if !info.as_ref().is_ok_and(|info| !info.is_undeclared) {
             // The queue may be missing. Declare it only once, because each connection that is closed again counts as a

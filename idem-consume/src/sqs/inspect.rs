@@ -15,6 +15,7 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
         (info.retention, info.redrive.map(|redrive| redrive.receives))
     };
     Ok(RedeliveryInfo {
+        holds_early_versions: true,
         redelivery: Some(retention),
         expiry: Some(retention),
         because: format!("a `MessageRetentionPeriod` of {}", write(retention)),

@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex};
 
 use idem::outbox::{Filter, Publisher as _};
 use idem::{Event, Outbox, Tx, idempotent};
-use idem_consume::Message;
+use idem_consume::service::{Envelope, MessageId};
+use idem_consume::{Id, Message, Service};
 use idem_consume_tests::Kind;
 use sqlx::Postgres;
 
@@ -74,6 +75,32 @@ pub(super) async fn p14_events_arrive_with_their_ids_keys_and_headers(world: Wor
         let of_key = |key| arrived.iter().filter(move |number| *number % 3 == key);
         assert!(of_key(0).is_sorted() && of_key(1).is_sorted(), "{arrived:?}");
     }
+}
+
+#[idempotent(key = "id", consumer = "cloud-events", retain = "forever")]
+async fn note(tx: &mut sqlx::PgConnection, MessageId(id): MessageId) -> sqlx::Result<()> {
+    sqlx::query("INSERT INTO effects (id) VALUES ($1)")
+        .bind(&id)
+        .execute(tx)
+        .await
+        .map(drop)
+}
+
+pub(super) async fn p18_a_cloud_event_has_the_same_id_on_every_broker(world: World) {
+    // Only the binding for NATS encodes the percent sign.
+    const SOURCE: &str = "/my%20shop";
+    let ids = world.store([world.event(1)]).await;
+    flush(&world, world.setup.relay(&world.pool).cloud_events(SOURCE)).await;
+    let routes = world
+        .setup
+        .receiver()
+        .on("counted", note)
+        .envelope(Envelope::CloudEvents);
+    let service =
+        Service::new(&world.pool, "consumers").consume(routes.switch_id(Id::Envelope, "2020-01-01T00:00:00Z"));
+    let service = service.waive("durability").waive("tenants");
+    service.run_until(world.until_counts(1, 0)).await.unwrap();
+    assert_eq!(world.effects().await, [format!("{SOURCE} {}", ids[0])]);
 }
 
 pub(super) async fn p14_of_many_in_flight_only_the_unroutable_are_refused(world: World) {

@@ -6,7 +6,10 @@
     reason = "a test that cannot go on fails"
 )]
 
+mod envelopes;
 mod handlers;
+mod hazards;
+mod identities;
 mod life;
 mod routes;
 mod traces;
@@ -149,20 +152,31 @@ impl Test {
     }
 
     fn consumer(&self) -> Consumer {
+        self.consumer_by(Id::Producer)
+    }
+
+    fn consumer_by(&self, id: Id) -> Consumer {
         let policy = Policy::new().backoff(Duration::from_millis(1), Duration::from_millis(20));
         let policy = policy.on(|_: &std::fmt::Error| Some(idem::failures::Rule::Outage));
-        Consumer::new("orders", self.broker.clone(), Id::Producer).policy(&policy.attempts(3).without_breaker())
+        Consumer::new("orders", self.broker.clone(), id).policy(&policy.attempts(3).without_breaker())
     }
 
     /// The tests share a process, so each store has its own tenant.
     fn service(&self, routes: Routes) -> Service<Postgres, Script> {
         let service = Service::new(&self.pool, "tests").tenant(&Tenant::new(self.fixture.name()).unwrap());
         let service = service.state(self.script.clone()).consume(routes);
-        service.waive("durability").replay_every(Duration::from_millis(20))
+        service
+            .waive("durability")
+            .waive("in-memory")
+            .replay_every(Duration::from_millis(20))
     }
 
-    async fn settle(&self, routes: Routes) {
-        self.service(routes).run_until_settled(&self.broker).await.unwrap();
+    /// Returns the service's findings.
+    async fn settle(&self, routes: Routes) -> String {
+        let service = self.service(routes);
+        let monitor = service.monitor();
+        service.run_until_settled(&self.broker).await.unwrap();
+        monitor.health().findings.join("\n")
     }
 
     async fn replay_all(&self) {

@@ -1,0 +1,87 @@
+//! Keeps a service from starting with an `Id` that would give processed messages a new id.
+//!
+//! The time from which an id applies is stored as the version of one claim per handler. No pruner removes a version,
+//! and no further table is needed.
+
+use std::time::UNIX_EPOCH;
+
+use idem::doctor::Severity;
+use idem::operator::{Claim, Operator, Table};
+use idem::{Backend, Claimed, Delivery};
+use sqlx::Pool;
+
+use crate::doctor::Finding;
+use crate::error::Error;
+use crate::reader::Reader;
+
+/// That one handler gets an envelope's id, or a switched one, for the messages from a certain time on.
+pub(super) struct IdChange {
+    consumer: &'static str,
+    key: String,
+    /// Seconds since 1970.
+    from: i64,
+}
+
+impl IdChange {
+    /// `name` is the loop's, and `consumer` the handler's. Other ids may be older than these records, so they have none.
+    pub(super) fn new(name: &str, reader: &Reader, consumer: &'static str) -> Option<Self> {
+        let from = reader.switch.as_ref().map(|switch| switch.from);
+        Some(Self {
+            consumer,
+            // Without these two characters, a key is stored as it is written.
+            key: format!("idem-id:{name}:{}", reader.newest_id().stored_name()).replace(['|', '\\'], "_"),
+            from: from.or(reader.id.needs_envelope().then_some(0))?,
+        })
+    }
+
+    /// An error if messages that exist by now may have been processed under another id.
+    pub(super) async fn examine<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Option<Finding>, Error> {
+        // The claims are read first. Another replica of this program writes the record before its first claim.
+        let has_claims = self.has_claims(&Operator::new(pool)).await.map_err(Error::at_check)?;
+        let recorded = self.stored(pool).await?.and_then(|claim| claim.version);
+        let first_affected = recorded.map_or(self.from, |recorded| recorded.min(self.from));
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed();
+        Ok((has_claims && recorded != Some(self.from) && first_affected <= now).then(|| {
+            let what = format!(
+                "the consumer `{}` has claims from before its `Id` or `switch_id` was set as it is now; a message that \
+                 comes again could get another id, and take effect twice",
+                self.consumer
+            );
+            let remedy = "keep the earlier settings, and change ids with `switch_id` and a time in the future; waive this \
+                          check for one start if no key changes, or if no earlier message can come again";
+            Finding::new(Severity::Error, "id-change", what, remedy)
+        }))
+    }
+
+    /// Stores the change, so that later starts accept it.
+    pub(super) async fn record<DB: Backend>(&self, pool: &Pool<DB>) -> Result<(), Error> {
+        // A version can only rise.
+        if let Some(later) = self.stored(pool).await?.filter(|claim| claim.version > Some(self.from)) {
+            Operator::new(pool).forget(&later).await.map_err(Error::at_check)?;
+        }
+        let delivery = Delivery::of(self.consumer, &self.key).version(self.from);
+        if let Claimed::Fresh(claim) = delivery.claim(pool).await.map_err(Error::Database)? {
+            claim.commit().await.map_err(Error::Database)?;
+        }
+        Ok(())
+    }
+
+    async fn stored<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Option<Claim>, Error> {
+        let claims = Operator::new(pool).find(Table::Plain, self.consumer, &self.key).await;
+        Ok(claims.map_err(Error::at_check)?.pop())
+    }
+
+    async fn has_claims<DB: Backend>(&self, operator: &Operator<DB>) -> sqlx::Result<bool> {
+        for table in operator.shape().await?.tables() {
+            if operator
+                .consumers(table, usize::MAX)
+                .await?
+                .iter()
+                .any(|name| name == self.consumer)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}

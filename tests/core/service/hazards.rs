@@ -1,0 +1,166 @@
+//! Warnings about programs that run, but may lose messages or apply them twice.
+
+use idem_consume::Order;
+use idem_consume::service::Envelope;
+use serde_json::json;
+use sqlx::{MySql, Sqlite};
+
+use super::envelopes::{ALL, send_with, wrap};
+use super::*;
+
+#[track_caller]
+pub(super) fn assert_has(text: &str, wanted: &str) {
+    assert!(text.contains(wanted), "`{wanted}` is not in: {text}");
+}
+
+/// Starts the service, and returns whether its health warns of the broker in memory.
+async fn warns_of_memory<DB: idem::Backend>(service: Service<DB>, tenant: &str) -> bool {
+    let service = service.tenant(&Tenant::new(tenant).unwrap()).waive("durability");
+    let monitor = service.monitor();
+    let started = until("the start", async || monitor.health().parts.len() > 1);
+    service.run_until(started).await.unwrap();
+    monitor.health().findings.concat().contains("warning [in-memory]")
+}
+
+#[tokio::test]
+async fn p18_a_consumer_in_memory_warns_unless_it_runs_until_settled() {
+    let test = Test::new().await;
+    let service = Service::new(&test.pool, "tests").consume(test.consumer().on("#", echo));
+    assert!(warns_of_memory(service, test.fixture.name()).await);
+    assert!(!test.settle(test.consumer().on("#", echo)).await.contains("[in-memory]"));
+}
+
+#[test]
+fn p18_a_warning_goes_to_stderr_if_nothing_listens() {
+    let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+    let output = command.arg("p18_a_consumer_in_memory_warns").output().unwrap();
+    assert_has(&String::from_utf8_lossy(&output.stderr), "idem: warning [in-memory]");
+}
+
+#[tokio::test]
+async fn p18_a_publisher_in_memory_warns_if_the_database_outlasts_the_process() {
+    let server = Fixture::<MySql>::new().await;
+    let wrapped = Arc::new((InMemory::new(), InMemory::new()));
+    let service = Service::new(&server.pool(2).await, "tests").publish_to(wrapped);
+    assert!(warns_of_memory(service, server.name()).await);
+
+    let file = Fixture::<Sqlite>::new().await;
+    let service = Service::new(&file.pool(1).await, "tests").publish_to(InMemory::new());
+    assert!(warns_of_memory(service, "a-file").await);
+
+    let options = sqlx::sqlite::SqlitePoolOptions::new().max_connections(1);
+    let service = Service::new(&options.connect("sqlite::memory:").await.unwrap(), "tests");
+    assert!(!warns_of_memory(service.publish_to(InMemory::new()), "no-file").await);
+}
+
+#[tokio::test]
+async fn p18_a_cloud_events_id_without_its_source_warns() {
+    const WARNING: &str = "only unique within its `source`";
+    let test = Test::new().await;
+    let routes = |id| test.consumer_by(id).on("#", bill);
+    assert_has(
+        &test
+            .settle(routes(Id::Field("/id")).envelope(Envelope::CloudEvents))
+            .await,
+        WARNING,
+    );
+    assert_has(&test.settle(routes(Id::Header("ce_id"))).await, WARNING);
+
+    // Without `Envelope::CloudEvents`, only a message shows what `/id` is.
+    test.send("queue", "", r#"{"id": 1}"#);
+    assert!(!test.settle(routes(Id::Field("/id"))).await.contains("[id]"));
+    let event = wrap(Envelope::CloudEvents, "2", &json!({}));
+    test.send("queue", "", &event);
+    assert_has(&test.settle(routes(Id::Field("/id"))).await, WARNING);
+    test.send("queue", "", &wrap(Envelope::Sns, "3", &event.parse().unwrap()));
+    assert_has(
+        &test.settle(routes(Id::Field("/id")).envelope(Envelope::Sns)).await,
+        WARNING,
+    );
+}
+
+#[tokio::test]
+async fn p18_an_id_that_differs_between_copies_warns() {
+    let test = Test::new().await;
+    let routes = |id| test.consumer_by(id).on("#", bill).envelope(Envelope::Sns);
+    assert_has(&test.settle(routes(Id::Position)).await, "differs between copies");
+    test.send("queue", "", &wrap(Envelope::Sns, "1", &json!({"MessageId": "a"})));
+    assert_has(&test.settle(routes(Id::Field("/MessageId"))).await, "another inside");
+}
+
+#[tokio::test]
+async fn p18_an_id_that_messages_share_warns() {
+    let test = Test::new().await;
+    let consumer = test.consumer_by(Id::Field("/order")).order(Order::Field("/order"));
+    assert_has(&test.settle(consumer.on("#", bill)).await, "both the id and the order");
+    for id in ["undefined", "00000000-0000-0000-0000-000000000000"] {
+        test.send("queue", id, "");
+        assert_has(
+            &test.settle(test.consumer().on("#", bill)).await,
+            &format!("has the id `{id}`"),
+        );
+    }
+}
+
+#[tokio::test]
+async fn p18_an_envelope_that_is_not_opened_warns() {
+    let test = Test::new().await;
+    for envelope in ALL {
+        let send = || test.send("queue", "a", &wrap(envelope, "1", &json!({})));
+        send();
+        let findings = test.settle(test.consumer().on("#", bill)).await;
+        assert_has(&findings, &format!("`envelope(Envelope::{envelope:?})`"));
+        send();
+        let findings = test.settle(test.consumer().on("#", bill).envelope(envelope)).await;
+        assert!(!findings.contains("[envelope]"), "{findings}");
+    }
+}
+
+#[tokio::test]
+async fn p18_an_order_that_finds_nothing_warns() {
+    let test = Test::new().await;
+    for (order, warnings) in [
+        (Order::Field("/order"), 0),
+        (Order::Field("/ordre"), 1),
+        (Order::Header("ordre"), 1),
+    ] {
+        for id in ["a", "b"] {
+            send_with(&test, id, "order=1", r#"{"order": 1}"#);
+        }
+        let findings = test.settle(test.consumer().order(order).on("#", bill)).await;
+        assert_eq!(findings.matches("warning [order]").count(), warnings, "{findings}");
+    }
+}
+
+#[tokio::test]
+async fn p18_a_handler_that_ends_its_transaction_is_named() {
+    #[idempotent(key = "sql", consumer = "prices", attempts = 3, retain = "forever")]
+    async fn reload(tx: &mut sqlx::MySqlConnection, MessageId(sql): MessageId) -> anyhow::Result<()> {
+        sqlx::raw_sql(sqlx::AssertSqlSafe(sql.clone())).execute(tx).await?;
+        Ok(())
+    }
+    let fixture = Fixture::<MySql>::new().await;
+    let pool = fixture.pool(4).await;
+    sqlx::raw_sql("CREATE TABLE prices (cents int NOT NULL)")
+        .execute(&pool)
+        .await
+        .unwrap();
+    for (sql, warns) in [
+        ("TRUNCATE prices", true),
+        ("COMMIT", true),
+        ("INSERT INTO prices VALUES (NULL)", false),
+    ] {
+        let broker = InMemory::new();
+        broker.publish(sql, "");
+        let service = Service::new(&pool, "tests").tenant(&Tenant::new(fixture.name()).unwrap());
+        let service = service.consume(Consumer::new("all", broker.clone(), Id::Producer).on("#", reload));
+        let monitor = service.monitor();
+        service.run_until_settled(&broker).await.unwrap();
+        let findings = monitor.health().findings.concat();
+        assert_eq!(
+            findings.contains("[transaction]: the transaction of `reload`"),
+            warns,
+            "{sql}"
+        );
+    }
+}
