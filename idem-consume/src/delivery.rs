@@ -16,10 +16,10 @@ use crate::broker::{Incoming, Letter};
 use crate::calls::{HandlerCall, Route, Target, Unstored, combine};
 use crate::error::{Error, describe};
 use crate::handler::{Aborted, Handler, Judged};
-use crate::id::Id;
 use crate::message::Message;
 use crate::origin;
 use crate::progress::{Phase, Tracked};
+use crate::reader::Opened;
 use crate::settlement::{Settlement, Upstream};
 
 /// From this length on, a message spends its wait at the broker, although the broker counts that as a delivery.
@@ -31,7 +31,6 @@ const LONGEST_POSTPONEMENT: Duration = Duration::from_mins(5);
 /// What all deliveries of a consumer share.
 pub(crate) struct Shared<DB: Backend> {
     pub(crate) system: &'static str,
-    pub(crate) id: Id,
     pub(crate) workers: Workers<DB>,
     pub(crate) policy: Policy,
     pub(crate) route: Route<DB>,
@@ -43,12 +42,12 @@ pub(crate) struct Shared<DB: Backend> {
 /// Settles the message, unless it is cancelled first. The message keeps its key's permit until then.
 pub(crate) async fn deliver<DB: Backend>(
     shared: &Shared<DB>,
-    mut incoming: Incoming,
+    incoming: Incoming,
+    identified: Result<(String, Option<Opened>), String>,
     (tracked, key_permit): (Tracked, &mut Option<KeyPermit>),
     failures: mpsc::UnboundedSender<Error>,
 ) {
     let _unsettled = shared.settlement.status.meters.unsettled.count();
-    let id = shared.id.identify(&mut incoming);
     let _reservation = incoming.reservation;
     let count = DeliveryCount {
         attempt: incoming.attempt,
@@ -66,13 +65,21 @@ pub(crate) async fn deliver<DB: Backend>(
         },
         tracked,
         key_permit,
+        opened: None,
     };
+    let routed = identified.and_then(|(id, opened)| {
+        let targets = (shared.route)(&delivery.received, opened.as_ref())?;
+        // The budget has counted the bytes that arrived. An envelope that inflates is opened again for each call.
+        let payload = delivery.received.payload();
+        delivery.opened = opened.filter(|opened| !opened.is_inflated(payload)).map(Arc::new);
+        Ok((id, targets))
+    });
     // Wait for this message's turn even if it was cancelled. Otherwise the next message of its key could start while
     // the previous one still runs.
     if let Some(key_permit) = delivery.key_permit {
         key_permit.wait().await;
     }
-    match id.and_then(|id| Ok((id, (shared.route)(&delivery.received)?))) {
+    match routed {
         Ok((id, targets)) => {
             let calls = targets.into_iter().map(HandlerCall::new).collect();
             delivery.attempts(id.into(), calls).await
@@ -116,6 +123,7 @@ struct Delivery<'a, DB: Backend> {
     upstream: Upstream,
     tracked: Tracked,
     key_permit: &'a mut Option<KeyPermit>,
+    opened: Option<Arc<Opened>>,
 }
 
 /// The methods return `None` if the message was cancelled.
@@ -188,6 +196,7 @@ impl<DB: Backend> Delivery<'_, DB> {
                     id: Arc::clone(id),
                     received: self.received_by(&call.target),
                     workers: self.shared.workers.clone(),
+                    opened: self.opened.clone(),
                 };
                 let judged = self.call(&call.target.handler, &message).await;
                 call.ended(judged, message.received);
