@@ -12,25 +12,33 @@ use sqlx::Pool;
 
 use crate::doctor::Finding;
 use crate::error::Error;
+use crate::id::Id;
 use crate::reader::Reader;
+
+const NEVER: i64 = i64::MAX;
 
 /// That one handler gets an envelope's id, or a switched one, for the messages from a certain time on.
 pub(super) struct IdChange {
     consumer: &'static str,
     key: String,
-    /// Seconds since 1970.
+    /// Seconds since 1970, or [`NEVER`].
     from: i64,
 }
 
 impl IdChange {
-    /// `name` is the loop's, and `consumer` the handler's. Other ids may be older than these records, so they have none.
+    /// `name` is the loop's, and `consumer` the handler's. Only routes with an envelope have records.
     pub(super) fn new(name: &str, reader: &Reader, consumer: &'static str) -> Option<Self> {
-        let from = reader.switch.as_ref().map(|switch| switch.from);
-        Some(Self {
+        let (id, from) = match &reader.switch {
+            Some(switch) => (&switch.id, switch.from),
+            None if reader.id.needs_envelope() => (&reader.id, 0),
+            // Any other id may be older than these records. But it must not come back after the envelope's.
+            None => (&Id::Envelope, NEVER),
+        };
+        reader.envelope.is_some().then(|| Self {
             consumer,
             // Without these two characters, a key is stored as it is written.
-            key: format!("idem-id:{name}:{}", reader.newest_id().stored_name()).replace(['|', '\\'], "_"),
-            from: from.or(reader.id.needs_envelope().then_some(0))?,
+            key: format!("idem-id:{name}:{}", id.stored_name()).replace(['|', '\\'], "_"),
+            from,
         })
     }
 
@@ -40,8 +48,7 @@ impl IdChange {
         let has_claims = self.has_claims(&Operator::new(pool)).await.map_err(Error::at_check)?;
         let recorded = self.stored(pool).await?.and_then(|claim| claim.version);
         let first_affected = recorded.map_or(self.from, |recorded| recorded.min(self.from));
-        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed();
-        Ok((has_claims && recorded != Some(self.from) && first_affected <= now).then(|| {
+        Ok((has_claims && recorded != Some(self.from) && first_affected <= now()).then(|| {
             let what = format!(
                 "the consumer `{}` has claims from before its `Id` or `switch_id` was set as it is now; a message that \
                  comes again could get another id, and take effect twice",
@@ -55,9 +62,17 @@ impl IdChange {
 
     /// Stores the change, so that later starts accept it.
     pub(super) async fn record<DB: Backend>(&self, pool: &Pool<DB>) -> Result<(), Error> {
-        // A version can only rise.
-        if let Some(later) = self.stored(pool).await?.filter(|claim| claim.version > Some(self.from)) {
-            Operator::new(pool).forget(&later).await.map_err(Error::at_check)?;
+        let is_outdated = |claim: &Claim| match self.from {
+            // A future switch belongs to the newer replicas of a rolling deploy.
+            NEVER => claim.version <= Some(now()),
+            // A claim can only raise a version.
+            from => claim.version > Some(from),
+        };
+        if let Some(outdated) = self.stored(pool).await?.filter(is_outdated) {
+            Operator::new(pool).forget(&outdated).await.map_err(Error::at_check)?;
+        }
+        if self.from == NEVER {
+            return Ok(());
         }
         let delivery = Delivery::of(self.consumer, &self.key).version(self.from);
         if let Claimed::Fresh(claim) = delivery.claim(pool).await.map_err(Error::Database)? {
@@ -84,4 +99,8 @@ impl IdChange {
         }
         Ok(false)
     }
+}
+
+fn now() -> i64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed()
 }

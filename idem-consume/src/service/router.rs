@@ -112,7 +112,8 @@ impl<DB: Backend, S> Router<DB, S> {
     ///
     /// The service records the switch as one claim per handler, whose key starts with `idem-id:`. If a handler has claims,
     /// it refuses to start with a time that passed before it was recorded, or with an unrecorded [`Id::Envelope`] or
-    /// [`Id::inside`].
+    /// [`Id::inside`]. It also refuses a return from `Id::Envelope` to the old id. It cannot see old replicas that are
+    /// still running.
     ///
     /// # Limits
     ///

@@ -166,11 +166,15 @@ async fn refuses_unsafe_changes<DB: idem::Backend>(
         (Id::inside(old()), None, "", false),
         (old(), Some(PAST), "", false),
         (old(), Some(SWITCH), "", true),
+        (old(), None, "", true),
         (old(), Some(PAST), "id-change", true),
         (old(), Some(PAST), "", true),
         (old(), Some(SWITCH), "", false),
+        (old(), None, "", false),
         (Id::Envelope, None, "id-change", true),
         (Id::Envelope, None, "", true),
+        (old(), None, "id-change", true),
+        (old(), None, "", true),
     ] {
         let step = format!("{id:?} {switch:?}");
         let broker = InMemory::new();

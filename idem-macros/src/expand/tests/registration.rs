@@ -22,7 +22,10 @@ fn handlers_are_listed() {
         ),
         ("key = event.id, retain = \"forever\"", ".retain(P::Retain::Forever)"),
         ("key = event.id, redelivery = \"1h30m\"", ".redelivery_ms(5400000)"),
-        ("key = event.id, version = event.version, gapless", ".version()"),
+        (
+            "key = event.id, version = event.version, gapless",
+            ".version().gapless()",
+        ),
         ("key = event.id, each = event in events", ".each()"),
         ("key = event.id, time = event.time, from_plain", ".time(\"event.time\")"),
         ("key = event.id, time = \" event.time \"", ".time(\"event.time\")"),
