@@ -43,7 +43,7 @@ pub(crate) struct Shared<DB: Backend> {
 pub(crate) async fn deliver<DB: Backend>(
     shared: &Shared<DB>,
     incoming: Incoming,
-    identified: Result<(String, Option<Opened>), String>,
+    identified: Result<(String, Option<Arc<Opened>>), String>,
     (tracked, key_permit): (Tracked, &mut Option<KeyPermit>),
     failures: mpsc::UnboundedSender<Error>,
 ) {
@@ -68,10 +68,10 @@ pub(crate) async fn deliver<DB: Backend>(
         opened: None,
     };
     let routed = identified.and_then(|(id, opened)| {
-        let targets = (shared.route)(&delivery.received, opened.as_ref())?;
+        let targets = (shared.route)(&delivery.received, opened.as_deref())?;
         // The budget has counted the bytes that arrived. An envelope that inflates is opened again for each call.
         let payload = delivery.received.payload();
-        delivery.opened = opened.filter(|opened| !opened.is_inflated(payload)).map(Arc::new);
+        delivery.opened = opened.filter(|opened| !opened.is_inflated(payload));
         Ok((id, targets))
     });
     // Wait for this message's turn even if it was cancelled. Otherwise the next message of its key could start while

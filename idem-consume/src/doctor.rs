@@ -77,6 +77,7 @@ impl fmt::Display for Finding {
 
 /// What a broker's settings mean for redelivery.
 #[derive(Default)]
+#[allow(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub struct RedeliveryInfo {
     /// For how long a message may come again, if that has an end.
     pub(crate) redelivery: Option<Duration>,

@@ -1,6 +1,9 @@
 //! Opens a message's envelope, and finds its id and its lane. Deliveries and replays share these rules.
 
-use idem::decode::{self, exact_header};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use idem::decode::exact_header;
 use idem::failures::ID_HEADER;
 
 use crate::broker::Capabilities;
@@ -23,7 +26,7 @@ pub(crate) struct Reader {
 pub(crate) type Opener = fn(&[u8], &Headers, &str) -> Result<Opened, String>;
 
 /// What an envelope holds, or why it cannot be opened. `Ok(None)` if the consumer expects no envelope.
-pub(crate) type Opening = Result<Option<Opened>, String>;
+pub(crate) type Opening = Result<Option<Arc<Opened>>, String>;
 
 /// The id of the messages whose envelope is dated at or after a certain time.
 #[derive(Clone)]
@@ -61,11 +64,12 @@ impl Opened {
         let kept = outer
             .iter()
             .filter(|(name, _)| !(is_wrapped && describes_payload(name)));
-        // A producer must not be able to set the loop's own headers. In binary mode, a header keeps the encoding in
-        // which it arrived, because a handler may derive its key from it.
-        let added = self.headers.iter().filter(|(name, _)| {
-            !origin::is_reserved(name) && name != ID_HEADER && (is_wrapped || decode::header(outer, name).is_none())
-        });
+        // In binary mode, a header keeps the encoding in which it arrived, because a handler may derive its key from it.
+        let arrived = outer.iter().filter(|_| !is_wrapped);
+        let arrived: BTreeSet<_> = arrived.map(|(name, _)| name.to_ascii_lowercase()).collect();
+        // A producer must not be able to set the loop's own headers.
+        let is_allowed = |name: &str| !origin::is_reserved(name) && name != ID_HEADER && !arrived.contains(name);
+        let added = self.headers.iter().filter(|(name, _)| is_allowed(name));
         kept.chain(added).cloned().collect()
     }
 
@@ -113,7 +117,7 @@ impl Reader {
 
     pub(crate) fn open(&self, payload: &[u8], headers: &Headers) -> Opening {
         self.envelope
-            .map(|open| open(payload, headers, self.system))
+            .map(|open| open(payload, headers, self.system).map(Arc::new))
             .transpose()
     }
 

@@ -234,20 +234,23 @@ impl<DB: Backend> Runner<DB> {
         let opening = reader.open(&incoming.payload, &incoming.headers);
         let key = reader.lane(&incoming.payload, &incoming.headers, incoming.key.as_deref(), &opening);
         if let Ok(opened) = &opening {
-            self.inspect(&incoming, opened.as_ref(), key.as_deref(), &work.sample);
+            self.inspect(&incoming, opened.as_deref(), key.as_deref(), &work.sample);
         }
         let lane = (key.as_ref()).map(|key| BuildHasherDefault::<DefaultHasher>::new().hash_one(key));
         let (tracked, mut key_permit) = (self.status().progress.track(lane), key.map(|key| work.lanes.join(key)));
         let (shared, session, failures) = (Arc::clone(&self.shared), session.clone(), failures.clone());
         work.deliveries.spawn(async move {
-            let identified = identify(&reader, &mut incoming, opening, &shared.settlement.status);
-            let delivery = pin!(deliver(
-                &shared,
-                incoming,
-                identified,
-                (tracked, &mut key_permit),
-                failures.clone()
-            ));
+            let delivery = pin!(async {
+                let identified = identify(&reader, &mut incoming, opening, &shared.settlement.status);
+                deliver(
+                    &shared,
+                    incoming,
+                    identified,
+                    (tracked, &mut key_permit),
+                    failures.clone(),
+                )
+                .await;
+            });
             // A policy's hook can panic. Only a new session gets the message again.
             if AssertUnwindSafe(delivery).catch_unwind().await.is_err() {
                 // Cancel the other messages before this one gives up its key's permit. Otherwise its successor would
@@ -313,7 +316,7 @@ fn identify(
     message: &mut Incoming,
     opening: Opening,
     status: &Status,
-) -> Result<(String, Option<Opened>), String> {
+) -> Result<(String, Option<Arc<Opened>>), String> {
     let id = reader.id(&message.payload, &message.headers, &opening);
     // Remove any such header that the producer has sent. Otherwise a message without an id could get one from a header
     // that its producer has copied.

@@ -153,7 +153,7 @@ impl<DB: Backend, S> Routes<DB, S> {
         let leads_to_it = |routes: &&Arc<Self>| {
             let opening = routes.reader.open(letter.payload(), letter.headers());
             let found = opening
-                .and_then(|opened| routes.find(letter, opened.as_ref()))
+                .and_then(|opened| routes.find(letter, opened.as_deref()))
                 .unwrap_or_default();
             routes.select(&found).any(|entry| entry.declared.consumer == consumer)
         };
@@ -206,7 +206,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
         let opening = self.reader.open(letter.payload(), letter.headers());
         let read_id = || self.reader.id(letter.payload(), letter.headers(), &opening);
         let mut message = Message::of_letter_or(letter, read_id).map_err(Failure::new)?;
-        message.opened = opening.map_err(permanent)?.map(Arc::new);
+        message.opened = opening.map_err(permanent)?;
         let found = self.find(letter, message.opened.as_deref()).map_err(permanent)?;
         let mut entries: Vec<_> = self.select(&found).collect();
         let consumer = &letter.letter().consumer;
@@ -272,17 +272,12 @@ impl<S> Context<S> {
         reader: &Reader,
         message: &Message<DB>,
     ) -> Result<Ran, Failure> {
-        let inner = if let Some(opened) = &message.opened {
-            inner(message, Some(opened))
-        } else {
-            let opening = reader.open(message.payload(), message.headers());
-            inner(
-                message,
-                opening
-                    .map_err(|fault| Failure::new(Marked::permanent(fault)))?
-                    .as_ref(),
-            )
+        let opening = match message.opened.clone() {
+            None => reader.open(message.payload(), message.headers()),
+            kept => Ok(kept),
         };
+        let opened = opening.map_err(|fault| Failure::new(Marked::permanent(fault)))?;
+        let inner = inner(message, opened.as_deref());
         let id = Arc::clone(&message.id);
         let source = message.worker();
         let delivery = call(source, &Content { id, inner }, &self.state).map_err(Failure::new)?;

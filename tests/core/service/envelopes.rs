@@ -168,7 +168,7 @@ pub(super) fn send_with(test: &Test, id: &str, headers: &str, payload: &str) {
 #[tokio::test]
 async fn p18_cloud_events_are_read_as_their_specification_says() {
     let test = Test::new().await;
-    let text = |format: &str| structured(&format!(r#""datacontenttype":"{format}","data":"7""#));
+    let typed = |format: &str| structured(&format!(r#""datacontenttype":"{format}","data":"7""#));
     let both = "Content-Type=Application/CloudEvents+JSON; charset=UTF-8,ce_type=Stale";
     let cases = [
         ("both modes", both, structured(r#""data":7"#), "- 7"),
@@ -188,9 +188,9 @@ async fn p18_cloud_events_are_read_as_their_specification_says() {
             "- 7",
         ),
         ("null base64", "", structured(r#""data_base64":null"#), "- "),
-        ("ndjson", "", text("application/x-ndjson"), "- 7"),
-        ("parameter", "", text("text/plain; profile=json"), "- 7"),
-        ("suffix", "", text("application/vnd.shop+JSON ; v=1"), "- \"7\""),
+        ("ndjson", "", typed("application/x-ndjson"), "- 7"),
+        ("parameter", "", typed("text/plain; profile=json"), "- 7"),
+        ("suffix", "", typed("application/vnd.shop+JSON ; v=1"), "- \"7\""),
     ];
     for (id, headers, payload, _) in &cases {
         send_with(&test, id, headers, payload);
