@@ -15,6 +15,8 @@ macro_rules! cases {
     () => {
         #[path = "http/cases.rs"]
         mod http;
+        #[path = "http/released.rs"]
+        mod http_released;
         #[path = "http/server.rs"]
         mod server;
 

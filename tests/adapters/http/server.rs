@@ -92,6 +92,14 @@ impl Server {
         }
     }
 
+    /// A request with the key `k1` to a server with this router.
+    pub(super) async fn request_to(&self, router: Router<Arc<Pause>>) -> Request {
+        Request {
+            address: start(router.with_state(Arc::clone(&self.pause))).await,
+            ..self.request("k1")
+        }
+    }
+
     pub(super) async fn payments(&self) -> i64 {
         let count = sqlx::query_scalar("SELECT count(*) FROM payments");
         count.fetch_one(&self.pool).await.unwrap()
@@ -105,7 +113,10 @@ async fn listen(layer: IdempotencyLayer<Db>, pause: Arc<Pause>) -> SocketAddr {
         .route("/unsafe-get", get(pay))
         .route_layer(layer)
         .with_state(pause);
-    let router = Router::new().nest("/v1", api.clone()).nest("/v2", api);
+    start(Router::new().nest("/v1", api.clone()).nest("/v2", api)).await
+}
+
+async fn start(router: Router) -> SocketAddr {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move { serve(listener, router).await });

@@ -1,0 +1,5 @@
+INSERT INTO processed_messages (consumer, message_id, processed_at, version, fingerprint, result) VALUES
+('payments', E'acme\\|7|k1', '2026-12-28 10:19:45.049119+00', NULL, E'\\x0135ead6f932cd120f66076729588a4eb70232053f1b5f95b895d8613d2772', '{"status":200,"headers":[["content-type","application/octet-stream"]],"body":"AP+ACg=="}'),
+('payments', 'ann|k 2', '2026-12-28 10:19:45.030862+00', NULL, E'\\x01152d910fd6e69a07e6e5334e3651471e29689089fe56daa3253e473925cd', '{"status":402,"headers":[["content-type","text/plain; charset=utf-8"]],"body":"aW5zdWZmaWNpZW50IGZ1bmRz"}'),
+('payments', 'ann|k1', '2026-12-28 10:19:45.009756+00', NULL, E'\\x011e9b0216bbc818b677554d9576b55d0bb74968ab17b251e58b5be1e2ab02', '{"status":201,"headers":[["content-type","application/json"]],"body":"eyJwYXllZSI6Ilpvw6sifQ=="}'),
+('payments', 'ann|k4', '2026-12-28 10:19:45.06345+00', NULL, E'\\x01e1fc5d34863964a279d3c62531e274849f7084249a3a814a4a9600a8ac61', '{"status":200,"headers":[["content-type","text/plain; charset=utf-8"]],"body":"dXBsb2FkZWQ="}');

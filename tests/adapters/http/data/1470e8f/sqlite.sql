@@ -1,0 +1,5 @@
+INSERT INTO processed_messages (consumer, message_id, processed_at, version, fingerprint, result) VALUES
+('payments', 'acme\|7|k1', '2026-12-28 10:19:45.459', NULL, X'0135EAD6F932CD120F66076729588A4EB70232053F1B5F95B895D8613D2772', '{"status":200,"headers":[["content-type","application/octet-stream"]],"body":"AP+ACg=="}'),
+('payments', 'ann|k 2', '2026-12-28 10:19:45.418', NULL, X'01152D910FD6E69A07E6E5334E3651471E29689089FE56DAA3253E473925CD', '{"status":402,"headers":[["content-type","text/plain; charset=utf-8"]],"body":"aW5zdWZmaWNpZW50IGZ1bmRz"}'),
+('payments', 'ann|k1', '2026-12-28 10:19:45.398', NULL, X'011E9B0216BBC818B677554D9576B55D0BB74968AB17B251E58B5BE1E2AB02', '{"status":201,"headers":[["content-type","application/json"]],"body":"eyJwYXllZSI6Ilpvw6sifQ=="}'),
+('payments', 'ann|k4', '2026-12-28 10:19:45.490', NULL, X'01E1FC5D34863964A279D3C62531E274849F7084249A3A814A4A9600A8AC61', '{"status":200,"headers":[["content-type","text/plain; charset=utf-8"]],"body":"dXBsb2FkZWQ="}');

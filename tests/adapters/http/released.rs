@@ -1,0 +1,86 @@
+//! The claims that the layer of release 1470e8f stored for `requests`. They are in `data`, and are never rewritten.
+
+use axum::http::{Method, StatusCode};
+use axum::routing::{post, put};
+use axum::{Json, Router};
+use idem_axum::IdempotencyLayer;
+use serde_json::json;
+use sqlx::{AssertSqlSafe, Database as _};
+
+use super::Db;
+use super::server::{Server, layer};
+use crate::client::Request;
+
+const UPLOAD: &str =
+    "--first\r\nContent-Disposition: form-data; name=\"file\"; filename=\"a.txt\"\r\n\r\nhello\r\n--first--\r\n";
+
+/// The status, content type and body of the response to each request.
+const RESPONSES: [(u16, &str, &[u8]); 4] = [
+    (201, "application/json", r#"{"payee":"Zoë"}"#.as_bytes()),
+    (402, "text/plain; charset=utf-8", b"insufficient funds"),
+    (200, "application/octet-stream", b"\0\xff\x80\n"),
+    (200, "text/plain; charset=utf-8", b"uploaded"),
+];
+
+async fn requests(server: &Server, layer: IdempotencyLayer<Db>) -> [Request; 4] {
+    let api = Router::new()
+        .route(
+            "/json",
+            post(async || (StatusCode::CREATED, Json(json!({"payee": "Zoë"})))),
+        )
+        .route(
+            "/refusal",
+            post(async || (StatusCode::PAYMENT_REQUIRED, "insufficient funds")),
+        )
+        .route("/binary", put(async || b"\0\xff\x80\n"))
+        .route("/upload", post(async || "uploaded"))
+        .route_layer(layer);
+    let base = server.request_to(Router::new().nest("/v1", api)).await;
+    let request = |key, method, path, content_type| {
+        let request = base.clone().to(method, path).with("idempotency-key", key);
+        request.with("content-type", content_type)
+    };
+    [
+        request("k1", Method::POST, "/v1/json?b=1&a=2", "application/json").body(r#"{"to": "Zoë", "cents": 30}"#),
+        request(
+            "\"k 2\"",
+            Method::POST,
+            "/v1/refusal",
+            "application/x-www-form-urlencoded",
+        )
+        .body("to=bob&cents=900"),
+        request("k1", Method::PUT, "/v1/binary", "image/png")
+            .with("client", "acme|7")
+            .body(&b"\x89PNG\0"[..]),
+        request("k4", Method::POST, "/v1/upload", "multipart/form-data; boundary=first").body(UPLOAD),
+    ]
+}
+
+async fn with_released_claims() -> Server {
+    let server = Server::start().await;
+    let file = format!(
+        "{}/http/data/1470e8f/{}.sql",
+        env!("CARGO_MANIFEST_DIR"),
+        Db::URL_SCHEMES[0]
+    );
+    let rows = AssertSqlSafe(std::fs::read_to_string(file).unwrap());
+    sqlx::raw_sql(rows).execute(&server.pool).await.unwrap();
+    server
+}
+
+#[tokio::test]
+async fn p17_the_responses_that_a_release_stored_are_replayed() {
+    let server = with_released_claims().await;
+    let requests = requests(&server, layer(&server.pool)).await;
+    for (request, (status, content_type, body)) in requests.into_iter().zip(RESPONSES) {
+        let answer = request.clone().send().await;
+        assert_eq!((answer.status, &answer.body[..]), (status, body));
+        assert_eq!(answer.headers["content-type"], content_type);
+        assert_eq!(answer.headers["idempotent-replayed"], "true");
+        request
+            .body("{}")
+            .send()
+            .await
+            .assert_problem(422, "another method, path or body");
+    }
+}
