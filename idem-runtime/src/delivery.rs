@@ -26,4 +26,6 @@ pub use crate::delivery::publish::OpenTransaction;
 #[doc(hidden)]
 pub use crate::delivery::savepoint::DetachedSavepoint;
 pub use crate::delivery::workers::Workers;
+#[doc(hidden)]
+pub use crate::message::fingerprint::CompareStored;
 pub use crate::protocol::tenant::OfTenant;

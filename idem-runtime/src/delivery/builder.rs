@@ -6,7 +6,7 @@ use crate::delivery::claim::{Claimed, claim_on};
 use crate::delivery::once::{self, AsyncFunc};
 use crate::delivery::outcome::Outcome;
 use crate::error::Error;
-use crate::message::fingerprint::{Digest, Fingerprint};
+use crate::message::fingerprint::{CompareStored, Digest, Fingerprint};
 use crate::message::key::{EncodedKey, Key, OptionalKey};
 use crate::message::replay::{Codec, Replay};
 use crate::message::time::Time;
@@ -234,6 +234,15 @@ impl<'a> Delivery<'a> {
     pub fn with_letters(self) -> Self {
         self.set(|request| {
             request.has_letters = true;
+            Ok(())
+        })
+    }
+
+    /// Lets the earlier delivery's stored value decide whether the content is the same.
+    #[doc(hidden)]
+    pub fn comparing(self, comparison: &'a dyn CompareStored) -> Self {
+        self.set(|request| {
+            request.comparison = Some(comparison);
             Ok(())
         })
     }

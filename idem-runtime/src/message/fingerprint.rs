@@ -53,6 +53,14 @@ impl Digest {
     }
 }
 
+/// Compares a message with an earlier one by the value that the earlier delivery stored. It lets `idem-axum` refine its
+/// comparison, while the claim keeps the fingerprint that earlier releases expect.
+#[doc(hidden)]
+pub trait CompareStored: std::fmt::Debug + Sync + std::panic::RefUnwindSafe {
+    /// `None` leaves the decision to the fingerprint.
+    fn is_same(&self, value: &[u8]) -> Option<bool>;
+}
+
 /// Content that can be compared across deliveries: with the feature `fingerprint`, any `Serialize` type.
 ///
 /// The library hashes its own encoding of the content. That depends only on what the type's `Serialize` writes, not on

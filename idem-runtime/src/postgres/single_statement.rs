@@ -202,6 +202,7 @@ fn plain_key<'m>(message: &'m MessageRequest<'_>) -> Option<&'m str> {
             key: Some(key),
             business_key: None,
             fingerprint: None,
+            comparison: None,
             version: None,
             day: None,
             from_plain: false,

@@ -281,7 +281,12 @@ pub(crate) fn earlier_value(message: &MessageRequest<'_>, mut stored: Vec<Stored
         stored.retain(is_own);
     }
     for claim in &stored {
-        compare(claim, message.fingerprint.as_ref())?;
+        let by_value = || message.comparison?.is_same(claim.result.as_deref()?);
+        match by_value() {
+            Some(true) => {}
+            Some(false) => return Err(Error::Mismatch),
+            None => compare(claim, message.fingerprint.as_ref())?,
+        }
     }
     if let Some(tombstone) = stored.iter().flat_map(tombstones).next() {
         return Err(Error::given_up(tombstone));

@@ -9,7 +9,7 @@ use crate::error::Error;
 #[cfg(feature = "outbox")]
 use crate::event::pending::{Origin, Pending};
 use crate::message::consumer::{self, InvalidConsumer};
-use crate::message::fingerprint::Digest;
+use crate::message::fingerprint::{CompareStored, Digest};
 use crate::message::key::{EncodedKey, Identity, InvalidKey, Key};
 use crate::message::time::day::{Day, InvalidTime};
 use crate::message::value::InvalidValue;
@@ -152,6 +152,8 @@ pub struct MessageRequest<'a> {
     pub(crate) key: Option<EncodedKey>,
     pub(crate) business_key: Option<EncodedKey>,
     pub(crate) fingerprint: Option<Digest>,
+    /// Takes precedence over the fingerprint.
+    pub(crate) comparison: Option<&'a dyn CompareStored>,
     pub(crate) version: Option<ClaimedVersion>,
     /// The day of the message, if its claim goes into the table by days.
     pub(crate) day: Option<Day>,
@@ -173,6 +175,7 @@ impl<'a> MessageRequest<'a> {
             key,
             business_key: None,
             fingerprint: None,
+            comparison: None,
             version: None,
             day: None,
             from_plain: false,
