@@ -71,7 +71,7 @@ async fn main() -> anyhow::Result<()> {
     sqlx::raw_sql(accounts).execute(&pool).await?;
 
     let consumer = idem_axum::consumer!("debits", retain = "2d", redelivery = "24h");
-    let once = IdempotencyLayer::new(&pool, consumer, |request| Some(request.extensions.get::<Client>()?.0));
+    let once = IdempotencyLayer::atomic(&pool, consumer, |request| Some(request.extensions.get::<Client>()?.0));
     let router = Router::new()
         .route("/debits", post(debit))
         .route_layer(once)

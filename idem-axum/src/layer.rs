@@ -2,23 +2,34 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::http::request::Parts;
 use idem::Backend;
+use idem::message::Fingerprint;
 use sqlx::Pool;
 
 use crate::running::Running;
 
 type Scope = dyn Fn(&Parts) -> Option<String> + Send + Sync;
+type Content = dyn Fn(&Parts, &[u8]) -> Result<Vec<u8>, idem::Error> + Send + Sync;
 
 /// Makes the routes behind it take effect once for each `Idempotency-Key`. Add it with `Router::route_layer`, inside
 /// authentication and compression. GET, HEAD, OPTIONS and TRACE pass through untouched.
+///
+/// A route may be behind the same layer twice, and still has one transaction. If two layers of one pool differ in their
+/// consumer or scope, the route answers 500.
 ///
 /// If the database fails, the response has the error for your logs, as the extension `Arc<idem::Error>`.
 pub struct IdempotencyLayer<DB: Backend> {
     pub(crate) pool: Pool<DB>,
     pub(crate) consumer: &'static str,
     pub(crate) scope: Arc<Scope>,
+    /// False for the deprecated constructor.
+    pub(crate) is_atomic: bool,
+    pub(crate) fingerprint: Option<Arc<Content>>,
+    pub(crate) finish_within: Duration,
+    pub(crate) uses_whole_pool: bool,
     pub(crate) is_key_required: bool,
     pub(crate) max_request_bytes: usize,
     pub(crate) documentation: Option<Arc<str>>,
@@ -28,11 +39,14 @@ pub struct IdempotencyLayer<DB: Backend> {
 impl<DB: Backend> IdempotencyLayer<DB> {
     /// A layer that stores its claims and responses under this consumer: see [`consumer!`](crate::consumer).
     ///
+    /// A request succeeds or leaves nothing behind. After a 4xx or 5xx, its writes and events are rolled back and its key
+    /// can be used again. [`Transaction::keep`](crate::Transaction::keep) makes a refusal final.
+    ///
     /// `scope` returns whose request it is, such as the id of the client that your middleware has authenticated. Keys
     /// of different scopes have nothing in common. A repeated request gets its response without reaching the endpoint
     /// or its extractors, so **the scope must be authenticated before this layer**. It is stored with the key, so it
     /// should be an id of at most 250 bytes, and not a secret. A request whose scope is `None` or empty gets a 403.
-    pub fn new<S: ToString>(
+    pub fn atomic<S: ToString>(
         pool: &Pool<DB>,
         consumer: &'static str,
         scope: impl Fn(&Parts) -> Option<S> + Send + Sync + 'static,
@@ -41,11 +55,81 @@ impl<DB: Backend> IdempotencyLayer<DB> {
             pool: pool.clone(),
             consumer,
             scope: Arc::new(move |request| scope(request).as_ref().map(S::to_string)),
+            is_atomic: true,
+            fingerprint: None,
+            finish_within: Duration::from_mins(1),
+            uses_whole_pool: false,
             is_key_required: true,
             max_request_bytes: 2 * 1024 * 1024,
             documentation: None,
-            running: Arc::default(),
+            running: Running::on(pool),
         }
+    }
+
+    /// Like [`atomic`](Self::atomic), except that a 4xx commits its writes and is stored, and that a request is rolled
+    /// back as soon as its client hangs up. Both replay each other's responses, so you can switch in a rolling deploy.
+    #[deprecated(
+        note = "this layer commits the writes of a request that fails with a 4xx; use `IdempotencyLayer::atomic`, and call `Transaction::keep` where a refusal has to commit"
+    )]
+    pub fn new<S: ToString>(
+        pool: &Pool<DB>,
+        consumer: &'static str,
+        scope: impl Fn(&Parts) -> Option<S> + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            is_atomic: false,
+            finish_within: Duration::ZERO,
+            ..Self::atomic(pool, consumer, scope)
+        }
+    }
+
+    /// Compares requests with one key by what this function returns, instead of by their bodies. It may return any
+    /// `Serialize` value, also of headers. The method, path and query are always compared.
+    ///
+    /// The default ignores whitespace and the order of keys in JSON, the order of fields in a URL-encoded form or a
+    /// query, and the boundary of a multipart body. It compares other bodies byte by byte.
+    ///
+    /// You can add or remove the function on a live endpoint: the default applies unless both requests had one. If you
+    /// change what it returns, retries of earlier requests get a 422.
+    ///
+    /// ```
+    /// # fn example<DB: idem::Backend>(layer: idem_axum::IdempotencyLayer<DB>) {
+    /// // Clients put the time of each attempt into the body.
+    /// let layer = layer.fingerprint(|_, body| {
+    ///     let Ok(serde_json::Value::Object(mut json)) = serde_json::from_slice(body) else {
+    ///         return Err(body.to_vec());
+    ///     };
+    ///     json.remove("sent_at");
+    ///     Ok(json)
+    /// });
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn fingerprint<C: Fingerprint>(mut self, content: impl Fn(&Parts, &[u8]) -> C + Send + Sync + 'static) -> Self {
+        self.fingerprint = Some(Arc::new(move |head, body| Ok(content(head, body).form()?)));
+        self
+    }
+
+    /// How long a request with a key may go on after its client has hung up, or an outer timeout layer has dropped it.
+    /// If it finishes in time, the client's retry gets its response. Otherwise it is rolled back. Default: one minute.
+    ///
+    /// The request continues in a new Tokio task, with its span but without the task-local values of outer middleware.
+    /// A graceful shutdown does not wait for that task, unless you call `pool.close().await`. To limit how long an
+    /// endpoint runs in any case, put a timeout layer inside this one.
+    #[must_use]
+    pub fn finish_within(mut self, limit: Duration) -> Self {
+        self.finish_within = limit;
+        self
+    }
+
+    /// Lets this layer's transactions take every connection. Use it only if no endpoint also uses the pool itself.
+    ///
+    /// By default, the layers of a pool together leave a quarter of its connections free, rounded up, and on SQLite run
+    /// one request at a time. Further requests wait for up to the pool's `acquire_timeout`, and then get a 503.
+    #[must_use]
+    pub fn use_whole_pool(mut self) -> Self {
+        self.uses_whole_pool = true;
+        self
     }
 
     /// Lets a request without a key run in a plain transaction, each time it is sent. By default it gets a 400.
@@ -76,6 +160,7 @@ impl<DB: Backend> Clone for IdempotencyLayer<DB> {
         Self {
             pool: self.pool.clone(),
             scope: Arc::clone(&self.scope),
+            fingerprint: self.fingerprint.clone(),
             documentation: self.documentation.clone(),
             running: Arc::clone(&self.running),
             ..*self

@@ -1,7 +1,12 @@
 #![doc = include_str!("../README.md")]
 
+mod body;
+mod detach;
+mod endpoint;
+mod fingerprint;
 mod key;
 mod layer;
+mod nesting;
 mod problem;
 mod response;
 mod running;
@@ -16,7 +21,7 @@ pub use crate::transaction::Transaction;
 #[doc(hidden)]
 pub use idem as __idem;
 
-/// Declares a consumer and its windows, and returns its name for [`IdempotencyLayer::new`].
+/// Declares a consumer and its windows, and returns its name for [`IdempotencyLayer::atomic`].
 ///
 /// `retain` and `redelivery` are those of `#[idempotent]`: the compiler checks them, and the pruner and the doctor read
 /// them. `redelivery` is how long clients may repeat a request. A request that is repeated after `retain` runs again.

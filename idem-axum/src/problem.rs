@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-use crate::response::MAX_RESPONSE_BYTES;
+use crate::response::{MAX_HEADER_BYTES, MAX_RESPONSE_BYTES};
 
 #[derive(Debug)]
 pub(crate) enum Problem {
@@ -13,7 +13,7 @@ pub(crate) enum Problem {
     MalformedKey,
     NoScope,
     UnreadableRequest,
-    LargeRequest { limit: usize },
+    LargeRequest { limit: Option<usize> },
     InFlight,
     Mismatch,
     Panic,
@@ -22,16 +22,16 @@ pub(crate) enum Problem {
     NoStoredResponse,
     NoTransaction,
     TransactionInUse,
+    TwoLayers,
+    OnlyConnection,
     Delivery(idem::Error),
 }
 
 impl From<idem::Error> for Problem {
     fn from(error: idem::Error) -> Self {
-        use idem::message::InvalidValue;
         match error {
             idem::Error::InFlight(_) => Self::InFlight,
             idem::Error::Mismatch => Self::Mismatch,
-            idem::Error::InvalidValue(InvalidValue::TooLong { .. }) => Self::LargeResponse,
             other => Self::Delivery(other),
         }
     }
@@ -58,14 +58,15 @@ impl Problem {
             }
             Self::NoScope => "The request does not come from an authenticated client.",
             Self::UnreadableRequest => "The request's body could not be read. Send the request again.",
-            Self::LargeRequest { limit } => &format!("The request's body is larger than {limit} bytes."),
+            Self::LargeRequest { limit: None } => "The request's body is too large.",
+            Self::LargeRequest { limit: Some(limit) } => &format!("The request's body is larger than {limit} bytes."),
             Self::InFlight => "A request with this Idempotency-Key is still being processed. Repeat it later.",
             Self::Mismatch => {
                 "This Idempotency-Key was used with another method, path or body. Use a new key for a new request."
             }
             Self::Panic | Self::UnreadableResponse => "The endpoint failed, and nothing was applied.",
             Self::LargeResponse => &format!(
-                "The endpoint's response is too large to store, so nothing was applied. The limits are {MAX_RESPONSE_BYTES} bytes of body and about 10,000 bytes of headers."
+                "The endpoint's response is too large to store, so nothing was applied. The limits are {MAX_RESPONSE_BYTES} bytes of body and {MAX_HEADER_BYTES} bytes of headers."
             ),
             Self::NoStoredResponse => {
                 "A request with this Idempotency-Key was processed, but its response is not available. Do not repeat it with a new key."
@@ -76,6 +77,12 @@ impl Problem {
             Self::TransactionInUse => {
                 "The endpoint has taken its transaction twice, or holds it after its response, so nothing was applied."
             }
+            Self::TwoLayers => {
+                "The route is behind two IdempotencyLayers with different settings, so nothing was applied. Remove one, or give both the same constructor, consumer, scope and fingerprint."
+            }
+            Self::OnlyConnection => {
+                "The endpoint failed, and nothing was applied. It probably waited for the pool's only connection, which its own transaction holds. Run its queries on the Transaction, or give the pool more connections."
+            }
             // The error's own text is not for clients, and after a lost COMMIT it is unknown what was applied.
             Self::Delivery(_) => "The request could not be completed. Repeat it later with the same Idempotency-Key.",
         };
@@ -85,6 +92,10 @@ impl Problem {
     /// The problem's `type` is the address of the API's documentation, if there is one.
     pub(crate) fn respond(self, documentation: Option<&str>) -> Response {
         let status = self.status();
+        // These are faults of the application, whose developers do not see the response.
+        if status.is_server_error() && !matches!(self, Self::Delivery(_)) {
+            tracing::error!("{}", self.detail());
+        }
         let body = serde_json::json!({
             "type": documentation.unwrap_or("about:blank"),
             "title": status.canonical_reason(),

@@ -4,12 +4,19 @@ use axum::body::Body;
 use axum::http::{HeaderValue, response::Parts};
 use axum::response::Response;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use idem::delivery::CompareStored;
+use idem::message::{InvalidValue, Replay};
 use serde::{Deserialize, Serialize};
+
+use crate::fingerprint::Meaning;
 
 /// The largest body of a response that can be stored. Return an id, and let the client fetch anything larger.
 ///
-/// A claim holds 64 KiB of JSON, so this leaves about 10,000 bytes for the headers.
-pub const MAX_RESPONSE_BYTES: usize = 40 * 1024;
+/// A body grows by a third in the table. The largest needs a `max_allowed_packet` of 6 MiB on MySQL and MariaDB.
+pub const MAX_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
+
+/// The most bytes in the names and values of a response's stored headers.
+pub(crate) const MAX_HEADER_BYTES: usize = 64 * 1024;
 
 /// A cookie is a credential, which does not belong in the database. The others describe one transmission.
 const UNSTORED_HEADERS: [&str; 7] = [
@@ -22,7 +29,7 @@ const UNSTORED_HEADERS: [&str; 7] = [
     "transfer-encoding",
 ];
 
-/// Stored as JSON with the claim, so later releases have to go on reading this form.
+/// Stored as JSON with the claim, so earlier and later releases have to read this form.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Stored {
     status: u16,
@@ -30,18 +37,25 @@ pub(crate) struct Stored {
     headers: Vec<(String, String)>,
     /// In Base64.
     body: String,
+    /// Empty if an earlier release has stored the response.
+    #[serde(default, skip_serializing_if = "Meaning::is_empty")]
+    request: Meaning,
 }
 
 impl Stored {
-    pub(crate) fn of(head: &Parts, body: &[u8]) -> Self {
+    /// `None` if the headers are too large.
+    pub(crate) fn of(head: &Parts, body: &[u8], request: Meaning) -> Option<Self> {
         let headers = head.headers.iter();
         let headers = headers.filter(|(name, _)| !UNSTORED_HEADERS.contains(&name.as_str()));
         let text = |value: &HeaderValue| value.as_bytes().iter().copied().map(char::from).collect();
-        Self {
+        let headers: Vec<(String, String)> = headers.map(|(name, value)| (name.to_string(), text(value))).collect();
+        let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+        (bytes <= MAX_HEADER_BYTES).then(|| Self {
             status: head.status.as_u16(),
-            headers: headers.map(|(name, value)| (name.to_string(), text(value))).collect(),
+            headers,
             body: BASE64_STANDARD.encode(body),
-        }
+            request,
+        })
     }
 
     /// The response for a repeated request, or `None` if what was stored is not a response.
@@ -56,5 +70,26 @@ impl Stored {
         let replayed = HeaderValue::from_static("true");
         response.headers_mut().insert("idempotent-replayed", replayed);
         Some(response)
+    }
+}
+
+impl CompareStored for Meaning {
+    fn is_same(&self, value: &[u8]) -> Option<bool> {
+        self.matches(&serde_json::from_slice::<Stored>(value).ok()?.request)
+    }
+}
+
+/// Encodes a response under the limits of this file, instead of the lower one for a handler's value.
+pub(crate) struct Json(pub(crate) Option<Stored>);
+
+impl Replay for Json {
+    fn encode(&self) -> Result<String, InvalidValue> {
+        serde_json::to_string(&self.0).map_err(|error| InvalidValue::Encode {
+            reason: error.to_string(),
+        })
+    }
+
+    fn decode(json: &str) -> Result<Self, InvalidValue> {
+        Replay::decode(json).map(Self)
     }
 }

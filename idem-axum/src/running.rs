@@ -1,29 +1,72 @@
-//! The keys whose requests are running in this process.
+//! The requests that are running on a pool in this process, whichever layer they came through.
 //!
-//! The database alone decides whether a request runs. This list only keeps a burst of identical requests from taking
-//! the pool's connections, each to wait for the same lock.
+//! The database alone decides whether a request runs. This list only protects the pool's connections: from a burst of
+//! identical requests that would all wait for one lock, and from endpoints that would all wait for a second connection.
 
-use std::collections::HashMap;
+use std::any::Any;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use tokio::sync::OwnedMutexGuard;
+use sqlx::{Database, Pool};
+use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 
-/// A scope and a key.
-pub(crate) type ScopedKey = (String, String);
+/// A consumer, a scope and a key.
+type FullKey = (&'static str, String, String);
 
 /// Requests with one key lock this in turn while they claim. It points to the marker of the one whose claim was fresh.
 type Gate = Arc<tokio::sync::Mutex<Weak<()>>>;
 
-#[derive(Default)]
-pub(crate) struct Running(Mutex<HashMap<ScopedKey, (Gate, usize)>>);
+pub(crate) struct Running {
+    gates: Mutex<HashMap<FullKey, (Gate, usize)>>,
+    transactions: Arc<Semaphore>,
+    /// Keeps another pool from getting this one's address.
+    _pool: Box<dyn Any + Send + Sync>,
+}
+
+/// Whether the database runs one writing transaction at a time.
+pub(crate) fn has_one_writer<DB: Database>() -> bool {
+    DB::NAME == "SQLite"
+}
 
 impl Running {
-    pub(crate) fn enter<'r>(&'r self, key: &'r ScopedKey) -> Entry<'r> {
-        let mut gates = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn on<DB: Database>(pool: &Pool<DB>) -> Arc<Self> {
+        /// By the address of a pool's options, which all its clones share.
+        static POOLS: Mutex<BTreeMap<usize, Weak<Running>>> = Mutex::new(BTreeMap::new());
+        let mut pools = POOLS.lock().unwrap_or_else(PoisonError::into_inner);
+        pools.retain(|_, running| running.strong_count() > 0);
+        let known = pools.entry(std::ptr::from_ref(pool.options()).addr()).or_default();
+        let running = known.upgrade().unwrap_or_else(|| {
+            let size = pool.options().get_max_connections() as usize;
+            let transactions = if has_one_writer::<DB>() {
+                1
+            } else {
+                size - size.div_ceil(4)
+            };
+            Self::new(transactions, Box::new(pool.clone()))
+        });
+        *known = Arc::downgrade(&running);
+        running
+    }
+
+    fn new(transactions: usize, pool: Box<dyn Any + Send + Sync>) -> Arc<Self> {
+        Arc::new(Self {
+            gates: Mutex::default(),
+            transactions: Arc::new(Semaphore::new(transactions.clamp(1, Semaphore::MAX_PERMITS))),
+            _pool: pool,
+        })
+    }
+
+    /// Waits until the pool has room for one more transaction.
+    pub(crate) async fn permit(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.transactions).acquire_owned().await.ok()
+    }
+
+    pub(crate) fn enter(self: &Arc<Self>, key: FullKey) -> Entry {
+        let mut gates = self.gates.lock().unwrap_or_else(PoisonError::into_inner);
         let (gate, requests) = gates.entry(key.clone()).or_default();
         *requests += 1;
         Entry {
-            running: self,
+            running: Arc::clone(self),
             key,
             gate: Arc::clone(gate),
             marker: Arc::default(),
@@ -32,16 +75,16 @@ impl Running {
 }
 
 /// One request's place in the list, until it is dropped.
-pub(crate) struct Entry<'r> {
-    running: &'r Running,
-    key: &'r ScopedKey,
+pub(crate) struct Entry {
+    running: Arc<Running>,
+    key: FullKey,
     gate: Gate,
     marker: Arc<()>,
 }
 
 pub(crate) struct Turn(OwnedMutexGuard<Weak<()>>);
 
-impl Entry<'_> {
+impl Entry {
     /// Waits for the turn to claim. `None` if another request with this key is running.
     pub(crate) async fn turn(&self) -> Option<Turn> {
         let gate = Arc::clone(&self.gate).lock_owned().await;
@@ -54,13 +97,13 @@ impl Entry<'_> {
     }
 }
 
-impl Drop for Entry<'_> {
+impl Drop for Entry {
     fn drop(&mut self) {
-        let mut gates = self.running.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, requests)) = gates.get_mut(self.key) {
+        let mut gates = self.running.gates.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, requests)) = gates.get_mut(&self.key) {
             *requests -= 1;
             if *requests == 0 {
-                gates.remove(self.key);
+                gates.remove(&self.key);
             }
         }
     }
@@ -72,11 +115,11 @@ mod tests {
 
     #[test]
     fn a_key_leaves_the_list_with_its_last_request() {
-        let (running, key) = (Running::default(), ("ann".to_owned(), "k1".to_owned()));
-        let (first, second) = (running.enter(&key), running.enter(&key));
+        let running = Running::new(1, Box::new(()));
+        let [first, second] = [(); 2].map(|()| running.enter(("api", "ann".to_owned(), "k1".to_owned())));
         drop(first);
-        assert_eq!(running.0.lock().unwrap_or_else(PoisonError::into_inner).len(), 1);
+        assert_eq!(running.gates.lock().unwrap_or_else(PoisonError::into_inner).len(), 1);
         drop(second);
-        assert_eq!(running.0.lock().unwrap_or_else(PoisonError::into_inner).len(), 0);
+        assert_eq!(running.gates.lock().unwrap_or_else(PoisonError::into_inner).len(), 0);
     }
 }

@@ -1,26 +1,26 @@
-//! The path of one request: its key, its claim, the endpoint, and the commit with the response.
+//! The path of one request up to its endpoint: its key, its turn at the pool, and its claim.
 
 use std::convert::Infallible;
-use std::panic::AssertUnwindSafe;
 use std::task::{Context, Poll};
 
-use axum::body::{Body, Bytes, HttpBody as _};
-use axum::extract::{OriginalUri, Request};
-use axum::http::{StatusCode, request::Parts, response, uri::PathAndQuery};
+use axum::body::Bytes;
+use axum::extract::Request;
+use axum::http::{header, request::Parts};
 use axum::response::Response;
-use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use idem::{Backend, Claimed, Delivery, InFlight};
-use sha2::{Digest as _, Sha256};
+use tokio::sync::OwnedSemaphorePermit;
 use tower::{Layer, Service};
 
-use crate::key;
+use crate::endpoint::{Endpoint, run};
+use crate::fingerprint::{self, Meaning};
 use crate::layer::IdempotencyLayer;
+use crate::nesting::{self, Nesting};
 use crate::problem::Problem;
-use crate::response::{MAX_RESPONSE_BYTES, Stored};
-use crate::running::ScopedKey;
-use crate::transaction::{Open, Slot};
+use crate::response::Stored;
+use crate::running::has_one_writer;
+use crate::transaction::Open;
+use crate::{body, detach, key};
 
 /// The service that an [`IdempotencyLayer`] puts around a route.
 #[derive(Debug)]
@@ -71,133 +71,107 @@ where
     }
 }
 
-type Endpoint = Box<dyn FnOnce(Request) -> BoxFuture<'static, Result<Response, Infallible>> + Send>;
-
-/// If the client hangs up, this future is dropped, and the transaction is rolled back with it.
 async fn answer<DB: Backend>(
     layer: &IdempotencyLayer<DB>,
     request: Request,
     endpoint: Endpoint,
 ) -> Result<Response, Problem> {
-    let (head, body) = request.into_parts();
+    let (mut head, body) = request.into_parts();
     let scope = (layer.scope)(&head).filter(|scope| !scope.is_empty());
     let scope = scope.ok_or(Problem::NoScope)?;
     let key = key::of(&head.headers)?;
     if key.is_none() && layer.is_key_required {
         return Err(Problem::MissingKey);
     }
-    let limit = layer.max_request_bytes;
-    let body = read(body, limit, Problem::LargeRequest { limit }, Problem::UnreadableRequest).await?;
-    let Some(key) = key else {
-        let open = Open::Plain(Box::new(idem::begin(&layer.pool).await?));
-        return run(open, head, body, endpoint).await;
-    };
-
-    let key = (scope, key);
-    let entry = layer.running.enter(&key);
-    let turn = entry.turn().await.ok_or(Problem::InFlight)?;
-    let delivery = delivery(layer, &key, &head, &body);
-    match delivery.claim(&layer.pool).await? {
-        Claimed::Fresh(claim) => {
-            entry.run(turn);
-            run(Open::Claim(Box::new(claim)), head, body, endpoint).await
-        }
-        Claimed::Replayed(stored) => {
-            let response = stored.decode().ok().and_then(Stored::replay);
-            response.ok_or(Problem::NoStoredResponse)
-        }
-        Claimed::Duplicate | Claimed::Stale => Err(Problem::NoStoredResponse),
+    let nesting = nesting::enter(layer, &scope, key.as_deref(), &mut head)?;
+    let body = body::of_request(body, layer.max_request_bytes).await?;
+    if nesting == Nesting::Repeated {
+        let Ok(response) = endpoint(Request::from_parts(head, body.into())).await;
+        return Ok(response);
     }
+    if let Some(key) = key {
+        return answer_once(layer, nesting, (scope, key), head, body, endpoint).await;
+    }
+    // Without a key a retry runs again, so this transaction is rolled back if the client hangs up.
+    let _permit = in_time(layer, permit(layer, nesting)).await?;
+    let open = Open::Plain(Box::new(idem::begin(&layer.pool).await?));
+    run(layer, open, None, Request::from_parts(head, body.into()), endpoint).await
 }
 
-/// The key and the fingerprint are stored, so their forms must never change.
-fn delivery<DB: Backend>(
+async fn answer_once<DB: Backend>(
     layer: &IdempotencyLayer<DB>,
-    key: &ScopedKey,
-    head: &Parts,
-    body: &[u8],
-) -> Delivery<'static> {
-    // A nested router removes its prefix from the request's own URI.
-    let uri = head.extensions.get().map_or(&head.uri, |OriginalUri(uri)| uri);
-    let target = uri.path_and_query().map_or("", PathAndQuery::as_str);
-    // SQLite has one writer at a time, so a request that did not wait would be refused because of any other key.
-    let in_flight = if DB::NAME == "SQLite" {
-        InFlight::Wait
-    } else {
-        InFlight::Fail
-    };
-    Delivery::of(layer.consumer, key)
-        .fingerprint((head.method.as_str(), target, Sha256::digest(body).as_slice()))
-        .in_flight(in_flight)
-        .replaying()
-}
-
-/// Runs the endpoint, and ends its transaction.
-async fn run<DB: Backend>(
-    open: Open<DB>,
+    nesting: Nesting,
+    (scope, key): (String, String),
     mut head: Parts,
     body: Bytes,
     endpoint: Endpoint,
 ) -> Result<Response, Problem> {
-    let is_stored = matches!(open, Open::Claim(_));
-    let slot = Slot::lend(open, &mut head.extensions);
-    let responding = async {
-        let Ok(response) = endpoint(Request::from_parts(head, body.into())).await;
-        let (head, body) = response.into_parts();
-        if !is_stored || invites_retry(head.status) {
-            return Ok((head, body, None));
+    let custom = layer.fingerprint.as_ref().map(|custom| custom(&head, &body));
+    let meaning = Meaning::of(&head, &body, custom.transpose()?.as_deref());
+    // With one writer at a time, a request that did not wait would be refused because of any other key.
+    let in_flight = if has_one_writer::<DB>() {
+        InFlight::Wait
+    } else {
+        InFlight::Fail
+    };
+    // The key is stored, so its form must never change.
+    let delivery = Delivery::of(layer.consumer, (&scope, &key))
+        .fingerprint(fingerprint::exact(&head, &body))
+        .comparing(&meaning)
+        .in_flight(in_flight)
+        .replaying();
+
+    let entry = layer.running.enter((layer.consumer, scope, key));
+    let admitted = async { Some((entry.turn().await?, permit(layer, nesting).await)) };
+    let (turn, permit) = in_time(layer, admitted).await?.ok_or(Problem::InFlight)?;
+    let open = match delivery.claim(&layer.pool).await? {
+        Claimed::Fresh(claim) => Open::Claim(Box::new(claim)),
+        Claimed::Replayed(stored) => {
+            let response = stored.decode().ok().and_then(Stored::replay);
+            return response.ok_or(Problem::NoStoredResponse);
         }
-        let body = read(
-            body,
-            MAX_RESPONSE_BYTES,
-            Problem::LargeResponse,
-            Problem::UnreadableResponse,
+        Claimed::Duplicate | Claimed::Stale => return Err(Problem::NoStoredResponse),
+    };
+    entry.run(turn);
+    if layer.is_atomic {
+        // Compression inside the layer would store an encoding that the retry may not accept.
+        head.headers.remove(header::ACCEPT_ENCODING);
+    }
+    let owned = layer.clone();
+    let work = async move {
+        let _held = (entry, permit);
+        run(
+            &owned,
+            open,
+            Some(meaning),
+            Request::from_parts(head, body.into()),
+            endpoint,
         )
-        .await?;
-        let stored = Stored::of(&head, &body);
-        Ok((head, body.into(), Some(stored)))
+        .await
     };
-    let responded = AssertUnwindSafe(responding).catch_unwind().await;
-    let lent = slot.take()?;
-    match responded.unwrap_or(Err(Problem::Panic)) {
-        Ok((head, body, stored)) if !lent.is_discarded && !invites_retry(head.status) => {
-            commit(lent.open, &head, stored).await?;
-            Ok(Response::from_parts(head, body))
-        }
-        other => {
-            // Wait for the rollback, or an immediate retry would find the claim in flight.
-            lent.open.roll_back().await;
-            other.map(|(head, body, _)| Response::from_parts(head, body))
-        }
-    }
+    detach::on_drop(layer.finish_within, Box::pin(work)).await
 }
 
-/// Whether a status asks the client to repeat the request, which would be useless if the response were stored. A
-/// timeout around the endpoint answers 408, and may have cut it off between two writes.
-fn invites_retry(status: StatusCode) -> bool {
-    status.is_server_error() || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS)
+/// An inner layer takes no permit, because it could wait for the one that its own request holds.
+async fn permit<DB: Backend>(layer: &IdempotencyLayer<DB>, nesting: Nesting) -> Option<OwnedSemaphorePermit> {
+    if layer.uses_whole_pool || nesting != Nesting::Outermost {
+        return None;
+    }
+    layer.running.permit().await
 }
 
-async fn commit<DB: Backend>(open: Open<DB>, head: &response::Parts, stored: Option<Stored>) -> Result<(), Problem> {
-    let committed = match open {
-        Open::Claim(claim) => claim.commit_with(&stored).await,
-        Open::Plain(outer) => outer.commit().await,
-    };
-    match committed {
-        // The endpoint has turned a failed statement, such as a unique violation, into a refusal. PostgreSQL can store
-        // nothing after that, but nothing was applied either, so the refusal is true.
-        Err(idem::Error::Aborted(_) | idem::Error::OuterTransaction(_)) if head.status.is_client_error() => Ok(()),
-        other => Ok(other?),
+/// Waits for as long as the pool would wait for a connection, and then fails as it would.
+async fn in_time<DB: Backend, T>(
+    layer: &IdempotencyLayer<DB>,
+    wait: impl Future<Output = T>,
+) -> Result<T, idem::Error> {
+    // axum also runs without Tokio, whose timer would then panic.
+    if tokio::runtime::Handle::try_current().is_err() {
+        return Ok(wait.await);
     }
-}
-
-async fn read(body: Body, limit: usize, too_large: Problem, unreadable: Problem) -> Result<Bytes, Problem> {
-    if body.size_hint().lower() > limit as u64 {
-        return Err(too_large);
-    }
-    match Limited::new(body, limit).collect().await {
-        Ok(collected) => Ok(collected.to_bytes()),
-        Err(error) if error.is::<LengthLimitError>() => Err(too_large),
-        Err(_) => Err(unreadable),
-    }
+    let waited = tokio::time::timeout(layer.pool.options().get_acquire_timeout(), wait).await;
+    waited.map_err(|_| idem::Error::Database {
+        step: idem::error::Step::Acquire,
+        source: sqlx::Error::PoolTimedOut,
+    })
 }

@@ -31,7 +31,16 @@ impl<DB: Backend> Open<DB> {
 
 pub(crate) struct Lent<DB: Backend> {
     pub(crate) open: Open<DB>,
-    pub(crate) is_discarded: bool,
+    pub(crate) intent: Intent,
+}
+
+/// What the endpoint wants done with its transaction. A later variant overrides an earlier one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Intent {
+    NotTaken,
+    ByStatus,
+    Keep,
+    Discard,
 }
 
 /// Holds the transaction while the endpoint runs.
@@ -40,8 +49,8 @@ pub(crate) struct Slot<DB: Backend>(Arc<Mutex<Option<Lent<DB>>>>);
 impl<DB: Backend> Slot<DB> {
     /// The request gets a weak reference, so a copy of its extensions cannot keep the transaction open.
     pub(crate) fn lend(open: Open<DB>, extensions: &mut Extensions) -> Self {
-        let is_discarded = false;
-        let slot = Arc::new(Mutex::new(Some(Lent { open, is_discarded })));
+        let intent = Intent::NotTaken;
+        let slot = Arc::new(Mutex::new(Some(Lent { open, intent })));
         extensions.insert(Arc::downgrade(&slot));
         Self(slot)
     }
@@ -62,10 +71,23 @@ impl<DB: Backend> Slot<DB> {
 pub struct Transaction<DB: Backend>(OwnedMappedMutexGuard<Option<Lent<DB>>, Lent<DB>>);
 
 impl<DB: Backend> Transaction<DB> {
+    /// Makes a 4xx final: the layer commits the writes and events, and stores the response for repeated requests. Use it
+    /// for a refusal that has to be recorded, such as a declined card, just before you return that refusal.
+    ///
+    /// A 5xx, 408 or 429 asks the client to try again, so it is still rolled back. If the writes cannot be committed,
+    /// as on PostgreSQL after a failed statement, the client gets a 5xx.
+    pub fn keep(&mut self) {
+        self.intend(Intent::Keep);
+    }
+
     /// Makes the layer roll the writes back and not store the response, whatever its status. A repeated request runs
-    /// again. Use it for a refusal that comes after a write, or that may not last.
+    /// again. Use it for a dry run, or for a failure that is reported with a 2xx or 3xx. It overrides [`keep`](Self::keep).
     pub fn discard(&mut self) {
-        self.0.is_discarded = true;
+        self.intend(Intent::Discard);
+    }
+
+    fn intend(&mut self, intent: Intent) {
+        self.0.intent = self.0.intent.max(intent);
     }
 
     /// Publishes an event to the outbox if and only if the request commits. Call it after the endpoint's other writes.
@@ -86,7 +108,9 @@ impl<DB: Backend> Transaction<DB> {
         let slot = slot.and_then(Weak::upgrade).ok_or(Problem::NoTransaction)?;
         let guard = slot.try_lock_owned().map_err(|_| Problem::TransactionInUse)?;
         let lent = OwnedMutexGuard::try_map(guard, Option::as_mut);
-        lent.map(Self).map_err(|_| Problem::NoTransaction)
+        let mut transaction = lent.map(Self).map_err(|_| Problem::NoTransaction)?;
+        transaction.intend(Intent::ByStatus);
+        Ok(transaction)
     }
 }
 

@@ -15,6 +15,8 @@ macro_rules! cases {
     () => {
         #[path = "http/cases.rs"]
         mod http;
+        #[path = "http/defaults.rs"]
+        mod http_defaults;
         #[path = "http/released.rs"]
         mod http_released;
         #[path = "http/server.rs"]
@@ -39,6 +41,8 @@ mod postgres {
     cases!();
     #[path = "http/on_postgres.rs"]
     mod http_only;
+    #[path = "http/shapes.rs"]
+    mod http_shapes;
 }
 
 #[path = "."]

@@ -76,9 +76,11 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "kafka nats rabbitmq redis sqs",
     ]),
     ("idem-axum", &[
-        "response running",
+        "fingerprint running",
+        "response",
         "problem",
-        "key layer transaction",
+        "body detach key layer transaction",
+        "endpoint nesting",
         "service",
     ]),
     ("idem-sea-orm", &[

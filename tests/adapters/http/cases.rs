@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use idem_axum::MAX_RESPONSE_BYTES;
 
-use super::server::{Server, layer};
+use super::server::{Server, deprecated_layer, layer};
 
 #[tokio::test]
 async fn p1_a_repeated_request_gets_the_first_response_without_its_cookie() {
@@ -33,9 +33,10 @@ async fn p1_a_repeated_request_gets_the_first_response_without_its_cookie() {
 }
 
 #[tokio::test]
-async fn a_refusal_is_stored_and_commits_with_its_writes() {
+async fn p17_under_the_deprecated_constructor_a_refusal_is_stored_and_commits() {
     let server = Server::start().await;
-    let refusal = server.request("k1").with("status", "402").send().await;
+    let request = server.request_through(deprecated_layer(&server.pool), "k1").await;
+    let refusal = request.with("status", "402").send().await;
     refusal.assert_fresh(402);
     server.request("k1").send().await.assert_replays(&refusal);
     assert_eq!(server.payments().await, 1);
@@ -77,7 +78,7 @@ async fn p2_a_request_that_runs_in_another_process_is_a_409() {
     let server = Server::start().await;
     let first = tokio::spawn(server.request("k1").with("then", "pause").send());
     server.pause.reached().await;
-    let elsewhere = server.request_through(layer(&server.pool), "k1").await;
+    let elsewhere = server.request_through(layer(&server.fixture.pool(1).await), "k1").await;
     elsewhere
         .clone()
         .send()
@@ -169,9 +170,10 @@ async fn p3_a_failure_is_rolled_back_and_not_stored() {
 }
 
 #[tokio::test]
-async fn p5_a_client_that_hangs_up_is_rolled_back() {
+async fn p5_under_the_deprecated_constructor_a_client_that_hangs_up_is_rolled_back() {
     let server = Server::start().await;
-    let first = tokio::spawn(server.request("k1").with("then", "pause").send());
+    let request = server.request_through(deprecated_layer(&server.pool), "k1").await;
+    let first = tokio::spawn(request.with("then", "pause").send());
     server.pause.reached().await;
     first.abort();
     server.request("k1").settle().await.assert_fresh(201);
@@ -234,15 +236,15 @@ async fn what_is_too_large_is_refused_before_anything_commits() {
             .await
             .assert_problem(413, "larger than 3 bytes");
     }
-    let respond = |then, bytes| server.request("k2").with("then", then).body(vec![b'x'; bytes]).send();
-    for (then, bytes) in [("echo", MAX_RESPONSE_BYTES + 1), ("stream", 0), ("header", 70_000)] {
+    let respond = |then, bytes| server.request("k2").with("then", then).body(format!("{bytes}")).send();
+    for (then, bytes) in [("fill", MAX_RESPONSE_BYTES + 1), ("stream", 0), ("header", 70_000)] {
         respond(then, bytes).await.assert_problem(500, "too large to store");
     }
     assert_eq!(server.payments().await, 0);
     small.send().await.assert_fresh(201);
-    let largest = respond("echo", MAX_RESPONSE_BYTES).await;
+    let largest = respond("fill", MAX_RESPONSE_BYTES).await;
     assert_eq!(largest.body.len(), MAX_RESPONSE_BYTES);
-    respond("echo", MAX_RESPONSE_BYTES).await.assert_replays(&largest);
+    respond("fill", MAX_RESPONSE_BYTES).await.assert_replays(&largest);
 }
 
 #[tokio::test]

@@ -5,14 +5,27 @@ use std::time::Duration;
 use idem_axum::IdempotencyLayer;
 use idem_tests::{Proxy, Wire};
 
-use super::server::{Server, layer};
+use super::server::{Server, deprecated_layer, layer};
 
 #[tokio::test]
 async fn p4_after_a_failed_statement_only_a_refusal_reaches_the_client() {
     let server = Server::start().await;
-    let request = || server.request("k1").with("then", "SELECT 1 / 0");
-    request().send().await.assert_problem(500, "could not be completed");
-    request().with("status", "404").send().await.assert_fresh(404);
+    for layer in [layer(&server.pool), deprecated_layer(&server.pool)] {
+        let request = server.request_through(layer, "k1").await.with("then", "SELECT 1 / 0");
+        request
+            .clone()
+            .send()
+            .await
+            .assert_problem(500, "could not be completed");
+        let refused = request.with("status", "404");
+        refused.clone().send().await.assert_fresh(404);
+        // A 404 would say that the writes were kept.
+        refused
+            .with("keep", "yes")
+            .send()
+            .await
+            .assert_problem(500, "could not be completed");
+    }
     assert_eq!(server.payments().await, 0);
 }
 
@@ -59,7 +72,7 @@ async fn p17_the_stored_form_does_not_change() {
 async fn the_pruner_knows_the_declared_window() {
     let server = Server::start().await;
     let consumer = idem_axum::consumer!("api", retain = "2d", redelivery = "24h");
-    let layer = IdempotencyLayer::new(&server.pool, consumer, |_| Some(7));
+    let layer = IdempotencyLayer::atomic(&server.pool, consumer, |_| Some(7));
     let request = server.request_through(layer, "k1").await;
     request.clone().send().await.assert_fresh(201);
     for payments in [1, 2] {

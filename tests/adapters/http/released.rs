@@ -3,12 +3,13 @@
 use axum::http::{Method, StatusCode};
 use axum::routing::{post, put};
 use axum::{Json, Router};
-use idem_axum::IdempotencyLayer;
-use serde_json::json;
+use idem::operator::{Operator, Table};
+use idem_axum::{IdempotencyLayer, Transaction};
+use serde_json::{Value, json};
 use sqlx::{AssertSqlSafe, Database as _};
 
 use super::Db;
-use super::server::{Server, layer};
+use super::server::{Server, deprecated_layer, layer};
 use crate::client::Request;
 
 const UPLOAD: &str =
@@ -22,6 +23,11 @@ const RESPONSES: [(u16, &str, &[u8]); 4] = [
     (200, "text/plain; charset=utf-8", b"uploaded"),
 ];
 
+async fn refuse(mut tx: Transaction<Db>) -> (StatusCode, &'static str) {
+    tx.keep();
+    (StatusCode::PAYMENT_REQUIRED, "insufficient funds")
+}
+
 async fn requests(server: &Server, layer: IdempotencyLayer<Db>) -> [Request; 4] {
     let api = Router::new()
         .route(
@@ -30,7 +36,7 @@ async fn requests(server: &Server, layer: IdempotencyLayer<Db>) -> [Request; 4] 
         )
         .route(
             "/refusal",
-            post(async || (StatusCode::PAYMENT_REQUIRED, "insufficient funds")),
+            post(refuse),
         )
         .route("/binary", put(async || b"\0\xff\x80\n"))
         .route("/upload", post(async || "uploaded"))
@@ -68,11 +74,19 @@ async fn with_released_claims() -> Server {
     server
 }
 
+fn layers(server: &Server) -> [IdempotencyLayer<Db>; 3] {
+    let custom = layer(&server.pool).fingerprint(|_, body| body.len());
+    [deprecated_layer(&server.pool), layer(&server.pool), custom]
+}
+
 #[tokio::test]
 async fn p17_the_responses_that_a_release_stored_are_replayed() {
     let server = with_released_claims().await;
-    let requests = requests(&server, layer(&server.pool)).await;
-    for (request, (status, content_type, body)) in requests.into_iter().zip(RESPONSES) {
+    let mut cases = Vec::new();
+    for layer in layers(&server) {
+        cases.extend(requests(&server, layer).await.into_iter().zip(RESPONSES));
+    }
+    for (request, (status, content_type, body)) in cases {
         let answer = request.clone().send().await;
         assert_eq!((answer.status, &answer.body[..]), (status, body));
         assert_eq!(answer.headers["content-type"], content_type);
@@ -84,3 +98,35 @@ async fn p17_the_responses_that_a_release_stored_are_replayed() {
             .assert_problem(422, "another method, path or body");
     }
 }
+
+/// Removes the claims, and returns each one's fingerprint and response, and the digest of its normalized request.
+async fn take_claims(server: &Server) -> (Vec<(String, Value)>, Vec<Value>) {
+    let operator = Operator::new(&server.pool);
+    let mut claims = Vec::new();
+    for key in ["ann|k1", "ann|k 2", r"acme\|7|k1", "ann|k4"] {
+        let claim = operator.find(Table::Plain, "payments", key).await.unwrap().remove(0);
+        operator.forget(&claim).await.unwrap();
+        let mut response: Value = serde_json::from_str(&claim.result.unwrap()).unwrap();
+        let request = response.as_object_mut().unwrap().remove("request").unwrap_or_default();
+        claims.push(((claim.fingerprint.unwrap(), response), request["normalized"].clone()));
+    }
+    claims.into_iter().unzip()
+}
+
+/// The release ignores the field `request`, so it cannot tell these claims from its own.
+#[tokio::test]
+async fn p17_a_process_of_that_release_finds_its_own_form_in_new_claims() {
+    let server = with_released_claims().await;
+    let (released, _) = take_claims(&server).await;
+    for layer in layers(&server) {
+        for request in requests(&server, layer).await {
+            request.send().await;
+        }
+        let (claims, digests) = take_claims(&server).await;
+        assert_eq!(claims, released);
+        assert_eq!(digests, DIGESTS.map(Value::from));
+    }
+}
+
+/// Later releases compare retries with these, so they may not change either.
+const DIGESTS: [Option<&str>; 4] = [Some("CeE6f6AiFVWsy28E2dZgvgtCjwOH2IDr4ln4MXVTibk="), Some("5yI6roe5alCs7IY1WUqqkgw3JGHcoTkK3u7LF74fxD0="), None, Some("5i8fLhvGDEZZ/exNHROmBwzXT494gC2aTLAXCuMnxg4=")];

@@ -2,9 +2,11 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::extract::State;
+use axum::handler::Handler;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, request::Parts};
 use axum::response::{AppendHeaders, IntoResponse, Response};
 use axum::routing::{get, post};
@@ -48,9 +50,22 @@ impl Pause {
 }
 
 /// The header `client` stands in for authentication.
+pub(super) fn client(request: &Parts) -> Option<String> {
+    Some(request.headers.get("client")?.to_str().ok()?.to_owned())
+}
+
 pub(super) fn layer(pool: &Pool<Db>) -> IdempotencyLayer<Db> {
-    let client = |request: &Parts| Some(request.headers.get("client")?.to_str().ok()?.to_owned());
+    IdempotencyLayer::atomic(pool, "payments", client)
+}
+
+#[allow(deprecated, reason = "released programs call it")]
+pub(super) fn deprecated_layer(pool: &Pool<Db>) -> IdempotencyLayer<Db> {
     IdempotencyLayer::new(pool, "payments", client)
+}
+
+/// A router with this endpoint at the path of [`Server::request`].
+pub(super) fn route<T: 'static>(endpoint: impl Handler<T, Arc<Pause>>) -> Router<Arc<Pause>> {
+    Router::new().route("/v1/payments", post(endpoint))
 }
 
 impl Server {
@@ -100,6 +115,19 @@ impl Server {
         }
     }
 
+    /// A pool whose one connection is open and idle, and which does not wait long for it.
+    pub(super) async fn impatient_pool(&self) -> Pool<Db> {
+        let options = self.fixture.options(1).test_before_acquire(false);
+        let options = options.acquire_timeout(Duration::from_millis(500));
+        let pool = options.connect_lazy(&self.fixture.url).unwrap();
+        // On a busy machine, connecting may take longer than the pool waits.
+        while matches!(pool.acquire().await, Err(sqlx::Error::PoolTimedOut)) {}
+        while pool.num_idle() < pool.size() as usize {
+            tokio::task::yield_now().await;
+        }
+        pool
+    }
+
     pub(super) async fn payments(&self) -> i64 {
         let count = sqlx::query_scalar("SELECT count(*) FROM payments");
         count.fetch_one(&self.pool).await.unwrap()
@@ -123,7 +151,7 @@ async fn start(router: Router) -> SocketAddr {
     address
 }
 
-async fn pay(State(pause): State<Arc<Pause>>, mut tx: Transaction<Db>, headers: HeaderMap, body: Bytes) -> Response {
+pub(super) async fn pay(State(pause): State<Arc<Pause>>, mut tx: Transaction<Db>, headers: HeaderMap, body: Bytes) -> Response {
     let insert = sqlx::query("INSERT INTO payments VALUES (100)");
     insert.execute(&mut *tx).await.unwrap();
     let count = sqlx::query_scalar("SELECT count(*) FROM payments");
@@ -133,16 +161,20 @@ async fn pay(State(pause): State<Arc<Pause>>, mut tx: Transaction<Db>, headers: 
     let note = HeaderValue::from_bytes(b"caf\xe9").unwrap();
     let mut answer = Body::from([count.to_string().as_bytes(), b"\xff\0"].concat());
     let mut notes = vec![("note", note), ("note", HeaderValue::from(count))];
+    let filler = || vec![b'x'; str::from_utf8(&body).unwrap().parse().unwrap()];
+    if header("keep").is_some() {
+        tx.keep();
+    }
     match header("then") {
         None => {}
         Some("pause") => pause.hold().await,
         Some("panic") => panic!("the endpoint panics"),
         Some("discard") => tx.discard(),
         Some("publish") => drop(tx.publish(idem::Event::new("paid", &count)).await.unwrap()),
-        Some("echo") => answer = Body::from(body),
-        Some("stream") => answer = Body::from_stream(futures_util::stream::repeat(Ok::<_, String>("more"))),
+        Some("fill") => answer = Body::from(filler()),
+        Some("stream") => answer = Body::from_stream(futures_util::stream::repeat(Ok::<_, String>("more".repeat(1000)))),
         Some("break") => answer = Body::from_stream(futures_util::stream::iter([Ok("half"), Err("broken")])),
-        Some("header") => notes.push(("note", HeaderValue::from_bytes(&body).unwrap())),
+        Some("header") => notes.push(("note", HeaderValue::from_bytes(&filler()).unwrap())),
         Some("spawn") => drop(tokio::spawn(async move {
             pause.hold().await;
             drop(tx);

@@ -1,0 +1,157 @@
+//! Decides whether a request with a known key is a retry, or another request.
+//!
+//! A claim's own fingerprint is a digest of the request's exact bytes, which is all that earlier releases compare. The
+//! digests of its meaning are stored with the response, where those releases ignore them. No digest's form may change.
+
+use std::collections::BTreeMap;
+
+use axum::extract::OriginalUri;
+use axum::http::{Uri, header, request::Parts, uri::PathAndQuery};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use mime::Mime;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use sha2::{Digest as _, Sha256};
+
+/// JSON below this depth is compared as text. Each level is parsed again, so this bounds the work and the stack.
+const MAX_JSON_DEPTH: u8 = 16;
+
+/// The content of the claim's own fingerprint.
+pub(crate) fn exact(head: &Parts, body: &[u8]) -> impl Serialize {
+    let target = uri(head).path_and_query().map_or("", PathAndQuery::as_str);
+    (head.method.as_str(), target, Sha256::digest(body).to_vec())
+}
+
+/// A nested router removes its prefix from the request's own URI.
+fn uri(head: &Parts) -> &Uri {
+    head.extensions.get().map_or(&head.uri, |OriginalUri(uri)| uri)
+}
+
+/// Digests that stay the same when a client encodes its request again.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Meaning {
+    /// `None` if the request has nothing to normalize.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    normalized: Option<String>,
+    /// That of the application's own fingerprint.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    custom: Option<String>,
+}
+
+impl Meaning {
+    pub(crate) fn of(head: &Parts, body: &[u8], custom: Option<&[u8]>) -> Self {
+        let mut digest = Digest::default();
+        digest.add(head.method.as_str());
+        digest.add(uri(head).path());
+        digest.add_form(uri(head).query().unwrap_or_default().as_bytes());
+        let custom = custom.map(|content| {
+            let mut digest = digest.clone();
+            digest.add(content);
+            digest.finish()
+        });
+        let normalized = digest.clone().with_typed_body(head, body).or_else(|| {
+            uri(head).query()?;
+            digest.add("bytes");
+            digest.add(body);
+            Some(digest)
+        });
+        let normalized = normalized.map(Digest::finish);
+        Self { normalized, custom }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.normalized.is_none() && self.custom.is_none()
+    }
+
+    /// `None` leaves the decision to the exact bytes.
+    pub(crate) fn matches(&self, earlier: &Self) -> Option<bool> {
+        match (&self.custom, &earlier.custom) {
+            (Some(custom), Some(earlier)) => Some(custom == earlier),
+            _ => (self.normalized.as_ref()? == earlier.normalized.as_ref()?).then_some(true),
+        }
+    }
+}
+
+/// A SHA-256 of a sequence of parts, each with its length.
+#[derive(Clone, Default)]
+struct Digest(Sha256);
+
+impl Digest {
+    fn add(&mut self, part: impl AsRef<[u8]>) {
+        self.0.update((part.as_ref().len() as u64).to_be_bytes());
+        self.0.update(part);
+    }
+
+    fn finish(self) -> String {
+        BASE64_STANDARD.encode(self.0.finalize())
+    }
+
+    /// `None` if the content type is unknown, or the body does not conform to it.
+    fn with_typed_body(mut self, head: &Parts, body: &[u8]) -> Option<Self> {
+        let kind: Mime = head.headers.get(header::CONTENT_TYPE)?.to_str().ok()?.parse().ok()?;
+        self.add(kind.essence_str());
+        if kind.type_() == mime::MULTIPART {
+            self.add_multipart(body, kind.get_param(mime::BOUNDARY)?.as_str());
+        } else if kind.subtype() == mime::WWW_FORM_URLENCODED {
+            self.add_form(body);
+        } else if kind.suffix().unwrap_or(kind.subtype()) == mime::JSON {
+            self.add_json(serde_json::from_slice(body).ok()?, 0).ok()?;
+        } else {
+            return None;
+        }
+        Some(self)
+    }
+
+    /// Adds everything but the boundaries.
+    fn add_multipart(&mut self, body: &[u8], boundary: &str) {
+        let body = [b"\r\n", body].concat();
+        let delimiter = format!("\r\n--{boundary}");
+        let mut start = 0;
+        for end in memchr::memmem::find_iter(&body, &delimiter) {
+            self.add(&body[start..end]);
+            start = end + delimiter.len();
+        }
+        self.add(&body[start..]);
+    }
+
+    /// Sorts the fields by name. The elements of a list keep their order, both in `a=2&a=1` and in `a[][y]=2&a[][x]=1`.
+    fn add_form(&mut self, form: &[u8]) {
+        let fields = form.split(|byte| *byte == b'&');
+        let mut fields: Vec<&[u8]> = fields.filter(|field| !field.is_empty()).collect();
+        fields.sort_by_cached_key(|field| {
+            let name = field.split(|byte| *byte == b'=').next().unwrap_or_default();
+            let mut name: Vec<u8> = percent_encoding::percent_decode(name).collect();
+            name.truncate(memchr::memmem::find(&name, b"[]").unwrap_or(name.len()));
+            name
+        });
+        self.add(fields.join(&b'&'));
+    }
+
+    /// Numbers stay text, because a float would make two long amounts equal.
+    fn add_json(&mut self, value: &RawValue, depth: u8) -> serde_json::Result<()> {
+        let text = value.get();
+        match text.bytes().next().filter(|_| depth < MAX_JSON_DEPTH) {
+            Some(b'{') => {
+                let members: BTreeMap<String, &RawValue> = serde_json::from_str(text)?;
+                self.add(format!("object of {}", members.len()));
+                for (name, member) in members {
+                    self.add(name);
+                    self.add_json(member, depth + 1)?;
+                }
+            }
+            Some(b'[') => {
+                let elements: Vec<&RawValue> = serde_json::from_str(text)?;
+                self.add(format!("array of {}", elements.len()));
+                for element in elements {
+                    self.add_json(element, depth + 1)?;
+                }
+            }
+            Some(b'"') => {
+                self.add("string");
+                self.add(serde_json::from_str::<String>(text)?);
+            }
+            _ => self.add(text),
+        }
+        Ok(())
+    }
+}

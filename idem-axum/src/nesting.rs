@@ -1,0 +1,56 @@
+//! Notices a request that passes two layers of one pool, as when a router and a router nested in it both have one.
+
+use std::sync::Arc;
+
+use axum::http::request::Parts;
+use idem::Backend;
+
+use crate::layer::IdempotencyLayer;
+use crate::problem::Problem;
+use crate::running::Running;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Nesting {
+    /// This is the request's first layer on this pool.
+    Outermost,
+    /// An outer layer has made the same claim.
+    Repeated,
+    /// An outer layer has made another claim. Only the deprecated constructor allows this.
+    Separate,
+}
+
+/// The settings with which the nearest outer layer handles the request.
+#[derive(Clone)]
+struct Outer(Arc<Running>, Settings);
+
+#[derive(Clone, PartialEq, Eq)]
+struct Settings {
+    consumer: &'static str,
+    scope: String,
+    key: Option<String>,
+    is_atomic: bool,
+    has_fingerprint: bool,
+}
+
+/// Compares this layer with the one outside it, and records it for the next.
+pub(crate) fn enter<DB: Backend>(
+    layer: &IdempotencyLayer<DB>,
+    scope: &str,
+    key: Option<&str>,
+    head: &mut Parts,
+) -> Result<Nesting, Problem> {
+    let own = Settings {
+        consumer: layer.consumer,
+        scope: scope.to_owned(),
+        key: key.map(str::to_owned),
+        is_atomic: layer.is_atomic,
+        has_fingerprint: layer.fingerprint.is_some(),
+    };
+    let outer = head.extensions.insert(Outer(Arc::clone(&layer.running), own.clone()));
+    match outer.filter(|Outer(running, _)| Arc::ptr_eq(running, &layer.running)) {
+        None => Ok(Nesting::Outermost),
+        Some(Outer(_, outer)) if outer == own => Ok(Nesting::Repeated),
+        Some(Outer(_, outer)) if outer.is_atomic || own.is_atomic => Err(Problem::TwoLayers),
+        Some(_) => Ok(Nesting::Separate),
+    }
+}
