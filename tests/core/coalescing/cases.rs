@@ -286,7 +286,7 @@ async fn tenants_never_share_a_transaction() {
 /// SQLite would make the inner call wait for the outer one's lock, with or without `coalesce`.
 #[tokio::test]
 async fn p16_a_nested_call_does_not_wait_for_its_caller() {
-    #[idempotent(key = "id", consumer = "billing", coalesce = "account")]
+    #[idempotent(key = "id", consumer = "billing", coalesce = "account", allow_pool)]
     async fn outer(#[tx] tx: &mut Conn, world: &World, id: &str, account: u8) -> anyhow::Result<bool> {
         run(tx, "SELECT 1").await?;
         Ok(inner(&world.pool, &format!("{id}!"), account).await?.is_processed())

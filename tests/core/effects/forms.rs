@@ -42,7 +42,7 @@ async fn effects_run_in_order_and_a_later_one_uses_an_earlier_value() {
 
 #[tokio::test]
 async fn retries_repeat_the_transaction_and_not_the_effect() {
-    #[idempotent(key = "id", consumer = "billing", retries = 2)]
+    #[idempotent(key = "id", consumer = "billing", retries = 2, allow_pool)]
     async fn bill(
         tx: &mut idem::Tx<'_, Db>,
         id: &str,
