@@ -13,6 +13,7 @@ mod names;
 mod pool;
 mod received;
 mod scope;
+pub(crate) mod state;
 mod windows;
 
 use crate::check::batch::Batch;

@@ -67,7 +67,7 @@ mod types;
 /// | the key mentions no parameter | A constant makes every message a duplicate of the first. Build the key from the message. |
 /// | the key names …, which is not a parameter | A typo; the message names the nearest parameter. |
 /// | `Option<String>` (or a float, `bool`, a struct) cannot be the key | Name the field that identifies the message. If it may be missing, handle such messages before the handler, or add a `business_key`. |
-/// | writes through a pool bypass the transaction | Use the transaction parameter, or `allow_pool` for reads. |
+/// | writes through a pool bypass the transaction | Use the transaction parameter, or `allow_pool` for reads. For a pool in your state or SeaORM's `DatabaseConnection`, this is a warning about a deprecated method. |
 /// | the handler's error type cannot carry the library's own errors | Add `#[error("delivery failed: {0}")] Delivery(#[from] idem::Error)` to it. |
 /// | cannot take a transaction from … | Pass `&pool`, `&mut connection` or `&mut transaction`, of the handler's database. |
 /// | the same, although you pass `&pool`; or a mismatch between two types of the same name | You may have two versions of sqlx. Check with `cargo tree -d \| grep sqlx`, and upgrade to sqlx 0.9. |

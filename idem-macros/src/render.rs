@@ -14,6 +14,7 @@ mod body;
 mod effects;
 mod lifetimes;
 mod message;
+mod pools;
 mod register;
 pub(crate) mod runtime_path;
 mod signature;
@@ -71,6 +72,7 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
     let by_day = args
         .written("time")
         .and_then(|at| by_day(at.span(), &transaction.ty, runtime));
+    let pools = pools::warnings(handler, args, runtime);
     let steps = steps(&delivery);
     quote! {
         #(#attrs)* #vis #outer {
@@ -79,6 +81,7 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
             let #failed = #convert;
             #codec
             #by_day
+            #pools
             #steps
         }
     }

@@ -71,6 +71,15 @@ pub(crate) fn is_pool(ty: &Type) -> bool {
     is_one_of(segment, &POOLS) && !is_bare || generic_types(segment).any(is_pool)
 }
 
+/// SeaORM's pool, even behind references and pointers, or in an extractor.
+pub(crate) fn is_orm_pool(ty: &Type) -> bool {
+    const WRAPPERS: [&str; 4] = ["Arc", "Data", "Extension", "State"];
+    last_segment(referent(ty)).is_some_and(|segment| {
+        is_one_of(segment, &["DatabaseConnection", "DbConn"])
+            || is_one_of(segment, &WRAPPERS) && generic_types(segment).any(is_orm_pool)
+    })
+}
+
 /// The database of a connection or a transaction, if the type names it.
 pub(crate) fn database(ty: &Type) -> Option<&'static str> {
     let mut segment = last_segment(ty)?;

@@ -5,6 +5,8 @@ pub(crate) mod chain;
 pub(crate) mod convert;
 pub(crate) mod find;
 pub(crate) mod from_sqlx;
+#[cfg(feature = "sea-orm")]
+mod hidden;
 pub(crate) mod io;
 pub(crate) mod letter;
 pub(crate) mod mark;
@@ -20,6 +22,9 @@ pub use crate::error::letter::LetterError;
 pub use crate::error::mark::{Marked, Transience};
 pub use crate::error::missing_day::MissingDay;
 pub use crate::error::step::Step;
+#[cfg(feature = "sea-orm")]
+#[doc(hidden)]
+pub use crate::error::transient::remember_if_transient;
 
 use crate::codes;
 use crate::finding::Report;

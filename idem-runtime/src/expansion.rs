@@ -15,6 +15,7 @@ mod attempts;
 mod coalesce;
 #[cfg(feature = "effects")]
 pub mod effects;
+pub mod pools;
 mod run;
 
 pub use core::option::Option::{None, Some};
@@ -51,6 +52,7 @@ pub use crate::backend::options::{InFlight, Isolation};
 pub use crate::delivery::batch::Batch;
 pub use crate::delivery::builder::Delivery;
 pub use crate::delivery::outcome::{BatchOutcome, Outcome};
+pub use crate::error::chain::Wrapped;
 pub use crate::error::mark::{Judge, Listed};
 pub use crate::expansion::attempts::view;
 pub use crate::expansion::coalesce::lane;

@@ -40,8 +40,8 @@ impl<'c, DB: Driver> Orm<'c, DB> {
 
     /// Runs the closure in a savepoint, and rolls its writes back if it fails.
     ///
-    /// This takes the place of [`TransactionTrait::transaction`], and returns the closure's error as it is. SeaORM's
-    /// `TransactionError` hides its source, so a deadlock inside it would count as permanent, unless `E` is `DbErr`.
+    /// This takes the place of [`TransactionTrait::transaction`], and returns the closure's error as it is, without a
+    /// `TransactionError` around it.
     ///
     /// # Errors
     ///

@@ -48,7 +48,7 @@ impl<'c, DB: Driver> Savepoints<'c, DB> {
     }
 
     pub(crate) async fn set(&mut self) -> Result<Token, DbErr> {
-        let savepoint = DetachedSavepoint::set(self.conn).await?;
+        let savepoint = DetachedSavepoint::set(self.conn).await.map_err(of_savepoint)?;
         let token = Token::default();
         self.open.push((Arc::downgrade(&token), savepoint));
         Ok(token)
@@ -62,13 +62,13 @@ impl<'c, DB: Driver> Savepoints<'c, DB> {
         if DB::BACKEND == DbBackend::MySql && code.as_deref() == Some("40001") {
             self.open.clear();
         }
-        RuntimeErr::SqlxError(error.into())
+        for_orm(error)
     }
 
     /// Keeps the writes of the innermost savepoint.
     pub(crate) async fn release(&mut self) -> Result<(), DbErr> {
         if let Some((_, savepoint)) = self.open.pop() {
-            savepoint.release(self.conn).await?;
+            savepoint.release(self.conn).await.map_err(of_savepoint)?;
         }
         Ok(())
     }
@@ -79,6 +79,16 @@ impl<'c, DB: Driver> Savepoints<'c, DB> {
             savepoint.roll_back(self.conn).await;
         }
     }
+}
+
+/// The application may put the error into a `TransactionError`, which hides it, so the runtime has to see it first.
+fn for_orm(error: sqlx::Error) -> RuntimeErr {
+    idem_runtime::error::remember_if_transient(&error);
+    RuntimeErr::SqlxError(error.into())
+}
+
+fn of_savepoint(error: idem::Error) -> DbErr {
+    DbErr::Exec(for_orm(error.into()))
 }
 
 /// The borrow of the connection ends here, so the rollbacks are queued before the delivery or its body can use it again.

@@ -35,9 +35,40 @@ fn within_orm<'e>(link: &'e (dyn Error + 'static)) -> Option<&'e (dyn Error + 's
             ConnAcquireErr::ConnectionClosed => &CLOSED,
         });
     }
-    let (TransactionError::Connection(error) | TransactionError::Transaction(error)) =
-        downcast::<TransactionError<DbErr>>(link)?;
-    Some(error)
+    match downcast::<TransactionError<Box<dyn Error + Send + Sync>>>(link) {
+        Some(TransactionError::Connection(error)) => Some(error),
+        Some(TransactionError::Transaction(error)) => Some(&**error),
+        None => in_transaction_error::<DbErr>(link)
+            .or_else(|| in_transaction_error::<sqlx::Error>(link))
+            .or_else(|| inventory::iter::<Wrapped>().find_map(|wrapped| (wrapped.unwrap)(link))),
+    }
+}
+
+#[cfg(feature = "sea-orm")]
+fn in_transaction_error<'e, E: Error + 'static>(link: &'e (dyn Error + 'static)) -> Option<&'e (dyn Error + 'static)> {
+    match downcast::<sea_orm::TransactionError<E>>(link)? {
+        sea_orm::TransactionError::Connection(error) => Some(error),
+        sea_orm::TransactionError::Transaction(error) => Some(error),
+    }
+}
+
+/// Registers an error type `E`, so that the chain goes on through SeaORM's `TransactionError<E>`.
+#[doc(hidden)]
+pub struct Wrapped {
+    #[cfg(feature = "sea-orm")]
+    unwrap: for<'e> fn(&'e (dyn Error + 'static)) -> Option<&'e (dyn Error + 'static)>,
+}
+
+inventory::collect!(Wrapped);
+
+impl Wrapped {
+    #[must_use]
+    pub const fn of<E: Error + 'static>() -> Self {
+        Self {
+            #[cfg(feature = "sea-orm")]
+            unwrap: in_transaction_error::<E>,
+        }
+    }
 }
 
 /// The link as an `E`, also if it is boxed or in an `Arc`.

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::fmt;
 use std::time::Duration;
 
-use crate::error::chain::downcast;
+use crate::error::chain::{Wrapped, downcast};
 
 /// Wraps an error with a verdict on its message: [`is_transient`](crate::is_transient) uses the verdict instead of
 /// looking at the error's sources. The message stays that of the wrapped error.
@@ -26,6 +26,8 @@ use crate::error::chain::downcast;
 /// assert_eq!(error.to_string(), "503 Service Unavailable");
 /// ```
 pub struct Marked(Mark);
+
+inventory::submit! { Wrapped::of::<Marked>() }
 
 /// The link that remains in the chain behind `#[error(transparent)]`.
 pub(crate) struct Mark {
@@ -207,6 +209,7 @@ macro_rules! transience {
     ($($error:ty),+ $(,)?) => {$(
         impl $crate::expansion::Listed for $error {}
         $crate::expansion::submit! { $crate::expansion::Judge::of::<$error>() }
+        $crate::expansion::submit! { $crate::expansion::Wrapped::of::<$error>() }
     )+};
 }
 

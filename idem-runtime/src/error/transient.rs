@@ -8,6 +8,8 @@ use crate::codes;
 use crate::codes::ErrorClass;
 use crate::error::cause::Cause;
 use crate::error::chain::{downcast, links};
+#[cfg(feature = "sea-orm")]
+use crate::error::hidden;
 use crate::error::io::is_transient_io;
 use crate::error::step::Step;
 use crate::error::{Error, mark, pool};
@@ -21,7 +23,9 @@ use crate::error::{Error, mark, pool};
 ///    [`Transience`](crate::error::Transience). `Marked` does not override a closed or exhausted pool;
 /// 3. a [`sqlx::Error`] or a database's own error;
 /// 4. tokio's `Elapsed`, or an I/O error of the network or of a resource that has run out, such as a failed DNS lookup,
-///    too many open files or a full disk. These are transient.
+///    too many open files or a full disk. These are transient;
+/// 5. a transient error that `idem-sea-orm` has returned, inside a wrapper that prints it but does not name it as its
+///    source, such as `TransactionError`.
 ///
 /// An error with none of these in its chain is the handler's own verdict on the message, and permanent.
 ///
@@ -64,8 +68,29 @@ pub fn is_transient(error: &(dyn StdError + 'static)) -> bool {
         Origin::Marked(is_transient) => is_transient,
         Origin::Sqlx(error) => codes::of(error).is_transient(),
         Origin::Database(error) => codes::of_database(error).is_transient(),
-        Origin::Own => false,
+        Origin::Own => hidden_class(error).is_some(),
     }
+}
+
+/// Lets [`is_transient`] recognise this error inside a wrapper that hides its source.
+#[cfg(feature = "sea-orm")]
+#[doc(hidden)]
+pub fn remember_if_transient(error: &sqlx::Error) {
+    if is_conflict(error) {
+        hidden::remember(error, ErrorClass::Conflict);
+    } else if is_transient(error) {
+        hidden::remember(error, ErrorClass::Transient);
+    }
+}
+
+#[cfg(feature = "sea-orm")]
+fn hidden_class(error: &(dyn StdError + 'static)) -> Option<ErrorClass> {
+    hidden::class(links(error).last()?)
+}
+
+#[cfg(not(feature = "sea-orm"))]
+fn hidden_class(_: &dyn StdError) -> Option<ErrorClass> {
+    None
 }
 
 impl Error {
@@ -144,8 +169,9 @@ pub(crate) fn is_conflict(error: &(dyn StdError + 'static)) -> bool {
         Origin::Marked(true) => match in_the_database(error) {
             Some(Origin::Sqlx(source)) => codes::of(source),
             Some(Origin::Database(error)) => codes::of_database(error),
-            _ => return false,
+            _ => hidden_class(error).unwrap_or(ErrorClass::Transient),
         },
+        Origin::Own => hidden_class(error).unwrap_or(ErrorClass::Permanent),
         _ => return false,
     };
     fault == ErrorClass::Conflict

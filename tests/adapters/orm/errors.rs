@@ -186,3 +186,108 @@ async fn p4_a_deadlock_whose_error_is_dropped_never_commits_half_a_body() {
     assert_eq!(errors.len(), usize::from(backend == DbBackend::MySql), "{errors:?}");
     assert!(errors.iter().all(|error| idem::is_transient(*error)), "{errors:?}");
 }
+
+/// An application's error, as it comes out of code that is generic over `TransactionTrait`.
+async fn in_transaction<E>(db: &impl TransactionTrait, sql: String, wrap: fn(DbErr) -> E) -> anyhow::Result<()>
+where
+    E: std::fmt::Display + std::fmt::Debug + Send + Sync + 'static,
+{
+    let run = db.transaction::<_, _, E>(|inner| Box::pin(async move { inner.execute_unprepared(&sql).await.map_err(wrap) }));
+    Ok(run.await.map(drop)?)
+}
+
+#[idempotent(key = "id", consumer = "generic", retries = 10)]
+async fn generic_transfer(#[tx] tx: &mut Connection, id: i32, both: &Barrier, runs: &AtomicU32) -> anyhow::Result<()> {
+    let db = Orm::new(tx);
+    let update = |id: i32| format!("UPDATE invoices SET cents = cents + 1 WHERE id = {id}");
+    db.execute_unprepared(&update(id)).await?;
+    if runs.fetch_add(1, Ordering::SeqCst) < 2 {
+        both.wait().await;
+    }
+    let result = in_transaction(&db, update(3 - id), Mine::Sourced).await;
+    result.inspect_err(|error| assert!(idem::is_transient(&**error), "{error:?}"))
+}
+
+#[tokio::test]
+async fn p18_a_deadlock_inside_a_transaction_error_is_retried() {
+    let world = World::new(2).await;
+    add(&world.db, "one").await.unwrap();
+    add(&world.db, "two").await.unwrap();
+    let deadlocks = world.db.get_database_backend() != DbBackend::Sqlite;
+    let both = Barrier::new(1 + usize::from(deadlocks));
+    let runs = AtomicU32::new(0);
+    for outcome in join_all([1, 2].map(|id| generic_transfer(world.pool(), id, &both, &runs))).await {
+        assert!(outcome.unwrap().is_processed());
+    }
+    assert_eq!(runs.into_inner() > 2, deadlocks);
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("internal error")]
+struct Sourceless(DbErr);
+
+#[idempotent(key = "id", consumer = "hiding", attempts = 5)]
+async fn hiding(#[tx] tx: &mut Connection, id: &str, wrapping: u8, sql: String) -> anyhow::Result<()> {
+    let db = Orm::new(tx);
+    match wrapping {
+        0 => in_transaction(&db, sql, Mine::Transparent).await,
+        1 => in_transaction(&db, sql, Sourceless).await,
+        2 => in_transaction(&db, sql, |error| anyhow::Error::from(error).context("billing")).await,
+        3 => in_transaction(&db, sql, |error| DbErr::Custom(error.to_string())).await,
+        _ => in_transaction(&db, sql, |error| Sourceless(DbErr::Custom(error.to_string()))).await,
+    }
+}
+
+#[tokio::test]
+async fn p18_a_transaction_error_is_a_dead_letter_only_if_its_cause_is_permanent() {
+    let world = World::new(1).await;
+    DeadLetters::new(world.pool()).migrate().await.unwrap();
+    let null = "INSERT INTO invoices (name, cents) VALUES (NULL, 1)";
+    for (sql, expected) in [(null, Reason::GivenUp), (transient(&world.db), Reason::Failed)] {
+        for wrapping in 0..5 {
+            let id = format!("{expected:?} {wrapping}");
+            let received = Received::new(id.as_str()).policy(&Policy::new());
+            let result = hiding(received.on(world.pool()), &id, wrapping, sql.to_owned()).await;
+            assert_eq!(received.verdict(&result).reason(), expected, "{id}: {result:?}");
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the account does not exist yet")]
+struct NotYet;
+
+impl idem::error::Transience for NotYet {
+    fn is_transient(&self) -> Option<bool> {
+        Some(true)
+    }
+}
+
+idem::transience!(NotYet);
+
+#[test]
+fn p18_marks_and_pool_errors_count_inside_a_transaction_error() {
+    let judged = |error| reason(&Policy::new(), "m1", error);
+    let outage = || idem::error::Marked::outage("the bank is down");
+    assert_eq!(judged(TransactionError::Transaction(NotYet).into()), Reason::Failed);
+    assert_eq!(judged(TransactionError::Transaction(outage()).into()), Reason::Outage);
+    let boxed: Box<dyn std::error::Error + Send + Sync> = outage().into();
+    assert_eq!(judged(TransactionError::Transaction(boxed).into()), Reason::Outage);
+    let exhausted = DbErr::ConnectionAcquire(sea_orm::ConnAcquireErr::Timeout);
+    assert!(idem::is_transient(&TransactionError::<Mine>::Connection(exhausted)));
+    assert_eq!(judged(TransactionError::Transaction("no payee").into()), Reason::Permanent);
+}
+
+/// This compiles only if the attribute warns about `world.db`.
+#[deny(unfulfilled_lint_expectations)]
+#[expect(deprecated, reason = "the statement bypasses the transaction")]
+#[idempotent(key = "id", consumer = "bypassing")]
+async fn bypassing(#[tx] _: &mut Connection, id: &str, world: &World) -> Result<(), DbErr> {
+    world.db.execute_unprepared("SELECT 1").await.map(drop)
+}
+
+#[tokio::test]
+async fn p17_a_handler_that_is_warned_about_its_pool_still_runs() {
+    let world = World::new(2).await;
+    assert!(bypassing(world.pool(), "m1", &world).await.unwrap().is_processed());
+}

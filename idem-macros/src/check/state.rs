@@ -1,0 +1,218 @@
+//! Finds where a body may reach a pool through its state. Released programs do that, so it is only a warning.
+//!
+//! The expansion repeats each suspect outside the body. That must never fail to compile, so a name is left alone
+//! wherever the body may have given it another meaning, and so is code under an attribute such as `cfg`.
+
+use std::collections::HashMap;
+
+use proc_macro2::{Span, TokenStream, TokenTree};
+use quote::ToTokens;
+use syn::punctuated::Punctuated;
+use syn::spanned::Spanned as _;
+use syn::visit::{self, Visit};
+use syn::{Attribute, Expr, ExprAwait, ExprMethodCall, FnArg, Item, Local, Macro, Member, PatIdent, Stmt, Token};
+
+use crate::handler::Handler;
+use crate::types::{bindings, is_orm_pool};
+
+/// The methods of sqlx's queries that take an executor.
+const OF_SQLX: [&str; 4] = ["execute", "fetch_all", "fetch_one", "fetch_optional"];
+
+/// The methods of SeaORM that write through the connection that they take.
+const OF_SEA_ORM: [&str; 5] = ["delete", "exec", "insert", "save", "update"];
+
+/// The methods of a pool that take no connection.
+const GAUGES: [&str; 4] = ["get_database_backend", "is_closed", "num_idle", "size"];
+
+pub(crate) enum Suspect {
+    /// The tokens show that it is a pool.
+    Evident(Span),
+    /// A parameter or one of its fields, which the type checker has to look at.
+    Place(TokenStream, Span),
+}
+
+pub(crate) fn suspects(handler: &Handler) -> Vec<Suspect> {
+    let mut finder = Finder::default();
+    for input in handler.parameters() {
+        match input {
+            FnArg::Receiver(_) => drop(finder.names.insert("self".to_owned(), false)),
+            FnArg::Typed(input) => {
+                let mut names = bindings(&input.pat);
+                // A unit struct in a pattern looks like a binding.
+                names.retain(|name| !name.ident.to_string().starts_with(char::is_uppercase));
+                let is_pool = names.len() == 1 && is_orm_pool(&input.ty);
+                finder
+                    .names
+                    .extend(names.iter().map(|name| (name.ident.to_string(), is_pool)));
+            }
+        }
+    }
+    finder.visit_block(&handler.item.block);
+    finder.found
+}
+
+#[derive(Default)]
+struct Finder {
+    /// The names that still mean parameters, and whether their type is written as SeaORM's pool.
+    names: HashMap<String, bool>,
+    is_under_attribute: bool,
+    found: Vec<Suspect>,
+}
+
+impl Finder {
+    fn report(&mut self, suspect: Suspect) {
+        if !self.is_under_attribute {
+            self.found.push(suspect);
+        }
+    }
+
+    /// For a parameter or one of its fields, whether it is evidently a pool.
+    fn place(&self, expression: &Expr) -> Option<bool> {
+        match expression {
+            Expr::Path(it) if it.attrs.is_empty() => self.names.get(&it.path.get_ident()?.to_string()).copied(),
+            Expr::Field(it) if it.attrs.is_empty() => {
+                Some(self.place(&it.base)? && matches!(it.member, Member::Unnamed(_)))
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether this call's argument is a pool, although the type checker cannot be asked about it.
+    fn takes_pool(&self, call: &ExprMethodCall, argument: &Expr) -> bool {
+        let is_of = |methods: &[&str]| methods.iter().any(|method| call.method == method);
+        match argument {
+            // Of sqlx's executors, only a pool is passed by shared reference.
+            Expr::Reference(it) => {
+                it.mutability.is_none() && self.place(&it.expr).is_none() && is_of(&OF_SQLX) && is_query(&call.receiver)
+            }
+            Expr::MethodCall(getter) => {
+                let name = getter.method.to_string();
+                matches!(name.rsplit('_').next(), Some("db" | "pool"))
+                    && self.place(&getter.receiver).is_some()
+                    && (is_of(&OF_SQLX) || is_of(&OF_SEA_ORM))
+            }
+            _ => false,
+        }
+    }
+
+    /// Forgets each name that these tokens could bind. A name before a dot is only used.
+    fn forget(&mut self, tokens: TokenStream) {
+        let mut tokens = tokens.into_iter().peekable();
+        while let Some(token) = tokens.next() {
+            let is_used = matches!(tokens.peek(), Some(TokenTree::Punct(next)) if next.as_char() == '.');
+            match token {
+                TokenTree::Group(group) => self.forget(group.stream()),
+                TokenTree::Ident(name) if !is_used && name != "self" => drop(self.names.remove(&name.to_string())),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Whether a chain of calls starts with one of sqlx's functions or macros that make a query.
+fn is_query(expression: &Expr) -> bool {
+    let path = match expression {
+        Expr::MethodCall(it) => return is_query(&it.receiver),
+        Expr::Macro(it) => &it.mac.path,
+        Expr::Call(it) => match &*it.func {
+            Expr::Path(function) => &function.path,
+            _ => return false,
+        },
+        _ => return false,
+    };
+    let starts = ["sqlx", "query", "query_as", "query_scalar", "raw_sql"];
+    path.segments
+        .first()
+        .is_some_and(|first| starts.iter().any(|name| first.ident == name))
+}
+
+impl Visit<'_> for Finder {
+    fn visit_expr(&mut self, expression: &Expr) {
+        let Some(is_evident) = self.place(expression) else {
+            return match expression {
+                // A place in here may be the field of a union.
+                Expr::Unsafe(_) => {}
+                // What these bind is not visible after them.
+                Expr::Block(_)
+                | Expr::Closure(_)
+                | Expr::ForLoop(_)
+                | Expr::If(_)
+                | Expr::Macro(_)
+                | Expr::Match(_) => {
+                    let outside = self.names.clone();
+                    visit::visit_expr(self, expression);
+                    self.names = outside;
+                }
+                _ => visit::visit_expr(self, expression),
+            };
+        };
+        let span = match expression {
+            Expr::Field(field) => field.member.span(),
+            name => name.span(),
+        };
+        self.report(if is_evident {
+            Suspect::Evident(span)
+        } else {
+            Suspect::Place(expression.to_token_stream(), span)
+        });
+    }
+
+    fn visit_expr_method_call(&mut self, call: &ExprMethodCall) {
+        // Most places are values for a query, and leaving them out keeps the expansion small.
+        if call.method == "bind" && call.attrs.is_empty() {
+            return self.visit_expr(&call.receiver);
+        }
+        if !GAUGES.iter().any(|name| call.method == name) {
+            visit::visit_expr_method_call(self, call);
+        }
+    }
+
+    fn visit_expr_await(&mut self, awaited: &ExprAwait) {
+        visit::visit_expr_await(self, awaited);
+        if let Expr::MethodCall(call) = &*awaited.base
+            && call.args.len() == 1
+            && self.takes_pool(call, &call.args[0])
+        {
+            self.report(Suspect::Evident(call.method.span()));
+        }
+    }
+
+    fn visit_stmt(&mut self, statement: &Stmt) {
+        let outside = self.is_under_attribute;
+        visit::visit_stmt(self, statement);
+        self.is_under_attribute = outside;
+    }
+
+    fn visit_attribute(&mut self, _: &Attribute) {
+        self.is_under_attribute = true;
+    }
+
+    /// The value comes before the pattern, for `let db = db.clone()`.
+    fn visit_local(&mut self, local: &Local) {
+        self.is_under_attribute |= !local.attrs.is_empty();
+        if let Some(init) = &local.init {
+            self.visit_local_init(init);
+        }
+        self.visit_pat(&local.pat);
+    }
+
+    fn visit_pat_ident(&mut self, binding: &PatIdent) {
+        self.forget(binding.to_token_stream());
+    }
+
+    fn visit_macro(&mut self, call: &Macro) {
+        let is_join = call
+            .path
+            .segments
+            .last()
+            .is_some_and(|it| it.ident == "join" || it.ident == "try_join");
+        match is_join.then(|| call.parse_body_with(Punctuated::<Expr, Token![,]>::parse_terminated)) {
+            Some(Ok(futures)) => futures.iter().for_each(|future| self.visit_expr(future)),
+            _ => self.forget(call.tokens.clone()),
+        }
+    }
+
+    fn visit_item(&mut self, item: &Item) {
+        self.forget(item.to_token_stream());
+    }
+}
