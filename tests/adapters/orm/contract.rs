@@ -111,7 +111,7 @@ async fn p1_p3_p5_the_kit_finds_no_fault_in_a_handler_with_savepoints() {
     evidence.assert();
 }
 
-#[idempotent(key = "id", consumer = "group", coalesce)]
+#[idempotent(key = "id", consumer = "group", coalesce, isolation = "read committed")]
 async fn in_a_group(#[tx] tx: &mut Connection, id: &str) -> Result<(), DbErr> {
     let db = Orm::new(tx);
     add(&db, id).await?;
