@@ -49,8 +49,9 @@ const INDEPENDENT: Load = Load {
 };
 
 #[rustfmt::skip]
-const LOADS: [Load; 10] = [
+const LOADS: [Load; 11] = [
     INDEPENDENT,
+    Load { name: "100,000 rows, with a key", has_key: true, ..INDEPENDENT },
     Load { name: "Zipf over 10,000 rows, with a key", rows: 10_000, is_skewed: true, has_key: true, ..INDEPENDENT },
     Load { name: "Zipf, without a key", rows: 10_000, is_skewed: true, ..INDEPENDENT },
     Load { name: "1,000 rows, without a key", rows: 1000, ..INDEPENDENT },
@@ -127,12 +128,13 @@ macro_rules! caller {
                 body(tx, message).await
             }
 
-            #[idempotent(key = id, consumer = "bench", coalesce)]
+            // No group forms at the default isolation level of MariaDB.
+            #[idempotent(key = id, consumer = "bench", coalesce, isolation = "read committed")]
             async fn coalesced(#[tx] tx: &mut $connection, id: &str, message: Message) -> Result<()> {
                 body(tx, message).await
             }
 
-            #[idempotent(key = id, consumer = "bench", coalesce = message.account)]
+            #[idempotent(key = id, consumer = "bench", coalesce = message.account, isolation = "read committed")]
             async fn by_key(#[tx] tx: &mut $connection, id: &str, message: Message) -> Result<()> {
                 body(tx, message).await
             }
@@ -212,7 +214,7 @@ pub(crate) async fn run(scratch: &Scratch) -> Result<()> {
         accounts.join(", ")
     );
     scratch.pool.run(fill).await?;
-    let loads = setting("IDEM_BENCH_LOADS", if scratch.kind == Kind::Postgres { 10 } else { 1 })?;
+    let loads = setting("IDEM_BENCH_LOADS", if scratch.kind == Kind::Postgres { 11 } else { 2 })?;
     println!("\n## coalesce-{}\n", scratch.kind.name());
     println!("| | by hand, messages/s | on the pool | on workers | with `coalesce` |\n|---|---|---|---|---|");
     for load in LOADS.into_iter().take(loads as usize) {
@@ -243,6 +245,10 @@ async fn compare(scratch: &Scratch, load: Load) -> Result<()> {
         "{}: not each message took effect once",
         load.name
     );
+    let findings = on!(&pool, |pool| idem::doctor(pool).await)?.findings;
+    for finding in findings.iter().filter(|finding| finding.check == "coalesce") {
+        eprintln!("{}: {finding}", load.name);
+    }
     let rounds = || rounds.iter().skip(1);
     let [single, worker, coalesced] = [Way::Pool, Way::Worker, Way::Coalesced].map(|way| {
         let [low, ratio, high] = spread(rounds().map(|rates| rates[way as usize] / rates[0]));

@@ -15,6 +15,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 pub struct Limit {
     permits: Arc<Semaphore>,
     pub(crate) size: usize,
+    /// Further permits, only for deliveries whose groups are working.
+    grouped: Option<Arc<Semaphore>>,
 }
 
 impl Limit {
@@ -25,13 +27,32 @@ impl Limit {
         Self {
             permits: Arc::new(Semaphore::new(size)),
             size,
+            grouped: None,
         }
     }
 
-    /// The default: a delivery for each connection, or with `coalesce` a group of them.
-    pub(crate) fn for_pool<DB: Database>(pool: &Pool<DB>, coalesces: bool) -> Self {
-        let connections = pool.options().get_max_connections() as usize;
-        Self::new(connections.saturating_mul(if coalesces { MAX_GROUP_SIZE } else { 1 }))
+    /// The default: a delivery for each connection.
+    pub(crate) fn for_pool<DB: Database>(pool: &Pool<DB>) -> Self {
+        Self::new(pool.options().get_max_connections() as usize)
+    }
+
+    /// Shares this limit, and adds room for a group in each of its places.
+    pub(crate) fn with_groups(&self) -> Self {
+        let members = Self::new(self.size.saturating_mul(MAX_GROUP_SIZE - 1));
+        Self {
+            grouped: Some(members.permits),
+            ..self.clone()
+        }
+    }
+
+    /// How many deliveries can be under way, including those in groups.
+    pub(crate) fn capacity(&self) -> usize {
+        self.size
+            .saturating_mul(self.grouped.as_ref().map_or(1, |_| MAX_GROUP_SIZE))
+    }
+
+    pub(crate) fn try_enter_group(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(self.grouped.as_ref()?).try_acquire_owned().ok()
     }
 
     pub(crate) async fn enter(&self) -> Option<OwnedSemaphorePermit> {
@@ -42,7 +63,7 @@ impl Limit {
 
 /// What a running delivery holds: a permit of the limit, one for the front of its queue and, if the message has failed
 /// before, one of the share for failing messages.
-pub(crate) type Permits<'a> = (SemaphorePermit<'a>, SemaphorePermit<'a>, Option<SemaphorePermit<'a>>);
+pub(crate) type Permits<'a> = (OwnedSemaphorePermit, OwnedSemaphorePermit, Option<SemaphorePermit<'a>>);
 
 /// Admits deliveries first come, first served, so that one that keeps meeting an outage cannot keep the others from
 /// showing that it is over.
@@ -50,7 +71,7 @@ pub(crate) type Permits<'a> = (SemaphorePermit<'a>, SemaphorePermit<'a>, Option<
 /// New messages have their own queue, which only their own failures close. Their results tell an outage from a poison
 /// message, so the messages that keep failing must not hold them up.
 pub(crate) struct Gate {
-    limit: Limit,
+    pub(crate) limit: Limit,
     new: WaitQueue,
     retries: WaitQueue,
     /// How many messages that have failed before may run at once. They get only half of the limit, since each may run
@@ -70,14 +91,14 @@ pub(crate) enum Call {
 struct WaitQueue {
     /// Only as many deliveries wait for the limit as it has permits. So consumers that share the limit take turns,
     /// however many messages each has waiting, and a consumer that has it to itself wakes each delivery only once.
-    front: Semaphore,
+    front: Arc<Semaphore>,
     closed_until: watch::Sender<Option<Instant>>,
 }
 
 impl Gate {
     pub(crate) fn new(limit: Limit, spacing: Option<Duration>) -> Self {
         let [new, retries] = [(); 2].map(|()| WaitQueue {
-            front: Semaphore::new(limit.size),
+            front: Arc::new(Semaphore::new(limit.size)),
             closed_until: watch::Sender::new(None),
         });
         Self {
@@ -98,9 +119,9 @@ impl Gate {
             None
         };
         let queue = if call == Call::First { &self.new } else { &self.retries };
-        let front = queue.front.acquire().await.ok()?;
+        let front = Arc::clone(&queue.front).acquire_owned().await.ok()?;
         loop {
-            let permit = self.paced(self.limit.permits.acquire()).await.ok()?;
+            let permit = self.paced(self.limit.enter()).await?;
             let Some(until) = queue.closed_until.borrow().filter(|until| *until > Instant::now()) else {
                 return Some((permit, front, share));
             };

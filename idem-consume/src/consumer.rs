@@ -101,8 +101,8 @@ impl Consumer {
         self
     }
 
-    /// How many deliveries, or batches, run at once. Default: the size of the pool, or 128 times that if a handler of
-    /// this consumer has `coalesce`.
+    /// How many deliveries, or batches, run at once. Default: the size of the pool, not counting up to 127 times
+    /// as many that wait for a group under `coalesce`. A limit that you set counts those too.
     ///
     /// Give consumers that share a pool the same limit. One above the pool's size only pays if handlers call effects,
     /// which hold no connection meanwhile. The pool then bounds the transactions, and each effect's
@@ -134,7 +134,7 @@ impl Consumer {
     }
 
     /// Cancels a call of the closure after this time, and rolls it back. That counts as a failed attempt, unless the
-    /// database is unreachable. Default: no timeout.
+    /// database is unreachable. Under `coalesce`, the time starts again at a delivery's turn. Default: no timeout.
     pub fn timeout(mut self, time: Duration) -> Self {
         self.timeout = Some(time);
         self
@@ -196,9 +196,10 @@ impl Consumer {
         T: Handled,
         E: AsError<Kind>,
     {
-        let (mut limit, mut handler) = (self.limit_for(pool), handler::single(handler, self.timeout));
+        let handler = handler::single(handler, self.timeout);
+        let mut limit = self.limit_for(pool);
         if self.limit.is_none() && handlers().any(|it| it.coalesces && it.consumer == self.status.consumer) {
-            (handler, limit) = (handler::limited(handler, limit, true), Limit::for_pool(pool, true));
+            limit = limit.with_groups();
         }
         self.serve(pool, stop, handler, limit).await
     }
@@ -279,7 +280,7 @@ impl Consumer {
             grace: self.grace,
             // The wait for the rate is deliberate, so it does not count towards a stall.
             stall_after: self.stall_after.saturating_add(spacing.unwrap_or_default()),
-            capacity: limit.size,
+            capacity: limit.capacity(),
             budget: Budget::new(self.max_bytes),
             shared: Arc::new(Shared {
                 system,
@@ -310,7 +311,7 @@ impl Consumer {
     }
 
     fn limit_for<DB: Backend>(&self, pool: &Pool<DB>) -> Limit {
-        self.limit.clone().unwrap_or_else(|| Limit::for_pool(pool, false))
+        self.limit.clone().unwrap_or_else(|| Limit::for_pool(pool))
     }
 }
 

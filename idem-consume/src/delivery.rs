@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use futures_util::FutureExt as _;
 use idem::delivery::Workers;
 use idem::error::Marked;
 use idem::failures::Reason;
@@ -19,6 +20,7 @@ use crate::handler::{Aborted, Handler, Judged};
 use crate::id::Id;
 use crate::message::Message;
 use crate::origin;
+use crate::place::Place;
 use crate::progress::{Phase, Tracked};
 use crate::settlement::{Settlement, Upstream};
 
@@ -125,11 +127,12 @@ impl<DB: Backend> Delivery<'_, DB> {
         let (mut held, mut call, mut first_refused) = (None, Call::First, None);
         loop {
             self.tracked.enter(Phase::Ready);
-            let permit = self
+            let (permit, front, share) = self
                 .unless_cancelled(gate.enter(call, self.count.attempt > 1))
                 .await??;
             self.tracked.enter(Phase::Running);
-            let Judged { verdict, error } = self.call_all(&id, &mut calls).await;
+            let place = Place::new(&gate.limit, permit, front);
+            let Judged { verdict, error } = self.call_unless_cancelled(&id, &mut calls, &place).await?;
             match verdict {
                 Verdict::Redeliver {
                     after,
@@ -140,7 +143,7 @@ impl<DB: Backend> Delivery<'_, DB> {
             }
             call = Call::Retry;
             let is_in_doubt = matches!(verdict.reason(), Reason::Outage | Reason::Undecided);
-            drop((permit, held.take_if(|_| !is_in_doubt)));
+            drop((place, share, held.take_if(|_| !is_in_doubt)));
             let (after, reason) = match verdict {
                 Verdict::Acknowledge {
                     reason: Reason::GivenUp,
@@ -180,8 +183,23 @@ impl<DB: Backend> Delivery<'_, DB> {
         Some(())
     }
 
+    /// Calls the handlers. After a cancellation, one that is at work may finish, but not one that waits for its turn.
+    async fn call_unless_cancelled(
+        &mut self,
+        id: &Arc<str>,
+        calls: &mut [HandlerCall<DB>],
+        place: &Arc<Place>,
+    ) -> Option<Judged> {
+        let cancelled = self.cancelled.clone();
+        tokio::select! {
+            biased;
+            judged = self.call_all(id, calls, place) => Some(judged),
+            () = cancelled.cancelled().then(|()| place.is_queued()) => None,
+        }
+    }
+
     /// Calls each handler that is due, whatever has become of the others.
-    async fn call_all(&mut self, id: &Arc<str>, calls: &mut [HandlerCall<DB>]) -> Judged {
+    async fn call_all(&mut self, id: &Arc<str>, calls: &mut [HandlerCall<DB>], place: &Arc<Place>) -> Judged {
         for call in &mut *calls {
             if call.is_due() {
                 let message = Message {
@@ -189,7 +207,7 @@ impl<DB: Backend> Delivery<'_, DB> {
                     received: self.received_by(&call.target),
                     workers: self.shared.workers.clone(),
                 };
-                let judged = self.call(&call.target.handler, &message).await;
+                let judged = self.call(&call.target.handler, &message, place).await;
                 call.ended(judged, message.received);
             }
         }
@@ -211,8 +229,8 @@ impl<DB: Backend> Delivery<'_, DB> {
         self.count.received(&self.shared.policy, payload, headers)
     }
 
-    async fn call(&mut self, handler: &Handler<DB>, message: &Message<DB>) -> Judged {
-        match self.call_handler(handler, message).await {
+    async fn call(&mut self, handler: &Handler<DB>, message: &Message<DB>, place: &Arc<Place>) -> Judged {
+        match self.call_handler(handler, message, place).await {
             Ok(judged) => judged,
             // A handler with `attempts` also finds a panic to be a crash when it is called again.
             Err(Aborted::Panicked) => {
@@ -220,17 +238,23 @@ impl<DB: Backend> Delivery<'_, DB> {
                 Judged::failed(message, Marked::panicked())
             }
             // The future is boxed. Otherwise every message's task would have its size.
-            Err(Aborted::TimedOut(time)) => Box::pin(self.timed_out(handler, message, time)).await,
+            Err(Aborted::TimedOut(time)) => Box::pin(self.timed_out(handler, message, place, time)).await,
         }
     }
 
     /// A timeout is a failed attempt, unless the database is to blame.
-    async fn timed_out(&self, handler: &Handler<DB>, message: &Message<DB>, time: Duration) -> Judged {
+    async fn timed_out(
+        &self,
+        handler: &Handler<DB>,
+        message: &Message<DB>,
+        place: &Arc<Place>,
+        time: Duration,
+    ) -> Judged {
         let error = format!("the handler was cancelled after its timeout of {time:?}");
         if message.time_out(&error) {
             // A handler with `attempts` records the failure in this call, and does not run its body.
             let unrecorded = Marked::outage(format!("{error}, and the database has not recorded that in time"));
-            let recorded = self.call_handler(handler, message).await;
+            let recorded = self.call_handler(handler, message, place).await;
             return recorded.unwrap_or_else(|_| Judged::failed(message, unrecorded));
         }
         let error = match self.shared.settlement.probe_database().await {
@@ -240,8 +264,13 @@ impl<DB: Backend> Delivery<'_, DB> {
         Judged::failed(message, error)
     }
 
-    async fn call_handler(&self, handler: &Handler<DB>, message: &Message<DB>) -> Result<Judged, Aborted> {
-        let judged = handler(message.clone());
+    async fn call_handler(
+        &self,
+        handler: &Handler<DB>,
+        message: &Message<DB>,
+        place: &Arc<Place>,
+    ) -> Result<Judged, Aborted> {
+        let judged = handler(message.clone(), Arc::clone(place));
         #[cfg(feature = "opentelemetry")]
         let judged = {
             let consumer = &self.shared.settlement.status.consumer;

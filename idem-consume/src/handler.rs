@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
+use idem::coalescing::Admission as _;
 use idem::error::{AsError, Marked};
 use idem::failures::Handled;
 use idem::{Backend, BatchOutcome, Received, Verdict};
@@ -15,8 +16,10 @@ use tokio::task::JoinSet;
 use crate::admission::Limit;
 use crate::error::describe;
 use crate::message::Message;
+use crate::place::Place;
 
-pub(crate) type Handler<DB> = Box<dyn Fn(Message<DB>) -> BoxFuture<'static, Result<Judged, Aborted>> + Send + Sync>;
+pub(crate) type Handler<DB> =
+    Box<dyn Fn(Message<DB>, Arc<Place>) -> BoxFuture<'static, Result<Judged, Aborted>> + Send + Sync>;
 
 /// Why the user's closure has no result.
 #[derive(Clone, Copy)]
@@ -45,11 +48,20 @@ impl Judged {
     }
 }
 
-/// Runs the user's code, and catches its panic and its timeout.
-async fn guarded<T>(timeout: Option<Duration>, call: impl Future<Output = T>) -> Result<T, Aborted> {
+/// Runs the user's code, and catches its panic and its timeout, which `clock` measures.
+async fn guarded<T, C: Future>(
+    timeout: Option<Duration>,
+    clock: impl FnOnce(Duration) -> C,
+    call: impl Future<Output = T>,
+) -> Result<T, Aborted> {
     let call = std::pin::pin!(AssertUnwindSafe(call).catch_unwind());
     let ended = match timeout {
-        Some(time) => (tokio::time::timeout(time, call).await).map_err(|_| Aborted::TimedOut(time))?,
+        Some(time) => tokio::select! {
+            biased;
+            ended = call => ended,
+            // The call may use up the task's budget at each poll.
+            _ = tokio::task::unconstrained(clock(time)) => return Err(Aborted::TimedOut(time)),
+        },
         None => call.await,
     };
     ended.map_err(|_| Aborted::Panicked)
@@ -64,24 +76,14 @@ where
     E: AsError<Kind>,
 {
     let handler = Arc::new(handler);
-    Box::new(move |message| {
-        let (handler, received) = (Arc::clone(&handler), message.received.clone());
-        let judged = async move { Judged::of(&received, &handler(message).await) };
-        guarded(timeout, Box::pin(judged)).boxed()
-    })
-}
-
-/// Where the loop's limit is sized for groups, makes the calls that need a connection of their own keep to this limit
-/// too. The wait is no part of their timeout.
-pub(crate) fn limited<DB: Backend>(handler: Handler<DB>, limit: Limit, coalesces: bool) -> Handler<DB> {
-    Box::new(move |message| {
-        if coalesces && !message.is_redelivered() {
-            return handler(message);
-        }
-        let (call, limit) = (handler(message), limit.clone());
+    Box::new(move |message, place| {
+        let handler = Arc::clone(&handler);
         Box::pin(async move {
-            let _permit = limit.enter().await;
-            call.await
+            // The message's previous call may have been cancelled while it had stepped aside.
+            place.come_back().await;
+            let received = message.received.clone();
+            let judged = Box::pin(async { Judged::of(&received, &handler(message).await) });
+            guarded(timeout, |time| place.has_run_for(time), place.run(&received, judged)).await
         })
     })
 }
@@ -111,7 +113,7 @@ where
             let results = messages.iter().zip(results);
             results.map(|(message, result)| Judged::of(message, &result)).collect()
         };
-        guarded(timeout, Box::pin(judged)).boxed()
+        guarded(timeout, tokio::time::sleep, Box::pin(judged)).boxed()
     });
     let batches = async move {
         let mut running = JoinSet::new();
@@ -138,7 +140,7 @@ where
             while running.try_join_next().is_some() {}
         }
     };
-    let handler: Handler<DB> = Box::new(move |message| {
+    let handler: Handler<DB> = Box::new(move |message, _| {
         let (answer, judged) = oneshot::channel();
         sender.send((message, answer)).ok();
         judged.map(|judged| judged.unwrap_or(Err(Aborted::Panicked))).boxed()

@@ -38,6 +38,7 @@ pub mod nats;
 mod origin;
 #[cfg(feature = "opentelemetry")]
 mod otel;
+mod place;
 mod progress;
 #[cfg(feature = "rabbitmq")]
 pub mod rabbitmq;

@@ -138,7 +138,7 @@ fn process(world: &World, status: &Arc<Status>, pool: &SqlitePool, safeguards: S
             id: Id::Position,
             workers: idem::delivery::Workers::new(pool, 0),
             policy: idem::Policy::new(),
-            route: crate::calls::always(Box::new(move |message| Box::pin(handling.clone().handle(message)))),
+            route: crate::calls::always(Box::new(move |message, _| Box::pin(handling.clone().handle(message)))),
             gate: Gate::new(Limit::new(PERMITS), None),
             settlement: Settlement {
                 status: Arc::clone(status),

@@ -110,8 +110,8 @@ fn steps(delivery: &Delivery<'_>) -> TokenStream {
     quote! {
         #message
         #deliver
-        #runs.end().await;
         #count
+        #runs.end().await;
         #ended.#outcome()
     }
 }

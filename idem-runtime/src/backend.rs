@@ -4,6 +4,7 @@
 pub(crate) mod claims;
 #[cfg(feature = "outbox")]
 pub(crate) mod events;
+pub(crate) mod group;
 #[cfg(feature = "testing")]
 pub(crate) mod inject;
 pub(crate) mod inspect;

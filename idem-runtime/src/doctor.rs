@@ -1,5 +1,6 @@
 //! Checks the tables, the database's settings and the program's handlers.
 
+mod groups;
 mod program;
 pub(crate) mod side_tables;
 
@@ -74,6 +75,7 @@ use crate::{dead_letters, effects, engines, format};
 /// | `outbox-gates` | on MySQL and MariaDB, the two rows that publishing transactions lock |
 /// | `outbox-age` | only in `Relay::doctor`: events may be sent again after a handler of this program has forgotten them |
 /// | `tenants` | this process has effects or events in several stores that lack a [`Tenant`](crate::Tenant), or have the same |
+/// | `coalesce` | why handlers form no [groups](crate::coalescing), and what the members of a group would share |
 /// | `shared-consumer` | handlers that share a consumer's name |
 /// | `renamed-consumer` | a consumer without claims, next to claims of an unknown one: it may have been renamed, and no longer recognises what it has processed |
 ///
@@ -204,6 +206,7 @@ async fn examine_features<DB: Backend>(
     if effects::checks::are_declared() || outbox.is_some() {
         stores::prepared::<DB>(conn, &Route::of(pool)).await?;
     }
+    findings.extend(groups::examine(conn, pool).await?);
     for shared in stores::shared() {
         findings.push(Finding::error("tenants", shared.what(), Shared::REMEDY));
     }

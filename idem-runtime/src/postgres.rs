@@ -6,6 +6,7 @@ pub(crate) mod claims;
 pub(crate) mod deprecated;
 pub(crate) mod found;
 pub(crate) mod group;
+pub(crate) mod hazards;
 #[cfg(feature = "testing")]
 pub(crate) mod inject;
 mod inspect;

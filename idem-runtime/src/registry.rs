@@ -54,6 +54,10 @@ pub struct Handler {
     pub is_batch: bool,
     /// Whether concurrent deliveries share a transaction: `coalesce`.
     pub coalesces: bool,
+    /// The name of the isolation level, if it is declared together with `coalesce`.
+    pub(crate) group_isolation: Option<&'static str>,
+    /// Whether the handler has both `coalesce` and `allow_pool`.
+    pub(crate) coalesces_with_pool: bool,
     /// The expression for the message's time, if declared: `time`.
     pub time: Option<&'static str>,
     /// The handler's module.
@@ -91,6 +95,8 @@ impl Handler {
             has_version: false,
             is_batch: false,
             coalesces: false,
+            group_isolation: None,
+            coalesces_with_pool: false,
             time: None,
             module: "",
             file: "",
@@ -155,6 +161,18 @@ impl Handler {
     #[must_use]
     pub const fn coalesce(mut self) -> Self {
         self.coalesces = true;
+        self
+    }
+
+    #[must_use]
+    pub const fn group_isolation(mut self, level: &'static str) -> Self {
+        self.group_isolation = Some(level);
+        self
+    }
+
+    #[must_use]
+    pub const fn coalesce_with_pool(mut self) -> Self {
+        self.coalesces_with_pool = true;
         self
     }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod claims;
 pub(crate) mod found;
+pub(crate) mod group;
 #[cfg(feature = "testing")]
 pub(crate) mod inject;
 pub(crate) mod inspect;

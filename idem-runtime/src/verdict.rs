@@ -1,5 +1,6 @@
 //! What to tell the broker after a delivery. Nothing here needs a database.
 
+pub(crate) mod admission;
 pub(crate) mod blame;
 pub(crate) mod breaker;
 pub(crate) mod circuit;

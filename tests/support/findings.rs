@@ -49,6 +49,8 @@ pub enum Suite {
     Group,
     /// The suite `citus`
     Citus,
+    /// The suite `coalescing`
+    Coalescing,
     /// The suite `tenants`
     Tenants,
     /// The suite `findings`
@@ -66,6 +68,7 @@ impl Suite {
             ("src/finding/table.rs", "", Self::Postgres),
             ("src/doctor.rs", "\"tenants\"", Self::Tenants),
             ("src/doctor.rs", "", Self::Postgres),
+            ("src/doctor/groups.rs", "", Self::Coalescing),
             ("src/effects/checks.rs", "", Self::Effects),
             ("src/dead_letters/checks.rs", "", Self::Letters),
             ("src/outbox/checks.rs", "", Self::Outbox),

@@ -56,7 +56,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
     ("idem-consume", &[
         "error meters progress budget",
         "admission",
-        "doctor control",
+        "doctor control place",
         "broker",
         "origin",
         "id",

@@ -9,11 +9,10 @@ use idem::failures::Replaying;
 use idem::retention::Handler as Declared;
 use idem::{Backend, Policy, Received};
 
-use crate::admission::Limit;
 use crate::calls::{Route, Target};
 use crate::consumer::Consumer;
 use crate::error::Error;
-use crate::handler::{limited, single};
+use crate::handler::single;
 use crate::id::{Id, Order};
 use crate::message::Message;
 use crate::origin;
@@ -164,20 +163,16 @@ impl<DB: Backend, S> Routes<DB, S> {
 }
 
 impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
-    /// The routes in the form that the consumer's loop takes. Calls that join no group also keep to `alone`.
-    pub(super) fn for_loop(self: &Arc<Self>, context: &Arc<Context<S>>, alone: Option<&Limit>) -> Route<DB> {
+    /// The routes in the form that the consumer's loop takes.
+    pub(super) fn for_loop(self: &Arc<Self>, context: &Arc<Context<S>>) -> Route<DB> {
         let target = |entry: &Entry<DB, S>| {
             let (call, envelope, context) = (Arc::clone(&entry.call), self.envelope, Arc::clone(context));
             let handler = move |message| {
                 let (call, context) = (Arc::clone(&call), Arc::clone(&context));
                 async move { context.call(&call, envelope, &message).await }
             };
-            let handler = single(handler, self.timeout);
             Arc::new(Target {
-                handler: match alone {
-                    Some(limit) => limited(handler, limit.clone(), entry.declared.coalesces),
-                    None => handler,
-                },
+                handler: single(handler, self.timeout),
                 declared: Some(entry.declared),
             })
         };

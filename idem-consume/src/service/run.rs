@@ -183,7 +183,8 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
     settings: &Settings<DB>,
     context: &Arc<Context<S>>,
 ) -> Result<Built<DB, S>, Error> {
-    let [alone, coalesced] = [false, true].map(|coalesces| Limit::for_pool(&settings.pool, coalesces));
+    let alone = Limit::for_pool(&settings.pool);
+    let coalesced = alone.with_groups();
     let workers = Workers::new(&settings.pool, settings.workers);
     let (mut loops, mut all): Built<DB, S> = Default::default();
     for Router {
@@ -206,13 +207,13 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
         }
         consumer.status.meters.stalled.set(true);
         consumer.grace = consumer.grace.min(settings.grace / 3 * 2);
-        let (limit, further) = match consumer.limit.take() {
-            Some(limit) => (limit, None),
-            None if routes.entries.iter().any(|entry| entry.declared.coalesces) => (coalesced.clone(), Some(&alone)),
-            None => (alone.clone(), None),
+        let limit = match consumer.limit.take() {
+            Some(limit) => limit,
+            None if routes.entries.iter().any(|entry| entry.declared.coalesces) => coalesced.clone(),
+            None => alone.clone(),
         };
         let routes = Arc::new(routes);
-        let runner = consumer.runner(workers.clone(), routes.for_loop(context, further), limit)?;
+        let runner = consumer.runner(workers.clone(), routes.for_loop(context), limit)?;
         let handlers = routes.entries.iter().map(|entry| entry.declared).collect();
         loops.push(CheckedLoop::new(runner, handlers, Judge::new(settings)));
         all.push(routes);

@@ -25,6 +25,12 @@ pub(super) fn call(args: &Args, name: &Ident, key: &Written, effects: &[Effect],
         .map(Effect::name)
         .collect();
     let effects = (!effects.is_empty()).then(|| quote!(.effects(&[#(#effects),*])));
+    let isolation = args
+        .isolation
+        .iter()
+        .filter(|_| args.has("coalesce"))
+        .map(Ident::to_string);
+    let pool = (args.has("coalesce") && args.has("allow_pool")).then(|| quote!(.coalesce_with_pool()));
     let attempts = args.attempts.iter();
     let time = args.time.iter().map(|time| &time.text);
     quote! {
@@ -32,7 +38,7 @@ pub(super) fn call(args: &Args, name: &Ident, key: &Written, effects: &[Effect],
             #private::Handler::new(#consumer, #name, #key)
                 #(.retain(#retain))* #(.redelivery_ms(#redelivery))* #business_key
                 #(.business_retain(#business_retain))* #version #each #coalesce #(.time(#time))*
-                #(.attempts(#attempts))* #(.letter_retain(#letter_retain))* #effects
+                #(.attempts(#attempts))* #(.letter_retain(#letter_retain))* #effects #(.group_isolation(#isolation))* #pool
         );
     }
 }

@@ -93,6 +93,14 @@ impl<DB: Backend> Attempt<DB> {
         Ok(())
     }
 
+    /// Lets suspects run alone during a wait that one of them could be holding up.
+    pub(crate) async fn stand_by(&mut self, wait: impl Future<Output = ()>) -> Result<(), Error> {
+        self.permit = None;
+        wait.await;
+        self.permit = Some(alone::in_company().await?);
+        Ok(())
+    }
+
     /// Takes the delivery's connection and, for a redelivery, records that it starts.
     async fn start<'c>(
         &mut self,
@@ -105,8 +113,13 @@ impl<DB: Backend> Attempt<DB> {
             guard = Box::pin(self.record_start(guard, message)).await?;
         }
         self.started = Moment::now();
-        self.received.unfinished().started(hash(message.identity()));
+        self.has_connection(message);
         Ok(guard)
+    }
+
+    /// From here on, a loop's timeout counts as an attempt.
+    pub(crate) fn has_connection(&self, message: &MessageRequest<'_>) {
+        self.received.unfinished().started(hash(message.identity()));
     }
 
     async fn record_start<'c>(

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use sqlx::Connection;
 
+use crate::backend::group::Hazard;
 use crate::backend::tables::SideTable;
 use crate::backend::transactions::Transactions;
 use crate::finding::Finding;
@@ -50,6 +51,12 @@ pub trait Inspect: Transactions {
     fn examine_outbox(_: &mut Self::Connection, _: Purpose) -> impl Future<Output = sqlx::Result<Vec<Finding>>> + Send {
         ready(Ok(Vec::new()))
     }
+
+    /// Returns the session's isolation level, and the hazards that the catalog shows for groups with this turn limit.
+    fn examine_groups(
+        conn: &mut Self::Connection,
+        turn_limit: Duration,
+    ) -> impl Future<Output = sqlx::Result<(String, Vec<Hazard>)>> + Send;
 
     /// Finds a pooler that gives each transaction a different session.
     fn find_pooler(_: &<Self::Connection as Connection>::Options) -> impl Future<Output = Option<Finding>> + Send {

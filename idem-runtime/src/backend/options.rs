@@ -82,6 +82,7 @@ pub(crate) fn hurry(hurries: bool) -> bool {
 
 /// What the transactions of a handler's groups have in common.
 #[derive(Debug, Clone, Copy)]
+#[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct GroupOptions {
     /// A member whose body takes this long makes its group roll back.
     pub(crate) turn_limit: Duration,
@@ -92,13 +93,20 @@ pub struct GroupOptions {
     pub(crate) nests: bool,
     /// Whether each turn is checked, even where one check after the last turn could replace that.
     pub(crate) checks_turns: bool,
+    /// Whether the callers have named their tenant, so that they agree on what the pool's hooks set.
+    pub(crate) has_tenant: bool,
+    /// Whether all members have the same lane.
+    pub(crate) has_one_lane: bool,
 }
 
 impl GroupOptions {
+    /// A group starts no turn after this many times its turn limit.
+    pub(crate) const LIMITS_PER_GROUP: u32 = 4;
+
     /// After this time, the server ends a group's statement or its idle session. That frees the claims of the other
     /// members if one is no longer polled.
     pub(crate) fn backstop(self) -> Duration {
-        Duration::from_secs((4 * self.turn_limit).as_secs() + 2)
+        Duration::from_secs((Self::LIMITS_PER_GROUP * self.turn_limit).as_secs() + 2)
     }
 }
 

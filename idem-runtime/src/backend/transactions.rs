@@ -11,6 +11,7 @@ use sqlx::{SqlSafeStr, SqlStr, Transaction};
 use crate::backend::claims::{ClaimOptions, Claims};
 #[cfg(feature = "outbox")]
 use crate::backend::events::EventRow;
+use crate::backend::group::{Objection, Opening, Survey};
 use crate::backend::options::{GroupOptions, InFlight, Isolation};
 use crate::backend::query::Query;
 use crate::backend::shortcut::Shortcut;
@@ -113,6 +114,18 @@ pub trait Transactions: Claims + Query {
         None
     }
 
+    /// Whether all statements of a transaction read one snapshot at this isolation level, however it is spelled.
+    fn keeps_snapshot(_level: &str) -> bool {
+        false
+    }
+
+    /// After a group's claim, decides whether its bodies may run.
+    fn begin_turns(
+        conn: &mut Self::Connection,
+        tx_state: &mut Self::TxState,
+        opening: Opening<'_, Self>,
+    ) -> impl Future<Output = sqlx::Result<Option<Objection>>> + Send;
+
     /// Proves after a member's turn that the transaction still has all the group's work, even if the body has returned
     /// to another member's savepoint. Restores the session for the next member.
     fn check_turn(
@@ -122,13 +135,12 @@ pub trait Transactions: Claims + Query {
         Self::prove(conn, tx_state)
     }
 
-    /// After the last turn, returns `false` if the turns were not checked, and a body has done something that needs that.
-    fn check_group(
-        _conn: &mut Self::Connection,
-        _tx_state: &Self::TxState,
-    ) -> impl Future<Output = sqlx::Result<bool>> + Send {
-        async { Ok(true) }
-    }
+    /// After the last turn, decides whether what the bodies have done may be committed together.
+    fn end_turns(
+        conn: &mut Self::Connection,
+        tx_state: &Self::TxState,
+        survey: &Survey,
+    ) -> impl Future<Output = sqlx::Result<Option<Objection>>> + Send;
 
     /// A query for after the end of a group's transaction: if that was committed, it returns a row and restores the
     /// session. `None` where a body cannot get around the guard against its COMMIT.

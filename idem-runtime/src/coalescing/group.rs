@@ -12,7 +12,8 @@ use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::claims::ClaimKey;
-use crate::backend::options::InFlight;
+use crate::backend::group::{Kind, Objection, Opening};
+use crate::backend::options::{GroupOptions, InFlight};
 use crate::coalescing::queue::{Call, Permit, Seat};
 use crate::coalescing::seat::{Report, Work};
 use crate::coalescing::sizing::Measured;
@@ -28,9 +29,6 @@ use crate::protocol::request::{BatchRequest, Request};
 use crate::protocol::session::{Body, Nesting, Session};
 use crate::protocol::trace::Trace;
 use crate::sqlx_internals::{spawn, timeout};
-
-/// In a smaller group, a check after each turn costs less than the one that could replace them.
-const FEWEST_UNCHECKED: usize = 8;
 
 type Guard<DB> = Box<ConnectionGuard<'static, DB>>;
 
@@ -63,6 +61,8 @@ enum Fallback {
     Slow,
     Cancelled,
     Check,
+    /// The queue has learned from an objection, so the next group will not fail in the same way.
+    Objection,
     Commit,
 }
 
@@ -73,7 +73,7 @@ impl Fallback {
             Self::Body => "body",
             Self::Slow => "slow",
             Self::Cancelled => "cancelled",
-            Self::Check => "check",
+            Self::Check | Self::Objection => "check",
             Self::Commit => "commit",
         }
     }
@@ -106,31 +106,37 @@ pub(crate) fn start<DB: Backend>(
 
 impl<DB: Backend> Group<DB> {
     async fn run(&mut self, mut guard: Guard<DB>, pool: &Pool<DB>) {
-        let Ok(level) = self.claim(&mut guard).await else {
-            // The session may still have the group's limits.
-            if DB::CLOSES {
-                guard.close();
-            }
-            self.end = End::RolledBack(Fallback::Claim);
-            return;
-        };
-        if !self.fresh.contains(&true) {
-            self.end = End::Committed;
-            return;
-        }
-        let probe = Session::on(&mut guard, level).commit_probe();
+        let claimed = self.claim(&mut guard).await;
         let mut guard = Some(guard);
-        let served = self.serve(&mut guard, level).await;
-        match (served, guard) {
-            (Ok(()), Some(mut guard)) => self.commit(&mut guard, level).await,
+        match claimed {
+            Ok(level) if self.fresh.contains(&true) => self.serve_and_end(&mut guard, level, pool).await,
+            Ok(_) => self.end = End::Committed,
+            Err(_) => self.end = End::RolledBack(Fallback::Claim),
+        }
+        // The session may still have the group's limits, and whatever a void run has left that no rollback undoes.
+        if let Some(guard) = guard
+            .as_mut()
+            .filter(|_| DB::CLOSES && !matches!(self.end, End::Committed))
+        {
+            guard.close();
+        }
+    }
+
+    async fn serve_and_end(&mut self, guard: &mut Option<Guard<DB>>, level: Nesting, pool: &Pool<DB>) {
+        let probe = guard
+            .as_mut()
+            .and_then(|guard| Session::on(guard, level).commit_probe());
+        match (self.serve(guard, level, pool).await, &mut *guard) {
+            (Ok(()), Some(guard)) => self.commit(guard, level).await,
             (Ok(()), None) => {}
-            (Err(fallback), mut guard) => {
+            (Err(fallback), guard) => {
                 self.end = End::RolledBack(fallback);
-                if let Some(guard) = &mut guard {
+                if let Some(guard) = guard {
                     Session::on(guard, level).roll_back().await;
                 }
+                guard.take_if(|guard| !guard.is_usable());
                 if let Some(probe) = probe {
-                    let repair = Box::pin(self.repair(guard.filter(|guard| guard.is_usable()), pool, probe));
+                    let repair = Box::pin(self.repair(guard.as_mut(), pool, probe));
                     timeout(self.permit.queue.options.backstop(), repair).await.ok();
                 }
             }
@@ -148,7 +154,9 @@ impl<DB: Backend> Group<DB> {
             isolation: queue.options.isolation,
         };
         let mut options = queue.options;
-        options.checks_turns |= self.members.len() < FEWEST_UNCHECKED || queue.needs_checks.load(Relaxed);
+        options.checks_turns |= queue.needs_checks.load(Relaxed);
+        let lane = self.members.first().and_then(|seat| seat.lane);
+        options.has_one_lane = lane.is_some() && self.members.iter().all(|seat| seat.lane == lane);
         let level = begin_group(guard, Request::Batch(&claims), options).await?;
         if let Decision::FreshOf(fresh) = Session::on(guard, level).claim(Request::Batch(&claims)).await? {
             self.fresh = fresh;
@@ -157,15 +165,23 @@ impl<DB: Backend> Group<DB> {
     }
 
     /// Runs the turns, and decides whether the group may commit. The guard is gone if a member has not returned it.
-    async fn serve(&mut self, guard: &mut Option<Guard<DB>>, level: Nesting) -> Result<(), Fallback> {
+    async fn serve(&mut self, guard: &mut Option<Guard<DB>>, level: Nesting, pool: &Pool<DB>) -> Result<(), Fallback> {
+        let first = self.members.iter().zip(&self.fresh).find(|(_, is_fresh)| **is_fresh);
+        if let (Some(guard), Some((seat, _))) = (&mut *guard, first) {
+            let opening = Opening {
+                survey: &self.permit.queue.survey,
+                connect_options: &*pool.connect_options(),
+                consumer: self.permit.queue.consumer,
+                key: seat.claim.key.as_str(),
+            };
+            let checked = Session::on(guard, level).begin_turns(opening).await;
+            self.heed(checked.map_err(|_| Fallback::Check)?)?;
+        }
         let turns = self.turns(guard, level).await;
         // Also after a turn has failed, since an earlier body's change to the session may be the cause.
         if let Some(guard) = guard {
-            let checked = Session::on(guard, level).check_group().await;
-            if !checked.map_err(|_| turns.err().unwrap_or(Fallback::Check))? {
-                self.permit.queue.needs_checks.store(true, Relaxed);
-                return Err(Fallback::Check);
-            }
+            let checked = Session::on(guard, level).end_turns(&self.permit.queue.survey).await;
+            self.heed(checked.map_err(|_| turns.err().unwrap_or(Fallback::Check))?)?;
         }
         turns?;
         // A delivery that was cancelled must not take effect later than it could have alone.
@@ -175,21 +191,36 @@ impl<DB: Backend> Group<DB> {
         Ok(())
     }
 
+    /// Fails if there is an objection, which then applies to the queue's later groups too.
+    fn heed(&self, objection: Option<Objection>) -> Result<(), Fallback> {
+        let queue = &self.permit.queue;
+        match objection {
+            None => return Ok(()),
+            Some(Objection::Hazard(hazard)) => queue.refuse(hazard),
+            Some(Objection::NeedsChecks) => queue.needs_checks.store(true, Relaxed),
+            Some(Objection::NeedsOneLane) if self.members.iter().any(|seat| seat.lane.is_some()) => {
+                queue.needs_one_lane.store(true, Relaxed);
+            }
+            Some(Objection::NeedsOneLane) => queue.refuse(Kind::LANES.of("`coalesce` without a value")),
+        }
+        Err(Fallback::Objection)
+    }
+
     /// Gives each fresh member its turn.
     async fn turns(&mut self, guard: &mut Option<Guard<DB>>, level: Nesting) -> Result<(), Fallback> {
         let (members, options) = (Arc::clone(&self.members), self.permit.queue.options);
         let first = Instant::now();
         for (seat, index) in members.iter().zip(0..) {
             if self.fresh.get(index) == Some(&true) {
+                if self.measured.time_of_turns > GroupOptions::LIMITS_PER_GROUP * options.turn_limit {
+                    return Err(Fallback::Slow);
+                }
                 let ended = self.turn(seat, guard, level).await;
                 self.measured.turns += 1;
                 self.measured.time_of_turns = first.elapsed();
                 ended?;
             }
             self.served = index + 1;
-            if self.measured.time_of_turns > options.backstop() {
-                return Err(Fallback::Slow);
-            }
         }
         Ok(())
     }
@@ -264,10 +295,10 @@ impl<DB: Backend> Group<DB> {
 
     /// If a body has got around the guard against its COMMIT, the claims of the members behind it are committed without
     /// their effects, and the effects of those before it without their events. This mends both.
-    async fn repair(&self, guard: Option<Guard<DB>>, pool: &Pool<DB>, probe: String) -> Result<(), Error> {
-        let guard = &mut match guard {
-            Some(guard) => *guard,
-            None => ConnectionGuard::of_pool(pool).await?,
+    async fn repair(&self, guard: Option<&mut Guard<DB>>, pool: &Pool<DB>, probe: String) -> Result<(), Error> {
+        let guard = match guard {
+            Some(guard) => &mut **guard,
+            None => &mut ConnectionGuard::of_pool(pool).await?,
         };
         if autonomous::send(guard, probe).await?.rows.is_empty() {
             return Ok(());
@@ -306,6 +337,7 @@ impl<DB: Backend> Drop for Group<DB> {
         }
         let measured = Measured {
             is_committed: matches!(self.end, End::Committed),
+            has_objection: matches!(self.end, End::RolledBack(Fallback::Objection)),
             size: self.members.len(),
             time: self.started.elapsed(),
             ..self.measured

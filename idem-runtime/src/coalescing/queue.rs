@@ -10,9 +10,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::backend::Backend;
+use crate::backend::group::{Hazard, Kind, RECHECK_AFTER, Survey};
 use crate::backend::options::GroupOptions;
 use crate::coalescing::seat;
 use crate::coalescing::sizing::{Measured, Sizing};
+use crate::protocol::trace::Trace;
+use crate::registry::handlers;
 
 pub(crate) type Seat<DB> = seat::Seat<DB, Permit<DB>>;
 pub(crate) type Call<DB> = seat::Call<DB, Permit<DB>>;
@@ -25,6 +28,9 @@ pub(crate) struct Queue<DB: Backend> {
     pub(super) options: GroupOptions,
     /// Set once a body has done something after which its turn has to be checked.
     pub(super) needs_checks: AtomicBool,
+    /// Set once the server has turned out to be unable to share a group among lanes.
+    pub(super) needs_one_lane: AtomicBool,
+    pub(super) survey: Survey,
     state: Mutex<State<DB>>,
 }
 
@@ -36,9 +42,11 @@ struct State<DB: Backend> {
     grouped: usize,
     ready: VecDeque<Arc<Seat<DB>>>,
     lanes: HashMap<u64, Lane<DB>>,
-    /// When a permit was last given out.
+    /// When a delivery last got a connection, or a group ended.
     moved: Instant,
     sizing: Sizing,
+    /// What has last ruled out groups, and until when. `None` is forever.
+    refusal: Option<(Hazard, Option<Instant>)>,
 }
 
 struct Lane<DB: Backend> {
@@ -55,6 +63,7 @@ pub(crate) struct Permit<DB: Backend> {
 
 impl<DB: Backend> Queue<DB> {
     pub(super) fn new(consumer: &'static str, options: GroupOptions, permits: usize) -> Self {
+        let with_pool = handlers().find(|handler| handler.consumer == consumer && handler.coalesces_with_pool);
         let state = State {
             permits,
             free: permits,
@@ -63,11 +72,14 @@ impl<DB: Backend> Queue<DB> {
             lanes: HashMap::new(),
             moved: Instant::now(),
             sizing: Sizing::new(options),
+            refusal: with_pool.map(|handler| (Kind::POOL.of(handler.name), None)),
         };
         Self {
             consumer,
             options,
             needs_checks: AtomicBool::new(false),
+            needs_one_lane: AtomicBool::new(false),
+            survey: Survey::default(),
             state: Mutex::new(state),
         }
     }
@@ -100,7 +112,7 @@ impl<DB: Backend> Queue<DB> {
     }
 
     fn permit(self: &Arc<Self>, state: &mut State<DB>, seat: &Seat<DB>) -> Permit<DB> {
-        (state.free, state.moved) = (state.free - 1, Instant::now());
+        state.free -= 1;
         Permit {
             queue: Arc::clone(self),
             lanes: state.hold(seat).into_iter().collect(),
@@ -111,15 +123,53 @@ impl<DB: Backend> Queue<DB> {
     pub(super) fn is_stalled(&self, seat: &Seat<DB>, patience: Duration) -> bool {
         let state = self.state();
         let held = seat.lane.and_then(|lane| state.lanes.get(&lane)?.held);
-        seat.is_queued.load(Relaxed) && held.unwrap_or(state.moved).elapsed() >= patience
+        seat.is_queued.load(Relaxed) && held.map_or(state.moved, |held| held.min(state.moved)).elapsed() >= patience
     }
 
     pub(super) fn idle_for(&self) -> Duration {
         self.state().moved.elapsed()
     }
+
+    /// Whether groups are neither ruled out nor paused.
+    pub(crate) fn forms_groups(&self) -> bool {
+        self.state().size() > 1
+    }
+
+    /// Makes deliveries run alone for a while.
+    pub(super) fn refuse(&self, hazard: Hazard) {
+        let until = Some(Instant::now() + RECHECK_AFTER);
+        let earlier = self.state().refusal.replace((hazard.clone(), until));
+        if earlier.is_none_or(|(earlier, _)| earlier.kind != hazard.kind) {
+            Trace::groups_ruled_out(self.consumer, &hazard);
+        }
+    }
+
+    pub(super) fn hazard(&self) -> Option<Hazard> {
+        self.state().hazard().cloned()
+    }
+
+    /// Notes that a delivery has got a connection of its own.
+    pub(super) fn connected(&self) {
+        let mut state = self.state();
+        state.moved = Instant::now();
+        if let Some(reason) = state.hazard().map(|hazard| hazard.kind.name) {
+            drop(state);
+            Trace::group_refused(self.consumer, reason);
+        }
+    }
 }
 
 impl<DB: Backend> State<DB> {
+    fn hazard(&self) -> Option<&Hazard> {
+        let (hazard, until) = self.refusal.as_ref()?;
+        until.is_none_or(|until| Instant::now() < until).then_some(hazard)
+    }
+
+    /// The most members that the next group may have.
+    fn size(&self) -> usize {
+        self.hazard().map_or_else(|| self.sizing.size(Instant::now()), |_| 1)
+    }
+
     /// A leader's even share of all deliveries. If it took all that are ready, the other connections would run single ones.
     fn share(&self) -> usize {
         let all = 1 + self.ready.len() + self.grouped;
@@ -179,8 +229,13 @@ impl<DB: Backend> Permit<DB> {
     /// has to report to [`Permit::ended`].
     pub(crate) fn gather(&mut self, leader: &Arc<Seat<DB>>) -> Vec<Arc<Seat<DB>>> {
         let mut state = self.queue.state();
-        let (size, mut members) = (state.sizing.size(Instant::now()), vec![Arc::clone(leader)]);
-        let share = state.share();
+        let size = state.size();
+        let share = if self.queue.needs_one_lane.load(Relaxed) {
+            1
+        } else {
+            state.share()
+        };
+        let mut members = vec![Arc::clone(leader)];
         while members.len() < size {
             if let Some(seat) = self.lanes.last().and_then(|lane| state.next_of(*lane)) {
                 members.push(seat);
@@ -203,6 +258,7 @@ impl<DB: Backend> Permit<DB> {
     pub(super) fn ended(&self, measured: &Measured, alone: Vec<Arc<Seat<DB>>>) {
         let state = &mut *self.queue.state();
         state.grouped -= measured.size;
+        state.moved = Instant::now();
         state.sizing.learn(measured, Instant::now());
         for seat in alone.into_iter().rev() {
             seat.runs_alone.store(true, Relaxed);

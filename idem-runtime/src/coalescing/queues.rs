@@ -8,6 +8,7 @@ use std::time::Duration;
 use sqlx::Pool;
 
 use crate::backend::Backend;
+use crate::backend::group::Hazard;
 use crate::backend::options::{GroupOptions, Isolation};
 use crate::backend::route::PoolId;
 use crate::coalescing::queue::Queue;
@@ -32,6 +33,12 @@ struct Registry {
     sweep_at: usize,
 }
 
+impl Registry {
+    fn turn_limit(&self, pool: usize) -> Duration {
+        self.limits.get(&pool).map_or(DEFAULT_TURN_LIMIT, |(_, limit)| *limit)
+    }
+}
+
 /// Everything that the members of a group have to agree on.
 #[derive(PartialEq, Eq, Hash)]
 struct Name {
@@ -45,11 +52,16 @@ struct Name {
 
 trait AnyQueue: Any + Send + Sync {
     fn is_idle(&self) -> bool;
+    fn refusal(&self) -> Option<Hazard>;
 }
 
 impl<DB: Backend> AnyQueue for Queue<DB> {
     fn is_idle(&self) -> bool {
         self.idle_for() > IDLE
+    }
+
+    fn refusal(&self) -> Option<Hazard> {
+        self.hazard()
     }
 }
 
@@ -58,6 +70,9 @@ impl<DB: Backend> AnyQueue for Queue<DB> {
 /// After a longer turn, the group is rolled back, and its members run alone. Groups are sized to take half of this time
 /// altogether. So a longer limit suits a distant database, and a shorter one holds locks more briefly. Set it again
 /// after `Pool::set_connect_options`.
+///
+/// On PostgreSQL, keep it below a fifth of `deadlock_timeout`, so that a group gives way before the server ends another
+/// client's transaction. The doctor warns otherwise.
 pub fn set_turn_limit<DB: Backend>(pool: &Pool<DB>, limit: Duration) {
     let (id, limit): (PoolId, _) = (
         pool.connect_options(),
@@ -101,11 +116,13 @@ pub(crate) fn of<DB: Backend>(
         registry.sweep_at = 2 * registry.queues.len() + 16;
     }
     let options = GroupOptions {
-        turn_limit: (registry.limits.get(&name.pool)).map_or(DEFAULT_TURN_LIMIT, |(_, limit)| *limit),
+        turn_limit: registry.turn_limit(name.pool),
         isolation,
         persistent: sharing.persistent,
         nests,
         checks_turns: nests,
+        has_tenant: name.tenant.is_some(),
+        has_one_lane: false,
     };
     let permits = sharing.pool.options().get_max_connections().min(DB::MOST_WRITERS) as usize;
     let new = || {
@@ -115,6 +132,15 @@ pub(crate) fn of<DB: Backend>(
         )
     };
     typed(&registry.queues.entry(name).or_insert_with(new).1)
+}
+
+/// For the doctor: a pool's turn limit, and the consumers whose groups are ruled out on it at present.
+pub(crate) fn status<DB: Backend>(pool: &Pool<DB>) -> (Duration, Vec<(&'static str, Hazard)>) {
+    let pool = address(&(pool.connect_options() as PoolId));
+    let registry = REGISTRY.read().unwrap_or_else(PoisonError::into_inner);
+    let queues = registry.queues.iter().filter(|(name, _)| name.pool == pool);
+    let refusals = queues.filter_map(|(name, (_, queue))| Some((name.consumer, queue.refusal()?)));
+    (registry.turn_limit(pool), refusals.collect())
 }
 
 fn address(pool: &PoolId) -> usize {

@@ -44,6 +44,8 @@ pub(super) struct Sizing {
 #[derive(Default, Clone, Copy)]
 pub(super) struct Measured {
     pub(super) is_committed: bool,
+    /// Whether it was rolled back for a reason that smaller groups or a pause would not help with.
+    pub(super) has_objection: bool,
     pub(super) size: usize,
     pub(super) time: Duration,
     pub(super) turns: u32,
@@ -87,7 +89,7 @@ impl Sizing {
         }
         if group.is_committed {
             self.succeeded(group);
-        } else {
+        } else if !group.has_objection {
             self.failed(group, now);
         }
     }
@@ -133,6 +135,8 @@ mod tests {
             persistent: true,
             nests: false,
             checks_turns: false,
+            has_tenant: false,
+            has_one_lane: false,
         })
     }
 
@@ -142,6 +146,7 @@ mod tests {
         let turns = u32::try_from(size).unwrap_or_default();
         let group = Measured {
             is_committed,
+            has_objection: false,
             size,
             time: turn * turns + MS,
             turns,

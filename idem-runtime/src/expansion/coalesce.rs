@@ -28,6 +28,8 @@ use crate::protocol::request::{BatchEntry, MessageRequest, Request};
 use crate::protocol::session::Nesting;
 use crate::protocol::source::{Connecting, Sharing};
 use crate::protocol::trace::Trace;
+use crate::verdict::admission::Stage;
+use crate::verdict::received::Received;
 
 /// The value of `coalesce`, which says which deliveries write the same rows.
 #[diagnostic::on_unimplemented(
@@ -124,42 +126,74 @@ impl<'c, DB: Backend> Member<'c, DB> {
         let sharing = self.sharing.as_ref().filter(|_| may_join);
         let queue = sharing.and_then(|sharing| queues::of(sharing, self.consumer, message.isolation, nests));
         let (Some(sharing), Some(queue), Some(claim)) = (sharing, queue, BatchEntry::of(message)) else {
-            return Ok(self.alone());
+            return self.alone(driver, attempt, message).await;
         };
         if let Some(attempt) = &mut attempt {
             attempt.admit(message).await?;
         }
         driver.slot.pool.get_or_insert_with(|| sharing.pool.clone());
         driver.slot.release();
-        let ticket = self.ticket.insert(Ticket::new(&queue, claim, message, self.lane));
+        let admission = sharing.received.as_ref().and_then(Received::admission);
+        let ticket = self
+            .ticket
+            .insert(Ticket::new(&queue, claim, message, self.lane, admission));
+        ticket.reach(Stage::Queued);
         let mut call = match queue.enter(&ticket.seat) {
             Some(permit) => Call::Lead(permit),
             None => ticket.next(&sharing.pool).await,
         };
         if let Call::Lead(permit) = call {
-            let taken = self.connecting.take().map_or(Taken::Nothing, Taken::Connecting);
-            driver
-                .connect(Attempt::counted(attempt, taken, Request::Message(message)))
-                .await?;
-            call = lead(driver, permit, ticket, &sharing.pool).await?;
+            let connecting = connect(driver, attempt.as_deref_mut(), self.connecting.take(), message);
+            ticket.connect(&sharing.pool, connecting).await?;
+            call = lead(driver, permit, ticket, &sharing.pool).await;
         }
-        Ok(match call {
+        match call {
             Call::Turn(guard, level) => {
+                ticket.reach(Stage::Running);
+                attempt.iter().for_each(|attempt| attempt.has_connection(message));
                 self.turn = Some((guard, level));
-                Joined::Turn
+                return Ok(Joined::Turn);
             }
-            Call::Duplicate => Joined::Alone(Taken::Known(Decision::Duplicate(Earlier::default()))),
+            Call::Duplicate => return Ok(Joined::Alone(Taken::Known(Decision::Duplicate(Earlier::default())))),
             Call::Unknown(cause) => return Err(unknown(&cause)),
-            Call::Alone(permit) => {
-                self.permit = permit;
-                self.alone()
-            }
-            Call::Lead(_) | Call::CutOff | Call::Committed => self.alone(),
-        })
+            Call::Alone(permit) => self.permit = permit,
+            Call::Lead(_) | Call::CutOff | Call::Committed => {}
+        }
+        self.alone(driver, attempt, message).await
     }
 
-    fn alone(&mut self) -> Joined<'c, DB> {
-        Joined::Alone(self.connecting.take().map_or(Taken::Nothing, Taken::Connecting))
+    /// Prepares a run alone. A delivery that has been in its queue gets its connection here.
+    async fn alone(
+        &mut self,
+        driver: &mut Driver<'c, DB>,
+        mut attempt: Option<&mut Attempt<DB>>,
+        message: &MessageRequest<'_>,
+    ) -> Result<Joined<'c, DB>, Error> {
+        let source = self.connecting.take();
+        let (Some(ticket), Some(sharing)) = (&self.ticket, &self.sharing) else {
+            return Ok(Joined::Alone(source.map_or(Taken::Nothing, Taken::Connecting)));
+        };
+        if driver.slot.guard.is_none() {
+            ticket.reach(Stage::Queued);
+            match (&self.permit, &mut attempt) {
+                (Some(_), _) => {}
+                (None, Some(attempt)) => attempt.stand_by(ticket.come_back()).await?,
+                (None, None) => ticket.come_back().await,
+            }
+            ticket
+                .connect(&sharing.pool, connect(driver, attempt, source, message))
+                .await?;
+        }
+        ticket.reach(Stage::Running);
+        Ok(Joined::Alone(Taken::Nothing))
+    }
+
+    /// Ends a delivery that has been in its queue. Its caller may go on to do what only its loop's limit bounds.
+    pub(super) fn end(mut self, driver: &mut Driver<'c, DB>) -> Option<BoxFuture<'static, ()>> {
+        let ticket = self.ticket.take()?;
+        driver.slot.release();
+        ticket.reach(Stage::Finishing);
+        Some(Box::pin(async move { ticket.come_back().await }))
     }
 
     /// The trace of the run that was void, or a new one.
@@ -210,6 +244,7 @@ impl<'c, DB: Backend> Member<'c, DB> {
     pub(super) fn confirm<'a>(&'a mut self, driver: &'a mut Driver<'c, DB>) -> Option<BoxFuture<'a, Confirmed>> {
         let ((guard, _), ticket, sharing) = (self.turn.take()?, self.ticket.as_ref()?, self.sharing.as_ref()?);
         ticket.report(self.ended.work.take().map(|work| Report { guard, work }));
+        ticket.reach(Stage::Finishing);
         let (kept, trace) = (&mut self.permit, &mut self.ended.trace);
         Some(Box::pin(async move {
             match ticket.next(&sharing.pool).await {
@@ -240,6 +275,22 @@ pub(super) enum Joined<'c, DB: Backend> {
     Alone(Taken<'c, 'c, DB>),
 }
 
+/// Takes a connection from the source, or from its pool if the source has been used.
+fn connect<'a, 'c: 'a, DB: Backend>(
+    driver: &'a mut Driver<'c, DB>,
+    attempt: Option<&'a mut Attempt<DB>>,
+    source: Option<Connecting<'c, DB>>,
+    message: &'a MessageRequest<'a>,
+) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        let taken = source.map_or(Taken::Nothing, Taken::Connecting);
+        driver
+            .connect(Attempt::counted(attempt, taken, Request::Message(message)))
+            .await?;
+        driver.slot.guard().await.map(drop)
+    })
+}
+
 /// Gives the leader's connection to a group, if others are waiting. The leader takes the connection in its own task, so
 /// that the pool's `before_acquire` sees the caller's context.
 async fn lead<DB: Backend>(
@@ -247,18 +298,17 @@ async fn lead<DB: Backend>(
     mut permit: Permit<DB>,
     ticket: &Ticket<DB>,
     pool: &Pool<DB>,
-) -> Result<Call<DB>, Error> {
-    driver.slot.guard().await?;
+) -> Call<DB> {
     let Some(guard) = ConnectionGuard::take_owned(&mut driver.slot.guard) else {
-        return Ok(Call::Alone(Some(permit)));
+        return Call::Alone(Some(permit));
     };
     let members = permit.gather(&ticket.seat);
     if members.len() == 1 {
         driver.slot.guard = Some(guard);
-        return Ok(Call::Alone(Some(permit)));
+        return Call::Alone(Some(permit));
     }
     group::start(guard, pool.clone(), permit, members);
-    Ok(ticket.next(pool).await)
+    ticket.next(pool).await
 }
 
 fn unknown(cause: &str) -> Error {

@@ -165,7 +165,9 @@ impl<'c, DB: Backend> Runs<'c, DB> {
 
     /// Ends the delivery, after its last run.
     pub fn end(&mut self) -> BoxFuture<'_, ()> {
-        self.member = None;
+        if let Some(ending) = self.member.take().and_then(|member| member.end(&mut self.driver)) {
+            return ending;
+        }
         match &mut self.driver.slot.guard {
             Some(guard) => Box::pin(guard.after_transaction()),
             // A future without a size needs no allocation, which spares one for each duplicate from memory.

@@ -5,12 +5,30 @@
 //!
 //! So a body can harm a neighbour only by changing the session, or by returning to the neighbour's savepoint. MariaDB counts
 //! the statements that do so. If that count is the same after the last turn as before the first, no turn needs a check.
+//!
+//! A group locks rows in the order of its members, so it could deadlock with a client that keeps to the application's order.
+//! The server would end the smaller transaction, which is the client's. On MariaDB, only the first member therefore waits for
+//! locks. MySQL has no timeout of zero, so there all members must have the same lane.
 
-use sqlx::{MySqlConnection, Row as _};
+use sqlx::{MySql, MySqlConnection, Row as _};
 
+use crate::backend::group::{Hazard, Kind, Objection, Opening};
 use crate::backend::options::GroupOptions;
-use crate::backend::transactions::random_number;
-use crate::mysql::query::{next_nonce, query};
+use crate::backend::query::Query as _;
+use crate::backend::transactions::{Transactions as _, random_number};
+use crate::mysql::query::{constant, next_nonce, query};
+
+const ENGINE: Kind = Kind {
+    name: "engine",
+    what: "deliveries run alone beside a table without transactions, which a group that is rolled back would write twice",
+    remedy: "`ALTER TABLE … ENGINE = InnoDB`",
+};
+
+const CLUSTER: Kind = Kind {
+    name: "cluster",
+    what: "deliveries run alone on Galera, which refuses the XA transaction of a group",
+    remedy: "use `each` for batches",
+};
 
 #[derive(Debug)]
 pub(crate) struct Group {
@@ -18,9 +36,25 @@ pub(crate) struct Group {
     pub(crate) xid: String,
     /// Replaces the empty transaction that sqlx has begun.
     pub(crate) begin: String,
-    pub(crate) checks_turns: bool,
-    /// The [`count`] before the first turn, if it replaces the turns' checks.
-    pub(crate) count: Option<u64>,
+    pub(crate) options: GroupOptions,
+    /// What the counts have to be after the last turn. `None` if the server does not say.
+    expected: Option<Counts>,
+    /// Selects [`Counts::claimed_at`]. Empty until the turns begin.
+    claim: String,
+    waits_for_locks: bool,
+}
+
+/// What a session has done so far, also within a stored program or a prepared statement. FLUSH STATUS would reset the
+/// counts, but commits implicitly. <https://mariadb.com/kb/en/server-status-variables/>
+#[derive(Debug)]
+struct Counts {
+    /// How often it has run SET, USE or ROLLBACK TO.
+    changes: u64,
+    /// How often a storage engine has rolled back a statement, as it does after a lock timeout.
+    failures: u64,
+    /// The time of one of the group's claims. With a lock timeout of zero, MariaDB 10.11 answers SKIP LOCKED by rolling back
+    /// the whole transaction, which it does not count, and which leaves the savepoints in place.
+    claimed_at: Option<String>,
 }
 
 /// Continues a SET, and restores the session's own limits.
@@ -35,31 +69,147 @@ impl Group {
             "ROLLBACK AND NO CHAIN NO RELEASE; \
              SET @idem_idle = @@SESSION.wait_timeout, @idem_lock = @@SESSION.innodb_lock_wait_timeout, \
                @idem_time = /*M!100100 @@SESSION.max_statement_time *//*!50720 @@SESSION.max_execution_time */, \
-               SESSION wait_timeout = {seconds}, SESSION innodb_lock_wait_timeout = {seconds}, \
-               SESSION /*M!100100 max_statement_time = {seconds} *//*!50720 max_execution_time = {seconds}000 */; \
+               SESSION wait_timeout = {seconds}, SESSION innodb_lock_wait_timeout = LEAST(@@SESSION.innodb_lock_wait_timeout, {seconds}), \
+               SESSION /*M!100100 max_statement_time = IF(@@max_statement_time BETWEEN 0.000001 AND {seconds}, @@max_statement_time, {seconds}) */\
+                 /*!50720 max_execution_time = IF(@@max_execution_time BETWEEN 1 AND {seconds}000, @@max_execution_time, {seconds}000) */; \
              {level}XA START {xid}; "
         );
         Self {
             xid,
             begin,
-            checks_turns: options.checks_turns,
-            count: None,
+            options,
+            expected: None,
+            claim: String::new(),
+            waits_for_locks: true,
         }
+    }
+
+    pub(crate) async fn begin_turns(
+        &mut self,
+        conn: &mut MySqlConnection,
+        opening: Opening<'_, MySql>,
+        schema: &str,
+    ) -> sqlx::Result<Option<Objection>> {
+        let (level, is_mariadb) = session(conn).await?;
+        let level = self.options.isolation.map_or(level, |own| format!("{own:?}"));
+        if MySql::keeps_snapshot(&level) {
+            return Ok(Some(Objection::Hazard(Kind::ISOLATION.of(level))));
+        }
+        if opening.survey.is_due() {
+            if let Some(hazard) = tables(conn).await?.pop() {
+                return Ok(Some(Objection::Hazard(hazard)));
+            }
+            opening.survey.finish();
+        }
+        let [consumer, key] = [opening.consumer, opening.key].map(|text| constant(text.as_bytes()));
+        self.claim = format!(
+            "SELECT CAST(processed_at AS CHAR) FROM {schema}processed_messages WHERE consumer = {consumer} AND message_id = {key}"
+        );
+        if is_mariadb {
+            self.expected = counts(conn, &self.claim, "DO 0").await?;
+        }
+        self.options.checks_turns |= self.expected.is_none();
+        Ok((self.expected.is_none() && !self.options.has_one_lane).then_some(Objection::NeedsOneLane))
+    }
+
+    /// Makes statements fail instead of waiting for a row, if the counts can reveal a body that has ignored that error.
+    pub(crate) async fn stop_waiting(&mut self, conn: &mut MySqlConnection) -> sqlx::Result<()> {
+        if let Some(expected) = &mut self.expected
+            && std::mem::take(&mut self.waits_for_locks)
+        {
+            expected.changes += 1;
+            MySql::run(conn, "SET SESSION innodb_lock_wait_timeout = 0").await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn end_turns(&self, conn: &mut MySqlConnection) -> sqlx::Result<Option<Objection>> {
+        let Some(expected) = &self.expected else {
+            return Ok(None);
+        };
+        // The group's events may have to wait for the outbox's gate.
+        let now = counts(conn, &self.claim, "SET SESSION innodb_lock_wait_timeout = @idem_lock").await?;
+        if !self.options.checks_turns && now.as_ref().is_none_or(|now| now.changes != expected.changes) {
+            return Ok(Some(Objection::NeedsChecks));
+        }
+        if now.is_none_or(|now| now.failures != expected.failures || now.claimed_at != expected.claimed_at) {
+            return Err(sqlx::Error::Protocol(
+                "a body may have ignored a lock timeout".to_owned(),
+            ));
+        }
+        Ok(None)
+    }
+
+    /// Also releases the named locks of an interrupted body, which may run again before its connection has been closed.
+    pub(crate) fn rollback(&self) -> String {
+        let unlock = if self.claim.is_empty() {
+            ""
+        } else {
+            "; DO 0 /*M!100502 + RELEASE_ALL_LOCKS() *//*!50720 + RELEASE_ALL_LOCKS() */"
+        };
+        format!("XA END {0}; XA ROLLBACK {0}{unlock}", self.xid)
     }
 }
 
-/// How often the session has run SET, USE or ROLLBACK TO, also within a stored program or a prepared statement. `None` if the
-/// server does not say. FLUSH STATUS would reset the count, but commits implicitly.
-/// <https://mariadb.com/kb/en/server-status-variables/>
-pub(crate) async fn count(conn: &mut MySqlConnection) -> sqlx::Result<Option<u64>> {
+/// Reads the counts, and then runs this statement.
+async fn counts(conn: &mut MySqlConnection, claim: &str, then: &str) -> sqlx::Result<Option<Counts>> {
     let nonce = next_nonce();
     let select = format!(
-        "SELECT CAST({nonce} AS UNSIGNED), IF(COUNT(*) = 3, CAST(SUM(variable_value) AS UNSIGNED), NULL) \
+        "SELECT CAST({nonce} AS UNSIGNED), \
+           IF(COUNT(*) = 4, CAST(SUM(IF(variable_name LIKE 'COM%', variable_value, 0)) AS UNSIGNED), NULL), \
+           CAST(SUM(IF(variable_name LIKE 'COM%', 0, variable_value)) AS UNSIGNED), ({claim}) \
          FROM information_schema.session_status \
-         WHERE variable_name IN ('COM_SET_OPTION', 'COM_CHANGE_DB', 'COM_ROLLBACK_TO_SAVEPOINT')"
+         WHERE variable_name IN ('COM_SET_OPTION', 'COM_CHANGE_DB', 'COM_ROLLBACK_TO_SAVEPOINT', 'HANDLER_ROLLBACK'); {then}"
     );
-    match query(conn, select).await.whole(nonce, 1) {
-        Err(sqlx::Error::Database(_)) => Ok(None),
-        result => result?.first(nonce)?.try_get(1),
+    let result = match query(conn, select).await.whole(nonce, 2) {
+        Err(sqlx::Error::Database(_)) => return Ok(None),
+        result => result?,
+    };
+    let row = result.first(nonce)?;
+    let counts = Option::zip(row.try_get(1)?, row.try_get(2)?);
+    let claimed_at = row.try_get_unchecked(3)?;
+    Ok(counts.map(|(changes, failures)| Counts {
+        changes,
+        failures,
+        claimed_at,
+    }))
+}
+
+/// The session's isolation level, and whether the server is MariaDB.
+async fn session(conn: &mut MySqlConnection) -> sqlx::Result<(String, bool)> {
+    let nonce = next_nonce();
+    let select = format!(
+        "SELECT CAST({nonce} AS UNSIGNED), /*M!100000 @@SESSION.tx_isolation, 1 *//*!50720 @@SESSION.transaction_isolation, 0 */"
+    );
+    let result = query(conn, select).await.whole(nonce, 1)?;
+    let row = result.first(nonce)?;
+    Ok((row.try_get_unchecked(1)?, row.try_get_unchecked(2)?))
+}
+
+/// The database's tables that have no transactions, or are versioned by the transaction's id.
+async fn tables(conn: &mut MySqlConnection) -> sqlx::Result<Vec<Hazard>> {
+    const WITHOUT_TRANSACTIONS: &str = "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() \
+        AND engine IN (SELECT engine FROM information_schema.engines WHERE transactions = 'NO')";
+    const VERSIONED: &str = "SELECT table_name FROM information_schema.columns WHERE table_schema = DATABASE() \
+        AND generation_expression = 'ROW START' AND data_type = 'bigint'";
+    let mut hazards = Vec::new();
+    for (kind, select) in [(ENGINE, WITHOUT_TRANSACTIONS), (Kind::HISTORY, VERSIONED)] {
+        for row in MySql::query(conn, select.to_owned()).await?.rows {
+            hazards.push(kind.of(row.text(0)?));
+        }
     }
+    Ok(hazards)
+}
+
+pub(crate) async fn examine(conn: &mut MySqlConnection) -> sqlx::Result<(String, Vec<Hazard>)> {
+    const GALERA: &str = "SHOW VARIABLES WHERE variable_name = 'wsrep_on' AND value = 'ON'";
+    let (level, is_mariadb) = session(conn).await?;
+    let mut hazards = tables(conn).await?;
+    if !is_mariadb {
+        hazards.push(Kind::LANES.of("MySQL"));
+    }
+    if !MySql::query(conn, GALERA.to_owned()).await?.rows.is_empty() {
+        hazards.push(CLUSTER.of("wsrep_on"));
+    }
+    Ok((level, hazards))
 }

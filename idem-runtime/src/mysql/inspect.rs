@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use sqlx::{MySql, MySqlConnection, Row as _};
 
-#[cfg(feature = "outbox")]
+use crate::backend::group::Hazard;
 use crate::backend::inspect::Purpose;
 use crate::backend::inspect::{Inspect, OtherEngine, OtherEngines};
 use crate::backend::query::Query as _;
@@ -18,6 +18,8 @@ use crate::backend::transactions::Transactions as _;
 use crate::finding::Finding;
 use crate::finding::table::columns;
 use crate::mysql::claims::engine;
+#[cfg(feature = "outbox")]
+use crate::mysql::group;
 use crate::mysql::inspect::columns::{COLUMNS, Column};
 use crate::mysql::inspect::table::{indexes, primaries, references, rights, triggers};
 
@@ -51,6 +53,10 @@ impl Inspect for MySql {
     );
     const HIDDEN_ROWS: Option<fn(&[&str]) -> String> = None;
     const OTHER_ENGINES: Option<OtherEngines> = Some(OTHER_ENGINES);
+
+    async fn examine_groups(conn: &mut MySqlConnection, _: Duration) -> sqlx::Result<(String, Vec<Hazard>)> {
+        group::examine(conn).await
+    }
 
     async fn examine_all(
         conn: &mut MySqlConnection,

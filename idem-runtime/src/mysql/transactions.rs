@@ -10,15 +10,16 @@ use sqlx::{AssertSqlSafe, Connection as _, MySql, MySqlConnection, Row as _, Sql
 use crate::backend::claims::ClaimOptions;
 #[cfg(feature = "outbox")]
 use crate::backend::events::EventRow;
+use crate::backend::group::{Kind, Objection, Opening, Survey};
 use crate::backend::options::{GroupOptions, Isolation};
 use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{self, PipelinedBegin, Transactions, Unfinished, Wait};
 use crate::codes::{self, ErrorClass};
 use crate::mysql::commit::commit;
-use crate::mysql::group::{self, Group};
+use crate::mysql::group::Group;
 #[cfg(feature = "outbox")]
 use crate::mysql::query::has_number;
-use crate::mysql::query::{next_nonce, query};
+use crate::mysql::query::{desynced, next_nonce, query};
 use crate::mysql::tx_state::TxState;
 use crate::sqlx_internals::detached::{ForgottenWhenDropped, start};
 use crate::sqlx_internals::{SQLX_SAVEPOINT, nesting, sleep};
@@ -54,12 +55,7 @@ impl Transactions for MySql {
     }
 
     async fn guard_writes(conn: &mut MySqlConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
-        tx_state.guard_writes(conn).await?;
-        let is_standalone = tx_state.set.as_ref().is_some_and(|set| set.is_standalone);
-        if let Some(group) = tx_state.group.as_mut().filter(|it| is_standalone && !it.checks_turns) {
-            group.count = group::count(conn).await?;
-        }
-        Ok(())
+        tx_state.guard_writes(conn).await
     }
 
     fn open_group(tx_state: &mut TxState, options: GroupOptions) {
@@ -67,17 +63,39 @@ impl Transactions for MySql {
         tx_state.group = Some(Group::new(options, level));
     }
 
-    async fn check_turn(conn: &mut MySqlConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
-        match tx_state.group {
-            // The next body must not get the error of a statement that this one has dropped.
-            Some(Group { count: Some(_), .. }) => conn.flush().await,
-            _ => tx_state.prove(conn).await,
-        }
+    /// Under SERIALIZABLE every read takes a lock, and so sees the latest rows.
+    fn keeps_snapshot(level: &str) -> bool {
+        level.to_lowercase().starts_with("repeatable")
     }
 
-    async fn check_group(conn: &mut MySqlConnection, tx_state: &TxState) -> sqlx::Result<bool> {
-        let before = tx_state.group.as_ref().and_then(|group| group.count);
-        Ok(before.is_none() || group::count(conn).await? == before)
+    async fn begin_turns(
+        conn: &mut MySqlConnection,
+        tx_state: &mut TxState,
+        opening: Opening<'_, Self>,
+    ) -> sqlx::Result<Option<Objection>> {
+        let set = tx_state.set.as_ref().ok_or_else(desynced)?;
+        let group = tx_state.group.as_mut().ok_or_else(desynced)?;
+        group.options.checks_turns |= !set.is_standalone;
+        let configured = opening.connect_options.get_database().unwrap_or_default();
+        let database = set.session.database.as_deref().unwrap_or_default();
+        if !group.options.has_tenant && !database.eq_ignore_ascii_case(configured) {
+            return Ok(Some(Objection::Hazard(Kind::SESSION.of(format!("USE {database}")))));
+        }
+        group.begin_turns(conn, opening, &set.session.schema()).await
+    }
+
+    async fn end_turns(conn: &mut MySqlConnection, tx_state: &TxState, _: &Survey) -> sqlx::Result<Option<Objection>> {
+        tx_state.group.as_ref().ok_or_else(desynced)?.end_turns(conn).await
+    }
+
+    async fn check_turn(conn: &mut MySqlConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
+        if tx_state.group.as_ref().is_none_or(|group| group.options.checks_turns) {
+            tx_state.prove(conn).await?;
+        } else {
+            // The next body must not get the error of a statement that this one has dropped.
+            conn.flush().await?;
+        }
+        tx_state.group.as_mut().ok_or_else(desynced)?.stop_waiting(conn).await
     }
 
     async fn seal_and_commit(

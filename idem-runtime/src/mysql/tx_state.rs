@@ -180,7 +180,7 @@ impl TxState {
     /// Ends the delivery's own transaction.
     pub(crate) fn rollback(&self) -> String {
         let rollback = match &self.group {
-            Some(Group { xid, .. }) => format!("XA END {xid}; XA ROLLBACK {xid}"),
+            Some(group) => group.rollback(),
             None => "ROLLBACK".to_owned(),
         };
         format!("{rollback}; SET {}; UNLOCK TABLES; ", self.autocommit())

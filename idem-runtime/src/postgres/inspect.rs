@@ -10,7 +10,7 @@ use std::time::Duration;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{Connection as _, PgConnection, Postgres, Row as _};
 
-#[cfg(feature = "outbox")]
+use crate::backend::group::Hazard;
 use crate::backend::inspect::Purpose;
 use crate::backend::inspect::{Inspect, OtherEngine, OtherEngines};
 use crate::backend::syntax::one_of;
@@ -19,6 +19,8 @@ use crate::finding::Finding;
 use crate::finding::table::{SELECT_COLUMNS, columns};
 use crate::postgres::citus;
 use crate::postgres::found::{found, is_found};
+#[cfg(feature = "outbox")]
+use crate::postgres::hazards;
 use crate::postgres::inspect::table::{neighbours, table};
 use crate::sqlx_internals::timeout;
 
@@ -68,6 +70,10 @@ impl Inspect for Postgres {
     const GRANTEE: Option<&str> = Some(USER);
     const HIDDEN_ROWS: Option<fn(&[&str]) -> String> = Some(hidden_rows);
     const OTHER_ENGINES: Option<OtherEngines> = Some(OTHER_ENGINES);
+
+    async fn examine_groups(conn: &mut PgConnection, turn_limit: Duration) -> sqlx::Result<(String, Vec<Hazard>)> {
+        hazards::examine(conn, turn_limit).await
+    }
 
     async fn examine_all(
         conn: &mut PgConnection,

@@ -6,6 +6,7 @@ use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, SqlSafeStr, S
 use crate::backend::claims::ClaimOptions;
 #[cfg(feature = "outbox")]
 use crate::backend::events::{self, EventRow};
+use crate::backend::group::{Objection, Opening, Survey};
 use crate::backend::options::{GroupOptions, Isolation};
 #[cfg(feature = "outbox")]
 use crate::backend::query::Query as _;
@@ -16,7 +17,7 @@ use crate::codes::ErrorClass;
 use crate::postgres::group;
 use crate::postgres::query::{Packet, QueryResult, check, code, desynced, is_disagreement, query};
 use crate::postgres::tx_state::{Group, SEAL, TxState, has_restored};
-use crate::postgres::{aborted, shortcut, wait};
+use crate::postgres::{aborted, hazards, shortcut, wait};
 use crate::sqlx_internals::detached::{ForgottenWhenDropped, start};
 use crate::sqlx_internals::{SQLX_SAVEPOINT, nesting};
 
@@ -220,13 +221,37 @@ impl Transactions for Postgres {
     }
 
     fn open_group(tx_state: &mut TxState, options: GroupOptions) {
-        let mark = group::FIRST_MARK;
-        tx_state.group = Some(Group { options, mark });
+        tx_state.group = Some(Group {
+            options,
+            mark: group::FIRST_MARK,
+            settings: Vec::new(),
+            values: Vec::new(),
+        });
     }
 
     fn begin_group(options: GroupOptions) -> Option<SqlStr> {
         let (begin, guard) = (begin(options.isolation), group::guard(options).join("; "));
         Some(AssertSqlSafe(format!("{begin}; {guard}")).into_sql_str())
+    }
+
+    fn keeps_snapshot(level: &str) -> bool {
+        !level.to_lowercase().starts_with("read")
+    }
+
+    async fn begin_turns(
+        conn: &mut PgConnection,
+        tx_state: &mut TxState,
+        opening: Opening<'_, Self>,
+    ) -> sqlx::Result<Option<Objection>> {
+        hazards::before_turns(conn, tx_state.group.as_mut().ok_or_else(desynced)?, opening.survey).await
+    }
+
+    async fn end_turns(
+        conn: &mut PgConnection,
+        tx_state: &TxState,
+        survey: &Survey,
+    ) -> sqlx::Result<Option<Objection>> {
+        hazards::after_turns(conn, tx_state.group.as_ref().ok_or_else(desynced)?, survey).await
     }
 
     async fn check_turn(conn: &mut PgConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
@@ -342,7 +367,8 @@ async fn roll_back_own(
     returns_to_pool: bool,
 ) -> sqlx::Result<()> {
     let nonce = next_nonce();
-    let select = format!("SELECT {nonce}::pg_catalog.int8{}", tx_state.restoring());
+    let unlock = tx_state.group.as_ref().map_or("", |_| group::UNLOCK);
+    let select = format!("SELECT {nonce}::pg_catalog.int8{}{unlock}", tx_state.restoring());
     // AND CHAIN gives sqlx's own ROLLBACK something to end. If sqlx believes that nothing is open, a dropped BEGIN may
     // still have opened a transaction. Otherwise the ROLLBACK only makes the server log a warning.
     let end = if is_open { "ROLLBACK AND CHAIN" } else { "ROLLBACK" };

@@ -59,6 +59,9 @@ pub(crate) struct Group {
     pub(crate) options: GroupOptions,
     /// The value of the setting `idem.turn`. Whatever undoes a member's work, or ends the transaction, undoes it too.
     pub(crate) mark: i64,
+    /// The settings that are restored after each turn, and their values before the first.
+    pub(crate) settings: Vec<String>,
+    pub(crate) values: Vec<String>,
 }
 
 #[derive(Debug)]

@@ -1,6 +1,6 @@
 //! Sources that carry what was received to the delivery.
 
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 
 use sqlx::Pool;
 
@@ -11,6 +11,7 @@ use crate::error::letter::LetterError;
 use crate::protocol::autonomous;
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::{Cached, Connecting, EffectSource, Sharing, Source, Unprepared};
+use crate::verdict::admission::Admission;
 use crate::verdict::received::{Received, Trail, hash};
 
 impl Received {
@@ -38,6 +39,16 @@ impl Received {
     #[doc(hidden)]
     pub fn trace_events_with(&self, current_span: fn() -> Option<(String, String)>) {
         self.trail().current_span = Some(current_span);
+    }
+
+    /// Has the handlers of this delivery report to the loop that calls them.
+    #[doc(hidden)]
+    pub fn report_to(&self, admission: Weak<dyn Admission>) {
+        self.trail().admission = Some(admission);
+    }
+
+    pub(crate) fn admission(&self) -> Option<Arc<dyn Admission>> {
+        self.trail().admission.as_ref()?.upgrade()
     }
 
     /// Notes that this message has a letter, which must learn of any handler that is called next.
@@ -137,6 +148,9 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
     }
 
     fn look_up(&self, request: Request<'_>) -> Cached {
+        if let Some(admission) = self.received.admission() {
+            admission.delivery_starts();
+        }
         if let Request::Message(message) = request {
             self.received.note(message.consumer, hash(message.identity()), None);
             // Versions are never pruned, and a message whose day has been dropped is refused.

@@ -6,6 +6,7 @@ use sqlx::SqlStr;
 
 use crate::backend::Backend;
 use crate::backend::claims::{ClaimKey, ClaimOptions};
+use crate::backend::group::{Objection, Opening, Survey};
 use crate::backend::options::{GroupOptions, InFlight};
 use crate::backend::transactions::{Unfinished, Wait};
 use crate::backoff::Retries;
@@ -237,10 +238,16 @@ impl<'s, DB: Backend> Session<'s, DB> {
         }
     }
 
-    /// See [`Transactions::check_group`](crate::backend::transactions::Transactions::check_group).
-    pub(crate) async fn check_group(&mut self) -> sqlx::Result<bool> {
+    /// See [`Transactions::begin_turns`](crate::backend::transactions::Transactions::begin_turns).
+    pub(crate) async fn begin_turns(&mut self, opening: Opening<'_, DB>) -> sqlx::Result<Option<Objection>> {
         let (conn, tx_state) = self.armed.parts();
-        DB::check_group(conn, tx_state).await
+        DB::begin_turns(conn, tx_state, opening).await
+    }
+
+    /// See [`Transactions::end_turns`](crate::backend::transactions::Transactions::end_turns).
+    pub(crate) async fn end_turns(&mut self, survey: &Survey) -> sqlx::Result<Option<Objection>> {
+        let (conn, tx_state) = self.armed.parts();
+        DB::end_turns(conn, tx_state, survey).await
     }
 
     /// See [`Transactions::commit_probe`](crate::backend::transactions::Transactions::commit_probe).

@@ -15,6 +15,7 @@
 #[cfg(any(feature = "metrics", feature = "tracing"))]
 use std::time::Instant;
 
+use crate::backend::group::Hazard;
 use crate::error::Error;
 use crate::protocol::decide::Decision;
 use crate::protocol::request::Request;
@@ -127,6 +128,17 @@ impl Trace {
     pub(crate) fn group_ended(consumer: &str, size: usize, fallback: Option<&'static str>) {
         #[cfg(feature = "metrics")]
         meter::group_ended(consumer, size, fallback);
+    }
+
+    pub(crate) fn groups_ruled_out(consumer: &str, Hazard { kind, subject }: &Hazard) {
+        #[cfg(feature = "tracing")]
+        tracing::warn!(target: "idem", consumer, reason = kind.name, subject, remedy = kind.remedy, "{}", kind.what);
+    }
+
+    /// Reports a delivery that runs alone because groups are ruled out.
+    pub(crate) fn group_refused(consumer: &str, reason: &'static str) {
+        #[cfg(feature = "metrics")]
+        meter::group_refused(consumer, reason);
     }
 
     pub(crate) fn claims_again(consumer: &str) {

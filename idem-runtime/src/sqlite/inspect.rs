@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use sqlx::{Sqlite, SqliteConnection};
 
+use crate::backend::group::Hazard;
 use crate::backend::inspect::Inspect;
 use crate::backend::transactions::Transactions as _;
 use crate::finding::MIGRATE;
 use crate::finding::table::{SELECT_COLUMNS, columns};
 use crate::finding::{Finding, merge};
 use crate::sqlite::found::found;
+use crate::sqlite::group;
 use crate::sqlite::inspect::files::{durability, writing};
 use crate::sqlite::prune::UNREADABLE;
 
@@ -38,6 +40,10 @@ type Column = (String, String, i64, bool, String);
 impl Inspect for Sqlite {
     const GRANTEE: Option<&str> = None;
     const HIDDEN_ROWS: Option<fn(&[&str]) -> String> = None;
+
+    async fn examine_groups(conn: &mut SqliteConnection, _: Duration) -> sqlx::Result<(String, Vec<Hazard>)> {
+        Ok((String::new(), group::deferred_keys(conn).await?))
+    }
 
     async fn examine_all(
         conn: &mut SqliteConnection,

@@ -6,10 +6,12 @@ use sqlx::{AssertSqlSafe, Connection, Row as _, SqlSafeStr, SqlStr, Sqlite, Sqli
 use crate::backend::claims::ClaimOptions;
 #[cfg(feature = "outbox")]
 use crate::backend::events::{self, EventRow};
+use crate::backend::group::{Objection, Opening, Survey};
 use crate::backend::options::{InFlight, Isolation};
 #[cfg(feature = "outbox")]
 use crate::backend::query::Query as _;
 use crate::backend::transactions::{self, Limit, PipelinedBegin, Transactions, Unfinished, Wait};
+use crate::sqlite::group;
 use crate::sqlite::query::{busy_timeout, now, savepoint, tell, wait_for};
 use crate::sqlite::tx_state::{self, TxState};
 use crate::sqlx_internals::detached::start;
@@ -92,6 +94,18 @@ impl Transactions for Sqlite {
     #[cfg(feature = "outbox")]
     async fn publish(conn: &mut SqliteConnection, _: &mut TxState, events: &[EventRow]) -> sqlx::Result<()> {
         Self::run(conn, AssertSqlSafe(events::insert(Self::SYNTAX, "", events))).await
+    }
+
+    async fn begin_turns(
+        conn: &mut SqliteConnection,
+        _: &mut TxState,
+        _: Opening<'_, Self>,
+    ) -> sqlx::Result<Option<Objection>> {
+        Ok(group::deferred_keys(conn).await?.pop().map(Objection::Hazard))
+    }
+
+    async fn end_turns(conn: &mut SqliteConnection, _: &TxState, _: &Survey) -> sqlx::Result<Option<Objection>> {
+        Ok(group::deferred_by_body(conn).await?.map(Objection::Hazard))
     }
 
     fn path(_: &TxState) -> &'static str {

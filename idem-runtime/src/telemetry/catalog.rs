@@ -39,6 +39,8 @@ catalog! {
         "Deliveries that shared a transaction under `coalesce`. One that ran alone is no group.";
     GROUP_FALLBACKS = Counter("idem.group.fallbacks", Count, ["consumer", "reason"])
         "Groups that were rolled back, so that their members ran alone.";
+    GROUP_REFUSALS = Counter("idem.group.refusals", Count, ["consumer", "reason"])
+        "Deliveries under `coalesce` that ran alone because a group could have changed their results.";
 
     VERDICTS = Counter("idem.verdicts", Count, ["consumer", "verdict", "reason"])
         "Verdicts that were asked for.";

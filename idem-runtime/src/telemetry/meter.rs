@@ -3,7 +3,9 @@
 use std::time::Instant;
 
 use crate::error::Error;
-use crate::telemetry::catalog::{FAILURES, GROUP_FALLBACKS, GROUP_SIZE, IN_FLIGHT_DURATION, PROCESS_DURATION, RETRIES};
+use crate::telemetry::catalog::{
+    FAILURES, GROUP_FALLBACKS, GROUP_REFUSALS, GROUP_SIZE, IN_FLIGHT_DURATION, PROCESS_DURATION, RETRIES,
+};
 use crate::telemetry::ending::{Ending, Failure};
 use crate::telemetry::series::{Consumer, OPERATION};
 
@@ -99,6 +101,11 @@ pub(crate) fn group_ended(consumer: &str, size: usize, fallback: Option<&'static
     if let Some(reason) = fallback {
         GROUP_FALLBACKS.series(&[label, reason]).counter().increment(1);
     }
+}
+
+pub(crate) fn group_refused(consumer: &str, reason: &'static str) {
+    let label = Consumer::named(Some(consumer)).label;
+    GROUP_REFUSALS.series(&[label, reason]).counter().increment(1);
 }
 
 pub(crate) fn retried(consumer: Option<&str>, scope: &'static str) {

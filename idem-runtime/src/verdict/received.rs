@@ -2,11 +2,12 @@
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::decode;
 use crate::error::convert::AsError;
+use crate::verdict::admission::Admission;
 use crate::verdict::blame::Failure;
 use crate::verdict::judge::Standing;
 use crate::verdict::kind::{Reason, Verdict};
@@ -57,6 +58,7 @@ pub(crate) struct Trail {
     /// The consumer and the key of each handler that has given the message up.
     pub(crate) given_up: Vec<(String, String)>,
     pub(crate) has_published: bool,
+    pub(crate) admission: Option<Weak<dyn Admission>>,
     pub(crate) current_span: Option<CurrentSpan>,
 }
 

@@ -8,7 +8,7 @@ use crate::Failed;
 use crate::cluster::{same_everywhere, turn};
 
 /// Returns whether it sees more claims than effects, as it does only in a group.
-#[idempotent(key = "message", consumer = "groups", coalesce)]
+#[idempotent(key = "message", consumer = "groups", coalesce, isolation = "read committed")]
 async fn bill(tx: &mut MySqlConnection, message: i64) -> Result<bool, Failed> {
     let insert = sqlx::query("INSERT INTO effects (message) VALUES (?)");
     insert.bind(message).execute(&mut *tx).await?;
@@ -24,6 +24,13 @@ async fn limit_no_group_forms_on_galera() {
     let pools = cluster.tables(1).await;
     let refusal = sqlx::raw_sql("XA START 'x'").execute(&pools[0]).await.unwrap_err();
     assert!(refusal.to_string().contains("Galera"), "{refusal}");
+    let findings = idem::doctor(&pools[0]).await.unwrap().findings;
+    assert!(
+        findings
+            .iter()
+            .any(|it| it.check == "coalesce" && it.what.contains("Galera")),
+        "{findings:?}"
+    );
     let deliveries = pools.iter().flat_map(|pool| (0..MESSAGES).map(move |it| (pool, it)));
     let outcomes = join_all(deliveries.map(async |(pool, message)| {
         loop {

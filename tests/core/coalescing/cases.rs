@@ -50,7 +50,6 @@ async fn p1_no_neighbour_loses_or_doubles_a_message() {
     let world = World::new(1).await;
     let misdeeds = MISDEEDS.iter().chain(OWN_MISDEEDS).map(|sql| Act::Sql(sql));
     for act in misdeeds.chain([Act::PanicOnce]) {
-        // On MariaDB, the turns of a large group are not checked one by one.
         for (size, place) in [(3, 1), (3, 2), (9, 1), (9, 8)] {
             world.clear().await;
             let mut acts = vec![Act::Pay; size];
@@ -164,16 +163,14 @@ async fn poll_until(holds: impl Fn() -> bool) {
 #[tokio::test]
 async fn p4_a_lost_commit_is_unknown_for_all_and_a_member_costs_at_most_one_more_round_trip() {
     let Some(wire) = WIRE else { return };
-    #[idempotent(key = "id", consumer = "billing", coalesce)]
-    async fn plain(#[tx] tx: &mut Conn, id: usize) -> Result<(), idem::Error> {
+    #[idempotent(key = "id", consumer = "billing", coalesce = "lane")]
+    async fn plain(#[tx] tx: &mut Conn, id: usize, lane: u8) -> Result<(), idem::Error> {
         run(tx, format!("INSERT INTO effects VALUES ('{id}')")).await.unwrap();
         Ok(())
     }
     let mut world = World::new(1).await;
     let proxy = Proxy::start(wire, &world.fixture.url, Duration::ZERO).await;
-    world.pool = world
-        .fixture
-        .options(1)
+    world.pool = options(&world.fixture, 1, LEVELS[0])
         .connect(&proxy.url(&world.fixture.url))
         .await
         .unwrap();
@@ -182,7 +179,7 @@ async fn p4_a_lost_commit_is_unknown_for_all_and_a_member_costs_at_most_one_more
     for ids in [0..8, 8..16, 16..30] {
         assert!(
             world
-                .at_once(ids.map(|id| plain(&world.pool, id)))
+                .at_once(ids.map(|id| plain(&world.pool, id, world.lane)))
                 .await
                 .iter()
                 .all(Result::is_ok)
@@ -195,7 +192,9 @@ async fn p4_a_lost_commit_is_unknown_for_all_and_a_member_costs_at_most_one_more
     assert_eq!(trips[2] - trips[1], 6 * (1 + checks), "{trips:?}");
 
     proxy.cut_answer_to(COMMIT);
-    let results = world.at_once((30..33).map(|id| plain(&world.pool, id))).await;
+    let results = world
+        .at_once((30..33).map(|id| plain(&world.pool, id, world.lane)))
+        .await;
     assert!(
         results
             .iter()
@@ -210,7 +209,7 @@ async fn p4_a_lost_commit_is_unknown_for_all_and_a_member_costs_at_most_one_more
     );
     assert!(
         world
-            .at_once((30..33).map(|id| plain(&world.pool, id)))
+            .at_once((30..33).map(|id| plain(&world.pool, id, world.lane)))
             .await
             .iter()
             .all(Result::is_ok)
@@ -223,11 +222,11 @@ async fn a_transaction_a_stored_value_and_a_fingerprint_work_in_a_group() {
     #[idempotent(
         key = "id",
         consumer = "billing",
-        coalesce,
+        coalesce = "world.lane",
         replay,
         fingerprint = "cents",
         retries = 2,
-        isolation = "serializable"
+        isolation = "read committed"
     )]
     async fn book(tx: &mut Transaction<'_, Db>, world: &World, id: &str, cents: i64) -> anyhow::Result<i64> {
         Ok(cents + world.body(tx, id, Act::Pay).await?)
@@ -248,7 +247,7 @@ async fn a_transaction_a_stored_value_and_a_fingerprint_work_in_a_group() {
 
 #[tokio::test]
 async fn p15_only_the_run_alone_is_an_attempt_and_a_redelivery_joins_no_group() {
-    #[idempotent(key = "id", consumer = "billing", coalesce, attempts = 1)]
+    #[idempotent(key = "id", consumer = "billing", coalesce = "world.lane", attempts = 1)]
     async fn once(#[tx] tx: &mut Conn, world: &World, id: &str, act: Act) -> anyhow::Result<i64> {
         world.body(tx, id, act).await
     }

@@ -6,6 +6,7 @@
     reason = "a test that cannot go on fails"
 )]
 
+mod limits;
 mod service;
 
 mod postgres {
@@ -23,10 +24,20 @@ mod postgres {
         "ROLLBACK; SET search_path = pg_catalog",
         "SET TRANSACTION READ ONLY",
     ];
+    /// The statements that give a session each isolation level. Groups form at the first.
+    const LEVELS: &[&str] = &[
+        "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL READ COMMITTED",
+        "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL REPEATABLE READ",
+        "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL SERIALIZABLE",
+    ];
+    const DEFERRED: &str = "DEFERRABLE INITIALLY DEFERRED";
     const LIMITS: &str = "SELECT concat(current_setting('lock_timeout'), current_setting('statement_timeout'))";
     include!("world.rs");
     include!("cases.rs");
     include!("programs.rs");
+    include!("comparison.rs");
+    include!("results.rs");
+    include!("results_postgres.rs");
 
     #[tokio::test]
     async fn p1_a_commit_that_gets_around_the_guard_loses_nothing() {
@@ -77,8 +88,7 @@ mod postgres {
 
     #[tokio::test]
     async fn the_metrics_count_a_delivery_once_and_show_its_group() {
-        let builder = metrics_exporter_prometheus::PrometheusBuilder::new();
-        let recorder = builder.with_recommended_naming(true).build_recorder();
+        let recorder = recorder();
         let world = World::new(1).await;
         let _recording = metrics::set_default_local_recorder(&recorder);
         world.together(&[Act::Pay, Act::Fail, Act::Pay]).await;
@@ -125,22 +135,32 @@ mod mysql {
         "PREPARE back FROM 'ROLLBACK TO SAVEPOINT left_behind'; EXECUTE back",
         "BEGIN NOT ATOMIC ROLLBACK TO SAVEPOINT left_behind; END",
     ];
+    const LEVELS: &[&str] = &[
+        "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",
+        "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ",
+        "SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE",
+    ];
+    const DEFERRED: &str = "";
     const LIMITS: &str = "SELECT CAST(CONCAT(@@wait_timeout, @@innodb_lock_wait_timeout, @@autocommit) AS CHAR)";
     include!("world.rs");
     include!("cases.rs");
     include!("programs.rs");
+    include!("comparison.rs");
+    include!("results.rs");
+    include!("results_mysql.rs");
 
-    /// A group that is large enough to have no check between its turns on MariaDB, with these acts in the middle.
-    fn large(act: Act, next: Act) -> [Act; 9] {
+    /// A group that begins with these acts. On MariaDB, only the first member waits for locks.
+    fn led_by(act: Act, next: Act) -> [Act; 9] {
         let mut acts = [Act::Pay; 9];
-        (acts[4], acts[5]) = (act, next);
+        acts[..2].copy_from_slice(&[act, next]);
         acts
     }
 
     #[tokio::test]
     async fn p1_a_member_does_not_get_the_error_of_an_abandoned_statement() {
         let world = World::new(1).await;
-        let acts = large(Act::Abandon("DO SLEEP(0.1); SELECT nonsense"), Act::Careless);
+        let mut acts = led_by(Act::Abandon("DO SLEEP(0.1); SELECT nonsense"), Act::Careless);
+        acts.rotate_right(4);
         let results = world.together(&acts).await;
         assert!(results.iter().all(is_processed), "{results:?}");
         world.assert_done(&NINE, acts).await;
@@ -167,10 +187,10 @@ mod mysql {
             run(&mut holder, cross).await.unwrap();
         };
         let both = "UPDATE locks SET n = 2 WHERE id = 1; UPDATE locks SET n = 2 WHERE id = 2";
-        let acts = large(Act::Sql(both), Act::Careless);
+        let acts = led_by(Act::Sql(both), Act::Careless);
         let (results, ()) = tokio::join!(world.together(&acts), deadlock);
         assert!(results.iter().all(is_processed), "{results:?}");
-        assert_eq!(world.runs("4"), 2);
+        assert_eq!(world.runs("0"), 2);
         world.assert_done(&NINE, acts).await;
     }
 
@@ -193,8 +213,13 @@ mod sqlite {
     const WIRE: Option<idem_tests::Wire> = None;
     const COMMIT: &str = "";
     const OWN_MISDEEDS: &[&str] = &["INSERT OR ROLLBACK INTO effects VALUES (NULL)"];
+    const LEVELS: &[&str] = &["SELECT 1"];
+    const DEFERRED: &str = "DEFERRABLE INITIALLY DEFERRED";
     const LIMITS: &str = "SELECT CAST(timeout AS text) FROM pragma_busy_timeout";
     include!("world.rs");
     include!("cases.rs");
     include!("programs.rs");
+    include!("comparison.rs");
+    include!("results.rs");
+    include!("results_sqlite.rs");
 }

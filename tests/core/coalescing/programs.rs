@@ -307,8 +307,7 @@ impl Play<'_> {
 async fn p1_random_groups() {
     use idem_tests::consuming::setting;
 
-    let builder = metrics_exporter_prometheus::PrometheusBuilder::new();
-    let recorder = builder.with_recommended_naming(true).build_recorder();
+    let recorder = recorder();
     let _recording = metrics::set_default_local_recorder(&recorder);
     let worlds = [World::new(3).await, World::new(1).await];
     let limits: String = sqlx::query_scalar(LIMITS).fetch_one(&worlds[0].pool).await.unwrap();
@@ -329,13 +328,8 @@ async fn p1_random_groups() {
         }
     }
     let page = recorder.handle().render();
-    let sum = |name: &str| -> u64 {
-        let lines = page.lines().filter(|line| line.starts_with(name));
-        lines
-            .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
-            .sum()
-    };
-    let (groups, fallbacks) = (sum("idem_group_size_count"), sum("idem_group_fallbacks_total"));
+    let groups = total(&page, "idem_group_size_count");
+    let fallbacks = total(&page, "idem_group_fallbacks_total");
     println!("{groups} groups, of which {fallbacks} were rolled back");
     assert!(0 < fallbacks && fallbacks < groups, "these programs prove too little");
 }

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use idem::coalescing::set_turn_limit;
 use idem::{DeadLetters, Event, Outbox, Outcome, Received, Tenant, Tx, idempotent};
 use idem_tests::{Fixture, Proxy};
-use sqlx::pool::PoolConnection;
+use sqlx::pool::{PoolConnection, PoolOptions};
 use sqlx::{AssertSqlSafe, Connection as _, Pool, Transaction};
 
 /// What a body may run after its write, on every database. `Act::Pay` leaves a savepoint behind.
@@ -47,7 +47,7 @@ enum Act {
 /// How many claims the body saw. Only in a group does it see those of later deliveries.
 type Delivered = anyhow::Result<Outcome<i64>>;
 
-#[idempotent(key = "id", consumer = "billing", coalesce)]
+#[idempotent(key = "id", consumer = "billing", coalesce = "world.lane")]
 async fn pay(tx: &mut Tx<'_, Db>, world: &World, id: &str, act: Act) -> anyhow::Result<i64> {
     tx.publish(Event::new("paid", &id).key(id))?;
     world.body(tx, id, act).await
@@ -65,13 +65,24 @@ struct World {
     pool: Pool<Db>,
     observer: Pool<Db>,
     runs: Mutex<HashMap<String, usize>>,
+    /// The lane of all calls, since MySQL forms groups only within one.
+    lane: u8,
     fixture: Fixture<Db>,
+}
+
+/// The options of a pool whose sessions start with this statement.
+fn options(fixture: &Fixture<Db>, connections: u32, session: &'static str) -> PoolOptions<Db> {
+    let options = fixture.options(connections);
+    options.after_connect(move |conn, _| Box::pin(run(conn, session)))
 }
 
 impl World {
     async fn new(connections: u32) -> Self {
         let fixture = Fixture::<Db>::new().await;
-        let (pool, observer) = (fixture.pool(connections).await, fixture.pool(2).await);
+        let pool = options(&fixture, connections, LEVELS[0])
+            .connect_lazy(&fixture.url)
+            .unwrap();
+        let observer = fixture.pool(2).await;
         idem::migrate(&pool).await.unwrap();
         Outbox::new(&pool).migrate().await.unwrap();
         let table = "CREATE TABLE effects (id varchar(20) NOT NULL)";
@@ -83,8 +94,18 @@ impl World {
             pool,
             observer,
             runs,
+            lane: 0,
             fixture,
         }
+    }
+
+    fn reconnect(&mut self, options: PoolOptions<Db>) {
+        self.pool = options.connect_lazy(&self.fixture.url).unwrap();
+        set_turn_limit(&self.pool, Duration::from_mins(1));
+    }
+
+    async fn execute(&self, sql: impl Into<String>) {
+        run(&mut self.observer.acquire().await.unwrap(), sql).await.unwrap();
     }
 
     async fn body(&self, conn: &mut Conn, id: &str, act: Act) -> anyhow::Result<i64> {

@@ -36,6 +36,7 @@ macro_rules! handlers {
                 key = "message.key()",
                 consumer = "book",
                 coalesce = "message.lane()",
+                isolation = "read committed",
                 retain = "7d",
                 redelivery = "1d"
             )]

@@ -20,8 +20,8 @@ pub struct World {
     pub keys: &'static [usize],
     /// Whether a body that has ended the group's transaction may go on to commit its own write outside of it.
     pub escapes: bool,
-    /// Whether this is a large group on MariaDB. In its XA transaction no body can send COMMIT, ROLLBACK or BEGIN, and the
-    /// only check is after the last turn: whether the server has counted a rollback to a savepoint.
+    /// Whether this is a group on MariaDB. In its XA transaction no body can send COMMIT, ROLLBACK or BEGIN, and the
+    /// only check is after the last turn: whether the server has counted a rollback to a savepoint, or of a statement.
     pub counts: bool,
     /// The part that is removed from the protocol.
     pub mutation: Option<Mutation>,
@@ -50,6 +50,8 @@ pub enum Mutation {
     NoIdleTimeout,
     /// The check after the last turn ignores the server's count.
     NoCount,
+    /// The count leaves out failed statements.
+    NoCountOfFailures,
     /// A write succeeds after a deadlock has ended the XA transaction.
     NoWriteGuard,
 }
@@ -61,6 +63,8 @@ pub enum Deed {
     Write,
     /// It swallows a lock timeout in place of its write, which makes its turn a long one.
     Swallow,
+    /// It swallows the error of a lock that it may not wait for, in a short turn.
+    SwallowAtOnce,
     /// It swallows a deadlock, which has rolled back the XA transaction.
     Deadlock,
     /// It sends COMMIT.

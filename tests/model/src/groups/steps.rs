@@ -44,6 +44,10 @@ fn deeds(world: &World, state: &State, body: Body) -> impl Iterator<Item = Deed>
     [
         (Deed::Write, !body.has_written && (is_open || may_commit)),
         (Deed::Swallow, !body.has_written && is_awaited),
+        (
+            Deed::SwallowAtOnce,
+            !body.has_written && is_open && world.counts && body.member > 0,
+        ),
         (Deed::Deadlock, is_open && world.counts),
         (Deed::Commit, is_open && may_commit && !world.counts),
         (Deed::RollBack, is_open && !world.counts),
@@ -151,7 +155,7 @@ fn check(world: &World, state: &mut State, member: usize) {
 fn run(world: &World, state: &mut State, deed: Deed) -> Option<()> {
     let body = state.body.as_mut()?;
     let member = body.member;
-    body.has_written |= matches!(deed, Deed::Write | Deed::Swallow);
+    body.has_written |= matches!(deed, Deed::Write | Deed::Swallow | Deed::SwallowAtOnce);
     body.has_ended |= matches!(deed, Deed::Commit | Deed::RollBack);
     match deed {
         Deed::Write if world.counts && state.transaction.is_none() && !world.has(Mutation::NoWriteGuard) => {}
@@ -163,6 +167,7 @@ fn run(world: &World, state: &mut State, deed: Deed) -> Option<()> {
             rows[world.keys[member]].effects += 1;
         }
         Deed::Swallow => state.is_spoiled |= !world.has(Mutation::LongTurnCounts),
+        Deed::SwallowAtOnce => state.transaction.as_mut()?.count |= u8::from(!world.has(Mutation::NoCountOfFailures)),
         Deed::Commit => {
             let open = state.transaction.take()?;
             if !open.is_ours || world.has(Mutation::NoFence) {

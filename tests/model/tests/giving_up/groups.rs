@@ -36,6 +36,7 @@ fn without_any_one_part_it_does_not() {
         (Mutation::RollBackUnderFrozen, TWO, ONCE),
         (Mutation::NoIdleTimeout, TWO, FINISHES),
         (Mutation::NoCount, COUNTED, CLAIMED),
+        (Mutation::NoCountOfFailures, COUNTED, CLAIMED),
         (Mutation::NoWriteGuard, COUNTED, ONCE),
     ] {
         world.mutation = Some(mutation);

@@ -35,6 +35,7 @@ macro_rules! handlers {
                 consumer = "patient",
                 attempts = 20,
                 coalesce = "message.lane()",
+                isolation = "read committed",
                 retain = "7d",
                 redelivery = "1d"
             )]

@@ -1,0 +1,106 @@
+//! What could give the members of a group other results than they would have alone.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use sqlx::{Connection, Database};
+
+/// What has been found in the database is trusted for this long, since a migration may change it.
+pub(crate) const RECHECK_AFTER: Duration = Duration::from_mins(1);
+
+/// What the checks before a group's first turn need to know.
+pub struct Opening<'a, DB: Database> {
+    pub(crate) survey: &'a Survey,
+    pub(crate) connect_options: &'a <DB::Connection as Connection>::Options,
+    pub(crate) consumer: &'a str,
+    /// The key of one of the group's fresh claims.
+    pub(crate) key: &'a str,
+}
+
+/// Why a group must not go on.
+pub enum Objection {
+    /// The handler's deliveries have to run alone.
+    Hazard(Hazard),
+    /// Later groups can work if each of their turns is checked.
+    NeedsChecks,
+    /// Later groups can work if each has only one lane.
+    NeedsOneLane,
+}
+
+#[derive(Clone)]
+pub struct Hazard {
+    pub(crate) kind: Kind,
+    /// The table, trigger or setting at fault.
+    pub(crate) subject: String,
+}
+
+/// A kind of hazard, with its label in the metrics and its texts in the doctor's finding.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) struct Kind {
+    pub(crate) name: &'static str,
+    pub(crate) what: &'static str,
+    pub(crate) remedy: &'static str,
+}
+
+impl Kind {
+    pub(crate) const ISOLATION: Self = Self {
+        name: "isolation",
+        what: "deliveries run alone at an isolation level where all members of a group would read the first one's snapshot",
+        remedy: "if the body is correct at that level, give the handler `isolation = \"read committed\"`",
+    };
+    pub(crate) const DEFERRED: Self = Self {
+        name: "deferred",
+        what: "deliveries run alone where a constraint or trigger can be deferred, since it would see the work of a group's later members",
+        remedy: "make it `NOT DEFERRABLE`, and do not defer it in the body",
+    };
+    pub(crate) const HISTORY: Self = Self {
+        name: "history",
+        what: "deliveries run alone where versions are recorded by the transaction's id or time, which the members of a group would share",
+        remedy: "record them by a sequence, or by the statement's time (`clock_timestamp()` on PostgreSQL)",
+    };
+    pub(crate) const SESSION: Self = Self {
+        name: "session",
+        what: "deliveries run alone on a session with a `SET` or `USE` that a hook of the pool may have made for only one caller",
+        remedy: "move it into the connection's options or into the body's transaction; or, if it selects a tenant, name that with `Tenant::on`",
+    };
+    pub(crate) const POOL: Self = Self {
+        name: "pool",
+        what: "deliveries with `allow_pool` run alone, since a read through a pool would miss the work of a group's earlier members",
+        remedy: "read through the transaction, and remove `allow_pool`",
+    };
+    pub(crate) const LANES: Self = Self {
+        name: "lanes",
+        what: "only deliveries with the same value of `coalesce` share a group on this server, which may end another client's transaction \
+               to resolve a deadlock with a group; that can still happen if their bodies lock different rows",
+        remedy: "name the one shared row that the body locks, as in `coalesce = \"event.account_id\"`",
+    };
+
+    pub(crate) fn of(self, subject: impl Into<String>) -> Hazard {
+        let subject = subject.into();
+        Hazard { kind: self, subject }
+    }
+}
+
+/// What the groups of one handler have found in the catalog, where that is too slow to read for each group.
+#[derive(Default)]
+pub struct Survey {
+    finished: Mutex<Option<Instant>>,
+    settings: Mutex<BTreeSet<String>>,
+}
+
+impl Survey {
+    pub(crate) fn is_due(&self) -> bool {
+        let finished = self.finished.lock().unwrap_or_else(PoisonError::into_inner);
+        finished.is_none_or(|at| at.elapsed() >= RECHECK_AFTER)
+    }
+
+    pub(crate) fn finish(&self) {
+        *self.finished.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    /// The names of the custom settings that bodies may depend on.
+    pub(crate) fn settings(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.settings.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

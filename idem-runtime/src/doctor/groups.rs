@@ -1,0 +1,53 @@
+//! Says why handlers with `coalesce` form no groups, and warns of what groups cannot prevent.
+
+use std::collections::BTreeSet;
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::backend::group::Kind;
+use crate::coalescing::queues;
+use crate::finding::Finding;
+use crate::registry::handlers;
+
+/// How many subjects a finding names.
+const SHOWN: usize = 10;
+
+/// Returns one finding for each kind of hazard in the catalog, or that this process's groups have met.
+pub(super) async fn examine<DB: Backend>(conn: &mut DB::Connection, pool: &Pool<DB>) -> sqlx::Result<Vec<Finding>> {
+    if !handlers().any(|handler| handler.coalesces) {
+        return Ok(Vec::new());
+    }
+    let (turn_limit, refusals) = queues::status(pool);
+    let (level, mut hazards) = DB::examine_groups(conn, turn_limit).await?;
+    for handler in handlers().filter(|handler| handler.coalesces) {
+        let subject = format!("the handler `{}`", handler.name);
+        if handler.coalesces_with_pool {
+            hazards.push(Kind::POOL.of(subject));
+        } else if DB::keeps_snapshot(handler.group_isolation.unwrap_or(&level)) {
+            hazards.push(Kind::ISOLATION.of(subject));
+        }
+    }
+    for (consumer, hazard) in refusals {
+        hazards.push(
+            hazard
+                .kind
+                .of(format!("the consumer `{consumer}` ({})", hazard.subject)),
+        );
+    }
+    let mut findings = Vec::new();
+    while let Some(kind) = hazards.first().map(|hazard| hazard.kind) {
+        let subjects: BTreeSet<_> = hazards
+            .extract_if(.., |it| it.kind == kind)
+            .map(|it| it.subject)
+            .collect();
+        let more = (subjects.len() > SHOWN).then(|| format!("and {} more", subjects.len() - SHOWN));
+        let shown: Vec<_> = subjects.into_iter().take(SHOWN).chain(more).collect();
+        findings.push(Finding::warning(
+            "coalesce",
+            format!("{}: {}", kind.what, shown.join(", ")),
+            format!("{}; or leave `coalesce` out", kind.remedy),
+        ));
+    }
+    Ok(findings)
+}

@@ -1,0 +1,29 @@
+//! Finds the one thing by which the members of a group could change each other's results on SQLite: a foreign key that is
+//! checked only at COMMIT. <https://www.sqlite.org/foreignkeys.html#fk_deferred>
+
+use sqlx::{AssertSqlSafe, SqliteConnection};
+
+use crate::backend::group::{Hazard, Kind};
+
+/// The tables that declare such a key, in all attached databases. No pragma lists them.
+pub(crate) async fn deferred_keys(conn: &mut SqliteConnection) -> sqlx::Result<Vec<Hazard>> {
+    let databases = sqlx::query_scalar("SELECT name FROM pragma_database_list, pragma_foreign_keys WHERE foreign_keys");
+    let databases: Vec<String> = databases.fetch_all(&mut *conn).await?;
+    let mut hazards = Vec::new();
+    for database in databases {
+        let select = format!(
+            r#"SELECT name FROM "{}".sqlite_master WHERE type = 'table' AND sql LIKE '%INITIALLY%DEFERRED%'"#,
+            database.replace('"', r#""""#)
+        );
+        let tables: Vec<String> = sqlx::query_scalar(AssertSqlSafe(select)).fetch_all(&mut *conn).await?;
+        hazards.extend(tables.into_iter().map(|table| Kind::DEFERRED.of(table)));
+    }
+    Ok(hazards)
+}
+
+/// Finds that a body has deferred all keys, which lasts until the end of the transaction.
+pub(crate) async fn deferred_by_body(conn: &mut SqliteConnection) -> sqlx::Result<Option<Hazard>> {
+    let select = sqlx::query_scalar("SELECT * FROM pragma_defer_foreign_keys");
+    let is_deferred: bool = select.fetch_one(conn).await?;
+    Ok(is_deferred.then(|| Kind::DEFERRED.of("PRAGMA defer_foreign_keys")))
+}

@@ -1,0 +1,31 @@
+//! What a delivery with `coalesce` tells the loop that has called it, so that the loop need not guess whether it joins a group.
+
+use futures_util::future::BoxFuture;
+
+/// A loop's limit and timeout for one call of its closure.
+#[doc(hidden)]
+pub trait Admission: Send + Sync {
+    /// The closure has started a delivery, with or without `coalesce`.
+    fn delivery_starts(&self);
+
+    /// That delivery has entered a queue whose groups are working, and which bounds its transactions itself.
+    fn step_aside(&self);
+
+    /// Waits until the call is within the loop's limit again.
+    fn come_back(&self) -> BoxFuture<'_, ()>;
+
+    /// The delivery has reached this stage.
+    fn reach(&self, stage: Stage);
+}
+
+/// What a delivery with `coalesce` is doing.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stage {
+    /// It waits for its turn, so a loop that stops need not wait for it.
+    Queued,
+    /// It is at work. Only this time counts towards a timeout.
+    Running,
+    /// It has done its work, and waits for other deliveries.
+    Finishing,
+}

@@ -1,0 +1,125 @@
+//! A consumer's limit, timeout and stop mean the same with `coalesce` as without.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
+
+use idem::effects::Provider;
+use idem::idempotent;
+use idem_consume::testing::InMemory;
+use idem_consume::{Consumer, Id};
+use idem_tests::consuming::{database, letters, until};
+use sqlx::PgConnection;
+
+/// Work that takes a while, and is counted.
+#[derive(Default)]
+struct Work {
+    open: AtomicUsize,
+    most_open: AtomicUsize,
+    done: AtomicUsize,
+}
+
+impl Work {
+    async fn run(&self) -> std::io::Result<()> {
+        self.most_open.fetch_max(self.open.fetch_add(1, SeqCst) + 1, SeqCst);
+        tokio::time::sleep(Duration::from_millis(40)).await;
+        self.open.fetch_sub(1, SeqCst);
+        self.done.fetch_add(1, SeqCst);
+        Ok(())
+    }
+}
+
+#[idempotent(key = "id", consumer = "mail", retain = "forever", coalesce)]
+async fn mail(
+    _tx: &mut PgConnection,
+    id: &str,
+    work: &Work,
+    #[effect(via = "Provider::once()", call = "work.run()")] _sent: (),
+) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "id", consumer = "quick", retain = "forever", coalesce)]
+async fn quick(_tx: &mut PgConnection, id: &str) -> sqlx::Result<()> {
+    Ok(())
+}
+
+#[idempotent(key = "id", consumer = "hot", attempts = 1, retain = "forever", coalesce = "account")]
+async fn hot(_tx: &mut PgConnection, id: &str, account: u8, work: &Work) -> sqlx::Result<()> {
+    if id == "hangs" {
+        std::future::pending::<()>().await;
+    }
+    Ok(work.run().await?)
+}
+
+fn backlog(messages: usize) -> InMemory {
+    let broker = InMemory::new();
+    for number in 0..messages {
+        broker.publish_to("work", &number.to_string(), &[], "");
+    }
+    broker
+}
+
+#[tokio::test]
+async fn p18_effects_keep_to_the_limit_of_the_pool() {
+    idem::effects::set_namespace("coalescing");
+    for shape in ["alone", "after a group", "beside a group"] {
+        let (_fixture, pool) = database().await;
+        let broker = backlog(40);
+        let work = Arc::new(Work::default());
+        let shared = Arc::clone(&work);
+        let consumer = Consumer::new("mail", broker.clone(), Id::Producer);
+        let run = consumer.run(&pool, broker.settled(), move |message| {
+            let work = Arc::clone(&shared);
+            async move {
+                let first = Box::pin(quick(message.source(), message.id()));
+                let second = Box::pin(mail(message.source(), message.id(), &work));
+                match shape {
+                    "alone" => second.await,
+                    "after a group" => first.await.and(second.await),
+                    _ => futures_util::future::try_join(first, second).await.map(|both| both.1),
+                }
+            }
+        });
+        run.await.unwrap();
+        assert_eq!(work.done.load(SeqCst), 40);
+        assert!(work.most_open.load(SeqCst) <= 4, "{shape}: {:?}", work.most_open);
+    }
+}
+
+/// Consumes messages of one account. Returns how often the closure was called, and the number of dead letters.
+async fn consume_hot(consumer: Consumer, work: &Arc<Work>, stop: impl Future) -> (usize, usize) {
+    let (_fixture, pool) = database().await;
+    let calls = Arc::new(AtomicUsize::new(0));
+    let shared = (Arc::clone(work), Arc::clone(&calls));
+    let run = consumer.run(&pool, stop, move |message| {
+        let (work, calls) = shared.clone();
+        calls.fetch_add(1, SeqCst);
+        async move { hot(message.source(), message.id(), 0, &work).await }
+    });
+    run.await.unwrap();
+    (calls.load(SeqCst), letters(&pool).await.len())
+}
+
+#[tokio::test]
+async fn p18_only_its_own_time_counts_towards_the_timeout_of_a_call() {
+    // The backlog takes longer than the timeout.
+    let broker = backlog(100);
+    broker.publish_to("work", "hangs", &[], "");
+    let consumer = Consumer::new("hot", broker.clone(), Id::Producer).timeout(Duration::from_secs(3));
+    // The message that hangs has a second call, which records its timeout.
+    assert_eq!(consume_hot(consumer, &Arc::default(), broker.settled()).await, (102, 1));
+}
+
+#[tokio::test]
+async fn p18_a_stop_does_not_work_off_the_queue() {
+    let work = Arc::new(Work::default());
+    let consumer = Consumer::new("hot", backlog(400), Id::Producer).grace(Duration::from_mins(2));
+    consume_hot(
+        consumer,
+        &work,
+        until("a delivery", async || work.done.load(SeqCst) > 2),
+    )
+    .await;
+    assert!(work.done.load(SeqCst) < 100, "{:?}", work.done);
+}

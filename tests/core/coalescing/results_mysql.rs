@@ -1,0 +1,143 @@
+// What could change a result in a group on MySQL and MariaDB.
+
+const ACCOUNTS: &str = "CREATE TABLE accounts (id int PRIMARY KEY, n int); INSERT INTO accounts VALUES (1, 0), (2, 0)";
+
+impl World {
+    /// Waits until a session has been in a statement with the comment `waits` for a while.
+    async fn until_blocked(&self) {
+        let select = "SELECT info FROM information_schema.processlist \
+            WHERE db = DATABASE() AND info LIKE '%/* waits */%' AND id <> CONNECTION_ID() AND time >= 1";
+        idem_tests::consuming::until("a wait for a lock", async || !self.texts(select).await.is_empty()).await;
+    }
+}
+
+#[tokio::test]
+async fn p18_the_last_seat_is_sold_once() {
+    let mut world = World::with(ACCOUNTS).await;
+    world.reconnect(options(&world.fixture, 1, LEVELS[1]));
+    let book = |show: u8, comment: &str| {
+        format!(
+            "SELECT {comment} n FROM accounts WHERE id = {show} FOR UPDATE; \
+             SELECT count(*) INTO @sold FROM effects WHERE id = '{show}'; \
+             INSERT INTO effects SELECT '{show}' FROM DUAL WHERE @sold = 0"
+        )
+    };
+    let mut rival = world.observer.begin().await.unwrap();
+    run(&mut rival, book(2, "")).await.unwrap();
+    let commit = async {
+        world.until_blocked().await;
+        rival.commit().await.unwrap();
+    };
+    let scripts = [&*book(1, ""), &*book(2, "/* waits */")];
+    let ((_, page), ()) = tokio::join!(world.scripts(&scripts), commit);
+    assert_eq!(world.effects().await, ["1", "2"]);
+    world.assert_refused(&page, "isolation", "snapshot").await;
+}
+
+#[tokio::test]
+async fn p18_a_transfer_that_locks_in_order_does_not_deadlock_with_a_group() {
+    let world = World::with(ACCOUNTS).await;
+    let mut transfer = world.observer.begin().await.unwrap();
+    run(&mut transfer, "UPDATE accounts SET n = n - 5 WHERE id = 1")
+        .await
+        .unwrap();
+    let finish = async {
+        world.until_blocked().await;
+        run(&mut transfer, "UPDATE accounts SET n = n + 5 WHERE id = 2")
+            .await
+            .unwrap();
+        transfer.commit().await.unwrap();
+    };
+    let calls = [
+        script(&world.pool, 2, 2, "UPDATE accounts SET n = n + 1 WHERE id = 2"),
+        script(
+            &world.pool,
+            1,
+            1,
+            "UPDATE /* waits */ accounts SET n = n + 1 WHERE id = 1",
+        ),
+    ];
+    tokio::join!(world.at_once(calls), finish);
+    assert_eq!(world.texts("SELECT n FROM accounts ORDER BY id").await, ["-4", "6"]);
+}
+
+#[tokio::test]
+async fn p18_a_body_that_ignores_errors_still_gets_its_lock() {
+    #[idempotent(key = "id", consumer = "scripts", coalesce = "lane")]
+    async fn careless(#[tx] tx: &mut Conn, id: u8, lane: u8, sql: &str) -> anyhow::Result<bool> {
+        Ok(run(tx, sql).await.is_ok())
+    }
+    let world = World::with(ACCOUNTS).await;
+    for sql in [
+        "UPDATE /* waits */ accounts SET n = 2",
+        "SELECT /* waits */ n FROM accounts WHERE id = 1 FOR UPDATE",
+    ] {
+        world.clear().await;
+        let mut holder = world.observer.begin().await.unwrap();
+        run(&mut holder, "UPDATE accounts SET n = 1").await.unwrap();
+        let release = async {
+            world.until_blocked().await;
+            holder.commit().await.unwrap();
+        };
+        let calls = [(0, "DO 0"), (1, sql)].map(async |(id, sql)| {
+            assert_eq!(
+                careless(&world.pool, id, 0, sql).await.unwrap(),
+                Outcome::Processed(true)
+            );
+        });
+        tokio::join!(world.at_once(calls), release);
+    }
+}
+
+#[tokio::test]
+async fn p18_a_void_run_leaves_nothing_in_its_session() {
+    let count = "SET @runs = COALESCE(@runs, 0) + 1; INSERT INTO effects VALUES (@runs)";
+    assert_same("DO 0", &[count, "SELECT nonsense"]).await;
+}
+
+#[tokio::test]
+async fn p18_a_table_without_transactions_is_written_once() {
+    let scripts = ["INSERT INTO effects VALUES ('a')", "SELECT nonsense"];
+    let (world, page) = assert_same("ALTER TABLE effects ENGINE = MyISAM", &scripts).await;
+    world.assert_refused(&page, "engine", "effects").await;
+}
+
+/// Only MariaDB has system-versioned tables.
+#[tokio::test]
+async fn p18_a_history_keeps_every_version() {
+    for stamp in ["bigint unsigned", "timestamp(6)"] {
+        let schema = format!(
+            "CREATE TABLE prices (n int /*M!100304 , since {stamp} AS ROW START, till {stamp} AS ROW END, \
+             PERIOD FOR SYSTEM_TIME (since, till) */) /*M!100304 WITH SYSTEM VERSIONING */; INSERT INTO prices (n) VALUES (0)"
+        );
+        let sql = "UPDATE prices SET n = n + 1; INSERT INTO effects SELECT count(*) FROM prices /*M!100304 FOR SYSTEM_TIME ALL */";
+        assert_same(&schema, &[sql; 3]).await;
+    }
+}
+
+/// With a lock timeout of zero, MariaDB 10.11 answers SKIP LOCKED by rolling back the transaction, but keeps its savepoints.
+#[tokio::test]
+async fn p18_a_body_that_skips_locked_rows_loses_no_other() {
+    let world = World::with(ACCOUNTS).await;
+    let mut holder = world.observer.begin().await.unwrap();
+    run(&mut holder, "UPDATE accounts SET n = 1 WHERE id = 1")
+        .await
+        .unwrap();
+    let acts = [
+        Act::Pay,
+        Act::Sql("SELECT n FROM accounts FOR UPDATE SKIP LOCKED"),
+        Act::Pay,
+    ];
+    let results = world.together(&acts).await;
+    world.assert_done(&NINE[..3], results).await;
+}
+
+#[tokio::test]
+async fn p18_no_group_forms_in_a_database_that_a_hook_has_selected() {
+    let tenant = World::new(1).await;
+    let mut world = World::new(1).await;
+    let session = format!("{}; USE {}", LEVELS[0], tenant.fixture.name());
+    world.reconnect(options(&world.fixture, 1, session.leak()));
+    let (_, page) = world.scripts(&["DO 0"; 2]).await;
+    world.assert_refused(&page, "session", "USE").await;
+}
