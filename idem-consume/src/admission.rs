@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 pub struct Limit {
     permits: Arc<Semaphore>,
     pub(crate) size: usize,
-    /// Further permits, only for deliveries whose groups are working.
-    grouped: Option<Arc<Semaphore>>,
+    /// Bounds all deliveries under way, if those that wait for a group give up their permits.
+    under_way: Option<Arc<Semaphore>>,
 }
 
 impl Limit {
@@ -27,7 +27,7 @@ impl Limit {
         Self {
             permits: Arc::new(Semaphore::new(size)),
             size,
-            grouped: None,
+            under_way: None,
         }
     }
 
@@ -38,9 +38,9 @@ impl Limit {
 
     /// Shares this limit, and adds room for a group in each of its places.
     pub(crate) fn with_groups(&self) -> Self {
-        let members = Self::new(self.size.saturating_mul(MAX_GROUP_SIZE - 1));
+        let members = Self::new(self.size.saturating_mul(MAX_GROUP_SIZE));
         Self {
-            grouped: Some(members.permits),
+            under_way: Some(members.permits),
             ..self.clone()
         }
     }
@@ -48,11 +48,7 @@ impl Limit {
     /// How many deliveries can be under way, including those in groups.
     pub(crate) fn capacity(&self) -> usize {
         self.size
-            .saturating_mul(self.grouped.as_ref().map_or(1, |_| MAX_GROUP_SIZE))
-    }
-
-    pub(crate) fn try_enter_group(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(self.grouped.as_ref()?).try_acquire_owned().ok()
+            .saturating_mul(self.under_way.as_ref().map_or(1, |_| MAX_GROUP_SIZE))
     }
 
     pub(crate) async fn enter(&self) -> Option<OwnedSemaphorePermit> {
@@ -61,9 +57,27 @@ impl Limit {
     }
 }
 
-/// What a running delivery holds: a permit of the limit, one for the front of its queue and, if the message has failed
-/// before, one of the share for failing messages.
-pub(crate) type Permits<'a> = (OwnedSemaphorePermit, OwnedSemaphorePermit, Option<SemaphorePermit<'a>>);
+/// What a running delivery holds: its pass and, if the message has failed before, a permit of the share for failing
+/// messages.
+pub(crate) type Permits<'a> = (Pass, Option<SemaphorePermit<'a>>);
+
+/// A delivery's permits of the limit, and for the front of its queue.
+pub(crate) struct Pass {
+    /// `None` while the delivery has stepped aside.
+    pub(crate) permit: Option<OwnedSemaphorePermit>,
+    front: Option<OwnedSemaphorePermit>,
+    under_way: Option<OwnedSemaphorePermit>,
+}
+
+impl Pass {
+    /// Lets another delivery start, if the limit has room for groups.
+    pub(crate) fn step_aside(&mut self) {
+        if self.under_way.is_some() {
+            self.permit = None;
+            self.front = None;
+        }
+    }
+}
 
 /// Admits deliveries first come, first served, so that one that keeps meeting an outage cannot keep the others from
 /// showing that it is over.
@@ -120,10 +134,19 @@ impl Gate {
         };
         let queue = if call == Call::First { &self.new } else { &self.retries };
         let front = Arc::clone(&queue.front).acquire_owned().await.ok()?;
+        let under_way = match &self.limit.under_way {
+            Some(bound) => Arc::clone(bound).acquire_owned().await.ok(),
+            None => None,
+        };
         loop {
             let permit = self.paced(self.limit.enter()).await?;
             let Some(until) = queue.closed_until.borrow().filter(|until| *until > Instant::now()) else {
-                return Some((permit, front, share));
+                let pass = Pass {
+                    permit: Some(permit),
+                    front: Some(front),
+                    under_way,
+                };
+                return Some((pass, share));
             };
             drop(permit);
             let mut changes = queue.closed_until.subscribe();

@@ -127,11 +127,11 @@ impl<DB: Backend> Delivery<'_, DB> {
         let (mut held, mut call, mut first_refused) = (None, Call::First, None);
         loop {
             self.tracked.enter(Phase::Ready);
-            let (permit, front, share) = self
+            let (pass, share) = self
                 .unless_cancelled(gate.enter(call, self.count.attempt > 1))
                 .await??;
             self.tracked.enter(Phase::Running);
-            let place = Place::new(&gate.limit, permit, front);
+            let place = Place::new(&gate.limit, pass);
             let Judged { verdict, error } = self.call_unless_cancelled(&id, &mut calls, &place).await?;
             match verdict {
                 Verdict::Redeliver {
@@ -194,7 +194,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         tokio::select! {
             biased;
             judged = self.call_all(id, calls, place) => Some(judged),
-            () = cancelled.cancelled().then(|()| place.is_queued()) => None,
+            () = cancelled.cancelled().then(|()| place.until_queued()) => None,
         }
     }
 

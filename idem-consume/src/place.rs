@@ -11,10 +11,10 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use idem::Received;
 use idem::coalescing::{Admission, Stage};
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::admission::Limit;
+use crate::admission::{Limit, Pass};
 
 pub(crate) struct Place {
     limit: Limit,
@@ -23,25 +23,19 @@ pub(crate) struct Place {
 }
 
 struct State {
-    /// A permit of the limit itself, or of its room for groups if `is_aside`.
-    permit: Option<OwnedSemaphorePermit>,
-    /// The permit for the front of the gate's queue, which a call does not need when it comes back.
-    front: Option<OwnedSemaphorePermit>,
-    is_aside: bool,
+    pass: Pass,
     may_step_aside: bool,
     /// How many of the call's deliveries have not stepped aside. One of them may be calling an effect.
     ungrouped: usize,
 }
 
 impl Place {
-    pub(crate) fn new(limit: &Limit, permit: OwnedSemaphorePermit, front: OwnedSemaphorePermit) -> Arc<Self> {
+    pub(crate) fn new(limit: &Limit, pass: Pass) -> Arc<Self> {
         Arc::new(Self {
             limit: limit.clone(),
             stage: watch::Sender::new(Stage::Running),
             state: Mutex::new(State {
-                permit: Some(permit),
-                front: Some(front),
-                is_aside: false,
+                pass,
                 may_step_aside: false,
                 ungrouped: 0,
             }),
@@ -60,13 +54,8 @@ impl Place {
         poll_fn(|context| {
             let polled = call.as_mut().poll(context);
             let mut state = self.state();
-            if std::mem::take(&mut state.may_step_aside)
-                && state.ungrouped == 0
-                && let Some(permit) = self.limit.try_enter_group()
-            {
-                state.permit = Some(permit);
-                state.front = None;
-                state.is_aside = true;
+            if std::mem::take(&mut state.may_step_aside) && state.ungrouped == 0 {
+                state.pass.step_aside();
             }
             polled
         })
@@ -85,7 +74,7 @@ impl Place {
     }
 
     /// Completes once the call waits for its turn.
-    pub(crate) async fn is_queued(&self) {
+    pub(crate) async fn until_queued(&self) {
         self.stage
             .subscribe()
             .wait_for(|stage| *stage == Stage::Queued)
@@ -108,9 +97,9 @@ impl Admission for Place {
     fn come_back(&self) -> BoxFuture<'_, ()> {
         self.state().may_step_aside = false;
         Box::pin(async {
-            if std::mem::take(&mut self.state().is_aside) {
+            if self.state().pass.permit.is_none() {
                 let permit = self.limit.enter().await;
-                self.state().permit = permit;
+                self.state().pass.permit = permit;
             }
         })
     }

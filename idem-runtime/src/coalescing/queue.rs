@@ -130,11 +130,6 @@ impl<DB: Backend> Queue<DB> {
         self.state().moved.elapsed()
     }
 
-    /// Whether groups are neither ruled out nor paused.
-    pub(crate) fn forms_groups(&self) -> bool {
-        self.state().size() > 1
-    }
-
     /// Makes deliveries run alone for a while.
     pub(super) fn refuse(&self, hazard: Hazard) {
         let until = Some(Instant::now() + RECHECK_AFTER);
@@ -163,11 +158,6 @@ impl<DB: Backend> State<DB> {
     fn hazard(&self) -> Option<&Hazard> {
         let (hazard, until) = self.refusal.as_ref()?;
         until.is_none_or(|until| Instant::now() < until).then_some(hazard)
-    }
-
-    /// The most members that the next group may have.
-    fn size(&self) -> usize {
-        self.hazard().map_or_else(|| self.sizing.size(Instant::now()), |_| 1)
     }
 
     /// A leader's even share of all deliveries. If it took all that are ready, the other connections would run single ones.
@@ -229,7 +219,7 @@ impl<DB: Backend> Permit<DB> {
     /// has to report to [`Permit::ended`].
     pub(crate) fn gather(&mut self, leader: &Arc<Seat<DB>>) -> Vec<Arc<Seat<DB>>> {
         let mut state = self.queue.state();
-        let size = state.size();
+        let size = state.hazard().map_or_else(|| state.sizing.size(Instant::now()), |_| 1);
         let share = if self.queue.needs_one_lane.load(Relaxed) {
             1
         } else {

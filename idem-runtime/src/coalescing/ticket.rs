@@ -42,7 +42,7 @@ impl<DB: Backend> Ticket<DB> {
             calls: Mailbox::new(),
             reports: Mailbox::new(),
         };
-        if let Some(admission) = admission.as_ref().filter(|_| queue.forms_groups()) {
+        if let Some(admission) = &admission {
             admission.step_aside();
         }
         Self {

@@ -69,9 +69,9 @@ impl Group {
             "ROLLBACK AND NO CHAIN NO RELEASE; \
              SET @idem_idle = @@SESSION.wait_timeout, @idem_lock = @@SESSION.innodb_lock_wait_timeout, \
                @idem_time = /*M!100100 @@SESSION.max_statement_time *//*!50720 @@SESSION.max_execution_time */, \
-               SESSION wait_timeout = {seconds}, SESSION innodb_lock_wait_timeout = LEAST(@@SESSION.innodb_lock_wait_timeout, {seconds}), \
+               SESSION wait_timeout = {seconds}, SESSION innodb_lock_wait_timeout = CAST(LEAST(@@SESSION.innodb_lock_wait_timeout, {seconds}) AS UNSIGNED), \
                SESSION /*M!100100 max_statement_time = IF(@@max_statement_time BETWEEN 0.000001 AND {seconds}, @@max_statement_time, {seconds}) */\
-                 /*!50720 max_execution_time = IF(@@max_execution_time BETWEEN 1 AND {seconds}000, @@max_execution_time, {seconds}000) */; \
+                 /*!50720 max_execution_time = CAST(IF(@@max_execution_time BETWEEN 1 AND {seconds}000, @@max_execution_time, {seconds}000) AS UNSIGNED) */; \
              {level}XA START {xid}; "
         );
         Self {

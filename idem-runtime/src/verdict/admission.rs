@@ -8,7 +8,7 @@ pub trait Admission: Send + Sync {
     /// The closure has started a delivery, with or without `coalesce`.
     fn delivery_starts(&self);
 
-    /// That delivery has entered a queue whose groups are working, and which bounds its transactions itself.
+    /// That delivery has entered its queue, which keeps its transactions within the size of the pool.
     fn step_aside(&self);
 
     /// Waits until the call is within the loop's limit again.

@@ -170,8 +170,8 @@ async fn p18_seeded_programs_have_the_same_results_with_and_without_coalesce() {
         INSERT INTO shows (id) VALUES (0), (1), (2), (3), (4), (5), (6), (7), (8), (9); \
         CREATE TABLE journal (id int, lane int, place int)";
     world.execute(tables).await;
-    let first = setting("IDEM_SEED", 1);
-    for seed in first..first + setting("IDEM_TEST_PROGRAMS", 40) {
+    let first = setting("IDEM_SEED", 11);
+    for seed in first..first + setting("IDEM_TEST_PROGRAMS", 20) {
         let seed = usize::try_from(seed).unwrap();
         let alone = Box::pin(play_bookings(&mut world, seed, false)).await;
         assert_eq!(

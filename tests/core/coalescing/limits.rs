@@ -17,6 +17,7 @@ struct Work {
     open: AtomicUsize,
     most_open: AtomicUsize,
     done: AtomicUsize,
+    returned: AtomicUsize,
 }
 
 impl Work {
@@ -95,7 +96,11 @@ async fn consume_hot(consumer: Consumer, work: &Arc<Work>, stop: impl Future) ->
     let run = consumer.run(&pool, stop, move |message| {
         let (work, calls) = shared.clone();
         calls.fetch_add(1, SeqCst);
-        async move { hot(message.source(), message.id(), 0, &work).await }
+        async move {
+            let result = hot(message.source(), message.id(), 0, &work).await;
+            work.returned.fetch_add(1, SeqCst);
+            result
+        }
     });
     run.await.unwrap();
     (calls.load(SeqCst), letters(&pool).await.len())
@@ -114,12 +119,13 @@ async fn p18_only_its_own_time_counts_towards_the_timeout_of_a_call() {
 #[tokio::test]
 async fn p18_a_stop_does_not_work_off_the_queue() {
     let work = Arc::new(Work::default());
-    let consumer = Consumer::new("hot", backlog(400), Id::Producer).grace(Duration::from_mins(2));
+    // More than the queue can take, so the calls that have finished compete with new ones.
+    let consumer = Consumer::new("hot", backlog(600), Id::Producer).grace(Duration::from_mins(2));
     consume_hot(
         consumer,
         &work,
-        until("a delivery", async || work.done.load(SeqCst) > 2),
+        until("some outcomes", async || work.returned.load(SeqCst) > 20),
     )
     .await;
-    assert!(work.done.load(SeqCst) < 100, "{:?}", work.done);
+    assert!(work.done.load(SeqCst) < 200, "{:?}", work.done);
 }

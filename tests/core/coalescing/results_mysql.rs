@@ -97,7 +97,11 @@ async fn p18_a_void_run_leaves_nothing_in_its_session() {
 
 #[tokio::test]
 async fn p18_a_table_without_transactions_is_written_once() {
-    let scripts = ["INSERT INTO effects VALUES ('a')", "SELECT nonsense"];
+    // With GTIDs, MySQL itself refuses such a write in a transaction.
+    let scripts = [
+        "/*M!100000 INSERT INTO effects VALUES ('a') *//*!50720 DO 0 */",
+        "SELECT nonsense",
+    ];
     let (world, page) = assert_same("ALTER TABLE effects ENGINE = MyISAM", &scripts).await;
     world.assert_refused(&page, "engine", "effects").await;
 }

@@ -48,7 +48,7 @@ pub enum Mutation {
     RollBackUnderFrozen,
     /// The server never ends a session that the driver has left.
     NoIdleTimeout,
-    /// The check after the last turn ignores the server's count.
+    /// The count leaves out rollbacks to a savepoint.
     NoCount,
     /// The count leaves out failed statements.
     NoCountOfFailures,

@@ -138,7 +138,7 @@ fn check(world: &World, state: &mut State, member: usize) {
         if world.has(Mutation::NoMark) {
             open.is_ours
         } else {
-            open.has_mark && (open.count == 0 || world.has(Mutation::NoCount))
+            open.has_mark && open.count == 0
         }
     };
     if state.is_spoiled || !(is_skipped || state.transaction.is_some_and(is_intact)) {
@@ -189,7 +189,7 @@ fn run(world: &World, state: &mut State, deed: Deed) -> Option<()> {
             let savepoint = open.savepoint?;
             open.rows = savepoint.rows;
             open.has_mark &= savepoint.keeps_mark;
-            open.count = u8::from(world.counts);
+            open.count |= u8::from(world.counts && !world.has(Mutation::NoCount));
         }
         Deed::Return | Deed::Fail => {
             state.is_spoiled |= deed == Deed::Fail;
