@@ -113,12 +113,12 @@ impl<DB: Backend> Attempt<DB> {
             guard = Box::pin(self.record_start(guard, message)).await?;
         }
         self.started = Moment::now();
-        self.has_connection(message);
+        self.begin_work(message);
         Ok(guard)
     }
 
     /// From here on, a loop's timeout counts as an attempt.
-    pub(crate) fn has_connection(&self, message: &MessageRequest<'_>) {
+    pub(crate) fn begin_work(&self, message: &MessageRequest<'_>) {
         self.received.unfinished().started(hash(message.identity()));
     }
 

@@ -196,12 +196,12 @@ impl<DB: Backend> Group<DB> {
         let queue = &self.permit.queue;
         match objection {
             None => return Ok(()),
-            Some(Objection::Hazard(hazard)) => queue.refuse(hazard),
+            Some(Objection::Hazard(hazard)) => queue.refuse(&hazard),
             Some(Objection::NeedsChecks) => queue.needs_checks.store(true, Relaxed),
             Some(Objection::NeedsOneLane) if self.members.iter().any(|seat| seat.lane.is_some()) => {
                 queue.needs_one_lane.store(true, Relaxed);
             }
-            Some(Objection::NeedsOneLane) => queue.refuse(Kind::LANES.of("`coalesce` without a value")),
+            Some(Objection::NeedsOneLane) => queue.refuse(&Kind::LANES.of("`coalesce` without a value")),
         }
         Err(Fallback::Objection)
     }

@@ -131,11 +131,11 @@ impl<DB: Backend> Queue<DB> {
     }
 
     /// Makes deliveries run alone for a while.
-    pub(super) fn refuse(&self, hazard: Hazard) {
+    pub(super) fn refuse(&self, hazard: &Hazard) {
         let until = Some(Instant::now() + RECHECK_AFTER);
         let earlier = self.state().refusal.replace((hazard.clone(), until));
         if earlier.is_none_or(|(earlier, _)| earlier.kind != hazard.kind) {
-            Trace::groups_ruled_out(self.consumer, &hazard);
+            Trace::groups_ruled_out(self.consumer, hazard);
         }
     }
 

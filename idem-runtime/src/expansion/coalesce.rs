@@ -150,7 +150,9 @@ impl<'c, DB: Backend> Member<'c, DB> {
         match call {
             Call::Turn(guard, level) => {
                 ticket.reach(Stage::Running);
-                attempt.iter().for_each(|attempt| attempt.has_connection(message));
+                if let Some(attempt) = attempt {
+                    attempt.begin_work(message);
+                }
                 self.turn = Some((guard, level));
                 return Ok(Joined::Turn);
             }

@@ -9,7 +9,7 @@ use idem::idempotent;
 use idem_consume::testing::InMemory;
 use idem_consume::{Consumer, Id};
 use idem_tests::consuming::{database, letters, until};
-use sqlx::PgConnection;
+use sqlx::{Connection as _, PgConnection};
 
 /// Work that takes a while, and is counted.
 #[derive(Default)]
@@ -32,25 +32,26 @@ impl Work {
 
 #[idempotent(key = "id", consumer = "mail", retain = "forever", coalesce)]
 async fn mail(
-    _tx: &mut PgConnection,
+    tx: &mut PgConnection,
     id: &str,
     work: &Work,
     #[effect(via = "Provider::once()", call = "work.run()")] _sent: (),
 ) -> sqlx::Result<()> {
-    Ok(())
+    tx.ping().await
 }
 
 #[idempotent(key = "id", consumer = "quick", retain = "forever", coalesce)]
-async fn quick(_tx: &mut PgConnection, id: &str) -> sqlx::Result<()> {
-    Ok(())
+async fn quick(tx: &mut PgConnection, id: &str) -> sqlx::Result<()> {
+    tx.ping().await
 }
 
 #[idempotent(key = "id", consumer = "hot", attempts = 1, retain = "forever", coalesce = "account")]
-async fn hot(_tx: &mut PgConnection, id: &str, account: u8, work: &Work) -> sqlx::Result<()> {
+async fn hot(tx: &mut PgConnection, id: &str, account: u8, work: &Work) -> sqlx::Result<()> {
     if id == "hangs" {
         std::future::pending::<()>().await;
     }
-    Ok(work.run().await?)
+    work.run().await?;
+    tx.ping().await
 }
 
 fn backlog(messages: usize) -> InMemory {

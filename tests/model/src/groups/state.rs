@@ -36,7 +36,7 @@ pub(super) struct Transaction {
     /// Whether the driver began it. Only then does it have the right id, and the fence.
     pub(super) is_ours: bool,
     pub(super) has_mark: bool,
-    /// How often a body has rolled back to a savepoint, up to once.
+    /// How often a body has rolled back to a savepoint or failed to get a lock, up to once.
     pub(super) count: u8,
     pub(super) is_sealed: bool,
     pub(super) savepoint: Option<Savepoint>,
