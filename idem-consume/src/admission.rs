@@ -15,6 +15,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 pub struct Limit {
     permits: Arc<Semaphore>,
     pub(crate) size: usize,
+    /// Bounds all deliveries under way, if those that wait for a group give up their permits.
+    under_way: Option<Arc<Semaphore>>,
 }
 
 impl Limit {
@@ -25,13 +27,28 @@ impl Limit {
         Self {
             permits: Arc::new(Semaphore::new(size)),
             size,
+            under_way: None,
         }
     }
 
-    /// The default: a delivery for each connection, or with `coalesce` a group of them.
-    pub(crate) fn for_pool<DB: Database>(pool: &Pool<DB>, coalesces: bool) -> Self {
-        let connections = pool.options().get_max_connections() as usize;
-        Self::new(connections.saturating_mul(if coalesces { MAX_GROUP_SIZE } else { 1 }))
+    /// The default: a delivery for each connection.
+    pub(crate) fn for_pool<DB: Database>(pool: &Pool<DB>) -> Self {
+        Self::new(pool.options().get_max_connections() as usize)
+    }
+
+    /// Shares this limit, and adds room for a group in each of its places.
+    pub(crate) fn with_groups(&self) -> Self {
+        let members = Self::new(self.size.saturating_mul(MAX_GROUP_SIZE));
+        Self {
+            under_way: Some(members.permits),
+            ..self.clone()
+        }
+    }
+
+    /// How many deliveries can be under way, including those in groups.
+    pub(crate) fn capacity(&self) -> usize {
+        self.size
+            .saturating_mul(self.under_way.as_ref().map_or(1, |_| MAX_GROUP_SIZE))
     }
 
     pub(crate) async fn enter(&self) -> Option<OwnedSemaphorePermit> {
@@ -40,9 +57,27 @@ impl Limit {
     }
 }
 
-/// What a running delivery holds: a permit of the limit, one for the front of its queue and, if the message has failed
-/// before, one of the share for failing messages.
-pub(crate) type Permits<'a> = (SemaphorePermit<'a>, SemaphorePermit<'a>, Option<SemaphorePermit<'a>>);
+/// What a running delivery holds: its pass and, if the message has failed before, a permit of the share for failing
+/// messages.
+pub(crate) type Permits<'a> = (Pass, Option<SemaphorePermit<'a>>);
+
+/// A delivery's permits of the limit, and for the front of its queue.
+pub(crate) struct Pass {
+    /// `None` while the delivery has stepped aside.
+    pub(crate) permit: Option<OwnedSemaphorePermit>,
+    front: Option<OwnedSemaphorePermit>,
+    under_way: Option<OwnedSemaphorePermit>,
+}
+
+impl Pass {
+    /// Lets another delivery start, if the limit has room for groups.
+    pub(crate) fn step_aside(&mut self) {
+        if self.under_way.is_some() {
+            self.permit = None;
+            self.front = None;
+        }
+    }
+}
 
 /// Admits deliveries first come, first served, so that one that keeps meeting an outage cannot keep the others from
 /// showing that it is over.
@@ -50,7 +85,7 @@ pub(crate) type Permits<'a> = (SemaphorePermit<'a>, SemaphorePermit<'a>, Option<
 /// New messages have their own queue, which only their own failures close. Their results tell an outage from a poison
 /// message, so the messages that keep failing must not hold them up.
 pub(crate) struct Gate {
-    limit: Limit,
+    pub(crate) limit: Limit,
     new: WaitQueue,
     retries: WaitQueue,
     /// How many messages that have failed before may run at once. They get only half of the limit, since each may run
@@ -70,14 +105,14 @@ pub(crate) enum Call {
 struct WaitQueue {
     /// Only as many deliveries wait for the limit as it has permits. So consumers that share the limit take turns,
     /// however many messages each has waiting, and a consumer that has it to itself wakes each delivery only once.
-    front: Semaphore,
+    front: Arc<Semaphore>,
     closed_until: watch::Sender<Option<Instant>>,
 }
 
 impl Gate {
     pub(crate) fn new(limit: Limit, spacing: Option<Duration>) -> Self {
         let [new, retries] = [(); 2].map(|()| WaitQueue {
-            front: Semaphore::new(limit.size),
+            front: Arc::new(Semaphore::new(limit.size)),
             closed_until: watch::Sender::new(None),
         });
         Self {
@@ -98,11 +133,20 @@ impl Gate {
             None
         };
         let queue = if call == Call::First { &self.new } else { &self.retries };
-        let front = queue.front.acquire().await.ok()?;
+        let front = Arc::clone(&queue.front).acquire_owned().await.ok()?;
+        let under_way = match &self.limit.under_way {
+            Some(bound) => Arc::clone(bound).acquire_owned().await.ok(),
+            None => None,
+        };
         loop {
-            let permit = self.paced(self.limit.permits.acquire()).await.ok()?;
+            let permit = self.paced(self.limit.enter()).await?;
             let Some(until) = queue.closed_until.borrow().filter(|until| *until > Instant::now()) else {
-                return Some((permit, front, share));
+                let pass = Pass {
+                    permit: Some(permit),
+                    front: Some(front),
+                    under_way,
+                };
+                return Some((pass, share));
             };
             drop(permit);
             let mut changes = queue.closed_until.subscribe();

@@ -113,8 +113,8 @@ fn steps(delivery: &Delivery<'_>) -> TokenStream {
     quote! {
         #message
         #deliver
-        #runs.end().await;
         #count
+        #runs.end().await;
         #ended.#outcome()
     }
 }

@@ -57,7 +57,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "error meters progress budget",
         "admission",
         "doctor",
-        "control",
+        "control place",
         "broker",
         "origin",
         "id",

@@ -8,11 +8,10 @@ use idem::failures::Replaying;
 use idem::retention::Handler as Declared;
 use idem::{Backend, Policy, Received};
 
-use crate::admission::Limit;
 use crate::calls::{Route, Target};
 use crate::consumer::Consumer;
 use crate::error::Error;
-use crate::handler::{limited, single};
+use crate::handler::single;
 use crate::hazards::{self, Sample};
 use crate::message::Message;
 use crate::origin;
@@ -163,8 +162,8 @@ impl<DB: Backend, S> Routes<DB, S> {
 }
 
 impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
-    /// The routes in the form that the consumer's loop takes. Calls that join no group also keep to `alone`.
-    pub(super) fn for_loop(self: &Arc<Self>, context: &Arc<Context<S>>, alone: Option<&Limit>) -> Route<DB> {
+    /// The routes in the form that the consumer's loop takes.
+    pub(super) fn for_loop(self: &Arc<Self>, context: &Arc<Context<S>>) -> Route<DB> {
         let target = |entry: &Entry<DB, S>| {
             let shared = Arc::new((Arc::clone(context), Arc::clone(&entry.call), self.reader.clone()));
             let name = entry.declared.name;
@@ -175,12 +174,8 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
                     context.call(name, call, reader, &message).await
                 }
             };
-            let handler = single(handler, self.timeout);
             Arc::new(Target {
-                handler: match alone {
-                    Some(limit) => limited(handler, limit.clone(), entry.declared.coalesces),
-                    None => handler,
-                },
+                handler: single(handler, self.timeout),
                 declared: Some(entry.declared),
             })
         };
