@@ -16,7 +16,8 @@ use crate::json::note;
 use crate::releases::{Promises, assert_kept};
 
 #[idempotent(key = "id", consumer = "greetings", retain = "forever")]
-async fn greet(_tx: &mut Tx<'_, Sqlite>, MessageId(id): MessageId) -> anyhow::Result<()> {
+async fn greet(tx: &mut Tx<'_, Sqlite>, MessageId(id): MessageId) -> anyhow::Result<()> {
+    sqlx::query("SELECT 1").execute(&mut **tx).await?;
     Ok(())
 }
 

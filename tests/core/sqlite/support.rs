@@ -1,5 +1,10 @@
 //! The parts of `tests/support` that the contract uses. The whole of it needs every driver, and Linux.
-#![allow(dead_code, unreachable_pub, reason = "these files are written for a library")]
+#![allow(
+    dead_code,
+    unreachable_pub,
+    clippy::unused_self,
+    reason = "these files are written for a library"
+)]
 
 #[path = "../../support/cancel.rs"]
 mod cancel;
