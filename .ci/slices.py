@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 import tomllib
+from concurrent.futures import ThreadPoolExecutor
 from itertools import accumulate
 from pathlib import Path
 from typing import Any
@@ -41,20 +42,29 @@ def commands_of(names: list[str]) -> list[tuple[str, str]]:
     return suites + [(name, command) for name in names for command in SLICES[name].get("commands", [])]
 
 
-def run(names: list[str]) -> bool:
-    """Runs every command, also after a failure, and ends with a summary. Returns whether all passed."""
+def run_in_order(names: list[str], prefix: list[str]) -> list[tuple[bool, str]]:
+    """Runs every command, also after a failure. Returns whether each has passed, and its line for the summary."""
     cargo_test = " ".join(["cargo test --locked --no-fail-fast", *TIERS["ci"]["packages"]])
     variables = {"RUST_TEST_THREADS": "6", "PROPTEST_RNG_SEED": "1", **os.environ, "TEST": cargo_test}
-    summary = []
-    failed = 0
+    results = []
     for name, command in commands_of(names):
         print(f"\n== slice {name}: {command}", flush=True)
         started = time.monotonic()
-        status = subprocess.run(["bash", "-c", command], cwd=ROOT, env=variables, check=False).returncode
-        failed += status != 0
-        summary.append(f"{(time.monotonic() - started) / 60:5.1f} min  {'FAILED' if status else 'ok':<6}  {name}")
-    print("\n== slices", *summary, sep="\n")
-    return not failed
+        status = subprocess.run([*prefix, "bash", "-c", command], cwd=ROOT, env=variables, check=False).returncode
+        line = f"{(time.monotonic() - started) / 60:5.1f} min  {'FAILED' if status else 'ok':<6}  {name}"
+        print(f"== {line}", flush=True)
+        results.append((status == 0, line))
+    return results
+
+
+def run(names: list[str]) -> bool:
+    """Runs the slices, and ends with a summary. Returns whether all passed."""
+    background = [name for name in names if SLICES[name].get("background")]
+    with ThreadPoolExecutor() as pool:
+        beside = pool.submit(run_in_order, background, ["nice", "env", f"CARGO_TARGET_DIR={ROOT}/target/background"])
+        results = run_in_order([name for name in names if name not in background], []) + beside.result()
+    print("\n== slices", *(line for _, line in results), sep="\n")
+    return all(has_passed for has_passed, _ in results)
 
 
 def main() -> int:

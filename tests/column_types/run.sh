@@ -5,4 +5,4 @@ cd "$(dirname "${BASH_SOURCE[0]}")"
 
 # Start from the workspace's versions; Cargo adds what the column types need.
 cp ../../Cargo.lock .
-CARGO_TARGET_DIR=../../target cargo test --quiet "$@"
+CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-../../target} cargo test --quiet "$@"
