@@ -11,6 +11,7 @@ use std::time::Duration;
 use sqlx::{MySql, MySqlConnection, Row as _};
 
 use crate::backend::group::Hazard;
+#[cfg(feature = "outbox")]
 use crate::backend::inspect::Purpose;
 use crate::backend::inspect::{Inspect, OtherEngine, OtherEngines};
 use crate::backend::query::Query as _;
@@ -18,7 +19,6 @@ use crate::backend::transactions::Transactions as _;
 use crate::finding::Finding;
 use crate::finding::table::columns;
 use crate::mysql::claims::engine;
-#[cfg(feature = "outbox")]
 use crate::mysql::group;
 use crate::mysql::inspect::columns::{COLUMNS, Column};
 use crate::mysql::inspect::table::{indexes, primaries, references, rights, triggers};

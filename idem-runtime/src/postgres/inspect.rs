@@ -11,6 +11,7 @@ use sqlx::postgres::PgConnectOptions;
 use sqlx::{Connection as _, PgConnection, Postgres, Row as _};
 
 use crate::backend::group::Hazard;
+#[cfg(feature = "outbox")]
 use crate::backend::inspect::Purpose;
 use crate::backend::inspect::{Inspect, OtherEngine, OtherEngines};
 use crate::backend::syntax::one_of;
@@ -19,7 +20,6 @@ use crate::finding::Finding;
 use crate::finding::table::{SELECT_COLUMNS, columns};
 use crate::postgres::citus;
 use crate::postgres::found::{found, is_found};
-#[cfg(feature = "outbox")]
 use crate::postgres::hazards;
 use crate::postgres::inspect::table::{neighbours, table};
 use crate::sqlx_internals::timeout;
