@@ -6,8 +6,8 @@ use std::sync::mpsc::{self, Sender};
 use std::sync::{LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
-/// How long a server may take to start or to stop.
-const PATIENCE: Duration = Duration::from_mins(3);
+/// How long a server may take to start or to stop. Beside other suites and a compiler, RabbitMQ can need minutes.
+const PATIENCE: Duration = Duration::from_mins(10);
 
 /// A server's process, and those that it has started.
 pub(super) struct Process(Child);
