@@ -167,7 +167,9 @@ def main() -> int:
     targets = [flag for suite in suites for flag in suite.targets or ["--test", suite.name]]
     builds = [[*cargo_test, "--no-run", *(flag for flag in targets if flag != "--doc")]]
     if "programs" in tier:
-        builds.append(["cargo", "build", "--locked", *tier["packages"], *tier["programs"]])
+        chosen = (TIERS["slices"][name] for name in slices if {name, "full"} & set(arguments.names))
+        more = {flag for table in chosen for flag in table.get("programs", [])}
+        builds.append(["cargo", "build", "--locked", *tier["packages"], *tier["programs"], *more])
     for build in builds:
         if subprocess.run(build, cwd=ROOT, check=False).returncode != 0:
             return 1
