@@ -20,6 +20,8 @@ struct Counted {
 impl Counted {
     async fn new() -> Self {
         let test = Test::new(1).await;
+        // On MySQL, the first claim in a database also asks the server about Group Replication.
+        in_flight::start(&test.pool, "first").await.rollback().await;
         let url = test.fixture.url.clone();
         let proxy = Proxy::start(db::WIRE.unwrap(), &url, Duration::ZERO).await;
         let options = test.fixture.options(1).test_before_acquire(false);
