@@ -3,6 +3,8 @@
 #[allow(dead_code, reason = "the other suites use the rest")]
 #[path = "../support/fixture.rs"]
 mod fixture;
+#[path = "../support/shared_servers.rs"]
+mod shared_servers;
 
 use idem::{Outcome, Tx, idempotent};
 use idem_sea_orm::{Driver, Orm, pool};
