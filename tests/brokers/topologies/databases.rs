@@ -1,0 +1,1 @@
+//! The service on databases that fail over, and behind poolers.
