@@ -70,7 +70,9 @@ macro_rules! store {
             }
 
             async fn count(pool: &Pool<Self>) -> sqlx::Result<i64> {
-                sqlx::query_scalar("SELECT count(*) FROM applied").fetch_one(pool).await
+                sqlx::query_scalar("SELECT count(*) FROM applied")
+                    .fetch_one(pool)
+                    .await
             }
         }
     };
@@ -210,7 +212,10 @@ impl<DB: Store> Trial<DB> {
         .await;
         let moving = started.elapsed();
         until(&format!("health after {after}"), async || self.shared.stall().is_none()).await;
-        println!("after {after}: caught up in {moving:.1?}, healthy in {:.1?}", started.elapsed());
+        println!(
+            "after {after}: caught up in {moving:.1?}, healthy in {:.1?}",
+            started.elapsed()
+        );
     }
 
     /// Stops the producer and the services. Nothing may be lost, doubled, out of order or dead-lettered, and the health
@@ -286,7 +291,11 @@ impl<DB: Store> Shared<DB> {
             };
             let sent = self.sent.load(Ordering::SeqCst);
             let is_stuck = applied == std::mem::replace(&mut last, applied) && applied < sent;
-            samples = if is_stuck && self.stall().is_none() { samples + 1 } else { 0 };
+            samples = if is_stuck && self.stall().is_none() {
+                samples + 1
+            } else {
+                0
+            };
             if samples > FALSE_SAMPLES {
                 *self.lie.lock().unwrap() = Some(format!("healthy while stuck at {applied} of {sent}"));
             }
