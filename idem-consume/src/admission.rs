@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use idem::backoff::Backoff;
 use idem::coalescing::MAX_GROUP_SIZE;
-use sqlx::{Database, Pool};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, SemaphorePermit, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -31,9 +30,9 @@ impl Limit {
         }
     }
 
-    /// The default: a delivery for each connection.
-    pub(crate) fn for_pool<DB: Database>(pool: &Pool<DB>) -> Self {
-        Self::new(pool.options().get_max_connections() as usize)
+    /// The default: a delivery for each connection that deliveries may hold.
+    pub(crate) fn for_connections(connections: u32) -> Self {
+        Self::new(connections as usize)
     }
 
     /// Shares this limit, and adds room for a group in each of its places.

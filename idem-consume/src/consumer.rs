@@ -48,6 +48,10 @@ use crate::settlement::{DEADLINE, Settlement};
 /// An outage together with crashes can make a dead letter: the broker counts what a process holds when it dies, and a
 /// start that was recorded may count as a crash.
 ///
+/// A handler may take any time. While its transaction is open, the loop looks for it every ten seconds over a new
+/// connection, and tries the message again if the transaction or its server is gone. The library's own statements get
+/// about twenty seconds.
+///
 /// # Dead letters
 ///
 /// The loop stores a letter in the table, then copies it to the broker if it was asked to, and then acknowledges the
@@ -99,8 +103,9 @@ impl Consumer {
         self
     }
 
-    /// How many deliveries, or batches, run at once. Default: the size of the pool, not counting up to 127 times
-    /// as many that wait for a group under `coalesce`. A limit that you set counts those too.
+    /// How many deliveries, or batches, run at once. Default: the size of the pool, less a reserve for its other
+    /// users: a fifth, and at least two connections of five or more, or one of three or four. The default does not count
+    /// up to 127 times as many that wait for a group under `coalesce`. A limit that you set counts those too.
     ///
     /// Give consumers that share a pool the same limit. One above the pool's size only pays if handlers call effects,
     /// which hold no connection meanwhile. The pool then bounds the transactions, and each effect's
@@ -244,11 +249,11 @@ impl Consumer {
         handler: Handler<DB>,
         limit: Limit,
     ) -> Result<(), Error> {
-        let workers = Workers::new(pool, default_workers(pool));
+        let workers = Workers::new(pool, share(pool, None));
         let (runner, mut stop) = (self.runner(workers, always(handler), limit)?, std::pin::pin!(stop));
         // Only a missing table is fatal. Any other error is an outage, which the deliveries will wait for.
         let probed = tokio::select! {
-            probed = runner.shared.settlement.probe_database() => probed,
+            probed = probe(&runner) => probed,
             _ = &mut stop => return Ok(()),
         };
         if let Err(error @ Error::Letters(idem::Error::Letter(LetterError::NoTables(_)))) = probed {
@@ -310,13 +315,32 @@ impl Consumer {
     }
 
     fn limit_for<DB: Backend>(&self, pool: &Pool<DB>) -> Limit {
-        self.limit.clone().unwrap_or_else(|| Limit::for_pool(pool))
+        self.limit
+            .clone()
+            .unwrap_or_else(|| Limit::for_connections(share(pool, None)))
     }
 }
 
-/// Leaves two connections to the pool's other users.
-pub(crate) fn default_workers<DB: Backend>(pool: &Pool<DB>) -> u32 {
-    pool.options().get_max_connections().saturating_sub(2)
+/// How many of the pool's connections deliveries may hold, beside this reserve or the default one.
+pub(crate) fn share<DB: Backend>(pool: &Pool<DB>, reserve: Option<u32>) -> u32 {
+    let size = pool.options().get_max_connections();
+    let default = (size.saturating_sub(1) / 2).min(2).max(size / 5);
+    size.saturating_sub(reserve.unwrap_or(default)).max(1)
+}
+
+/// Checks the database before the first delivery.
+async fn probe<DB: Backend>(runner: &Runner<DB>) -> Result<(), Error> {
+    let Shared {
+        workers, settlement, ..
+    } = &*runner.shared;
+    settlement.probe_database().await?;
+    workers.watchdog().note_server().await;
+    // Only a warning, because the closure may deliver to `Unprepared`.
+    let pooler = idem::doctor::unsafe_pooler(workers.pool()).await;
+    settlement
+        .status
+        .warn(pooler.map(|it| Finding::warning(it.check, it.what, &it.remedy)));
+    Ok(())
 }
 
 /// Asks the broker what its settings mean for a consumer with this order.

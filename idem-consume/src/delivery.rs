@@ -246,20 +246,26 @@ impl<DB: Backend> Delivery<'_, DB> {
                 self.count.is_redelivered = true;
                 Judged::failed(message, Marked::panicked())
             }
-            // The future is boxed. Otherwise every message's task would have its size.
-            Err(Aborted::TimedOut(time)) => Box::pin(self.timed_out(handler, message, place, time)).await,
+            Err(Aborted::TimedOut(time)) => {
+                let error = format!("the handler was cancelled after its timeout of {time:?}");
+                // The future is boxed. Otherwise every message's task would have its size.
+                Box::pin(self.cancelled(handler, message, place, error)).await
+            }
+            Err(Aborted::Abandoned(why)) => match why.excuse() {
+                Some(error) => Judged::of(message, &Err::<(), _>(error)),
+                None => Box::pin(self.cancelled(handler, message, place, why.to_string())).await,
+            },
         }
     }
 
-    /// A timeout is a failed attempt, unless the database is to blame.
-    async fn timed_out(
+    /// A call that the loop has cancelled is a failed attempt, unless the database is to blame.
+    async fn cancelled(
         &self,
         handler: &Handler<DB>,
         message: &Message<DB>,
         place: &Arc<Place>,
-        time: Duration,
+        error: String,
     ) -> Judged {
-        let error = format!("the handler was cancelled after its timeout of {time:?}");
         if message.time_out(&error) {
             // A handler with `attempts` records the failure in this call, and does not run its body.
             let unrecorded = Marked::outage(format!("{error}, and the database has not recorded that in time"));

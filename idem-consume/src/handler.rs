@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use idem::coalescing::Admission as _;
+use idem::delivery::{Abandoned, Watchdog};
 use idem::error::{AsError, Marked};
 use idem::failures::Handled;
 use idem::{Backend, BatchOutcome, Received, Verdict};
@@ -26,6 +27,7 @@ pub(crate) type Handler<DB> =
 pub(crate) enum Aborted {
     Panicked,
     TimedOut(Duration),
+    Abandoned(Abandoned),
 }
 
 #[derive(Clone)]
@@ -48,13 +50,14 @@ impl Judged {
     }
 }
 
-/// Runs the user's code, and catches its panic and its timeout, which `clock` measures.
+/// Runs the user's code, and catches its panic, its timeout, which `clock` measures, and the loss of its database.
 async fn guarded<T, C: Future>(
+    watchdog: &Watchdog,
     timeout: Option<Duration>,
     clock: impl FnOnce(Duration) -> C,
     call: impl Future<Output = T>,
 ) -> Result<T, Aborted> {
-    let call = std::pin::pin!(AssertUnwindSafe(call).catch_unwind());
+    let call = std::pin::pin!(watchdog.watch(AssertUnwindSafe(call).catch_unwind()));
     let ended = match timeout {
         Some(time) => tokio::select! {
             biased;
@@ -64,7 +67,7 @@ async fn guarded<T, C: Future>(
         },
         None => call.await,
     };
-    ended.map_err(|_| Aborted::Panicked)
+    ended.map_err(Aborted::Abandoned)?.map_err(|_| Aborted::Panicked)
 }
 
 pub(crate) fn single<DB, F, Fut, T, E, Kind>(handler: F, timeout: Option<Duration>) -> Handler<DB>
@@ -81,9 +84,15 @@ where
         Box::pin(async move {
             // The message's previous call may have been cancelled while it had stepped aside.
             place.come_back().await;
-            let received = message.received.clone();
+            let (received, watchdog) = (message.received.clone(), message.workers.watchdog().clone());
             let judged = Box::pin(async { Judged::of(&received, &handler(message).await) });
-            guarded(timeout, |time| place.has_run_for(time), place.run(&received, judged)).await
+            guarded(
+                &watchdog,
+                timeout,
+                |time| place.has_run_for(time),
+                place.run(&received, judged),
+            )
+            .await
         })
     })
 }
@@ -108,12 +117,18 @@ where
     let handler = Arc::new(handler);
     let handler: Batch<DB> = Arc::new(move |messages| {
         let handler = Arc::clone(&handler);
+        let watchdog = messages.first().map(|message| message.workers.watchdog().clone());
         let judged = async move {
             let results = idem::batch(messages.clone(), move |messages| handler(messages)).await;
             let results = messages.iter().zip(results);
             results.map(|(message, result)| Judged::of(message, &result)).collect()
         };
-        guarded(timeout, tokio::time::sleep, Box::pin(judged)).boxed()
+        Box::pin(async move {
+            match watchdog {
+                Some(watchdog) => guarded(&watchdog, timeout, tokio::time::sleep, Box::pin(judged)).await,
+                None => Ok(Vec::new()),
+            }
+        })
     });
     let batches = async move {
         let mut running = JoinSet::new();

@@ -108,9 +108,8 @@ impl<DB: Backend> Message<DB> {
         self.received.on(self.workers.pool())
     }
 
-    /// A faster source than [`source`](Self::source): a connection that the loop keeps between deliveries, as a
-    /// [`Worker`](idem::Worker) does, and for which the pool's hooks do not run again. Two of the pool's
-    /// connections are never kept.
+    /// A faster source than [`source`](Self::source): while messages are waiting, a connection passes from one
+    /// delivery to the next without the pool's hooks. See [`Workers`].
     pub fn worker(&self) -> On<Workers<DB>> {
         self.received.on(self.workers.clone())
     }

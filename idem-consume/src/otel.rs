@@ -57,6 +57,7 @@ pub(crate) fn error_type(result: &Result<Judged, Aborted>) -> Option<String> {
         Ok(reason) => Some(reason.to_string()),
         Err(Aborted::Panicked) => Some("panicked".to_owned()),
         Err(Aborted::TimedOut(_)) => Some("timed_out".to_owned()),
+        Err(Aborted::Abandoned(_)) => Some("abandoned".to_owned()),
     }
 }
 

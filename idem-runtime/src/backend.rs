@@ -14,6 +14,7 @@ pub(crate) mod operations;
 pub(crate) mod options;
 #[cfg(feature = "outbox")]
 pub(crate) mod outbox;
+pub(crate) mod probe;
 pub(crate) mod prune;
 pub(crate) mod query;
 pub(crate) mod route;
@@ -30,6 +31,7 @@ use crate::backend::inspect::Inspect;
 use crate::backend::operations::Operations;
 #[cfg(feature = "outbox")]
 use crate::backend::outbox::OutboxQueries;
+use crate::backend::probe::Probe;
 use crate::backend::prune::Prune;
 use crate::backend::schema::Schema;
 use crate::backend::side_queries::SideQueries;
@@ -42,7 +44,10 @@ use crate::backend::transactions::Transactions;
     note = "enable the feature `postgres`, `mysql` or `sqlite` of the crate `idem-sqlx`; sqlx's `Any` is not supported, because its errors have no codes",
     note = "idem needs sqlx 0.9: if the type is right, another version may be in the tree (`cargo tree -d`)"
 )]
-pub trait Backend: Transactions + Schema + Inspect + Prune + Inject + SideQueries + OutboxQueries + Operations {}
+pub trait Backend:
+    Transactions + Probe + Schema + Inspect + Prune + Inject + SideQueries + OutboxQueries + Operations
+{
+}
 
 /// An empty stand-in for the trait, while its feature is off.
 #[cfg(not(feature = "testing"))]

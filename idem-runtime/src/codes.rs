@@ -69,6 +69,37 @@ pub(crate) fn of_database(error: &dyn DatabaseError) -> ErrorClass {
     by_database!(class(error)).unwrap_or(ErrorClass::Permanent)
 }
 
+/// A failure that lies in the connection, and not in the message. Except after `Unnamed`, the connection is replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stale {
+    /// The connection is broken, and whatever has broken it may have broken the pool's other connections.
+    Link,
+    /// The server takes no writes, like a primary that has been replaced.
+    ReadOnly,
+    /// A migration has invalidated a prepared statement.
+    Plan,
+    /// sqlx remembers the columns of a prepared statement. They may be outdated, or the query may be wrong.
+    Columns,
+    /// Without its cache, sqlx loses a statement when it first looks up a custom type. The same connection then works.
+    Unnamed,
+}
+
+pub(crate) fn stale(error: &sqlx::Error) -> Option<Stale> {
+    match error {
+        sqlx::Error::Database(error) => stale_of_database(&**error),
+        sqlx::Error::Io(_) => Some(Stale::Link),
+        sqlx::Error::ColumnNotFound(_) | sqlx::Error::ColumnIndexOutOfBounds { .. } => Some(Stale::Columns),
+        _ => None,
+    }
+}
+
+pub(crate) fn stale_of_database(error: &dyn DatabaseError) -> Option<Stale> {
+    let is_broken = of_database(error) == ErrorClass::Disconnected;
+    by_database!(stale(error))
+        .flatten()
+        .or(is_broken.then_some(Stale::Link))
+}
+
 /// Whether the database refuses to remove this one claim, because something refers to it or a user's trigger objects.
 /// Others can still be removed.
 pub(crate) fn is_refused(error: &sqlx::Error) -> bool {
@@ -190,7 +221,7 @@ impl ErrorClass {
 mod postgres {
     use sqlx::postgres::{PgDatabaseError, PgSeverity};
 
-    use super::ErrorClass;
+    use super::{ErrorClass, Stale};
 
     /// <https://www.postgresql.org/docs/current/errcodes-appendix.html>
     pub(super) fn class(error: &PgDatabaseError) -> ErrorClass {
@@ -237,8 +268,7 @@ mod postgres {
             }
             // invalid_text_representation, for an enum without this value
             "22P02" if matches!(error.routine(), Some("enum_in" | "enum_recv")) => ErrorClass::Transient,
-            // A cached plan that DDL has invalidated.
-            "0A000" if error.routine() == Some("RevalidateCachedQuery") => ErrorClass::Transient,
+            _ if stale(error) == Some(Stale::Plan) => ErrorClass::Transient,
             // protocol_violation, for example a wrong number of parameters
             "08P01" => ErrorClass::Permanent,
             // connection exception
@@ -252,6 +282,16 @@ mod postgres {
                 ErrorClass::Transient
             }
             _ => ErrorClass::Permanent,
+        }
+    }
+
+    pub(super) fn stale(error: &PgDatabaseError) -> Option<Stale> {
+        match error.code() {
+            // read_only_sql_transaction
+            "25006" => Some(Stale::ReadOnly),
+            "0A000" if error.routine() == Some("RevalidateCachedQuery") => Some(Stale::Plan),
+            "26000" if error.routine() == Some("exec_bind_message") => Some(Stale::Unnamed),
+            _ => None,
         }
     }
 
@@ -292,7 +332,7 @@ mod postgres {
 mod mysql {
     use sqlx::mysql::MySqlDatabaseError;
 
-    use super::ErrorClass;
+    use super::{ErrorClass, Stale};
 
     /// <https://dev.mysql.com/doc/mysql-errors/8.4/en/server-error-reference.html>,
     /// <https://mariadb.com/kb/en/mariadb-error-code-reference/>
@@ -339,6 +379,16 @@ mod mysql {
         }
     }
 
+    pub(super) fn stale(error: &MySqlDatabaseError) -> Option<Stale> {
+        match error.number() {
+            // read-only server, mode, transaction, table or engine; not ready (Galera); offline mode
+            1290 | 1836 | 1792 | 1036 | 1874 | 1047 | 3032 => Some(Stale::ReadOnly),
+            // prepared statement in need of re-preparing
+            1615 => Some(Stale::Plan),
+            _ => None,
+        }
+    }
+
     /// Data too long, out of range, incorrect; foreign key; CHECK on MariaDB and on MySQL; a view's check option. Duplicate
     /// entries are not included: ON DUPLICATE KEY handles those of the key.
     pub(super) fn lies_in_the_values(error: &MySqlDatabaseError) -> bool {
@@ -354,7 +404,7 @@ mod sqlite {
     use sqlx::error::DatabaseError as _;
     use sqlx::sqlite::SqliteError;
 
-    use super::ErrorClass;
+    use super::{ErrorClass, Stale};
 
     /// The primary code is the low byte of the extended one: <https://www.sqlite.org/rescode.html>
     pub(super) fn class(error: &SqliteError) -> ErrorClass {
@@ -373,6 +423,11 @@ mod sqlite {
             17 | 2 | 3 | 4 | 6..=11 | 13..=15 | 22 | 23 | 26 => ErrorClass::Transient,
             _ => ErrorClass::Permanent,
         }
+    }
+
+    /// SQLite has no server, and prepares its statements again by itself.
+    pub(super) fn stale(_: &SqliteError) -> Option<Stale> {
+        None
     }
 
     /// TOOBIG, MISMATCH, and constraints. Three constraints are not included: NOTNULL, since the library stores no nulls

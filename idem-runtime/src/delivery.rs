@@ -29,3 +29,5 @@ pub use crate::delivery::workers::Workers;
 #[doc(hidden)]
 pub use crate::message::fingerprint::CompareStored;
 pub use crate::protocol::tenant::OfTenant;
+#[doc(hidden)]
+pub use crate::protocol::watchdog::{Abandoned, Watchdog};

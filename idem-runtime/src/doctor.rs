@@ -55,7 +55,8 @@ use crate::{dead_letters, effects, engines, format};
 /// | `rights` | the user has the rights it needs, and the server accepts writes |
 /// | `references` | no foreign key of another table keeps claims from being pruned |
 /// | `triggers`, `row-security` | the table of claims has no triggers, rules or policies, and no policy hides rows of the side tables or the outbox |
-/// | `isolation`, `clock`, `pooler` | the session's settings, and whether there is a pooler in between |
+/// | `isolation`, `clock`, `pooler` | the session's settings; whether there is a pooler in between, and prepared statements survive it |
+/// | `web-roles` | on PostgreSQL, the tables are not granted to the roles of a web API, such as Supabase's `anon` |
 /// | `primaries` | on MySQL, the server is not one of several primaries of a group |
 /// | `server` | the server is no unsupported engine that only speaks the protocol of PostgreSQL or MySQL |
 /// | `citus`, `two-phase` | on Citus, claims and events are on the coordinator, and commit atomically with writes to workers |
@@ -211,6 +212,13 @@ async fn examine_features<DB: Backend>(
         findings.push(Finding::error("tenants", shared.what(), Shared::REMEDY));
     }
     Ok(())
+}
+
+/// For a consumer's loop: the check `pooler`, if prepared statements do not survive.
+#[doc(hidden)]
+pub async fn unsafe_pooler<DB: Backend>(pool: &Pool<DB>) -> Option<Finding> {
+    let finding = DB::find_pooler(&pool.connect_options()).await;
+    finding.filter(|finding| finding.severity != Severity::Note)
 }
 
 /// For the command line: fails if a table of claims exists more than once.

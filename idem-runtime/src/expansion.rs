@@ -34,7 +34,7 @@ use crate::backend::Backend;
 use crate::delivery::tx::Tx;
 use crate::error::Error;
 use crate::error::convert::AsError;
-use crate::error::transient::is_conflict;
+use crate::error::transient::{BodyError, is_conflict};
 use crate::expansion::run::Classify;
 use crate::message::fingerprint::Fingerprint;
 #[cfg(feature = "fingerprint")]
@@ -83,7 +83,7 @@ macro_rules! databases {
             Box::pin(async move {
                 let (delivery, mut runs) = (Delivery::of("", ""), Runs::of::<sqlx::$connection>());
                 if let Ok(running) = runs.begin(Some(pool), message(&delivery), Error::from, None).await {
-                    running.finish(Ok(()), |_| None).await;
+                    running.finish(Ok(()), |_| BodyError::default()).await;
                 }
                 runs.end().await;
             })
@@ -334,16 +334,13 @@ impl<E: From<Error>> HandlerError for E {
     }
 }
 
-#[cfg(any(feature = "metrics", feature = "tracing"))]
 pub use ladder::probe;
-#[cfg(not(any(feature = "metrics", feature = "tracing")))]
-pub use opaque as probe;
 
 /// The probe that accepts every error type, and learns nothing.
 ///
-/// Probes tell metrics and events whether a body's error is transient, without a bound on the error type. The expansion
-/// calls `probe(failed).classify()` where that type is known. Each probe derefs to a less demanding one, and method
-/// resolution stops at the first whose bound the type meets.
+/// Probes look into a body's error without a bound on its type. The expansion calls `probe(failed).classify()` where
+/// that type is known. Each probe derefs to a less demanding one, and method resolution stops at the first whose bound
+/// the type meets.
 pub struct Opaque<E>(PhantomData<fn(&E)>);
 
 pub fn opaque<E>(_: Failed<E>) -> Opaque<E> {
@@ -353,11 +350,10 @@ pub fn opaque<E>(_: Failed<E>) -> Opaque<E> {
 impl<E> Opaque<E> {
     #[allow(clippy::unused_self, reason = "the receiver selects the method")]
     pub fn classify(&self) -> Classify<E> {
-        |_| None
+        |_| BodyError::default()
     }
 }
 
-#[cfg(any(feature = "metrics", feature = "tracing"))]
 mod ladder {
     use std::error::Error as StdError;
     use std::ops::Deref;
@@ -365,7 +361,7 @@ mod ladder {
     use super::{Classify, Failed, Opaque, opaque};
     use crate::error::Error;
     use crate::error::mark::Transience;
-    use crate::error::transient::is_transient;
+    use crate::error::transient::BodyError;
 
     pub fn probe<E>(failed: Failed<E>) -> Whole<E> {
         Whole(Shared(Boxed(Sources(opaque(failed)))))
@@ -399,10 +395,15 @@ mod ladder {
         };
     }
 
-    step! { Whole, Shared, Decisive, |error| Some(is_transient(error)) }
-    step! { Shared, Boxed, AsRef<dyn StdError + Send + Sync>, |error| Some(is_transient(error.as_ref())) }
-    step! { Boxed, Sources, AsRef<dyn StdError>, |error| Some(is_transient(error.as_ref())) }
+    step! { Whole, Shared, Decisive, |error| BodyError::of(error) }
+    step! { Shared, Boxed, AsRef<dyn StdError + Send + Sync>, |error| BodyError::of(error.as_ref()) }
+    step! { Boxed, Sources, AsRef<dyn StdError>, |error| BodyError::of(error.as_ref()) }
     // Looking at the error itself would need `'static`. Method resolution ignores lifetimes, so it would pick this step
     // for a generic handler without that bound, which would then fail to compile.
-    step! { Sources, Opaque, StdError, |error| Some(error.source().is_some_and(is_transient)) }
+    step! { Sources, Opaque, StdError, |error| error.source().map_or(PERMANENT, BodyError::of) }
+
+    const PERMANENT: BodyError = BodyError {
+        is_transient: Some(false),
+        stale: None,
+    };
 }

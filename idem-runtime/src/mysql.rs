@@ -10,6 +10,7 @@ pub(crate) mod operations;
 #[cfg(feature = "outbox")]
 pub(crate) mod outbox;
 pub(crate) mod primaries;
+mod probe;
 pub(crate) mod prune;
 pub(crate) mod query;
 pub(crate) mod schema;

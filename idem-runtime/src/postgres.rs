@@ -14,6 +14,8 @@ pub(crate) mod operations;
 #[cfg(feature = "outbox")]
 pub(crate) mod outbox;
 pub(crate) mod partitions;
+mod pooler;
+mod probe;
 pub(crate) mod prune;
 pub(crate) mod query;
 pub(crate) mod schema;
@@ -24,5 +26,6 @@ pub(crate) mod syntax;
 pub(crate) mod transactions;
 pub(crate) mod tx_state;
 pub(crate) mod wait;
+mod web_roles;
 
 impl crate::backend::Backend for sqlx::Postgres {}

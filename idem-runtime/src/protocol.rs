@@ -1,12 +1,14 @@
 //! The delivery algorithm: begin, claim, seal, commit. Start reading in `driver.rs`.
 
 pub(crate) mod autonomous;
+pub(crate) mod checkout;
 pub(crate) mod connection;
 pub(crate) mod decide;
 pub(crate) mod driver;
 pub(crate) mod failpoints;
 pub(crate) mod first_use;
 pub(crate) mod letter;
+pub(crate) mod quota;
 pub(crate) mod received;
 pub(crate) mod request;
 pub(crate) mod session;
@@ -15,3 +17,4 @@ pub(crate) mod source;
 pub(crate) mod stores;
 pub(crate) mod tenant;
 pub(crate) mod trace;
+pub(crate) mod watchdog;

@@ -168,7 +168,8 @@ async fn create<DB: Backend>(conn: &mut DB::Connection, tables: &[SideTable], st
     for table in tables {
         let found = DB::query(conn, table.find(DB::SYNTAX)).await.map_err(failed())?;
         let statements = if found.rows.is_empty() {
-            format!("{}{}", DB::BEFORE_CREATE, table.create(DB::SYNTAX))
+            let after = DB::after_create(conn, table.name).await.map_err(failed())?;
+            format!("{}{}{after}", DB::BEFORE_CREATE, table.create(DB::SYNTAX))
         } else {
             table.probe()
         };

@@ -17,4 +17,6 @@ pub(crate) mod syntax;
 pub(crate) mod transactions;
 pub(crate) mod tx_state;
 
+impl crate::backend::probe::Probe for sqlx::Sqlite {}
+
 impl crate::backend::Backend for sqlx::Sqlite {}

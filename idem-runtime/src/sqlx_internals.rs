@@ -3,6 +3,13 @@
 pub(crate) use sqlx_core::rt::{sleep, spawn, timeout};
 pub(crate) use sqlx_core::sync::AsyncSemaphore;
 
+/// What dropping the connection would spawn: it tests the connection, and makes it idle. Dropping the future closes it.
+pub(crate) fn return_to_pool<DB: sqlx::Database>(
+    connection: &mut sqlx::pool::PoolConnection<DB>,
+) -> futures_util::future::BoxFuture<'static, ()> {
+    Box::pin(connection.return_to_pool())
+}
+
 /// sqlx names a savepoint with this prefix and the depth from which the savepoint was set.
 pub(crate) const SQLX_SAVEPOINT: &str = "_sqlx_savepoint_";
 

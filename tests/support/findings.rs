@@ -65,6 +65,7 @@ impl Suite {
             ("src/postgres/citus.rs", "", Self::Citus),
             ("/inspect/outbox.rs", "", Self::Outbox),
             ("src/postgres/inspect", "", Self::Postgres),
+            ("src/postgres/pooler.rs", "", Self::Postgres),
             ("src/finding/table.rs", "", Self::Postgres),
             ("src/doctor.rs", "\"tenants\"", Self::Tenants),
             ("src/doctor.rs", "", Self::Postgres),

@@ -11,7 +11,6 @@ use idem::{Backend, Outbox, Pruner, Tenant};
 use sqlx::Pool;
 use tokio_util::sync::CancellationToken;
 
-use crate::consumer::default_workers;
 use crate::service::health::Monitor;
 use crate::service::router::Router;
 
@@ -32,6 +31,7 @@ pub(super) struct Settings<DB: Backend> {
     pub(super) events: Events,
     pub(super) pruner: Option<Pruner<DB>>,
     pub(super) workers: u32,
+    pub(super) reserve: Option<u32>,
     pub(super) migrates: bool,
     /// Whether the service stops only once the broker in memory is empty.
     pub(super) settles: bool,
@@ -64,7 +64,8 @@ impl<DB: Backend> Service<DB> {
             tenant: None,
             events: Events::Nobody,
             pruner: Some(Pruner::new(pool)),
-            workers: default_workers(pool),
+            workers: u32::MAX,
+            reserve: None,
             migrates: true,
             settles: false,
             waived: Vec::new(),
@@ -93,8 +94,8 @@ impl<DB: Backend> Service<DB> {
 }
 
 impl<DB: Backend, S> Service<DB, S> {
-    /// Adds a consumer with its routes. Consumers without a [`limit`](crate::Consumer::limit) share one of the pool's
-    /// size.
+    /// Adds a consumer with its routes. Consumers without a [`limit`](crate::Consumer::limit) share one: the pool's
+    /// size less its [reserve](Self::reserve).
     pub fn consume(mut self, router: Router<DB, S>) -> Self {
         self.routers.push(router);
         self
@@ -147,10 +148,17 @@ impl<DB: Backend, S> Service<DB, S> {
         self
     }
 
-    /// How many of the pool's connections handlers may keep between deliveries, as a [`Worker`](idem::Worker) does.
-    /// Default: all but two, which stay free for the relay, the pruner and your own queries.
+    /// How many of the pool's connections deliveries leave free for the relay, the pruner, the console and your own
+    /// queries. Deliveries always get one. Default: a fifth, and at least two of five or more, or one of three or four.
+    pub fn reserve(mut self, connections: u32) -> Self {
+        self.settings.reserve = Some(connections);
+        self
+    }
+
+    /// How many connections may pass straight from one delivery to the next while messages are waiting, as
+    /// [`Workers`](idem::delivery::Workers) describes. Default: all that deliveries may hold.
     ///
-    /// Workers skip the pool's `before_acquire` and `after_release`. Pass 0 if each delivery needs them.
+    /// The pool's `before_acquire` and `after_release` do not run in between. Pass 0 if each delivery needs them.
     pub fn workers(mut self, workers: u32) -> Self {
         self.settings.workers = workers;
         self

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use idem::delivery::Workers;
+use idem::delivery::{Watchdog, Workers};
 use idem::error::Marked;
 use idem::failures::{self, Replayer, Replaying};
 use idem::{Backend, DeadLetters, Outbox};
@@ -14,6 +14,7 @@ use sqlx::{Connection as _, Pool};
 use tokio::time::{sleep, timeout};
 
 use crate::admission::Limit;
+use crate::consumer::share;
 use crate::error::Error;
 use crate::hazards;
 use crate::id::Id;
@@ -104,9 +105,11 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
             monitor: settings.monitor.clone(),
             has_relay: !matches!(settings.events, Events::Nobody),
         });
-        let (loops, routes) = build(self.routers, &settings, &context)?;
+        let connections = share(&settings.pool, settings.reserve);
+        let workers = Workers::with_quota(&settings.pool, settings.workers, Some(connections));
+        let (loops, routes) = build(self.routers, &settings, &workers, &context)?;
         tokio::select! {
-            started = start(&settings, &loops) => started?,
+            started = start(&settings, &loops, workers.watchdog()) => started?,
             _ = &mut stop => return Ok(()),
         }
         let mut parts = Parts::default();
@@ -115,7 +118,10 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         }
         parts.relay(&settings);
         parts.prune(&mut settings);
-        parts.replay(replayer(&settings, routes, context), &settings.monitor);
+        parts.replay(
+            replayer(&settings, routes, context, workers.watchdog().clone()),
+            &settings.monitor,
+        );
         settings.monitor.set_idle(None);
         let ended = tokio::select! {
             _ = &mut stop => Ok(()),
@@ -186,11 +192,11 @@ type Built<DB, S> = (Vec<CheckedLoop<DB>>, Vec<Arc<Routes<DB, S>>>);
 fn build<DB: Backend, S: Send + Sync + 'static>(
     consumers: Vec<Router<DB, S>>,
     settings: &Settings<DB>,
+    workers: &Workers<DB>,
     context: &Arc<Context<S>>,
 ) -> Result<Built<DB, S>, Error> {
-    let alone = Limit::for_pool(&settings.pool);
+    let alone = Limit::for_connections(share(&settings.pool, settings.reserve));
     let coalesced = alone.with_groups();
-    let workers = Workers::new(&settings.pool, settings.workers);
     let (mut loops, mut all): Built<DB, S> = Default::default();
     for Router {
         mut consumer,
@@ -232,8 +238,13 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
 }
 
 /// Prepares the database, and checks the brokers that answer. Each other broker is checked by its own loop, later.
-async fn start<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoop<DB>]) -> Result<(), Error> {
+async fn start<DB: Backend>(
+    settings: &Settings<DB>,
+    loops: &[CheckedLoop<DB>],
+    watchdog: &Watchdog,
+) -> Result<(), Error> {
     prepare_database(settings, loops).await?;
+    watchdog.note_server().await;
     let checks = loops.iter().map(|checked| timeout(BROKERS_TIMEOUT, checked.check()));
     for checked in join_all(checks).await {
         if let Ok(Err(Ended::Refused(error))) = checked {
@@ -248,6 +259,7 @@ fn replayer<DB: Backend, S: Send + Sync + 'static>(
     settings: &Settings<DB>,
     routes: Vec<Arc<Routes<DB, S>>>,
     context: Arc<Context<S>>,
+    watchdog: Watchdog,
 ) -> Replayer<'static, DB> {
     let consumers: BTreeSet<&str> = routes.iter().flat_map(|routes| routes.consumers()).collect();
     let consumers = consumers.into_iter().map(str::to_owned).collect();
@@ -257,10 +269,14 @@ fn replayer<DB: Backend, S: Send + Sync + 'static>(
         None => (None, None),
     };
     let replay = move |letter: Replaying<DB>| {
-        let (all, context) = (Arc::clone(&all), Arc::clone(&context));
+        let (all, context, watchdog) = (Arc::clone(&all), Arc::clone(&context), watchdog.clone());
         async move {
             let routes = Routes::of_letter(&all, &letter).ok_or_else(|| Failure::new(Marked::permanent(UNROUTED)))?;
-            routes.replay(&letter, &context).await
+            let replayed = watchdog.watch(Box::pin(routes.replay(&letter, &context))).await;
+            replayed.unwrap_or_else(|why| match why.excuse() {
+                Some(error) => Err(Failure::new(error)),
+                None => Err(Failure::new(Marked::transient(why))),
+            })
         }
     };
     let replayer = DeadLetters::worker(&settings.pool).every(settings.replay_every);

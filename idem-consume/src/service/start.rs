@@ -135,6 +135,13 @@ async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<(), Error>
         Events::Nobody | Events::Elsewhere => idem::doctor(pool).await,
     };
     let findings = report.map_err(Error::Database)?.findings;
+    // This cannot be waived, because the service's own claims are prepared too.
+    if let Some(pooler) = findings
+        .iter()
+        .find(|it| it.check == "pooler" && it.severity != Severity::Note)
+    {
+        return Err(Error::Settings(format!("the service does not start:\n{pooler}")));
+    }
     let is_error = |it: &idem::doctor::Finding| it.severity == Severity::Error && !ABOUT_THE_PAST.contains(&it.check);
     judge.judge(findings.iter().map(|it| (it.check, is_error(it), it)))?;
     // The doctor misses a table only if a handler declares that it needs it.

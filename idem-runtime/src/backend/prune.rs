@@ -51,6 +51,7 @@ pub trait Prune: Transactions {
     /// Archives and drops the days that are past the windows, if there is a table by days.
     fn drop_past_days<S: Sink>(
         _: &mut Self::Connection,
+        _: &<Self::Connection as sqlx::Connection>::Options,
         _: &Windows,
         _: &S,
         _: &mut Pruned,

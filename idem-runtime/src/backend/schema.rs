@@ -16,6 +16,11 @@ pub trait Schema: Transactions {
     /// Ends the transaction that reading the format may have begun, if a query can begin one.
     const AFTER_READING_FORMAT: Option<&str>;
 
+    /// What follows the creation of this table, if default privileges would open it to the public.
+    fn after_create(_: &mut Self::Connection, _table: &str) -> impl Future<Output = sqlx::Result<String>> + Send {
+        ready(Ok(String::new()))
+    }
+
     /// Fails if the table of claims is missing or out of date.
     fn probe_claims(conn: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send;
 

@@ -59,6 +59,11 @@ pub trait Transactions: Claims + Query {
     /// The initial state of a delivery that sends BEGIN with its claim.
     fn pipelined(pipelined: PipelinedBegin) -> Self::TxState;
 
+    /// Removes the statements that a pipelined connection has prepared. Returns `false` if the server lacks one.
+    fn deallocate(_conn: &mut Self::Connection, _names: &[&str]) -> impl Future<Output = sqlx::Result<bool>> + Send {
+        ready(Ok(true))
+    }
+
     /// Captures the state and sets the write guard, as a claim would, in a transaction that
     /// [`Transactions::begin_outer`] has opened.
     fn capture_state(

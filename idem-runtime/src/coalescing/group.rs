@@ -28,6 +28,7 @@ use crate::protocol::driver::begin_group;
 use crate::protocol::request::{BatchRequest, Request};
 use crate::protocol::session::{Body, Nesting, Session};
 use crate::protocol::trace::Trace;
+use crate::protocol::watchdog::Watchdog;
 use crate::sqlx_internals::{spawn, timeout};
 
 type Guard<DB> = Box<ConnectionGuard<'static, DB>>;
@@ -98,8 +99,15 @@ pub(crate) fn start<DB: Backend>(
         started: Instant::now(),
         measured: Measured::default(),
     };
+    let watchdog = Watchdog::current();
     drop(spawn(async move {
-        let mut running = pin!(group.run(Box::new(guard), &pool));
+        let mut running = pin!(async {
+            let running = Box::pin(group.run(Box::new(guard), &pool));
+            match watchdog {
+                Some(watchdog) => drop(watchdog.watch(running).await),
+                None => running.await,
+            }
+        });
         while timeout(backstop, &mut running).await.is_err() && !members.iter().all(|seat| seat.has_left()) {}
     }));
 }

@@ -12,6 +12,7 @@ use crate::coalescing::queue::{Call, Queue, Seat};
 use crate::coalescing::seat::Report;
 use crate::error::Error;
 use crate::error::step::Step;
+use crate::protocol::checkout::has_room;
 use crate::protocol::request::{BatchEntry, MessageRequest};
 use crate::sqlx_internals::timeout;
 use crate::verdict::admission::{Admission, Stage};
@@ -126,8 +127,4 @@ impl<DB: Backend> Drop for Ticket<DB> {
         self.seat.leave();
         self.reach(Stage::Running);
     }
-}
-
-fn has_room<DB: Backend>(pool: &Pool<DB>) -> bool {
-    pool.num_idle() > 0 || pool.size() < pool.options().get_max_connections()
 }

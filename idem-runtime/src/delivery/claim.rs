@@ -5,6 +5,7 @@ use std::ops::{Deref, DerefMut};
 use crate::backend::Backend;
 use crate::backend::claims::ClaimKey;
 use crate::error::Error;
+use crate::error::transient::BodyError;
 #[cfg(feature = "outbox")]
 use crate::event::pending::Pending;
 use crate::message::key::Key;
@@ -210,13 +211,13 @@ impl<DB: Backend> Claim<'_, DB> {
     /// Rolls the claim back: the message counts as not processed, and its next delivery is fresh. If the connection
     /// fails here, it is closed, and the database rolls back.
     pub async fn rollback(self) {
-        self.fail(None).await;
+        self.fail(BodyError::default()).await;
     }
 
-    /// Rolls back after a body's error, which may be known to be transient or not.
-    pub(crate) async fn fail(mut self, is_transient: Option<bool>) {
+    /// Rolls back after a body's error.
+    pub(crate) async fn fail(mut self, error: BodyError) {
         let mut session = Session::on(&mut self.guard, self.level);
-        session.fail(is_transient, &mut self.trace).await;
+        session.fail(error, &mut self.trace).await;
     }
 }
 

@@ -9,8 +9,8 @@ use sqlx::{Connection as _, Pool};
 use crate::backend::Backend;
 use crate::backend::transactions::Prepared;
 use crate::error::Error;
-use crate::error::step::Step;
-use crate::protocol::autonomous::stop_pipelining;
+use crate::protocol::autonomous::{start_pipelining, stop_pipelining};
+use crate::protocol::checkout;
 use crate::protocol::connection::{ConnectionGuard, Home};
 use crate::protocol::first_use;
 use crate::protocol::received::PoolSource;
@@ -97,7 +97,7 @@ impl<DB: Backend> Worker<DB> {
     }
 
     async fn acquire(&mut self) -> Result<PoolConnection<DB>, Error> {
-        let mut conn = self.pool.acquire().await.map_err(Error::database(Step::Acquire))?;
+        let mut conn = checkout::acquire(&self.pool).await?;
         if DB::PIPELINES_BEGIN {
             conn.close_on_drop();
             // A forgotten transaction would be mistaken for the one that sqlx counts for a pipelined BEGIN.
@@ -114,10 +114,7 @@ impl<DB: Backend> Worker<DB> {
     }
 
     /// The connection for a delivery, and its prepared statements if it is pipelined.
-    pub(super) async fn connection(
-        &mut self,
-        pipelines: bool,
-    ) -> Result<(PoolConnection<DB>, Option<Prepared>), Error> {
+    async fn connection(&mut self, pipelines: bool) -> Result<(PoolConnection<DB>, Option<Prepared>), Error> {
         let mut conn = match self.kept().await {
             Some(conn) => conn,
             None => Box::pin(self.acquire()).await?,
@@ -126,12 +123,7 @@ impl<DB: Backend> Worker<DB> {
             stop_pipelining::<DB>(&mut conn).await?;
             return Ok((conn, None));
         }
-        if nesting::depth::<DB>(&conn) == 0 {
-            nesting::begin::<DB>(&mut conn, Some(DB::begin_outer(None)))
-                .await
-                .map_err(Error::at_begin)?;
-            DB::run(&mut conn, DB::END_EMPTY).await.map_err(Error::at_begin)?;
-        }
+        start_pipelining::<DB>(&mut conn).await?;
         Ok((conn, Some(self.prepared.clone())))
     }
 
@@ -142,16 +134,6 @@ impl<DB: Backend> Worker<DB> {
             guard.pipelined = prepared;
             Ok(guard)
         })
-    }
-
-    /// Takes the connection back, in a known state.
-    pub(super) fn keep(&mut self, conn: PoolConnection<DB>) {
-        self.home = Some((conn, Instant::now()));
-    }
-
-    /// Whether the worker has had no delivery for this long, or has no connection.
-    pub(super) fn is_idle_for(&self, time: Duration) -> bool {
-        self.home.as_ref().is_none_or(|(_, used)| used.elapsed() >= time)
     }
 }
 

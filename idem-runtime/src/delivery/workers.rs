@@ -1,92 +1,97 @@
-//! `Workers`: a source that lends each delivery one of a set of [`Worker`]s, for callers that have a task per message.
+//! `Workers`: a source that passes a connection from one delivery straight to the next, for callers that have a task per
+//! message.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use sqlx::Pool;
 use sqlx::pool::PoolConnection;
 
 use crate::backend::Backend;
-use crate::backend::route::address;
-use crate::delivery::worker::Worker;
+use crate::backend::transactions::Prepared;
 use crate::error::Error;
-use crate::protocol::connection::{ConnectionGuard, Lender};
+use crate::error::step::Step;
+use crate::protocol::autonomous::{start_pipelining, stop_pipelining};
+use crate::protocol::checkout::SILENCE;
+use crate::protocol::connection::{ConnectionGuard, GiveBack, Lender};
+use crate::protocol::quota::{Place, Purpose, Quota};
 use crate::protocol::received::PoolSource;
 use crate::protocol::source::{Connecting, EffectSource, Sharing, Source};
-use crate::sqlx_internals::{sleep, spawn, timeout};
+use crate::protocol::watchdog::Watchdog;
+use crate::sqlx_internals::{nesting, sleep, spawn, timeout};
 
-/// How often idle workers check whether others need their connections.
-const TICK: Duration = Duration::from_millis(250);
+/// How long a connection waits for the next delivery. That one starts only once the last has reported its outcome.
+const LINGER: Duration = Duration::from_millis(2);
 
-/// An idle worker closes its connection after this long in any case.
-const LONGEST_IDLE: Duration = Duration::from_mins(1);
+/// A busy connection goes back to its pool after this long, so that the pool can apply its hooks and its limits.
+const TENURE: Duration = Duration::from_secs(1);
 
-/// A pool with some workers. A delivery that finds none of them idle uses the pool itself.
+/// A pool whose connections pass from one delivery to the next while deliveries are waiting. They then save the same
+/// round trips as on a [`Worker`](crate::Worker).
 ///
-/// It suits callers that have a task for each message: pass a clone in place of `&pool`. What [`Worker`] says about the
-/// pool applies. An idle worker gives its connection up when the pool has no other.
+/// It suits callers that have a task for each message: pass a clone in place of `&pool`.
+///
+/// A connection goes back to the pool, open and as it was found, as soon as no delivery needs it, after a failed
+/// delivery, and otherwise once a second. The pool's `before_acquire`, `after_release`, `test_before_acquire` and
+/// `max_lifetime` apply at those times. If the hooks have to run for each delivery, use the pool itself.
 pub struct Workers<DB: Backend>(Arc<Shared<DB>>);
 
 struct Shared<DB: Backend> {
     pool: Pool<DB>,
-    most: usize,
-    state: Mutex<State<DB>>,
+    workers: Quota,
+    /// Set if deliveries have to leave some of the pool's connections to its other users.
+    deliveries: Option<Quota>,
+    watchdog: Watchdog,
+    /// Cleared once a server has lost what a worker has prepared with SQL's PREPARE, as it will behind a pooler.
+    may_prepare: AtomicBool,
+    idle: Mutex<Idle<DB>>,
 }
 
-struct State<DB: Backend> {
-    /// The worker that was used last comes last, and is used next. So a light load keeps few connections.
-    idle: Vec<Counted<DB>>,
-    /// Set if a delivery has waited long for the pool. The next worker to finish gives its connection up.
-    is_wanted: bool,
-    is_watched: bool,
+struct Idle<DB: Backend> {
+    /// Each with the time of its last delivery. The latest is used next, so that the others can go back.
+    workers: Vec<(Kept<DB>, Instant)>,
+    /// Whether a task will give them back.
+    is_swept: bool,
 }
 
-/// A worker, and its share in the count of its pool's workers.
-struct Counted<DB: Backend> {
-    worker: Worker<DB>,
-    _share: Arc<()>,
+/// A connection between two deliveries. It may be pipelined, so dropping it closes it.
+struct Kept<DB: Backend> {
+    guard: ConnectionGuard<'static, DB>,
+    tenure: Tenure,
 }
 
-/// Returns a worker to the idle ones, however its delivery ends. The mutex only makes the type `Sync`.
-struct Busy<DB: Backend>(Mutex<Option<Counted<DB>>>, Arc<Shared<DB>>);
-
-impl<DB: Backend> Busy<DB> {
-    fn counted(&mut self) -> &mut Option<Counted<DB>> {
-        self.0.get_mut().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn keep(mut self, conn: PoolConnection<DB>) {
-        if let Some(counted) = self.counted() {
-            counted.worker.keep(conn);
-        }
-    }
-}
-
-impl<DB: Backend> Drop for Busy<DB> {
-    fn drop(&mut self) {
-        if let Some(counted) = self.counted().take() {
-            let mut state = self.1.state();
-            if !std::mem::take(&mut state.is_wanted) {
-                state.idle.push(counted);
-            }
-        }
-    }
+/// What lasts from a connection's checkout until it goes back.
+struct Tenure {
+    since: Instant,
+    prepared: Prepared,
+    _place: Place,
 }
 
 impl<DB: Backend> Workers<DB> {
-    /// Makes workers while the pool has fewer than this many, counting those of other `Workers`. One connection is
-    /// always left to the pool.
+    /// Passes on at most this many connections at a time, counting those of other `Workers` with the same pool and
+    /// number. One connection is always left to the pool. Further deliveries use the pool itself.
     #[must_use]
     pub fn new(pool: &Pool<DB>, most: u32) -> Self {
-        let state = Mutex::new(State {
-            idle: Vec::new(),
-            is_wanted: false,
-            is_watched: false,
-        });
-        let most = most.min(pool.options().get_max_connections().saturating_sub(1)) as usize;
-        let pool = pool.clone();
-        Self(Arc::new(Shared { pool, most, state }))
+        Self::with_quota(pool, most, None)
+    }
+
+    /// For a consumer's loop: like [`new`](Self::new), but deliveries hold at most this many connections.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_quota(pool: &Pool<DB>, most: u32, connections: Option<u32>) -> Self {
+        let most = most.min(pool.options().get_max_connections().saturating_sub(1));
+        Self(Arc::new(Shared {
+            pool: pool.clone(),
+            workers: Quota::new(pool, Purpose::Workers, most),
+            deliveries: connections.map(|size| Quota::new(pool, Purpose::Deliveries, size)),
+            watchdog: Watchdog::new(pool),
+            may_prepare: AtomicBool::new(true),
+            idle: Mutex::new(Idle {
+                workers: Vec::new(),
+                is_swept: false,
+            }),
+        }))
     }
 
     /// The pool.
@@ -94,92 +99,136 @@ impl<DB: Backend> Workers<DB> {
     pub fn pool(&self) -> &Pool<DB> {
         &self.0.pool
     }
-}
 
-impl<DB: Backend> Shared<DB> {
-    fn state(&self) -> MutexGuard<'_, State<DB>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn worker(self: &Arc<Self>) -> Option<Counted<DB>> {
-        let mut state = self.state();
-        if let Some(counted) = state.idle.pop() {
-            return Some(counted);
-        }
-        let counted = Counted {
-            _share: self.share()?,
-            worker: Worker::new(&self.pool),
-        };
-        if !std::mem::replace(&mut state.is_watched, true) {
-            drop(spawn(release_idle(Arc::downgrade(self))));
-        }
-        Some(counted)
-    }
-
-    /// Counts one more worker of the pool, unless it has enough.
-    fn share(&self) -> Option<Arc<()>> {
-        /// By the pool's address, which no other pool can get while a worker holds a clone.
-        static COUNTS: Mutex<BTreeMap<usize, Weak<()>>> = Mutex::new(BTreeMap::new());
-        let (mut counts, address) = (
-            COUNTS.lock().unwrap_or_else(PoisonError::into_inner),
-            address(&self.pool),
-        );
-        let count = counts.get(&address).cloned().unwrap_or_default();
-        if count.strong_count() >= self.most {
-            return None;
-        }
-        let share = count.upgrade().unwrap_or_default();
-        counts.retain(|_, count| count.strong_count() > 0);
-        counts.insert(address, Arc::downgrade(&share));
-        Some(share)
-    }
-
-    /// Takes a connection from the pool, and has a worker make room if that takes long.
-    async fn of_pool<'c>(&self) -> Result<ConnectionGuard<'c, DB>, Error> {
-        let mut connecting = Source::connect(&self.pool);
-        loop {
-            match timeout(TICK, &mut connecting).await {
-                Ok(connected) => return connected,
-                Err(_) => self.state().is_wanted = true,
-            }
-        }
+    /// For a consumer's loop: what watches its deliveries.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn watchdog(&self) -> &Watchdog {
+        &self.0.watchdog
     }
 }
 
 impl<DB: Backend> Lender<DB> for Shared<DB> {
     fn lend<'c>(self: Arc<Self>, pipelines: bool) -> Connecting<'c, DB> {
         Box::pin(async move {
-            let mut busy = Busy(Mutex::new(self.worker()), Arc::clone(&self));
-            let mut guard = if let Some(counted) = busy.counted() {
-                let (conn, prepared) = counted.worker.connection(pipelines).await?;
-                let mut guard = ConnectionGuard::borrowed(conn, Box::new(|conn| busy.keep(conn)), &self.pool);
-                guard.pipelined = prepared;
-                guard
-            } else {
-                self.of_pool().await?
+            let place = self.enter().await?;
+            let kept = self.idle().workers.pop();
+            let mut guard = match kept {
+                Some((kept, _)) => self.pass_on(kept, pipelines).await?,
+                None => self.check_out().await?,
             };
+            guard.place = place;
             guard.lender = Some((self, pipelines));
             Ok(guard)
         })
     }
 }
 
-/// Drops idle workers while the pool has no other connection, so that they never starve its other users.
-async fn release_idle<DB: Backend>(shared: Weak<Shared<DB>>) {
-    loop {
-        sleep(TICK).await;
-        let Some(shared) = shared.upgrade() else { return };
-        let pool = &shared.pool;
-        let is_exhausted = pool.num_idle() == 0 && pool.size() >= pool.options().get_max_connections();
-        let longest = if is_exhausted || pool.is_closed() {
-            TICK
-        } else {
-            LONGEST_IDLE
+impl<DB: Backend> Shared<DB> {
+    fn idle(&self) -> MutexGuard<'_, Idle<DB>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits until deliveries may hold one more connection, for as long as the pool would wait.
+    async fn enter(&self) -> Result<Option<Place>, Error> {
+        let Some(quota) = &self.deliveries else {
+            return Ok(None);
         };
-        shared
-            .state()
-            .idle
-            .retain(|counted| !counted.worker.is_idle_for(longest));
+        let place = timeout(self.pool.options().get_acquire_timeout(), quota.take()).await;
+        let late = |_| Error::database(Step::Acquire)(sqlx::Error::PoolTimedOut);
+        place.map(Some).map_err(late)
+    }
+
+    /// A connection's first delivery is not pipelined, because setting that up only pays if more deliveries follow.
+    async fn check_out<'c>(self: &Arc<Self>) -> Result<ConnectionGuard<'c, DB>, Error> {
+        let mut guard = Source::connect(&self.pool).await?;
+        // A forgotten transaction would be mistaken for the one that sqlx counts for a pipelined BEGIN.
+        let is_forgotten = DB::PIPELINES_BEGIN && nesting::depth::<DB>(guard.connection()) > 0;
+        if let Some(place) = self.workers.try_take().filter(|_| !is_forgotten) {
+            let prepared = if self.may_prepare.load(Relaxed) {
+                Prepared::nothing_yet()
+            } else {
+                Prepared::never()
+            };
+            guard.borrow_from(self.give_back(Tenure {
+                since: Instant::now(),
+                prepared,
+                _place: place,
+            }));
+        }
+        Ok(guard)
+    }
+
+    async fn pass_on<'c>(self: &Arc<Self>, kept: Kept<DB>, pipelines: bool) -> Result<ConnectionGuard<'c, DB>, Error> {
+        let Kept { mut guard, tenure } = kept;
+        let pipelines = pipelines && DB::PIPELINES_BEGIN;
+        let prepared = tenure.prepared.clone();
+        guard.borrow_from(self.give_back(tenure));
+        let _watch = guard.watch_statement();
+        if pipelines {
+            guard.run(|conn| start_pipelining::<DB>(conn)).await?;
+            guard.pipelined = Some(prepared);
+        } else {
+            guard.run(|conn| stop_pipelining::<DB>(conn)).await?;
+        }
+        ConnectionGuard::take_owned(&mut Some(guard)).ok_or_else(Error::transaction_lost)
+    }
+
+    /// What takes the connection after a delivery that has left it in a known state.
+    fn give_back(self: &Arc<Self>, tenure: Tenure) -> GiveBack<DB> {
+        let shared = Arc::clone(self);
+        Box::new(move |connection: PoolConnection<DB>, has_failed| {
+            let mut guard = ConnectionGuard::pooled(connection, &shared.pool);
+            guard.close_unless_run();
+            let lifetime = shared.pool.options().get_max_lifetime().unwrap_or(TENURE);
+            let is_due = has_failed || shared.pool.is_closed() || tenure.since.elapsed() >= lifetime.min(TENURE);
+            let kept = Kept { guard, tenure };
+            if is_due {
+                return shared.release(kept);
+            }
+            let mut idle = shared.idle();
+            idle.workers.push((kept, Instant::now()));
+            if !std::mem::replace(&mut idle.is_swept, true) {
+                drop(idle);
+                drop(spawn(shared.sweep()));
+            }
+        })
+    }
+
+    /// Releases the connections that no delivery has taken, until none is idle.
+    async fn sweep(self: Arc<Self>) {
+        loop {
+            sleep(LINGER).await;
+            let mut idle = self.idle();
+            let due = idle.workers.partition_point(|(_, used)| used.elapsed() >= LINGER);
+            let unused: Vec<_> = idle.workers.drain(..due).collect();
+            let is_swept = !idle.workers.is_empty();
+            idle.is_swept = is_swept;
+            drop(idle);
+            for (kept, _) in unused {
+                self.release(kept);
+            }
+            if !is_swept {
+                return;
+            }
+        }
+    }
+
+    /// Returns a connection to the pool as it was found, and closes it if that fails.
+    fn release(self: &Arc<Self>, Kept { mut guard, tenure }: Kept<DB>) {
+        let names = tenure.prepared.names().take();
+        let shared = Arc::clone(self);
+        drop(spawn(timeout(2 * SILENCE, async move {
+            let mut is_in_agreement = names.is_some();
+            let restoring = guard.run(|conn| async {
+                if let Some(names) = names.filter(|names| !names.is_empty()) {
+                    is_in_agreement = DB::deallocate(conn, &names).await.map_err(Error::at_begin)?;
+                }
+                stop_pipelining::<DB>(conn).await
+            });
+            restoring.await.ok();
+            shared.may_prepare.fetch_and(is_in_agreement, Relaxed);
+        })));
     }
 }
 

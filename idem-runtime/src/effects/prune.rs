@@ -125,7 +125,9 @@ async fn remove_effects<DB: Backend>(
     let mut guard = ConnectionGuard::of_pool(run.pool).await.map_err(PruneError::Database)?;
     let nesting = async {
         if archive.takes() == Takes::Copies && !autonomous::exists(&mut guard, &EFFECTS_ARCHIVE).await? {
-            autonomous::send(&mut guard, EFFECTS_ARCHIVE.create(DB::SYNTAX)).await?;
+            let after = guard.run(|conn| DB::after_create(conn, EFFECTS_ARCHIVE.name)).await;
+            let create = EFFECTS_ARCHIVE.create(DB::SYNTAX) + &after.map_err(crate::error::Error::at_letters)?;
+            autonomous::send(&mut guard, create).await?;
         }
         autonomous::begin(&mut guard).await
     };

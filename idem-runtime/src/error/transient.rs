@@ -5,7 +5,7 @@ use std::error::Error as StdError;
 use sqlx::error::DatabaseError;
 
 use crate::codes;
-use crate::codes::ErrorClass;
+use crate::codes::{ErrorClass, Stale};
 use crate::error::cause::Cause;
 use crate::error::chain::{downcast, links};
 #[cfg(feature = "sea-orm")]
@@ -175,6 +175,32 @@ pub(crate) fn is_conflict(error: &(dyn StdError + 'static)) -> bool {
         _ => return false,
     };
     fault == ErrorClass::Conflict
+}
+
+/// What is wrong with the connection that has returned this error, if anything.
+pub(crate) fn stale(error: &(dyn StdError + 'static)) -> Option<Stale> {
+    match in_the_database(error)? {
+        Origin::Sqlx(error) => codes::stale(error),
+        Origin::Database(error) => codes::stale_of_database(error),
+        _ => None,
+    }
+}
+
+/// What a body's error has told about itself. Some error types tell nothing.
+#[derive(Clone, Copy, Default)]
+pub struct BodyError {
+    pub(crate) is_transient: Option<bool>,
+    pub(crate) stale: Option<Stale>,
+}
+
+impl BodyError {
+    pub(crate) fn of(error: &(dyn StdError + 'static)) -> Self {
+        Self {
+            is_transient: Some(is_transient(error)),
+            // A body's other errors may come from another server. If not, the next claim meets them too.
+            stale: stale(error).filter(|stale| matches!(stale, Stale::Plan | Stale::Columns)),
+        }
+    }
 }
 
 /// Whether the body dropped a database error that aborted the transaction.

@@ -11,7 +11,7 @@ use crate::delivery::outcome::Outcome;
 use crate::delivery::tx::Tx;
 use crate::error::Error;
 use crate::error::convert::AsError;
-use crate::error::transient::is_transient;
+use crate::error::transient::BodyError;
 use crate::expansion::run::{Ended, Reason as Origin, Runs};
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::received::ReceivedSource;
@@ -140,9 +140,7 @@ impl Delivery<'_> {
         let ended = match runs.begin(Some(source), request, E::from, None).await {
             Ok(mut running) => {
                 let result = running.span().within(body(running.transaction::<Tx<'_, DB>>())).await;
-                running
-                    .finish(result, |error| Some(is_transient(error.as_error())))
-                    .await
+                running.finish(result, |error| BodyError::of(error.as_error())).await
             }
             Err(ended) => ended,
         };

@@ -20,7 +20,7 @@ use crate::coalescing::seat::Work;
 use crate::delivery::outcome::{BatchOutcome, Outcome};
 use crate::delivery::tx::Tx;
 use crate::error::Error;
-use crate::error::transient::is_conflict;
+use crate::error::transient::{BodyError, is_conflict};
 use crate::expansion::coalesce::{Confirmed, Joined, Member, Turn, Watch};
 use crate::message::replay::Codec;
 use crate::protocol::connection::{Cleanup, Held};
@@ -33,8 +33,8 @@ use crate::protocol::trace::{SharedSpan, Trace};
 /// Converts the library's errors to the handler's.
 pub type Failed<E> = fn(Error) -> E;
 
-/// Says whether an error is transient, if its type can tell.
-pub(super) type Classify<E> = fn(&E) -> Option<bool>;
+/// Looks into a body's error, as far as its type allows.
+pub(super) type Classify<E> = fn(&E) -> BodyError;
 
 /// The runs of one delivery, and its connection between them. Only with `retries` or `coalesce` is there more than
 /// one run.

@@ -15,6 +15,7 @@ use crate::backend::claims::ClaimOptions;
 #[cfg(feature = "outbox")]
 use crate::backend::events::{self, EventRow};
 use crate::backend::options::InFlight;
+use crate::backend::probe::TransactionId;
 #[cfg(feature = "outbox")]
 use crate::backend::query::Query as _;
 use crate::backend::shortcut::Shortcut;
@@ -48,6 +49,7 @@ pub(super) struct Set {
     pub(super) proof: Option<String>,
     /// Whether the server is known to be a MariaDB outside any cluster.
     pub(super) is_standalone: bool,
+    pub(super) id: Option<TransactionId>,
 }
 
 /// The result of a claim's packet.
@@ -141,6 +143,7 @@ impl TxState {
                     is_manual: !options.joins && (is_fresh || !claimed.is_one),
                     proof: claimed.proof,
                     is_standalone: row.try_get_unchecked::<&[u8], _>(STANDALONE).is_ok_and(|it| it == b"1"),
+                    id: session_id(row),
                 });
             }
         }
@@ -160,6 +163,7 @@ impl TxState {
             is_manual: true,
             proof: None,
             is_standalone: false,
+            id: session_id(result.first(mark)?),
         });
         Ok(())
     }
@@ -339,6 +343,18 @@ const READ_ONLY: &str = "/*M!100000 tx_read_only *//*!50720 transaction_read_onl
 /// The index of the column after the nonce and [`SETTINGS`], which is 1 on a MariaDB outside any cluster.
 const STANDALONE: usize = 6;
 
+/// Names the server, and the user whose sessions a probe can see there.
+pub(super) const SERVER_NAME: &str = "CONCAT_WS(' ', CURRENT_USER(), @@hostname, @@port)";
+
+/// Reads the column after [`STANDALONE`].
+fn session_id(row: &MySqlRow) -> Option<TransactionId> {
+    let (number, server) = row.try_get_unchecked::<&str, _>(STANDALONE + 1).ok()?.split_once(' ')?;
+    Some(TransactionId {
+        number: number.parse().ok()?,
+        server: server.to_owned(),
+    })
+}
+
 /// The first two statements of a claim's packet: they read the session's state, and set the write guard. The guard
 /// already covers the claim's own statement, since a cluster may take the transaction away before that. On MariaDB,
 /// [`GUARD_OF_CLAIM`] guards that statement; its setting ends with the statement, even if nobody reads the result.
@@ -357,7 +373,10 @@ pub(crate) fn before_claim(nonce: u64, joins: bool, in_flight: InFlight, asks_fo
     } else {
         "0"
     };
-    format!("SELECT CAST({nonce} AS UNSIGNED), {SETTINGS}, {standalone}, {SERVER}; {write_guard}{limit}; ")
+    format!(
+        "SELECT CAST({nonce} AS UNSIGNED), {SETTINGS}, {standalone}, CONCAT(CONNECTION_ID(), ' ', {SERVER_NAME}), {SERVER}; \
+         {write_guard}{limit}; "
+    )
 }
 
 /// Continues a SET with MySQL's bound on how long the claim waits for a row, for which there is no hint. The bound is

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::outbox::queries::read_rows;
-use crate::sqlx_internals::{spawn, timeout};
+use crate::sqlx_internals::timeout;
 use sqlx::Pool;
 use sqlx::pool::PoolConnection;
 
@@ -14,9 +14,8 @@ use crate::backend::Backend;
 use crate::backend::query::Row;
 use crate::duration;
 use crate::error::Error;
-use crate::error::step::Step;
-use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
+use crate::protocol::{autonomous, checkout};
 
 /// How long a wait on the database may take at first, unless the relay is told otherwise.
 pub(super) const DEADLINE: Duration = Duration::from_secs(10);
@@ -72,7 +71,11 @@ impl<'p, DB: Backend> Session<'p, DB> {
             let result = autonomous::send_or(&mut guard, (DB::SYNTAX.committed)(statements), Error::at_outbox).await;
             Ok((result, guard.is_usable()))
         };
-        let (result, is_usable) = self.in_time(purpose, queried).await?;
+        let answer = self.in_time(purpose, queried).await;
+        let (result, is_usable) = answer.unwrap_or_else(|late| (Err(late), false));
+        if !is_usable {
+            checkout::close_idle(self.pool);
+        }
         self.state().held = is_usable.then_some((connection, until));
         read_rows(&result?, read)
     }
@@ -84,14 +87,14 @@ impl<'p, DB: Backend> Session<'p, DB> {
 
     /// Returns the connection to the pool, unless getting it has taken so long that the relay would mostly queue.
     pub(super) fn rest(&self) {
-        let held = self.state().held.take_if(|(_, until)| *until <= Instant::now());
-        self.give_back(held);
+        if let Some((mut connection, _)) = self.state().held.take_if(|(_, until)| *until <= Instant::now()) {
+            checkout::release(&mut connection);
+        }
     }
 
     async fn connect(&self) -> Result<(PoolConnection<DB>, Instant), Error> {
         let started = Instant::now();
-        let acquired = async { self.pool.acquire().await.map_err(Error::database(Step::Acquire)) };
-        let connection = self.in_time("get a connection", acquired).await?;
+        let connection = self.in_time("get a connection", checkout::acquire(self.pool)).await?;
         // The smaller the pool, the more its other users miss one connection.
         let others = self.pool.options().get_max_connections().saturating_sub(1);
         Ok((connection, Instant::now() + started.elapsed() * others.min(TENURE)))
@@ -118,14 +121,6 @@ impl<'p, DB: Backend> Session<'p, DB> {
         })
     }
 
-    /// sqlx pings a connection that returns to its pool, without a deadline. A connection that went silent at that
-    /// moment would keep its place in the pool.
-    fn give_back(&self, held: Option<(PoolConnection<DB>, Instant)>) {
-        if let Some((mut connection, _)) = held.filter(|_| DB::CLOSES) {
-            drop(spawn(timeout(self.deadline, connection.return_to_pool())));
-        }
-    }
-
     fn state(&self) -> MutexGuard<'_, State<DB>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -133,7 +128,8 @@ impl<'p, DB: Backend> Session<'p, DB> {
 
 impl<DB: Backend> Drop for Session<'_, DB> {
     fn drop(&mut self) {
-        let held = self.state().held.take();
-        self.give_back(held);
+        if let Some((mut connection, _)) = self.state().held.take() {
+            checkout::release(&mut connection);
+        }
     }
 }

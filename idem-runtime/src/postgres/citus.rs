@@ -9,6 +9,7 @@
 use sqlx::PgConnection;
 
 use crate::finding::{Finding, MIGRATE};
+use crate::postgres::query::{rows, scalar};
 
 const IS_INSTALLED: &str = "SELECT to_regclass('pg_catalog.pg_dist_partition') IS NOT NULL";
 
@@ -26,11 +27,10 @@ const PLACES: &str = "SELECT name, CASE \
 
 /// Finds nothing without Citus.
 pub(super) async fn examine(conn: &mut PgConnection) -> sqlx::Result<Vec<Finding>> {
-    let is_installed = sqlx::query_scalar::<_, bool>(IS_INSTALLED).persistent(false);
-    if !is_installed.fetch_one(&mut *conn).await? {
+    if !scalar::<bool>(conn, IS_INSTALLED, &[]).await? {
         return Ok(Vec::new());
     }
-    let places: Vec<(String, Option<String>)> = sqlx::query_as(PLACES).persistent(false).fetch_all(conn).await?;
+    let places: Vec<(String, Option<String>)> = rows(conn, PLACES, &[]).await?;
     let findings = places
         .iter()
         .filter_map(|(name, place)| Some(finding(name, place.as_deref()?)));

@@ -2,6 +2,8 @@
 
 use sqlx::PgConnection;
 
+use crate::postgres::query::{scalar, scalars, text};
+
 /// The tables of this name in all schemas of the `search_path`. This includes schemas without USAGE for the user:
 /// PostgreSQL silently skips those, and finds a table in a later schema, or none. The first row is the table that
 /// statements find.
@@ -13,14 +15,9 @@ const FOUND: &str = "SELECT quote_ident(nspname) || '.' || relname FROM pg_class
      GROUP BY pg_class.oid, nspname, relname ORDER BY pg_class.oid = to_regclass($1) DESC NULLS LAST, min(place)";
 
 pub(crate) async fn found(conn: &mut PgConnection, name: &str) -> sqlx::Result<Vec<String>> {
-    sqlx::query_scalar(FOUND)
-        .persistent(false)
-        .bind(name)
-        .fetch_all(conn)
-        .await
+    scalars(conn, FOUND, &[text(name)]).await
 }
 
 pub(crate) async fn is_found(conn: &mut PgConnection, name: &str) -> sqlx::Result<bool> {
-    let query = sqlx::query_scalar("SELECT to_regclass($1) IS NOT NULL").persistent(false);
-    query.bind(name).fetch_one(conn).await
+    scalar(conn, "SELECT to_regclass($1) IS NOT NULL", &[text(name)]).await
 }

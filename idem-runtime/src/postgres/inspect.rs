@@ -1,4 +1,4 @@
-//! The doctor's checks on PostgreSQL: the session, the search path, poolers and row-level security.
+//! The doctor's checks on PostgreSQL: the session, the search path, web roles and row-level security.
 
 mod by_day;
 #[cfg(feature = "outbox")]
@@ -8,7 +8,7 @@ mod table;
 use std::time::Duration;
 
 use sqlx::postgres::PgConnectOptions;
-use sqlx::{Connection as _, PgConnection, Postgres, Row as _};
+use sqlx::{PgConnection, Postgres};
 
 use crate::backend::group::Hazard;
 #[cfg(feature = "outbox")]
@@ -18,17 +18,18 @@ use crate::backend::syntax::one_of;
 use crate::backend::transactions::Transactions as _;
 use crate::finding::Finding;
 use crate::finding::table::{SELECT_COLUMNS, columns};
-use crate::postgres::citus;
 use crate::postgres::found::{found, is_found};
-use crate::postgres::hazards;
 use crate::postgres::inspect::table::{neighbours, table};
-use crate::sqlx_internals::timeout;
+use crate::postgres::query::{row, scalar, scalars};
+use crate::postgres::{citus, hazards, pooler, web_roles};
 
 const USER: &str = "SELECT quote_ident(current_user)";
 
 const NAMES: &str = "SELECT attname::text FROM pg_attribute WHERE attrelid = 'processed_messages'::regclass";
 
-const SESSION: &str = "SELECT current_setting('synchronous_commit'), current_setting('fsync'), \
+/// Neon turns `fsync` off, because its storage nodes make each commit durable. Only its servers have a timeline's id.
+const SESSION: &str = "SELECT current_setting('synchronous_commit'), \
+    CASE WHEN current_setting('neon.timeline_id', true) <> '' THEN 'on' ELSE current_setting('fsync') END, \
     current_setting('default_transaction_isolation'), pg_is_in_recovery(), current_setting('transaction_read_only')";
 
 /// Whether the table has 100,000 claims, and most keys in the planner's sample begin with a version 4 UUID. No claim is
@@ -82,11 +83,18 @@ impl Inspect for Postgres {
     ) -> sqlx::Result<bool> {
         session(conn, findings).await?;
         let has_table = Self::examine_claims(conn, findings).await?;
-        if has_table && scalar(conn, ARE_RANDOM).await? {
+        if has_table && scalar(conn, ARE_RANDOM, &[]).await? {
             findings.push(Finding::note(
                 "random-keys",
                 "most keys are random UUIDs: in a large table nearly every claim then changes another page of the index, and writes that whole page to the WAL (measured with 50 million claims: 7,591 bytes per message instead of 416)",
                 "let producers give new messages time-ordered ids (UUIDv7 or ULID); this note disappears once the old claims are pruned",
+            ));
+        }
+        if let Some((tables, roles)) = web_roles::exposed(conn).await? {
+            findings.push(Finding::warning(
+                "web-roles",
+                format!("the roles of a web API ({roles}) have rights on {tables}: its clients may read payloads, and add or remove claims and events"),
+                format!("`REVOKE ALL ON {tables} FROM {roles}`"),
             ));
         }
         by_day::examine(conn, day_window, findings).await?;
@@ -94,7 +102,7 @@ impl Inspect for Postgres {
     }
 
     async fn examine_claims(conn: &mut PgConnection, findings: &mut Vec<Finding>) -> sqlx::Result<bool> {
-        let encoding: String = scalar(conn, "SELECT getdatabaseencoding()::text").await?;
+        let encoding: String = scalar(conn, "SELECT getdatabaseencoding()::text", &[]).await?;
         // SQL_ASCII stores bytes unchanged.
         if encoding != "UTF8" && encoding != "SQL_ASCII" {
             findings.push(Finding::encoding(Some(&encoding)));
@@ -102,8 +110,7 @@ impl Inspect for Postgres {
         findings.extend(citus::examine(conn).await?);
         let has_table = is_in_search_path(conn, "processed_messages", findings).await?;
         if has_table {
-            let names = sqlx::query_scalar(NAMES).persistent(false);
-            let names: Vec<String> = names.fetch_all(&mut *conn).await?;
+            let names: Vec<String> = scalars(conn, NAMES, &[]).await?;
             if let Some(foreign) = Finding::foreign(&names) {
                 findings.push(foreign);
                 return Ok(false);
@@ -127,23 +134,8 @@ impl Inspect for Postgres {
     }
 
     async fn find_pooler(options: &PgConnectOptions) -> Option<Finding> {
-        let find = async {
-            let mut one = PgConnection::connect_with(options).await.ok()?;
-            let mut other = PgConnection::connect_with(options).await.ok()?;
-            let finding = pooler(&mut one, &mut other).await;
-            one.close().await.ok();
-            other.close().await.ok();
-            finding
-        };
-        timeout(Duration::from_secs(5), find).await.ok().flatten()
+        pooler::examine(options).await
     }
-}
-
-async fn scalar<T>(conn: &mut PgConnection, query: &'static str) -> sqlx::Result<T>
-where
-    T: for<'r> sqlx::Decode<'r, Postgres> + sqlx::Type<Postgres> + Send + Unpin,
-{
-    sqlx::query_scalar(query).persistent(false).fetch_one(conn).await
 }
 
 /// A row is visible if one permissive policy and all restrictive ones allow it, and only `USING (true)` is known to
@@ -175,7 +167,7 @@ async fn is_in_search_path(conn: &mut PgConnection, name: &str, findings: &mut V
             format!(
                 "`GRANT USAGE ON SCHEMA {} TO {}`",
                 hidden.trim_end_matches(name).trim_end_matches('.'),
-                scalar::<String>(conn, USER).await?
+                scalar::<String>(conn, USER, &[]).await?
             ),
         )),
         [_, _, ..] => findings.push(Finding::two_tables(&tables, "greatest")),
@@ -184,32 +176,9 @@ async fn is_in_search_path(conn: &mut PgConnection, name: &str, findings: &mut V
     Ok(is_found)
 }
 
-/// There is a pooler if two connections turn out to be one session, or one connection two.
-async fn pooler(one: &mut PgConnection, other: &mut PgConnection) -> Option<Finding> {
-    let first = pid(one).await?;
-    sqlx::raw_sql("BEGIN").execute(&mut *other).await.ok()?;
-    let meanwhile = pid(other).await?;
-    // If there is only one session for everyone, the next query would wait for it.
-    let is_pooled = first == meanwhile || pid(one).await? != first;
-    sqlx::raw_sql("ROLLBACK").execute(other).await.ok()?;
-    is_pooled.then(|| {
-        Finding::warning(
-            "pooler",
-            "there is a pooler in transaction mode between this program and the server: prepared statements belong to other sessions, and a version that does not support them (pgbouncer before 1.21, or without `max_prepared_statements`) fails or mixes them up",
-            "connect to the server directly; or set `max_prepared_statements`, or pass `idem::Unprepared(&pool)` and `.persistent(false)` on your own queries, and connect only the pruner directly",
-        )
-    })
-}
-
-async fn pid(conn: &mut PgConnection) -> Option<i32> {
-    let pid = sqlx::raw_sql("SELECT pg_backend_pid()").fetch_one(conn).await;
-    pid.ok()?.try_get(0).ok()
-}
-
 async fn session(conn: &mut PgConnection, findings: &mut Vec<Finding>) -> sqlx::Result<()> {
-    let row = sqlx::query(SESSION).persistent(false).fetch_one(conn).await?;
-    let (synchronous_commit, fsync, isolation): (String, String, String) =
-        (row.try_get(0)?, row.try_get(1)?, row.try_get(2)?);
+    let (synchronous_commit, fsync, isolation, standby, read_only): (String, String, String, bool, String) =
+        row(conn, SESSION, &[]).await?;
     if synchronous_commit == "off" {
         findings.push(Finding::lost_commits(
             "`synchronous_commit` is off: a server crash may undo an acknowledged delivery together with its claim, and its message is lost",
@@ -229,7 +198,6 @@ async fn session(conn: &mut PgConnection, findings: &mut Vec<Finding>) -> sqlx::
             "`SET default_transaction_isolation = 'read committed'`; or, if the level is intended, give handlers `retries = 3`",
         ));
     }
-    let (standby, read_only): (bool, String) = (row.try_get(3)?, row.try_get(4)?);
     if standby || read_only == "on" {
         findings.push(Finding::error(
             "rights",

@@ -9,6 +9,7 @@ use sqlx::{AssertSqlSafe, Executor as _, PgPool, Postgres};
 
 use crate::backend::outbox::{Notifications, OutboxQueries, OutboxSql, Schemas, Writers};
 use crate::backend::query::Query as _;
+use crate::postgres::pooler;
 use crate::postgres::syntax::BOUND;
 use crate::sqlx_internals::{sleep, timeout};
 
@@ -87,6 +88,10 @@ fn without_relay(schemas: &[String], due_for: u32) -> String {
 /// Listens on a connection outside the user's pool, until that connection fails or goes silent.
 async fn listen(pool: &PgPool, wakeup: &Event, deadline: Duration) -> Option<Infallible> {
     let options = (*pool.connect_options()).clone();
+    // Behind a pooler, the notifications would go to whichever client has the session.
+    if pooler::is_present(&options).await {
+        return std::future::pending().await;
+    }
     let own = PgPoolOptions::new().max_lifetime(None).idle_timeout(None);
     let own = own.acquire_timeout(deadline).connect_lazy_with(options);
     let mut listener = PgListener::connect_with(&own).await.ok()?;

@@ -181,7 +181,8 @@ impl Days {
         let known = format::check_on(&mut guard, Step::Days).await;
         known.map_err(PruneError::Database)?;
         let dropped = guard.run(|conn| async {
-            let dropped = past::drop_past(conn, keep, &Archive::none(), &mut pruned).await;
+            let dropped =
+                past::drop_past(conn, &self.pool.connect_options(), keep, &Archive::none(), &mut pruned).await;
             dropped.map_err(PruneError::at_days)?
         });
         dropped.await?;

@@ -1,6 +1,6 @@
 //! Removes claims on PostgreSQL, by ranges of pages, because the pruner's BRIN index does not order the rows.
 
-use sqlx::postgres::{PgArguments, PgRow};
+use sqlx::postgres::{PgArguments, PgConnectOptions, PgRow};
 use sqlx::{PgConnection, Postgres, Row as _};
 
 use crate::backend::prune::report::{Due, Pruned};
@@ -11,7 +11,8 @@ use crate::postgres::found::{found, is_found};
 use crate::postgres::partitions::create::create;
 use crate::postgres::partitions::past::{BEGIN_CHUNK, CONSUMERS, Keep, drop_past, removed};
 use crate::postgres::partitions::table::TABLE;
-use crate::postgres::query::{count, run};
+use crate::postgres::query::{count, fetch, rows, run, text};
+use crate::postgres::web_roles;
 use crate::registry::windows::Windows;
 use crate::retention::index::{self, Index, Name};
 
@@ -110,7 +111,8 @@ impl Prune for Postgres {
         );
         if found(conn, "processed_messages_archive").await?.is_empty() {
             let create = index::OF_ARCHIVE.on_postgres(conn).await?.put_into(CREATE);
-            run(conn, create).await?;
+            let revoke = web_roles::revoke(conn, "processed_messages_archive").await?;
+            run(conn, create + &revoke).await?;
         }
         Ok(())
     }
@@ -193,8 +195,7 @@ impl Prune for Postgres {
              FROM pg_index JOIN pg_class AS index ON index.oid = indexrelid JOIN pg_am ON pg_am.oid = index.relam \
              WHERE indrelid = 'processed_messages'::regclass AND amname = 'brin' AND pg_has_role(index.relowner, 'USAGE') LIMIT 1";
         const DESUMMARIZE: &str = "SELECT set_config('lock_timeout', '50ms', true), brin_desummarize_range($1::bigint::oid::regclass, page) FROM unnest($2::bigint[]) AS page";
-        let find = sqlx::query_as::<_, (i64, i64)>(FIND).persistent(false);
-        let Some((index, pages_of_a_range)) = find.fetch_optional(&mut *conn).await? else {
+        let Some((index, pages_of_a_range)) = rows::<(i64, i64)>(conn, FIND, &[]).await?.pop() else {
             return Ok(());
         };
         let pages_of_a_range = pages_of_a_range.max(1);
@@ -208,8 +209,7 @@ impl Prune for Postgres {
         let pages: Vec<i64> = ranges.iter().map(|range| range * pages_of_a_range).collect();
         // The statement takes the same lock as vacuum, so it works in small parts, and does not wait for a vacuum.
         for pages in pages.chunks(100) {
-            let desummarize = sqlx::query(DESUMMARIZE).persistent(false).bind(index).bind(pages);
-            desummarize.execute(&mut *conn).await?;
+            fetch(conn, DESUMMARIZE, &[index.to_string(), format!("ARRAY{pages:?}")]).await?;
         }
         Ok(())
     }
@@ -223,11 +223,12 @@ impl Prune for Postgres {
 
     async fn drop_past_days<S: Sink>(
         conn: &mut PgConnection,
+        options: &PgConnectOptions,
         windows: &Windows,
         archive: &S,
         pruned: &mut Pruned,
     ) -> sqlx::Result<Result<(), S::Error>> {
-        drop_past(conn, Keep::Windows(windows), archive, pruned).await
+        drop_past(conn, options, Keep::Windows(windows), archive, pruned).await
     }
 }
 
@@ -277,9 +278,8 @@ impl Index {
                AND named.relnamespace = coalesce(\
                  (SELECT relnamespace FROM pg_class WHERE oid = to_regclass('processed_messages')), \
                  (SELECT oid FROM pg_namespace WHERE nspname = current_schema()))";
-        let query = sqlx::query_as(TAKEN).persistent(false);
-        let query = query.bind(self.table).bind(self.column).bind(self.position);
-        Ok(self.choose(&query.fetch_all(conn).await?))
+        let constants = [text(self.table), text(self.column), self.position.to_string()];
+        Ok(self.choose(&rows(conn, TAKEN, &constants).await?))
     }
 }
 

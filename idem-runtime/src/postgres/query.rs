@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use futures_util::StreamExt as _;
-use sqlx::{AssertSqlSafe, Either, Executor as _, PgConnection, Row as _, postgres::PgRow};
+use sqlx::{AssertSqlSafe, Either, Executor as _, FromRow, PgConnection, Row as _, postgres::PgRow};
 
 use crate::backend::transactions::Prepared;
 
@@ -91,6 +91,11 @@ pub(crate) fn quote(text: &str) -> String {
     quoted
 }
 
+/// Like [`quote`], with the type `text`.
+pub(crate) fn text(text: &str) -> String {
+    format!("{}::text", quote(text))
+}
+
 /// A statement with fewer than ten parameters, whose types the server can infer.
 pub(crate) struct Template {
     pub(crate) sql: String,
@@ -113,19 +118,63 @@ impl Template {
 
     /// The statement with these constants in place of its parameters.
     pub(crate) fn with(&self, constants: &[String]) -> String {
-        let mut parts = self.sql.split('$');
-        let mut text = parts.next().unwrap_or_default().to_owned();
-        for part in parts {
-            let mut rest = part.chars();
-            let position = rest.next().and_then(|digit| digit.to_digit(10));
-            let constant = position.and_then(|position| constants.get((position as usize).checked_sub(1)?));
-            match constant {
-                Some(constant) => text.extend([constant, rest.as_str()]),
-                None => text.extend(["$", part]),
-            }
-        }
-        text
+        substitute(&self.sql, constants)
     }
+}
+
+fn substitute(sql: &str, constants: &[String]) -> String {
+    let mut parts = sql.split('$');
+    let mut text = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let mut rest = part.chars();
+        let position = rest.next().and_then(|digit| digit.to_digit(10));
+        let constant = position.and_then(|position| constants.get((position as usize).checked_sub(1)?));
+        match constant {
+            Some(constant) => text.extend([constant, rest.as_str()]),
+            None => text.extend(["$", part]),
+        }
+    }
+    text
+}
+
+/// Runs a query as plain text, with these constants in place of its parameters. A query with bound values takes two
+/// round trips, and outside a transaction a pooler may send them to different sessions.
+pub(crate) async fn fetch(conn: &mut PgConnection, sql: &str, constants: &[String]) -> sqlx::Result<Vec<PgRow>> {
+    conn.fetch_all(sqlx::raw_sql(AssertSqlSafe(substitute(sql, constants))))
+        .await
+}
+
+/// Like [`fetch`], but decodes the rows.
+pub(crate) async fn rows<T>(conn: &mut PgConnection, sql: &str, constants: &[String]) -> sqlx::Result<Vec<T>>
+where
+    T: for<'r> FromRow<'r, PgRow>,
+{
+    fetch(conn, sql, constants).await?.iter().map(T::from_row).collect()
+}
+
+/// Like [`rows`], for the only row.
+pub(crate) async fn row<T>(conn: &mut PgConnection, sql: &str, constants: &[String]) -> sqlx::Result<T>
+where
+    T: for<'r> FromRow<'r, PgRow>,
+{
+    rows(conn, sql, constants).await?.pop().ok_or(sqlx::Error::RowNotFound)
+}
+
+/// Like [`rows`], for the only column.
+pub(crate) async fn scalars<T>(conn: &mut PgConnection, sql: &str, constants: &[String]) -> sqlx::Result<Vec<T>>
+where
+    (T,): for<'r> FromRow<'r, PgRow>,
+{
+    let rows = rows::<(T,)>(conn, sql, constants).await?;
+    Ok(rows.into_iter().map(|(value,)| value).collect())
+}
+
+/// Like [`rows`], for the only value.
+pub(crate) async fn scalar<T>(conn: &mut PgConnection, sql: &str, constants: &[String]) -> sqlx::Result<T>
+where
+    (T,): for<'r> FromRow<'r, PgRow>,
+{
+    Ok(row::<(T,)>(conn, sql, constants).await?.0)
 }
 
 /// Statements for one round trip. The server parses and plans each template only once:

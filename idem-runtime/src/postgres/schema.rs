@@ -5,9 +5,10 @@ use sqlx::{AssertSqlSafe, PgConnection, Postgres};
 use crate::backend::query::Query as _;
 use crate::backend::schema::{DdlRetry, Record, Schema};
 use crate::format::FORMAT;
-use crate::postgres::citus;
 use crate::postgres::found::found;
 use crate::postgres::partitions::create::create_if_needed;
+use crate::postgres::query::scalars;
+use crate::postgres::{citus, web_roles};
 use crate::retention::index;
 use crate::schema::sql;
 use crate::sqlx_internals::nesting;
@@ -29,6 +30,10 @@ impl Schema for Postgres {
     const BEFORE_CREATE: &str = "SELECT pg_advisory_xact_lock(7236837105317); ";
     const AFTER_READING_FORMAT: Option<&str> = None;
 
+    async fn after_create(conn: &mut PgConnection, table: &str) -> sqlx::Result<String> {
+        web_roles::revoke(conn, table).await
+    }
+
     async fn probe_claims(conn: &mut PgConnection) -> sqlx::Result<()> {
         sqlx::raw_sql(PROBE).execute(conn).await.map(drop)
     }
@@ -42,9 +47,13 @@ impl Schema for Postgres {
             include_str!("upgrade.sql")
         );
         let is_there = !found(conn, "processed_messages").await?.is_empty();
-        let statements = if is_there { sql::POSTGRES_UPGRADE } else { CREATE };
+        let statements = if is_there {
+            sql::POSTGRES_UPGRADE.to_owned()
+        } else {
+            CREATE.to_owned() + &web_roles::revoke(conn, "processed_messages").await?
+        };
         let index = index::OF_CLAIMS.on_postgres(conn).await?;
-        change(conn, &index.put_into(statements)).await
+        change(conn, &index.put_into(&statements)).await
     }
 
     /// The default in older tables is `now()`, the start of the transaction. Only the owner may change it, and this
@@ -55,7 +64,7 @@ impl Schema for Postgres {
         JOIN pg_attrdef ON adrelid = pg_class.oid AND adnum = attnum \
         WHERE pg_class.oid IN (to_regclass('processed_messages'), to_regclass('processed_messages_by_day')) AND pg_has_role(relowner, 'USAGE') \
           AND pg_get_expr(adbin, adrelid) IN ('now()', 'CURRENT_TIMESTAMP', 'transaction_timestamp()') ORDER BY 1";
-        let old: Vec<bool> = sqlx::query_scalar(OLD).persistent(false).fetch_all(&mut *conn).await?;
+        let old: Vec<bool> = scalars(conn, OLD, &[]).await?;
         for is_by_day in old {
             let statement = if is_by_day {
                 sql::POSTGRES_BY_DAY_UPGRADE
@@ -98,7 +107,10 @@ impl Schema for Postgres {
     }
 
     async fn record_format(conn: &mut PgConnection, table: &str, create: Option<String>) -> sqlx::Result<()> {
-        let create = create.map(|create| create + "; ").unwrap_or_default();
+        let create = match create {
+            Some(create) => format!("{create}{}; ", web_roles::revoke(conn, table).await?),
+            None => String::new(),
+        };
         let insert = format!("INSERT INTO {table} (version) VALUES ({FORMAT}) ON CONFLICT DO NOTHING");
         let statements = format!("SELECT set_config('lock_timeout', '1s', true); {create}{insert}");
         Self::query(conn, statements).await.map(drop)

@@ -13,7 +13,7 @@ use crate::delivery::claim::{Started, start_with};
 use crate::delivery::outcome::Outcome;
 use crate::error::Error;
 use crate::error::step::Step;
-use crate::error::transient::is_transient;
+use crate::error::transient::BodyError;
 use crate::postgres::query::{check, desynced};
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::decide::{Decision, Earlier};
@@ -187,7 +187,7 @@ impl Effect {
                 Ok(Outcome::Processed(done.rows_affected()))
             }
             Err(error) => {
-                claim.fail(Some(is_transient(&error))).await;
+                claim.fail(BodyError::of(&error)).await;
                 Err(error)
             }
         }

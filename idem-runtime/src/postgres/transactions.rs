@@ -56,6 +56,14 @@ impl Transactions for Postgres {
         TxState::pipelined(pipelined)
     }
 
+    async fn deallocate(conn: &mut PgConnection, names: &[&str]) -> sqlx::Result<bool> {
+        let statements: Vec<_> = names.iter().rev().map(|name| format!("DEALLOCATE {name}")).collect();
+        match query(conn, statements.join("; ")).await.error {
+            Some(error) if !is_disagreement(&error) => Err(error),
+            error => Ok(error.is_none()),
+        }
+    }
+
     async fn capture_state(conn: &mut PgConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
         tx_state.fetch(conn).await
     }

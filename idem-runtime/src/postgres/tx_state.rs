@@ -129,6 +129,11 @@ impl TxState {
         self.set(query(conn, text).await.whole(nonce)?.first(nonce)?, nonce)
     }
 
+    /// The transaction's id, if it has one.
+    pub(crate) fn xid(&self) -> Option<i64> {
+        self.set.as_ref()?.xid
+    }
+
     pub(crate) fn search_path(&self) -> &str {
         self.set.as_ref().map_or("", |set| &set.search_path)
     }

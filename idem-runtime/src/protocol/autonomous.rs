@@ -44,6 +44,7 @@ pub(crate) async fn send_or<DB: Backend>(
             return Err(Error::outer_transaction());
         }
     }
+    let _watch = guard.watch_statement();
     // The outer error closes the connection. The inner one has left it clean.
     let result = guard.run(|conn| async move {
         match DB::query(conn, statements).await {
@@ -56,7 +57,8 @@ pub(crate) async fn send_or<DB: Backend>(
             result => result.map(Ok),
         }
     });
-    result.await.and_then(|result| result).map_err(failed)
+    let result = result.await.and_then(|result| result);
+    result.inspect_err(|error| guard.note_error(error)).map_err(failed)
 }
 
 /// Like [`run`], on any connection of the pool.
@@ -79,11 +81,13 @@ pub(crate) async fn exists<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, tab
 }
 
 pub(crate) async fn ledger<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> Result<LedgerSql, Error> {
+    let _watch = guard.watch_statement();
     guard.run(LedgerSql::of::<DB>).await.map_err(Error::at_letters)
 }
 
 /// Begins a transaction for several statements, which is sealed like a delivery's.
 pub(crate) async fn begin<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> Result<Nesting, Error> {
+    let _watch = guard.watch_statement();
     if guard.pipelined.take().is_some() {
         let stopped = guard.run(|conn| async move {
             stop_pipelining::<DB>(conn).await?;
@@ -110,9 +114,23 @@ pub(crate) async fn end<DB: Backend, T>(
     let mut session = Session::on(guard, level);
     match &result {
         Ok(_) => session.commit().await?,
-        Err(_) => session.roll_back().await,
+        Err(error) => {
+            session.armed.note_error(error);
+            session.roll_back().await;
+        }
     }
     result
+}
+
+/// Makes sqlx count a transaction that the server does not have, which is what makes a connection
+/// [pipelined](crate::backend::transactions::PipelinedBegin).
+pub(crate) async fn start_pipelining<DB: Backend>(conn: &mut DB::Connection) -> Result<(), Error> {
+    if nesting::depth::<DB>(conn) == 0 {
+        let begun = nesting::begin::<DB>(conn, Some(DB::begin_outer(None))).await;
+        begun.map_err(Error::at_begin)?;
+        DB::run(conn, DB::END_EMPTY).await.map_err(Error::at_begin)?;
+    }
+    Ok(())
 }
 
 /// Makes sqlx stop counting a transaction on a connection that may be

@@ -4,6 +4,7 @@
 //! disarms it only after a success. Statements in a transaction get their connection from [`Armed`], which cannot be
 //! made without arming.
 
+use std::error::Error as StdError;
 use std::mem::ManuallyDrop;
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,12 +15,16 @@ use sqlx::{Pool, SqlStr, Transaction};
 
 use crate::backend::Backend;
 use crate::backend::options::{GroupOptions, InFlight, Isolation};
-use crate::backend::route::Route;
+use crate::backend::route::{Route, address};
 use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{self, Limit, PipelinedBegin, Prepared};
+use crate::codes::Stale;
 use crate::error::Error;
-use crate::error::step::Step;
+use crate::error::transient::stale;
+use crate::protocol::checkout::{self, SILENCE};
+use crate::protocol::quota::Place;
 use crate::protocol::request::Request;
+use crate::protocol::watchdog::Watch;
 use crate::sqlx_internals::nesting;
 use crate::verdict::received::Received;
 
@@ -36,6 +41,10 @@ pub struct ConnectionGuard<'c, DB: Backend> {
     pub(crate) received: Option<Received>,
     pub(crate) route: Route,
     pub(crate) lender: Option<Lending<DB>>,
+    /// The pool, unless the caller holds the connection, and when the guard got the connection.
+    origin: Option<(Pool<DB>, Instant)>,
+    /// Counts the connection among those that deliveries may hold.
+    pub(crate) place: Option<Place>,
 }
 
 /// A source that is better than its pool at replacing a connection that was released.
@@ -47,8 +56,8 @@ pub(crate) trait Lender<DB: Backend>: Send + Sync {
 /// A lender, and the argument for its next connection.
 pub(super) type Lending<DB> = (Arc<dyn Lender<DB>>, bool);
 
-/// Returns a connection to its worker.
-type GiveBack<DB> = Box<dyn FnOnce(PoolConnection<DB>) + Send + Sync>;
+/// Returns a connection to its lender, and says whether its delivery has failed.
+pub(crate) type GiveBack<DB> = Box<dyn FnOnce(PoolConnection<DB>, bool) + Send + Sync>;
 
 /// Where a worker keeps its connection between deliveries, and since when.
 pub(crate) type Home<DB> = Option<(PoolConnection<DB>, Instant)>;
@@ -67,12 +76,13 @@ enum Connection<'c, DB: Backend> {
 
 impl<DB: Backend> Drop for ConnectionGuard<'_, DB> {
     fn drop(&mut self) {
-        if !self.cleanup.is_nothing() {
+        if !self.is_usable() {
             return self.clean_up();
         }
         match std::mem::replace(&mut self.connection, Connection::GivenBack) {
+            Connection::Pooled(mut connection) => checkout::release(&mut connection),
             Connection::Lent(connection, home) => *home = Some((connection, Instant::now())),
-            Connection::Borrowed(connection, give_back) => give_back(connection),
+            Connection::Borrowed(connection, give_back) => give_back(connection, self.cleanup.has_failed),
             _ => {}
         }
     }
@@ -80,6 +90,15 @@ impl<DB: Backend> Drop for ConnectionGuard<'_, DB> {
 
 impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
     fn clean_up(&mut self) {
+        // A borrowed connection may be pipelined, and only its lender can undo that.
+        let is_borrowed = matches!(self.connection, Connection::Borrowed(..));
+        self.cleanup.close |= self.cleanup.stale.is_some() || is_borrowed && DB::CLOSES;
+        if let Some((pool, since)) = self.origin.as_ref().filter(|_| self.cleanup.close) {
+            let may_be_silent = self.cleanup.stale.is_none() && since.elapsed() >= SILENCE;
+            if may_be_silent || self.cleanup.stale.is_some_and(|stale| stale != Stale::Columns) {
+                checkout::close_idle(pool);
+            }
+        }
         if self.cleanup.close {
             match &mut self.connection {
                 Connection::Pooled(connection)
@@ -111,28 +130,41 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
             received: None,
             route,
             lender: None,
+            origin: None,
+            place: None,
         }
+    }
+
+    fn taken_from(connection: Connection<'c, DB>, pool: &Pool<DB>) -> Self {
+        let mut guard = Self::new(connection, Route::of(pool));
+        guard.origin = Some((pool.clone(), Instant::now()));
+        guard
     }
 
     /// sqlx's future takes 8 kB, and most members of a group never need it. So it is made only at the first poll.
     pub(crate) fn of_pool(pool: &Pool<DB>) -> BoxFuture<'c, Result<Self, Error>> {
         let pool = pool.clone();
-        Box::pin(async move {
-            let connection = Box::pin(pool.acquire()).await.map_err(Error::database(Step::Acquire))?;
-            Ok(Self::new(Connection::Pooled(connection), Route::of(&pool)))
-        })
+        Box::pin(async move { Ok(Self::pooled(checkout::acquire(&pool).await?, &pool)) })
+    }
+
+    pub(crate) fn pooled(connection: PoolConnection<DB>, pool: &Pool<DB>) -> Self {
+        Self::taken_from(Connection::Pooled(connection), pool)
     }
 
     pub(crate) fn lent(connection: PoolConnection<DB>, home: &'c mut Home<DB>, pool: &Pool<DB>) -> Self {
-        Self::new(Connection::Lent(connection, home), Route::of(pool))
+        Self::taken_from(Connection::Lent(connection, home), pool)
     }
 
-    pub(crate) fn borrowed(connection: PoolConnection<DB>, give_back: GiveBack<DB>, pool: &Pool<DB>) -> Self {
-        Self::new(Connection::Borrowed(connection, give_back), Route::of(pool))
+    /// Makes a pooled connection go to a lender in the end, instead of its pool.
+    pub(crate) fn borrow_from(&mut self, give_back: GiveBack<DB>) {
+        self.connection = match std::mem::replace(&mut self.connection, Connection::GivenBack) {
+            Connection::Pooled(connection) => Connection::Borrowed(connection, give_back),
+            other => other,
+        };
     }
 
-    /// Takes the guard out, for another task, if it owns its connection.
-    pub(crate) fn take_owned(slot: &mut Option<Self>) -> Option<ConnectionGuard<'static, DB>> {
+    /// Takes the guard out, for another task or lifetime, if it owns its connection.
+    pub(crate) fn take_owned<'o>(slot: &mut Option<Self>) -> Option<ConnectionGuard<'o, DB>> {
         let mut guard = slot.take_if(|guard| guard.owns_connection())?;
         let connection = match std::mem::replace(&mut guard.connection, Connection::GivenBack) {
             Connection::Pooled(connection) => Connection::Pooled(connection),
@@ -148,6 +180,8 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
             received: guard.received.take(),
             route: std::mem::take(&mut guard.route),
             lender: guard.lender.take(),
+            origin: guard.origin.take(),
+            place: guard.place.take(),
         })
     }
 
@@ -207,8 +241,29 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
         let (conn, cleanup) = self.split();
         cleanup.close = DB::CLOSES;
         let value = work(conn).await?;
-        *cleanup = Cleanup::nothing();
+        cleanup.reset();
         Ok(value)
+    }
+
+    /// Has the connection closed in the end, unless a [`run`](Self::run) succeeds before.
+    pub(crate) fn close_unless_run(&mut self) {
+        self.cleanup.close = DB::CLOSES;
+    }
+
+    /// Notes an error of one of the library's statements, after which the connection may have to be replaced.
+    pub(crate) fn note_error(&mut self, error: &(dyn StdError + 'static)) {
+        self.cleanup.note_failure(stale(error));
+    }
+
+    /// The pool's [`address`], if a watchdog can look after this connection.
+    pub(crate) fn watched_pool(&self) -> Option<usize> {
+        let (pool, _) = self.origin.as_ref().filter(|_| DB::CLOSES)?;
+        Some(address(pool))
+    }
+
+    /// Gives the next statements a deadline, if a watchdog watches the delivery.
+    pub(crate) fn watch_statement(&self) -> Watch {
+        Watch::statement(self.watched_pool())
     }
 
     /// Makes the guard's drop roll back a transaction that was begun at this sqlx depth, outside of a delivery.
@@ -221,16 +276,16 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
     pub(crate) async fn give_up(&mut self, outer: usize) {
         let conn = self.connection();
         if !DB::CLOSES && DB::settle(conn).await.is_ok() {
-            self.cleanup = match transactions::roll_back_to::<DB>(self.connection(), outer).await {
-                Ok(()) => Cleanup::nothing(),
-                Err(_) => Cleanup::by_closing(),
-            };
+            let rolled_back = transactions::roll_back_to::<DB>(self.connection(), outer).await;
+            self.cleanup.reset();
+            self.cleanup.close = rolled_back.is_err();
         }
     }
 
     /// Closes a connection that came with a forgotten transaction.
     pub(crate) fn close(&mut self) {
-        self.cleanup = Cleanup::by_closing();
+        self.cleanup.reset();
+        self.cleanup.close = true;
     }
 
     /// Whether the connection belongs to a pool, so its holder cannot know of any open transaction on it.
@@ -238,9 +293,9 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
         !matches!(self.connection, Connection::Held(_))
     }
 
-    /// Whether what last ran on the connection has left it in a known state.
+    /// Whether what last ran on the connection has left it in a known state, and it need not be replaced.
     pub(crate) fn is_usable(&self) -> bool {
-        self.cleanup.is_nothing()
+        self.cleanup.is_nothing() && !(self.cleanup.stale.is_some() && self.is_of_pool())
     }
 
     /// In a replay, the letter's id and revision.
@@ -370,6 +425,11 @@ pub(crate) struct Cleanup<DB: Backend> {
     tx_state: DB::TxState,
     /// Dropped without a call unless the transaction commits.
     on_commit: Option<OnCommit>,
+    /// Lets a watchdog look for the open transaction.
+    watch: Watch,
+    /// Whether anything has failed on the connection. This and `stale` outlast a transaction.
+    has_failed: bool,
+    stale: Option<Stale>,
 }
 
 impl<DB: Backend> Cleanup<DB> {
@@ -381,14 +441,24 @@ impl<DB: Backend> Cleanup<DB> {
             limit: None,
             tx_state: DB::TxState::default(),
             on_commit: None,
+            watch: Watch::default(),
+            has_failed: false,
+            stale: None,
         }
     }
 
-    fn by_closing() -> Self {
-        Self {
-            close: true,
+    /// Disarms, and forgets the transaction.
+    fn reset(&mut self) {
+        *self = Self {
+            has_failed: self.has_failed,
+            stale: self.stale,
             ..Self::nothing()
-        }
+        };
+    }
+
+    fn note_failure(&mut self, stale: Option<Stale>) {
+        self.has_failed = true;
+        self.stale = self.stale.or(stale).filter(|_| DB::CLOSES);
     }
 
     /// Also closes the connection, which would otherwise stay checked out for as long as its statement waits.
@@ -439,6 +509,21 @@ impl<'s, DB: Backend> Armed<'s, DB> {
         self.cleanup.on_commit = on_commit;
     }
 
+    /// See [`ConnectionGuard::note_error`].
+    pub(crate) fn note_error(&mut self, error: &(dyn StdError + 'static)) {
+        self.note_failure(stale(error));
+    }
+
+    /// Notes a failure, and why the connection has to be replaced, if it has to.
+    pub(crate) fn note_failure(&mut self, stale: Option<Stale>) {
+        self.cleanup.note_failure(stale);
+    }
+
+    /// Lets the watchdog of this pool look for the transaction, until it has ended.
+    pub(crate) fn watch_transaction(&mut self, pool: Option<usize>) {
+        self.cleanup.watch = Watch::transaction::<DB>(pool, &self.cleanup.tx_state);
+    }
+
     /// Restores the session's own limit on waits. The limit is remembered until that has succeeded.
     pub(crate) async fn lift_limit(&mut self) -> sqlx::Result<()> {
         if let Some(limit) = self.cleanup.limit {
@@ -455,9 +540,12 @@ impl<'s, DB: Backend> Armed<'s, DB> {
 
     /// Disarms, and calls the [`OnCommit`], if the commit has succeeded.
     pub(crate) fn after_commit(&mut self, result: &Result<(), Error>) {
-        if result.is_ok()
-            && let Some(on_commit) = std::mem::replace(self.cleanup, Cleanup::nothing()).on_commit
-        {
+        if let Err(error) = result {
+            return self.note_error(error);
+        }
+        let on_commit = self.cleanup.on_commit.take();
+        self.cleanup.reset();
+        if let Some(on_commit) = on_commit {
             on_commit();
         }
     }
@@ -466,7 +554,7 @@ impl<'s, DB: Backend> Armed<'s, DB> {
     pub(crate) async fn roll_back_body(&mut self) -> Option<sqlx::Error> {
         let undone = DB::undo(self.conn, &mut self.cleanup.tx_state, self.outer, self.returns_to_pool).await;
         match &undone {
-            Ok(()) => *self.cleanup = Cleanup::nothing(),
+            Ok(()) => self.cleanup.reset(),
             Err(error) => self.abandon(!matches!(error, sqlx::Error::Io(_))).await,
         }
         undone.err()
@@ -474,10 +562,9 @@ impl<'s, DB: Backend> Armed<'s, DB> {
 
     /// Rolls back a claim whose body has not run.
     pub(crate) async fn roll_back_claim(&mut self) {
-        *self.cleanup = match DB::roll_back_claim(self.conn, &mut self.cleanup.tx_state, self.outer).await {
-            Ok(()) => Cleanup::nothing(),
-            Err(_) => Cleanup::by_closing(),
-        };
+        let rolled_back = DB::roll_back_claim(self.conn, &mut self.cleanup.tx_state, self.outer).await;
+        self.cleanup.reset();
+        self.cleanup.close = rolled_back.is_err();
     }
 
     /// Ends what a failed BEGIN or savepoint may have opened. The cleanup stays armed.
@@ -494,7 +581,8 @@ impl<'s, DB: Backend> Armed<'s, DB> {
     /// Gives up a connection that must not be used again. If the caller holds it and it is still connected, the server
     /// is made to close it, because its leftover results would be taken for those of later statements.
     pub(crate) async fn abandon(&mut self, is_connected: bool) {
-        *self.cleanup = Cleanup::by_closing();
+        self.cleanup.reset();
+        self.cleanup.close = true;
         if is_connected && !self.returns_to_pool {
             DB::disconnect(self.conn).await;
         }

@@ -21,6 +21,7 @@ use crate::protocol::session::{Nesting, Session};
 use crate::protocol::slot::ConnectionSlot;
 use crate::protocol::source::{Cached, Source};
 use crate::protocol::trace::Trace;
+use crate::protocol::watchdog::Watch;
 use crate::sqlx_internals::nesting;
 use crate::verdict::received::Received;
 
@@ -164,6 +165,7 @@ fn claim<'a, 'l: 'a, DB: Backend>(
 ) -> BoxFuture<'a, Result<Claimed<'l, DB>, Error>> {
     Box::pin(async move {
         let (level, (mut held, cleanup)) = if held_as == Hold::Transaction {
+            let _watch = Watch::claim(guard.watched_pool(), request.wait());
             let level = prepare(guard, request).await?;
             let begun = guard.begin_transaction(level.outer, level.begin::<DB>(request)).await;
             (level, begun.map_err(Error::at_begin)?)
@@ -198,6 +200,7 @@ async fn begin_with<DB: Backend>(
         guard.take_shortcut(request);
         return Ok(Nesting::on(guard, 0));
     }
+    let _watch = Watch::claim(guard.watched_pool(), request.wait());
     let level = prepare(guard, request).await?;
     let first = level.is_outermost().then(|| guard.take_shortcut(request).or(statement));
     let mut first = first.flatten();
@@ -210,6 +213,7 @@ async fn begin_with<DB: Backend>(
         let begins_again = DB::leave_shortcut(armed.parts().1, &error);
         armed.after_failed_begin().await;
         if !begins_again {
+            armed.note_error(&error);
             return Err(Error::at_begin(error));
         }
     }
@@ -236,14 +240,19 @@ pub(crate) async fn begin_outer<DB: Backend>(
         return Err(Error::outer_transaction());
     }
     let level = Nesting::on(guard, 0);
+    let _watch = guard.watch_statement();
     let mut begun = guard.begin(0, Some(DB::begin_outer(isolation))).await;
     let mut armed = Session::on(guard, level).armed;
     if begun.is_ok() {
         let (conn, tx_state) = armed.parts();
         begun = DB::capture_state(conn, tx_state).await;
     }
-    if begun.is_err() {
-        armed.roll_back_body().await;
+    match &begun {
+        Ok(()) => armed.watch_transaction(level.pool),
+        Err(error) => {
+            armed.note_error(error);
+            armed.roll_back_body().await;
+        }
     }
     begun.map(|()| level).map_err(Error::at_begin)
 }

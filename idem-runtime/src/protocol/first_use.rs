@@ -28,6 +28,7 @@ pub(crate) async fn check<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, pool
     if is_fit(&pool) {
         return Ok(());
     }
+    let _watch = guard.watch_statement();
     // A failed check does not close the connection. Only a cancelled one does.
     let checked = guard.run(|conn| DB::check_engine(conn).map(Ok::<_, Error>));
     match checked.await? {

@@ -11,7 +11,7 @@ use crate::backend::options::{GroupOptions, InFlight};
 use crate::backend::transactions::{Unfinished, Wait};
 use crate::backoff::Retries;
 use crate::error::Error;
-use crate::error::transient::is_conflict;
+use crate::error::transient::{BodyError, is_conflict};
 #[cfg(feature = "outbox")]
 use crate::event::{pending::Pending, wakeup};
 use crate::message::value::InvalidValue;
@@ -22,6 +22,7 @@ use crate::protocol::failpoints::{self, Point};
 use crate::protocol::letter::replay::{self, Replay};
 use crate::protocol::request::Request;
 use crate::protocol::trace::Trace;
+use crate::protocol::watchdog::Watch;
 use crate::sqlx_internals::nesting;
 
 /// How often a claim is tried again after it lost a conflict with another transaction.
@@ -39,6 +40,8 @@ pub(crate) struct Nesting {
     replay: Option<Replay>,
     /// A group does not claim again after a conflict. Its members do, alone.
     pub(super) is_group: bool,
+    /// See [`ConnectionGuard::watched_pool`].
+    pub(super) pool: Option<usize>,
 }
 
 impl Nesting {
@@ -49,6 +52,7 @@ impl Nesting {
             persistent: guard.persistent,
             replay: guard.letter().and_then(|_| Replay::of(guard)),
             is_group: false,
+            pool: guard.watched_pool(),
         }
     }
 
@@ -72,8 +76,7 @@ impl Nesting {
 pub(crate) enum Body {
     /// With the value's JSON, if the value is to be stored.
     Succeeded(Option<Result<String, InvalidValue>>),
-    /// With whether the error is transient, if its type can tell.
-    Failed(Option<bool>),
+    Failed(BodyError),
 }
 
 /// The steps in an open transaction or savepoint. A session only borrows the connection.
@@ -103,6 +106,7 @@ impl<'s, DB: Backend> Session<'s, DB> {
 
     /// Runs the claim, which is the first statement. Unless the claim is fresh, the transaction ends here.
     pub(crate) async fn claim(&mut self, request: Request<'_>) -> Result<Decision, Error> {
+        let _watch = Watch::claim(self.level.pool, request.wait());
         let decision = self.decide(request).await;
         let lifted = self.armed.lift_limit().await;
         let is_lifted = lifted.is_ok();
@@ -117,8 +121,11 @@ impl<'s, DB: Backend> Session<'s, DB> {
         };
         #[cfg(feature = "testing")]
         let decision = failpoints::claimed::<DB>(self.armed.conn, request, decision).await;
+        if let Err(error) = &decision {
+            self.armed.note_error(error);
+        }
         match &decision {
-            Ok(decision) if decision.is_fresh() => {}
+            Ok(decision) if decision.is_fresh() => self.armed.watch_transaction(self.level.pool),
             Err(error) if error.is_disconnected() => self.armed.abandon(error.is_out_of_step()).await,
             Ok(decision) if decision.is_kept() || self.level.replay.is_some() => self.commit().await?,
             Ok(_) | Err(_) => {
@@ -191,8 +198,8 @@ impl<'s, DB: Backend> Session<'s, DB> {
                     return Err(error);
                 }
             }
-            Body::Failed(is_transient) => {
-                self.fail(is_transient, trace).await;
+            Body::Failed(error) => {
+                self.fail(error, trace).await;
                 return Ok(());
             }
         }
@@ -210,9 +217,10 @@ impl<'s, DB: Backend> Session<'s, DB> {
     }
 
     /// The part of [`finish`](Self::finish) that rolls back after a body's error.
-    pub(crate) async fn fail(&mut self, is_transient: Option<bool>, trace: &mut Trace) {
+    pub(crate) async fn fail(&mut self, error: BodyError, trace: &mut Trace) {
+        self.armed.note_failure(error.stale);
         trace.within(self.roll_back()).await;
-        trace.body_failed(is_transient);
+        trace.body_failed(error.is_transient);
     }
 
     /// Ends the turn of a group's member whose body has succeeded, with the value to store under its claim.
@@ -298,6 +306,7 @@ impl<'s, DB: Backend> Session<'s, DB> {
     pub(crate) async fn commit(&mut self) -> Result<(), Error> {
         #[cfg(feature = "testing")]
         failpoints::ends();
+        let _watch = Watch::statement(self.level.pool);
         let result = self.seal_and_commit().await;
         self.armed.after_commit(&result);
         match &result {
@@ -371,6 +380,7 @@ impl<'s, DB: Backend> Session<'s, DB> {
     pub(crate) async fn roll_back(&mut self) {
         #[cfg(feature = "testing")]
         failpoints::ends();
+        let _watch = Watch::statement(self.level.pool);
         self.armed.roll_back_body().await;
     }
 }

@@ -214,7 +214,8 @@ pub(crate) fn ready<DB: Backend>(guard: ConnectionGuard<'_, DB>) -> Connecting<'
 }
 
 /// A source for which the claim is not kept as a prepared statement, for poolers in transaction mode without support
-/// for them (pgbouncer before 1.21). The handler's own statements need `.persistent(false)`.
+/// for them (pgbouncer before 1.21). The handler's own statements need `.persistent(false)`. From sqlx 0.9.1,
+/// `statement-cache-capacity=0` in the pool's URL does both.
 ///
 /// ```no_run
 /// # extern crate idem_runtime as idem;

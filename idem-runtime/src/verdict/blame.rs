@@ -3,13 +3,14 @@
 use std::error::Error as StdError;
 use std::time::Duration;
 
+use crate::codes::Stale;
 use crate::error::Error;
 use crate::error::cause::Cause;
 use crate::error::chain::{downcast, links};
 use crate::error::io::is_unreachable;
 use crate::error::mark::{Mark, Says};
 use crate::error::step::Step;
-use crate::error::transient::{is_conflict, is_transient};
+use crate::error::transient::{is_conflict, is_transient, stale};
 use crate::verdict::circuit::Symptom;
 use crate::verdict::group;
 use crate::verdict::kind::Reason;
@@ -25,6 +26,8 @@ pub(crate) struct Failure {
     pub(crate) text: String,
     /// Whether an earlier version is in the dead letters.
     pub(crate) is_behind_letter: bool,
+    /// Whether the database takes no writes, as it does not during a failover.
+    pub(crate) is_read_only: bool,
 }
 
 impl Failure {
@@ -45,6 +48,8 @@ impl Failure {
             Some(cause) if cause.is_of_order() => Some(Reason::Early),
             // The message waits for another process. As an outage, it would pause the consumer's other messages.
             Some(cause) if cause.is_of_unknown_form() => Some(Reason::InFlight),
+            // The next delivery prepares the statement again.
+            _ if matches!(stale(error), Some(Stale::Plan | Stale::Unnamed)) => Some(Reason::InFlight),
             _ => library.and_then(excuse),
         };
         let says = mark.and_then(|mark| mark.says);
@@ -73,6 +78,7 @@ impl Failure {
             },
             text: group::describe(error),
             is_behind_letter: cause.is_some_and(Cause::is_behind_letter),
+            is_read_only: stale(error) == Some(Stale::ReadOnly),
         }
     }
 }

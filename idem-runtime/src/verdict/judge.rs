@@ -10,6 +10,9 @@ use crate::verdict::policy::Policy;
 /// The longest pause during a known outage, and so the longest that its end goes unnoticed.
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
+/// The same while the database is read-only. A failover is soon over, and each try costs only a refused statement.
+const LONGEST_FAILOVER_PAUSE: Duration = Duration::from_secs(5);
+
 /// How far a message has got towards being given up.
 #[derive(Clone, Copy)]
 pub(crate) struct Standing {
@@ -56,7 +59,12 @@ impl Policy {
         };
         // Pausing for as long as the wait has lasted doubles the pause each time. After the first minutes it is a tenth
         // of the wait, which bounds the calls for a message that is poison after all.
-        let pause = charge.waited.map(|waited| waited.min(LONGEST_PAUSE).max(waited / 10));
+        let longest = if failure.is_read_only {
+            LONGEST_FAILOVER_PAUSE
+        } else {
+            LONGEST_PAUSE
+        };
+        let pause = charge.waited.map(|waited| waited.min(longest).max(waited / 10));
         let pause = pause.unwrap_or_default();
         let delay = match reason {
             Reason::Permanent | Reason::Exhausted | Reason::TooOld => return Verdict::DeadLetter { reason },

@@ -13,6 +13,8 @@
 )]
 
 mod databases;
+mod poolers;
+mod switch;
 
 mod nats;
 mod redis;

@@ -233,11 +233,11 @@ impl<DB: Store> Trial<DB> {
         }
         let applied = DB::applied(&direct).await.unwrap();
         let mut times = BTreeMap::new();
-        let mut last = BTreeMap::new();
+        let mut newest = BTreeMap::new();
         let mut out_of_order = 0;
         for number in applied {
             *times.entry(number).or_insert(0) += 1;
-            out_of_order += usize::from(last.insert(number % KEYS, number) > Some(number));
+            out_of_order += usize::from(newest.insert(number % KEYS, number) > Some(number));
         }
         let lost = (0..sent).filter(|number| !times.contains_key(number)).count();
         let doubled = times.values().filter(|times| **times > 1).count();

@@ -1,14 +1,18 @@
 //! The service feeds groups, and runs other handlers on workers.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
+use idem::delivery::Workers;
 use idem::effects::Provider;
 use idem::{Tx, idempotent};
 use idem_consume::service::MessageId;
 use idem_consume::testing::InMemory;
 use idem_consume::{Consumer, Id, Service};
+use idem_tests::Fixture;
 use idem_tests::consuming::{database, effects};
-use sqlx::{PgConnection, PgPool, Postgres};
+use sqlx::{Connection as _, PgConnection, PgPool, Postgres};
 
 async fn note(conn: &mut PgConnection, what: &'static str) -> sqlx::Result<()> {
     let insert = sqlx::AssertSqlSafe(format!("INSERT INTO effects (id) SELECT {what}"));
@@ -33,7 +37,7 @@ async fn charged(
 
 #[idempotent(key = "id", consumer = "single", retain = "forever")]
 async fn single(tx: &mut PgConnection, MessageId(id): MessageId) -> sqlx::Result<()> {
-    note(tx, "EXISTS (SELECT FROM pg_prepared_statements WHERE from_sql)").await
+    note(tx, "'single'").await
 }
 
 async fn work_off(pool: &PgPool, kind: &str, count: usize, workers: Option<u32>) -> Vec<String> {
@@ -62,11 +66,97 @@ async fn a_backlog_is_delivered_in_groups() {
     assert!(transactions.len() < 150, "{}", transactions.len());
 }
 
+/// A pool that counts how often a connection is checked out.
+fn counting(fixture: &Fixture<Postgres>, connections: u32) -> (PgPool, Arc<AtomicUsize>) {
+    let checkouts = Arc::new(AtomicUsize::new(0));
+    let [new, idle] = [(); 2].map(|()| Arc::clone(&checkouts));
+    let options = fixture.options(connections).after_connect(move |_, _| {
+        new.fetch_add(1, SeqCst);
+        Box::pin(async { Ok(()) })
+    });
+    let options = options.before_acquire(move |_, _| {
+        idle.fetch_add(1, SeqCst);
+        Box::pin(async { Ok(true) })
+    });
+    (options.connect_lazy(&fixture.url).unwrap(), checkouts)
+}
+
 #[tokio::test]
-async fn handlers_run_on_workers_unless_there_are_none() {
-    let (_fixture, pool) = database().await;
-    assert_eq!(work_off(&pool, "single", 1, Some(0)).await, ["false"]);
-    assert_eq!(work_off(&pool, "single", 1, None).await, ["false", "true"]);
+async fn a_backlog_passes_connections_on_unless_there_are_no_workers() {
+    let (fixture, _) = database().await;
+    let (pool, checkouts) = counting(&fixture, 4);
+    work_off(&pool, "single", 400, Some(0)).await;
+    assert!(checkouts.swap(0, SeqCst) >= 400);
+    assert_eq!(work_off(&pool, "single", 400, None).await.len(), 800);
+    assert!(checkouts.load(SeqCst) < 400, "{checkouts:?}");
+}
+
+#[tokio::test]
+async fn p16_an_idle_worker_returns_its_connection_open_and_as_it_was() {
+    let (fixture, _) = database().await;
+    let pool = fixture.pool(2).await;
+    let (workers, _other) = (Workers::new(&pool, 1), pool.acquire().await.unwrap());
+    let state = async || {
+        let mut conn = pool.acquire().await.unwrap();
+        let select = "SELECT pg_backend_pid(), array(SELECT name FROM pg_prepared_statements WHERE from_sql)";
+        let state: (i32, Vec<String>) = sqlx::query_as(select).fetch_one(&mut *conn).await.unwrap();
+        (state, conn.is_in_transaction())
+    };
+    // A delivery on the pool itself leaves its seal prepared.
+    assert!(single(&pool, MessageId("first".into())).await.unwrap().is_processed());
+    let before = state().await;
+    for id in ["a", "b", "c"] {
+        let delivered = single(workers.clone(), MessageId(id.into())).await;
+        assert!(delivered.unwrap().is_processed());
+    }
+    assert_eq!(state().await, before);
+}
+
+#[tokio::test]
+async fn p16_a_connection_is_checked_out_anew_after_a_failed_delivery() {
+    #[idempotent(key = "id", consumer = "failing", retain = "forever")]
+    async fn failing(tx: &mut PgConnection, id: u32) -> sqlx::Result<()> {
+        note(tx, "1 / 0").await
+    }
+    let (fixture, _) = database().await;
+    let (pool, checkouts) = counting(&fixture, 2);
+    let workers = Workers::new(&pool, 1);
+    for id in 0..5 {
+        failing(workers.clone(), id).await.unwrap_err();
+    }
+    assert_eq!(checkouts.load(SeqCst), 5);
+}
+
+#[tokio::test]
+async fn p16_a_stale_prepared_statement_is_no_attempt() {
+    #[idempotent(key = "id", consumer = "returning", attempts = 1, retain = "forever")]
+    async fn returning(tx: &mut PgConnection, MessageId(id): MessageId) -> sqlx::Result<()> {
+        let insert = sqlx::query("INSERT INTO effects (id) VALUES ($1) RETURNING *");
+        insert.bind(id).execute(tx).await.map(drop)
+    }
+    // Without its cache, sqlx fails once on each connection that meets a custom type.
+    #[idempotent(key = "id", consumer = "custom", attempts = 1, retain = "forever")]
+    async fn custom(tx: &mut PgConnection, MessageId(id): MessageId) -> sqlx::Result<()> {
+        let insert = sqlx::query("INSERT INTO effects (id) VALUES ($1) RETURNING 'on'::switch");
+        insert.bind(id).execute(tx).await.map(drop)
+    }
+    let (fixture, other) = database().await;
+    let alter = async |sql: &'static str| sqlx::raw_sql(sql).execute(&other).await.unwrap();
+    let deliver = async |pool: &PgPool, kind: &str, id: &str| {
+        let broker = InMemory::new();
+        broker.publish_to(kind, id, &[], "");
+        let routes = Consumer::new("queue", broker.clone(), Id::Producer).on("returning", returning);
+        let service = Service::new(pool, "coalescing").waive("tenants").workers(0);
+        let service = service.consume(routes.on("custom", custom));
+        service.run_until_settled(&broker).await.unwrap();
+    };
+    let pool = fixture.pool(1).await;
+    deliver(&pool, "returning", "a").await;
+    alter("ALTER TABLE effects ADD COLUMN added int; CREATE TYPE switch AS ENUM ('on')").await;
+    deliver(&pool, "returning", "b").await;
+    let unprepared = (*pool.connect_options()).clone().statement_cache_capacity(0);
+    deliver(&fixture.options(1).connect_lazy_with(unprepared), "custom", "c").await;
+    assert_eq!(effects(&other).await, ["a", "b", "c"]);
 }
 
 #[tokio::test]
@@ -75,7 +165,7 @@ async fn p13_effects_come_first_and_a_lent_worker_is_given_up_for_them() {
     let (fixture, _) = database().await;
     let pool = fixture.pool(2).await;
     idem::coalescing::set_turn_limit(&pool, Duration::from_mins(1));
-    let workers = idem::delivery::Workers::new(&pool, 1);
+    let workers = Workers::new(&pool, 1);
     let results = futures_util::future::join_all((0..20).map(|id| charged(workers.clone(), id))).await;
     assert!(
         results
@@ -91,10 +181,12 @@ async fn p13_effects_come_first_and_a_lent_worker_is_given_up_for_them() {
 #[tokio::test]
 async fn several_sets_of_workers_share_one_bound() {
     let (fixture, _) = database().await;
-    let pool = fixture.pool(3).await;
-    let sets = [(); 2].map(|()| idem::delivery::Workers::new(&pool, 1));
-    for (set, id) in sets.iter().zip(["a", "b"]) {
-        assert!(single(set.clone(), MessageId(id.into())).await.unwrap().is_processed());
+    let (pool, checkouts) = counting(&fixture, 3);
+    let [one, other] = [(); 2].map(|()| Workers::new(&pool, 1));
+    let _open = idem::claim(one, "single", "held").await.unwrap();
+    for id in ["a", "b", "c"] {
+        let delivered = single(other.clone(), MessageId(id.into())).await;
+        assert!(delivered.unwrap().is_processed());
     }
-    assert_eq!(effects(&pool).await, ["true", "false"]);
+    assert_eq!(checkouts.load(SeqCst), 4);
 }

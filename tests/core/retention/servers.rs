@@ -20,7 +20,11 @@ pub(crate) async fn walk_postgres() -> Walked {
     let mut server = Postgres::start(Settings::default());
     let url = server.url("postgres");
     let pool = PgPool::connect(&url).await.unwrap();
-    let [encoding, pooler] = [walk_encoding(&server, &pool).await, walk_pooler(&server, &pool).await];
+    let mut walked = Walked::from(walk_pooler(&server, &pool).await);
+    walked.extend([walk_encoding(&server, &pool).await, walk_web_roles(&pool).await]);
+    // Neon's servers have this setting, and their storage makes commits durable.
+    let neon = PgPool::connect(&format!("{url}&options[neon.timeline_id]=0f3a")).await;
+    assert_eq!(find(&neon.unwrap(), FSYNC).await, None);
     let finding = find(&pool, FSYNC).await.unwrap();
     for step in steps(&finding) {
         sqlx::raw_sql(AssertSqlSafe(step)).execute(&pool).await.unwrap();
@@ -30,7 +34,8 @@ pub(crate) async fn walk_postgres() -> Walked {
     server.stop();
     server.run();
     assert_eq!(find(&PgPool::connect(&url).await.unwrap(), FSYNC).await, None);
-    Walked::from([encoding, pooler, finding.place()])
+    walked.insert(finding.place());
+    walked
 }
 
 async fn walk_encoding(server: &Postgres, pool: &PgPool) -> Place {
@@ -51,12 +56,38 @@ async fn walk_encoding(server: &Postgres, pool: &PgPool) -> Place {
     finding.place()
 }
 
-async fn walk_pooler(server: &Postgres, direct: &PgPool) -> Place {
-    const POOLER: &str = "a pooler in transaction mode";
+async fn walk_pooler(server: &Postgres, direct: &PgPool) -> [Place; 2] {
+    const UNSAFE: &str = "a pooler in transaction mode";
     let pooler = PgBouncer::start(server, &Settings::default());
-    let finding = find(&PgPool::connect(&pooler.url("postgres")).await.unwrap(), POOLER).await;
-    assert_eq!(find(direct, POOLER).await, None);
-    finding.unwrap().place()
+    let url = pooler.url("postgres");
+    let finding = find(&PgPool::connect(&url).await.unwrap(), UNSAFE).await.unwrap();
+    assert_eq!(find(direct, "pooler").await, None);
+    let unprepared = PgPool::connect(&format!("{url}&statement-cache-capacity=0")).await;
+    let note = find(&unprepared.unwrap(), "statements work through it").await;
+    [finding.place(), note.unwrap().place()]
+}
+
+/// With Supabase's default privileges.
+async fn walk_web_roles(pool: &PgPool) -> Place {
+    const OPEN: &str = "the roles of a web API";
+    let run = async |sql: &str| sqlx::raw_sql(AssertSqlSafe(sql)).fetch_all(pool).await.unwrap();
+    run("CREATE ROLE anon; CREATE ROLE authenticated; ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO anon, authenticated").await;
+    idem::DeadLetters::new(pool).migrate().await.unwrap();
+    idem::Outbox::new(pool).migrate().await.unwrap();
+    idem::retention::Days::new(pool).create().await.unwrap();
+    run("CREATE TABLE own ()").await;
+    let open =
+        "SELECT FROM pg_tables WHERE schemaname = 'public' AND has_table_privilege('anon', tablename::text, 'SELECT')";
+    assert_eq!(run(open).await.len(), 1);
+    assert_eq!(find(pool, OPEN).await, None);
+
+    // As an earlier release has left them.
+    run("GRANT ALL ON ALL TABLES IN SCHEMA public TO anon, authenticated").await;
+    let finding = find(pool, OPEN).await.unwrap();
+    run(steps(&finding)[0]).await;
+    assert_eq!(run(open).await.len(), 1);
+    assert_eq!(find(pool, OPEN).await, None);
+    finding.place()
 }
 
 pub(crate) async fn walk_mariadb() -> Walked {

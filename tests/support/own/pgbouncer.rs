@@ -7,6 +7,7 @@ use super::{Home, Postgres, Settings, free_port};
 /// A pgbouncer in transaction mode in front of a PostgreSQL server.
 pub struct PgBouncer {
     process: Option<Process>,
+    program: String,
     port: u16,
     home: Home,
 }
@@ -15,6 +16,12 @@ impl PgBouncer {
     /// Starts it, with these settings of its section `[pgbouncer]`.
     #[must_use]
     pub fn start(server: &Postgres, settings: &Settings) -> Self {
+        Self::start_program(&program(), server, settings)
+    }
+
+    /// Like [`start`](Self::start), with the path of another version.
+    #[must_use]
+    pub fn start_program(program: &str, server: &Postgres, settings: &Settings) -> Self {
         let home = Home::new(settings, "postgres");
         let port = free_port();
         let users = home.join("users");
@@ -31,6 +38,7 @@ impl PgBouncer {
         std::fs::write(users, "\"postgres\" \"\"\n").unwrap();
         let mut pooler = Self {
             process: None,
+            program: program.to_owned(),
             port,
             home,
         };
@@ -41,7 +49,7 @@ impl PgBouncer {
     /// Starts it again.
     pub fn run(&mut self) {
         assert!(self.process.is_none());
-        let words = [program(), self.home.join("settings")];
+        let words = [self.program.clone(), self.home.join("settings")];
         let log = self.home.path.join("log");
         let environment = self.home.environment(&Settings::default());
         let mut process = Process::start("postgres", "KILL", &environment, &words, &log);

@@ -10,6 +10,7 @@ use crate::message::time::day::Day;
 use crate::postgres::found::is_found;
 use crate::postgres::partitions::gaps::{Gaps, gaps};
 use crate::postgres::partitions::table::{NAMES, Table, list};
+use crate::postgres::query::{scalar, text};
 use crate::registry::handlers;
 
 const CREATE: &str = "let an `idem::Pruner` run, which creates days ahead, or call `idem::retention::Days::new(&pool).create()`, or `idem days create`";
@@ -33,8 +34,7 @@ pub(super) async fn examine(
         }
         return Ok(());
     }
-    let others = sqlx::query_scalar(OTHER_PARTITIONS).persistent(false).bind(NAMES);
-    let others: Option<String> = others.fetch_one(&mut *conn).await?;
+    let others: Option<String> = scalar(conn, OTHER_PARTITIONS, &[text(NAMES)]).await?;
     if let Some(others) = others {
         findings.push(Finding::error(
             "days",
@@ -43,8 +43,7 @@ pub(super) async fn examine(
         ));
     }
     let select = "SELECT pg_has_role(relowner, 'USAGE') AND has_schema_privilege(relnamespace, 'CREATE') FROM pg_class WHERE oid = 'processed_messages_by_day'::regclass";
-    let query = sqlx::query_scalar(select).persistent(false);
-    let may_create: bool = query.fetch_one(&mut *conn).await?;
+    let may_create: bool = scalar(conn, select, &[]).await?;
     if !may_create {
         findings.push(Finding::note(
             "rights",

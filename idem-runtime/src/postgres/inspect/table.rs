@@ -5,6 +5,7 @@ use sqlx::{PgConnection, Row as _};
 
 use crate::finding::table::each;
 use crate::finding::{Finding, MIGRATE};
+use crate::postgres::query::{fetch, rows, text};
 use crate::retention::index;
 
 /// What the catalogue says about a table: its key, columns, index and rights.
@@ -51,8 +52,8 @@ pub(super) async fn table(
     key: &[&str],
     findings: &mut Vec<Finding>,
 ) -> sqlx::Result<()> {
-    let query = sqlx::query(TABLE).persistent(false).bind(name);
-    let row = query.fetch_one(&mut *conn).await?;
+    let row = fetch(conn, TABLE, &[text(name)]).await?.pop();
+    let row = row.ok_or(sqlx::Error::RowNotFound)?;
     if !row.try_get::<bool, _>(15)? {
         findings.push(Finding::view(name));
         return Ok(());
@@ -207,8 +208,7 @@ const NEIGHBOURS: &str = "SELECT 'reference', conrelid::regclass::text, quote_id
 
 /// Finds foreign keys to the claims, tables that inherit from them, and unfinished indexes.
 pub(super) async fn neighbours(conn: &mut PgConnection, findings: &mut Vec<Finding>) -> sqlx::Result<()> {
-    let query = sqlx::query_as(NEIGHBOURS).persistent(false);
-    let found: Vec<(String, String, String)> = query.fetch_all(conn).await?;
+    let found: Vec<(String, String, String)> = rows(conn, NEIGHBOURS, &[]).await?;
     for (kind, name, constraint) in found {
         findings.push(match kind.as_str() {
             "reference" => Finding::reference(

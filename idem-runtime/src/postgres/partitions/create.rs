@@ -7,6 +7,7 @@ use crate::postgres::claims::last_made;
 use crate::postgres::found::{found, is_found};
 use crate::postgres::partitions::table::{NAMES, TABLE, list};
 use crate::postgres::query::run;
+use crate::postgres::web_roles;
 use crate::registry::handlers;
 use crate::registry::retain::Retain;
 use crate::registry::windows::Windows;
@@ -109,7 +110,8 @@ async fn create_in_transaction(conn: &mut PgConnection, wanted: Wanted) -> sqlx:
     // snapshot, and detaching a day may wait for that.
     const LOCK: &str = "LOCK TABLE processed_messages_by_day IN SHARE UPDATE EXCLUSIVE MODE";
     if found(conn, TABLE).await?.is_empty() {
-        sqlx::raw_sql(CREATE).execute(&mut *conn).await?;
+        let revoke = web_roles::revoke(conn, TABLE).await?;
+        run(conn, format!("{CREATE}{revoke}")).await?;
     }
     if missing(conn, wanted).await?.is_empty() && wanted.again.is_none() {
         return Ok(0);
@@ -121,7 +123,8 @@ async fn create_in_transaction(conn: &mut PgConnection, wanted: Wanted) -> sqlx:
         let before = if day.is_there {
             format!("COMMENT ON TABLE {table} IS NULL")
         } else {
-            format!("CREATE TABLE {table} (LIKE processed_messages_by_day INCLUDING ALL)")
+            let revoke = web_roles::revoke(conn, table).await?;
+            format!("CREATE TABLE {table} (LIKE processed_messages_by_day INCLUDING ALL){revoke}")
         };
         let attach = format!(
             "{before}; ALTER TABLE processed_messages_by_day ATTACH PARTITION {table} FOR VALUES FROM ('{from}') TO ('{to}')"

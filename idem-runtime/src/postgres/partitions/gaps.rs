@@ -6,6 +6,7 @@ use sqlx::PgConnection;
 use crate::message::time::day::Day;
 use crate::postgres::claims::last_made;
 use crate::postgres::partitions::table::{Table, list};
+use crate::postgres::query::row;
 
 /// Days that should exist and do not.
 pub(crate) struct Gaps {
@@ -25,8 +26,7 @@ pub(crate) async fn gaps(conn: &mut PgConnection) -> sqlx::Result<Gaps> {
         last_made!(),
         ", (now() AT TIME ZONE 'UTC')::date - date '1970-01-01'"
     );
-    let query = sqlx::query_as(LAST_AND_TODAY).persistent(false);
-    let (last_made, today): (Option<i32>, i32) = query.fetch_one(&mut *conn).await?;
+    let (last_made, today): (Option<i32>, i32) = row(conn, LAST_AND_TODAY, &[]).await?;
     let days = list(conn).await?;
     of(&days, today, last_made).ok_or_else(|| sqlx::Error::Decode("the server's clock is out of range".into()))
 }

@@ -1,12 +1,14 @@
 //! Archives and drops days that are past the window.
 
+use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, SqlStr};
 
 use crate::backend::prune::report::Pruned;
 use crate::backend::prune::{Removed, Sink, Takes};
 use crate::postgres::found::is_found;
 use crate::postgres::partitions::table::{DayTable, MARK, MARK_ARCHIVE, TABLE, Table, list};
-use crate::postgres::query::run;
+use crate::postgres::pooler;
+use crate::postgres::query::{run, scalar, scalars, text};
 use crate::registry::retain::Retain;
 use crate::registry::windows::Windows;
 use crate::sqlx_internals::nesting;
@@ -44,8 +46,7 @@ async fn is_over(conn: &mut PgConnection, table: &Table, keep: Keep<'_>, pruned:
     }
     let is_past = |retain: Retain| retain.seconds().is_some_and(|seconds| table.age > seconds);
     let consumers = CONSUMERS.replace("processed_messages", &table.name);
-    let query = sqlx::query_scalar(AssertSqlSafe(consumers)).persistent(false);
-    let consumers: Vec<String> = query.fetch_all(conn).await?;
+    let consumers: Vec<String> = scalars(conn, &consumers, &[]).await?;
     // Without a window for the table as a whole, a day is over once it is over for every consumer in it.
     let known = windows.retain_of_days();
     let is_past_for_others = known.map_or(!consumers.is_empty(), is_past);
@@ -82,8 +83,10 @@ pub(crate) async fn past(conn: &mut PgConnection, keep: Keep<'_>) -> sqlx::Resul
 
 /// Detaches and drops days from the oldest on, up to the first that is kept. Detaching cannot run in a transaction, so
 /// the time limit is set on the session: the caller has to close the connection after cancellation or any error.
+/// Behind a pooler there is no limit, because it would stay in a session that other clients get.
 pub(crate) async fn drop_past<S: Sink>(
     conn: &mut PgConnection,
+    options: &PgConnectOptions,
     keep: Keep<'_>,
     archive: &S,
     pruned: &mut Pruned,
@@ -95,7 +98,11 @@ pub(crate) async fn drop_past<S: Sink>(
     if !is_found(conn, TABLE).await? {
         return Ok(Ok(()));
     }
-    let (own_timeout, _): (String, String) = sqlx::query_as(LIMIT).persistent(false).fetch_one(&mut *conn).await?;
+    let own_timeout: Option<String> = if pooler::is_present(options).await {
+        None
+    } else {
+        Some(scalar(conn, LIMIT, &[]).await?)
+    };
     let tables = list(conn).await?;
     // The last day stays, whatever its age. It records which days existed, so none of them is created again.
     let last = tables.iter().rposition(|table| table.public.is_attached);
@@ -119,8 +126,13 @@ pub(crate) async fn drop_past<S: Sink>(
         }
         pruned.days_dropped += 1;
     }
-    let restore = sqlx::query("SELECT set_config('lock_timeout', $1, false)").persistent(false);
-    restore.bind(own_timeout).execute(conn).await?;
+    if let Some(own) = own_timeout {
+        run(
+            conn,
+            format!("SELECT set_config('lock_timeout', {}, false)", text(&own)),
+        )
+        .await?;
+    }
     Ok(Ok(()))
 }
 

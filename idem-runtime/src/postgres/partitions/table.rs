@@ -3,7 +3,7 @@
 use sqlx::{PgConnection, Row as _};
 
 use crate::message::time::day::Day;
-use crate::postgres::query::count;
+use crate::postgres::query::{count, fetch, text};
 
 pub(crate) const TABLE: &str = "processed_messages_by_day";
 
@@ -17,7 +17,7 @@ pub(crate) const MARK: &str = "idem: past its window, to be dropped";
 /// The mark for a day whose claims have to be archived first.
 pub(crate) const MARK_ARCHIVE: &str = "idem: past its window, to be archived and dropped";
 
-/// The tables of all days, including detached ones that are marked with one of $1, from the oldest on, and how many
+/// The tables of all days, including detached ones that are marked with $1 or $2, from the oldest on, and how many
 /// seconds ago each day ended.
 const LIST: &str = "SELECT partition.relname::text, to_date(right(partition.relname, 10), 'YYYY_MM_DD') - date '1970-01-01', \
        partition.reltuples::bigint, coalesce(pg_total_relation_size(partition.oid), 0), inhrelid IS NOT NULL AND NOT inhdetachpending, coalesce(inhdetachpending, false), \
@@ -25,8 +25,8 @@ const LIST: &str = "SELECT partition.relname::text, to_date(right(partition.reln
        quote_ident(nspname) || '.' || partition.relname, obj_description(partition.oid, 'pg_class') \
      FROM pg_class AS parent JOIN pg_namespace ON pg_namespace.oid = parent.relnamespace JOIN pg_class AS partition ON partition.relnamespace = parent.relnamespace AND partition.relkind = 'r' \
      LEFT JOIN pg_inherits ON inhrelid = partition.oid AND inhparent = parent.oid \
-     WHERE parent.oid = to_regclass('processed_messages_by_day') AND partition.relname ~ $2 \
-       AND (inhrelid IS NOT NULL OR NOT partition.relispartition AND obj_description(partition.oid, 'pg_class') = ANY ($1)) \
+     WHERE parent.oid = to_regclass('processed_messages_by_day') AND partition.relname ~ $3 \
+       AND (inhrelid IS NOT NULL OR NOT partition.relispartition AND obj_description(partition.oid, 'pg_class') IN ($1, $2)) \
      ORDER BY partition.relname";
 
 /// A day in the table by days.
@@ -60,11 +60,7 @@ pub(crate) struct Table {
 }
 
 pub(crate) async fn list(conn: &mut PgConnection) -> sqlx::Result<Vec<Table>> {
-    let query = sqlx::query(LIST)
-        .persistent(false)
-        .bind([MARK, MARK_ARCHIVE].as_slice())
-        .bind(NAMES);
-    let rows = query.fetch_all(conn).await?;
+    let rows = fetch(conn, LIST, &[MARK, MARK_ARCHIVE, NAMES].map(text)).await?;
     rows.into_iter()
         .map(|row| {
             let rows: i64 = row.try_get(2)?;

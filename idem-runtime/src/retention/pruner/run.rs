@@ -130,7 +130,8 @@ impl<DB: Backend> Pruner<DB> {
             if pruned.is_busy {
                 return Ok(());
             }
-            let dropped = DB::drop_past_days(conn, &self.windows, &self.archive, pruned).await;
+            let options = self.pool.connect_options();
+            let dropped = DB::drop_past_days(conn, &options, &self.windows, &self.archive, pruned).await;
             dropped.map_err(PruneError::at_days)?
         });
         tidied.await

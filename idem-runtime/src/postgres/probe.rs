@@ -1,0 +1,48 @@
+//! Looks for a transaction on PostgreSQL by its id, which also works through a pooler.
+
+use std::time::Duration;
+
+use sqlx::{PgConnection, Postgres};
+
+use crate::backend::probe::{Fate, Probe, Probed, TransactionId};
+use crate::postgres::query::{code, scalar};
+use crate::postgres::tx_state::TxState;
+
+/// A standby does not know the primary's open transactions.
+const SERVER: &str =
+    "SELECT CASE WHEN NOT pg_is_in_recovery() THEN date_part('epoch', pg_postmaster_start_time())::text END";
+
+impl Probe for Postgres {
+    fn transaction_id(tx_state: &TxState) -> Option<TransactionId> {
+        Some(TransactionId {
+            number: tx_state.xid()?.unsigned_abs(),
+            server: String::new(),
+        })
+    }
+
+    async fn probe(
+        conn: &mut PgConnection,
+        transaction: Option<(&TransactionId, Duration)>,
+    ) -> sqlx::Result<Option<Probed>> {
+        let Some(server) = scalar::<Option<String>>(conn, SERVER, &[]).await? else {
+            return Ok(None);
+        };
+        let fate = match transaction {
+            Some((id, _)) => fate(conn, id).await?,
+            None => Fate::Unknown,
+        };
+        Ok(Some(Probed { server, fate }))
+    }
+}
+
+async fn fate(conn: &mut PgConnection, id: &TransactionId) -> sqlx::Result<Fate> {
+    let select = "SELECT CASE WHEN pg_is_in_recovery() THEN 'in progress' ELSE coalesce(txid_status($1), '') END";
+    match scalar::<String>(conn, select, &[id.number.to_string()]).await {
+        Ok(status) if status == "in progress" => Ok(Fate::Open),
+        Ok(status) if status == "committed" => Ok(Fate::Committed),
+        Ok(_) => Ok(Fate::Ended),
+        // invalid_parameter_value: this server has not given out the id yet.
+        Err(error) if code(&error).as_deref() == Some("22023") => Ok(Fate::Orphaned),
+        Err(error) => Err(error),
+    }
+}

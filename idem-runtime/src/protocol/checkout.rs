@@ -1,0 +1,57 @@
+//! Takes connections from a pool and gives them back, without waiting long for one that has gone silent.
+//!
+//! A failover leaves a pool full of connections to the old server, which is read-only or no longer answers. sqlx keeps
+//! them, and would hand them out one failure at a time. So the first one that is noticed takes the idle ones with it.
+
+use std::time::Duration;
+
+use futures_util::future::select;
+use sqlx::Pool;
+use sqlx::pool::PoolConnection;
+
+use crate::backend::Backend;
+use crate::error::Error;
+use crate::error::step::Step;
+use crate::sqlx_internals::{return_to_pool, spawn, timeout};
+
+/// A connection that has not answered for this long may have gone silent.
+pub(crate) const SILENCE: Duration = Duration::from_secs(5);
+
+/// Like `Pool::acquire`. sqlx tests an idle connection first, and waits out the pool's whole timeout for a silent one.
+/// So if a pool with room takes long, a second request races the first.
+pub(crate) async fn acquire<DB: Backend>(pool: &Pool<DB>) -> Result<PoolConnection<DB>, Error> {
+    let mut first = Box::pin(pool.acquire());
+    let acquired = loop {
+        match timeout(SILENCE, &mut first).await {
+            Ok(acquired) => break acquired,
+            Err(_) if DB::CLOSES && has_room(pool) => {
+                close_idle(pool);
+                break select(first, Box::pin(pool.acquire())).await.factor_first().0;
+            }
+            Err(_) => {}
+        }
+    };
+    acquired.map_err(Error::database(Step::Acquire))
+}
+
+/// Returns a connection to its pool. sqlx would test it without a deadline, so a silent one would keep its place.
+pub(crate) fn release<DB: Backend>(connection: &mut PoolConnection<DB>) {
+    if DB::CLOSES {
+        drop(spawn(timeout(2 * SILENCE, return_to_pool(connection))));
+    }
+}
+
+/// Closes the pool's idle connections, so that the next request connects to wherever the address leads now.
+pub(crate) fn close_idle<DB: Backend>(pool: &Pool<DB>) {
+    if DB::CLOSES {
+        // The pool replaces what `min_connections` asks for, so the loop needs a bound.
+        for mut connection in std::iter::from_fn(|| pool.try_acquire()).take(pool.num_idle()) {
+            connection.close_on_drop();
+        }
+    }
+}
+
+/// Whether a request for a connection need not wait for another user of the pool.
+pub(crate) fn has_room<DB: Backend>(pool: &Pool<DB>) -> bool {
+    pool.num_idle() > 0 || pool.size() < pool.options().get_max_connections()
+}
