@@ -22,6 +22,9 @@ trait Pair: Sized {
     /// Makes each handler wait in its body, and ends that.
     const LOCK: [&str; 2];
 
+    /// How many connections the relay keeps outside the pool.
+    const LISTENERS: usize;
+
     async fn start() -> Self;
 
     /// The ports of the primary and the replica.
@@ -43,6 +46,7 @@ impl Pair for Standby {
     type DB = Postgres;
 
     const LOCK: [&str; 2] = ["BEGIN; LOCK TABLE applied IN SHARE MODE", "ROLLBACK"];
+    const LISTENERS: usize = 1;
 
     async fn start() -> Self {
         let primary = own::Postgres::start(Settings::default());
@@ -84,6 +88,7 @@ impl Pair for Replica {
     type DB = MySql;
 
     const LOCK: [&str; 2] = ["LOCK TABLES applied READ", "UNLOCK TABLES"];
+    const LISTENERS: usize = 0;
 
     async fn start() -> Self {
         let settings = |id| Settings::default().set("server-id", id).set("log-bin", "log");
@@ -215,7 +220,8 @@ async fn slow_handlers<P: Pair>() {
     until("three probes of each", async || switch.accepted() >= accepted + 9).await;
     assert_eq!(deployment.pair.waiting().await, 3);
     P::DB::execute(pool, "SELECT 1").await;
-    assert_eq!(open.intersection(&switch.open()).count(), 5, "a delivery was abandoned");
+    let kept = open.intersection(&switch.open()).count();
+    assert_eq!(kept, 5 + P::LISTENERS, "a delivery was abandoned");
     deployment.release_handlers().await;
     trial.recovers("slow handlers").await;
     deployment.trial.finish().await;
