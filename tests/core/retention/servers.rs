@@ -76,8 +76,8 @@ async fn walk_web_roles(pool: &PgPool) -> Place {
     idem::Outbox::new(pool).migrate().await.unwrap();
     idem::retention::Days::new(pool).create().await.unwrap();
     run("CREATE TABLE own ()").await;
-    let open =
-        "SELECT FROM pg_tables WHERE schemaname = 'public' AND has_table_privilege('anon', tablename::text, 'SELECT')";
+    let open = "SELECT FROM pg_class WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'p') \
+        AND has_table_privilege('anon', oid, 'SELECT')";
     assert_eq!(run(open).await.len(), 1);
     assert_eq!(find(pool, OPEN).await, None);
 
