@@ -29,17 +29,22 @@ async fn any(#[tx] tx: &mut Conn, message: &str) -> anyhow::Result<()> {
 }
 
 /// Delivers the message with each kind of error type. Returns whether all call the error transient; they must agree.
-async fn is_transient(test: &Test, message: &str, what: &str) -> bool {
+/// `break_it` has run before. A setting of the session is repeated, because a read-only connection is replaced.
+async fn is_transient(test: &Test, message: &str, what: &str, break_it: &str) -> bool {
+    let broken = async || {
+        run_on(&test.pool, if break_it.starts_with("SET ") { break_it } else { "" }).await;
+        &test.pool
+    };
     let mut verdicts = Vec::new();
     for form in FORMS {
-        let error = deliver(form, &test.pool, message, Body::Panics).await;
+        let error = deliver(form, broken().await, message, Body::Panics).await;
         verdicts.push(idem::is_transient(&error.expect_err(what)));
     }
-    let error = kept(&test.pool, message).await.expect_err(what);
+    let error = kept(broken().await, message).await.expect_err(what);
     verdicts.push(idem::is_transient(&error));
-    let error = plain(&test.pool, message).await.expect_err(what);
+    let error = plain(broken().await, message).await.expect_err(what);
     verdicts.push(idem::is_transient(&error));
-    let error = any(&test.pool, message).await.expect_err(what);
+    let error = any(broken().await, message).await.expect_err(what);
     verdicts.push(idem::is_transient(&*error));
     assert!(
         verdicts.iter().all(|verdict| *verdict == verdicts[0]),
@@ -60,7 +65,7 @@ async fn p4_a_claim_that_fails_by_no_messages_fault_is_transient() {
     for (what, break_it, mend_it) in CLAIM_FAILS {
         let test = Test::new(1).await;
         run_on(&test.pool, break_it).await;
-        assert!(is_transient(&test, "evt-1", what).await, "{what}");
+        assert!(is_transient(&test, "evt-1", what, break_it).await, "{what}");
         assert_eq!(test.effects_of("evt-1").await, 0, "{what}");
         run_on(&test.pool, mend_it).await;
         let outcome = deliver(Form::Once, &test.pool, "evt-1", Body::Succeeds).await;
@@ -74,7 +79,7 @@ async fn p4_a_claim_that_fails_by_its_key_is_permanent() {
     for (what, break_it) in KEY_AT_FAULT {
         let test = Test::new(1).await;
         run_on(&test.pool, break_it).await;
-        assert!(!is_transient(&test, "poison", what).await, "{what}");
+        assert!(!is_transient(&test, "poison", what, break_it).await, "{what}");
         let outcome = deliver(Form::Once, &test.pool, "evt-1", Body::Succeeds).await;
         assert_eq!(outcome.unwrap(), Outcome::Processed(7), "{what}");
     }
