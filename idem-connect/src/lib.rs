@@ -6,3 +6,6 @@ pub mod nats;
 #[cfg(feature = "rabbitmq")]
 #[doc(hidden)]
 pub mod rabbitmq;
+#[cfg(feature = "redis")]
+#[doc(hidden)]
+pub mod redis;

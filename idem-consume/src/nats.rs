@@ -19,7 +19,7 @@
 //! | `Ack` | a success or a duplicate |
 //! | `InProgress` | every message that runs or waits, three times in each `AckWait` |
 //! | `Nak` with a delay | a failed message, which then waits in the server |
-//! | `Nak` | the messages that are left at a shutdown |
+//! | `Nak` | the messages that are left at a shutdown, and those of a lost connection once there is a new one |
 //! | `Term` | a dead letter, once it is stored |
 //!
 //! The server matches an acknowledgement by its sequence alone, and a stream that is created again starts at 1. So
@@ -36,7 +36,8 @@
 //!
 //! An outage uses up no deliveries, because the loop holds its messages. A message that fails on its last delivery is
 //! held too, until it succeeds or has its letter. If the consumer is paused, stopped or disconnected meanwhile, the
-//! message exceeds the limit. Without `attempts` on the handler, each delivery counts as an attempt.
+//! message exceeds the limit. Without `attempts` on the handler, each delivery counts as an attempt. With a
+//! `MaxDeliver`, the messages of a lost connection wait for `AckWait`, so that a bad network uses up fewer deliveries.
 //!
 //! # Large messages
 //!
@@ -49,7 +50,8 @@
 //!
 //! After a crash, the server hands out new messages while the old ones wait for `AckWait`. So a consumer with an order
 //! first takes all pending messages, even beyond `max_bytes`, and only then runs any. That takes three seconds after a
-//! shutdown, and `AckWait` after a crash. It starts again whenever it sees that a delivery has gone elsewhere.
+//! shutdown, a lost connection or a change of leader, and `AckWait` after a crash. It starts again whenever it sees
+//! that a delivery has gone elsewhere.
 //!
 //! The process that works reports progress every second, and others wait until it has been silent for three. With a
 //! `MaxAckPending` of 1, the server keeps the order for any number of processes, one message at a time.
@@ -78,21 +80,24 @@
 //! stay in the stream. From NATS 2.10.25 on, the server skips removed messages. A stream with `Limits` retention, as
 //! `declare` creates it, removes nothing on an acknowledgement.
 //!
-//! The health looks at the messages that the server has never delivered. It does not notice a redelivery that the
-//! server holds back, so also watch the durable consumer's `num_ack_pending`.
+//! The health is false once the server has held back a redelivery for half of `stall_after`. With an order, that covers
+//! all pending messages. Without one, it covers those that this process has given back: the server does not tell
+//! whether another process's message is overdue or delayed. So also watch the durable consumer's `num_ack_pending`.
 //!
 //! # What the doctor sees
 //!
 //! The doctor compares `MaxAge` with the handler's windows, and reports one that is below a day or shorter than the
-//! attempts may take. It warns of storage in memory, of limits that discard old messages, and of any `MaxDeliver`. It
-//! reports messages that have expired unread, and an `Interest` stream whose consumer is missing or has an
-//! `InactiveThreshold`. It does not see a single message's TTL, or a purge. What is yet to be declared is judged by the
-//! settings that it will get.
+//! attempts may take. It warns of storage in memory, of too few [`replicas`](Stream::replicas), of limits that discard
+//! old messages, and of any `MaxDeliver`. It reports messages that have expired unread, and an `Interest` stream whose
+//! consumer is missing or has an `InactiveThreshold`. It does not see a single message's TTL, or a purge. What is yet
+//! to be declared is judged by the settings that it will get.
 
 mod acks;
 mod consume;
+mod declare;
 mod gaps;
 mod inspect;
+mod ledger;
 mod pull;
 mod takeover;
 mod topology;
@@ -124,7 +129,8 @@ impl Stream {
     /// The stream with this name on the server at this URL, such as `nats://localhost:4222`, through the durable
     /// consumer with this name. Both have to exist, unless you [`declare`](Self::declare) them.
     ///
-    /// Separate the URLs of several servers by commas. A URL may have `user:password@` or `token@`, percent-encoded.
+    /// List all servers of a cluster, separated by commas, since each new connection starts from this list. A URL may
+    /// have `user:password@` or `token@`, percent-encoded.
     pub fn new(url: impl Into<String>, name: impl Into<String>, durable: impl Into<String>) -> Self {
         let topology = Topology {
             url: url.into(),
@@ -133,7 +139,9 @@ impl Stream {
             durable: durable.into(),
             subjects: None,
             dead_letters: None,
-            ack_wait: Duration::from_secs(30),
+            replicas: None,
+            max_age: None,
+            ack_wait: None,
             max_deliver: None,
         };
         Self {
@@ -151,9 +159,27 @@ impl Stream {
     }
 
     /// Creates what is missing: the stream, for these subjects, in files and without limits; and the consumer, from the
-    /// first message on, with a `MaxAckPending` of 10,000. What exists is left as it is.
+    /// first message on, with a `MaxAckPending` of 10,000.
+    ///
+    /// An existing stream gains the subjects that it lacks, which needs `$JS.API.STREAM.UPDATE.*`. Nothing else is
+    /// changed or removed. A declared setting that differs is reported in
+    /// [`Health::findings`](crate::Health::findings).
     pub fn declare(mut self, subjects: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.topology.subjects = Some(subjects.into_iter().map(Into::into).collect());
+        self
+    }
+
+    /// How many replicas [`declare`](Self::declare) asks for, and the doctor expects, from one to five. Default: three
+    /// on a cluster that can place them, and otherwise one.
+    pub fn replicas(mut self, replicas: u8) -> Self {
+        self.topology.replicas = Some(replicas.clamp(1, 5));
+        self
+    }
+
+    /// The `MaxAge` that [`declare`](Self::declare) asks for. **The stream drops older messages, even unhandled ones.**
+    /// Without it, a message can return at any time, so the doctor only accepts `retain = "forever"`. Default: none.
+    pub fn max_age(mut self, age: Duration) -> Self {
+        self.topology.max_age = Some(age);
         self
     }
 
@@ -161,7 +187,7 @@ impl Stream {
     /// that has died stay away. The time does not limit a handler, since the loop reports progress. Default: 30
     /// seconds.
     pub fn ack_wait(mut self, wait: Duration) -> Self {
-        self.topology.ack_wait = wait.max(Duration::from_secs(1));
+        self.topology.ack_wait = Some(wait.max(Duration::from_secs(1)));
         self
     }
 

@@ -11,22 +11,38 @@
 //!
 //! Redis never delivers an entry again by itself. So before each read, a script claims the entries that have been idle
 //! for [`claim_after`](Stream::claim_after), and learns how often each was delivered. It stops at what fits into
-//! `max_bytes`, and at 16 MiB. After a failure, reads are a quarter of the size, and then grow again. An
-//! acknowledgement only counts for an entry that still has the content that was read.
+//! `max_bytes`, at 16 MiB, and at what the network carries in a sixth of `claim_after`. After a failure, reads are a
+//! quarter of the size, and then grow again. An acknowledgement only counts for an entry that still has the content
+//! that was read.
 //!
 //! Three times in each `claim_after`, the loop renews its claims with `XCLAIM … JUSTID`, which counts no delivery. It
 //! leaves alone an entry that another process has claimed meanwhile. At a shutdown, it marks the entries that are left
-//! as idle, so that others get them at once. After a lost connection, they wait for `claim_after`, and so does a
-//! consumer with an order.
+//! as idle, so that others get them at once. After a lost connection, it takes its own entries back as soon as it has
+//! a new one; without an order, only those on their first delivery. After a crash, they wait for `claim_after`.
 //!
 //! A failed entry waits in Redis if its delay is no longer than `claim_after`. With a longer delay, it waits in the
 //! process and takes up prefetch. Without `attempts` on the handler, each delivery counts as an attempt.
 //!
 //! Each connection is a new member of the group, named `idem-consume-…`. It removes earlier members, but only those
-//! without pending entries, which `XGROUP DELCONSUMER` would discard.
+//! without pending entries, which `XGROUP DELCONSUMER` would discard. Entries that wait for a delay belong to the
+//! member `idem-consume-returned`.
 //!
 //! With an order, a process reads nothing while another one has pending entries, and after a crash it takes those
 //! first.
+//!
+//! # Failover
+//!
+//! Give the consumer and the publisher an address that follows the primary, or the Sentinels:
+//!
+//! ```text
+//! redis+sentinel://USER:PASSWORD@HOST:PORT,HOST:PORT/NAME/DATABASE?sentinel_username=…&sentinel_password=…
+//! ```
+//!
+//! Only one host and the name that the Sentinels monitor are required, and the default port is 26379. The credentials
+//! before the hosts are the primary's. All credentials are percent-encoded. With `rediss+sentinel`, all connections use
+//! TLS. Each connection asks for the primary again, and a replica is refused. Redis Cluster is not supported.
+//!
+//! Redis replicates asynchronously, so a failover can lose the newest entries, unless the command `FAILOVER` starts it.
 //!
 //! # Trimming
 //!
@@ -43,9 +59,10 @@
 //! # What the doctor sees
 //!
 //! The doctor compares [`trimmed_after`](Stream::trimmed_after), or the oldest entry's age if that is more, with the
-//! handler's windows. It reports a `maxmemory-policy` that evicts streams, and a server without an append-only file.
-//! From Redis 7 on, it also reports entries that were removed before the group had read them, and, without
-//! `trimmed_after`, a trimmed stream whose oldest entry is less than a day old.
+//! handler's windows. It reports a `maxmemory-policy` that evicts streams, a server without an append-only file, and
+//! one with replicas but without `min-replicas-to-write`. From Redis 7 on, it also reports entries that were removed
+//! before the group had read them, and, without `trimmed_after`, a trimmed stream whose oldest entry is less than a day
+//! old.
 
 mod consume;
 mod inspect;
@@ -56,15 +73,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use idem_connect::redis::Server;
 use redis::Client;
+use redis::sentinel::SentinelClient;
 
-use self::topology::{Group, Server};
+use self::topology::{Group, random};
 use crate::broker::{Broker, Capabilities, Session, SessionOptions};
 use crate::doctor::RedeliveryInfo;
 use crate::error::Error;
 
 /// A consumer group of a Redis stream, for [`Consumer::new`](crate::Consumer::new).
-#[derive(Clone)]
 #[must_use]
 pub struct Stream {
     group: Group,
@@ -75,6 +93,8 @@ pub struct Stream {
 impl Stream {
     /// The stream with this key on the server at this URL, such as `redis://localhost:6379`, as this group. Both have
     /// to exist, unless you [`declare`](Self::declare) them. For `rediss`, enable one of redis's TLS features.
+    ///
+    /// The URL may also name [Sentinels](self#failover): `redis+sentinel://HOST:PORT,HOST:PORT/NAME`.
     pub fn new(url: impl Into<String>, key: impl Into<String>, group: impl Into<String>) -> Self {
         Self::on(Server::Url(url.into()), key.into(), group.into())
     }
@@ -83,6 +103,12 @@ impl Stream {
     /// `Client::build_with_tls`, which one of redis's TLS features adds.
     pub fn from_client(client: Client, key: impl Into<String>, group: impl Into<String>) -> Self {
         Self::on(Server::Client(Box::new(client)), key.into(), group.into())
+    }
+
+    /// Like [`new`](Self::new), on the primary that this client's Sentinels name. `SentinelClientBuilder` takes a
+    /// private CA or a client certificate.
+    pub fn from_sentinel(client: SentinelClient, key: impl Into<String>, group: impl Into<String>) -> Self {
+        Self::on(client.into(), key.into(), group.into())
     }
 
     fn on(server: Server, key: String, name: String) -> Self {
@@ -95,6 +121,7 @@ impl Stream {
             copies_letters: false,
             idle: Duration::from_secs(30),
             was_seen: Arc::default(),
+            family: random(),
         };
         Self {
             group,
@@ -161,6 +188,17 @@ impl Broker for Stream {
             position: true,
             order: false,
         }
+    }
+}
+
+/// A clone is for another consumer, which must not take this one's entries for its own.
+impl Clone for Stream {
+    fn clone(&self) -> Self {
+        let group = Group {
+            family: random(),
+            ..self.group.clone()
+        };
+        Self { group, ..*self }
     }
 }
 

@@ -3,11 +3,12 @@
 use std::fmt;
 
 use idem::outbox::{Outgoing, PublishError, Publisher};
-use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Client, RedisError, cmd};
+use idem_connect::redis::{Link, Server, explain};
+use redis::sentinel::SentinelClient;
+use redis::{Client, RedisError, cmd};
 
 use crate::headers;
-use crate::reconnecting::{Failure, Reconnecting};
+use crate::reconnecting::Reconnecting;
 
 /// Adds an entry to the Redis stream whose key is the event's topic. Its fields are the headers, and last `payload`.
 ///
@@ -20,17 +21,16 @@ use crate::reconnecting::{Failure, Reconnecting};
 /// CloudEvents attributes have the prefix `ce-`, and `datacontenttype` is the field `content-type`.
 pub struct Redis {
     server: Server,
-    connection: Reconnecting<MultiplexedConnection>,
-}
-
-enum Server {
-    Url(String),
-    Client(Box<Client>),
+    connection: Reconnecting<Link>,
 }
 
 impl Redis {
     /// A publisher for the server at this URL, such as `redis://localhost:6379`: Redis 6.2 or later, and not a cluster.
     /// It connects when it is first used, and creates no stream. For `rediss`, enable one of redis's TLS features.
+    ///
+    /// With `redis+sentinel://HOST:PORT,HOST:PORT/NAME`, each connection goes to the primary that these Sentinels name.
+    /// `USER:PASSWORD@` and a final `/DATABASE` apply to the primary. The parameters `sentinel_username` and
+    /// `sentinel_password` apply to the Sentinels, and `rediss+sentinel` to both.
     #[must_use]
     pub fn new(url: impl Into<String>) -> Self {
         Self {
@@ -49,23 +49,22 @@ impl Redis {
         }
     }
 
-    /// Turns off the client's timeouts, which are a second or less. `Reconnecting` and the relay have their own.
-    async fn connect(&self) -> Result<MultiplexedConnection, Failure> {
-        let config = AsyncConnectionConfig::new()
-            .set_connection_timeout(None)
-            .set_response_timeout(None);
-        let client = match &self.server {
-            Server::Url(url) => Client::open(url.as_str())?,
-            Server::Client(client) => Client::clone(client),
-        };
-        Ok(client.get_multiplexed_async_connection_with_config(&config).await?)
+    /// Like [`new`](Self::new), for the primary that this client's Sentinels name. `SentinelClientBuilder` takes a
+    /// private CA or a client certificate.
+    #[must_use]
+    pub fn from_sentinel(client: SentinelClient) -> Self {
+        Self {
+            server: client.into(),
+            connection: Reconnecting::new(),
+        }
     }
 }
 
 impl Publisher for Redis {
     async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
-        let open = self.connection.open(|| self.connect()).await?;
-        open.watch(send(MultiplexedConnection::clone(&open), event)).await
+        // `Reconnecting` and the relay have their own timeouts.
+        let open = self.connection.open(|| Link::open(&self.server, None)).await?;
+        open.watch(send(&open, event)).await
     }
 
     /// Each command has its own answer, and a lost connection is an outage.
@@ -74,7 +73,8 @@ impl Publisher for Redis {
     }
 }
 
-async fn send(mut connection: MultiplexedConnection, event: &Outgoing) -> Result<(), PublishError> {
+async fn send(link: &Link, event: &Outgoing) -> Result<(), PublishError> {
+    let mut connection = link.get().await.map_err(PublishError::unavailable)?;
     let mut add = cmd("XADD");
     add.arg((event.topic(), "NOMKSTREAM", "*"));
     for (name, value) in headers::all(event, "ce-") {
@@ -88,7 +88,7 @@ async fn send(mut connection: MultiplexedConnection, event: &Outgoing) -> Result
             event.topic()
         ))),
         Err(error) if is_refusal(&error) => Err(PublishError::refused(error)),
-        Err(error) => Err(PublishError::unavailable(error)),
+        Err(error) => Err(PublishError::unavailable(explain(error))),
     }
 }
 

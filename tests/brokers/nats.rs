@@ -1,5 +1,6 @@
 //! The traps of NATS JetStream.
 
+mod declaring;
 mod losses;
 mod stalls;
 

@@ -4,30 +4,27 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use async_nats::jetstream::AckKind;
 use async_nats::jetstream::consumer::Info;
-use async_nats::jetstream::{AckKind, Context};
-use async_nats::{Client, HeaderMap, HeaderName, HeaderValue, Subject};
+use async_nats::{HeaderMap, HeaderName, HeaderValue, Subject};
 use tokio::time::Instant;
 
 use super::takeover::HEARTBEAT;
-use super::topology::Topology;
+use super::watch::Watch;
 use crate::ack_deadline::Acker;
 use crate::broker::Letter;
-use crate::control::Status;
 use crate::error::Error;
 
 /// The server's timers overflow at some 290 years.
 const LONGEST_DELAY: Duration = Duration::from_hours(365 * 24);
 
 pub(super) struct Acks {
-    pub(super) client: Client,
-    pub(super) context: Context,
+    pub(super) watch: Arc<Watch>,
     pub(super) ack_wait: Duration,
     pub(super) max_deliver: Option<u32>,
-    pub(super) topology: Topology,
-    pub(super) status: Arc<Status>,
     /// When the consumer that this session reads from was created.
     pub(super) created: SystemTime,
+    pub(super) opened: Instant,
     /// Whether other processes have to see that this one is alive.
     pub(super) has_heartbeat: bool,
     pub(super) is_standby: Arc<AtomicBool>,
@@ -39,6 +36,7 @@ pub(super) struct Acks {
 
 pub(super) struct Receipt {
     pub(super) reply: Subject,
+    pub(super) sequence: u64,
     pub(super) deliveries: u32,
     pub(super) is_dead: AtomicBool,
 }
@@ -58,7 +56,10 @@ impl Acker for Acks {
     async fn acknowledge(&self, receipts: &[Arc<Receipt>]) -> Result<(), Error> {
         let is_dead = |receipt: &Receipt| receipt.is_dead.load(Relaxed);
         let kind = |receipt: &Receipt| if is_dead(receipt) { AckKind::Term } else { AckKind::Ack };
-        self.tell(receipts, kind).await
+        self.watch.history().ledger.acknowledge(sequences(receipts));
+        self.tell(receipts, kind).await?;
+        self.watch.history().ledger.forget(sequences(receipts));
+        Ok(())
     }
 
     /// Progress on one message is enough as a sign of life, until the ack deadlines of all are due.
@@ -72,8 +73,10 @@ impl Acker for Acks {
                 receipts.len()
             }
         };
-        self.tell(receipts.get(..count).unwrap_or(receipts), |_| AckKind::Progress)
-            .await
+        let receipts = receipts.get(..count).unwrap_or(receipts);
+        self.tell(receipts, |_| AckKind::Progress).await?;
+        self.watch.history().ledger.active = Some(Instant::now());
+        Ok(())
     }
 
     /// After its last delivery, the message would never come again.
@@ -83,7 +86,10 @@ impl Acker for Acks {
 
     async fn nack(&self, receipts: &[Arc<Receipt>], after: Duration) -> Result<bool, Error> {
         let delay = Some(after.min(LONGEST_DELAY)).filter(|after| !after.is_zero());
+        self.watch.history().ledger.give_back(sequences(receipts), after);
         self.tell(receipts, |_| AckKind::Nak(delay)).await?;
+        // Only a session that closes gives messages back without a delay.
+        self.watch.history().ledger.active.take_if(|_| delay.is_none());
         Ok(true)
     }
 
@@ -100,7 +106,7 @@ impl Acker for Acks {
     }
 
     async fn forward(&self, receipt: &Receipt, letter: Letter<'_>) -> Result<(), Error> {
-        match &self.topology.dead_letters {
+        match &self.watch.topology.dead_letters {
             Some(subject) => self.copy(subject, letter).await?,
             None => letter.without_route("copy_dead_letters(…)")?,
         }
@@ -113,7 +119,7 @@ impl Acks {
     /// Fails if the consumer was created again, as it is with its stream. The server finds the message of an
     /// acknowledgement by its sequence alone, so an old one would settle the new message with that sequence.
     async fn own_consumer(&self) -> Result<Info, Error> {
-        let info = self.topology.durable(&self.context).await?.info;
+        let info = self.watch.topology.durable(&self.watch.context).await?.info;
         if SystemTime::from(info.created) != self.created {
             let why = "the consumer has been created again, so they count for nothing";
             return Err(Error::cannot("settle the earlier deliveries")(why));
@@ -121,20 +127,17 @@ impl Acks {
         Ok(info)
     }
 
-    /// Sends an answer for each message. The server takes the answers in order, so its reply to the last one confirms
-    /// them all.
     async fn tell(&self, receipts: &[Arc<Receipt>], kind: impl Fn(&Receipt) -> AckKind) -> Result<(), Error> {
-        const ACTION: &str = "tell NATS about messages";
-        let Some((last, others)) = receipts.split_last() else {
-            return Ok(());
-        };
-        self.own_consumer().await?;
-        for receipt in others {
-            let sent = self.client.publish(receipt.reply.clone(), kind(receipt).into()).await;
-            sent.map_err(Error::cannot(ACTION))?;
+        if !receipts.is_empty() {
+            self.own_consumer().await?;
+            // A takeover counts the pending messages, and would miss one if another that it holds were settled.
+            if self.has_heartbeat && self.watch.history().ledger.taken_back > Some(self.opened) {
+                let why = "a new connection has taken them back, and will find them to be duplicates";
+                return Err(Error::cannot("settle the earlier deliveries")(why));
+            }
         }
-        let answer = self.client.request(last.reply.clone(), kind(last).into()).await;
-        answer.map(drop).map_err(Error::cannot(ACTION))
+        let answers = receipts.iter().map(|it| (it.reply.clone(), kind(it))).collect();
+        self.watch.tell(answers).await
     }
 
     /// Leaves out the headers that the server acts on: `Nats-Msg-Id` could make the copy a duplicate, and
@@ -151,23 +154,28 @@ impl Acks {
             let value = HeaderValue::from_lossy(&String::from_utf8_lossy(value));
             let more = name.len() + value.as_str().len() + 4;
             match name.parse::<HeaderName>() {
-                Ok(name) if size + more <= self.client.max_payload() => {
+                Ok(name) if size + more <= self.watch.client.max_payload() => {
                     headers.append(name, value);
                     size += more;
                 }
                 // The header is left out. Otherwise a message of the largest size would be held forever.
                 _ => self
+                    .watch
                     .status
                     .report(&Error::cannot(format!("copy the header `{name}`"))("it does not fit")),
             }
         }
         let (subject, payload) = (subject.to_owned(), payload.to_vec().into());
         let sent = if headers.is_empty() {
-            self.context.publish(subject, payload).await
+            self.watch.context.publish(subject, payload).await
         } else {
-            self.context.publish_with_headers(subject, headers, payload).await
+            self.watch.context.publish_with_headers(subject, headers, payload).await
         };
         let stored = sent.map_err(Error::cannot(&action))?.await;
         stored.map(drop).map_err(Error::cannot(action))
     }
+}
+
+fn sequences(receipts: &[Arc<Receipt>]) -> impl Iterator<Item = u64> {
+    receipts.iter().map(|receipt| receipt.sequence)
 }

@@ -36,21 +36,23 @@ pub(super) async fn open(
     options: SessionOptions,
 ) -> Result<Box<dyn Session>, Error> {
     let (client, context) = topology.connect().await?;
-    topology.declare(&context).await?;
+    topology.declare(&client, &context, &options.status).await?;
     topology.check_dead_letters(&context).await?;
     let durable = topology.durable(&context).await?;
     let config = &durable.info.config;
     let watch = Arc::new(Watch {
         topology: topology.clone(),
         client: client.clone(),
-        context: context.clone(),
+        context,
         status: Arc::clone(&options.status),
         history: Arc::clone(history),
+        patience: options.stall_after / 2,
         dropped: Notify::new(),
     });
     // The first delivery moves the consumer past the messages that have expired, so the check for losses has to come
     // before it.
     let stream = watch.look_for_losses().await.ok().flatten();
+    watch.take_back(&durable, options.is_ordered).await?;
     let (mut watching, watcher, is_answered) = (JoinSet::new(), Arc::clone(&watch), stream.is_some());
     watching.spawn(async move { watcher.run(is_answered).await });
 
@@ -73,21 +75,20 @@ pub(super) async fn open(
         is_standby: Arc::clone(&is_standby),
         longest_ack_wait: waits().fold(config.ack_wait, Duration::max) + EXPIRES,
         delivery: None,
+        announced: 0,
         frontier: Frontier::new(stream.as_ref(), &durable),
         has_max_deliver: max_deliver(config).is_some(),
         silences: 0,
         cancelled: options.cancelled.clone(),
-        watch,
+        watch: Arc::clone(&watch),
         _watching: watching,
     };
     let acks = Acks {
-        client,
-        context,
+        watch,
         ack_wait: waits().fold(config.ack_wait, Duration::min),
         max_deliver: max_deliver(config),
-        topology: topology.clone(),
-        status: Arc::clone(&options.status),
         created: durable.info.created.into(),
+        opened: Instant::now(),
         has_heartbeat: guards_order,
         is_standby,
         extended: Mutex::new(Instant::now()),
@@ -105,6 +106,8 @@ struct Reader {
     longest_ack_wait: Duration,
     /// With an order, the number of the last delivery. The server numbers those of all processes in one sequence.
     delivery: Option<u64>,
+    /// How many deliveries the server had made when it was last asked after a request without an answer.
+    announced: u64,
     frontier: Option<Frontier>,
     has_max_deliver: bool,
     silences: u32,
@@ -130,6 +133,7 @@ impl Source for Reader {
             let why = "it has exceeded `MaxDeliver` and has no dead letter; publish it again, and remove that limit";
             intake.options().status.report_loss(format!("cannot {action}: {why}"));
             intake.options().status.report(&Error::cannot(action)(why));
+            self.watch.history().ledger.forget(advisory["stream_seq"].as_u64());
         }
         if !matches!(self.mode, Mode::Running) {
             return self.take_over(intake).await;
@@ -157,8 +161,15 @@ impl Reader {
 
     /// Returns the messages that have arrived, each with its sequence in the stream.
     async fn receive(&mut self, size: Size, intake: &Intake<Acks>) -> Result<Vec<(u64, Incoming)>, Error> {
-        let is_reconnected = match self.pull.next(size).await? {
+        match self.pull.next(size).await? {
+            // Without a further message, nothing else would show that deliveries were lost.
+            Answer::Messages(messages)
+                if messages.is_empty() && self.delivery.is_some_and(|it| it < self.announced) =>
+            {
+                return Err(out_of_order());
+            }
             Answer::Messages(messages) => {
+                self.watch.history().ledger.listen();
                 if !messages.is_empty() || !self.pull.is_open() {
                     self.silences = 0;
                 }
@@ -168,23 +179,14 @@ impl Reader {
             Answer::Reconnected => {
                 intake.options().budget.shrink_fetches();
                 self.watch.dropped.notify_one();
-                true
             }
-            Answer::Silence => {
-                self.silences += 1;
-                false
-            }
-        };
+            Answer::Silence => self.silences += 1,
+        }
         // Silence is also the answer of a consumer that was deleted, and of a connection that is dead.
-        let info = self.info().await?;
+        self.announced = self.info().await?.delivered.consumer_sequence;
         if self.silences >= SILENCES {
             let why = "the server does not answer; allow the user to publish to `$JS.API.CONSUMER.MSG.NEXT.>`";
             return Err(Error::cannot("receive from NATS")(why));
-        }
-        // Without a further message, nothing else would show that deliveries were lost.
-        let delivered = info.delivered.consumer_sequence;
-        if is_reconnected && self.delivery.is_some_and(|last| last < delivered) {
-            return Err(out_of_order());
         }
         Ok(Vec::new())
     }
@@ -216,6 +218,7 @@ impl Reader {
                 }
                 self.mode = Mode::Running;
                 self.is_standby.store(false, Relaxed);
+                self.watch.note_takeover(false);
             }
         }
         Ok(ready)
@@ -232,9 +235,14 @@ impl Reader {
             self.mode = Mode::Collecting(Collection::new(&info, since + self.longest_ack_wait));
         }
         match &mut self.mode {
-            Mode::Collecting(collection) => collection.step(&info),
-            Mode::Standby(_) | Mode::Running => Ok(TakeoverStep::Wait),
+            Mode::Collecting(collection) => {
+                self.watch.note_takeover(true);
+                return collection.step(&info);
+            }
+            Mode::Standby(standby) if standby.has_company => self.watch.note_takeover(false),
+            Mode::Standby(_) | Mode::Running => {}
         }
+        Ok(TakeoverStep::Wait)
     }
 
     fn read(&mut self, message: Message, intake: &Intake<Acks>) -> Result<(u64, Incoming), Error> {
@@ -248,7 +256,7 @@ impl Reader {
                 return Err(out_of_order());
             }
         }
-        self.watch.note_arrival(info.stream_sequence);
+        self.watch.note_arrival(&info);
         if let Some(gap) = self.frontier.as_mut().and_then(|frontier| frontier.advance(&info)) {
             self.watch.report(&gap);
         }
@@ -276,6 +284,7 @@ impl Reader {
             cancelled: intake.options().cancelled.clone(),
             handle: intake.track(Receipt {
                 reply: reply.ok_or_else(|| Error::cannot(ACTION)("it has no subject to reply to"))?,
+                sequence: info.stream_sequence,
                 deliveries,
                 is_dead: AtomicBool::new(false),
             }),

@@ -12,7 +12,7 @@ use crate::error::Error;
 
 /// What is missing but declared is judged by the settings that it will get.
 pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error> {
-    let (_, context) = topology.connect().await?;
+    let (client, context) = topology.connect().await?;
     let stream = topology.stream(&context).await?;
     let durable = if topology.subjects.is_some() {
         topology.find_durable(&context).await?
@@ -22,10 +22,12 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
     let gap = stream.as_ref().zip(durable.as_ref());
     let gap = gap.and_then(|(stream, durable)| Gap::ahead(stream, durable));
     let is_missing = durable.is_none();
-    let config = stream.map(|stream| stream.config).unwrap_or_default();
+    let config = stream.map(|stream| stream.config);
+    let config = config.or_else(|| topology.declared_stream(&client)).unwrap_or_default();
     let consumer = durable.map_or_else(|| topology.declared_consumer(), |durable| durable.info.config);
 
     let mut losses = of_settings(&config, &consumer, is_missing);
+    losses.extend(topology.too_few_replicas(&client, &config));
     losses.extend(gap.map(|gap| {
         let severity = gap.count.map_or(Severity::Warning, |_| Severity::Error);
         Finding::past_loss(severity, gap.to_string(), gaps::REMEDY)

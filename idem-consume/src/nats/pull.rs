@@ -21,8 +21,9 @@ pub(super) const EXPIRES: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(3);
 /// What a request's limit of bytes allows beyond payloads and headers. The server also counts subjects.
 const OVERHEAD: usize = 512 << 10;
-/// A request may ask for this many messages, however slowly they have come.
+/// A request may ask for this many messages, however slowly they have come, unless they would exceed `LEAST_BYTES`.
 const LEAST_BATCH: usize = 128;
+const LEAST_BYTES: usize = 256 << 10;
 
 pub(super) struct Pull {
     client: Client,
@@ -33,8 +34,8 @@ pub(super) struct Pull {
     max_bytes: usize,
     expires: Duration,
     open: Option<Request>,
-    /// When the last request was made, and how many messages have come since.
-    asked: (Instant, usize),
+    /// When the last request was made, and how many messages and bytes have come since.
+    asked: (Instant, usize, usize),
     /// Whether the next message has exceeded a request's limit of bytes by itself.
     is_oversized: bool,
     heard: Instant,
@@ -81,7 +82,7 @@ impl Pull {
             max_bytes: limit(config.max_bytes),
             expires: max_expires.unwrap_or(EXPIRES).min(EXPIRES),
             open: None,
-            asked: (Instant::now(), 0),
+            asked: (Instant::now(), 0, 0),
             is_oversized: false,
             heard: Instant::now(),
             connects: 0,
@@ -135,12 +136,18 @@ impl Pull {
         } else {
             size.messages
         };
-        let messages = messages.min(self.expected()).clamp(1, self.max_batch);
-        self.asked = (Instant::now(), 0);
+        let (asked, count, length) = std::mem::replace(&mut self.asked, (Instant::now(), 0, 0));
+        // A larger request would expire while messages flow. NATS 2.9 then may not say that it has, and nothing comes
+        // until it counts as lost.
+        let least = (LEAST_BYTES / (length / count.max(1)).max(1)).min(LEAST_BATCH);
+        let expected = at_same_rate(count, asked, self.expires / 4).max(least);
+        let messages = messages.min(expected).clamp(1, self.max_batch);
         let mut request = json!({ "batch": messages, "expires": self.expires.as_nanos() });
         let mut bytes = usize::MAX;
         if messages > 1 && !size.spares_redeliveries {
-            bytes = (size.bytes.max(largest) + OVERHEAD).min(self.max_bytes);
+            // On a slow network, `AckWait` runs for the messages on their way, and all answers queue behind them.
+            let carried = at_same_rate(length, asked, EXPIRES);
+            bytes = (size.bytes.min(carried).max(largest) + OVERHEAD).min(self.max_bytes);
             request["max_bytes"] = bytes.into();
         }
         self.open = Some(Request {
@@ -154,17 +161,10 @@ impl Pull {
         asked.await.map_err(Error::cannot(ACTION))
     }
 
-    /// How many messages will come in a quarter of a request's time, at the last request's rate. A larger request would
-    /// expire while messages flow. NATS 2.9 then may not say that it has, and nothing comes until it counts as lost.
-    fn expected(&self) -> usize {
-        let (asked, brought) = self.asked;
-        let expected = (self.expires / 4).as_micros() * brought as u128 / asked.elapsed().as_micros().max(1);
-        usize::try_from(expected).unwrap_or(usize::MAX).max(LEAST_BATCH)
-    }
-
     /// The server ends a request silently when its messages or its bytes are used up exactly.
     fn count(&mut self, message: &Message) {
         self.asked.1 += 1;
+        self.asked.2 += message.length;
         self.open.take_if(|request| {
             request.messages -= 1;
             request.bytes = request.bytes.saturating_sub(message.length);
@@ -187,4 +187,10 @@ impl Pull {
         }
         Ok(())
     }
+}
+
+/// How much will come in this time, if this amount has come since then.
+fn at_same_rate(amount: usize, since: Instant, time: Duration) -> usize {
+    let expected = time.as_micros() * amount as u128 / since.elapsed().as_micros().max(1);
+    usize::try_from(expected).unwrap_or(usize::MAX)
 }

@@ -22,26 +22,32 @@ type Signs = (u64, usize, Option<SystemTime>);
 
 /// Waits for other processes to end.
 #[derive(Default)]
-pub(super) struct Standby(Option<(Signs, Instant)>);
+pub(super) struct Standby {
+    seen: Option<(Signs, Instant)>,
+    /// Whether another process has shown signs of life.
+    pub(super) has_company: bool,
+}
 
 impl Standby {
     /// Since when no other process has shown signs of life, once that is long enough.
     pub(super) fn is_alone_since(&mut self, info: &Info) -> Option<Instant> {
         let active = info.delivered.last_active.map(SystemTime::from);
         let signs = (info.delivered.consumer_sequence, info.num_ack_pending, active);
-        self.0.take_if(|(seen, _)| *seen != signs || info.num_waiting > 0);
-        let (_, since) = *self.0.get_or_insert((signs, Instant::now()));
+        self.has_company |= self.seen.is_some_and(|(seen, _)| seen != signs);
+        self.seen.take_if(|(seen, _)| *seen != signs || info.num_waiting > 0);
+        let (_, since) = *self.seen.get_or_insert((signs, Instant::now()));
         (info.num_waiting == 0 && (info.num_ack_pending == 0 || since.elapsed() >= QUIET)).then_some(since)
     }
 }
 
-/// Gathers the pending messages. After a shutdown, the server delivers them at once. After a crash, it delivers new
-/// ones until their `AckWait` is over.
+/// Gathers the pending messages. Once their process has given them back, the server delivers them at once. After a
+/// crash, it delivers new ones until their `AckWait` is over.
 pub(super) struct Collection {
     /// The messages, by their sequence in the stream. A message may be delivered more than once.
     held: BTreeMap<u64, Vec<Incoming>>,
     /// The highest sequence that was delivered before.
     newest: u64,
+    started: Instant,
     /// When all ack deadlines of the earlier process have run out.
     due: Instant,
     /// When the last request was made, and whether it brought at least one message, all of them pending ones.
@@ -59,6 +65,7 @@ impl Collection {
         Self {
             held: BTreeMap::new(),
             newest: info.delivered.stream_sequence,
+            started: Instant::now(),
             due,
             request: None,
         }
@@ -71,7 +78,10 @@ impl Collection {
             _ if missing == 0 => return Ok(TakeoverStep::Start),
             Some((_, Some(true))) => missing,
             Some((asked, _)) if asked >= self.due => return Err(out_of_order()),
-            Some((_, Some(false))) if Instant::now() < self.due => return Ok(TakeoverStep::Wait),
+            // The other process may yet give them back. Each try can bring another new message, so the pauses double.
+            Some((asked, Some(false))) if Instant::now() < self.due.min(asked + HEARTBEAT + (asked - self.started)) => {
+                return Ok(TakeoverStep::Wait);
+            }
             // One message shows whether the server has the pending ones ready.
             _ => 1,
         };

@@ -1,4 +1,4 @@
-//! Finds, checks and declares a stream and its durable consumer.
+//! Finds and checks a stream and its durable consumer.
 
 use std::error::Error as StdError;
 use std::time::Duration;
@@ -17,9 +17,6 @@ const NOT_FOUND: [ErrorCode; 3] = [
     ErrorCode::NO_MESSAGE_FOUND,
 ];
 
-/// Postponed messages count as pending, so the server's default of 1,000 would let that many stop all others.
-const MAX_ACK_PENDING: i64 = 10_000;
-
 #[derive(Clone)]
 pub(super) struct Topology {
     pub(super) url: String,
@@ -29,7 +26,9 @@ pub(super) struct Topology {
     /// The stream's subjects, if it is to be declared.
     pub(super) subjects: Option<Vec<String>>,
     pub(super) dead_letters: Option<String>,
-    pub(super) ack_wait: Duration,
+    pub(super) replicas: Option<u8>,
+    pub(super) max_age: Option<Duration>,
+    pub(super) ack_wait: Option<Duration>,
     pub(super) max_deliver: Option<u32>,
 }
 
@@ -45,34 +44,6 @@ impl Topology {
         let client = idem_connect::nats::connect(&self.url, &self.options).await;
         let client = client.map_err(Error::cannot("connect to NATS"))?;
         Ok((client.clone(), jetstream::new(client)))
-    }
-
-    pub(super) async fn declare(&self, context: &Context) -> Result<(), Error> {
-        let Some(subjects) = &self.subjects else {
-            return Ok(());
-        };
-        if let Some(subject) = &self.dead_letters
-            && context.stream_by_subject(subject).await.is_err()
-        {
-            declare(context, format!("{}-dead", self.stream), vec![subject.clone()]).await?;
-        }
-        let stream = declare(context, self.stream.clone(), subjects.clone()).await?;
-        let created = stream
-            .get_or_create_consumer(&self.durable, self.declared_consumer())
-            .await;
-        let action = format!("declare the consumer `{}`", self.durable);
-        created.map(drop).map_err(Error::cannot(action))
-    }
-
-    pub(super) fn declared_consumer(&self) -> consumer::Config {
-        consumer::Config {
-            durable_name: Some(self.durable.clone()),
-            ack_policy: AckPolicy::Explicit,
-            ack_wait: self.ack_wait,
-            max_deliver: self.max_deliver.map_or(-1, i64::from),
-            max_ack_pending: MAX_ACK_PENDING,
-            ..consumer::Config::default()
-        }
     }
 
     /// Refuses a subject of the consumer's own stream, since a letter that it receives again would be copied without
@@ -145,15 +116,4 @@ pub(super) async fn ask(
 
 pub(super) fn max_deliver(consumer: &consumer::Config) -> Option<u32> {
     u32::try_from(consumer.max_deliver).ok().filter(|limit| *limit > 0)
-}
-
-async fn declare(context: &Context, name: String, subjects: Vec<String>) -> Result<stream::Stream, Error> {
-    let action = format!("declare the stream `{name}`");
-    let config = stream::Config {
-        name,
-        subjects,
-        ..stream::Config::default()
-    };
-    let created = context.get_or_create_stream(config).await;
-    created.map_err(Error::cannot(action))
 }

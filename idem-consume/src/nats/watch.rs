@@ -1,4 +1,5 @@
-//! Looks for what deliveries do not show: messages that were removed unread, and those that the client cannot parse.
+//! Looks for what deliveries do not show: messages that were removed unread, that the client cannot parse, or that
+//! the server does not deliver again.
 //!
 //! These requests need rights that consuming does not, so their failure ends no session.
 
@@ -6,14 +7,15 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use async_nats::Client;
 use async_nats::jetstream::consumer::DeliverPolicy;
-use async_nats::jetstream::{AckKind, Context, stream};
+use async_nats::jetstream::{AckKind, Context, message, stream};
+use async_nats::{Client, Subject};
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::gaps::{self, Gap};
-use super::topology::{Durable, Topology};
+use super::ledger::Ledger;
+use super::topology::{Durable, Topology, max_deliver};
 use super::unreadable;
 use crate::control::{Impairment, Status};
 use crate::error::Error;
@@ -27,6 +29,8 @@ const QUARANTINE: Duration = Duration::from_hours(1);
 /// After this many lost connections at the same message, that message is taken for their cause.
 const SUSPICIOUS: u32 = 3;
 
+const UNSTICK: &str = "use NATS 2.10.25 or later, or create the durable consumer again";
+
 /// What a consumer's sessions pass on to the next one.
 #[derive(Default)]
 pub(super) struct History {
@@ -39,6 +43,11 @@ pub(super) struct History {
     unreadable: BTreeMap<u64, String>,
     /// The acknowledgement floor, and how many connections were lost at it without a known cause.
     drops: (u64, u32),
+    pub(super) ledger: Ledger,
+    /// A message that the server should have delivered again.
+    withheld: Option<u64>,
+    /// Since when takeovers have waited for pending messages.
+    incomplete: Option<Instant>,
     impairment: Option<(String, Impairment)>,
 }
 
@@ -48,6 +57,8 @@ pub(super) struct Watch {
     pub(super) context: Context,
     pub(super) status: Arc<Status>,
     pub(super) history: Arc<Mutex<History>>,
+    /// For how long the server may hold back a message that is due.
+    pub(super) patience: Duration,
     /// Notified when the connection was lost during a request for messages.
     pub(super) dropped: Notify,
 }
@@ -55,17 +66,16 @@ pub(super) struct Watch {
 impl Watch {
     pub(super) async fn run(&self, mut is_answered: bool) {
         // An earlier session or process may have met an unreadable message.
-        let (mut searches, mut is_dropped) = (true, false);
+        let (mut searches, mut is_dropped, mut looked) = (true, false, Instant::now());
         loop {
             if searches || self.history().impairment.is_some() {
                 self.look_for_unreadable(searches, is_dropped).await.ok();
             }
-            let is_urgent = is_answered || self.history().impairment.is_some();
-            let period = if is_urgent { PERIOD } else { PERIOD_UNANSWERED };
-            is_dropped = timeout(period, self.dropped.notified()).await.is_ok();
+            self.look_for_withheld().await.ok();
+            is_dropped = timeout(PERIOD, self.dropped.notified()).await.is_ok();
             searches = is_dropped;
-            if is_answered || !is_dropped {
-                is_answered = self.look_for_losses().await.is_ok();
+            if is_answered || looked.elapsed() >= PERIOD_UNANSWERED {
+                (is_answered, looked) = (self.look_for_losses().await.is_ok(), Instant::now());
             }
         }
     }
@@ -90,8 +100,29 @@ impl Watch {
         }
     }
 
-    pub(super) fn note_arrival(&self, sequence: u64) {
-        self.history().received = Some(sequence);
+    pub(super) fn note_arrival(&self, info: &message::Info<'_>) {
+        let mut history = self.history();
+        history.received = Some(info.stream_sequence);
+        history.ledger.arrive(info);
+    }
+
+    /// Notes whether a takeover still waits for pending messages.
+    pub(super) fn note_takeover(&self, is_waiting: bool) {
+        let since = self.history().incomplete.unwrap_or_else(Instant::now);
+        self.history().incomplete = is_waiting.then_some(since);
+        self.tell_health();
+    }
+
+    /// Has the messages of a failed session delivered again at once. Each such return counts towards `MaxDeliver`, so
+    /// with that limit, a connection that keeps failing would soon have the server give them up.
+    pub(super) async fn take_back(&self, durable: &Durable, is_ordered: bool) -> Result<(), Error> {
+        let mut sequences = Vec::new();
+        if max_deliver(&durable.info.config).is_none() {
+            sequences = self.history().ledger.left_behind(&durable.info, is_ordered);
+        }
+        self.answer(&sequences, durable, AckKind::Nak(None)).await?;
+        self.history().ledger.start_session(&sequences);
+        Ok(())
     }
 
     pub(super) fn knows_unreadable(&self) -> bool {
@@ -150,22 +181,32 @@ impl Watch {
             self.history().unreadable.extend(found);
         }
         let known: Vec<_> = self.history().unreadable.keys().copied().collect();
-        for sequence in known {
-            self.answer(sequence, durable, AckKind::Nak(Some(QUARANTINE))).await?;
+        self.answer(&known, durable, AckKind::Nak(Some(QUARANTINE))).await
+    }
+
+    async fn look_for_withheld(&self) -> Result<(), Error> {
+        let mut withheld = None;
+        if self.history().ledger.expects_any() {
+            let durable = self.topology.durable(&self.context).await?;
+            withheld = self.history().ledger.withheld(&durable.info, self.patience);
+            if let Some(sequence) = withheld
+                && let Ok(true) = unreadable::is_deleted(sequence, &self.topology, &self.context).await
+            {
+                self.end_deleted(sequence, &durable).await?;
+                self.history().ledger.forget(withheld.take());
+            }
         }
+        self.history().withheld = withheld;
+        self.tell_health();
         Ok(())
     }
 
-    /// NATS 2.9 counts a deleted message as pending until it is acknowledged.
     async fn forget_deleted(&self, durable: &Durable) -> Result<(), Error> {
         loop {
             let oldest = self.history().unreadable.keys().next().copied();
             match oldest {
                 Some(sequence) if unreadable::is_deleted(sequence, &self.topology, &self.context).await? => {
-                    // In a stream that was created again, this sequence may yet be given to another message.
-                    if sequence <= durable.info.delivered.stream_sequence {
-                        self.answer(sequence, durable, AckKind::Term).await?;
-                    }
+                    self.end_deleted(sequence, durable).await?;
                     self.history().unreadable.remove(&sequence);
                     self.tell_health();
                 }
@@ -174,13 +215,37 @@ impl Watch {
         }
     }
 
-    /// Answers a delivery that has not arrived. The server finds it by its sequence in the stream.
-    async fn answer(&self, sequence: u64, durable: &Durable, kind: AckKind) -> Result<(), Error> {
+    /// NATS 2.9 counts a deleted message as pending until it is acknowledged.
+    async fn end_deleted(&self, sequence: u64, durable: &Durable) -> Result<(), Error> {
+        // In a stream that was created again, this sequence may yet be given to another message.
+        if sequence <= durable.info.delivered.stream_sequence {
+            self.answer(&[sequence], durable, AckKind::Term).await?;
+        }
+        Ok(())
+    }
+
+    /// Answers deliveries that this session has not got. The server finds them by their sequences in the stream, and
+    /// ignores those that are not pending.
+    async fn answer(&self, sequences: &[u64], durable: &Durable, kind: AckKind) -> Result<(), Error> {
         let (stream, name) = (&self.topology.stream, &self.topology.durable);
         let delivery = durable.info.delivered.consumer_sequence;
-        let subject = format!("$JS.ACK.{stream}.{name}.1.{sequence}.{delivery}.0.0");
-        let answered = self.client.request(subject, kind.into()).await;
-        answered.map(drop).map_err(Error::cannot("tell NATS about a message"))
+        let subject = |sequence| format!("$JS.ACK.{stream}.{name}.1.{sequence}.{delivery}.0.0").into();
+        self.tell(sequences.iter().map(|it| (subject(it), kind)).collect())
+            .await
+    }
+
+    /// Sends each answer to its subject. The server keeps their order, so its reply to the last one confirms them all.
+    pub(super) async fn tell(&self, mut answers: Vec<(Subject, AckKind)>) -> Result<(), Error> {
+        const ACTION: &str = "tell NATS about messages";
+        let Some((last, kind)) = answers.pop() else {
+            return Ok(());
+        };
+        for (subject, kind) in answers {
+            let sent = self.client.publish(subject, kind.into()).await;
+            sent.map_err(Error::cannot(ACTION))?;
+        }
+        let answer = self.client.request(last, kind.into()).await;
+        answer.map(drop).map_err(Error::cannot(ACTION))
     }
 
     fn tell_health(&self) {
@@ -194,14 +259,20 @@ impl Watch {
                 "the connection is lost again and again, perhaps at malformed headers of the first message after \
                  sequence {floor}; allow `$JS.API.STREAM.MSG.GET.{stream}` to have it named"
             )),
-            (None, _) => None,
+            (None, _) if history.incomplete.is_some_and(|since| since.elapsed() >= self.patience) => Some(format!(
+                "the order waits for pending messages of the stream `{stream}`, which the server has not delivered \
+                 again; if that outlasts `AckWait`, {UNSTICK}"
+            )),
+            (None, _) => history.withheld.map(|sequence| {
+                format!("message {sequence} of the stream `{stream}` is due, but is not delivered again; {UNSTICK}")
+            }),
         };
         if history.impairment.as_ref().map(|(reason, _)| reason) != reason.as_ref() {
             history.impairment = reason.map(|reason| (reason.clone(), self.status.impair(reason)));
         }
     }
 
-    fn history(&self) -> MutexGuard<'_, History> {
+    pub(super) fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,25 +1,29 @@
 //! One consumer of the group, under a name of its own. The scripts beside this file check and act in one step.
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use redis::aio::MultiplexedConnection;
-use redis::{Cmd, cmd};
+use idem_connect::redis::{Link, explain};
+use redis::{Cmd, FromRedisValue, cmd};
+use tokio::time::Instant;
 
 use super::inspect::{REMEDY, describe_unread};
-use super::topology::{Group, added};
-use crate::ack_deadline::{self, Acker, Intake, Source};
+use super::topology::{Group, added, connection, random};
+use crate::ack_deadline::{self, Acker, Intake, REQUEST_TIMEOUT, Source};
 use crate::broker::{Incoming, Letter, Origin, Session, SessionOptions};
 use crate::error::Error;
 
 /// The beginning of every session's name.
 const PREFIX: &str = "idem-consume-";
+/// The member that has the entries which sessions have given back, until they are idle.
+const RETURNED: &str = "idem-consume-returned";
 /// The field that `Order::Key` looks at.
 const KEY: &str = "key";
 /// How long a read waits for a new entry, in milliseconds, before it looks for idle ones again.
 const BLOCK: u64 = 500;
+/// How many bytes a read may bring, however slow the network is.
+const LEAST_READ: usize = 128 << 10;
 
 const TAKE: &str = concat!(
     include_str!("position.lua"),
@@ -38,15 +42,16 @@ pub(super) async fn open(
     options: SessionOptions,
 ) -> Result<Box<dyn Session>, Error> {
     let depth = usize::from(options.prefetch(prefetch)) + 1;
-    let mut member = GroupMember {
+    let family = format!("{PREFIX}{:016x}-", group.family);
+    let member = GroupMember {
         depth: if options.is_ordered { depth } else { 0 },
-        connection: group.connect().await?,
+        link: Arc::new(group.connect().await?),
         group: group.clone(),
-        // `RandomState` is seeded by the system, so processes that start together get different names.
-        name: format!("{PREFIX}{:016x}", RandomState::new().hash_one(std::process::id())),
+        name: format!("{family}{:016x}", random()),
     };
+    let mut connection = connection(&member.link).await?;
     // A server that is out of memory refuses XGROUP CREATE, even for a group that exists.
-    let is_new = !group.exists(&mut member.connection).await?;
+    let is_new = !group.exists(&mut connection).await?;
     if group.was_seen.swap(!is_new, Relaxed) && is_new {
         options.status.report_loss(format!(
             "the stream `{}` or its group `{}` was deleted; if it was the stream, have the entries sent again that it \
@@ -56,30 +61,31 @@ pub(super) async fn open(
     }
     if is_new {
         if group.declares {
-            group.create(&mut member.connection).await?;
+            group.create(&mut connection).await?;
         } else {
-            group.find(&mut member.connection).await?;
+            group.find(&mut connection).await?;
         }
         group.was_seen.store(true, Relaxed);
     }
     let mut tidy = member.script(include_str!("tidy.lua"));
-    let tidied = tidy.arg(PREFIX).exec_async(&mut member.connection).await;
-    tidied.map_err(Error::cannot("run a script on Redis"))?;
+    tidy.arg((PREFIX, family, millis(group.idle), member.depth));
+    member.send::<()>("run a script on Redis", &tidy).await?;
     let reader = Reader {
         member: GroupMember {
             // A blocking read holds up everything else on its connection.
-            connection: group.connect().await?,
+            link: Arc::new(group.connect().await?),
             ..member.clone()
         },
         // What was trimmed before the group was created is no loss.
         reported: (is_new && group.declares).then(|| "0-0".to_owned()),
+        pace: LEAST_READ,
     };
     Ok(ack_deadline::open(reader, member, prefetch, options))
 }
 
 #[derive(Clone)]
 struct GroupMember {
-    connection: MultiplexedConnection,
+    link: Arc<Link>,
     group: Group,
     name: String,
     /// How many pending entries the scripts look at to keep the order. Zero without one.
@@ -96,6 +102,9 @@ struct Reader {
     /// The group's position at the last loss that was reported. If the user may not correct the group's counter, each
     /// read shows that loss again.
     reported: Option<String>,
+    /// How many bytes the next read may bring. Nothing renews the claims of entries that are still on their way, so a
+    /// read has to take far less time than `claim_after`.
+    pace: usize,
 }
 
 impl Source for Reader {
@@ -103,13 +112,24 @@ impl Source for Reader {
 
     async fn fetch(&mut self, room: usize, intake: &Intake<GroupMember>) -> Result<Vec<Incoming>, Error> {
         const ACTION: &str = "read from Redis";
-        let member = &mut self.member;
+        let member = &self.member;
         let mut take = member.script(TAKE);
-        let bytes = intake.options().budget.fetch_bytes();
+        let bytes = intake.options().budget.fetch_bytes().min(self.pace);
         take.arg((millis(member.group.idle), room, member.depth, bytes));
-        let taken = take.query_async(&mut member.connection).await;
+        let asked = Instant::now();
         let (entries, gone, last, unread, read_to): (Vec<StreamEntry>, Vec<String>, String, u64, String) =
-            taken.map_err(Error::cannot(ACTION))?;
+            member.send(ACTION, &take).await?;
+        let (took, allowed) = (asked.elapsed(), member.group.idle.min(REQUEST_TIMEOUT) / 6);
+        let brought: usize = entries.iter().flat_map(|entry| &entry.1).map(Vec::len).sum();
+        if brought > 0 {
+            let pace = brought as u128 * allowed.as_micros() / took.as_micros().max(1);
+            self.pace = usize::try_from(pace).unwrap_or(usize::MAX).max(LEAST_READ);
+            // Otherwise the next read could claim these entries again, before the heartbeat has renewed them.
+            if took > 2 * allowed {
+                let ids = entries.iter().map(|entry| entry.0.as_str()).collect();
+                member.set_idle(ids, &member.name, Duration::ZERO).await?;
+            }
+        }
         let status = &intake.options().status;
         if unread > 0 && self.reported.as_ref() != Some(&read_to) {
             status.report_loss(format!("after {read_to}, {}; {REMEDY}", describe_unread(unread)));
@@ -123,8 +143,7 @@ impl Source for Reader {
         } else if entries.is_empty() {
             let mut wait = cmd("XREAD");
             wait.arg(("COUNT", 1, "BLOCK", BLOCK, "STREAMS", &member.group.key, last));
-            let waited = wait.exec_async(&mut member.connection).await;
-            waited.map_err(Error::cannot(ACTION))?;
+            member.send::<()>(ACTION, &wait).await?;
         }
         Ok(entries
             .into_iter()
@@ -166,6 +185,18 @@ impl GroupMember {
         script.arg((source, 1, &self.group.key, &self.group.name, &self.name));
         script
     }
+
+    async fn send<T: FromRedisValue>(&self, action: &str, command: &Cmd) -> Result<T, Error> {
+        let answer = command.query_async(&mut connection(&self.link).await?).await;
+        answer.map_err(explain).map_err(Error::cannot(action))
+    }
+
+    /// Hands this session's entries to this member, as idle for this long. Returns whether it still had them all.
+    async fn set_idle(&self, ids: Vec<&str>, owner: &str, idle: Duration) -> Result<bool, Error> {
+        let mut set = self.script(include_str!("set_idle.lua"));
+        set.arg((owner, millis(idle))).arg(&ids);
+        Ok(self.send::<usize>("claim entries", &set).await? == ids.len())
+    }
 }
 
 impl Acker for GroupMember {
@@ -180,12 +211,11 @@ impl Acker for GroupMember {
         for receipt in receipts {
             acknowledge.arg((&receipt.id, &receipt.digest));
         }
-        let done = acknowledge.exec_async(&mut self.connection.clone()).await;
-        done.map_err(Error::cannot("acknowledge entries"))
+        self.send("acknowledge entries", &acknowledge).await
     }
 
     async fn extend(&self, receipts: &[Arc<Receipt>]) -> Result<(), Error> {
-        self.nack(receipts, self.group.idle).await.map(drop)
+        self.set_idle(ids(receipts), &self.name, Duration::ZERO).await.map(drop)
     }
 
     /// Redis knows no delays. An entry can only be made to look as if part of its idle time were over.
@@ -194,18 +224,14 @@ impl Acker for GroupMember {
     }
 
     async fn nack(&self, receipts: &[Arc<Receipt>], after: Duration) -> Result<bool, Error> {
-        let mut set = self.script(include_str!("set_idle.lua"));
-        let ids: Vec<_> = receipts.iter().map(|receipt| receipt.id.as_str()).collect();
-        set.arg(millis(self.group.idle.saturating_sub(after))).arg(&ids);
-        let count: Result<usize, _> = set.query_async(&mut self.connection.clone()).await;
-        Ok(count.map_err(Error::cannot("claim entries"))? == ids.len())
+        let idle = self.group.idle.saturating_sub(after);
+        self.set_idle(ids(receipts), RETURNED, idle).await
     }
 
     async fn backlog(&self) -> Result<u64, Error> {
         let mut ask = self.script(BACKLOG);
         ask.arg((millis(self.group.idle), self.depth));
-        let backlog = ask.query_async(&mut self.connection.clone()).await;
-        backlog.map_err(Error::cannot("ask Redis for the backlog"))
+        self.send("ask Redis for the backlog", &ask).await
     }
 
     async fn forward(&self, _: &Receipt, letter: Letter<'_>) -> Result<(), Error> {
@@ -216,9 +242,13 @@ impl Acker for GroupMember {
         add.arg((&dead, "*")).arg(letter.received.headers());
         add.arg((&self.group.payload, letter.received.payload()));
         add.arg((Letter::REASON, letter.reason));
-        let added = add.exec_async(&mut self.connection.clone()).await;
-        added.map_err(Error::cannot(format!("add a dead letter to the stream `{dead}`")))
+        let action = format!("add a dead letter to the stream `{dead}`");
+        self.send(&action, &add).await
     }
+}
+
+fn ids(receipts: &[Arc<Receipt>]) -> Vec<&str> {
+    receipts.iter().map(|receipt| receipt.id.as_str()).collect()
 }
 
 fn millis(time: Duration) -> u64 {

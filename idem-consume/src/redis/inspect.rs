@@ -7,7 +7,7 @@ use idem::doctor::Severity;
 use idem::duration::write;
 use redis::{FromRedisValue, InfoDict, Value, cmd};
 
-use super::topology::{Group, added};
+use super::topology::{Group, added, connection};
 use crate::doctor::{Finding, RedeliveryInfo};
 use crate::error::Error;
 
@@ -19,7 +19,7 @@ pub(super) const REMEDY: &str = "publish them again; then raise the producers' `
 /// `MAXLEN` is an argument of the producer's commands, so only its traces can be seen, and only since Redis 7.
 pub(super) async fn examine(group: &Group, trimmed_after: Option<Duration>) -> Result<RedeliveryInfo, Error> {
     const ACTION: &str = "ask Redis about the stream";
-    let mut connection = group.connect().await?;
+    let mut connection = connection(&group.connect().await?).await?;
     // A group that is yet to be declared has lost nothing.
     let (stream, unread): (Fields, u64) = if group.declares && !group.exists(&mut connection).await? {
         (Fields::new(), 0)
@@ -79,6 +79,12 @@ fn of_server(server: &InfoDict) -> Vec<Finding> {
     if server.get::<u64>("aof_enabled") == Some(0) {
         let what = "Redis has no append-only file, so a crash loses the entries since its last snapshot";
         losses.push(Finding::loss(Severity::Warning, what, "set `appendonly yes`"));
+    }
+    // The server only counts its good replicas if it needs some.
+    if server.get::<u64>("connected_slaves") > Some(0) && !server.contains_key(&"min_slaves_good_slaves") {
+        let what = "after a failover, the old primary goes on accepting entries until it is demoted, and they are lost";
+        let remedy = "run two replicas, and set `min-replicas-to-write 1` on each server";
+        losses.push(Finding::loss(Severity::Warning, what, remedy));
     }
     losses
 }

@@ -1,20 +1,18 @@
 //! Connects to Redis, and finds or creates a stream's consumer group.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use idem_connect::redis::{Link, Server, explain};
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Client, cmd};
+use redis::cmd;
 
 use crate::ack_deadline::REQUEST_TIMEOUT;
 use crate::error::Error;
 
-#[derive(Clone)]
-pub(super) enum Server {
-    Url(String),
-    Client(Box<Client>),
-}
+const CONNECT: &str = "connect to Redis";
 
 #[derive(Clone)]
 pub(super) struct Group {
@@ -27,21 +25,14 @@ pub(super) struct Group {
     pub(super) idle: Duration,
     /// Whether an earlier session has found or created the group.
     pub(super) was_seen: Arc<AtomicBool>,
+    /// What the names of this consumer's sessions have in common, and no other consumer's.
+    pub(super) family: u64,
 }
 
 impl Group {
-    /// Replaces the client's own timeout for an answer, which is shorter than a blocking read.
-    pub(super) async fn connect(&self) -> Result<MultiplexedConnection, Error> {
-        const ACTION: &str = "connect to Redis";
-        let client = match &self.server {
-            Server::Url(url) => Client::open(url.as_str()).map_err(Error::cannot(ACTION))?,
-            Server::Client(client) => Client::clone(client),
-        };
-        let config = AsyncConnectionConfig::new()
-            .set_connection_timeout(Some(REQUEST_TIMEOUT))
-            .set_response_timeout(Some(REQUEST_TIMEOUT));
-        let connection = client.get_multiplexed_async_connection_with_config(&config).await;
-        connection.map_err(Error::cannot(ACTION))
+    pub(super) async fn connect(&self) -> Result<Link, Error> {
+        let link = Link::open(&self.server, Some(REQUEST_TIMEOUT)).await;
+        link.map_err(Error::cannot(CONNECT))
     }
 
     /// A new group starts at `0`, since `$` would skip what was added before.
@@ -59,7 +50,9 @@ impl Group {
         match cmd("XPENDING").arg((key, name)).exec_async(connection).await {
             Ok(()) => Ok(true),
             Err(error) if error.code() == Some("NOGROUP") => Ok(false),
-            Err(error) => Err(Error::cannot(format!("ask Redis about the stream `{key}`"))(error)),
+            Err(error) => Err(Error::cannot(format!("ask Redis about the stream `{key}`"))(explain(
+                error,
+            ))),
         }
     }
 
@@ -67,8 +60,17 @@ impl Group {
         let (key, name) = (&self.key, &self.name);
         let found = cmd("XPENDING").arg((key, name)).exec_async(connection).await;
         let action = format!("find the group `{name}` of the stream `{key}`; create it, or call `declare()`");
-        found.map_err(Error::cannot(action))
+        found.map_err(explain).map_err(Error::cannot(action))
     }
+}
+
+pub(super) async fn connection(link: &Link) -> Result<MultiplexedConnection, Error> {
+    link.get().await.map_err(Error::cannot(CONNECT))
+}
+
+/// `RandomState` is seeded by the system, so processes that start together get different numbers.
+pub(super) fn random() -> u64 {
+    RandomState::new().hash_one(std::process::id())
 }
 
 /// When an entry was added, according to its id. The time is wrong if the producer has chosen the id.

@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
+use futures_util::{FutureExt as _, StreamExt as _};
 use idem::doctor::Severity::Error;
 use idem_consume::Message;
 use idem_consume_tests::{Act, Kind, bill};
+use idem_tests::Gateway;
 use idem_tests::own::MessageServer;
 use sqlx::Postgres;
 use tokio::task::block_in_place;
 use tokio_util::sync::CancellationToken;
 
 use super::{assert_findings, of_one_key};
-use crate::stage::{Broker, Sent, World, effects, ids, many, sent, until};
+use crate::stage::{Broker, Sent, Worker, World, effects, ids, many, sent, until};
 
 /// Runs each of these on both brokers.
 macro_rules! on_both {
@@ -36,6 +38,9 @@ on_both!([
     p16_a_fetch_that_is_too_large_for_the_server_gets_smaller,
     p16_an_order_goes_on_after_a_clean_restart,
     p16_a_silent_server_is_noticed,
+    p16_a_consumer_takes_its_own_messages_back_after_a_lost_connection,
+    p16_an_order_goes_on_after_a_lost_connection,
+    p16_large_messages_arrive_over_a_slow_network,
     doctor_accepts_what_is_yet_to_be_declared_and_creates_nothing,
 ]);
 
@@ -95,6 +100,70 @@ async fn p16_an_order_goes_on_after_a_clean_restart(mut world: World) {
     first.stop().await;
     world.finish(&mut world.worker().await, &messages, 0).await;
     assert_eq!(effects(&world.pool).await, ids(&messages));
+}
+
+/// No lease runs out during this test, and the delayed message keeps its delay.
+async fn p16_a_consumer_takes_its_own_messages_back_after_a_lost_connection(mut world: World) {
+    (world.setup.session, world.setup.limit) = (Duration::from_hours(24), 1);
+    let (mut worker, messages) = (world.worker().await, many("m", 4, Act::WaitInside));
+    world.publish(&[sent("later", Act::Tomorrow)]).await;
+    worker.until_said("failed later", 1).await;
+    world.publish(&messages).await;
+    worker.until_said("inside ", 1).await;
+    worker.until_health("unsettled: 4,").await;
+    cut(&world, &mut worker).await;
+    world.until_counts(messages.len(), 0).await;
+    until("no lag", async || world.backlog().await == 1).await;
+    worker.stop().await;
+    assert_eq!(worker.said("start later").len(), 1);
+}
+
+/// No lease runs out during this test.
+async fn p16_an_order_goes_on_after_a_lost_connection(mut world: World) {
+    (world.setup.session, world.setup.is_ordered) = (Duration::from_hours(24), true);
+    let (mut worker, messages) = (world.worker().await, of_one_key());
+    world.publish(&messages[..8]).await;
+    worker.until_health("unsettled: 8,").await;
+    cut(&world, &mut worker).await;
+    world.publish(&messages[8..]).await;
+    world.finish(&mut worker, &messages, 0).await;
+    assert_eq!(effects(&world.pool).await, ids(&messages));
+}
+
+/// Ends the worker's session, and lets its handlers go on.
+async fn cut(world: &World, worker: &mut Worker) {
+    world.to_broker.down();
+    worker.until_health("is_connected: false").await;
+    worker.tell("go").await;
+    world.to_broker.up();
+}
+
+/// A fetch of all that the budget allows would take several times as long as a lease. A busy machine only makes the
+/// fetches smaller.
+async fn p16_large_messages_arrive_over_a_slow_network(world: World) {
+    let mut world = world.hasty();
+    world.declare().await;
+    let (messages, network) = (
+        padded(many("m", 80, Act::Pay), 250_000),
+        Gateway::to(&world.setup.broker).await,
+    );
+    world.publish(&messages).await;
+    network.throttle(1_000_000);
+    world.setup.broker.clone_from(&network.url);
+    let requests = match &world.broker {
+        Broker::Nats(nats) => Some(nats.client.subscribe("$JS.API.CONSUMER.MSG.NEXT.>").await.unwrap()),
+        _ => None,
+    };
+    let mut worker = world.worker().await;
+    world.finish(&mut worker, &messages, 0).await;
+    println!("{} deliveries of {} messages", worker.starts().len(), messages.len());
+    // On NATS, acknowledgements interrupt the answers, so the requests have to show their size.
+    let largest = requests.map_or(network.largest_answer() as u64, |mut requests| {
+        let requests = std::iter::from_fn(|| requests.next().now_or_never().flatten());
+        let requests = requests.map(|it| serde_json::from_slice::<serde_json::Value>(&it.payload).unwrap());
+        requests.filter_map(|it| it["max_bytes"].as_u64()).max().unwrap()
+    });
+    assert!(largest < 2_000_000, "{largest} bytes");
 }
 
 async fn p16_a_silent_server_is_noticed(world: World) {

@@ -1,12 +1,18 @@
 //! What would stop a consumer on NATS while its connection looks fine.
 
-use idem_consume_tests::{Act, Kind};
+use std::time::Duration;
+
+use idem::error::Marked;
+use idem_consume::Message;
+use idem_consume_tests::{Act, DELAY, Kind};
+use idem_tests::Gateway;
+use sqlx::Postgres;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
 use super::nats;
 use crate::leases::faults::configure_nats;
-use crate::stage::{World, effects, ids, many, sent};
+use crate::stage::{Running, World, effects, ids, many, sent, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p16_a_message_that_the_client_cannot_parse_is_named_and_the_others_get_past_it() {
@@ -62,6 +68,61 @@ async fn p16_consuming_needs_three_rights_and_the_lack_of_one_is_named() {
     world.setup.broker = url.replace("//", "//least:b@");
     world.finish(&mut world.worker().await, &messages, 0).await;
     refused.until_health("allow the user to publish to").await;
+}
+
+/// The server does not understand the garbled request for a delay, so it keeps the message for all of `AckWait`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p16_a_redelivery_that_is_held_back_is_a_stall_although_new_messages_flow() {
+    let mut world = World::new(Kind::Nats).await;
+    let network = Gateway::to(&world.setup.broker).await;
+    network.replace("-NAK", "-NOP");
+    (world.setup.session, world.setup.broker) = (Duration::from_hours(24), network.url);
+    let consumer = world.setup.consumer().stall_after(Duration::from_secs(2));
+    let control = consumer.control();
+    let handler = async |message: Message<Postgres>| match message.id() {
+        "late" if !message.is_redelivered() => Err(Marked::transient("not yet").retry_after(DELAY)),
+        _ => Ok(()),
+    };
+    let steps = async {
+        until("a connection", async || control.health().is_connected).await;
+        world.publish(&[sent("late", Act::Pay)]).await;
+        until("the stall", async || {
+            world.publish(&[sent("new", Act::Pay)]).await;
+            (control.health().stall).is_some_and(|it| it.reason.contains("message 1 of the stream"))
+        })
+        .await;
+        give_back(&world, 1).await;
+        until("health", async || {
+            control.health().is_healthy() && world.backlog().await == 0
+        })
+        .await;
+    };
+    consumer.run(&world.pool, steps, handler).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p16_an_order_that_waits_for_the_messages_of_a_dead_process_is_a_stall() {
+    let mut world = World::new(Kind::Nats).await;
+    (world.setup.session, world.setup.is_ordered) = (Duration::from_hours(24), true);
+    let mut first = world.worker().await;
+    world.publish(&[sent("old", Act::WaitInside)]).await;
+    first.until_said("inside ", 1).await;
+    first.kill().await;
+    world.publish(&[sent("new", Act::Pay)]).await;
+    let second = Running::start(world.setup.consumer().stall_after(Duration::from_secs(2)), &world.pool).await;
+    second.until_stalled("the order waits for pending messages").await;
+    give_back(&world, 1).await;
+    second.until_seen("new").await;
+    assert_eq!(second.seen(), ["old", "new"]);
+    second.finish("new").await;
+}
+
+/// Has the server deliver the pending message with this sequence again.
+async fn give_back(world: &World, sequence: u64) {
+    let (nats, name) = (nats(world), &world.setup.name);
+    let delivery = nats.info().await.delivered.consumer_sequence;
+    let subject = format!("$JS.ACK.{name}.billing.1.{sequence}.{delivery}.0.0");
+    nats.client.request(subject, "-NAK".into()).await.unwrap();
 }
 
 /// The client would refuse to send these headers.

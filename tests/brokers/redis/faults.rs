@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use idem::outbox::{Filter, Publisher as _};
+use idem::{Event, Outbox};
 use idem_consume_tests::{Act, Kind};
 use redis::Value;
 use redis::streams::StreamRangeReply;
@@ -140,6 +142,34 @@ async fn p16_an_entry_that_another_program_has_released_for_good_stops_nothing()
     until("no lag", async || world.backlog().await == 0).await;
     worker.stop().await;
     assert_eq!(world.effects().await.len() + world.letters().await.len(), 3);
+}
+
+/// No claim runs out during this test. With its window full, the consumer leaves both of its connections idle.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p16_connections_that_the_server_closes_while_they_are_idle_are_replaced() {
+    let mut world = World::new(Kind::Redis).await;
+    (world.setup.window, world.setup.session) = (1, Duration::from_hours(24));
+    let (redis, mut worker, publisher) = (redis(&world), world.worker().await, world.setup.publisher());
+    let messages = many("m", 2, Act::WaitInside);
+    world.publish(&messages).await;
+    worker.until_said("inside ", 1).await;
+    let outbox = Outbox::new(&world.pool);
+    outbox.migrate().await.unwrap();
+    let mut transaction = world.pool.begin().await.unwrap();
+    idem::publish(&mut transaction, Event::new("events", &1)).await.unwrap();
+    transaction.commit().await.unwrap();
+    let event = outbox.list(&Filter::all(), 1).await.unwrap().remove(0).event;
+    redis.ask::<()>("XGROUP", ("CREATE", "events", "any", 0, "MKSTREAM"));
+    publisher.publish(&event).await.unwrap();
+
+    redis.ask::<()>("CONFIG", ("SET", "timeout", 2));
+    let clients = || redis.ask::<String>("CLIENT", "LIST").lines().count();
+    until("the connections to be closed", async || clients() == 1).await;
+    redis.ask::<()>("CONFIG", ("SET", "timeout", 0));
+    publisher.publish(&event).await.unwrap();
+    worker.tell("go").await;
+    world.finish(&mut worker, &messages, 0).await;
+    assert!(worker.is_health("last_error: None") && worker.starts().len() == 2);
 }
 
 /// The loop takes half a minute to act on the backlog, so this test asks the script itself.

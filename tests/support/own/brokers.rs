@@ -24,10 +24,33 @@ impl MessageServer {
     /// Starts NATS with JetStream.
     #[must_use]
     pub fn nats() -> Self {
+        Self::nats_with("")
+    }
+
+    /// Starts a NATS cluster, whose nodes are named `node0` and so on. It has yet to elect a leader.
+    #[must_use]
+    pub fn nats_cluster(size: usize) -> Vec<Self> {
+        let addresses: Vec<_> = (0..size).map(|_| format!("127.0.0.1:{}", free_port())).collect();
+        let routes = addresses.iter().map(|address| format!("'nats://{address}'"));
+        let routes = routes.collect::<Vec<_>>().join(", ");
+        let node = |(number, address)| {
+            Self::nats_with(&format!(
+                "server_name: node{number}
+                 cluster {{ name: trial, listen: '{address}', routes: [{routes}] }}"
+            ))
+        };
+        addresses.iter().enumerate().map(node).collect()
+    }
+
+    fn nats_with(settings: &str) -> Self {
         let (program, port) = (packaged("nats-server"), free_port().to_string());
         let words = [&program, "-a", "127.0.0.1", "-p", &port, "-js", "-sd"];
         let mut server = Self::new(format!("nats://127.0.0.1:{port}"), &words, "Server is ready");
         server.words.push(server.home.join("data"));
+        if !settings.is_empty() {
+            std::fs::write(server.path("node.conf"), settings).unwrap();
+            server.words.extend(["-c".to_owned(), server.path("node.conf")]);
+        }
         server.run();
         server
     }
@@ -35,15 +58,36 @@ impl MessageServer {
     /// Starts Redis, which logs each write before it answers. `IDEM_TEST_REDIS_BIN` is the directory of another version.
     #[must_use]
     pub fn redis() -> Self {
-        let other = std::env::var("IDEM_TEST_REDIS_BIN").map(|folder| format!("{folder}/redis-server"));
-        let (program, port) = (
-            other.unwrap_or_else(|_| packaged("redis-server")),
-            free_port().to_string(),
-        );
+        Self::redis_with(&[])
+    }
+
+    /// Like [`redis`](Self::redis), with more arguments.
+    #[must_use]
+    pub fn redis_with(arguments: &[&str]) -> Self {
+        let (program, port) = (redis_program(), free_port().to_string());
         let words = [&program, "--bind", "127.0.0.1", "--port", &port, "--save", ""];
         let mut server = Self::new(format!("redis://127.0.0.1:{port}"), &words, "Ready to accept");
         let more = ["--appendonly", "yes", "--dir", &server.home.join("")];
-        server.words.extend(more.map(str::to_owned));
+        server
+            .words
+            .extend(more.iter().chain(arguments).map(|&word| word.to_owned()));
+        server.run();
+        server
+    }
+
+    /// Starts a Sentinel with these further settings. It monitors the primary as `main`, with a quorum of one.
+    #[must_use]
+    pub fn sentinel(primary: &Self, settings: &str) -> Self {
+        let (port, primary) = (
+            free_port(),
+            primary.url.trim_start_matches("redis://").replace(':', " "),
+        );
+        let mut server = Self::new(format!("redis://127.0.0.1:{port}"), &[&redis_program()], "+monitor");
+        let settings = format!("bind 127.0.0.1\nport {port}\nsentinel monitor main {primary} 1\n{settings}\n");
+        std::fs::write(server.path("sentinel.conf"), settings).unwrap();
+        server
+            .words
+            .extend([server.path("sentinel.conf"), "--sentinel".to_owned()]);
         server.run();
         server
     }
@@ -147,6 +191,16 @@ impl MessageServer {
         self.process.as_ref().expect("it runs").thaw();
     }
 
+    /// Sends it the signal with this name, such as `USR2`.
+    pub fn signal(&self, name: &str) {
+        self.process.as_ref().expect("it runs").signal(name);
+    }
+
+    /// Waits until it has ended by itself.
+    pub fn wait(&mut self) {
+        self.process.take().expect("it runs").wait();
+    }
+
     /// Kills it with SIGKILL.
     pub fn kill(&mut self) {
         self.process.take().expect("it runs").kill();
@@ -161,6 +215,11 @@ impl Drop for MessageServer {
             process.kill();
         }
     }
+}
+
+fn redis_program() -> String {
+    let other = std::env::var("IDEM_TEST_REDIS_BIN").map(|folder| format!("{folder}/redis-server"));
+    other.unwrap_or_else(|_| packaged("redis-server"))
 }
 
 fn packaged(name: &str) -> String {
