@@ -194,6 +194,9 @@ impl Queue {
 
     /// Also publishes each dead letter to `NAME.dead`, once the table has it. By default, that queue only gets the
     /// messages that are too large for the table.
+    ///
+    /// The copy has the headers `idem-reason` and `idem-routing-key`, if they fit into a frame beside its own. If even
+    /// those do not fit, the loop reports that, and leaves out the copy of a letter that the table has.
     pub fn copy_dead_letters(mut self) -> Self {
         self.topology.copies_letters = true;
         self

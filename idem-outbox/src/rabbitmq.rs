@@ -25,9 +25,12 @@ const FRAME_OVERHEAD: usize = 1100;
 /// The id, name, correlation id and content type are also set as the properties `message_id`, `type`, `correlation_id`
 /// and `content_type`.
 ///
-/// An event is refused if no queue takes its routing key, a queue is full or has failed, the event or its headers are
-/// too large, or the user may not write to that topic. A missing or forbidden exchange is an outage. So is a memory or
-/// disk alarm, during which the publisher keeps its connection.
+/// An event is refused if no queue takes its routing key, the event or its headers are too large, or the user may not
+/// write to that topic. A missing or forbidden exchange is an outage. So is a memory or disk alarm, during which the
+/// publisher keeps its connection.
+///
+/// A queue that is full or has no leader is an outage too, since the broker gives the same answer for both. The relay
+/// then sends the event until that queue takes it, and the other queues with its routing key get a copy each time.
 ///
 /// Use durable queues, because a confirm from any other means nothing after a restart. Each event in flight has its own
 /// channel: up to 256 with the relay's default `concurrency`, and never more than half of `channel_max`.
@@ -94,7 +97,7 @@ impl RabbitMq {
         })
     }
 
-    async fn send(&self, channels: &Channels, event: &Outgoing) -> Result<(), PublishError> {
+    async fn send(&self, channels: &Channels, event: &Outgoing) -> Result<Confirmation, PublishError> {
         let exchange = ShortString::try_new(&self.exchange).map_err(PublishError::unavailable)?;
         let topic = ShortString::try_new(event.topic()).map_err(PublishError::refused)?;
         let properties = properties(event, channels.connection.configuration().frame_max() as usize)?;
@@ -106,7 +109,14 @@ impl RabbitMq {
         let channel = channels.take().await.map_err(PublishError::unavailable)?;
         let sent = channel.basic_publish(exchange, topic, options, event.payload(), properties);
         let confirmation = sent.await.map_err(classify)?.await.map_err(classify)?;
-        channels.idle().push(channel);
+        // On RabbitMQ 3, a channel that has once missed a queue's leader may never look for the new one.
+        if confirmation.is_ack() {
+            channels.idle().push(channel);
+        }
+        Ok(confirmation)
+    }
+
+    fn judge(&self, confirmation: &Confirmation, event: &Outgoing) -> Result<(), PublishError> {
         match confirmation {
             Confirmation::Ack(None) => Ok(()),
             Confirmation::Ack(Some(_)) => Err(PublishError::refused(format!(
@@ -114,8 +124,8 @@ impl RabbitMq {
                 self.exchange,
                 event.topic()
             ))),
-            Confirmation::Nack(_) => Err(PublishError::refused(format!(
-                "a queue for `{}` is full or has failed",
+            Confirmation::Nack(_) => Err(PublishError::unavailable(format!(
+                "a queue for `{}` is full or has no leader; check its length and the cluster's nodes",
                 event.topic()
             ))),
             Confirmation::NotRequested => Err(PublishError::unavailable("the channel has no confirms")),
@@ -131,7 +141,8 @@ impl Publisher for RabbitMq {
             return Err(PublishError::unavailable(alarm));
         }
         tokio::select! {
-            answer = open.watch(self.send(&open, event)) => answer,
+            // A nack leaves the connection in use, because other topics share it.
+            answer = open.watch(self.send(&open, event)) => self.judge(&answer?, event),
             alarm = open.connection.lasting_alarm() => Err(PublishError::unavailable(alarm)),
         }
     }

@@ -92,12 +92,12 @@ async fn catching<C>(connecting: impl Future<Output = Result<C, Failure>>) -> Re
 }
 
 impl<C> Open<C> {
-    /// Retires the connection unless the broker confirms or refuses the event. That includes a call that is dropped,
-    /// which is how the relay's timeout ends a silent connection.
-    pub(crate) async fn watch(
+    /// Retires the connection unless the broker answers. That includes a call that is dropped, which is how the relay's
+    /// timeout ends a silent connection.
+    pub(crate) async fn watch<T>(
         &self,
-        sending: impl Future<Output = Result<(), PublishError>>,
-    ) -> Result<(), PublishError> {
+        sending: impl Future<Output = Result<T, PublishError>>,
+    ) -> Result<T, PublishError> {
         let unanswered = Unanswered(&self.is_retired);
         let answer = sending.await;
         if !matches!(answer, Err(PublishError::Unavailable(_))) {

@@ -143,14 +143,21 @@ impl Settle for AckHandle {
     /// rejected.
     fn forward<'a>(&'a self, letter: Letter<'a>) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let topology = &self.publisher.topology;
+            let (publisher, topology) = (&self.publisher, &self.publisher.topology);
             if letter.is_stored && !topology.copies_letters {
                 return Ok(());
             }
-            let copy = self.copy(vec![(Letter::REASON, text(letter.reason))]);
-            self.publisher
-                .publish(topology.dead()?, letter.received.payload(), copy)
-                .await
+            let mut copy = self.copy(vec![(Letter::REASON, text(letter.reason))]);
+            if publisher.check_size(&copy).is_err() {
+                copy = headers::copy(&self.envelope.properties, Vec::new());
+            }
+            // A copy that will never fit must not hold its message.
+            if let (Err(error), true) = (publisher.check_size(&copy), letter.is_stored) {
+                publisher.status.report(&error);
+                return Ok(());
+            }
+            let payload = letter.received.payload();
+            publisher.publish(topology.dead()?, payload, copy).await
         })
     }
 }

@@ -76,12 +76,14 @@ pub(super) async fn open(
     let deliveries = channel
         .basic_consume(queue, "".into(), flags, FieldTable::default())
         .await;
+    let frame_max = connection.configuration().frame_max();
+    let publisher = Publisher::new(Arc::clone(&topology), Arc::clone(&options.status), frame_max);
     Ok(Box::new(Subscription {
         deliveries: deliveries.map_err(Error::cannot("subscribe to the queue"))?,
         channel,
         connection,
         inbox,
-        publisher: Arc::new(Publisher::new(Arc::clone(&topology), Arc::clone(&options.status))),
+        publisher: Arc::new(publisher),
         renewals: FuturesUnordered::new(),
         topology,
         history,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use async_nats::jetstream::stream::{Config, DiscardPolicy};
 use idem::Event;
-use idem::outbox::Publisher as _;
+use idem::outbox::{PublishError, Publisher as _};
 use idem_consume_tests::Kind;
 use idem_outbox::{Kafka, RabbitMq};
 use lapin::options::{BasicGetOptions, QueueDeclareOptions};
@@ -23,7 +23,7 @@ use super::{assert_unavailable, header, verdict, world};
 use crate::stage::{Broker, World};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rabbitmq_gets_properties_and_refuses_what_has_no_room() {
+async fn rabbitmq_gets_properties_and_a_full_queue_is_an_outage() {
     let world = world(Kind::Rabbit).await;
     let (publisher, channel) = (world.setup.publisher(), &world.rabbit().channel);
     let mut one_place = FieldTable::default();
@@ -40,7 +40,11 @@ async fn rabbitmq_gets_properties_and_refuses_what_has_no_room() {
     assert!(verdict(&publisher, &oversized).await.unwrap_err().contains("frame"));
     let event = world.outgoing(event()).await;
     verdict(&publisher, &event).await.unwrap();
-    assert!(verdict(&publisher, &event).await.unwrap_err().contains("full"));
+    let full = publisher.publish(&event).await.unwrap_err();
+    assert!(
+        matches!(&full, PublishError::Unavailable(why) if why.to_string().contains("full")),
+        "{full}"
+    );
     assert_unavailable(&RabbitMq::new(&world.setup.broker, "idem-no-exchange"), &event).await;
 
     let got = channel
@@ -51,6 +55,7 @@ async fn rabbitmq_gets_properties_and_refuses_what_has_no_room() {
     let texts = texts.map(|text| text.as_ref().unwrap().as_str());
     assert_eq!(texts, [event.id(), "counted", "request-1", "application/json"]);
     assert_eq!(*got.delivery_mode(), Some(2));
+    verdict(&publisher, &event).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

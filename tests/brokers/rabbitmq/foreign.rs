@@ -131,3 +131,33 @@ async fn p16_properties_that_lapin_cannot_parse_stop_nothing_and_reach_the_handl
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p16_a_letter_whose_headers_fill_a_frame_is_not_held() {
+    let mut world = World::new(Kind::Rabbit).await;
+    world.setup.copies_letters = true;
+    let (name, mut producer) = (&world.setup.name, Producer::connect().await);
+    Watched::run(&world, world.setup.consumer(), async |watched| {
+        world.publish(&[]).await;
+        // Without an id, each is a dead letter. The last fills its frame, and a copy needs a byte for its persistence.
+        for bytes in [100, 131_000, 131_072 - 8 - 14 - 4 - 12] {
+            let (headers, payload) = (long(&entry(b"filler", b'S', &vec![b'x'; bytes])), bytes.to_string());
+            producer
+                .publish(name, b"", HEADERS, &[headers], payload.as_bytes())
+                .await;
+        }
+        world.until_counts(0, 3).await;
+        crate::stage::until("nothing to be held", async || watched.control.health().unsettled == 0).await;
+        let error = watched.control.health().last_error.unwrap();
+        assert!(error.contains("do not fit into a frame"), "{error}");
+    })
+    .await;
+    let mut copies = world.copies().await;
+    copies.sort();
+    let copies: Vec<_> = copies
+        .iter()
+        .map(|(payload, reason)| (&payload[..], reason.is_empty()))
+        .collect();
+    assert_eq!(copies, [(&b"100"[..], false), (b"131000", true)]);
+    assert_eq!(world.backlog().await, 0);
+}
