@@ -48,7 +48,7 @@ impl fmt::Debug for Control {
 /// |---|---|
 /// | the loop is not running, or not connected | messages wait in the process, and none is settled |
 /// | an outage holds a message, or a dead letter cannot be stored | messages wait behind one that does not move, in its key or at the broker |
-/// | three connections in a row have soon failed | messages fail in a suspected outage, and none succeeds |
+/// | three connections in a row have soon failed, and settled nothing | messages fail in a suspected outage, and none succeeds |
 /// | the broker reports a fault, such as a forbidden group | the broker has messages, but delivers none (after half that time, the loop reconnects) |
 ///
 /// While nothing arrives, the loop asks the broker for its backlog every ten seconds, which also finds a silent

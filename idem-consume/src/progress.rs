@@ -97,6 +97,10 @@ impl Progress {
         }
     }
 
+    pub(crate) fn has_settled_since(&self, time: Instant) -> bool {
+        self.state().last_settled.is_some_and(|settled| settled > time)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.state().messages.is_empty()
     }

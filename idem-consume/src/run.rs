@@ -34,8 +34,11 @@ const CLOSE_TIMEOUT: (Duration, Duration) = (Duration::from_secs(2), Duration::f
 /// The longest time between two requests for the backlog of a broker that sends nothing.
 const LONGEST_PROBE_PERIOD: Duration = Duration::from_secs(10);
 
-/// A session that ends sooner than this counts as a failure. Three of these in a row are a stall.
+/// A session that settles nothing and ends sooner than this counts as a failure. Three of these in a row are a stall.
 const STABLE: Duration = Duration::from_mins(1);
+
+/// How long a session has to outlive an acknowledgement, which may itself be what makes the broker end the session.
+const AFTERMATH: Duration = Duration::from_secs(1);
 
 /// Opens one session after the other, and starts a delivery for each message.
 pub(crate) struct Runner<DB: Backend> {
@@ -181,6 +184,7 @@ impl<DB: Backend> Runner<DB> {
         let (progress, deadline) = (&self.status().progress, self.shared.settlement.deadline);
         let period = (self.stall_after / 6).clamp(Duration::from_millis(50), LONGEST_PROBE_PERIOD);
         let (opened, (failures, mut failed)) = (Instant::now(), mpsc::unbounded_channel());
+        let mut probation = pin!(self.probation(opened).fuse());
         let mut ticks = interval_at(opened + period / 10, period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut probe: Fuse<BoxFuture<'_, Result<Result<u64, Error>, Elapsed>>> = Fuse::terminated();
@@ -190,10 +194,8 @@ impl<DB: Backend> Runner<DB> {
             tokio::select! {
                 biased;
                 Some(error) = failed.recv() => return error,
+                () = &mut probation => work.failures = (0, None),
                 _ = ticks.tick() => {
-                    if opened.elapsed() >= STABLE.min(self.stall_after) {
-                        work.failures = (0, None);
-                    }
                     if std::mem::replace(&mut is_quiet, true) && probe.is_terminated() {
                         probe = timeout(deadline / 2, open.session.backlog()).boxed().fuse();
                     }
@@ -220,6 +222,17 @@ impl<DB: Backend> Runner<DB> {
                 }
             }
         }
+    }
+
+    /// Waits until the session has shown that it works, by settling a message or by lasting.
+    async fn probation(&self, opened: Instant) {
+        let settled = async {
+            while !self.status().progress.has_settled_since(opened) {
+                sleep(AFTERMATH / 4).await;
+            }
+            sleep(AFTERMATH).await;
+        };
+        timeout(STABLE.min(self.stall_after), settled).await.ok();
     }
 
     fn start(

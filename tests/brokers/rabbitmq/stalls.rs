@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 
 use super::Watched;
-use crate::stage::{Sent, World, ids, many, until};
+use crate::stage::{Sent, World, ids, many, sent, until};
 
 /// Room for five of [`large`].
 const MAX_BYTES: usize = 550_000;
@@ -148,6 +148,34 @@ async fn p16_a_silent_connection_is_closed_and_replaced() {
         world.publish(&many("m", 3, Act::Pay)).await;
         watched.until_handled(3).await;
         assert_eq!(closed.load(Relaxed), 1);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p16_progress_ends_the_stall_of_connections_that_soon_failed() {
+    let world = World::new(Kind::Rabbit).await;
+    let consumer = world.setup.consumer().stall_after(Duration::from_hours(1));
+    Watched::run(&world, consumer, async |watched| {
+        until("three failed connections", async || {
+            let health = watched.control.health();
+            let has_stalled = health.stall.is_some_and(|it| it.reason.contains("soon fails"));
+            if health.is_connected && !has_stalled {
+                world.to_broker.up();
+            }
+            has_stalled
+        })
+        .await;
+        // Time alone would take a minute. A slow machine only sends fewer messages.
+        let mut count = 0;
+        until("health", async || {
+            count += 1;
+            world.publish(&[sent(&count.to_string(), Act::Pay)]).await;
+            watched.until_handled(count).await;
+            assert!(count < 100, "{:?}", watched.control);
+            watched.control.health().is_healthy()
+        })
+        .await;
     })
     .await;
 }
