@@ -5,10 +5,12 @@ use super::{Home, Settings, free_port};
 
 /// A node with a plain listener, and one that wants TLS and a client's certificate, both signed by a private CA.
 pub struct RabbitMq {
-    /// The node, and Erlang's port mapper, which would otherwise be a daemon that outlives it.
-    processes: [Process; 2],
+    node: Process,
+    /// Erlang's port mapper, which would otherwise be a daemon that outlives the node. A cluster uses its first node's.
+    mapper: Option<Process>,
     environment: Vec<(String, String)>,
-    ports: [u16; 2],
+    /// The two listeners, and the port mapper.
+    ports: [u16; 3],
     home: Home,
 }
 
@@ -16,15 +18,36 @@ impl RabbitMq {
     /// Starts it, which takes seconds.
     #[must_use]
     pub fn start() -> Self {
+        Self::beside(None)
+    }
+
+    /// Starts three nodes that form a cluster.
+    #[must_use]
+    pub fn cluster() -> [Self; 3] {
+        let first = Self::start();
+        let [second, third] = [(); 2].map(|()| Self::beside(Some(&first)));
+        [first, second, third]
+    }
+
+    fn beside(first: Option<&Self>) -> Self {
         let (home, [plain, tls, mapper, peers]) =
             (Home::new(&Settings::default(), "root"), [(); 4].map(|()| free_port()));
+        let mapper = first.map_or(mapper, |first| first.ports[2]);
         certify(&home);
         let [ca, certificate, key] = ["ca.pem", "server.pem", "server.key"].map(|name| home.join(name));
-        let configuration = format!(
+        let mut configuration = format!(
             "listeners.tcp.1 = 127.0.0.1:{plain}\nlisteners.ssl.1 = 127.0.0.1:{tls}\n\
              ssl_options.cacertfile = {ca}\nssl_options.certfile = {certificate}\nssl_options.keyfile = {key}\n\
              ssl_options.verify = verify_peer\nssl_options.fail_if_no_peer_cert = true\n"
         );
+        if let Some(first) = first {
+            let [seed, own] = [first.ports[0], plain].map(name);
+            configuration = format!(
+                "{configuration}cluster_formation.peer_discovery_backend = classic_config\n\
+                 cluster_formation.classic_config.nodes.1 = {seed}\ncluster_formation.classic_config.nodes.2 = {own}\n"
+            );
+            std::fs::copy(first.home.join(".erlang.cookie"), home.join(".erlang.cookie")).unwrap();
+        }
         std::fs::write(home.join("rabbitmq.conf"), configuration).unwrap();
         let programs = std::env::var("IDEM_TEST_AMQP_PATH").unwrap_or_else(|_| "/usr/lib/rabbitmq/bin".to_owned());
         let erlang = "+S 1 +sbwt none +sbwtdcpu none +sbwtdio none -kernel inet_dist_use_interface {127,0,0,1}";
@@ -33,7 +56,7 @@ impl RabbitMq {
             .env("HOME", &home.path)
             .env("ERL_EPMD_ADDRESS", "127.0.0.1")
             .env("ERL_EPMD_PORT", mapper.to_string())
-            .env("RABBITMQ_NODENAME", format!("idem-{plain}@localhost"))
+            .env("RABBITMQ_NODENAME", name(plain))
             .env("RABBITMQ_DIST_PORT", peers.to_string())
             .env("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", erlang)
             .env("RABBITMQ_CTL_ERL_ARGS", erlang)
@@ -44,23 +67,30 @@ impl RabbitMq {
         for place in places.split(' ').chain(["GENERATED_CONFIG_DIR", "SCHEMA_DIR"]) {
             settings = settings.env(&format!("RABBITMQ_{place}"), home.join(place));
         }
-        let (environment, log) = (home.environment(&settings), home.path.join("log"));
-        let start = |command: &str| {
-            let words: Vec<_> = command.split(' ').map(str::to_owned).collect();
-            Process::start(home.user, "KILL", &environment, &words, &log)
-        };
-        let mut mapping = start(&format!("epmd -address 127.0.0.1 -port {mapper}"));
-        let listens = mapping.ready(|_| std::net::TcpStream::connect(("127.0.0.1", mapper)).is_ok());
-        listens.unwrap_or_else(|what| panic!("epmd: {what}; `./test.sh --full` installs it\n{}", home.log()));
-        let mut node = start("rabbitmq-server -noinput");
-        let ready = node.ready(|_| home.log().contains("Server startup complete"));
-        ready.unwrap_or_else(|what| panic!("RabbitMQ: {what}\n{}", home.log()));
+        let environment = home.environment(&settings);
         Self {
-            processes: [node, mapping],
+            mapper: first.is_none().then(|| start_mapper(&home, &environment, mapper)),
+            node: start_node(&home, &environment),
             environment,
-            ports: [plain, tls],
+            ports: [plain, tls, mapper],
             home,
         }
+    }
+
+    /// Ends the node as a crash does.
+    pub fn kill(&mut self) {
+        self.node.kill();
+    }
+
+    /// Shuts the node down in good order.
+    pub fn stop(&mut self) {
+        self.node.signal("TERM");
+        self.node.wait();
+    }
+
+    /// Starts a node that has ended, with its data.
+    pub fn restart(&mut self) {
+        self.node = start_node(&self.home, &self.environment);
     }
 
     /// The plain listener's URL.
@@ -94,12 +124,39 @@ impl RabbitMq {
 
 impl Drop for RabbitMq {
     fn drop(&mut self) {
-        for process in &mut self.processes {
+        for process in std::iter::once(&mut self.node).chain(&mut self.mapper) {
             if process.is_running() {
                 process.kill();
             }
         }
     }
+}
+
+fn name(port: u16) -> String {
+    format!("idem-{port}@localhost")
+}
+
+fn spawn(home: &Home, environment: &[(String, String)], command: &str) -> Process {
+    let words: Vec<_> = command.split(' ').map(str::to_owned).collect();
+    Process::start(home.user, "KILL", environment, &words, &home.path.join("log"))
+}
+
+fn start_mapper(home: &Home, environment: &[(String, String)], port: u16) -> Process {
+    let mut mapper = spawn(home, environment, &format!("epmd -address 127.0.0.1 -port {port}"));
+    let listens = mapper.ready(|_| std::net::TcpStream::connect(("127.0.0.1", port)).is_ok());
+    listens.unwrap_or_else(|what| panic!("epmd: {what}; `./test.sh --full` installs it\n{}", home.log()));
+    mapper
+}
+
+fn start_node(home: &Home, environment: &[(String, String)]) -> Process {
+    // The log is emptied, since it may tell of an earlier start.
+    let log = home.path.join("log");
+    std::fs::write(&log, "").unwrap();
+    let mut node = spawn(home, environment, "rabbitmq-server -noinput");
+    let ready =
+        node.ready(|_| String::from_utf8_lossy(&std::fs::read(&log).unwrap()).contains("Server startup complete"));
+    ready.unwrap_or_else(|what| panic!("RabbitMQ: {what}\n{}", home.log()));
+    node
 }
 
 fn certify(home: &Home) {
