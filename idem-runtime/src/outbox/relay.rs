@@ -150,7 +150,8 @@ impl<DB: Backend, P: Publisher> Relay<DB, P> {
 
     /// A handle to the health of [`run`](Self::run). The relay is stalled if an event that is in turn has not left the
     /// outbox [for too long](Self::stall_after), whichever relay has its key, or if the database has failed for that
-    /// long. Halted keys, backoff and `not_before` show as a wait, and leave it healthy.
+    /// long, or if the broker has refused a topic's retries for that long and confirmed none of its events. Otherwise,
+    /// halted keys, backoff and `not_before` show as a wait, and leave it healthy.
     ///
     /// It is also stalled while `run` is not running and, on PostgreSQL, if row-level security may hide events, or if
     /// events have been due for a minute in another schema where no relay runs. It only looks into other schemas from a

@@ -206,3 +206,23 @@ async fn p16_deliberate_waits_show_and_leave_the_relay_healthy() {
     world.outbox.discard(&Filter::all()).await.unwrap();
     until("no wait", async || relay.monitor.health().wait.is_none()).await;
 }
+
+#[tokio::test]
+async fn p16_refusals_are_no_progress() {
+    let world = World::new().await;
+    world.publish("a1 a2 b1").await;
+    world.broker.answer(|_| Answer::Refuse);
+    let pause = Duration::from_millis(50);
+    let relay = start(world.relay().attempts(u32::MAX).backoff(pause, pause).stall_after(SHORT));
+    let reason = "no event for the topic `noted` is sent: the broker refused the event: no queue takes it";
+    relay.stalls(reason).await;
+    world.broker.confirm_all();
+    world.empties().await;
+    relay.is_healthy().await;
+
+    world.broker.answer(|_| Answer::Refuse);
+    world.publish("c1").await;
+    relay.stalls(reason).await;
+    world.outbox.discard(&Filter::all()).await.unwrap();
+    relay.is_healthy().await;
+}

@@ -1,5 +1,5 @@
-//! Tracks the topics for which the broker has lately been unavailable. The calls record outages, and the lanes act on
-//! them.
+//! Tracks the topics for which the broker has lately been unavailable, or keeps refusing events. The calls record both.
+//! The lanes act on outages, and the health on refusals.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,6 +11,8 @@ pub(super) struct Outages(Mutex<State>);
 #[derive(Default)]
 struct State {
     topics: HashMap<String, Outage>,
+    /// The topics with no confirm since an event was refused on a retry: when that was, and the latest error.
+    refusing: HashMap<String, (Instant, String)>,
     /// The first failure since the broker last confirmed or refused any event.
     total_since: Option<Instant>,
     /// Whether events wait for a permit, or for room in memory.
@@ -52,6 +54,29 @@ impl Outages {
         };
         state.topics.insert(topic.to_owned(), outage);
         now - began
+    }
+
+    pub(super) fn refused_again(&self, topic: &str, error: &str) {
+        let mut state = self.state();
+        let since = state.refusing.get(topic).map_or_else(Instant::now, |(since, _)| *since);
+        state.refusing.insert(topic.to_owned(), (since, error.to_owned()));
+    }
+
+    pub(super) fn confirmed(&self, topic: &str) {
+        self.state().refusing.remove(topic);
+    }
+
+    pub(super) fn has_refusals(&self) -> bool {
+        !self.state().refusing.is_empty()
+    }
+
+    /// The topic that has had only refusals for the longest time, since when, and its error. Forgets the refusals of
+    /// all topics but these.
+    pub(super) fn longest_refused(&self, topics: &[String]) -> Option<(String, Instant, String)> {
+        let mut state = self.state();
+        state.refusing.retain(|topic, _| topics.contains(topic));
+        let (topic, (since, error)) = state.refusing.iter().min_by_key(|(_, (since, _))| *since)?;
+        Some((topic.clone(), *since, error.clone()))
     }
 
     pub(super) fn end_total(&self) {

@@ -1,6 +1,7 @@
 //! Derives a relay's health from the table: the first event that is in turn has to leave it.
 //!
 //! One check thereby covers every cause, also those in other processes. The cause only affects the text of the report.
+//! An event that backs off is not in turn, so a second check finds topics for which the broker refuses everything.
 
 use std::time::{Duration, Instant};
 
@@ -16,8 +17,9 @@ use crate::outbox::relay::watermark::Watermark;
 use crate::outbox::session::Session;
 use crate::verdict::group;
 
-/// The monitor's names for an event that does not move, and for checks that fail.
+/// The monitor's names for an event that does not move, a topic that only gets refusals, and checks that fail.
 const EVENT: &str = "event";
+const REFUSED: &str = "refused";
 const CHECK: &str = "check";
 
 /// A search for the first event passes over blocked and deleted rows. Searches get one part in this many of the time.
@@ -69,6 +71,9 @@ impl<'r, DB: Backend> Progress<'r, DB> {
             return Ok(());
         }
         let mut checked = self.look(ranges, lanes).await;
+        if checked.is_ok() {
+            checked = self.look_at_refusals(lanes).await;
+        }
         if checked.is_ok() && started >= self.next_search {
             checked = lanes.during(self.search(ranges, watermark)).await;
             let before = std::mem::replace(&mut self.took, started.elapsed());
@@ -91,7 +96,7 @@ impl<'r, DB: Backend> Progress<'r, DB> {
             let select = in_turn::<DB>(&format!("o.position = {}", watched.position));
             let found = self.session.select("check its progress", &select, waiting);
             let found = lanes.during(found).await?.pop();
-            // A refusal is progress too: it leads to a dead letter.
+            // A refusal ends the event's turn. Whether its topic moves is for `look_at_refusals` to say.
             match found.filter(|it| (&it.id, it.attempts) == (&watched.id, watched.attempts)) {
                 // Only a wait that was observed counts, since the relay may not look again for a while.
                 Some(found) if since.elapsed() >= self.tolerance => {
@@ -104,6 +109,29 @@ impl<'r, DB: Backend> Progress<'r, DB> {
                     self.monitor.clear(EVENT);
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Looks for a topic whose events are refused again and again, while none is confirmed. Only the table knows
+    /// whether they still wait: they may have been discarded, given up, or sent by another relay.
+    async fn look_at_refusals(&self, lanes: &mut Lanes<'_>) -> Result<(), Error> {
+        let mut waiting = Vec::new();
+        if lanes.outages.has_refusals() {
+            let select = by_index::<DB>(&format!(
+                "SELECT DISTINCT {} FROM idem_outbox_blocks b JOIN outbox o ON o.position = b.position \
+                 WHERE b.due_at IS NOT NULL AND b.error IS NOT NULL",
+                Outgoing::TOPIC
+            ));
+            let topics = self.session.select("find refused topics", &select, |row| row.text(0));
+            waiting = lanes.during(topics).await?;
+        }
+        match lanes.outages.longest_refused(&waiting) {
+            Some((topic, since, error)) if since.elapsed() >= self.tolerance => {
+                let reason = format!("no event for the topic `{topic}` is sent: {error}");
+                self.monitor.obstruct(REFUSED, reason, Duration::ZERO);
+            }
+            _ => self.monitor.clear(REFUSED),
         }
         Ok(())
     }

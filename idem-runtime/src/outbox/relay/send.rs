@@ -116,6 +116,7 @@ impl<P: Publisher> Sender<'_, P> {
             }
             match result {
                 Ok(()) => {
+                    outages.confirmed(queued.event.topic());
                     telemetry::confirmed(queued.age());
                     return (queued, Fate::Confirmed);
                 }
@@ -156,6 +157,9 @@ impl<P: Publisher> Sender<'_, P> {
             sleep(OUTAGE_BACKOFF.delay(pauses)).await;
             pauses = pauses.saturating_add(1);
         };
+        if queued.is_retry && pause.is_some() {
+            outages.refused_again(queued.event.topic(), &error);
+        }
         telemetry::refused(&queued.event, queued.attempts, pause.is_none(), &error);
         (queued, Fate::Failed { error, pause })
     }
