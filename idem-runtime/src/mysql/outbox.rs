@@ -7,8 +7,14 @@ impl OutboxQueries for sqlx::MySql {
     const OUTBOX: &OutboxSql = &OutboxSql {
         by_index: "",
         force_index: |index| format!("FORCE INDEX ({index})"),
-        // Without the hint, MySQL would rather scan a small table.
-        delete: |table, condition| format!("DELETE o FROM {table} o FORCE INDEX (PRIMARY) WHERE {condition}"),
+        // Without the hint, MySQL would rather scan a small table. Even with it, MySQL scans unless the condition names
+        // a column outside the key. Under `sql_safe_updates`, MariaDB refuses this form of DELETE for several keys.
+        delete: |table, condition| {
+            format!(
+                "/*M!100102 SET STATEMENT sql_safe_updates = 0 FOR */ \
+                 DELETE o FROM {table} o FORCE INDEX (PRIMARY) WHERE {condition} AND o.key_hash IS NOT NULL"
+            )
+        },
         event_size: "octet_length(o.payload) + octet_length(o.headers)",
         resent_key_hash: || through_gate("", "o.key_hash"),
         // A gate stands for all writers that hold it. Where several servers hand out positions, as in a Galera cluster,

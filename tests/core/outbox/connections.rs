@@ -83,3 +83,28 @@ async fn a_cursor_that_an_open_transaction_holds_back_shows_as_a_wait() {
     open.commit().await.unwrap();
     until("no wait", async || relay.monitor.health().wait.is_none()).await;
 }
+
+/// The servers only object to statements with more than one key.
+#[tokio::test]
+async fn p16_many_events_are_sent_retried_and_discarded_under_safe_updates() {
+    if WIRE != Some(idem_tests::Wire::MySql) {
+        return;
+    }
+    let world = World::new().await;
+    let options = world.fixture.options(2).after_connect(|conn, _| {
+        Box::pin(async move { sqlx::Executor::execute(conn, "SET sql_safe_updates = 1").await.map(drop) })
+    });
+    let (outbox, all) = (Outbox::new(&options.connect(&world.fixture.url).await.unwrap()), Filter::all());
+    // With more keys than ranges, a statement changes the blocks of several keys.
+    world.publish_all((0..100).map(|number| event("a").key(number / 2))).await;
+    let relay = outbox.relay(world.broker.clone()).attempts(1).keep_sent(HOUR);
+    let relay = relay.on_error(|error| assert!(error.is::<idem::outbox::PublishError>(), "{error:?}"));
+    world.broker.answer(|_| Answer::Refuse);
+    assert_eq!(relay.flush().await.unwrap(), 0);
+    assert_eq!(outbox.discard(&all.clone().positions([1, 2, 3, 4])).await.unwrap(), 4);
+    world.broker.confirm_all();
+    assert_eq!(outbox.retry(&all).await.unwrap(), 48);
+    assert_eq!(relay.flush().await.unwrap(), 96);
+    assert_eq!(outbox.count(&all).await.unwrap(), 0);
+    assert_eq!(outbox.discard(&all.state(State::Sent)).await.unwrap(), 96);
+}

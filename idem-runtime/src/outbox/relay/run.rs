@@ -227,8 +227,10 @@ impl<'r, DB: Backend> Run<'r, DB> {
     /// Statements that free the keys whose events are gone, because another relay has sent them after all or the table
     /// was emptied. They also forget relays that are gone.
     fn tidy(&self) -> String {
+        // Only MySQL runs the condition in the comment. Under `sql_safe_updates`, it wants a range of one key.
         let statements = format!(
-            "UPDATE idem_outbox_blocks SET due_at = 0 WHERE (due_at IS NULL OR holds IS NOT NULL) AND {} AND {} \
+            "UPDATE idem_outbox_blocks SET due_at = 0 WHERE /*!80000 position > 0 AND */ \
+               (due_at IS NULL OR holds IS NOT NULL) AND {} AND {} \
                AND NOT EXISTS (SELECT 1 FROM outbox o WHERE {}); \
              DELETE FROM idem_leases WHERE name LIKE '{RELAY_LEASE}%' AND ends_at < {}",
             self.ranges.include("idem_outbox_blocks"),
