@@ -256,6 +256,10 @@ impl<DB: Backend> CheckedLoop<DB> {
                 self.judge.monitor.add_finding(describe(&error));
                 return Ok(());
             }
+            Err(Error::Broker { action, source }) => {
+                let action = format!("{action} (to start anyway: `waive(\"broker\")`)");
+                return Err(Error::Broker { action, source });
+            }
             info => info?,
         };
         let name = &shared.settlement.status.consumer;
