@@ -113,7 +113,8 @@ impl Queue {
     }
 
     /// Creates the queue if it is missing, with a redrive policy that leads to `NAME-dead`. Both keep messages for 14
-    /// days. A queue that exists, or is named by its URL, is left as it is.
+    /// days. A queue that exists, or is named by its URL, is left as it is, and the doctor warns if its redrive policy
+    /// differs.
     pub fn declare(mut self) -> Self {
         self.topology.declares = true;
         self

@@ -1,5 +1,7 @@
 //! The publisher for Amazon SQS.
 
+mod batches;
+
 use std::collections::{BTreeMap, HashMap};
 use std::error::Error;
 use std::fmt;
@@ -7,10 +9,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use aws_sdk_sqs::Client;
 use aws_sdk_sqs::error::ProvideErrorMetadata;
-use aws_sdk_sqs::types::MessageAttributeValue;
+use aws_sdk_sqs::types::{MessageAttributeValue, SendMessageBatchRequestEntry};
 use idem::outbox::{Outgoing, PublishError, Publisher};
 use sha2::{Digest as _, Sha256};
 
+use self::batches::Batches;
 use crate::headers;
 
 /// <https://docs.aws.amazon.com/AWSSimpleQueueService/latest/SQSDeveloperGuide/quotas-messages.html>
@@ -22,8 +25,10 @@ const PACKED: &str = "idem-headers";
 
 const FIFO: &str = ".fifo";
 
-/// The codes that concern one event or one queue. Denied access is not among them, since it usually fails all events.
-const REFUSALS: [&str; 6] = [
+/// The codes that concern one request or one queue. Denied access is not among them, since it usually fails all events.
+const REFUSALS: [&str; 8] = [
+    "BatchRequestTooLong",
+    "AWS.SimpleQueueService.BatchRequestTooLong",
     "QueueDoesNotExist",
     "AWS.SimpleQueueService.NonExistentQueue",
     "InvalidAddress",
@@ -34,8 +39,10 @@ const REFUSALS: [&str; 6] = [
 
 /// Sends to the SQS queue whose name or URL is the event's topic.
 ///
-/// On a FIFO queue, the event's id is the `MessageDeduplicationId`, so SQS drops a repetition within five minutes. Its
-/// key is the `MessageGroupId`, or a digest of the key if SQS would not accept it. A standard queue keeps no order.
+/// The event's key is the `MessageGroupId`, or a digest of the key if SQS would not accept it. A FIFO queue keeps each
+/// group in order. A standard queue keeps no order, but becomes a fair queue, in which one key's backlog does not delay
+/// the others. On a FIFO queue, the event's id is the `MessageDeduplicationId`, so SQS drops a repetition within five
+/// minutes.
 ///
 /// SQS only carries text, so an empty or binary payload is refused. Headers become attributes, of which a message has at
 /// most ten; the rest travel as a JSON object in the attribute `idem-headers`, which `idem-consume` unpacks.
@@ -43,13 +50,17 @@ const REFUSALS: [&str; 6] = [
 /// The id, name, key, content type, `traceparent` and the four required attributes of CloudEvents always have
 /// attributes of their own. Those of CloudEvents have the prefix `ce-`, and `datacontenttype` is `content-type`.
 ///
-/// Each event is one request. It is also refused if the queue does not exist, the event is too large, or its payload
-/// has control characters. Allow `sqs:GetQueueUrl` and `sqs:SendMessage`: without the first, SQS may say that the queue
-/// does not exist.
+/// Events for one queue are gathered for 5 ms, and sent up to ten to a request. The relay has one event of a key in
+/// flight, so only different keys share a request. An event that fails in a batch is sent again alone.
+///
+/// An event is also refused if the queue does not exist, the event is too large, or its payload has control
+/// characters. Allow `sqs:GetQueueUrl` and `sqs:SendMessage`: without the first, SQS may say that the queue does not
+/// exist.
 pub struct Sqs {
     client: Client,
     /// The URLs that have been looked up, by the queues' names.
     urls: Mutex<HashMap<String, String>>,
+    batches: Batches,
 }
 
 impl Sqs {
@@ -59,6 +70,7 @@ impl Sqs {
         Self {
             client: client.clone(),
             urls: Mutex::default(),
+            batches: Batches::default(),
         }
     }
 
@@ -83,23 +95,40 @@ impl Sqs {
 
 impl Publisher for Sqs {
     async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
-        let (body, attributes) = (body(event)?, attributes(event)?);
-        let (url, is_fifo) = (self.url(event.topic()).await?, event.topic().ends_with(FIFO));
+        let (entry, url) = (entry(event)?, self.url(event.topic()).await?);
+        match self.batches.send(&self.client, &url, &entry).await {
+            Ok(true) => return Ok(()),
+            Err(error) if !is_refusal(&*error) => return Err(PublishError::unavailable(error)),
+            // The event is sent alone, so that a refusal is its own.
+            Ok(false) | Err(_) => {}
+        }
         let request = self.client.send_message().queue_url(url);
         let request = request
-            .message_body(body)
-            .set_message_attributes(Some(attributes))
-            .set_message_group_id(is_fifo.then(|| group(event.key().unwrap_or(event.id()))))
-            .set_message_deduplication_id(is_fifo.then(|| event.id().to_owned()));
+            .message_body(entry.message_body)
+            .set_message_attributes(entry.message_attributes)
+            .set_message_group_id(entry.message_group_id)
+            .set_message_deduplication_id(entry.message_deduplication_id);
         let id = Box::pin(request.send()).await.map_err(classify)?.message_id;
         id.map(drop)
             .ok_or_else(|| PublishError::unavailable("its answer lacks the message's id"))
     }
 
-    /// Each event is a request of its own.
+    /// An event is only refused in a request of its own.
     fn isolates_refusals(&self) -> bool {
         true
     }
+}
+
+fn entry(event: &Outgoing) -> Result<SendMessageBatchRequestEntry, PublishError> {
+    // A FIFO queue needs a group even for an event without a key.
+    let id = event.topic().ends_with(FIFO).then(|| event.id());
+    let entry = SendMessageBatchRequestEntry::builder()
+        .id(event.id())
+        .message_body(body(event)?)
+        .set_message_attributes(Some(attributes(event)?))
+        .set_message_group_id(event.key().or(id).map(group))
+        .set_message_deduplication_id(id.map(str::to_owned));
+    entry.build().map_err(PublishError::refused)
 }
 
 /// <https://docs.aws.amazon.com/AWSSimpleQueueService/latest/APIReference/API_SendMessage.html>
@@ -142,8 +171,12 @@ fn group(key: &str) -> String {
     format!("{:032x}", digest.fold(0, |bits, byte| bits << 8 | u128::from(byte)))
 }
 
+fn is_refusal(error: &impl ProvideErrorMetadata) -> bool {
+    error.code().is_some_and(|code| REFUSALS.contains(&code))
+}
+
 fn classify(error: impl ProvideErrorMetadata + Error + Send + Sync + 'static) -> PublishError {
-    if error.code().is_some_and(|code| REFUSALS.contains(&code)) {
+    if is_refusal(&error) {
         PublishError::refused(error)
     } else {
         PublishError::unavailable(error)

@@ -1,5 +1,6 @@
 //! The publishers of `idem-outbox`, between a real relay and `idem-consume`.
 
+mod batches;
 mod blame;
 mod contract;
 pub(crate) mod example;
@@ -52,11 +53,11 @@ async fn world(kind: Kind) -> World {
 }
 
 impl World {
-    fn event(&self, number: usize) -> Event {
+    pub(crate) fn event(&self, number: usize) -> Event {
         Event::new("counted", &number).topic(self.setup.destination())
     }
 
-    async fn store(&self, events: impl IntoIterator<Item = Event>) -> Vec<EventId> {
+    pub(crate) async fn store(&self, events: impl IntoIterator<Item = Event>) -> Vec<EventId> {
         let (mut transaction, mut ids) = (self.pool.begin().await.unwrap(), Vec::new());
         for event in events {
             ids.push(idem::publish(&mut transaction, event).await.unwrap());
@@ -66,7 +67,7 @@ impl World {
     }
 
     /// The event as a publisher gets it. It does not stay in the outbox.
-    async fn outgoing(&self, event: Event) -> Outgoing {
+    pub(crate) async fn outgoing(&self, event: Event) -> Outgoing {
         self.store([event]).await;
         let (outbox, all) = (Outbox::new(&self.pool), Filter::all());
         let entry = outbox.list(&all, 1).await.unwrap().remove(0);

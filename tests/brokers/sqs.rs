@@ -99,10 +99,14 @@ async fn doctor_compares_the_retention_and_the_redrive_policy() {
     world.declare().await;
     let limit = (Error, "gives up after 4 redeliveries");
     assert_findings(world.setup.sqs(), &[limit, (Warning, "for 14d")]).await;
+    let changed = [limit, (Warning, "exists and has 5"), (Warning, "for 14d")];
+    assert_findings(world.setup.sqs().max_receive_count(100), &changed).await;
     set(&world, Attribute::MessageRetentionPeriod, 60).await;
     assert_findings(world.setup.sqs(), &[limit, (Error, "drops a message after 1m")]).await;
     set(&world, Attribute::MessageRetentionPeriod, 86_400).await;
     set(&world, Attribute::RedrivePolicy, "").await;
+    assert_findings(world.setup.sqs(), &[(Warning, "exists and has no redrive policy")]).await;
+    world.setup.declares = false;
     assert_findings(world.setup.sqs(), &[]).await;
 
     world.setup.copies_letters = true;

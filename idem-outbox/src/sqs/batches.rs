@@ -1,0 +1,94 @@
+//! Gathers the messages of concurrent calls into batches, since the quotas of a FIFO queue count requests.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use aws_sdk_sqs::Client;
+use aws_sdk_sqs::error::SdkError;
+use aws_sdk_sqs::operation::send_message_batch::{SendMessageBatchError, SendMessageBatchOutput};
+use aws_sdk_sqs::types::SendMessageBatchRequestEntry as Entry;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared, WeakShared};
+use tokio::time::sleep;
+
+const MOST_ENTRIES: usize = 10;
+/// SQS takes 1 MiB today. Its imitations may still have this earlier limit.
+const MOST_BYTES: usize = 256 << 10;
+
+/// How long a batch waits for more messages. Batches that are not full then make at most 200 requests a second, of the
+/// 300 that a FIFO queue allows.
+const LINGER: Duration = Duration::from_millis(5);
+
+/// `None` if the batch had only one message, and was not sent.
+type Answer = Option<Result<Arc<SendMessageBatchOutput>, Arc<SdkError<SendMessageBatchError>>>>;
+type Request = BoxFuture<'static, Answer>;
+
+/// The newest batch of each queue, by its URL.
+#[derive(Default)]
+pub(super) struct Batches(Mutex<HashMap<String, Batch>>);
+
+/// The calls that wait for a batch drive its request, which ends when all of them are dropped.
+struct Batch {
+    /// `None` once the request has taken them.
+    entries: Arc<Mutex<Option<Vec<Entry>>>>,
+    request: Option<WeakShared<Request>>,
+}
+
+impl Batches {
+    /// Sends the message with others, and returns whether SQS has confirmed it. An error is the whole batch's.
+    pub(super) async fn send(
+        &self,
+        client: &Client,
+        url: &str,
+        entry: &Entry,
+    ) -> Result<bool, Arc<SdkError<SendMessageBatchError>>> {
+        let (id, request) = self.join(client, url, entry);
+        match request.await {
+            None => Ok(false),
+            Some(Ok(answer)) => Ok(answer.successful.iter().any(|confirmed| confirmed.id == id)),
+            Some(Err(error)) => Err(error),
+        }
+    }
+
+    /// Returns the entry's id within its batch, and the batch's request.
+    fn join(&self, client: &Client, url: &str, entry: &Entry) -> (String, Shared<Request>) {
+        let (mut batches, mut entry) = (lock(&self.0), entry.clone());
+        if let Some(batch) = batches.get(url)
+            && let Some(request) = batch.request.as_ref().and_then(WeakShared::upgrade)
+            && let Some(entries) = &mut *lock(&batch.entries)
+            && entries.len() < MOST_ENTRIES
+            && entries.iter().chain([&entry]).map(size).sum::<usize>() <= MOST_BYTES
+        {
+            let id = entries.len().to_string();
+            entry.id.clone_from(&id);
+            entries.push(entry);
+            return (id, request);
+        }
+        let id = "0".to_owned();
+        entry.id.clone_from(&id);
+        let entries = Arc::new(Mutex::new(Some(vec![entry])));
+        let (gathered, builder) = (Arc::clone(&entries), client.send_message_batch().queue_url(url));
+        let request = async move {
+            sleep(LINGER).await;
+            let entries = lock(&gathered).take().filter(|entries| entries.len() > 1)?;
+            let answer = Box::pin(builder.set_entries(Some(entries)).send()).await;
+            Some(answer.map(Arc::new).map_err(Arc::new))
+        };
+        let shared = request.boxed().shared();
+        let request = shared.downgrade();
+        batches.insert(url.to_owned(), Batch { entries, request });
+        (id, shared)
+    }
+}
+
+/// The bytes that SQS counts: the body, and the name, type and value of each attribute.
+fn size(entry: &Entry) -> usize {
+    let attributes = entry.message_attributes.iter().flatten();
+    let sizes = attributes.map(|(name, it)| name.len() + it.data_type.len() + it.string_value().map_or(0, str::len));
+    entry.message_body.len() + sizes.sum::<usize>()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
