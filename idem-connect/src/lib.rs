@@ -1,5 +1,8 @@
 //! How `idem-consume` and `idem-outbox` connect to brokers. Do not use this crate directly: any release may change it.
 
+#[cfg(feature = "kafka")]
+#[doc(hidden)]
+pub mod kafka;
 #[cfg(feature = "nats")]
 #[doc(hidden)]
 pub mod nats;

@@ -2,10 +2,10 @@
 //!
 //! # Connecting
 //!
-//! TLS and SCRAM need rdkafka's feature `ssl` or `ssl-vendored`, and zstd its feature `zstd`. Add rdkafka in the
-//! version that this crate uses, and then [`set`](Topic::set) `security.protocol`. A private CA's file goes into
-//! `ssl.ca.location`, and a client's certificate and key into `ssl.certificate.location` and `ssl.key.location`. The
-//! properties also apply to `declare`, the doctor and the copies of dead letters.
+//! TLS, SCRAM and [OAuth](Topic::oauth) need rdkafka's feature `ssl` or `ssl-vendored`. Add rdkafka in the version that
+//! this crate uses, and then [`set`](Topic::set) `security.protocol`. A private CA's file goes into `ssl.ca.location`,
+//! and a client's certificate and key into `ssl.certificate.location` and `ssl.key.location`. The properties also apply
+//! to `declare`, the doctor and the copies of dead letters. All of Kafka's compression codecs are built in.
 //!
 //! # Offsets
 //!
@@ -85,9 +85,11 @@
 //! # What is not tested
 //!
 //! The tests run on Tansu and on librdkafka's mock cluster, where most faults are injected error codes. Apache Kafka,
-//! compaction and TLS are untested. Of cooperative rebalancing and the group protocol of Kafka 4, only joining and
-//! committing are tested. To avoid faults of Tansu, the tests produce one record per batch, let members expire instead
-//! of leaving their group, and delete no topic under a consumer.
+//! compaction, TLS and Amazon MSK are untested. For OAuth, a proxy answers in the broker's place.
+//!
+//! Of cooperative rebalancing and the group protocol of Kafka 4, only joining and committing are tested. To avoid
+//! faults of Tansu, the tests produce one record per batch, let members expire instead of leaving their group, and
+//! delete no topic under a consumer.
 
 mod acks;
 mod commits;
@@ -103,8 +105,10 @@ mod state;
 mod topology;
 
 use std::fmt;
+use std::time::SystemTime;
 
 use futures_util::future::BoxFuture;
+use idem_connect::kafka::TokenSource;
 use rdkafka::ClientConfig;
 
 use self::connection::Settings;
@@ -125,6 +129,7 @@ impl Topic {
         client.set("bootstrap.servers", servers);
         Self(Settings {
             client,
+            oauth: None,
             topic: name.into(),
             group: group.into(),
             ahead: 256,
@@ -140,7 +145,24 @@ impl Topic {
         self
     }
 
-    /// Creates the topic, and the topic for dead letters, unless they exist.
+    /// Authenticates with SASL/OAUTHBEARER, as Amazon MSK's IAM needs. `fetch` returns a token and the time when it
+    /// expires, within ten seconds. Each client calls it when it connects, and again before its token expires.
+    ///
+    /// This needs rdkafka's feature `ssl`, and `security.protocol` defaults to `SASL_SSL`.
+    ///
+    /// rdkafka cannot give such a token to its admin client. So [`declare`](Self::declare) cannot create a missing
+    /// topic, and the doctor warns that it cannot read the topic's retention.
+    pub fn oauth<F, E>(mut self, fetch: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<(String, SystemTime), E>> + Send + 'static,
+        E: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
+        self.0.oauth = Some(TokenSource::new(&mut self.0.client, fetch));
+        self
+    }
+
+    /// Creates the topic, and the topic for dead letters, unless they exist. The doctor warns if the topic exists with
+    /// other numbers. Partitions are never added, since that would move keys and break their order.
     pub fn declare(mut self, partitions: u16, replicas: u8) -> Self {
         self.0.declared = Some((partitions.into(), replicas.into()));
         self

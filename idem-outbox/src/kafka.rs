@@ -1,8 +1,10 @@
 //! The publisher for Kafka.
 
 use std::fmt;
+use std::time::SystemTime;
 
 use idem::outbox::{Outgoing, PublishError, Publisher};
+use idem_connect::kafka::{TokenSource, Tokens};
 use rdkafka::ClientConfig;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{Header, OwnedHeaders};
@@ -47,6 +49,7 @@ const SINGLE: [(&str, &str); 1] = [("batch.num.messages", "1")];
 /// CloudEvents attributes have the prefix `ce_`, and `datacontenttype` is the header `content-type`.
 pub struct Kafka {
     config: ClientConfig,
+    oauth: Option<TokenSource>,
     batching: Reconnecting<Producer>,
     /// The producer that puts each record into a batch of its own. It connects at the first refusal.
     single: Reconnecting<Producer>,
@@ -64,6 +67,7 @@ impl Kafka {
         }
         Self {
             config,
+            oauth: None,
             batching: Reconnecting::new(),
             single: Reconnecting::new(),
         }
@@ -74,6 +78,20 @@ impl Kafka {
     #[must_use]
     pub fn set(mut self, property: impl Into<String>, value: impl Into<String>) -> Self {
         self.config.set(property, value);
+        self
+    }
+
+    /// Authenticates with SASL/OAUTHBEARER, as Amazon MSK's IAM needs. `fetch` returns a token and the time when it
+    /// expires, within ten seconds. Each client calls it when it connects, and again before its token expires.
+    ///
+    /// This needs rdkafka's feature `ssl`, and `security.protocol` defaults to `SASL_SSL`.
+    #[must_use]
+    pub fn oauth<F, E>(mut self, fetch: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<(String, SystemTime), E>> + Send + 'static,
+        E: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
+        self.oauth = Some(TokenSource::new(&mut self.config, fetch));
         self
     }
 
@@ -94,14 +112,15 @@ impl Kafka {
         for (property, value) in DURABLE.iter().chain(fixed) {
             config.set(*property, *value);
         }
-        let producer = config.create().map_err(|mut error| {
+        let tokens = Tokens::new(self.oauth.as_ref());
+        let producer = config.create_with_context(tokens.clone()).map_err(|mut error| {
             // The value of a property that is refused may be a password.
             if let KafkaError::ClientConfig(.., value) = &mut error {
                 value.clear();
             }
             error
         });
-        Ok(Producer(Some(producer?)))
+        Ok(Producer(Some(producer?), tokens))
     }
 }
 
@@ -121,7 +140,7 @@ impl Publisher for Kafka {
 }
 
 /// The option is only empty while the producer is dropped.
-struct Producer(Option<FutureProducer>);
+struct Producer(Option<FutureProducer<Tokens>>, Tokens);
 
 impl Producer {
     async fn send(&self, event: &Outgoing) -> Result<(), PublishError> {
@@ -139,9 +158,11 @@ impl Producer {
             .payload(event.payload())
             .headers(headers);
         record.key = event.key();
-        let delivery = producer.send_result(record).map_err(|(error, _)| classify(error))?;
+        let delivery = producer
+            .send_result(record)
+            .map_err(|(error, _)| classify(error, &self.1))?;
         let report = delivery.await.map_err(PublishError::unavailable)?;
-        report.map(drop).map_err(|(error, _)| classify(error))
+        report.map(drop).map_err(|(error, _)| classify(error, &self.1))
     }
 }
 
@@ -154,7 +175,7 @@ impl Drop for Producer {
     }
 }
 
-fn classify(error: KafkaError) -> PublishError {
+fn classify(error: KafkaError, tokens: &Tokens) -> PublishError {
     match error.rdkafka_error_code() {
         Some(
             Code::UnknownTopic
@@ -167,7 +188,7 @@ fn classify(error: KafkaError) -> PublishError {
             | Code::InvalidRecord
             | Code::PolicyViolation,
         ) => PublishError::refused(error),
-        _ => PublishError::unavailable(error),
+        _ => PublishError::unavailable(tokens.explain(error)),
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod bounds;
 mod losses;
+mod oauth;
 mod setup;
 mod stalls;
 

@@ -51,7 +51,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "expand",
     ]),
     ("idem-connect", &[
-        "nats rabbitmq",
+        "kafka nats rabbitmq",
     ]),
     ("idem-consume", &[
         "error meters progress budget",

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::Thread;
 
 use futures_util::future::BoxFuture;
+use idem_connect::kafka::Tokens;
 use rdkafka::error::RDKafkaErrorCode;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
@@ -21,7 +22,7 @@ pub(super) struct Common {
     pub(super) ahead: usize,
     pub(super) budget: Budget,
     pub(super) status: Arc<Status>,
-    pub(super) dead_letters: Option<(FutureProducer, String)>,
+    pub(super) dead_letters: Option<(FutureProducer<Tokens>, String)>,
     pub(super) poller: OnceLock<Thread>,
     pub(super) committer: OnceLock<Thread>,
 }

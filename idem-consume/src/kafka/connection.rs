@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use idem_connect::kafka::{TokenSource, Tokens};
 use rdkafka::ClientConfig;
-use rdkafka::config::RDKafkaLogLevel;
+use rdkafka::config::{FromClientConfigAndContext, RDKafkaLogLevel};
 use rdkafka::error::KafkaError;
 
 use crate::error::Error;
@@ -14,6 +15,7 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Clone)]
 pub(super) struct Settings {
     pub(super) client: ClientConfig,
+    pub(super) oauth: Option<TokenSource>,
     pub(super) topic: String,
     pub(super) group: String,
     pub(super) ahead: usize,
@@ -69,8 +71,13 @@ impl Settings {
         Duration::from_millis(value.unwrap_or(default).into())
     }
 
-    /// The configuration of the clients that join no group: the admin client, and the producer of dead letters.
-    pub(super) fn producer(&self) -> ClientConfig {
+    /// The context for a new client.
+    pub(super) fn tokens(&self) -> Tokens {
+        Tokens::new(self.oauth.as_ref())
+    }
+
+    /// Creates one of the clients that join no group: an admin client or a producer.
+    pub(super) fn create<C: FromClientConfigAndContext<Tokens>>(&self, tokens: Tokens) -> Result<C, Error> {
         let mut config = self.client.clone();
         // The broker decides what is too large: the client's own limit is below what it can receive.
         if config.get("message.max.bytes").is_none() {
@@ -80,7 +87,7 @@ impl Settings {
             .set("acks", "all")
             .set("allow.auto.create.topics", "false")
             .set("message.timeout.ms", REQUEST_TIMEOUT.as_millis().to_string());
-        config
+        config.create_with_context(tokens).map_err(cannot_create)
     }
 }
 

@@ -21,14 +21,14 @@ use crate::error::Error;
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) fn open(settings: &Settings, options: &SessionOptions) -> Result<Box<dyn Session>, Error> {
-    let with_producer = |topic| settings.producer().create().map(|producer| (producer, topic));
+    let with_producer = |topic| settings.create(settings.tokens()).map(|producer| (producer, topic));
     let dead_letters = settings.dead_letters.clone().map(with_producer);
     let config = settings.consumer(options.budget.limit());
     let common = Common {
         ahead: settings.ahead,
         budget: options.budget.clone(),
         status: Arc::clone(&options.status),
-        dead_letters: dead_letters.transpose().map_err(cannot_create)?,
+        dead_letters: dead_letters.transpose()?,
         poller: OnceLock::new(),
         committer: OnceLock::new(),
     };

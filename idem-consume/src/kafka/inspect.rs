@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use rdkafka::admin::ResourceSpecifier;
+use rdkafka::metadata::Metadata;
 
 use super::connection::Settings;
 use super::topology::{Admin, missing, on_a_thread, options};
-use crate::doctor::RedeliveryInfo;
+use crate::doctor::{Finding, RedeliveryInfo};
 use crate::error::Error;
 
 pub(super) async fn examine(settings: &Settings) -> Result<RedeliveryInfo, Error> {
@@ -15,7 +16,7 @@ pub(super) async fn examine(settings: &Settings) -> Result<RedeliveryInfo, Error
 
 async fn describe(admin: &Admin) -> Result<RedeliveryInfo, Error> {
     let topic = &admin.settings.topic;
-    if !admin.find(topic)? {
+    let Some(metadata) = admin.find(topic)? else {
         admin.settings.declared.ok_or_else(|| missing(topic))?;
         let what =
             format!("the topic `{topic}` does not exist yet, and will be created with the broker's own retention");
@@ -24,9 +25,40 @@ async fn describe(admin: &Admin) -> Result<RedeliveryInfo, Error> {
             is_undeclared: true,
             ..unknown
         });
-    }
+    };
+    let mut info = retention(admin).await?;
+    info.losses.extend(difference(&admin.settings, &metadata));
+    Ok(info)
+}
+
+/// Compares the topic with what `declare` asks for.
+fn difference(settings: &Settings, metadata: &Metadata) -> Option<Finding> {
+    let (partitions, replicas) = settings.declared?;
+    let existing = metadata.topics().first()?.partitions();
+    let fewest = existing.iter().map(|partition| partition.replicas().len()).min()?;
+    let found = (existing.len().try_into().ok()?, fewest.try_into().ok()?);
+    (found != (partitions, replicas)).then(|| {
+        let what = format!(
+            "`declare` asks for {partitions} partitions with {replicas} replicas, but the topic `{}` exists and has {} \
+             with {}",
+            settings.topic, found.0, found.1
+        );
+        let remedy = "give `declare` the topic's numbers; or change the topic, and let its consumers catch up before \
+                      you add partitions, since keys then move";
+        Finding::warning("broker", what, remedy)
+    })
+}
+
+async fn retention(admin: &Admin) -> Result<RedeliveryInfo, Error> {
+    let topic = &admin.settings.topic;
+    let Some(client) = admin.client()? else {
+        return Ok(RedeliveryInfo::unknown(
+            format!("with `oauth`, the client cannot read the retention of the topic `{topic}`"),
+            "check yourself that handlers keep their claims for longer than `retention.ms` plus `segment.ms`",
+        ));
+    };
     let resource = ResourceSpecifier::Topic(topic);
-    let described = admin.client.describe_configs([&resource], &options()).await;
+    let described = client.describe_configs([&resource], &options()).await;
     let described = described.map_err(Error::cannot(format!("describe the topic `{topic}`")))?;
     let value = |name| described.last()?.as_ref().ok()?.get(name)?.value.as_deref();
     let millis = |name| value(name)?.parse::<i64>().ok();

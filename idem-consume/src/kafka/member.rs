@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
-use rdkafka::client::DefaultClientContext;
+use idem_connect::kafka::Tokens;
+use rdkafka::client::{DefaultClientContext, OAuthToken};
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext, Rebalance};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
@@ -31,6 +32,7 @@ const NOT_JOINED: &str = "this consumer has not joined its group";
 
 pub(super) struct Member {
     settings: Settings,
+    tokens: Tokens,
     state: Arc<MemberState>,
     cancelled: CancellationToken,
     stall_after: Duration,
@@ -52,6 +54,7 @@ struct Round {
 impl Member {
     pub(super) fn new(settings: Settings, state: Arc<MemberState>, options: &SessionOptions) -> Self {
         Self {
+            tokens: settings.tokens(),
             settings,
             state,
             cancelled: options.cancelled.clone(),
@@ -173,7 +176,7 @@ impl Member {
                 Some(Err(error @ KafkaError::MessageConsumptionFatal(_))) => return Err(Error::cannot(RECEIVE)(error)),
                 Some(Err(error)) => {
                     round.is_forbidden |= error.rdkafka_error_code() == Some(Code::TopicAuthorizationFailed);
-                    note_error(state, error);
+                    note_error(state, &self.tokens, error);
                 }
             }
         }
@@ -233,6 +236,13 @@ impl Member {
 }
 
 impl ClientContext for Member {
+    const ENABLE_REFRESH_OAUTH_TOKEN: bool = true;
+
+    fn generate_oauth_token(&self, config: Option<&str>) -> Result<OAuthToken, Box<dyn std::error::Error>> {
+        self.was_called.store(true, Relaxed);
+        self.tokens.generate_oauth_token(config)
+    }
+
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
         self.was_called.store(true, Relaxed);
         if matches!(level, RDKafkaLogLevel::Warning) {
@@ -278,9 +288,9 @@ impl ConsumerContext for Member {
 }
 
 /// Reports an error that the client retries by itself. Those that need an operator make the health false.
-fn note_error(state: &MemberState, error: KafkaError) {
+fn note_error(state: &MemberState, tokens: &Tokens, error: KafkaError) {
     let (faults, code) = (&state.faults, error.rdkafka_error_code());
-    let error = Error::cannot(RECEIVE)(error);
+    let error = Error::cannot(RECEIVE)(tokens.explain(error));
     state.common.status.report(&error);
     let error = describe(&error);
     faults.explain(Step::Join, format!("{NOT_JOINED}: {error}"));
@@ -290,7 +300,7 @@ fn note_error(state: &MemberState, error: KafkaError) {
         Some(Code::TopicAuthorizationFailed) => "allow this client to read the topic",
         Some(Code::Authentication) => "check its credentials",
         Some(Code::NotImplemented | Code::UnsupportedCompressionType) => {
-            "add rdkafka with the feature for the records' compression, such as `zstd`"
+            "link a librdkafka that has the records' compression codec"
         }
         Some(Code::BadCompression | Code::BadMessage | Code::InvalidMessage) => {
             "a batch of records is corrupt; move the group's offset past it"

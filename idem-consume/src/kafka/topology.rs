@@ -1,21 +1,24 @@
-//! Finds and creates topics, through the admin client.
+//! Finds and creates topics.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
+use idem_connect::kafka::Tokens;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
-use rdkafka::client::DefaultClientContext;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::metadata::{Metadata, MetadataTopic};
+use rdkafka::producer::{FutureProducer, Producer as _};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use super::connection::{REQUEST_TIMEOUT, Settings, cannot_create};
+use super::connection::{REQUEST_TIMEOUT, Settings};
 use crate::error::Error;
 
 pub(super) struct Admin {
-    pub(super) client: AdminClient<DefaultClientContext>,
+    /// A producer asks for metadata, because rdkafka's admin client never fetches an OAuth token.
+    finder: FutureProducer<Tokens>,
+    tokens: Tokens,
     pub(super) settings: Settings,
     /// Cancelled when nobody waits for the answer any more.
     abandoned: CancellationToken,
@@ -33,8 +36,10 @@ pub(super) async fn on_a_thread<T: Send + 'static>(
 ) -> Result<T, Error> {
     let (abandoned, runtime, (answer, answered)) = (CancellationToken::new(), Handle::current(), oneshot::channel());
     let _abandon = abandoned.clone().drop_guard();
+    let tokens = settings.tokens();
     let admin = Admin {
-        client: settings.producer().create().map_err(cannot_create)?,
+        finder: settings.create(tokens.clone())?,
+        tokens,
         settings: settings.clone(),
         abandoned,
     };
@@ -52,11 +57,13 @@ async fn declare(admin: &Admin) -> Result<(), Error> {
     for topic in std::iter::once(&settings.topic).chain(&settings.dead_letters) {
         // Asking first needs no right to create topics where they exist.
         match (admin.find(topic)?, settings.declared) {
-            (true, _) => {}
-            (false, Some((partitions, replicas))) => {
+            (Some(_), _) => {}
+            (None, Some((partitions, replicas))) => {
                 let new = NewTopic::new(topic, partitions, TopicReplication::Fixed(replicas));
                 let action = format!("create the topic `{topic}`");
-                let created = admin.client.create_topics([&new], &options()).await;
+                let remedy = "that is not possible with `oauth`, so create it yourself";
+                let client = admin.client()?.ok_or_else(|| Error::cannot(&action)(remedy))?;
+                let created = client.create_topics([&new], &options()).await;
                 match created.map_err(Error::cannot(&action))?.pop() {
                     Some(Err((_, code))) if code != RDKafkaErrorCode::TopicAlreadyExists => {
                         return Err(Error::cannot(action)(code));
@@ -64,22 +71,29 @@ async fn declare(admin: &Admin) -> Result<(), Error> {
                     _ => {}
                 }
             }
-            (false, None) => return Err(missing(topic)),
+            (None, None) => return Err(missing(topic)),
         }
     }
     Ok(())
 }
 
 impl Admin {
-    /// Whether the topic exists. A request cannot be cancelled, so the first ones have short timeouts.
-    pub(super) fn find(&self, topic: &str) -> Result<bool, Error> {
+    /// A new admin client, unless it would need an OAuth token.
+    pub(super) fn client(&self) -> Result<Option<AdminClient<Tokens>>, Error> {
+        let create = || self.settings.create(self.tokens.clone());
+        self.settings.oauth.is_none().then(create).transpose()
+    }
+
+    /// The topic's metadata, if it exists. A request cannot be cancelled, so the first ones have short timeouts.
+    pub(super) fn find(&self, topic: &str) -> Result<Option<Metadata>, Error> {
         let (deadline, mut wait) = (Instant::now() + REQUEST_TIMEOUT, Duration::from_millis(500));
         loop {
             let until = deadline.min(Instant::now() + wait);
             let left = || until.saturating_duration_since(Instant::now());
-            let metadata = self.client.inner().fetch_metadata(Some(topic), left());
+            let metadata = self.finder.client().fetch_metadata(Some(topic), left());
             if metadata.is_ok() || until == deadline || self.abandoned.is_cancelled() {
-                let found = metadata.and_then(|metadata| has_topic(&metadata));
+                let found = metadata.and_then(|metadata| Ok(has_topic(&metadata)?.then_some(metadata)));
+                let found = found.map_err(|error| self.tokens.explain(error));
                 return found.map_err(Error::cannot(format!("ask Kafka for the topic `{topic}`")));
             }
             thread::sleep(left());

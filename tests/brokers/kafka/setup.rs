@@ -2,9 +2,11 @@
 
 use idem::doctor::Severity;
 use idem_consume::kafka::Topic;
-use idem_consume_tests::Kind;
+use idem_consume::service::MessageId;
+use idem_consume::{Consumer, Id, Service};
+use idem_consume_tests::{Act, Kind};
 
-use crate::stage::{Line, MockKafka, World};
+use crate::stage::{Line, MockKafka, Running, Sent, World, sent, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn doctor_accepts_a_topic_that_is_yet_to_be_declared_and_creates_nothing() {
@@ -40,4 +42,71 @@ async fn a_property_that_is_refused_is_named_without_its_value() {
         error.contains("ssl.key.pasword") && !error.contains("hunter2"),
         "{error}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn doctor_reports_a_topic_that_differs_from_its_declaration() {
+    let world = World::new(Kind::Kafka).await;
+    let retention = [("retention.ms", "3600000"), ("segment.ms", "3600000")];
+    world.kafka().declare(&world.setup.name, &retention).await;
+    let findings = async |partitions, replicas| {
+        let topic = world.setup.topic().declare(partitions, replicas);
+        Consumer::new("billing", topic, Id::Event).doctor().await.unwrap()
+    };
+    assert_eq!(findings(4, 1).await, []);
+    for found in [findings(8, 1).await, findings(4, 3).await] {
+        assert!(
+            matches!(&found[..], [it] if it.what.ends_with("exists and has 4 with 1")),
+            "{found:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p16_each_compression_is_read() {
+    let (world, kafka) = (World::new(Kind::Kafka).await, MockKafka::new(1, 1).await);
+    kafka.cluster.create_topic(&world.setup.name, 1, 1).unwrap();
+    let (servers, mut config) = (kafka.cluster.bootstrap_servers(), world.kafka().config.clone());
+    config.set("bootstrap.servers", &servers);
+    let topic = Topic::new(servers, &world.setup.name, "billing");
+    let running = Running::start(MockKafka::consumer(topic), &world.pool).await;
+    for codec in ["gzip", "snappy", "lz4", "zstd"] {
+        // A producer only compresses what gets smaller.
+        let message = Sent {
+            payload: vec![b' '; 10_000],
+            ..sent(codec, Act::Pay)
+        };
+        let producer = config.set("compression.codec", codec).create().unwrap();
+        world.kafka().publish_with(&producer, &[message]).await;
+        running.until_seen(codec).await;
+    }
+    running.finish("zstd").await;
+}
+
+#[idem::idempotent(key = "id", consumer = "undescribed", retain = "forever")]
+async fn ignore(tx: &mut sqlx::PgConnection, MessageId(id): MessageId) -> anyhow::Result<()> {
+    sqlx::query("SELECT 1").execute(tx).await?;
+    Ok(())
+}
+
+/// librdkafka's own cluster cannot describe a topic's configuration.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_service_that_may_not_describe_its_topic_names_the_waiver() {
+    let (world, kafka) = (World::new(Kind::Kafka).await, MockKafka::new(1, 1).await);
+    let tenant = idem::Tenant::new(&world.setup.name).unwrap();
+    let service = || {
+        let routes = Consumer::new("undescribed", kafka.topic(), Id::Header("id")).on("#", ignore);
+        let service = Service::new(&world.pool, "kafka").tenant(&tenant);
+        // Other tests in this process have databases without a tenant.
+        service.consume(routes).waive("durability").waive("tenants")
+    };
+    let (refused, waived) = (service(), service().waive("broker"));
+    let (waiting, starting) = (refused.monitor(), waived.monitor());
+    let names_it = async || waiting.health().to_string().contains("`waive(\"broker\")`");
+    let is_healthy = async || starting.health().is_healthy();
+    tokio::try_join!(
+        Box::pin(refused.run_until(until("the waiver", names_it))),
+        Box::pin(waived.run_until(until("the start", is_healthy))),
+    )
+    .unwrap();
 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, copy};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, BufReader, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -15,11 +15,15 @@ pub(crate) struct Line {
     is_up: watch::Sender<bool>,
     frozen: CancellationToken,
     trap: Trap,
+    tokens: Tokens,
     pub(crate) ignored: Arc<Mutex<Ignored>>,
 }
 
 /// The bytes of a request to hold back, and who gets the means to release it.
 type Trap = Arc<Mutex<Option<(&'static [u8], oneshot::Sender<oneshot::Sender<()>>)>>>;
+
+/// The OAuth tokens that clients of Kafka have shown.
+type Tokens = Arc<Mutex<Vec<String>>>;
 
 /// Connections that stay open and never get an answer.
 #[derive(Default)]
@@ -43,7 +47,7 @@ impl Line {
     }
 
     /// Tansu's groups never form again if their leader leaves during a rebalance. So this line drops each request to
-    /// leave, and the member's session expires instead.
+    /// leave, and the member's session expires instead. The line also answers for OAuth, which Tansu lacks.
     pub(crate) async fn to_kafka(address: &str) -> Self {
         Self::start(address, Requests::AllButLeaving).await
     }
@@ -54,14 +58,21 @@ impl Line {
         let ignored = Arc::<Mutex<Ignored>>::default();
         let (shared, frozen) = (Arc::clone(&ignored), CancellationToken::new());
         let (freezing, trap) = (frozen.clone(), Trap::default());
-        let trapping = Arc::clone(&trap);
+        let tokens = Tokens::default();
+        let shared_with_carriers = (Arc::clone(&trap), Arc::clone(&tokens));
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 let mut ignored = shared.lock().unwrap();
                 if ignored.takes_new {
                     ignored.connections.push(client);
                 } else {
-                    let carrying = carry(client, server.clone(), requests, state.clone(), Arc::clone(&trapping));
+                    let carrying = carry(
+                        client,
+                        server.clone(),
+                        requests,
+                        state.clone(),
+                        shared_with_carriers.clone(),
+                    );
                     let frozen = freezing.clone();
                     tokio::spawn(async move {
                         let mut carrying = Box::pin(carrying);
@@ -77,6 +88,7 @@ impl Line {
             is_up,
             frozen,
             trap,
+            tokens,
             ignored,
         }
     }
@@ -101,6 +113,10 @@ impl Line {
         held
     }
 
+    pub(crate) fn tokens(&self) -> Vec<String> {
+        self.tokens.lock().unwrap().clone()
+    }
+
     /// If it is up already, this is a cut.
     pub(crate) fn up(&self) {
         self.is_up.send_replace(true);
@@ -118,7 +134,7 @@ async fn carry(
     server: String,
     requests: Requests,
     mut is_up: watch::Receiver<bool>,
-    trap: Trap,
+    (trap, tokens): (Trap, Tokens),
 ) -> std::io::Result<()> {
     if !*is_up.borrow_and_update() {
         return Ok(());
@@ -126,6 +142,9 @@ async fn carry(
     let mut server = TcpStream::connect(server).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
+    if let Requests::AllButLeaving = requests {
+        authenticate(&mut client, &mut server, &tokens).await?;
+    }
     let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), server.split());
     let forward = async {
         const LEAVE_GROUP: [u8; 2] = 13_u16.to_be_bytes();
@@ -146,10 +165,7 @@ async fn carry(
         }
         let mut from_client = BufReader::new(from_client);
         loop {
-            let length = from_client.read_u32().await?;
-            let mut request = length.to_be_bytes().to_vec();
-            request.resize(4 + length as usize, 0);
-            from_client.read_exact(&mut request[4..]).await?;
+            let mut request = frame(&mut from_client).await?;
             if request[4..6] == LEAVE_GROUP {
                 return Ok(());
             }
@@ -161,6 +177,52 @@ async fn carry(
         forwarded = forward => forwarded,
         copied = copy(&mut from_server, &mut to_client) => copied.map(drop),
         _ = is_up.changed() => Ok(()),
+    }
+}
+
+/// A request or an answer of Kafka, with its length.
+async fn frame(from: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Vec<u8>> {
+    let length = from.read_u32().await?;
+    let mut frame = length.to_be_bytes().to_vec();
+    frame.resize(4 + length as usize, 0);
+    from.read_exact(&mut frame[4..]).await?;
+    Ok(frame)
+}
+
+/// Serves the first requests of a client whose name is `oauth`, until it has shown a token.
+async fn authenticate(client: &mut TcpStream, server: &mut TcpStream, tokens: &Tokens) -> std::io::Result<()> {
+    const SASL_HANDSHAKE: u8 = 17;
+    const API_VERSIONS: u8 = 18;
+    const SASL_AUTHENTICATE: u8 = 36;
+    // The name follows the length, eight bytes of header, and its own length.
+    let mut start = [0; 19];
+    while (1..start.len()).contains(&client.peek(&mut start).await?) {
+        tokio::task::yield_now().await;
+    }
+    if !start.ends_with(b"oauth") {
+        return Ok(());
+    }
+    loop {
+        let request = frame(client).await?;
+        let (kind, version, correlation) = (request[5], request[7], &request[8..12]);
+        let body: &[u8] = match kind {
+            API_VERSIONS => {
+                server.write_all(&request).await?;
+                client.write_all(&frame(server).await?).await?;
+                continue;
+            }
+            // No error, and one mechanism.
+            SASL_HANDSHAKE => b"\0\0\0\0\0\x01\0\x0bOAUTHBEARER",
+            // No error, message or data. Version 1 adds the session's lifetime, which has no limit here.
+            SASL_AUTHENTICATE => &[0; 16][..if version == 0 { 8 } else { 16 }],
+            _ => return Err(std::io::Error::other("the client has not authenticated")),
+        };
+        let length = u32::try_from(4 + body.len()).unwrap().to_be_bytes();
+        client.write_all(&[&length, correlation, body].concat()).await?;
+        if let Some((_, token)) = String::from_utf8_lossy(&request).split_once("auth=Bearer ") {
+            tokens.lock().unwrap().push(token.trim_end_matches('\x01').to_owned());
+            return Ok(());
+        }
     }
 }
 
