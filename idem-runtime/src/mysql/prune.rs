@@ -267,9 +267,10 @@ fn by_keys(statement: &'static str, consumer: &str, keys: &[Vec<u8>]) -> QueryBu
     query.push("(");
     let mut list = query.separated(" UNION ALL ");
     for key in keys {
-        list.push("SELECT ")
-            .push_bind_unseparated(key.clone())
-            .push_unseparated(" AS message_id");
+        // MySQL would convert a bare parameter to the connection's character set, which may lack the key's characters.
+        list.push("SELECT UNHEX(")
+            .push_bind_unseparated(hex::encode(key))
+            .push_unseparated(") AS message_id");
     }
     query
         .push(") AS past STRAIGHT_JOIN processed_messages AS claim FORCE INDEX (PRIMARY) ON claim.consumer = ")

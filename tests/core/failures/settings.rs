@@ -82,7 +82,8 @@ async fn p16_everything_moves_for_a_user_who_owns_nothing() {
     let fixture = Fixture::<Db>::new().await;
     let (admin, name) = (fixture.pool(1).await, &fixture.name()[..24]);
     let (url, grant) = if Db::NAME == "MySQL" {
-        run(&admin, &format!("CREATE USER {name} IDENTIFIED BY 'secret'")).await;
+        // MySQL only takes a password over TLS or RSA, and the tests' sqlx has neither.
+        run(&admin, &format!("CREATE USER {name}")).await;
         (fixture.url.clone(), format!("{}.*", fixture.name()))
     } else {
         run(&admin, &format!("CREATE USER {name} PASSWORD 'secret'")).await;
@@ -94,7 +95,8 @@ async fn p16_everything_moves_for_a_user_who_owns_nothing() {
     migrate(&owner).await;
     run(&owner, &format!("GRANT SELECT, INSERT, UPDATE, DELETE ON {grant} TO {name}")).await;
     let (scheme, rest) = url.split_once("://").unwrap();
-    let url = format!("{scheme}://{name}:secret@{}", rest.split_once('@').unwrap().1);
+    let password = if Db::NAME == "MySQL" { "" } else { ":secret" };
+    let url = format!("{scheme}://{name}{password}@{}", rest.split_once('@').unwrap().1);
     let guest = fixture.options(1).connect(&url).await.unwrap();
     let lived = AssertUnwindSafe(story(&guest)).catch_unwind().await;
     if Db::NAME != "MySQL" {
