@@ -13,12 +13,9 @@
 )]
 
 mod databases;
-mod poolers;
-mod switch;
-
 mod nats;
-mod redis;
-
+mod poolers;
 mod rabbitmq;
-
+mod redis;
+mod switch;
 mod trial;
