@@ -1,6 +1,7 @@
 //! Hands OAuth tokens from an async function to librdkafka's clients.
 
 use std::error::Error;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -18,6 +19,10 @@ type Fetching = Pin<Box<dyn Future<Output = Result<(String, SystemTime), Failure
 /// The user's function, which returns a token and when it expires.
 #[derive(Clone)]
 pub struct TokenSource(Arc<dyn Fn() -> Fetching + Send + Sync>);
+
+// The function runs in a task of its own, so no caller sees it half-way through a panic.
+impl UnwindSafe for TokenSource {}
+impl RefUnwindSafe for TokenSource {}
 
 impl TokenSource {
     /// Also makes the configuration use the tokens, over TLS unless it names another protocol.

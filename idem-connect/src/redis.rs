@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::error::Error;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +31,10 @@ pub enum Server {
     /// A client of the Sentinels.
     Sentinels(Arc<Mutex<SentinelClient>>),
 }
+
+// The client of the Sentinels only caches connections, and replaces one that is broken.
+impl UnwindSafe for Server {}
+impl RefUnwindSafe for Server {}
 
 impl From<SentinelClient> for Server {
     fn from(client: SentinelClient) -> Self {
