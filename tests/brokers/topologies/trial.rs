@@ -163,8 +163,9 @@ impl<DB: Store> Trial<DB> {
     ) -> Service<DB> {
         let relay = Outbox::new(pool).relay(publisher).stall_after(STALL_AFTER);
         let service = Service::new(pool, "topologies").tenant(&self.tenant);
-        // The tests' servers do not flush to disk.
-        service.consume(routes).relay(relay).waive("durability")
+        // The tests' servers do not flush to disk, and other tests of this process have stores without a tenant.
+        let service = service.waive("durability").waive("tenants");
+        service.consume(routes).relay(relay)
     }
 
     /// Starts one replica, and waits until messages flow.
