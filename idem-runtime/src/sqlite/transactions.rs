@@ -128,9 +128,15 @@ impl Transactions for Sqlite {
     }
 
     /// The depth on the worker thread lags behind: anything nested in the savepoint has already queued its own
-    /// ROLLBACK.
-    fn drop_to(conn: &mut SqliteConnection, _: usize) {
-        nesting::start_rollback::<Self>(conn);
+    /// ROLLBACK, and a cancelled `begin()` one too many. If that ends the whole transaction, the seal notices. It may not
+    /// notice the loss of another savepoint, so inside one, the worker thread is asked for the depth.
+    fn drop_to(conn: &mut SqliteConnection, outer: usize) {
+        if outer <= 1 || wait_for(Self::settle(conn)).is_err() {
+            return nesting::start_rollback::<Self>(conn);
+        }
+        for _ in outer..nesting::depth::<Self>(conn) {
+            nesting::start_rollback::<Self>(conn);
+        }
     }
 
     /// At the outermost level, a superfluous ROLLBACK does nothing, and whatever a body has nested and forgotten is

@@ -101,3 +101,30 @@ async fn p1_a_part_that_fails_after_a_cancelled_begin_does_not_end_the_callers_t
     test.assert_pool_is_clean("after the part").await;
     assert_eq!(test.effects_of("after").await, 0, "it was committed by itself");
 }
+
+/// The cancelled `begin` takes the part's level with it. One more rollback would take the forgotten level, and the
+/// delivery would then commit without that level's write.
+#[tokio::test]
+async fn p1_a_part_that_is_dropped_after_a_cancelled_begin_does_not_hide_a_forgotten_transaction() {
+    const SLOW: &str = "WITH RECURSIVE s (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 300000) \
+        SELECT count(*) FROM s";
+    let test = Test::new(1).await;
+    let delivered = idem::once(&test.pool, "billing", "evt-1", async |conn: &mut Conn| {
+        std::mem::forget(sqlx::Connection::begin(&mut *conn).await?);
+        effect(conn, "evt-1").await?;
+        let reached = tokio::sync::Notify::new();
+        let part = idem::savepoint(conn, async |conn: &mut Conn| {
+            cancelled_after(1, run(conn, SLOW)).await;
+            cancelled_after(1, sqlx::Connection::begin(conn)).await;
+            reached.notify_one();
+            std::future::pending::<Result<(), Fail>>().await
+        });
+        tokio::select! {
+            ended = part => ended,
+            () = reached.notified() => Ok(()),
+        }
+    });
+    delivered.await.unwrap_err();
+    assert_eq!(test.effects_of("evt-1").await, 0);
+    test.assert_pool_is_clean("after the delivery").await;
+}
