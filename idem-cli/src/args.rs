@@ -16,9 +16,9 @@ use clap_complete::Shell;
 use crate::failure::Code;
 
 pub(crate) use console::ConsoleArgs;
-pub(crate) use dead::{DeadAction, DiscardArgs, FilterArgs, LetterState, ReplayArgs};
+pub(crate) use dead::{DeadAction, DiscardArgs, FilterArgs, ReplayArgs, ShowArgs};
 pub(crate) use effects::{EffectsAction, ListArgs, SettleArgs};
-pub(crate) use outbox::{EventChangeArgs, EventFilterArgs, EventState, OutboxAction};
+pub(crate) use outbox::{EventChangeArgs, EventFilterArgs, OutboxAction};
 pub(crate) use prune::{PruneArgs, WindowArgs};
 pub(crate) use time::Moment;
 
@@ -108,6 +108,9 @@ pub(crate) enum Command {
         /// The tables of the outbox
         #[arg(long, conflicts_with_all = ["by_day", "upgrade", "archive", "letters"])]
         outbox: bool,
+        /// The optional table that records operators' actions
+        #[arg(long, conflicts_with_all = ["by_day", "upgrade", "archive", "letters", "outbox"])]
+        history: bool,
     },
 
     /// Create the table of claims, or upgrade it
@@ -161,6 +164,23 @@ pub(crate) enum Command {
         /// Do not ask for confirmation (required without a terminal)
         #[arg(long, short)]
         yes: bool,
+    },
+
+    /// Erase the payloads, requests and results of finished messages
+    ///
+    /// Asks first. Keys and states stay, so no message runs again. Refuses while one of the messages is unfinished, or
+    /// one of their effects is unsettled.
+    Erase(EraseArgs),
+
+    /// Show who has changed what, the newest change first
+    ///
+    /// Commands record the user that runs them, or the name in `IDEM_OPERATOR`.
+    History {
+        /// Only the changes to the message with this key or business key, or to the event with this id
+        key: Option<String>,
+        /// How many records to show
+        #[arg(long, value_name = "RECORDS", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..))]
+        limit: u32,
     },
 
     /// Inspect, replay or drop dead letters: the messages that were given up
@@ -235,6 +255,25 @@ pub(crate) struct ClaimArgs {
     /// The key is a business key (stored with a leading `|`)
     #[arg(long)]
     pub(crate) business: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct EraseArgs {
+    /// The messages' keys and business keys, as they are stored
+    #[arg(required = true, value_name = "KEY")]
+    pub(crate) keys: Vec<String>,
+
+    /// Only this consumer's data, if other consumers use the same keys for other messages
+    #[arg(long)]
+    pub(crate) consumer: Option<String>,
+
+    /// Show what would be erased, and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+
+    /// Do not ask for confirmation (required without a terminal)
+    #[arg(long, short)]
+    pub(crate) yes: bool,
 }
 
 #[derive(Debug, Clone, Copy, Subcommand)]

@@ -1,5 +1,6 @@
 //! Checks the arguments, connects, and runs the chosen command.
 
+mod action;
 mod claim;
 mod completions;
 mod console;
@@ -7,7 +8,9 @@ mod days;
 mod dead;
 mod doctor;
 mod effects;
+mod erase;
 mod forget;
+mod history;
 mod man;
 mod migrate;
 mod outbox;
@@ -37,8 +40,10 @@ pub(crate) async fn run(cli: Cli) -> Result<Report, Failure> {
             archive,
             letters,
             outbox,
+            history,
         } => {
             let chosen = [
+                (history, Part::History),
                 (letters, Part::Letters),
                 (outbox, Part::Outbox),
                 (by_day, Part::ByDay),
@@ -98,6 +103,8 @@ async fn dispatch<DB: Backend>(database: &Database<DB>, command: Command, is_jso
         Command::Status { exact, estimate } => status::run(database, exact, estimate).await,
         Command::Show(args) => claim::show(database, &args).await,
         Command::Forget { claim, yes } => forget::run(database, &claim, yes).await,
+        Command::Erase(args) => erase::run(database, &args).await,
+        Command::History { key, limit } => history::run(database, key, limit).await,
         Command::Dead(action) => dead::run(database, action).await,
         Command::Effects(action) => effects::run(database, action).await,
         Command::Outbox(action) => outbox::run(database, action).await,

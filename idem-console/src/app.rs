@@ -6,7 +6,7 @@ use std::time::Duration;
 use idem::doctor::Report;
 use idem::effects::Ledger;
 use idem::failures::{Filter, Letter};
-use idem::operator::{Operator, Rate};
+use idem::operator::{Actions, Operator, Rate};
 use idem::{Backend, DeadLetters, Outbox};
 use sqlx::Pool;
 use tokio::sync::Semaphore;
@@ -83,6 +83,14 @@ impl<DB: Backend> App<DB> {
         let mut letters = self.letters.list(message, 100_000).await?;
         letters.truncate(50);
         Ok(letters)
+    }
+
+    /// The actions, under the name that the history gives the visitor.
+    pub(crate) fn actions(&self, visit: &Visit) -> Actions<DB> {
+        Actions::new(
+            &self.pool,
+            &format!("{} (console)", visit.who.as_deref().unwrap_or_default()),
+        )
     }
 
     /// Logs a change, and has the overview look again.

@@ -1,4 +1,4 @@
-//! Replays or drops many letters in the background, and keeps the progress for its page.
+//! Keeps the progress of replays and drops, which run in the background, for their pages.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -6,6 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use axum::http::StatusCode;
 use idem::failures::{Filter, State};
+use idem::operator::{Disposition, LetterAction};
 use idem::{Backend, DeadLetters};
 
 use crate::problem::Problem;
@@ -21,13 +22,6 @@ const MOST_JOBS: usize = 50;
 const WATCH_FOR: Duration = Duration::from_mins(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Action {
-    /// Replays at this many letters per second, or at full speed.
-    Replay(Option<u32>),
-    Drop,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
     Changing,
     /// The letters are marked, and the job waits for a replayer to take them.
@@ -37,13 +31,16 @@ pub(crate) enum Phase {
 
 #[derive(Debug, Clone)]
 pub(crate) struct Progress {
-    pub(crate) action: Action,
+    pub(crate) action: LetterAction,
     pub(crate) phase: Phase,
     /// How many letters the visitor has confirmed.
     pub(crate) confirmed: u64,
     /// How many were marked or dropped.
     pub(crate) changed: u64,
     pub(crate) out_of_turn: u64,
+    /// The letters that were not marked, because they have an undone effect.
+    pub(crate) undone: Vec<i64>,
+    pub(crate) is_unrecorded: bool,
     /// How many of the marked letters are gone, and how many are back among the dead letters.
     pub(crate) replayed: u64,
     pub(crate) failed: u64,
@@ -61,7 +58,7 @@ pub(crate) struct Job {
 pub(crate) struct Jobs(Mutex<VecDeque<Job>>);
 
 impl Jobs {
-    pub(crate) fn add(&self, action: Action, confirmed: u64) -> Result<Job, Problem> {
+    pub(crate) fn add(&self, action: LetterAction, confirmed: u64) -> Result<Job, Problem> {
         let mut jobs = lock(&self.0);
         if jobs.len() == MOST_JOBS {
             let ended = jobs.iter().position(|job| job.progress().phase == Phase::Ended);
@@ -83,6 +80,8 @@ impl Jobs {
             confirmed,
             changed: 0,
             out_of_turn: 0,
+            undone: Vec::new(),
+            is_unrecorded: false,
             replayed: 0,
             failed: 0,
             moved_at: Instant::now(),
@@ -113,48 +112,23 @@ impl Job {
         self.update(|progress| (progress.phase, progress.problem) = (Phase::Ended, result.err()));
     }
 
-    /// Marks or drops the letters that the filter selects, unless they have failed again since `as_of`. Notes in `ids`
-    /// which letters it has tried.
-    pub(crate) async fn change<DB: Backend>(
-        &self,
-        letters: &DeadLetters<DB>,
-        (filter, as_of): (Filter, SystemTime),
-        ids: &mut Vec<i64>,
-    ) -> Result<(), Problem> {
-        let Progress { action, confirmed, .. } = self.progress();
-        let selected = select(letters, &filter.before(as_of), confirmed).await?;
-        let mut chunks = Vec::new();
-        for run in selected.chunk_by(|one, next| one.is_dead == next.is_dead) {
-            chunks.extend(run.chunks(CHUNK));
-        }
-        for chunk in chunks {
-            let first = ids.len();
-            ids.extend(chunk.iter().map(|letter| letter.id));
-            let mut filter = Filter::all().ids(ids[first..].to_vec()).before(as_of);
-            // Someone may mark a dead letter meanwhile, and it is then spared. A waiting letter is not compared, because
-            // dropping its predecessor marks it.
-            if chunk.iter().all(|letter| letter.is_dead) {
-                filter = filter.state(State::Dead);
-            } else if chunk.iter().all(|letter| letter.is_archived) {
-                filter = filter.state(State::Archived);
+    /// Adds what one step of the action has done.
+    pub(crate) fn note(&self, items: &[(i64, Disposition)]) {
+        self.update(|progress| {
+            for (id, disposition) in items {
+                match disposition {
+                    Disposition::Done => progress.changed += 1,
+                    Disposition::OutOfTurn => progress.out_of_turn += 1,
+                    Disposition::Undone => progress.undone.push(*id),
+                    _ => {}
+                }
             }
-            let (changed, out_of_turn) = match action {
-                Action::Replay(Some(rate)) => (letters.replay_at(&filter, rate).await?, 0),
-                Action::Replay(None) => (letters.replay(&filter).await?, 0),
-                Action::Drop => letters.discard(&filter).await.map(|it| (it.letters, it.out_of_turn))?,
-            };
-            self.update(|progress| {
-                progress.changed += changed;
-                progress.out_of_turn += out_of_turn;
-            });
-        }
-        Ok(())
+        });
     }
 
     /// Follows marked letters until a replayer has tried them all.
     pub(crate) async fn watch<DB: Backend>(&self, letters: &DeadLetters<DB>, ids: &[i64]) -> Result<(), Problem> {
         self.update(|progress| progress.phase = Phase::Watching);
-        let spared = (ids.len() as u64).saturating_sub(self.progress().changed);
         // Each chunk, with how many of its letters are still marked and how many still exist.
         let mut chunks: Vec<(&[i64], u64, u64)> = ids.chunks(CHUNK).map(|ids| (ids, 1, 0)).collect();
         loop {
@@ -168,7 +142,7 @@ impl Job {
             let (marked, left) = chunks
                 .iter()
                 .fold((0, 0), |sum, chunk| (sum.0 + chunk.1, sum.1 + chunk.2));
-            let (replayed, failed) = (ids.len() as u64 - left, left.saturating_sub(marked + spared));
+            let (replayed, failed) = (ids.len() as u64 - left, left.saturating_sub(marked));
             let before = self.progress();
             if (replayed, failed) != (before.replayed, before.failed) {
                 self.update(|progress| (progress.replayed, progress.failed) = (replayed, failed));
@@ -181,37 +155,6 @@ impl Job {
             // Each round costs two queries for each chunk that is not finished, so large jobs look less often.
             let unfinished = chunks.iter().filter(|(_, marked, _)| *marked > 0).count() as u64;
             tokio::time::sleep(Duration::from_millis((unfinished * 50).clamp(500, 60_000))).await;
-        }
-    }
-}
-
-/// The order of the fields is that in which `gapless` lets letters go.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Selected {
-    version: Option<i64>,
-    id: i64,
-    is_dead: bool,
-    is_archived: bool,
-}
-
-async fn select<DB: Backend>(letters: &DeadLetters<DB>, filter: &Filter, most: u64) -> Result<Vec<Selected>, Problem> {
-    const PAGE: u32 = 1000;
-    let mut selected: Vec<Selected> = Vec::new();
-    loop {
-        let rest = filter.clone().after(selected.last().map_or(0, |letter| letter.id));
-        let page = letters.list(&rest, PAGE).await?;
-        selected.extend(page.iter().map(|letter| Selected {
-            version: letter.version,
-            id: letter.id,
-            is_dead: letter.state == State::Dead,
-            is_archived: letter.state == State::Archived,
-        }));
-        if selected.len() as u64 > most {
-            return Err(Problem::changed("More letters match than you have confirmed"));
-        }
-        if page.len() < PAGE as usize {
-            selected.sort_unstable();
-            return Ok(selected);
         }
     }
 }

@@ -2,6 +2,8 @@
 
 use std::str::FromStr;
 
+use idem::operator::Applied;
+
 use crate::problem::Problem;
 
 /// The most rows of a page, and so the most that can be selected by hand.
@@ -82,6 +84,16 @@ impl Params {
 
     pub(crate) fn of(name: &str, value: impl ToString) -> Self {
         Self::default().with(name, value)
+    }
+
+    /// The fields of the page that follows an action. They make it show this notice.
+    pub(crate) fn after(notice: &str, applied: &Applied) -> Self {
+        let fields = Self::of("notice", notice);
+        if applied.is_recorded {
+            fields
+        } else {
+            fields.with("unrecorded", 1)
+        }
     }
 
     pub(crate) fn fields(&self) -> &[(String, String)] {

@@ -4,7 +4,7 @@ use std::error::Error;
 
 use axum::http::StatusCode;
 use idem::error::{LetterError, Step};
-use idem::operator::Refusal;
+use idem::operator::{ActionError, Objection, ObjectionKind, Refusal};
 use sqlx::error::DatabaseError;
 
 /// What an error page says. Backticks in its texts mark code.
@@ -43,12 +43,6 @@ impl Problem {
 
     pub(crate) fn forbidden(title: &str, remedy: impl Into<String>) -> Self {
         Self::new(StatusCode::FORBIDDEN, title, remedy)
-    }
-
-    /// Someone else was quicker.
-    pub(crate) fn changed(title: impl Into<String>) -> Self {
-        let remedy = "Nothing was changed. Go back, reload the page, and look again.";
-        Self::new(StatusCode::CONFLICT, title, remedy)
     }
 
     pub(crate) fn timed_out() -> Self {
@@ -129,6 +123,38 @@ impl From<sqlx::Error> for Problem {
     fn from(error: sqlx::Error) -> Self {
         Self::of(&error)
     }
+}
+
+impl From<Objection> for Problem {
+    fn from(objection: Objection) -> Self {
+        let status = match objection.kind {
+            ObjectionKind::Invalid => StatusCode::BAD_REQUEST,
+            ObjectionKind::Missing => StatusCode::NOT_FOUND,
+            _ => StatusCode::CONFLICT,
+        };
+        let remedy = format!("Nothing was changed. {}.", capitalized(objection.remedy));
+        Self::new(status, capitalized(&objection.what), remedy)
+    }
+}
+
+impl From<ActionError> for Problem {
+    fn from(error: ActionError) -> Self {
+        match error {
+            ActionError::Refused(objection) => objection.into(),
+            ActionError::Database(error) => error.into(),
+        }
+    }
+}
+
+/// The library's objections start in lower case, as errors do.
+pub(crate) fn capitalized(text: &str) -> String {
+    let mut letters = text.chars();
+    letters
+        .next()
+        .into_iter()
+        .flat_map(char::to_uppercase)
+        .chain(letters)
+        .collect()
 }
 
 /// Returns `None` if the tables of a feature are missing.

@@ -11,6 +11,7 @@ use axum::response::Response;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use idem::Backend;
+use idem::operator::EventAction;
 use tokio::time::timeout;
 
 use crate::access::Access;
@@ -90,6 +91,7 @@ async fn answer<DB: Backend>(app: Arc<App<DB>>, visit: Visit, is_change: bool) -
 fn read<'a, DB: Backend>(app: &'a App<DB>, visit: &'a Visit, path: &[&str]) -> Option<BoxFuture<'a, Answer>> {
     Some(match *path {
         ["message"] => message::show(app, visit).boxed(),
+        ["message", "erase"] => message::erase::ask(app, visit).boxed(),
         ["letters"] => letters::list::show(app, visit).boxed(),
         ["letters", "replay"] => letters::bulk::ask(app, visit, false).boxed(),
         ["letters", "drop"] => letters::bulk::ask(app, visit, true).boxed(),
@@ -101,8 +103,8 @@ fn read<'a, DB: Backend>(app: &'a App<DB>, visit: &'a Visit, path: &[&str]) -> O
         ["effects", key] => effects::one::show(app, visit, key.parse().ok()?).boxed(),
         ["effects", key, "settle"] => effects::settle::ask(app, visit, key.parse().ok()?).boxed(),
         ["outbox"] => outbox::list::show(app, visit).boxed(),
-        ["outbox", "drop"] => outbox::change::ask(app, visit, true).boxed(),
-        ["outbox", "resend"] => outbox::change::ask(app, visit, false).boxed(),
+        ["outbox", "drop"] => outbox::change::ask(app, visit, EventAction::Drop).boxed(),
+        ["outbox", "resend"] => outbox::change::ask(app, visit, EventAction::Resend).boxed(),
         ["outbox", position] => outbox::one::show(app, visit, position.parse().ok()?).boxed(),
         ["outbox", position, "payload"] => outbox::one::download(app, visit, position.parse().ok()?).boxed(),
         _ => return None,
@@ -111,13 +113,14 @@ fn read<'a, DB: Backend>(app: &'a App<DB>, visit: &'a Visit, path: &[&str]) -> O
 
 fn change<'a, DB: Backend>(app: &'a Arc<App<DB>>, visit: &'a Visit, path: &[&str]) -> Option<BoxFuture<'a, Answer>> {
     Some(match *path {
+        ["message", "erase"] => message::erase::submit(app, visit).boxed(),
         ["letters", "replay"] => async { letters::bulk::start(app, visit, false) }.boxed(),
         ["letters", "drop"] => async { letters::bulk::start(app, visit, true) }.boxed(),
         ["letters", id, "correct"] => letters::correct::submit(app, visit, id.parse().ok()?).boxed(),
         ["effects", key, "settle"] => effects::settle::submit(app, visit, key.parse().ok()?).boxed(),
         ["outbox", "retry"] => outbox::change::retry(app, visit).boxed(),
-        ["outbox", "drop"] => outbox::change::submit(app, visit, true).boxed(),
-        ["outbox", "resend"] => outbox::change::submit(app, visit, false).boxed(),
+        ["outbox", "drop"] => outbox::change::submit(app, visit, EventAction::Drop).boxed(),
+        ["outbox", "resend"] => outbox::change::submit(app, visit, EventAction::Resend).boxed(),
         _ => return None,
     })
 }

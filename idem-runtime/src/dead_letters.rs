@@ -2,9 +2,11 @@
 
 pub(crate) mod backlog;
 pub(crate) mod checks;
+mod copies;
 pub(crate) mod entry;
 pub(crate) mod filter;
 pub(crate) mod give_up;
+pub(crate) mod mark;
 pub(crate) mod prune;
 pub(crate) mod queries;
 pub(crate) mod replayer;

@@ -21,6 +21,8 @@ pub(crate) mod record;
 #[cfg(feature = "effects")]
 pub(crate) mod resolve;
 #[cfg(feature = "effects")]
+pub(crate) mod settle;
+#[cfg(feature = "effects")]
 pub(crate) mod table;
 #[cfg(feature = "effects")]
 pub(crate) mod telemetry;
@@ -32,6 +34,7 @@ pub use crate::{
     effects::filter::Filter,
     effects::key::{EffectKey, InvalidEffectKey, set_namespace},
     effects::provider::Provider,
-    effects::table::{Ledger, Settled},
+    effects::settle::Settled,
+    effects::table::Ledger,
     protocol::source::EffectSource,
 };

@@ -46,6 +46,7 @@ pub mod failures;
 mod finding;
 mod format;
 pub mod health;
+mod history;
 #[cfg(feature = "memory")]
 mod memory;
 pub mod message;

@@ -1,9 +1,10 @@
 //! The outbox: events that commit with a delivery, and the relay that hands them to a broker.
 
 mod causes;
+pub(crate) mod changes;
 pub(crate) mod checks;
-mod entry;
-mod filter;
+pub(crate) mod entry;
+pub(crate) mod filter;
 mod outgoing;
 mod prune;
 mod publisher;

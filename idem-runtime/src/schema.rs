@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use crate::backend::Backend;
 use crate::backend::route::Route;
 use crate::backend::schema::Record;
-use crate::backend::tables::{SIDE_TABLES, SideTable};
+use crate::backend::tables::{HISTORY_TABLE, SIDE_TABLES, SideTable};
 use crate::codes::{self, ErrorClass};
 use crate::dead_letters::table::DeadLetters;
 use crate::engines;
@@ -25,7 +25,8 @@ use crate::sqlx_internals::nesting;
 /// once, and leaves sqlx's own migrations table alone. For your own migrations, use the statements in [`sql`].
 ///
 /// On PostgreSQL, it also creates the table by days if one of the program's handlers has a `time`: see
-/// [`Days`]. If one has `attempts` or an effect, it creates the [side tables](sql::SIDE_TABLES).
+/// [`Days`]. If one has `attempts` or an effect, it creates the [side tables](sql::SIDE_TABLES), and the
+/// [history](sql::HISTORY_TABLE) if it may.
 ///
 /// On Citus, it adds the trigger that makes deliveries commit in two phases: see [`sql::POSTGRES_CITUS`].
 ///
@@ -82,7 +83,7 @@ impl<DB: Backend> DeadLetters<DB> {
         migrate(&self.pool).await?;
         let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
         guard
-            .run(|conn| create::<DB>(conn, SIDE_TABLES, Step::MigrateLetters))
+            .run(|conn| create_with_history::<DB>(conn, SIDE_TABLES, Step::MigrateLetters))
             .await
     }
 }
@@ -100,7 +101,7 @@ impl<DB: Backend> crate::outbox::table::Outbox<DB> {
         let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
         crate::format::check_on(&mut guard, Step::Outbox).await?;
         let run = guard.run(|conn| async move {
-            create::<DB>(conn, sql::OUTBOX_TABLES, Step::Outbox).await?;
+            create_with_history::<DB>(conn, sql::OUTBOX_TABLES, Step::Outbox).await?;
             let atomic = make_commits_atomic::<DB>(conn).await;
             atomic.map_err(Error::database(Step::Outbox))?;
             let noted = stores::prepared::<DB>(conn, &Route::of(&self.pool)).await;
@@ -136,7 +137,7 @@ async fn migrate_tables<DB: Backend>(conn: &mut DB::Connection, route: &Route) -
     DB::create_first_days(conn).await.map_err(Error::database(Step::Days))?;
     require_none(unfit::<DB>(conn).await.map_err(failed())?)?;
     if handlers().any(Handler::needs_side_tables) {
-        create::<DB>(conn, SIDE_TABLES, Step::MigrateLetters).await?;
+        create_with_history::<DB>(conn, SIDE_TABLES, Step::MigrateLetters).await?;
     }
     if crate::effects::checks::are_declared() {
         stores::prepared::<DB>(conn, route).await.map_err(failed())?;
@@ -176,6 +177,36 @@ async fn create<DB: Backend>(conn: &mut DB::Connection, tables: &[SideTable], st
         DB::query(conn, statements).await.map_err(failed())?;
     }
     Ok(())
+}
+
+/// Creates a feature's tables, and the history of the actions on them.
+async fn create_with_history<DB: Backend>(
+    conn: &mut DB::Connection,
+    tables: &[SideTable],
+    step: Step,
+) -> Result<(), Error> {
+    create::<DB>(conn, tables, step).await?;
+    // A refusal would abort the caller's transaction.
+    if nesting::depth::<DB>(conn) > 0 {
+        return Ok(());
+    }
+    // Nothing depends on the history, so only a broken connection is an error.
+    match create_history::<DB>(conn, step).await {
+        Err(Error::Database { source, .. }) if codes::of(&source) != ErrorClass::Disconnected => Ok(()),
+        created => created,
+    }
+}
+
+async fn create_history<DB: Backend>(conn: &mut DB::Connection, step: Step) -> Result<(), Error> {
+    let failed = || Error::database(step);
+    // Ask first, because a refusal would be in the server's log after every start.
+    if let Record::Missing(neighbour) | Record::Found(neighbour, _) = DB::locate_format(conn).await.map_err(failed())? {
+        let may_create = DB::query(conn, DB::may_record_format(&neighbour, true)).await;
+        if may_create.map_err(failed())?.rows.is_empty() {
+            return Ok(());
+        }
+    }
+    create::<DB>(conn, &[HISTORY_TABLE], step).await
 }
 
 async fn upgrade<DB: Backend>(conn: &mut DB::Connection) -> Result<(), Error> {

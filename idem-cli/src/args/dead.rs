@@ -36,26 +36,18 @@ pub(crate) enum DeadAction {
     Groups(FilterArgs),
 
     /// Show one letter with its error, headers and payload
-    Show {
-        /// The letter's id
-        id: i64,
-        /// Write only the payload: byte for byte to a file or pipe, escaped to a terminal
-        #[arg(long)]
-        payload: bool,
-        /// Write the payload as it arrived, even if it has been corrected
-        #[arg(long, requires = "payload")]
-        original: bool,
-    },
+    Show(ShowArgs),
 
     /// Mark letters for replay by a worker in your program
     ///
     /// Only your program has the handlers, so nothing happens until it runs a `Service` or `idem::DeadLetters::worker`.
-    /// A letter whose replay succeeds is removed. One that fails is dead again, with its new error.
+    /// A letter whose replay succeeds is removed. One that fails is dead again, with its new error. A letter
+    /// with an effect that was undone is skipped, unless it is the only one that you name.
     Replay(ReplayArgs),
 
     /// Delete letters, so that their messages never take effect
     ///
-    /// Asks first, and spares letters that arrive or fail again after the question. Each claim stays as discarded for
+    /// Asks first, and spares letters that arrive or change after the question. Each claim stays as discarded for
     /// another retention window, which stops late copies. Under `gapless`, only the next version can be skipped, and
     /// the letters that waited for it are then replayed.
     Drop(DiscardArgs),
@@ -65,6 +57,24 @@ pub(crate) enum DeadAction {
     /// An archived letter cannot be replayed. It stays until its window ends, or until you drop it with `--state
     /// archived`.
     Archive(DiscardArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ShowArgs {
+    /// The letter's id
+    pub(crate) id: i64,
+
+    /// Write only the payload: byte for byte to a file or pipe, escaped to a terminal
+    #[arg(long)]
+    pub(crate) payload: bool,
+
+    /// Write the payload as it arrived, even if it has been corrected
+    #[arg(long, requires = "payload")]
+    pub(crate) original: bool,
+
+    /// Write the payload of this copy, which the producer has sent since
+    #[arg(long, value_name = "COPY", requires = "payload", conflicts_with = "original")]
+    pub(crate) copy: Option<i64>,
 }
 
 #[derive(Debug, Args)]
@@ -78,6 +88,10 @@ pub(crate) struct ReplayArgs {
     /// The message must keep its key. The letter also keeps its original payload.
     #[arg(long, value_name = "FILE", conflicts_with = "rate")]
     pub(crate) payload: Option<PathBuf>,
+
+    /// Use the payload even if it is broken JSON, or another letter was given the same one
+    #[arg(long, requires = "payload")]
+    pub(crate) force: bool,
 
     #[command(flatten)]
     pub(crate) change: ChangeArgs,
@@ -144,10 +158,6 @@ pub(crate) struct FilterArgs {
 impl FilterArgs {
     pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
-    }
-
-    pub(crate) fn is_of_archive(&self) -> bool {
-        self.state == Some(LetterState::Archived)
     }
 }
 

@@ -54,7 +54,7 @@ pub(crate) struct SettleArgs {
     #[command(flatten)]
     pub(crate) outcome: OutcomeArgs,
 
-    /// With --done, replace a stored result that the handler cannot read, or accept the call for a corrected letter
+    /// With --done, overrule an earlier answer (a stored result, or "not done"), or accept the call for a corrected letter
     #[arg(long, conflicts_with_all = ["not_done", "undone"])]
     pub(crate) replace: bool,
 

@@ -31,6 +31,10 @@ pub(crate) struct PruneArgs {
     #[arg(long, value_name = "TIME", value_parser = time::duration)]
     pub(crate) pause: Option<Duration>,
 
+    /// How long the history of operators' actions is kept [default: 90d]
+    #[arg(long, value_name = "WINDOW")]
+    pub(crate) history_window: Option<Retain>,
+
     #[command(flatten)]
     pub(crate) windows: WindowArgs,
 }

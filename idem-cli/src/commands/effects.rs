@@ -24,10 +24,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, action: EffectsAct
             let entry = find(database, key).await?;
             Report::new(entry::describe(&entry), &OfEntry::from(&entry))
         }
-        EffectsAction::Settle(args) => {
-            let entry = find(database, args.key).await?;
-            settle::run(database, &entry, &args).await
-        }
+        EffectsAction::Settle(args) => settle::run(database, &args).await,
     }
 }
 

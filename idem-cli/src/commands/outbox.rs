@@ -5,14 +5,15 @@ mod events;
 mod read;
 
 use idem::Backend;
+use idem::operator::{EventAction, ObjectionKind};
 
-use crate::args::{EventState, OutboxAction};
+use crate::args::OutboxAction;
+use crate::commands::action::refused;
 use crate::commands::shared::not_as_json;
 use crate::database::Database;
 use crate::failure::Failure;
 use crate::report::Report;
 
-use change::Change;
 use events::Events;
 
 /// Finds the mistakes in the arguments that need no database.
@@ -23,26 +24,22 @@ pub(super) fn check(action: &OutboxAction, is_json: bool) -> Result<(), Failure>
             sent,
             payload: true,
         } if is_json => return Err(not_as_json(&read::show_command(*position, *sent))),
-        OutboxAction::Retry(args) => (Change::Retry, args),
-        OutboxAction::Drop(args) => (Change::Drop, &args.change),
-        OutboxAction::Resend(args) => (Change::Resend, &args.change),
+        OutboxAction::Retry(args) => (EventAction::Retry, args),
+        OutboxAction::Drop(args) => (EventAction::Drop, &args.change),
+        OutboxAction::Resend(args) => (EventAction::Resend, &args.change),
         OutboxAction::Status | OutboxAction::List { .. } | OutboxAction::Show { .. } => return Ok(()),
     };
-    let verb = change.verb();
+    let [verb, ..] = change::words(change);
     if args.filter.is_empty() && !args.all {
         return Err(Failure::usage(format!("nothing says which events to {verb}"))
             .remedy("name their positions, or add a filter such as --topic or --state, or `--all`"));
     }
-    let (what, state) = match (change, args.filter.state) {
-        (Change::Drop, _)
-        | (_, None)
-        | (Change::Retry, Some(EventState::Refused | EventState::Dead))
-        | (Change::Resend, Some(EventState::Sent)) => return Ok(()),
-        (Change::Retry, _) => ("refused events and dead letters", "dead"),
-        (Change::Resend, _) => ("sent events", "sent"),
+    let hint = match change {
+        EventAction::Resend => "write `--state sent`",
+        _ => "write `--state dead`",
     };
-    Err(Failure::usage(format!("{verb} only applies to {what}"))
-        .remedy(format!("write `--state {state}`, or leave the state out")))
+    let checked = change.check(args.filter.state.map(Into::into));
+    checked.map_err(|objection| refused(&objection, &[(ObjectionKind::Invalid, hint)]))
 }
 
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, action: OutboxAction) -> Result<Report, Failure> {
@@ -54,7 +51,9 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, action: OutboxActi
         OutboxAction::Drop(_) => {
             "SELECT and DELETE on outbox and idem_outbox_sent, and SELECT and UPDATE on idem_outbox_blocks"
         }
-        OutboxAction::Resend(_) => "SELECT on idem_outbox_sent (MySQL: and idem_outbox_gates), and INSERT on outbox",
+        OutboxAction::Resend(_) => {
+            "SELECT on idem_outbox_sent (MySQL: also DELETE, and SELECT on idem_outbox_gates), and SELECT and INSERT on outbox"
+        }
     };
     let events = Events::open(idem::Outbox::new(&database.pool), database, rights).await?;
     match action {
@@ -65,8 +64,8 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, action: OutboxActi
             sent,
             payload,
         } => read::show(&events, position, sent, payload).await,
-        OutboxAction::Retry(args) => change::run(&events, Change::Retry, &args, true).await,
-        OutboxAction::Drop(args) => change::run(&events, Change::Drop, &args.change, args.yes).await,
-        OutboxAction::Resend(args) => change::run(&events, Change::Resend, &args.change, args.yes).await,
+        OutboxAction::Retry(args) => change::run(&events, EventAction::Retry, &args, true).await,
+        OutboxAction::Drop(args) => change::run(&events, EventAction::Drop, &args.change, args.yes).await,
+        OutboxAction::Resend(args) => change::run(&events, EventAction::Resend, &args.change, args.yes).await,
     }
 }

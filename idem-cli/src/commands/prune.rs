@@ -106,6 +106,9 @@ fn pruner<DB: Backend>(pool: &Pool<DB>, args: &PruneArgs) -> Result<Pruner<DB>, 
     if let Some(pause) = args.pause {
         pruner = pruner.pause(pause);
     }
+    if let Some(window) = args.history_window {
+        pruner = pruner.history_window(window);
+    }
     if args.archive_table {
         pruner = pruner.archive(Archive::table());
     }

@@ -38,13 +38,18 @@ impl<'d, DB: Backend, T> Session<'d, DB, T> {
         self.database.explain(self.rights)
     }
 
-    /// Explains the failure of a change that is made in steps.
-    pub(super) fn explain_half_way(&self, error: idem::Error) -> Failure {
-        let failure = self.explain()(error);
-        match failure.code {
-            // The usual remedy says that nothing was changed.
-            Code::Busy => failure.remedy("try again in a moment"),
-            _ => failure,
+    /// Explains the failure of a change that is made in steps. `done` is a participle such as `dropped`.
+    pub(super) fn explain_half_way(&self, done: &'static str) -> impl Fn(idem::Error) -> Failure {
+        move |error| {
+            terminal::note(format_args!(
+                "note: some may already be {done}; --dry-run shows what is left"
+            ));
+            let failure = self.explain()(error);
+            match failure.code {
+                // The usual remedy says that nothing was changed.
+                Code::Busy => failure.remedy("try again in a moment"),
+                _ => failure,
+            }
         }
     }
 

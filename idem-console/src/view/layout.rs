@@ -1,10 +1,11 @@
 //! The frame around each page, and the pages that need no database.
 
+use idem::operator::Applied;
 use maud::{DOCTYPE, Markup, html};
 
 use crate::problem::Problem;
 use crate::text::{count, visible};
-use crate::view::parts::{Tone, badge, icon, prose};
+use crate::view::parts::{Tone, badge, banner, icon, prose};
 use crate::visit::Visit;
 
 const SECTIONS: [(&str, &str); 4] = [
@@ -34,6 +35,7 @@ pub(crate) fn page(visit: &Visit, title: &str, body: &Markup) -> Markup {
                         "The console does not answer, so this page may be out of date. Trying again…"
                     }
                     @if let Some(notice) = notice(visit) { p.banner.good role="status" { (notice) } }
+                    @if visit.who.is_some() && visit.params.get("unrecorded").is_some() { (banner(Tone::Info, Applied::NOT_RECORDED)) }
                     (body)
                 }
             }
@@ -83,10 +85,18 @@ fn notice(visit: &Visit) -> Option<String> {
         "paused" => "The consumer is paused in this process. Its running deliveries still finish.".to_owned(),
         "resumed" => "The consumer is resumed.".to_owned(),
         "settled" => "The effect is settled.".to_owned(),
+        "erased" => "The data is erased.".to_owned(),
         "retried" => format!("{events} will be tried again at once."),
         "dropped" => format!("Dropped {events}."),
         "resent" => format!("Put {events} back into the outbox."),
         _ => return None,
+    };
+    let notice = match number("already") {
+        0 => notice,
+        already => format!(
+            "{notice} Skipped {} that had already been put back.",
+            count(already, "event")
+        ),
     };
     Some(match number("spared") {
         0 => notice,
@@ -101,7 +111,7 @@ pub(crate) fn problem(problem: &Problem) -> Markup {
     html! {
         section.card.message role="alert" {
             (icon(if problem.lacks_table { Tone::Info } else { Tone::Bad }))
-            h1 { (problem.title) }
+            h1 { (prose(&problem.title)) }
             p { (prose(&problem.remedy)) }
             @if let Some(cause) = &problem.cause { pre.cause { (visible(cause)) } }
         }

@@ -57,6 +57,16 @@ pub(crate) fn banner(tone: Tone, text: &str) -> Markup {
     html! { p class={ "banner " (tone.class()) } { (prose(text)) } }
 }
 
+/// What follows from an action. The first consequence is the main one.
+pub(crate) fn consequences(consequences: &[String], warnings: &[String]) -> Markup {
+    html! {
+        @for (index, sentence) in consequences.iter().enumerate() {
+            @if index == 0 { p { strong { (prose(sentence)) } } } @else { p { (prose(sentence)) } }
+        }
+        @for warning in warnings { (banner(Tone::Bad, warning)) }
+    }
+}
+
 /// A page's heading, below the link to its section.
 pub(crate) fn heading(back: Option<(String, &str)>, title: &Markup, actions: &Markup) -> Markup {
     html! {

@@ -45,7 +45,7 @@ impl Form {
     }
 }
 
-pub(crate) fn check_json(text: &str) -> serde_json::Result<()> {
+fn check_json(text: &str) -> serde_json::Result<()> {
     serde_json::from_str::<&RawValue>(text).map(drop)
 }
 

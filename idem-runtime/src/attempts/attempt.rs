@@ -34,7 +34,7 @@ use crate::verdict::timeout::Cancelled;
 /// One delivery of a message whose attempts are counted.
 pub(crate) struct Attempt<DB: Backend> {
     pub(crate) received: Received,
-    pool: Pool<DB>,
+    pub(crate) pool: Pool<DB>,
     limit: u32,
     started: Moment,
     permit: Option<Permit>,
@@ -193,6 +193,7 @@ impl<DB: Backend> Attempt<DB> {
         if let Some(error) = &self.timeout {
             failure = Failure::of(&Marked::transient(error.clone()), &self.received.0.policy);
         }
+        self.received.trail().failure = Some(failure.text.clone());
         // The testing kit's injected failures must neither give the message up nor open the circuit breaker.
         if failpoints::is_harmed() {
             failure.reason = Reason::InFlight;

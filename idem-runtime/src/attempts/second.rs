@@ -1,6 +1,8 @@
-//! Keeps a message that finds its business key or its version given up by another message.
+//! Keeps a message that finds its claim given up by another: one with the same business key or version, or an earlier
+//! copy with another payload.
 
 use futures_util::future::BoxFuture;
+use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::dead_letters::give_up::{GiveUp, Why};
@@ -15,7 +17,7 @@ use crate::verdict::received::Received;
 pub(crate) fn may_be(message: &MessageRequest<'_>, error: &Error) -> bool {
     match error {
         Error::Letter(LetterError::ActionGivenUp) => true,
-        Error::GivenUp { .. } => message.id().is_none(),
+        Error::GivenUp { is_discarded, .. } => message.id().is_none() || !is_discarded,
         _ => false,
     }
 }
@@ -23,13 +25,19 @@ pub(crate) fn may_be(message: &MessageRequest<'_>, error: &Error) -> bool {
 /// Gives the message a letter unless it has one. Returns the delivery's error, which is [`Error::GivenUp`] only if
 /// the message has a letter now.
 pub(crate) fn keep<'a, DB: Backend>(
-    guard: Option<&'a mut ConnectionGuard<'_, DB>>,
+    guard: &'a mut Option<ConnectionGuard<'_, DB>>,
+    pool: &'a Pool<DB>,
     message: &'a MessageRequest<'_>,
     received: &'a Received,
 ) -> BoxFuture<'a, Error> {
     Box::pin(async move {
-        let Some(guard) = guard.filter(|guard| guard.is_usable()) else {
-            return overtaken();
+        let guard = match guard {
+            Some(guard) if guard.is_usable() => guard,
+            Some(_) => return overtaken(),
+            None => match ConnectionGuard::of_pool(pool).await {
+                Ok(new) => guard.insert(new),
+                Err(error) => return error,
+            },
         };
         let error = "another message with its business key or its version was given up, so this one has not run";
         match GiveUp::new(message, received, Why::Follows, error).run(guard).await {

@@ -10,6 +10,9 @@ pub(crate) const NOT_APPLIED: u8 = 0;
 pub(crate) const APPLIED: u8 = 1;
 pub(crate) const APPLIED_BUSINESS: u8 = 2;
 
+/// The error of a declined row whose effect has happened and was undone.
+pub(crate) const UNDONE: &str = "it was undone";
+
 /// The condition for the row of a key that a newer one has replaced. Its effect is the name, a space and the key, which
 /// no name can be. The row is declined, unless the provider has turned out to have acted under that key after all.
 pub(crate) const REPLACED: &str = "effect LIKE '% %'";
@@ -32,13 +35,25 @@ pub(crate) const UNSETTLED: &str = "('in_flight', 'unanswered', 'uncertain', 'to
 /// pruner has marked their effects.
 pub(crate) fn is_settled(sql: &'static Syntax) -> String {
     let status = LedgerSql { sql, has_days: false }.status();
+    format!("NOT {}", has_effect(sql, &format!("{status} IN {UNSETTLED}")))
+}
+
+/// The condition on a row of `idem_dead_letters` that a replay would repeat an effect which someone has undone.
+pub(crate) fn has_undone(sql: &Syntax) -> String {
+    let is_undone = format!("e.state = 'declined' AND e.error = '{UNDONE}' AND NOT (e.{REPLACED})");
+    has_effect(sql, &is_undone)
+}
+
+/// The condition on a row of `idem_dead_letters` that its message has an effect which meets this condition, and which
+/// is not known to be applied.
+fn has_effect(sql: &Syntax, condition: &str) -> String {
     let any = |of_letter: &str| {
         format!(
-            "EXISTS (SELECT 1 FROM idem_effects AS e WHERE {of_letter} AND e.applied = {NOT_APPLIED} AND {status} IN {UNSETTLED})"
+            "EXISTS (SELECT 1 FROM idem_effects AS e WHERE {of_letter} AND e.applied = {NOT_APPLIED} AND {condition})"
         )
     };
     format!(
-        "NOT {} AND (NOT {} OR NOT {})",
+        "({} OR {} AND {})",
         any(&format!("(e.consumer, e.message_id) = ({ACTION})")),
         is_for_others(sql),
         any(&is_of_others(sql)),

@@ -32,6 +32,8 @@ pub struct OutboxSql {
     pub(crate) event_size: &'static str,
     /// Selects the `key_hash` of a sent event `o` for an INSERT into the outbox, which [`Writers`] then finds.
     pub(crate) resent_key_hash: fn() -> String,
+    /// Makes other transactions wait before they resend the sent events that meet this condition.
+    pub(crate) lock_sent: fn(condition: &str) -> String,
     /// `None` if positions are always committed in order.
     pub(crate) writers: Option<Writers>,
     /// `None` if the database has no search paths.

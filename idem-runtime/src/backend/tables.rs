@@ -123,6 +123,36 @@ pub(crate) const EFFECTS_ARCHIVE: SideTable = SideTable {
     indexes: &[("message", "consumer, message_id")],
 };
 
+/// The record of what operators have done. It is optional: without it, their actions work, and are not recorded.
+pub const HISTORY_TABLE: SideTable = SideTable {
+    name: "idem_history",
+    columns: &[
+        ("id", Type::Serial, ""),
+        // The version of the row's layout. The table is not part of the format, which older releases would refuse.
+        ("version", Type::Number, REQUIRED),
+        ("acted_at", Type::Number, REQUIRED),
+        ("actor", Type::Text, REQUIRED),
+        ("action", Type::Name, REQUIRED),
+        ("consumer", Type::Name, OPTIONAL),
+        // For an event, its id.
+        ("message_id", Type::Key, OPTIONAL),
+        ("business_key", Type::Key, OPTIONAL),
+        ("letter", Type::Number, OPTIONAL),
+        ("effect_key", Type::Name, OPTIONAL),
+        ("previous_state", Type::Name, OPTIONAL),
+        // A payload or a result, before and after the action.
+        ("replaced", Type::Bytes, OPTIONAL),
+        ("replacement", Type::Bytes, OPTIONAL),
+    ],
+    key: "id",
+    indexes: &[
+        ("at", "acted_at"),
+        ("message", "message_id"),
+        ("business", "business_key"),
+        ("letter", "letter"),
+    ],
+};
+
 /// The tables of the outbox. Their times are milliseconds since 1970, by the database's clock.
 pub const OUTBOX_TABLES: &[SideTable] = &[OUTBOX, BLOCKS, SENT, LEASES];
 

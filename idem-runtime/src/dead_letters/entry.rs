@@ -44,8 +44,6 @@ impl Letter {
          CASE WHEN message_id IS NULL THEN headers END";
 
     pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
-        let state = row.text(5)?;
-        let state = State::ALL.into_iter().find(|known| known.name() == state);
         let (headers, _) = decode_headers(&row.optional_bytes(11)?.unwrap_or_default());
         let id = headers.into_iter().rfind(|(name, _)| name == ID_HEADER);
         Ok(Self {
@@ -55,7 +53,7 @@ impl Letter {
             message_id: id.and_then(|(_, id)| String::from_utf8(id).ok()),
             business_key: row.optional_text(3)?.map(|key| key.trim_start_matches('|').to_owned()),
             version: row.optional_number(4)?,
-            state: state.unwrap_or(State::Dead),
+            state: State::named(&row.text(5)?),
             attempts: row.count(6)?,
             first_at: time_of(row.number(7)?),
             last_at: time_of(row.number(8)?),
@@ -125,6 +123,12 @@ pub enum State {
 
 impl State {
     const ALL: [Self; 4] = [Self::Dead, Self::Waiting, Self::Replay, Self::Archived];
+
+    /// The state with this name. One that this release does not know counts as dead.
+    pub(crate) fn named(name: &str) -> Self {
+        let state = Self::ALL.into_iter().find(|known| known.name() == name);
+        state.unwrap_or(Self::Dead)
+    }
 
     fn name(self) -> &'static str {
         match self {

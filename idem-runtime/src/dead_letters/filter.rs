@@ -13,7 +13,9 @@ use crate::dead_letters::entry::State;
 #[must_use]
 pub struct Filter {
     conditions: Conditions,
-    state: Option<State>,
+    pub(crate) state: Option<State>,
+    /// Whether the filter names one letter by its id.
+    pub(crate) names_one: bool,
     keys: Vec<String>,
     pub(crate) effects: Vec<String>,
     is_settled: bool,
@@ -25,6 +27,7 @@ impl Filter {
         Self {
             conditions: Conditions::default(),
             state: None,
+            names_one: false,
             keys: Vec::new(),
             effects: Vec::new(),
             is_settled: false,
@@ -32,7 +35,9 @@ impl Filter {
     }
 
     /// Only letters with these ids; none if there are no ids.
-    pub fn ids(self, ids: impl IntoIterator<Item = i64>) -> Self {
+    pub fn ids(mut self, ids: impl IntoIterator<Item = i64>) -> Self {
+        let ids: Vec<i64> = ids.into_iter().collect();
+        self.names_one |= ids.len() == 1;
         self.and(one_of("id", ids))
     }
 

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use crate::backend::Backend;
 use crate::backend::syntax::{Syntax, or_null};
 use crate::dead_letters::queries::{check_size, delete_attempts};
-use crate::dead_letters::telemetry;
+use crate::dead_letters::{copies, telemetry};
 use crate::error::Error;
 use crate::error::cause::Cause;
 use crate::error::letter::LetterError;
@@ -47,6 +47,8 @@ pub(crate) enum Why {
     Waits,
     /// Another message with its business key or its version was given up.
     Follows,
+    /// The message has a letter with another payload, and the history cannot keep this one.
+    Copy,
     Put,
 }
 
@@ -98,7 +100,7 @@ impl<'a> GiveUp<'a> {
             let written = match claims {
                 Ok(Err(decided)) => {
                     Session::on(guard, nesting).roll_back().await;
-                    return Ok(decided);
+                    return self.keep_copy(guard, decided).await;
                 }
                 // Checked only now that the claim is held: the process may freeze at any earlier point.
                 Ok(Ok(claims)) if !claims.is_empty() && self.is_too_late() => {
@@ -114,6 +116,21 @@ impl<'a> GiveUp<'a> {
             self.report(id, tombstone.attempts, is_first);
             Ok((Put::Stored(id), Some(tombstone)))
         })
+    }
+
+    /// Keeps the payload of a message that turns out to have a letter already, if it differs from that letter's.
+    async fn keep_copy<DB: Backend>(
+        mut self,
+        guard: &'a mut ConnectionGuard<'_, DB>,
+        decided: Decided,
+    ) -> Result<Decided, Error> {
+        let has_letter = decided.1.is_some_and(|tombstone| !tombstone.is_discarded);
+        if !has_letter || self.why == Why::Copy || copies::keep(guard, self.message, self.received.payload()).await? {
+            return Ok(decided);
+        }
+        self.why = Why::Copy;
+        self.error = "the message came again with another payload; replay one of its letters, and drop the others";
+        self.run(guard).await
     }
 
     /// Finds the other handlers that were given this delivery, and are done.
@@ -153,7 +170,7 @@ impl<'a> GiveUp<'a> {
             let claim = claim.map_err(Error::at_claim)?;
             if let Some(earlier) = claim.tombstones.iter().find(|earlier| earlier.version == version) {
                 let is_own = match (message.id(), version) {
-                    (Some(id), _) => id == claim_key.key,
+                    (Some(id), _) => id == claim_key.key && (self.why != Why::Copy || earlier.is_discarded),
                     // A version that was dropped stays so, whatever its payload.
                     (None, Some(_)) if earlier.is_discarded => true,
                     (None, _) => self.has_letter::<DB>(conn).await.map_err(Error::at_letters)?,
@@ -290,7 +307,7 @@ impl<'a> GiveUp<'a> {
         let reason = match self.why {
             Why::Failed(reason) => reason.name(),
             Why::Crashed => "crashed",
-            Why::Waits | Why::Follows => "waiting",
+            Why::Waits | Why::Follows | Why::Copy => "waiting",
             Why::Put => "put",
         };
         telemetry::given_up(self.message, &letter, reason, attempts);

@@ -9,7 +9,6 @@ use crate::error::Error;
 use crate::error::letter::{LetterError, MAX_LETTER_BYTES};
 use crate::message::key::Identity;
 use crate::protocol::autonomous;
-use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::letter::locked::{claim_row, fill};
 use crate::verdict::group;
 
@@ -30,13 +29,12 @@ pub(crate) async fn change<DB: Backend>(
     update: String,
     column: (&str, &[u8]),
 ) -> Result<bool, Error> {
-    let mut guard = ConnectionGuard::of_pool(pool).await?;
-    let nesting = autonomous::begin(&mut guard).await?;
-    let changed = match DB::query(guard.connection(), update).await {
-        Ok(result) if result.changed > 0 => fill::<DB>(guard.connection(), id, &[column]).await.map(|()| true),
+    let mut tx = autonomous::Transaction::begin(pool).await?;
+    let changed = match DB::query(tx.connection(), update).await {
+        Ok(result) if result.changed > 0 => fill::<DB>(tx.connection(), id, &[column]).await.map(|()| true),
         result => result.map(|_| false),
     };
-    autonomous::end(&mut guard, nesting, changed.map_err(Error::at_letters)).await
+    tx.end(changed, Error::at_letters).await
 }
 
 /// Decodes the rows of a query on attempts, dead letters or effects.
@@ -54,10 +52,13 @@ pub(crate) async fn select<DB: Backend, T>(
     read_all(&autonomous::run_on(pool, query).await?, read)
 }
 
-/// The first thousand consumers that have rows in a side table, in order. Costs one look-up in an index for each.
+/// How many names [`consumers_in`] returns at most.
+pub(crate) const MOST_CONSUMERS: usize = 1000;
+
+/// The first consumers that have rows in a table, in order. Costs one look-up in an index for each.
 pub(crate) async fn consumers_in<DB: Backend>(pool: &Pool<DB>, table: &str) -> Result<Vec<String>, Error> {
     let mut names: Vec<String> = Vec::new();
-    while names.len() < 1000 {
+    while names.len() < MOST_CONSUMERS {
         let last = DB::SYNTAX.text(names.last().map_or("", String::as_str));
         let next = format!("SELECT consumer FROM {table} WHERE consumer > {last} ORDER BY consumer LIMIT 1");
         match select(pool, &next, |row| row.text(0)).await?.pop() {

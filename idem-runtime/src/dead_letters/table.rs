@@ -7,10 +7,10 @@ use sqlx::Pool;
 use crate::backend::Backend;
 use crate::backend::letters::MARK;
 use crate::backend::query::Row;
-use crate::backend::syntax::or_null;
 use crate::dead_letters::entry::{self, Contents, Group, Letter};
 use crate::dead_letters::filter::Filter;
 use crate::dead_letters::give_up::{GiveUp, Put, Why};
+use crate::dead_letters::mark;
 use crate::dead_letters::queries::{change, check_size, select};
 use crate::dead_letters::replayer::Replayer;
 use crate::delivery::builder::Delivery;
@@ -25,7 +25,8 @@ use crate::protocol::request::MessageRequest;
 use crate::verdict::group;
 use crate::verdict::received::Received;
 
-/// The table of messages that were given up. The command `idem dead` offers the same operations.
+/// The table of messages that were given up, for your own program. Tools for people use `operator::Actions`, which also
+/// shows the consequences of a change first, and records it.
 ///
 /// ```no_run
 /// # extern crate idem_runtime as idem;
@@ -56,6 +57,9 @@ use crate::verdict::received::Received;
 /// A handler without `attempts` may take the last two for a duplicate, and does not run either. The pruner's archive
 /// never gets a letter's payload, headers or error. It gets the discarded claim, with a `result` such as
 /// `!:discarded:5:1767225600000`: the number of attempts, and the time of the first in milliseconds since 1970.
+///
+/// A message that comes again with another payload, while its letter waits, is kept beside that letter in the
+/// [history](crate::sql::HISTORY_TABLE). Without that table, or after 20 such copies, it gets a letter of its own.
 ///
 /// # Business keys and versions
 ///
@@ -173,6 +177,9 @@ impl<DB: Backend> DeadLetters<DB> {
     }
 
     /// Marks letters for the [`worker`](Self::worker), and returns how many. Archived letters cannot be replayed.
+    ///
+    /// A replay calls an undone effect again, such as a charge that was refunded. So a letter with such an effect is
+    /// skipped, unless it is the only one that [`Filter::ids`] names.
     pub async fn replay(&self, filter: &Filter) -> Result<u64, Error> {
         self.mark(filter, None).await
     }
@@ -245,12 +252,12 @@ impl<DB: Backend> DeadLetters<DB> {
 
     async fn mark(&self, filter: &Filter, rate: Option<u32>) -> Result<u64, Error> {
         format::check(&self.pool, Step::Letters).await?;
-        let (rate, condition) = (or_null(rate), filter.condition(DB::SYNTAX));
-        // With `sql_safe_updates`, MySQL wants a condition on a key.
-        let update = format!(
-            "UPDATE idem_dead_letters SET {MARK}, rate = {rate} WHERE {condition} AND state <> 'archived' AND id > 0"
-        );
-        Ok(autonomous::run_on(&self.pool, &update).await?.changed)
+        let condition = filter.condition(DB::SYNTAX);
+        if !filter.names_one {
+            return mark::unless_undone(&self.pool, &condition, rate).await;
+        }
+        let marked = autonomous::run_on(&self.pool, &mark::statement(&condition, rate)).await?;
+        Ok(marked.changed)
     }
 }
 

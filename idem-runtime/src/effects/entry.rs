@@ -3,10 +3,9 @@
 use std::fmt;
 use std::time::SystemTime;
 
-use crate::backend::ledger::{is_replaced, name_of};
+use crate::backend::ledger::{UNDONE, is_replaced, name_of};
 use crate::backend::query::Row;
 use crate::effects::key::EffectKey;
-use crate::effects::record::UNDONE;
 use crate::message::tombstone::time_of;
 
 /// One effect of one message, as the [`Ledger`](crate::effects::Ledger) has it.
@@ -95,6 +94,12 @@ impl Status {
         Self::Applied,
         Self::Replaced,
     ];
+
+    /// Whether an effect with this status has happened, or may have, without being applied.
+    #[must_use]
+    pub fn is_unsettled(self) -> bool {
+        !matches!(self, Self::NotDone | Self::Applied | Self::Replaced)
+    }
 
     /// The status with this name. One that this release does not know counts as uncertain.
     pub(crate) fn named(name: &str) -> Self {

@@ -5,13 +5,13 @@
 
 pub(crate) mod run;
 
-use crate::backend::ledger::{NOT_APPLIED, REPLACED};
+use crate::backend::ledger::{NOT_APPLIED, REPLACED, UNDONE, has_undone};
 use crate::backend::letters::MARK;
 use crate::backend::syntax::{Syntax, or_null};
 use crate::backend::transactions::random_number;
 use crate::effects::effect::{Calls, Json, Sent};
 use crate::effects::key::EffectKey;
-use crate::effects::record::{Content, Record, State, UNDONE, WITH_FIND};
+use crate::effects::record::{Content, Record, State, WITH_FIND};
 use crate::error::Error;
 use crate::message::fingerprint::Digest;
 use crate::message::time::day::Day;
@@ -238,12 +238,14 @@ pub(crate) fn reopen(key: EffectKey) -> String {
     format!("UPDATE idem_effects SET applied = {NOT_APPLIED} WHERE effect_key = '{key}'")
 }
 
-/// Marks the letter of the effect's message for replay.
-pub(crate) fn wake_letter(key: EffectKey) -> String {
+/// Marks the letter of the effect's message for replay, unless another of its effects was undone.
+pub(crate) fn wake_letter(sql: &Syntax, key: EffectKey) -> String {
     let [consumer, message] = ["consumer", "message_id"]
         .map(|column| format!("(SELECT {column} FROM idem_effects WHERE effect_key = '{key}')"));
     format!(
         "UPDATE idem_dead_letters SET {MARK} \
-         WHERE consumer = {consumer} AND state IN ('dead', 'replay') AND coalesce(business_key, message_id) = {message}"
+         WHERE consumer = {consumer} AND state IN ('dead', 'replay') AND coalesce(business_key, message_id) = {message} \
+           AND NOT {}",
+        has_undone(sql)
     )
 }

@@ -4,14 +4,12 @@ use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 
+use crate::backend::ledger::UNDONE;
 use crate::backend::letters::span;
 use crate::backend::query::Row;
 use crate::effects::effect::Json;
 use crate::effects::key::EffectKey;
 use crate::protocol::failpoints;
-
-/// The error of a declined row whose effect has happened and was undone.
-pub(crate) const UNDONE: &str = "it was undone";
 
 /// What a program with `find` adds to the token. All others add 1, earlier releases too. So the token is a multiple of
 /// this only as long as every request under the key was sent with a `find`.

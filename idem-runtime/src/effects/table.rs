@@ -5,7 +5,7 @@ use std::fmt;
 use sqlx::Pool;
 
 use crate::backend::Backend;
-use crate::backend::ledger::{NOT_APPLIED, UNSETTLED, is_replaced};
+use crate::backend::ledger::{NOT_APPLIED, UNSETTLED};
 use crate::backend::letters::{ACTION, is_of_others};
 use crate::backend::query::Row;
 use crate::backend::syntax::one_of;
@@ -15,8 +15,7 @@ use crate::dead_letters::table::DeadLetters;
 use crate::effects::entry::{Entry, Status};
 use crate::effects::filter::Filter;
 use crate::effects::key::EffectKey;
-use crate::effects::queries::{finish, wake_letter};
-use crate::effects::record::{UNDONE, accept_refused};
+use crate::effects::settle::{Answer, Settled, settle};
 use crate::error::Error;
 use crate::error::step::Step;
 use crate::format;
@@ -25,7 +24,8 @@ use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 
 /// The table that records effects. Use it to find those that need attention, and to say what became of a call: from a
-/// provider's webhook, or after someone has looked it up. The command `idem effects` offers the same operations.
+/// provider's webhook, for example. Tools for people use `operator::Actions`, which also guards against two people with
+/// different answers, and records the change.
 ///
 /// ```no_run
 /// # extern crate idem_runtime as idem;
@@ -40,8 +40,8 @@ use crate::protocol::connection::ConnectionGuard;
 /// # }
 /// ```
 ///
-/// Settling an effect as done or not done marks its message's dead letter for replay, if there is one. Otherwise the next
-/// delivery goes on from there. Settling fails with [`Error::Unfit`] if the tables have a newer
+/// Settling an effect as done or not done marks its message's dead letter for replay, unless another of its effects
+/// was undone. Without a letter, the next delivery goes on from there. Settling fails with [`Error::Unfit`] if the tables have a newer
 /// [format](crate::sql::FORMAT).
 ///
 /// # What an operator's actions do
@@ -78,23 +78,6 @@ use crate::protocol::connection::ConnectionGuard;
 /// a pruner has seen it, its effect looks stranded, so check your own records before you undo an effect.
 pub struct Ledger<DB: Backend> {
     pub(crate) pool: Pool<DB>,
-}
-
-/// The result of settling an effect.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[must_use = "the effect may not have been settled"]
-pub enum Settled {
-    /// The ledger has recorded the outcome.
-    Now,
-    /// The effect was already done, and keeps its result; or it was done and undone, and stays undone.
-    AlreadyDone,
-    /// A worker is calling the provider, so it is too early to say that nothing happened.
-    InFlight,
-    /// The effect cannot have been undone, because it is not [stranded](Status::Stranded).
-    NotStranded,
-    /// No effect has this key: it is another deployment's, or was pruned. Also the answer to
-    /// [`settle_not_done`](Ledger::settle_not_done) for a key that was replaced.
-    NoSuchKey,
 }
 
 impl<DB: Backend> Ledger<DB> {
@@ -176,9 +159,7 @@ impl<DB: Backend> Ledger<DB> {
     ///
     /// [`Error::InvalidValue`] if the result cannot be stored, or a transient [`Error`] if the database fails.
     pub async fn settle<T: Replay>(&self, key: &EffectKey, result: &T) -> Result<Settled, Error> {
-        let condition = format!("{} AND result IS NULL", key.row());
-        let update = finish(DB::SYNTAX, &Ok(result.encode()?), "", &condition);
-        self.change(*key, update).await
+        self.change(*key, Answer::Done(result.encode()?)).await
     }
 
     /// Like [`settle`](Self::settle), but also replaces a stored result, for one that the handler cannot read.
@@ -190,9 +171,7 @@ impl<DB: Backend> Ledger<DB> {
     ///
     /// Those of [`settle`](Self::settle).
     pub async fn replace<T: Replay>(&self, key: &EffectKey, result: &T) -> Result<Settled, Error> {
-        let accept = format!(", {}", accept_refused());
-        self.change(*key, finish(DB::SYNTAX, &Ok(result.encode()?), &accept, &key.row()))
-            .await
+        self.change(*key, Answer::Replace(result.encode()?)).await
     }
 
     /// Records that the effect did not happen and never will, so it is called again with a new key. **If a request is
@@ -203,20 +182,12 @@ impl<DB: Backend> Ledger<DB> {
     ///
     /// A transient [`Error`] if the database fails.
     pub async fn settle_not_done(&self, key: &EffectKey) -> Result<Settled, Error> {
-        // Earlier releases keep the error of an undone key for the next one. `error` is assigned first,
-        // because MySQL assigns in order.
-        let update = format!(
-            "UPDATE idem_effects SET error = CASE WHEN state <> 'declined' AND error = '{UNDONE}' THEN NULL ELSE error END, \
-               state = 'declined', owner = 0, token = token + 1 \
-             WHERE effect_key = '{key}' AND state <> 'done' AND (owner = 0 OR ends_at <= {})",
-            DB::SYNTAX.now
-        );
-        self.change(*key, update).await
+        self.change(*key, Answer::NotDone).await
     }
 
     /// Records that a [stranded](Status::Stranded) effect was undone, for example by a refund. If its message is
     /// delivered or replayed after all, the effect is called again with a new key. Otherwise the pruner removes it after
-    /// another retention window.
+    /// another retention window. If the message's letter is marked for replay, it loses that mark.
     ///
     /// Make sure first that the message is given up, or no longer delivered: a body that is already running keeps the
     /// result that it was given.
@@ -225,30 +196,11 @@ impl<DB: Backend> Ledger<DB> {
     ///
     /// A transient [`Error`] if the database fails.
     pub async fn settle_undone(&self, key: &EffectKey) -> Result<Settled, Error> {
-        format::check(&self.pool, Step::Letters).await?;
-        // Read first: on MySQL, a write that looks at claims would wait for those in flight.
-        let (status, condition) = (self.status().await?, key.row());
-        let query = format!("SELECT seen_at, {status} FROM idem_effects AS e WHERE {condition}");
-        let Some(row) = autonomous::run_on(&self.pool, &query).await?.rows.pop() else {
-            return Ok(Settled::NoSuchKey);
-        };
-        if row.text(1).map_err(Error::at_letters)? != Status::Stranded.to_string() {
-            return Ok(Settled::NotStranded);
-        }
-        // A delivery that has read the result since then has set `seen_at`.
-        let update = format!(
-            "UPDATE idem_effects SET state = 'declined', result = NULL, error = '{UNDONE}', token = token + 1, seen_at = {} \
-             WHERE {} AND state = 'done' AND seen_at = {}",
-            DB::SYNTAX.now,
-            key.row(),
-            row.number(0).map_err(Error::at_letters)?,
-        );
-        let is_changed = autonomous::run_on(&self.pool, &update).await?.changed > 0;
-        Ok(if is_changed { Settled::Now } else { Settled::NotStranded })
+        self.change(*key, Answer::Undone(self.status().await?)).await
     }
 
     /// The expression for a row's status.
-    async fn status(&self) -> Result<String, Error> {
+    pub(crate) async fn status(&self) -> Result<String, Error> {
         let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
         Ok(autonomous::ledger(&mut guard).await?.status())
     }
@@ -261,27 +213,13 @@ impl<DB: Backend> Ledger<DB> {
         select(&self.pool, &query, Entry::read).await
     }
 
-    async fn change(&self, key: EffectKey, update: String) -> Result<Settled, Error> {
+    async fn change(&self, key: EffectKey, answer: Answer) -> Result<Settled, Error> {
         let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
         format::check_on(&mut guard, Step::Letters).await?;
         let nesting = autonomous::begin(&mut guard).await?;
-        let settled = settle::<DB>(guard.connection(), key, update).await;
+        let settled = settle::<DB>(guard.connection(), key, answer).await;
         autonomous::end(&mut guard, nesting, settled.map_err(Error::at_letters)).await
     }
-}
-
-async fn settle<DB: Backend>(conn: &mut DB::Connection, key: EffectKey, update: String) -> sqlx::Result<Settled> {
-    if DB::query(conn, update).await?.changed > 0 {
-        DB::query(conn, wake_letter(key)).await?;
-        return Ok(Settled::Now);
-    }
-    let query = format!("SELECT state, error, effect FROM idem_effects WHERE {}", key.row());
-    Ok(match DB::query(conn, query).await?.rows.pop() {
-        Some(row) if row.text(0)? == "done" => Settled::AlreadyDone,
-        Some(row) if row.text(0)? == "declined" && row.text(1)? == UNDONE => Settled::AlreadyDone,
-        Some(row) if !is_replaced(&row.text(2)?) => Settled::InFlight,
-        _ => Settled::NoSuchKey,
-    })
 }
 
 impl<DB: Backend> Clone for Ledger<DB> {
@@ -316,13 +254,5 @@ impl<DB: Backend> DeadLetters<DB> {
             is_of_others(DB::SYNTAX)
         );
         ledger.entries(&status, &condition, u32::MAX).await
-    }
-}
-
-impl LetterFilter {
-    /// Only letters whose message has the effect with this key.
-    pub fn effect(mut self, key: &EffectKey) -> Self {
-        self.effects.push(key.to_string());
-        self
     }
 }

@@ -62,7 +62,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             return ended;
         };
         if matches!(&ended.result, Err(Origin::Library(error)) if second::may_be(message, error)) {
-            let error = second::keep(self.driver.slot.guard.as_mut(), message, &attempt.received).await;
+            let error = second::keep(&mut self.driver.slot.guard, &attempt.pool, message, &attempt.received).await;
             ended.result = Err(Origin::Library(error));
         }
         let (policy, identity) = (&attempt.received.0.policy, hash(message.identity()));

@@ -17,6 +17,7 @@ impl OutboxQueries for sqlx::MySql {
         },
         event_size: "octet_length(o.payload) + octet_length(o.headers)",
         resent_key_hash: || through_gate("", "o.key_hash"),
+        lock_sent: |condition| format!("SELECT 1 FROM idem_outbox_sent WHERE {condition} FOR UPDATE"),
         // A gate stands for all writers that hold it. Where several servers hand out positions, as in a Galera cluster,
         // positions do not ascend and the locks are elsewhere, so no gate counts as free.
         writers: Some(Writers {

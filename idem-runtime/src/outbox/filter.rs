@@ -14,7 +14,7 @@ use crate::outbox::queries::WITH_BLOCKS;
 #[must_use]
 pub struct Filter {
     conditions: Conditions,
-    pub(super) state: Option<State>,
+    pub(crate) state: Option<State>,
     holds_key: bool,
 }
 
@@ -77,6 +77,11 @@ impl Filter {
     /// Only events that were published before this time.
     pub fn before(self, time: SystemTime) -> Self {
         self.and(format!("o.published_at < {}", milliseconds(time)))
+    }
+
+    /// Only refused events and dead letters.
+    pub(crate) fn failed(self) -> Self {
+        self.and("b.error IS NOT NULL".to_owned())
     }
 
     pub(super) fn and(mut self, condition: String) -> Self {

@@ -8,7 +8,6 @@ use std::time::Duration;
 use sqlx::Pool;
 
 use crate::backend::Backend;
-use crate::backend::events::CONTENT;
 use crate::backend::outbox::Notifications;
 use crate::backend::query::Row;
 use crate::backend::syntax::one_of;
@@ -16,6 +15,7 @@ use crate::error::Error;
 use crate::error::step::Step;
 use crate::event::wakeup;
 use crate::format;
+use crate::outbox::changes::{self, Brief};
 use crate::outbox::entry::{Entry, State};
 use crate::outbox::filter::Filter;
 use crate::outbox::queries::{PAGE, read_rows};
@@ -25,7 +25,8 @@ use crate::outbox::status::Status;
 use crate::protocol::autonomous;
 use crate::sqlx_internals::sleep;
 
-/// The events that wait for their broker, and what an operator does with them.
+/// The events that wait for their broker, for your own program. Tools for people use `operator::Actions`, which also
+/// shows the consequences of a change first, and records it.
 ///
 /// ```no_run
 /// # extern crate idem_runtime as idem;
@@ -93,14 +94,8 @@ impl<DB: Backend> Outbox<DB> {
 
     /// The positions and states of at most `limit` events, in order. Unlike [`list`](Self::list), it reads no payload.
     pub async fn positions(&self, filter: &Filter, limit: u32) -> Result<Vec<(i64, State)>, Error> {
-        let state = match filter.state {
-            Some(State::Sent) => "'sent'",
-            _ => State::OF_ROW,
-        };
-        let clauses = filter.clauses(DB::SYNTAX);
-        let select = format!("SELECT o.position, {state} {clauses} ORDER BY o.position LIMIT {limit}");
-        let read = |row: &dyn Row| Ok((row.number(0)?, State::named(&row.text(1)?)));
-        self.select(&select, read).await
+        let events = self.briefs(filter, limit as usize).await?;
+        Ok(events.iter().map(|event| (event.position, event.state)).collect())
     }
 
     /// At most `limit` events with their payloads, by position. [`Filter::after`] selects the next page.
@@ -117,27 +112,19 @@ impl<DB: Backend> Outbox<DB> {
         if filter.state == Some(State::Sent) {
             return Ok(0);
         }
-        let failed = filter.clone().and("b.error IS NOT NULL".to_owned());
-        let now = DB::SYNTAX.now;
-        self.change(&failed, |page| {
-            format!("UPDATE idem_outbox_blocks SET due_at = {now}, retried_at = {now}, attempts = 0 WHERE {page}")
-        })
-        .await
+        self.change(&filter.clone().failed(), |page| changes::retry(DB::SYNTAX, page))
+            .await
     }
 
     /// Deletes events, so that they are never sent and their keys go on, and returns how many. An event that a relay
     /// has already read may still be sent, unless it is a dead letter. With [`State::Sent`], deletes the copies.
     #[doc(alias = "drop")]
     pub async fn discard(&self, filter: &Filter) -> Result<u64, Error> {
-        let (delete, now) = (DB::OUTBOX.delete, DB::SYNTAX.now);
-        if filter.state == Some(State::Sent) {
-            return self.change(filter, |page| delete("idem_outbox_sent", page)).await;
+        let are_sent = filter.state == Some(State::Sent);
+        let statements = |page: &str| changes::discard::<DB>(page, are_sent);
+        if are_sent {
+            return self.change(filter, statements).await;
         }
-        // Only the relay that owns the key removes a block, since it has to go back for the events behind it.
-        let statements = |page: &str| {
-            let delete = delete("outbox", page);
-            format!("{delete}; UPDATE idem_outbox_blocks SET due_at = {now} WHERE {page}")
-        };
         // Events that wait behind a block are deleted first. Otherwise the relay would start to send them.
         let behind = self
             .change(&filter.clone().and("b.holds IS NULL".to_owned()), statements)
@@ -148,16 +135,23 @@ impl<DB: Backend> Outbox<DB> {
     /// Puts [sent](State::Sent) events into the outbox again, under their ids and in the order in which they were sent,
     /// and returns how many. They follow the newer events of their keys. A receiver that still has an event's claim
     /// drops it; **one that has pruned the claim applies it again**.
+    ///
+    /// An event is put back once, however often it has been sent, and not while it waits in the outbox.
     pub async fn resend(&self, filter: &Filter) -> Result<u64, Error> {
-        let key_hash = (DB::OUTBOX.resent_key_hash)();
-        self.change(&filter.clone().state(State::Sent), |page| {
-            format!(
-                "INSERT INTO outbox ({CONTENT}) SELECT {key_hash}, id, aggregatetype, aggregateid, type, payload, headers, {} \
-                 FROM idem_outbox_sent o WHERE {page} ORDER BY position",
-                DB::SYNTAX.now
-            )
-        })
-        .await
+        format::check(&self.pool, Step::Outbox).await?;
+        let newest = self.last_position(true).await?;
+        let filter = filter.clone().state(State::Sent).and(format!("o.position <= {newest}"));
+        let mut after = 0;
+        let mut resent = 0;
+        loop {
+            let copies = self.briefs(&filter.clone().after(after), PAGE).await?;
+            let Some(last) = copies.last() else { return Ok(resent) };
+            after = last.position;
+            let mut tx = autonomous::Transaction::begin(&self.pool).await?;
+            let positions = changes::resend::<DB>(tx.connection(), &copies, newest).await;
+            resent += tx.end(positions, Error::at_outbox).await?.len() as u64;
+            wakeup::wake();
+        }
     }
 
     /// On PostgreSQL, wakes the relays of other processes whenever a delivery of this one has published something,
@@ -200,6 +194,11 @@ impl<DB: Backend> Outbox<DB> {
             autonomous::run_on_or(&self.pool, &statements(&one_of("position", page)), Error::at_outbox).await?;
             wakeup::wake();
         }
+    }
+
+    pub(crate) async fn briefs(&self, filter: &Filter, limit: usize) -> Result<Vec<Brief>, Error> {
+        self.select(&Brief::select(DB::SYNTAX, filter, limit), Brief::read)
+            .await
     }
 
     async fn numbers(&self, column: &str, filter: &Filter, rest: &str) -> Result<Vec<i64>, Error> {

@@ -23,6 +23,8 @@ impl OutboxQueries for Postgres {
         delete: |table, condition| format!("DELETE FROM {table} WHERE {condition}"),
         event_size: "octet_length(o.payload) + octet_length(o.headers)",
         resent_key_hash: || "o.key_hash".to_owned(),
+        // Locking the rows would need the right to update them. The lock's number is arbitrary.
+        lock_sent: |_| "SELECT pg_advisory_xact_lock(7236838, 'idem_outbox_sent'::regclass::oid::int)".to_owned(),
         // <https://www.postgresql.org/docs/current/view-pg-locks.html>
         writers: Some(Writers {
             select: "SELECT CASE WHEN pid IS NULL THEN 'prepared' ELSE virtualtransaction END FROM pg_catalog.pg_locks \

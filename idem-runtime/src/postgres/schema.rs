@@ -25,9 +25,22 @@ const LOCATE_FORMAT: &str = "SELECT quote_ident(nspname) || '.idem_format', (rec
          WHERE pg_namespace.oid = coalesce((SELECT relnamespace FROM pg_class WHERE oid = to_regclass('processed_messages')), \
            (SELECT oid FROM pg_namespace WHERE nspname = current_schema()))";
 
+/// Lets one session at a time create tables. The lock's number is arbitrary.
+macro_rules! lock {
+    () => {
+        "SELECT pg_advisory_xact_lock(7236837105317);\n"
+    };
+}
+
+/// Suppresses the notices that an object "already exists", which sqlx would put into the program's log.
+macro_rules! quiet {
+    () => {
+        "SELECT set_config('client_min_messages', 'warning', true);\n"
+    };
+}
+
 impl Schema for Postgres {
-    // The lock's number is arbitrary.
-    const BEFORE_CREATE: &str = "SELECT pg_advisory_xact_lock(7236837105317); ";
+    const BEFORE_CREATE: &str = concat!(quiet!(), lock!());
     const AFTER_READING_FORMAT: Option<&str> = None;
 
     async fn after_create(conn: &mut PgConnection, table: &str) -> sqlx::Result<String> {
@@ -41,11 +54,7 @@ impl Schema for Postgres {
     /// `CREATE TABLE IF NOT EXISTS` fails if two sessions run it at once, hence the lock. That statement also looks only
     /// in the first schema of the search path, where it would create an empty table that hides one in a later schema.
     async fn upgrade_claims(conn: &mut PgConnection) -> sqlx::Result<()> {
-        const CREATE: &str = concat!(
-            "SELECT pg_advisory_xact_lock(7236837105317);\n",
-            include_str!("claims.sql"),
-            include_str!("upgrade.sql")
-        );
+        const CREATE: &str = concat!(lock!(), include_str!("claims.sql"), include_str!("upgrade.sql"));
         let is_there = !found(conn, "processed_messages").await?.is_empty();
         let statements = if is_there {
             sql::POSTGRES_UPGRADE.to_owned()
@@ -112,7 +121,10 @@ impl Schema for Postgres {
             None => String::new(),
         };
         let insert = format!("INSERT INTO {table} (version) VALUES ({FORMAT}) ON CONFLICT DO NOTHING");
-        let statements = format!("SELECT set_config('lock_timeout', '1s', true); {create}{insert}");
+        let statements = format!(
+            "{}SELECT set_config('lock_timeout', '1s', true); {create}{insert}",
+            quiet!()
+        );
         Self::query(conn, statements).await.map(drop)
     }
 }
@@ -125,7 +137,10 @@ async fn change(conn: &mut PgConnection, statements: &str) -> sqlx::Result<()> {
     if nesting::depth::<Postgres>(conn) > 0 {
         return sqlx::raw_sql(AssertSqlSafe(statements)).execute(conn).await.map(drop);
     }
-    let bounded = format!("SELECT set_config('lock_timeout', '200ms', true);\n{statements}");
+    let bounded = format!(
+        "{}SELECT set_config('lock_timeout', '200ms', true);\n{statements}",
+        quiet!()
+    );
     let mut retry = DdlRetry::new();
     loop {
         let done = sqlx::raw_sql(AssertSqlSafe(bounded.clone())).execute(&mut *conn).await;

@@ -7,7 +7,9 @@ use crate::backend::ledger::LedgerSql;
 use crate::backend::options::Isolation;
 use crate::backend::query::QueryResult;
 use crate::backend::tables::SideTable;
+use crate::codes;
 use crate::error::Error;
+use crate::error::letter::LetterError;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::driver::begin_outer;
 use crate::protocol::session::{Nesting, Session};
@@ -80,6 +82,22 @@ pub(crate) async fn exists<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, tab
     Ok(!run(guard, &table.find(DB::SYNTAX)).await?.rows.is_empty())
 }
 
+/// Runs a statement on a table that is optional. Returns `None` if the table is missing, or the user lacks the right.
+pub(crate) async fn run_if_possible<DB: Backend>(
+    guard: &mut ConnectionGuard<'_, DB>,
+    table: &SideTable,
+    statement: &str,
+) -> Result<Option<QueryResult>, Error> {
+    if !exists(guard, table).await? {
+        return Ok(None);
+    }
+    match run(guard, statement).await {
+        Err(Error::Letter(LetterError::NoTables(_))) => Ok(None),
+        Err(Error::Database { source, .. }) if codes::is_denied(&source) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 pub(crate) async fn ledger<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> Result<LedgerSql, Error> {
     let _watch = guard.watch_statement();
     guard.run(LedgerSql::of::<DB>).await.map_err(Error::at_letters)
@@ -120,6 +138,29 @@ pub(crate) async fn end<DB: Backend, T>(
         }
     }
     result
+}
+
+/// A transaction from [`begin`], on any connection of a pool.
+pub(crate) struct Transaction<DB: Backend> {
+    guard: ConnectionGuard<'static, DB>,
+    level: Nesting,
+}
+
+impl<DB: Backend> Transaction<DB> {
+    pub(crate) async fn begin(pool: &Pool<DB>) -> Result<Self, Error> {
+        let mut guard = ConnectionGuard::of_pool(pool).await?;
+        let level = begin(&mut guard).await?;
+        Ok(Self { guard, level })
+    }
+
+    pub(crate) fn connection(&mut self) -> &mut DB::Connection {
+        self.guard.connection()
+    }
+
+    /// Commits after `Ok`, and rolls back otherwise.
+    pub(crate) async fn end<T>(mut self, result: sqlx::Result<T>, failed: Failed) -> Result<T, Error> {
+        end(&mut self.guard, self.level, result.map_err(failed)).await
+    }
 }
 
 /// Makes sqlx count a transaction that the server does not have, which is what makes a connection

@@ -141,6 +141,9 @@ impl<'c, DB: Backend> Driver<'c, DB> {
             decision => return Err(Stopped::Skipped(decision, trace)),
         };
         trace.claimed(&messages);
+        if let Some(replayed) = received.as_ref().filter(|received| received.0.letter.is_some()) {
+            replayed.trail().was_fresh = true;
+        }
         Ok(Fresh {
             held,
             cleanup,

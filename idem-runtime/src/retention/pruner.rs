@@ -79,6 +79,7 @@ pub(crate) const DAYS_AHEAD: u16 = 7;
 pub struct Pruner<DB: Backend> {
     pool: Pool<DB>,
     windows: Windows,
+    history_window: Retain,
     chunk: u32,
     pause: Duration,
     every: Duration,
@@ -99,6 +100,7 @@ impl<DB: Backend> Pruner<DB> {
         Self {
             pool: pool.clone(),
             windows: Windows::of_handlers(),
+            history_window: Retain::For(Duration::from_hours(90 * 24)),
             chunk: DB::PRUNING.chunk,
             pause: Duration::from_millis(10),
             every: Duration::from_mins(10),
@@ -138,6 +140,12 @@ impl<DB: Backend> Pruner<DB> {
     /// See [`Windows::letter_window`].
     pub fn letter_window(mut self, consumer: impl Into<String>, retain: impl Into<Retain>) -> Self {
         self.windows = self.windows.letter_window(consumer, retain);
+        self
+    }
+
+    /// How long the [history](crate::sql::HISTORY_TABLE) of operators' actions is kept. Default: 90 days.
+    pub fn history_window(mut self, retain: impl Into<Retain>) -> Self {
+        self.history_window = retain.into();
         self
     }
 
@@ -213,6 +221,7 @@ impl<DB: Backend> Clone for Pruner<DB> {
         Self {
             pool: self.pool.clone(),
             windows: self.windows.clone(),
+            history_window: self.history_window,
             chunk: self.chunk,
             pause: self.pause,
             every: self.every,

@@ -9,6 +9,8 @@ impl OutboxQueries for sqlx::Sqlite {
         delete: |table, condition| format!("DELETE FROM {table} WHERE {condition}"),
         event_size: "length(o.payload) + length(CAST(o.headers AS BLOB))",
         resent_key_hash: || "o.key_hash".to_owned(),
+        // The transaction already has the only write lock.
+        lock_sent: |_| "SELECT 1".to_owned(),
         // With one writer at a time, positions are committed in order.
         writers: None,
         schemas: None,

@@ -58,6 +58,10 @@ pub(crate) struct Trail {
     /// The consumer and the key of each handler that has given the message up.
     pub(crate) given_up: Vec<(String, String)>,
     pub(crate) has_published: bool,
+    /// In a replay, whether a handler has found the message to be new.
+    pub(crate) was_fresh: bool,
+    /// The text of the last failure under `attempts`. The caller gets another error if that gave the message up.
+    pub(crate) failure: Option<String>,
     pub(crate) admission: Option<Weak<dyn Admission>>,
     pub(crate) current_span: Option<CurrentSpan>,
 }
@@ -234,6 +238,12 @@ impl Received {
                 Verdict::DeadLetter { .. } => 1,
                 Verdict::Acknowledge { .. } => 2,
             })
+    }
+
+    /// In a replay, whether handlers were called, and none of them found the message to be new.
+    pub(crate) fn was_only_duplicate(&self) -> bool {
+        let was_fresh = self.0.trail.lock().unwrap_or_else(PoisonError::into_inner).was_fresh;
+        !was_fresh && !self.notes().is_empty()
     }
 
     /// Replaces what is known about the delivery to this consumer.

@@ -6,84 +6,131 @@ use std::path::Path;
 
 use idem::Backend;
 use idem::failures::MAX_LETTER_BYTES;
+use idem::operator::{Applied, Disposition, LetterAction, ObjectionKind};
 use serde::Serialize;
 
 use super::letters::{Letters, count, note_unmatched};
 use super::list::{self, OfGroup};
 use crate::args::ReplayArgs;
+use crate::commands::action::{self, Hints, Outcome, actions, explain};
 use crate::failure::{Code, Failure};
 use crate::report::Report;
 use crate::{terminal, text};
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Document<'g> {
     dry_run: bool,
     selected: u64,
     marked: u64,
     rate: Option<u32>,
     groups: Vec<OfGroup<'g>>,
+    /// The selected letters that have an undone effect.
+    undone: &'g [i64],
+    #[serde(flatten)]
+    outcome: Outcome,
 }
 
 const WORKER: &str = "Nothing is replayed unless your program runs a `Service` or `idem::DeadLetters::worker`.\n\
     `idem dead groups --state replay` shows what is still to do.";
 
+const NAME_A_FILE: &str = "name a file with the corrected payload, or `-` for stdin";
+
 pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ReplayArgs) -> Result<Report, Failure> {
-    let (change, table) = (&args.change, &letters.table);
+    let change = &args.change;
     let payload = args.payload.as_deref().map(read).transpose()?;
+    let actions = actions(letters.database);
     let filter = letters.filter(&change.filter);
-    let groups = table.groups(&filter).await.map_err(letters.explain())?;
+    let plan = actions
+        .plan_letters(LetterAction::Replay(args.rate), &filter, usize::MAX)
+        .await;
+    let plan = plan.map_err(explain(letters.explain(), &[]))?;
+    let groups = letters.table.groups(&filter).await.map_err(letters.explain())?;
     let mut document = Document {
         dry_run: change.dry_run,
-        selected: list::total(&groups),
-        marked: 0,
+        selected: plan.selected(),
         rate: args.rate,
         groups: groups.iter().map(OfGroup::from).collect(),
+        undone: &plan.undone,
+        ..Document::default()
     };
-    if groups.is_empty() {
+    if document.selected == 0 {
         terminal::note(letters.none(&change.filter).await?);
         return Ok(Report::new("", &document)?.code(Code::No));
     }
     note_unmatched(&change.filter, document.selected);
-    let summary = list::summary(&groups);
+    let summary = format!(
+        "{}\n\n{}",
+        list::summary(&groups),
+        action::sentences(&[], &plan.warnings())
+    );
     let how = match (&payload, args.rate) {
         (Some(_), _) => " with the corrected payload".to_owned(),
         (None, Some(rate)) => format!(" at up to {} per second for each consumer", text::number(rate)),
         (None, None) => String::new(),
     };
-    if change.dry_run {
+    let applied = match payload.zip(change.filter.ids.first()) {
+        Some((payload, id)) => correct(letters, args, *id, &payload).await?,
+        None if change.dry_run => None,
+        None => {
+            let applied = actions.apply_letters(&plan, |_| {}).await;
+            Some(applied.map_err(explain(letters.explain_half_way("marked"), &[]))?)
+        }
+    };
+    let summary = summary.trim_end();
+    let Some(applied) = applied else {
         let selected = count(document.selected);
         let text = format!("{summary}\n\n{selected} would be marked for replay{how}; nothing was changed (--dry-run)");
         return Report::new(text, &document);
-    }
-    let marked = match (payload.zip(change.filter.ids.first()), args.rate) {
-        (Some((payload, id)), _) => table.replay_corrected(*id, &payload).await.map(u64::from),
-        (None, Some(rate)) => table.replay_at(&filter, rate).await,
-        (None, None) => table.replay(&filter).await,
     };
-    document.marked = marked.map_err(letters.explain())?;
+    document.marked = applied.count(Disposition::Done);
+    document.outcome = Outcome::from(&applied);
+    let marked = count(document.marked);
     let text = format!(
-        "{summary}\n\nmarked {} for replay{how}\n{WORKER}",
-        count(document.marked)
+        "{summary}\n\nmarked {marked} for replay{how}{}\n{WORKER}",
+        action::notes(&applied, count)
     );
-    Report::new(text, &document)
+    Ok(Report::new(text, &document)?.yes_if(applied.is_complete()))
 }
 
+/// Returns `None` after a dry run, which only checks the payload.
+async fn correct<DB: Backend>(
+    letters: &Letters<'_, DB>,
+    args: &ReplayArgs,
+    id: i64,
+    payload: &[u8],
+) -> Result<Option<Applied>, Failure> {
+    const HINTS: Hints<'_> = &[
+        (ObjectionKind::Invalid, NAME_A_FILE),
+        (ObjectionKind::Doubtful, "to use it as it is, add `--force`"),
+    ];
+    let actions = actions(letters.database);
+    let explain = explain(letters.explain(), HINTS);
+    let plan = actions.plan_correction(id).await.map_err(&explain)?;
+    if args.change.dry_run {
+        actions
+            .check_correction(&plan, payload, args.force)
+            .await
+            .map_err(&explain)?;
+        return Ok(None);
+    }
+    Ok(Some(
+        actions
+            .apply_correction(&plan, payload, args.force)
+            .await
+            .map_err(&explain)?,
+    ))
+}
+
+/// Reads at most one byte more than a letter holds.
 fn read(file: &Path) -> Result<Vec<u8>, Failure> {
-    let (mut payload, limit) = (Vec::new(), MAX_LETTER_BYTES as u64 + 1);
-    let length = if file == Path::new("-") {
+    let mut payload = Vec::new();
+    let limit = MAX_LETTER_BYTES as u64 + 1;
+    let read = if file == Path::new("-") {
         io::stdin().take(limit).read_to_end(&mut payload)
     } else {
         File::open(file).and_then(|file| file.take(limit).read_to_end(&mut payload))
     };
-    let problem = match length {
-        // Most likely, an earlier command in the pipeline has failed.
-        Ok(0) => "is empty".to_owned(),
-        Ok(1..=MAX_LETTER_BYTES) => return Ok(payload),
-        Ok(_) => format!("is over the limit of {} bytes", text::number(MAX_LETTER_BYTES)),
-        Err(error) => format!("cannot be read: {error}"),
-    };
-    Err(
-        Failure::usage(format!("--payload {}: the payload {problem}", file.display()))
-            .remedy("name a file with the corrected payload, or `-` for stdin; nothing was changed"),
-    )
+    let unreadable = |error| format!("--payload {}: the payload cannot be read: {error}", file.display());
+    read.map_err(|error| Failure::usage(unreadable(error)).remedy(NAME_A_FILE))?;
+    Ok(payload)
 }

@@ -5,11 +5,15 @@ use std::fmt::Write as _;
 use idem::Backend;
 use idem::effects::Entry;
 use idem::failures::{Contents, Filter, State};
+use idem::operator::Record;
 use serde::Serialize;
 
 use super::letters::Letters;
 use super::list::OfLetter;
+use crate::args::ShowArgs;
+use crate::commands::action::actions;
 use crate::commands::effects::OfEntry;
+use crate::commands::history::OfRecord;
 use crate::commands::shared::{BYTES, Bytes, beginning};
 use crate::failure::{Code, Failure};
 use crate::report::Report;
@@ -26,6 +30,8 @@ struct Document<'c> {
     /// The consumers that a replay does not run again.
     done_by: &'c [String],
     effects: Vec<OfEntry<'c>>,
+    /// The other payloads with which the message has arrived since.
+    copies: Vec<OfRecord<'c>>,
 }
 
 #[derive(Serialize)]
@@ -34,20 +40,29 @@ struct Header<'c> {
     value: Bytes<'c>,
 }
 
-pub(super) async fn run<DB: Backend>(
-    letters: &Letters<'_, DB>,
-    id: i64,
-    only_payload: bool,
-    original: bool,
-) -> Result<Report, Failure> {
+pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ShowArgs) -> Result<Report, Failure> {
+    let id = args.id;
     let Some(contents) = letters.table.show(id).await.map_err(letters.explain())? else {
         let what = format!("there is no letter {id}; it may have been replayed, dropped or pruned");
         return Err(Failure::new(Code::No, what).remedy("`idem dead list` shows the letters that are left"));
     };
-    let (payload, headers) = (contents.received.payload(), contents.received.headers());
-    if only_payload {
+    let payload = contents.received.payload();
+    let headers = contents.received.headers();
+    let copies = actions(letters.database).copies(id).await.map_err(letters.explain())?;
+    if let Some(wanted) = args.copy {
+        let copy = copies.iter().find(|copy| copy.id == wanted);
+        let Some(payload) = copy.and_then(|copy| copy.replacement.as_deref()) else {
+            let what = format!("letter {id} has no copy {wanted}");
+            return Err(Failure::new(Code::No, what).remedy(format!("`idem dead show {id}` lists its copies")));
+        };
+        return Ok(Report::bytes(payload));
+    } else if args.payload {
         return Ok(Report::bytes(
-            contents.original.as_deref().filter(|_| original).unwrap_or(payload),
+            contents
+                .original
+                .as_deref()
+                .filter(|_| args.original)
+                .unwrap_or(payload),
         ));
     }
     let effects = letters
@@ -68,14 +83,20 @@ pub(super) async fn run<DB: Backend>(
         original: contents.original.as_deref().map(Bytes::of),
         done_by: &contents.done_by,
         effects: effects.iter().map(OfEntry::from).collect(),
+        copies: copies.iter().map(OfRecord::from).collect(),
     };
     Report::new(
-        properties(letters, &contents, &effects) + &beginning(&format!("idem dead show {id}"), payload),
+        properties(letters, &contents, &effects, &copies) + &beginning(&format!("idem dead show {id}"), payload),
         &document,
     )
 }
 
-fn properties<DB: Backend>(letters: &Letters<'_, DB>, contents: &Contents, effects: &[Entry]) -> String {
+fn properties<DB: Backend>(
+    letters: &Letters<'_, DB>,
+    contents: &Contents,
+    effects: &[Entry],
+    copies: &[Record],
+) -> String {
     let letter = &contents.letter;
     let mut out = String::new();
     let mut line = |name: &str, value: &str| {
@@ -122,6 +143,17 @@ fn properties<DB: Backend>(letters: &Letters<'_, DB>, contents: &Contents, effec
         line(
             "original",
             &format!("{}, since corrected; `--payload --original` writes it", size(original)),
+        );
+    }
+    for Record {
+        id, at, replacement, ..
+    } in copies
+    {
+        let size = size(replacement.as_deref().unwrap_or_default());
+        let age = letters.age(*at);
+        line(
+            "copy",
+            &format!("{size} that the producer sent {age} ago; `--payload --copy {id}` writes them"),
         );
     }
     line("payload", &size(contents.received.payload()));

@@ -62,7 +62,7 @@ pub(super) fn describe(entry: &Entry) -> String {
 }
 
 /// The status with its meaning.
-pub(super) fn status(status: Status) -> String {
+fn status(status: Status) -> String {
     let meaning = match status {
         Status::InFlight => "a worker is calling the provider, or has just got its result",
         Status::Unanswered => "the next delivery repeats the call with the same key",

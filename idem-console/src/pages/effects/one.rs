@@ -6,7 +6,7 @@ use idem::failures::{Filter, Letter};
 use maud::{Markup, html};
 
 use crate::app::App;
-use crate::pages::effects::outcome::Outcome;
+use crate::pages::effects::outcome;
 use crate::pages::rows;
 use crate::params::Params;
 use crate::problem::Problem;
@@ -15,14 +15,14 @@ use crate::view::parts::{banner, error_card, exact_time, fact, heading, message_
 use crate::view::payload;
 use crate::visit::Visit;
 
-pub(super) async fn find<DB: Backend>(app: &App<DB>, key: EffectKey) -> Result<Entry, Problem> {
+async fn find<DB: Backend>(app: &App<DB>, key: EffectKey) -> Result<Entry, Problem> {
     let remedy = "The key may be another deployment's, or the pruner has removed the effect.";
     let missing = || Problem::not_found("There is no effect with this key", remedy);
     app.ledger.show(&key).await?.ok_or_else(missing)
 }
 
 /// The letters of the effect's own consumer and message, which settling marks for replay.
-pub(super) async fn letters<DB: Backend>(app: &App<DB>, entry: &Entry) -> Result<Vec<Letter>, Problem> {
+async fn letters<DB: Backend>(app: &App<DB>, entry: &Entry) -> Result<Vec<Letter>, Problem> {
     let filter = Filter::all().consumer(&entry.consumer);
     let filter = match entry.message.strip_prefix('|') {
         Some(key) => filter.business_key(key),
@@ -93,17 +93,18 @@ fn meaning(entry: &Entry) -> &'static str {
 }
 
 fn choices(visit: &Visit, entry: &Entry) -> Markup {
-    let possible: Vec<Outcome> = Outcome::ALL.into_iter().filter(|it| it.is_possible(entry)).collect();
+    let mut possible = Vec::from(outcome::all(entry));
+    possible.retain(|settlement| settlement.check(entry).is_ok());
     let path = format!("/effects/{}/settle", entry.key);
     html! {
         @if visit.may_change() && !possible.is_empty() {
             section.card {
                 h2 { "What does the provider say?" }
                 ul.rows {
-                    @for outcome in possible {
+                    @for settlement in &possible {
                         li.concern {
-                            div.main { strong.title { (outcome.finding(entry)) } p.faint { (outcome.consequence(entry)) } }
-                            a.button href=(visit.url_with(&path, &Params::of("as", outcome))) { "Settle as " (outcome) "…" }
+                            div.main { strong.title { (outcome::finding(settlement)) } p.faint { (settlement.consequence(entry)) } }
+                            a.button href=(visit.url_with(&path, &Params::of("as", settlement))) { "Settle as " (settlement) "…" }
                         }
                     }
                 }

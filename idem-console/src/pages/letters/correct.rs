@@ -4,143 +4,164 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use idem::Backend;
-use idem::failures::{Contents, State};
+use idem::operator::{ActionError, CorrectionPlan, LetterAction, ObjectionKind};
 use maud::{Markup, html};
-use sha2::{Digest as _, Sha256};
 
 use crate::app::App;
-use crate::jobs::Action;
-use crate::pages::letters::{one, progress};
+use crate::pages::letters::{bulk, progress};
 use crate::params::Params;
-use crate::problem::Problem;
+use crate::problem::{Problem, capitalized};
 use crate::reply::{Answer, Reply};
-use crate::text::milliseconds;
-use crate::view::parts::{Tone, banner, error_card, heading, hidden_fields};
+use crate::view::parts::{Tone, banner, consequences, error_card, heading, hidden_fields};
 use crate::view::payload::{self, Form, MOST_FORMATTED};
 use crate::visit::Visit;
 
 const TOO_LARGE: &str = "The console corrects up to 128 KiB. For more, use `idem dead replay ID --payload FILE`.";
 
+/// Why a payload was not taken, and whether the visitor may insist on it.
+struct Fault {
+    text: String,
+    is_doubt: bool,
+}
+
+/// The field `copy` starts from a payload that the producer has sent since, instead of the letter's.
 pub(crate) async fn edit<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> Answer {
-    let contents = find(app, visit, id).await?;
-    let payload = contents.received.payload();
-    let text = payload::editable(payload, Form::of(payload));
-    Ok(editor(visit, &contents, &text, None))
+    let plan = plan(app, visit, id).await?;
+    let mut payload = plan.contents.received.payload().to_vec();
+    if let Some(wanted) = visit.params.parsed::<i64>("copy")? {
+        let copies = app.actions(visit).copies(id).await?;
+        let copy = copies
+            .into_iter()
+            .find(|copy| copy.id == wanted)
+            .and_then(|copy| copy.replacement);
+        payload = copy
+            .ok_or_else(|| Problem::not_found("The letter has no such copy", "The letter's page lists its copies."))?;
+        check_size(&payload)?;
+    }
+    let form = Form::of(&payload);
+    Ok(editor(visit, &plan, form, &payload::editable(&payload, form), None))
 }
 
 /// The field `step` says whether to edit again, to show the difference, or to replay.
 pub(crate) async fn submit<DB: Backend>(app: &Arc<App<DB>>, visit: &Visit, id: i64) -> Answer {
-    let contents = find(app, visit, id).await?;
-    if visit.params.get("seen") != Some(&digest(&contents)) {
-        return Err(Problem::changed("The letter has changed since you opened it"));
-    }
+    let plan = plan(app, visit, id).await?;
+    plan.confirm(visit.params.get("seen").unwrap_or_default())?;
+    let form = match visit.params.get("form") {
+        Some("hex") => Form::Hex,
+        Some(_) => Form::Text,
+        None => Form::of(plan.contents.received.payload()),
+    };
     // Browsers send each line break as CR LF.
     let text = visit.params.get("payload").unwrap_or_default().replace("\r\n", "\n");
-    let corrected = match decode(&text, Form::of(contents.received.payload())) {
-        Ok(corrected) => corrected,
-        Err(fault) => return Ok(editor(visit, &contents, &text, Some(&fault))),
+    let step = visit.params.choice("step", &["edit", "review", "replay"])?;
+    let actions = app.actions(visit);
+    let insists = visit.params.get("insist").is_some();
+    let again = |text_of_fault: String, is_doubt| {
+        let fault = Fault {
+            text: text_of_fault,
+            is_doubt,
+        };
+        Ok(editor(visit, &plan, form, &text, Some(&fault)))
     };
-    match visit.params.choice("step", &["edit", "review", "replay"])? {
+    let Some(corrected) = decode(&text, form) else {
+        return again("Write each byte as two hexadecimal digits.".to_owned(), false);
+    };
+    if let Err(error) = actions.check_correction(&plan, &corrected, insists).await {
+        let ActionError::Refused(objection) = error else {
+            return Err(error.into());
+        };
+        return again(
+            format!("{}.", capitalized(&objection.to_string())),
+            objection.kind == ObjectionKind::Doubtful,
+        );
+    }
+    match step {
         Some("replay") => {}
-        Some("edit") => return Ok(editor(visit, &contents, &text, None)),
-        _ => return Ok(review(visit, &contents, &text, &corrected)),
+        Some("edit") => return Ok(editor(visit, &plan, form, &text, None)),
+        _ => return Ok(review(visit, &plan, form, &text, &corrected)),
     }
-    let job = app.jobs.add(Action::Replay(None), 1)?;
-    let is_marked = app.letters.replay_corrected(id, &corrected).await;
-    if !is_marked.inspect_err(|_| job.end(Ok(())))? {
-        job.end(Ok(()));
-        return Err(Problem::changed("The letter is gone"));
-    }
+    let job = app.jobs.add(LetterAction::Replay(None), 1)?;
+    let applied = actions.apply_correction(&plan, &corrected, insists).await;
+    let applied = applied.inspect_err(|_| job.end(Ok(())))?;
     app.changed(visit, format!("corrected dead letter {id}, and marked it for replay"));
-    job.update(|progress| progress.changed = 1);
-    let (app, reply) = (Arc::clone(app), progress::redirect(visit, &job));
-    tokio::spawn(async move {
-        job.end(job.watch(&app.letters, &[id]).await);
-        app.concerns.expire();
-    });
+    job.note(&applied.items);
+    let reply = progress::redirect(visit, &job);
+    let app = Arc::clone(app);
+    tokio::spawn(async move { bulk::follow(&app, &job, &applied).await });
     Ok(reply)
 }
 
-async fn find<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> Result<Contents, Problem> {
+async fn plan<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> Result<CorrectionPlan, Problem> {
     visit.require_changes()?;
     visit.require_data()?;
-    let contents = one::find(app, id).await?;
-    if contents.letter.state == State::Archived {
-        return Err(Problem::bad_request("An archived letter cannot be replayed."));
-    }
-    if contents.received.payload().len() > MOST_FORMATTED {
+    let plan = app.actions(visit).plan_correction(id).await?;
+    check_size(plan.contents.received.payload())?;
+    Ok(plan)
+}
+
+fn check_size(payload: &[u8]) -> Result<(), Problem> {
+    if payload.len() > MOST_FORMATTED {
         return Err(Problem::new(
             StatusCode::PAYLOAD_TOO_LARGE,
             "The payload is too large",
             TOO_LARGE,
         ));
     }
-    Ok(contents)
+    Ok(())
 }
 
-/// Changes if someone else corrects or replays the letter.
-fn digest(contents: &Contents) -> String {
-    let (letter, payload) = (&contents.letter, Sha256::digest(contents.received.payload()));
-    format!(
-        "{}-{}-{}",
-        letter.state,
-        milliseconds(letter.last_at),
-        hex::encode(payload)
-    )
-}
-
-fn decode(text: &str, form: Form) -> Result<Vec<u8>, String> {
+fn decode(text: &str, form: Form) -> Option<Vec<u8>> {
     match form {
-        _ if text.trim().is_empty() => Err("The payload is empty.".to_owned()),
-        Form::Json => match payload::check_json(text) {
-            Ok(()) => Ok(text.into()),
-            Err(error) => Err(format!("This is not valid JSON: {error}.")),
-        },
-        Form::Text => Ok(text.into()),
-        Form::Hex => hex::decode(text.split_whitespace().collect::<String>())
-            .map_err(|_| "Write each byte as two hexadecimal digits.".to_owned()),
+        Form::Json | Form::Text => Some(text.into()),
+        Form::Hex => hex::decode(text.split_whitespace().collect::<String>()).ok(),
     }
 }
 
-fn frame(visit: &Visit, contents: &Contents, form: &Markup) -> Markup {
-    let id = contents.letter.id;
-    let (back, label) = (visit.url(format!("/letters/{id}")), format!("Letter #{id}"));
+fn frame(visit: &Visit, plan: &CorrectionPlan, form: Form, fields: &Markup) -> Markup {
+    let letter = &plan.contents.letter;
+    let back = visit.url(format!("/letters/{}", letter.id));
+    let hidden = Params::of("seen", plan.seen()).with("form", if form == Form::Hex { "hex" } else { "text" });
     html! {
         div.focus {
-            (heading(Some((back.clone(), &label)), &html! { "Correct the payload" }, &html! {}))
-            (error_card(visit, &contents.letter.error))
-            form.card method="post" action={ (back) "/correct" } {
-                (hidden_fields(&Params::of("seen", digest(contents))))
-                (form)
-            }
+            (heading(Some((back.clone(), &format!("Letter #{}", letter.id))), &html! { "Correct the payload" }, &html! {}))
+            (error_card(visit, &letter.error))
+            form.card method="post" action={ (back) "/correct" } { (hidden_fields(&hidden)) (fields) }
         }
     }
 }
 
-fn editor(visit: &Visit, contents: &Contents, text: &str, fault: Option<&str>) -> Reply {
-    let form = html! {
-        div.head { h2 { label for="payload" { "Payload" } } span.faint { (Form::of(contents.received.payload()).label()) } }
+fn editor(visit: &Visit, plan: &CorrectionPlan, form: Form, text: &str, fault: Option<&Fault>) -> Reply {
+    let fields = html! {
+        div.head { h2 { label for="payload" { "Payload" } } span.faint { (form.label()) } }
         div.pad {
-            @if let Some(fault) = fault { (banner(Tone::Bad, fault)) }
+            @if let Some(fault) = fault { (banner(Tone::Bad, &fault.text)) }
             // Browsers drop the first line break of a text area, so the payload's own must not be the first.
             textarea id="payload" name="payload" rows="14" spellcheck="false" autocapitalize="off" autofocus { "\n" (text) }
+            @if fault.is_some_and(|fault| fault.is_doubt) {
+                label { input type="checkbox" name="insist"; " Use this payload anyway" }
+            }
         }
         div.foot { button.primary name="step" value="review" { "Review the change" } }
     };
     let status = fault.map_or(StatusCode::OK, |_| StatusCode::UNPROCESSABLE_ENTITY);
-    Reply::Page(status, "Correct the payload".to_owned(), frame(visit, contents, &form))
+    Reply::Page(
+        status,
+        "Correct the payload".to_owned(),
+        frame(visit, plan, form, &fields),
+    )
 }
 
-fn review(visit: &Visit, contents: &Contents, text: &str, corrected: &[u8]) -> Reply {
-    let form = html! {
+fn review(visit: &Visit, plan: &CorrectionPlan, form: Form, text: &str, corrected: &[u8]) -> Reply {
+    let fields = html! {
         input type="hidden" name="payload" value=(text);
+        (hidden_fields(&visit.params.only(&["insist"])))
         h2 { "Your change" }
-        (payload::diff(contents.received.payload(), corrected))
-        p.pad.faint { "The handler gets the corrected payload, which must have the same key. The letter keeps the original until the replay succeeds." }
+        (payload::diff(plan.contents.received.payload(), corrected))
+        div.pad.text { (consequences(&plan.consequences(), &plan.warnings())) }
         div.foot {
             button name="step" value="edit" { "Keep editing" }
             button.primary name="step" value="replay" { "Replay with this payload" }
         }
     };
-    Reply::page("Review the change", frame(visit, contents, &form))
+    Reply::page("Review the change", frame(visit, plan, form, &fields))
 }

@@ -2,7 +2,8 @@
 
 use idem::Backend;
 use idem::effects::{self, Entry};
-use idem::failures::{Contents, Letter, State};
+use idem::failures::{Contents, Filter, Letter, State};
+use idem::operator::{LetterAction, LetterPlan, Record};
 use maud::{Markup, html};
 
 use crate::app::App;
@@ -14,12 +15,12 @@ use crate::reply::{Answer, Reply};
 use crate::summary::START_A_REPLAYER;
 use crate::text::milliseconds;
 use crate::view::parts::{
-    Tone, banner, error_card, exact_time, fact, headers_card, heading, message_link, name, post_button,
+    Tone, banner, error_card, exact_time, fact, headers_card, heading, message_link, name, post_button, time,
 };
 use crate::view::payload::{self, MOST_FORMATTED};
 use crate::visit::Visit;
 
-pub(super) async fn find<DB: Backend>(app: &App<DB>, id: i64) -> Result<Contents, Problem> {
+async fn find<DB: Backend>(app: &App<DB>, id: i64) -> Result<Contents, Problem> {
     let remedy = "A letter is removed once it has been replayed or dropped. Search for its message to see which.";
     let gone = || Problem::not_found(format!("There is no letter #{id}"), remedy);
     app.letters.show(id).await?.ok_or_else(gone)
@@ -31,13 +32,18 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
     // A letter may stand for the handlers of other consumers, so their effects count too.
     let messages = effects::Filter::all().messages(bulk::keys(letter));
     let effects = app.ledger.list(&messages, 20).await?;
+    let actions = app.actions(visit);
+    let copies = actions.copies(id).await?;
+    let replay = actions
+        .plan_letters(LetterAction::Replay(None), &Filter::all().ids([id]), 1)
+        .await?;
     let lacks_replayer = letter.state == State::Replay && !app.letters.has_active_worker().await?;
     let headers = contents.received.headers().iter();
     let headers: Vec<_> = headers.map(|(name, value)| (name.as_str(), &value[..])).collect();
     let download = visit.url(format!("/letters/{id}/payload"));
     let title = html! { "Letter #" (id) " " (rows::state(rows::letter_state(letter.state))) };
     let body = html! {
-        (heading(Some((visit.url("/letters"), "Dead letters")), &title, &actions(visit, letter)))
+        (heading(Some((visit.url("/letters"), "Dead letters")), &title, &buttons(visit, letter, &replay)))
         @if lacks_replayer { (banner(Tone::Warn, &format!("No replayer is at work. {START_A_REPLAYER}"))) }
         div.columns {
             div {
@@ -50,6 +56,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
                         @if original.len().max(current.len()) <= MOST_FORMATTED { (payload::diff(original, current)) }
                     }
                 }
+                @for copy in &copies { (copy_card(visit, &contents, copy)) }
                 (headers_card(visit, &headers))
             }
             (facts(visit, &contents))
@@ -66,18 +73,41 @@ pub(crate) async fn download<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64)
     Ok(Reply::Download(format!("letter-{id}.bin"), payload))
 }
 
-fn actions(visit: &Visit, letter: &Letter) -> Markup {
+/// A replay asks first only if its plan has a warning.
+fn buttons(visit: &Visit, letter: &Letter, replay: &LetterPlan) -> Markup {
     let only = Params::of("id", letter.id).with("state", letter.state);
     let as_it_is = only
         .with("count", 1)
+        .with("seen", replay.seen())
         .with("as_of", milliseconds(letter.last_at).saturating_add(1));
     html! {
         @if visit.may_change() {
             a.button.danger href=(visit.url_with("/letters/drop", &only)) { "Drop…" }
             @if letter.state != State::Archived {
                 @if visit.shows_data() { a.button href=(visit.url(format!("/letters/{}/correct", letter.id))) { "Correct…" } }
-                (post_button(&visit.url("/letters/replay"), &as_it_is, "primary", "Replay"))
+                @if replay.warnings().is_empty() { (post_button(&visit.url("/letters/replay"), &as_it_is, "primary", "Replay")) }
+                @else { a.button href=(visit.url_with("/letters/replay", &only)) { "Replay…" } }
             }
+        }
+    }
+}
+
+/// Another payload with which the message has arrived, as its difference from the letter's.
+fn copy_card(visit: &Visit, contents: &Contents, copy: &Record) -> Markup {
+    let current = contents.received.payload();
+    let sent = copy.replacement.as_deref().unwrap_or_default();
+    let is_shown = visit.shows_data() && sent.len().max(current.len()) <= MOST_FORMATTED;
+    let correct = visit.url_with(
+        format!("/letters/{}/correct", contents.letter.id),
+        &Params::of("copy", copy.id),
+    );
+    html! {
+        section.card {
+            div.head {
+                h2 { "The producer sent another payload" } span.faint { (time(copy.at)) }
+                @if is_shown && visit.may_change() && contents.letter.state != State::Archived { a.end href=(correct) { "Use it…" } }
+            }
+            @if is_shown { (payload::diff(current, sent)) }
         }
     }
 }

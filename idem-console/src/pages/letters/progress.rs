@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use idem::Backend;
+use idem::operator::{Applied, LetterAction};
 use maud::{Markup, html};
 
 use crate::app::App;
-use crate::jobs::{Action, Job, Phase, Progress};
+use crate::jobs::{Job, Phase, Progress};
 use crate::problem::Problem;
 use crate::reply::{Answer, Reply};
 use crate::summary::START_A_REPLAYER;
@@ -28,7 +29,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
     let progress = job
         .ok_or_else(|| Problem::not_found("This progress is not known here", remedy))?
         .progress();
-    let (is_drop, has_ended) = (progress.action == Action::Drop, progress.phase == Phase::Ended);
+    let (is_drop, has_ended) = (progress.action == LetterAction::Drop, progress.phase == Phase::Ended);
     let tried = progress.replayed + progress.failed;
     let is_waiting = !is_drop && progress.phase != Phase::Changing && tried < progress.changed;
     let lacks_replayer = is_waiting && !app.letters.has_active_worker().await?;
@@ -48,12 +49,13 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
         div.focus id="live" data-refresh=[(!has_ended).then_some(1)] {
             (heading(Some((visit.url("/letters"), "Dead letters")), &html! { (title) }, &html! {}))
             (warnings(&progress, is_waiting, lacks_replayer))
+            (undone(visit, &progress.undone))
             section.card {
                 div.pad.text {
                     progress max=(total.max(1)) value=(done) aria-label="Progress" {}
                     p.faint {
                         (number(done)) " of " (count(total, "letter"))
-                        @if let Action::Replay(Some(rate)) = progress.action { ", at up to " (number(rate.into())) " a second" }
+                        @if let LetterAction::Replay(Some(rate)) = progress.action { ", at up to " (number(rate.into())) " a second" }
                     }
                 }
                 (figures(&progress))
@@ -76,6 +78,7 @@ fn warnings(progress: &Progress, is_waiting: bool, lacks_replayer: bool) -> Mark
         } @else if lacks_replayer {
             (banner(Tone::Info, "No replayer is at work yet. Waiting for one to pick the letters up…"))
         }
+        @if progress.is_unrecorded { (banner(Tone::Info, Applied::NOT_RECORDED)) }
         @if progress.out_of_turn > 0 {
             @let letters = count(progress.out_of_turn, "letter");
             (banner(Tone::Warn, &format!("Left {letters} out of turn: under `gapless`, the earlier versions have to go first.")))
@@ -83,14 +86,27 @@ fn warnings(progress: &Progress, is_waiting: bool, lacks_replayer: bool) -> Mark
     }
 }
 
+fn undone(visit: &Visit, ids: &[i64]) -> Markup {
+    const MOST: usize = 200;
+    html! {
+        @if !ids.is_empty() {
+            p.banner.warn {
+                "Skipped " (count(ids.len() as u64, "letter")) " whose replay would repeat an effect that was undone:"
+                @for id in ids.iter().take(MOST) { " " a href=(visit.url(format!("/letters/{id}"))) { "#" (id) } }
+                @if ids.len() > MOST { " …" }
+            }
+        }
+    }
+}
+
 fn figures(progress: &Progress) -> Markup {
     let spared = progress
         .confirmed
-        .saturating_sub(progress.changed + progress.out_of_turn);
+        .saturating_sub(progress.changed + progress.out_of_turn + progress.undone.len() as u64);
     let figure = |label: &str, value| html! { div { dt { (label) } dd { (number(value)) } } };
     html! {
         dl.figures {
-            @if progress.action == Action::Drop { (figure("Dropped", progress.changed)) } @else {
+            @if progress.action == LetterAction::Drop { (figure("Dropped", progress.changed)) } @else {
                 (figure("Marked", progress.changed))
                 (figure("Replayed", progress.replayed))
                 (figure("Failed again", progress.failed))

@@ -1,15 +1,18 @@
 //! Collects what the tables know about one message.
 
 use idem::failures::{self, Attempts, Letter};
-use idem::operator::{Claim, State};
+use idem::operator::{Claim, Record, State};
 use idem::outbox::{self, EventId, Outgoing};
 use idem::{Backend, effects};
 
 use crate::app::App;
 use crate::problem::{Problem, if_used};
 use crate::text;
+use crate::visit::Visit;
 
 const MOST_CONSUMERS: usize = 1000;
+
+const MOST_RECORDS: u32 = 50;
 
 /// For how many of a message's claims events are looked for.
 const MOST_CAUSES: usize = 10;
@@ -28,12 +31,14 @@ pub(super) struct Story {
     /// The events that the message has caused, and the claims that have their ids.
     pub(super) events: Vec<outbox::Entry>,
     pub(super) received: Vec<Claim>,
+    /// What operators have done, the newest first.
+    pub(super) records: Vec<Record>,
     /// What could not be looked for.
     pub(super) gaps: Vec<&'static str>,
 }
 
 impl Story {
-    pub(super) async fn read<DB: Backend>(app: &App<DB>, id: &str) -> Result<Self, Problem> {
+    pub(super) async fn read<DB: Backend>(app: &App<DB>, visit: &Visit, id: &str) -> Result<Self, Problem> {
         // The id may be a stored key, a business key, or text in which the library has escaped the separators.
         let mut keys = vec![
             id.to_owned(),
@@ -55,12 +60,25 @@ impl Story {
         if if_used(story.read_events(app, id.trim()).await)?.is_none() {
             story.gaps.push("This database has no outbox.");
         }
+        match app.actions(visit).history(&keys, MOST_RECORDS).await? {
+            Some(records) => story.records = records,
+            None => story.gaps.push(
+                "Operators' changes are not recorded, because the table `idem_history` is missing or unreadable.",
+            ),
+        }
         Ok(story)
     }
 
     pub(super) fn is_empty(&self) -> bool {
         let rows = self.claims.len() + self.attempts.len() + self.effects.len() + self.letters.len();
-        rows == 0 && self.origin.is_none()
+        rows == 0 && self.origin.is_none() && self.records.is_empty()
+    }
+
+    pub(super) fn stored_key(&self) -> Option<&str> {
+        let of_claims = self.claims.iter().map(|claim| claim.key.as_str());
+        of_claims
+            .chain(self.effects.iter().map(|entry| entry.message.as_str()))
+            .next()
     }
 
     async fn read_failures<DB: Backend>(&mut self, app: &App<DB>, keys: &[String]) -> Result<(), Problem> {

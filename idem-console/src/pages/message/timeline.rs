@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use idem::failures::{Attempts, Letter};
-use idem::operator::{Claim, State};
+use idem::operator::{Claim, Record, State};
 use idem::{effects, outbox};
 use maud::{Markup, html};
 
@@ -39,6 +39,7 @@ pub(super) fn render(visit: &Visit, story: &Story) -> Markup {
     steps.extend(claims.map(|it| claim(visit, it)));
     steps.extend(story.letters.iter().map(|it| letter(visit, it)));
     steps.extend(story.events.iter().map(|entry| event(visit, entry, &story.received)));
+    steps.extend(story.records.iter().rev().map(|it| record(visit, it)));
     steps.sort_by_key(|step| step.at);
     html! {
         ol.timeline {
@@ -124,6 +125,19 @@ fn letter(visit: &Visit, letter: &Letter) -> Step {
             a href=(visit.url(format!("/letters/{}", letter.id))) { "letter #" (letter.id) } " " (rows::state(state))
         },
         detail: html! { p.reason { (data(visit, &letter.error, 500)) } },
+    }
+}
+
+fn record(visit: &Visit, record: &Record) -> Step {
+    let shown = |bytes: &[u8]| data(visit, &String::from_utf8_lossy(bytes), 500);
+    Step {
+        at: record.at,
+        tone: Tone::Info,
+        title: html! { strong { (name(&record.who)) } " " (name(&record.summary())) },
+        detail: html! {
+            @if let Some(replaced) = &record.replaced { p { "Before: " code { (shown(replaced)) } } }
+            @if let Some(replacement) = &record.replacement { p { "After: " code { (shown(replacement)) } } }
+        },
     }
 }
 

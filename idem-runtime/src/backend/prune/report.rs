@@ -20,6 +20,8 @@ pub struct Pruned {
     pub attempts: u64,
     /// How many rows were removed from the ledger of effects. An archive gets those rows too.
     pub effects: u64,
+    /// How many records were removed from the history of operators' actions.
+    pub records: u64,
     /// How many days were created in the table by days.
     pub days_created: u32,
     /// How many days were dropped from the table by days.
@@ -60,6 +62,9 @@ impl std::fmt::Display for Pruned {
         }
         if self.effects > 0 {
             write!(f, ", {} removed from the ledger", counted(self.effects, "effect"))?;
+        }
+        if self.records > 0 {
+            write!(f, ", {} removed from the history", counted(self.records, "record"))?;
         }
         if self.is_busy {
             f.write_str("; another pruner is at work")?;

@@ -27,6 +27,9 @@ const MOST_CRASHES: u32 = 3;
 /// A letter's first replay is dropped after this many timeouts.
 const TIMEOUTS_OF_A_REPLAY: u32 = 10;
 
+const CORRECTED_DUPLICATE: &str = "the corrected payload is a duplicate of a message that was already processed, so \
+    nothing was applied; compare it with the letter's original payload, and correct it again or drop the letter";
+
 /// How a replay ended, and why.
 pub(super) enum End {
     Done,
@@ -59,12 +62,23 @@ impl<DB: Backend> Replayer<'_, DB> {
         let Some(started) = self.start(id, lease).await? else {
             return Ok(None);
         };
-        let (contents, revision, crashes) = (started.contents, started.revision, started.crashes);
+        let Started {
+            contents,
+            revision,
+            crashes,
+            rate,
+        } = started;
+        let is_corrected = contents
+            .original
+            .as_ref()
+            .is_some_and(|original| original != contents.received.payload());
         let ours = format!("id = {id} AND revision = {revision}");
         let (replaying, lane) = self.replaying(contents, revision, handler);
         let letter = &replaying.letter;
         let has_key = letter.key.is_some() || letter.business_key.is_some();
-        let (consumer, has_version) = (letter.consumer.clone(), letter.version.is_some());
+        let consumer = letter.consumer.clone();
+        let has_version = letter.version.is_some();
+        let received = replaying.received.clone();
         let is_held = lane.as_ref().is_some_and(|lane| !pass.held_lanes.insert(lane.clone()));
         let mut end = if is_held {
             End::Postponed("an earlier letter of its key has to be replayed first".to_owned())
@@ -87,6 +101,11 @@ impl<DB: Backend> Replayer<'_, DB> {
                 "the closure returned Ok, but did not pass letter.source() to the letter's handler, or ignored its error".to_owned(),
             );
         }
+        // Nothing ties a letter without a key to its message, so a correction may have made it another one. After a
+        // crash, the duplicate is more likely the work of the earlier replay.
+        if matches!(end, End::Done) && !has_key && is_corrected && crashes == 1 && received.was_only_duplicate() {
+            end = End::Failed(CORRECTED_DUPLICATE.to_owned());
+        }
         // Only a letter that still holds a version is woken by its predecessor.
         if let End::Early(state @ State::Waiting, _) = &mut end
             && (!has_version || self.passed_in(id).await?.is_some())
@@ -106,7 +125,7 @@ impl<DB: Backend> Replayer<'_, DB> {
         if let (Some(lane), End::Done | End::Failed(_) | End::Early(..)) = (lane, &end) {
             pass.held_lanes.remove(&lane);
         }
-        self.keep_rate(started.rate, began).await;
+        self.keep_rate(rate, began).await;
         Ok(is_ours.then_some((consumer, end)))
     }
 

@@ -104,7 +104,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
                 && record.state == State::Done
                 && claims.iter().any(|claim| !tombstones(claim).is_empty())
             {
-                autonomous::run(self.slot.guard().await?, &queries::wake_letter(record.key)).await?;
+                autonomous::run(self.slot.guard().await?, &queries::wake_letter(DB::SYNTAX, record.key)).await?;
             }
             match record {
                 Some(record) if record.state == State::Done => return self.done(record).await,

@@ -6,7 +6,6 @@ use crate::backend::Backend;
 use crate::error::Error;
 use crate::message::tombstone::Tombstone;
 use crate::protocol::autonomous;
-use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::letter::locked::{LockedClaim, LockedLetter};
 
 /// What became of the letters that were to be discarded.
@@ -50,13 +49,13 @@ pub(crate) async fn discard_if<DB: Backend>(
     then: Then,
     discarded: &mut Discarded,
 ) -> Result<(), Error> {
-    let mut guard = ConnectionGuard::of_pool(pool).await?;
-    let nesting = autonomous::begin(&mut guard).await?;
-    let done = discard_locked::<DB>(guard.connection(), id, condition, then, discarded).await;
-    autonomous::end(&mut guard, nesting, done.map_err(Error::at_letters)).await
+    let mut tx = autonomous::Transaction::begin(pool).await?;
+    let done = discard_in::<DB>(tx.connection(), id, condition, then, discarded).await;
+    tx.end(done, Error::at_letters).await
 }
 
-async fn discard_locked<DB: Backend>(
+/// Like [`discard_if`], in an open transaction.
+pub(crate) async fn discard_in<DB: Backend>(
     conn: &mut DB::Connection,
     id: i64,
     condition: &str,

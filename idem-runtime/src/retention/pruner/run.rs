@@ -11,7 +11,7 @@ use crate::retention::pruner::Pruner;
 use crate::retention::pruner::take::{begin, ended, failed};
 use crate::retention::search_path;
 use crate::sqlx_internals::nesting;
-use crate::{attempts, dead_letters, effects, format, reach};
+use crate::{attempts, dead_letters, effects, format, history, reach};
 
 impl<DB: Backend> Pruner<DB> {
     pub(super) async fn prune(&self, pruned: &mut Pruned) -> Result<(), PruneError> {
@@ -57,6 +57,10 @@ impl<DB: Backend> Pruner<DB> {
             Box::pin(effects::prune::prune(run, ledger, &self.archive, pruned)).await?;
         }
         created.and(attempts.and(letters).map_err(PruneError::Database))?;
+        if !pruned.is_busy {
+            let records = Box::pin(history::prune::prune(run, self.history_window, pruned)).await;
+            records.map_err(PruneError::Database)?;
+        }
         let tables = [
             "processed_messages",
             "processed_messages_by_day",

@@ -1,0 +1,67 @@
+//! `idem erase` erases the data of finished messages.
+
+use std::collections::BTreeMap;
+
+use idem::Backend;
+use idem::operator::ErasurePlan;
+use serde::Serialize;
+
+use super::action::{self, Outcome, actions, explain};
+use super::shared::confirm;
+use crate::args::EraseArgs;
+use crate::database::Database;
+use crate::failure::Failure;
+use crate::report::Report;
+use crate::text;
+
+const RIGHTS: &str = "SELECT, UPDATE and DELETE on idem's tables";
+
+#[derive(Serialize)]
+struct Document {
+    dry_run: bool,
+    /// How many rows of each kind were erased, or would be.
+    erased: BTreeMap<&'static str, u64>,
+    #[serde(flatten)]
+    outcome: Outcome,
+}
+
+pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &EraseArgs) -> Result<Report, Failure> {
+    database.require_claims().await?;
+    let actions = actions(database);
+    let explain = explain(database.explain(RIGHTS), &[]);
+    let mut plan = actions
+        .plan_erasure(&args.keys, args.consumer.as_deref())
+        .await
+        .map_err(&explain)?;
+    let document = |plan: &ErasurePlan, outcome| Document {
+        dry_run: args.dry_run,
+        erased: plan.found.iter().copied().collect(),
+        outcome,
+    };
+    let keys = text::list(&args.keys);
+    if plan.found.is_empty() {
+        let text = format!("no payload, request or result is stored under {keys}; nothing was changed");
+        return Report::new(text, &document(&plan, Outcome::default()));
+    }
+    let consequences = action::sentences(&plan.consequences(), &[]);
+    let preface = format!("{keys}: {}\n{consequences}", plan.summary());
+    if args.dry_run {
+        let text = format!("{preface}\nnothing was changed (--dry-run)");
+        return Report::new(text, &document(&plan, Outcome::default()));
+    }
+    if !args.yes {
+        let question = format!("Erase this data from {}?", database.target);
+        confirm("this command asks first", &preface, &question, "erased")?;
+    }
+    let applied = actions.apply_erasure(&mut plan).await.map_err(&explain)?;
+    let erased = if plan.found.is_empty() {
+        "nothing".to_owned()
+    } else {
+        plan.summary()
+    };
+    let mut text = format!("erased {erased}{}", action::unrecorded(&applied));
+    if args.yes {
+        text = format!("{consequences}\n{text}");
+    }
+    Report::new(text, &document(&plan, Outcome::from(&applied)))
+}

@@ -1,0 +1,69 @@
+//! Keeps a message that arrives again with another payload while its dead letter waits.
+//!
+//! The producer may have corrected the message. The copy is kept in the history, beside its letter, and changes nothing
+//! until an operator uses it as the letter's payload.
+
+use crate::backend::Backend;
+use crate::error::Error;
+use crate::history::entry::Action;
+use crate::history::recorder::{Recorder, Subject};
+use crate::message::key::EncodedKey;
+use crate::protocol::autonomous;
+use crate::protocol::connection::ConnectionGuard;
+use crate::protocol::letter::locked::claim_row;
+use crate::protocol::request::MessageRequest;
+
+/// How many copies one letter keeps. Each is compared with every further one.
+const MOST_COPIES: usize = 20;
+
+/// Returns `false` if the payload is new and the history cannot take it, so that it needs a letter of its own.
+pub(super) async fn keep<DB: Backend>(
+    guard: &mut ConnectionGuard<'_, DB>,
+    message: &MessageRequest<'_>,
+    payload: &[u8],
+) -> Result<bool, Error> {
+    let Some(id) = message.id() else { return Ok(true) };
+    let select = format!(
+        "SELECT id, payload, corrected FROM idem_dead_letters WHERE {} AND version IS NULL AND state <> 'archived' ORDER BY id",
+        claim_row(DB::SYNTAX, message.consumer, id)
+    );
+    let letters = autonomous::run(guard, &select).await?.rows;
+    let mut stored = letters
+        .iter()
+        .flat_map(|row| [row.optional_bytes(1), row.optional_bytes(2)]);
+    let is_payload = |stored: sqlx::Result<Option<Vec<u8>>>| stored.is_ok_and(|it| it.as_deref() == Some(payload));
+    let Some(first) = letters
+        .first()
+        .filter(|_| !payload.is_empty() && !stored.any(is_payload))
+    else {
+        return Ok(true);
+    };
+    let letter = first.number(0).map_err(Error::at_letters)?;
+    let recorder = Recorder::new(guard, "the producer").await?;
+    if !recorder.is_active {
+        return Ok(false);
+    }
+    let select = format!(
+        "SELECT CASE WHEN length(replacement) = {} THEN replacement END FROM idem_history WHERE letter = {letter} AND action = '{}'",
+        payload.len(),
+        Action::Copy.name()
+    );
+    let copies = autonomous::run(guard, &select).await?.rows;
+    if copies.iter().any(|row| is_payload(row.optional_bytes(0))) {
+        return Ok(true);
+    }
+    if copies.len() >= MOST_COPIES {
+        return Ok(false);
+    }
+    let subject = Subject {
+        business_key: message.business_key.as_ref().map(EncodedKey::as_str).map(str::to_owned),
+        letter: Some(letter),
+        ..Subject::message(Some(message.consumer), id)
+    };
+    let nesting = autonomous::begin(guard).await?;
+    let written = recorder
+        .write_with::<DB>(guard.connection(), Action::Copy, &subject, [&[], payload])
+        .await;
+    autonomous::end(guard, nesting, written.map_err(Error::at_letters)).await?;
+    Ok(true)
+}

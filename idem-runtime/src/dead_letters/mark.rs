@@ -1,0 +1,52 @@
+//! Marks letters for replay.
+//!
+//! A replay calls an undone effect again, which would charge a customer who was refunded. So such a letter is only
+//! marked if the filter names it alone.
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::backend::ledger::has_undone;
+use crate::backend::letters::MARK;
+use crate::backend::syntax::or_null;
+use crate::backend::tables::EFFECTS;
+use crate::error::Error;
+use crate::protocol::autonomous;
+use crate::protocol::connection::ConnectionGuard;
+
+/// The condition that a letter has an undone effect. Marking needs no right to the ledger, so the condition is false for a
+/// user who cannot read it.
+pub(crate) async fn undone_condition<DB: Backend>(pool: &Pool<DB>) -> Result<String, Error> {
+    let mut guard = ConnectionGuard::of_pool(pool).await?;
+    let probed = autonomous::run_if_possible(&mut guard, &EFFECTS, &EFFECTS.probe()).await?;
+    Ok(probed.map_or_else(|| "(1 = 0)".to_owned(), |_| has_undone(DB::SYNTAX)))
+}
+
+/// The statement that marks the letters which meet this condition.
+pub(crate) fn statement(condition: &str, rate: Option<u32>) -> String {
+    // With `sql_safe_updates`, MySQL wants a condition on a key.
+    format!(
+        "UPDATE idem_dead_letters SET {MARK}, rate = {} WHERE {condition} AND state <> 'archived' AND id > 0",
+        or_null(rate)
+    )
+}
+
+/// Marks the letters that meet this condition and have no undone effect, and returns how many.
+pub(crate) async fn unless_undone<DB: Backend>(
+    pool: &Pool<DB>,
+    condition: &str,
+    rate: Option<u32>,
+) -> Result<u64, Error> {
+    let update = statement(&format!("{condition} AND NOT {}", undone_condition(pool).await?), rate);
+    // Undoing locks the letter. A statement that had waited for that lock would still read the ledger as it was before.
+    let lock = format!(
+        "SELECT count(*) FROM (SELECT id FROM idem_dead_letters WHERE {condition} {}) AS locked",
+        DB::SYNTAX.for_update
+    );
+    let mut tx = autonomous::Transaction::begin(pool).await?;
+    let marked = match DB::query(tx.connection(), lock).await {
+        Ok(_) => DB::query(tx.connection(), update).await,
+        failed => failed,
+    };
+    Ok(tx.end(marked, Error::at_letters).await?.changed)
+}

@@ -1,0 +1,161 @@
+//! A row of the history, as operators see it.
+
+use std::time::SystemTime;
+
+use crate::backend::query::Row;
+use crate::message::tombstone::time_of;
+
+/// The layout of the rows that this release writes.
+pub(crate) const VERSION: i64 = 1;
+
+/// One change to one letter, effect, event or claim.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Record {
+    /// The record's id. Later records have higher ones.
+    pub id: i64,
+    /// When the change was made, by the database's clock.
+    pub at: SystemTime,
+    /// Who made the change.
+    pub who: String,
+    /// What was done.
+    pub action: Action,
+    /// The consumer, unless the change concerns an event or all consumers.
+    pub consumer: Option<String>,
+    /// The message's key in its stored form, or the event's id.
+    pub key: Option<String>,
+    /// The message's business key, after a `|`.
+    pub business_key: Option<String>,
+    /// The id of the dead letter.
+    pub letter: Option<i64>,
+    /// The idempotency key of the effect.
+    pub effect: Option<String>,
+    /// The state or the status before the change.
+    pub previous_state: Option<String>,
+    /// The payload or the result that was replaced, unless it has been erased.
+    pub replaced: Option<Vec<u8>>,
+    /// The new payload or result, unless it has been erased.
+    pub replacement: Option<Vec<u8>>,
+}
+
+impl Record {
+    /// The columns after `id`, in the order in which they are read and written.
+    pub(crate) const COLUMNS: &str = "acted_at, actor, action, consumer, message_id, business_key, letter, effect_key, \
+        previous_state, replaced, replacement";
+
+    pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
+        let data = |column| Ok::<_, sqlx::Error>(row.optional_bytes(column)?.filter(|bytes| !bytes.is_empty()));
+        let name = row.text(3)?;
+        let action = Action::ALL.into_iter().find(|action| action.name() == name);
+        Ok(Self {
+            id: row.number(0)?,
+            at: time_of(row.number(1)?),
+            who: row.text(2)?,
+            action: action.unwrap_or(Action::Other),
+            consumer: row.optional_text(4)?,
+            key: row.optional_text(5)?,
+            business_key: row.optional_text(6)?,
+            letter: row.optional_number(7)?,
+            effect: row.optional_text(8)?,
+            previous_state: row.optional_text(9)?,
+            replaced: data(10)?,
+            replacement: data(11)?,
+        })
+    }
+
+    /// What was done, in words that follow the name of whoever did it. They quote no key and no payload.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let letter = self.letter.unwrap_or_default();
+        let effect = self.effect.as_deref().unwrap_or_default();
+        match self.action {
+            Action::Replay => format!("marked letter {letter} for replay"),
+            Action::Correct => format!("corrected the payload of letter {letter}"),
+            Action::Copy => format!("sent the message of letter {letter} again, with another payload"),
+            Action::Drop => format!("dropped letter {letter}"),
+            Action::Archive => format!("archived letter {letter}"),
+            Action::SettleDone => format!("settled the effect {effect} as done"),
+            Action::SettleNotDone => format!("settled the effect {effect} as not done"),
+            Action::SettleUndone => format!("settled the effect {effect} as undone"),
+            Action::RetryEvent => "retried the event".to_owned(),
+            Action::DropEvent => "dropped the event".to_owned(),
+            Action::ResendEvent => "resent the event".to_owned(),
+            Action::Forget => "removed the claim".to_owned(),
+            Action::Erase => "erased the message's data".to_owned(),
+            Action::Other => "made a change that only a newer release knows".to_owned(),
+        }
+    }
+}
+
+/// The kind of a [`Record`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Action {
+    /// A letter was marked for replay.
+    Replay,
+    /// A letter was given another payload, and marked for replay.
+    Correct,
+    /// The producer sent a letter's message again, with another payload. The letter itself is unchanged.
+    Copy,
+    /// A letter was deleted.
+    Drop,
+    /// A letter was archived.
+    Archive,
+    /// An effect was settled as done.
+    SettleDone,
+    /// An effect was settled as not done.
+    SettleNotDone,
+    /// An effect was settled as undone.
+    SettleUndone,
+    /// An event was scheduled for another try.
+    RetryEvent,
+    /// An event, or the copy of a sent one, was deleted.
+    DropEvent,
+    /// A sent event was put back into the outbox.
+    ResendEvent,
+    /// A claim was removed.
+    Forget,
+    /// A message's payloads, requests and results were erased.
+    Erase,
+    /// An action that this release does not know.
+    Other,
+}
+
+impl Action {
+    const ALL: [Self; 13] = [
+        Self::Replay,
+        Self::Correct,
+        Self::Copy,
+        Self::Drop,
+        Self::Archive,
+        Self::SettleDone,
+        Self::SettleNotDone,
+        Self::SettleUndone,
+        Self::RetryEvent,
+        Self::DropEvent,
+        Self::ResendEvent,
+        Self::Forget,
+        Self::Erase,
+    ];
+
+    /// The variant's name in snake case, as it is stored.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Replay => "replay",
+            Self::Correct => "correct",
+            Self::Copy => "copy",
+            Self::Drop => "drop",
+            Self::Archive => "archive",
+            Self::SettleDone => "settle_done",
+            Self::SettleNotDone => "settle_not_done",
+            Self::SettleUndone => "settle_undone",
+            Self::RetryEvent => "retry_event",
+            Self::DropEvent => "drop_event",
+            Self::ResendEvent => "resend_event",
+            Self::Forget => "forget",
+            Self::Erase => "erase",
+            Self::Other => "other",
+        }
+    }
+}

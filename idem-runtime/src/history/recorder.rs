@@ -1,0 +1,108 @@
+//! Writes changes into the history, in the transaction that makes them.
+
+use crate::backend::Backend;
+use crate::backend::syntax::{Syntax, or_null};
+use crate::backend::tables::HISTORY_TABLE;
+use crate::error::Error;
+use crate::history::entry::{Action, Record, VERSION};
+use crate::message::key::MAX_KEY_BYTES;
+use crate::protocol::autonomous;
+use crate::protocol::connection::ConnectionGuard;
+
+/// What a change concerns. The fields are those of a [`Record`].
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Subject {
+    pub(crate) consumer: Option<String>,
+    pub(crate) key: Option<String>,
+    pub(crate) business_key: Option<String>,
+    pub(crate) letter: Option<i64>,
+    pub(crate) effect: Option<String>,
+    pub(crate) previous_state: Option<String>,
+}
+
+impl Subject {
+    /// The message with this stored key, which may be a business key.
+    pub(crate) fn message(consumer: Option<&str>, key: &str) -> Self {
+        let is_business_key = key.starts_with('|');
+        Self {
+            consumer: consumer.map(str::to_owned),
+            key: (!is_business_key).then(|| key.to_owned()),
+            business_key: is_business_key.then(|| key.to_owned()),
+            ..Self::default()
+        }
+    }
+}
+
+/// Records one person's changes. It does nothing if the history cannot be written.
+pub(crate) struct Recorder<'w> {
+    who: &'w str,
+    pub(crate) is_active: bool,
+}
+
+impl<'w> Recorder<'w> {
+    /// Tries the table outside the change's transaction, which a refusal would abort.
+    pub(crate) async fn new<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, who: &'w str) -> Result<Self, Error> {
+        let columns = Record::COLUMNS;
+        let probe = format!(
+            "INSERT INTO idem_history ({columns}, version) SELECT {columns}, version FROM idem_history WHERE id < 0"
+        );
+        let is_active = autonomous::run_if_possible(guard, &HISTORY_TABLE, &probe)
+            .await?
+            .is_some();
+        Ok(Self { who, is_active })
+    }
+
+    /// Records the same action on each of these subjects.
+    pub(crate) async fn write<DB: Backend>(
+        &self,
+        conn: &mut DB::Connection,
+        action: Action,
+        subjects: &[Subject],
+    ) -> sqlx::Result<()> {
+        if self.is_active && !subjects.is_empty() {
+            let row = |subject| format!("({}, NULL, NULL, {VERSION})", self.values(DB::SYNTAX, action, subject));
+            let rows: Vec<String> = subjects.iter().map(row).collect();
+            DB::query(conn, insert(&rows.join(", "))).await?;
+        }
+        Ok(())
+    }
+
+    /// Records an action with the data that it replaced, and the replacement. These are sent as parameters, to stay out
+    /// of logs.
+    pub(crate) async fn write_with<DB: Backend>(
+        &self,
+        conn: &mut DB::Connection,
+        action: Action,
+        subject: &Subject,
+        data: [&[u8]; 2],
+    ) -> sqlx::Result<()> {
+        if self.is_active {
+            let parameters = [1, 2, 3].map(DB::SYNTAX.parameter).join(", ");
+            let row = format!("({}, {parameters})", self.values(DB::SYNTAX, action, subject));
+            DB::query_with(conn, insert(&row), Some((&data, VERSION))).await?;
+        }
+        Ok(())
+    }
+
+    fn values(&self, sql: &Syntax, action: Action, subject: &Subject) -> String {
+        let text = |text: &Option<String>| sql.text_or_null(text.as_deref());
+        // The id of a letter without a key comes from a header, and may have any length.
+        let key = subject.key.as_deref().filter(|key| key.len() <= MAX_KEY_BYTES);
+        let values = [
+            sql.now.to_owned(),
+            sql.text(self.who),
+            sql.text(action.name()),
+            text(&subject.consumer),
+            sql.text_or_null(key),
+            text(&subject.business_key),
+            or_null(subject.letter),
+            text(&subject.effect),
+            text(&subject.previous_state),
+        ];
+        values.join(", ")
+    }
+}
+
+fn insert(rows: &str) -> String {
+    format!("INSERT INTO idem_history ({}, version) VALUES {rows}", Record::COLUMNS)
+}

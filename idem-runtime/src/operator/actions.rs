@@ -1,0 +1,111 @@
+//! The entry to every change that a person makes, and to the history of those changes.
+
+pub(super) mod correct;
+pub(super) mod erase;
+pub(super) mod events;
+pub(super) mod forget;
+pub(super) mod letters;
+pub(super) mod outcome;
+pub(super) mod settle;
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::backend::syntax::one_of;
+use crate::backend::tables::HISTORY_TABLE;
+use crate::dead_letters::queries::read_all;
+use crate::error::Error;
+use crate::error::step::Step;
+use crate::format;
+use crate::history::entry::{Action, Record};
+use crate::history::recorder::Recorder;
+use crate::protocol::autonomous;
+use crate::protocol::connection::ConnectionGuard;
+
+/// The changes that a person makes to dead letters, effects, events and claims. Each has three steps:
+///
+/// 1. **Plan.** A `plan_` method changes nothing. It finds what would change and what follows from that, or objects.
+/// 2. **Apply.** The `apply_` method changes only what is still as it was in the plan, and says what became of each item.
+///    Applying a plan twice is safe.
+/// 3. **Record.** The same transaction writes who made the change, when, and what it replaced into the
+///    [history](crate::sql::HISTORY_TABLE). Without that table, the change is made and reported as not recorded.
+///
+/// ```no_run
+/// # extern crate idem_runtime as idem;
+/// use idem::failures::Filter;
+/// use idem::operator::{ActionError, Actions, LetterAction};
+///
+/// async fn replay_all<DB: idem::Backend>(pool: &sqlx::Pool<DB>) -> Result<(), ActionError> {
+///     let actions = Actions::new(pool, "on-call script");
+///     let plan = actions.plan_letters(LetterAction::Replay(None), &Filter::all(), usize::MAX).await?;
+///     println!("{}", plan.consequences().join("\n"));
+///     for (id, disposition) in actions.apply_letters(&plan, |_| {}).await?.items {
+///         println!("letter {id}: {}", disposition.name());
+///     }
+///     Ok(())
+/// }
+/// ```
+///
+/// # Errors
+///
+/// A method fails with an [`Objection`](crate::operator::Objection) if the action is not possible, and then changes
+/// nothing. It fails with an [`Error`] if the database does, or if the tables have a newer [format](crate::sql::FORMAT).
+/// Actions on many letters or events work in steps, so some may be done by then.
+#[derive(Debug)]
+pub struct Actions<DB: Backend> {
+    pool: Pool<DB>,
+    who: String,
+}
+
+#[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
+impl<DB: Backend> Actions<DB> {
+    /// Actions on this pool's tables, which the history attributes to `who`. Only the first 200 bytes of that are kept.
+    #[must_use]
+    pub fn new(pool: &Pool<DB>, who: &str) -> Self {
+        Self {
+            pool: pool.clone(),
+            who: who[..who.floor_char_boundary(200)].to_owned(),
+        }
+    }
+
+    /// The newest `limit` records, the newest first: of the messages and events with these keys, or of all if there are
+    /// no keys. A business key follows a `|`. Returns `None` if there is no history, or the user may not read it.
+    pub async fn history(&self, keys: &[String], limit: u32) -> Result<Option<Vec<Record>>, Error> {
+        let condition = if keys.is_empty() {
+            "1 = 1".to_owned()
+        } else {
+            Self::has_key(keys)
+        };
+        self.records(&condition, limit).await
+    }
+
+    /// The other payloads with which a letter's message has arrived since it was given up, the newest first.
+    pub async fn copies(&self, letter: i64) -> Result<Vec<Record>, Error> {
+        let condition = format!(
+            "letter = {letter} AND action = '{}' AND replacement IS NOT NULL",
+            Action::Copy.name()
+        );
+        Ok(self.records(&condition, 100).await?.unwrap_or_default())
+    }
+
+    async fn records(&self, condition: &str, limit: u32) -> Result<Option<Vec<Record>>, Error> {
+        let columns = Record::COLUMNS;
+        let select = format!("SELECT id, {columns} FROM idem_history WHERE {condition} ORDER BY id DESC LIMIT {limit}");
+        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let result = autonomous::run_if_possible(&mut guard, &HISTORY_TABLE, &select).await?;
+        result.map(|result| read_all(&result, Record::read)).transpose()
+    }
+
+    /// The condition that a letter or a record has one of these keys or business keys.
+    fn has_key(keys: &[String]) -> String {
+        let among = |column| one_of(column, keys.iter().map(|key| DB::SYNTAX.text(key)));
+        format!("({} OR {})", among("message_id"), among("business_key"))
+    }
+
+    /// What every change does first: it refuses a newer format, and finds out whether it can be recorded.
+    async fn recorder(&self, step: Step) -> Result<Recorder<'_>, Error> {
+        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        format::check_on(&mut guard, step).await?;
+        Recorder::new(&mut guard, &self.who).await
+    }
+}

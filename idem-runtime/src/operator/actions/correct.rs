@@ -1,0 +1,223 @@
+//! Gives a dead letter another payload, and marks it for replay.
+
+use serde::de::IgnoredAny;
+
+use crate::backend::Backend;
+use crate::backend::letters::MARK;
+use crate::backend::query::Row;
+use crate::dead_letters::entry::Contents;
+use crate::dead_letters::filter::Filter;
+use crate::dead_letters::queries::select;
+use crate::dead_letters::table::DeadLetters;
+use crate::error::Error;
+use crate::error::letter::MAX_LETTER_BYTES;
+use crate::error::step::Step;
+use crate::history::entry::Action;
+use crate::history::recorder::Recorder;
+use crate::operator::actions::Actions;
+use crate::operator::actions::letters::plan::{LetterAction, repeats_undone};
+use crate::operator::actions::letters::row::{Planned, lock};
+use crate::operator::actions::outcome::{ActionError, Applied, Disposition, Objection, ObjectionKind, changed};
+use crate::protocol::autonomous::Transaction;
+use crate::protocol::letter::locked::fill;
+
+/// With how many earlier corrections of the same length a new one is compared.
+const MOST_COMPARED: u32 = 100;
+
+/// A letter that is about to be corrected.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct CorrectionPlan {
+    /// The letter, with the payload that would be replaced.
+    pub contents: Contents,
+    planned: Planned,
+    has_undone: bool,
+}
+
+impl CorrectionPlan {
+    /// What follows from the correction, in whole sentences.
+    #[must_use]
+    pub fn consequences(&self) -> Vec<String> {
+        let text = "The handler gets the corrected payload, which must have the same key. The letter keeps the original until the replay succeeds.";
+        vec![text.to_owned()]
+    }
+
+    /// The consequences that may cost money, in whole sentences.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let warning = self.has_undone.then(|| repeats_undone(&self.planned.id.to_string()));
+        warning.into_iter().collect()
+    }
+
+    /// What the plan has seen, for a form to carry to another process.
+    #[must_use]
+    pub fn seen(&self) -> String {
+        self.planned.word()
+    }
+
+    /// Checks that the letter is still as an earlier plan has [`seen`](Self::seen) it.
+    ///
+    /// # Errors
+    ///
+    /// If it is not.
+    pub fn confirm(&self, seen: &str) -> Result<(), Objection> {
+        if self.seen() == seen {
+            Ok(())
+        } else {
+            Err(changed("letter"))
+        }
+    }
+
+    /// The payload as it arrived, and as it is now.
+    fn payloads(&self) -> [&[u8]; 2] {
+        let current = self.contents.received.payload();
+        [self.contents.original.as_deref().unwrap_or(current), current]
+    }
+}
+
+#[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
+impl<DB: Backend> Actions<DB> {
+    /// Plans to correct the letter with this id.
+    pub async fn plan_correction(&self, id: i64) -> Result<CorrectionPlan, ActionError> {
+        // The stamp is read before the contents, so that it cannot vouch for a change in between.
+        let query = format!("SELECT {} FROM idem_dead_letters WHERE id = {id}", Planned::COLUMNS);
+        let planned = select(&self.pool, &query, Planned::read).await?.pop();
+        let Some((planned, contents)) = planned.zip(DeadLetters::new(&self.pool).show(id).await?) else {
+            let remedy = "a letter is removed once it has been replayed or dropped";
+            return Err(ObjectionKind::Missing
+                .because(format!("there is no letter {id}"), remedy)
+                .into());
+        };
+        LetterAction::Replay(None).check(Some(planned.state))?;
+        let has_undone = !self.undone_among(&Filter::all().ids([id])).await?.is_empty();
+        Ok(CorrectionPlan {
+            contents,
+            planned,
+            has_undone,
+        })
+    }
+
+    /// Checks a payload for the plan's letter. The objection is [doubtful](ObjectionKind::Doubtful) for broken JSON in
+    /// place of JSON, and for a payload that another message has been given. `insists` overrules those two.
+    pub async fn check_correction(
+        &self,
+        plan: &CorrectionPlan,
+        payload: &[u8],
+        insists: bool,
+    ) -> Result<(), ActionError> {
+        let fault = if payload.len() > MAX_LETTER_BYTES {
+            Some(format!("the payload is over the limit of {MAX_LETTER_BYTES} bytes"))
+        } else {
+            payload
+                .trim_ascii()
+                .is_empty()
+                .then(|| "the payload is empty".to_owned())
+        };
+        if let Some(fault) = fault {
+            return Err(ObjectionKind::Invalid
+                .because(fault, "give the whole corrected message")
+                .into());
+        } else if insists {
+            return Ok(());
+        }
+        if plan.payloads().into_iter().any(is_meant_as_json)
+            && (str::from_utf8(payload).is_ok() || is_meant_as_json(payload))
+            && let Err(error) = parse(payload)
+        {
+            let what = format!("the corrected payload is not valid JSON: {error}");
+            return Err(ObjectionKind::Doubtful.because(what, "fix the payload").into());
+        }
+        if let Some(other) = self.letter_corrected_to(plan, payload).await? {
+            let what = format!("letter {other} had another payload, and has already been corrected to this one");
+            return Err(ObjectionKind::Doubtful
+                .because(what, "check that this is the right message")
+                .into());
+        }
+        Ok(())
+    }
+
+    /// [Checks](Self::check_correction) the payload, gives it to the letter, and marks the letter for replay.
+    pub async fn apply_correction(
+        &self,
+        plan: &CorrectionPlan,
+        payload: &[u8],
+        insists: bool,
+    ) -> Result<Applied, ActionError> {
+        self.check_correction(plan, payload, insists).await?;
+        let recorder = self.recorder(Step::Letters).await?;
+        let mut tx = Transaction::begin(&self.pool).await?;
+        let corrected = correct::<DB>(tx.connection(), plan, payload, &recorder).await;
+        tx.end(corrected, Error::at_letters).await??;
+        Ok(Applied {
+            items: vec![(plan.planned.id, Disposition::Done)],
+            is_recorded: recorder.is_active,
+        })
+    }
+
+    /// Finds a letter that was given this payload in place of a different one. Letters of the same message have the same
+    /// payload, and may well get the same correction.
+    async fn letter_corrected_to(&self, plan: &CorrectionPlan, payload: &[u8]) -> Result<Option<i64>, Error> {
+        let id = plan.planned.id;
+        let length = payload.len();
+        let query = format!(
+            "SELECT id, payload, corrected FROM idem_dead_letters WHERE consumer = {} AND id <> {id} \
+               AND length(corrected) = {length} ORDER BY id DESC LIMIT {MOST_COMPARED}",
+            DB::SYNTAX.text(&plan.contents.letter.consumer)
+        );
+        let read = |row: &dyn Row| Ok((row.number(0)?, row.optional_bytes(1)?, row.optional_bytes(2)?));
+        let mut corrections = select(&self.pool, &query, read).await?;
+        // The history has the corrections of letters that are gone.
+        let condition = format!(
+            "action = '{}' AND letter <> {id} AND length(replacement) = {length}",
+            Action::Correct.name()
+        );
+        let records = self.records(&condition, MOST_COMPARED).await?.into_iter().flatten();
+        corrections.extend(records.map(|it| (it.letter.unwrap_or_default(), it.replaced, it.replacement)));
+        corrections.retain(|(_, _, new)| new.as_deref() == Some(payload));
+        let own = plan.payloads();
+        let is_same_message = corrections
+            .iter()
+            .any(|(_, old, _)| own.contains(&old.as_deref().unwrap_or_default()));
+        Ok(corrections
+            .first()
+            .filter(|_| !is_same_message)
+            .map(|(other, ..)| *other))
+    }
+}
+
+async fn correct<DB: Backend>(
+    conn: &mut DB::Connection,
+    plan: &CorrectionPlan,
+    payload: &[u8],
+    recorder: &Recorder<'_>,
+) -> sqlx::Result<Result<(), Objection>> {
+    let id = plan.planned.id;
+    let locked = lock::<DB>(conn, &[id]).await?.pop();
+    let Some((_, subject)) = locked.filter(|(now, _)| now.word() == plan.seen()) else {
+        return Ok(Err(changed("letter")));
+    };
+    DB::query(conn, format!("UPDATE idem_dead_letters SET {MARK} WHERE id = {id}")).await?;
+    fill::<DB>(conn, id, &[("corrected", payload)]).await?;
+    let data = [plan.contents.received.payload(), payload];
+    recorder
+        .write_with::<DB>(conn, Action::Correct, &subject, data)
+        .await
+        .map(Ok)
+}
+
+/// Whether a payload is JSON, or begins as an object does. A letter's JSON is often broken.
+fn is_meant_as_json(payload: &[u8]) -> bool {
+    without_mark(payload).trim_ascii_start().starts_with(b"{") || parse(payload).is_ok()
+}
+
+fn parse(payload: &[u8]) -> Result<(), String> {
+    let text = str::from_utf8(without_mark(payload)).map_err(|error| error.to_string())?;
+    serde_json::from_str::<IgnoredAny>(text)
+        .map(drop)
+        .map_err(|error| error.to_string())
+}
+
+/// The payload without a byte order mark, which handlers ignore too.
+fn without_mark(payload: &[u8]) -> &[u8] {
+    payload.strip_prefix("\u{feff}".as_bytes()).unwrap_or(payload)
+}

@@ -1,0 +1,132 @@
+//! Erases the data of finished messages, and keeps what prevents a second run.
+
+mod places;
+
+use crate::backend::Backend;
+use crate::error::Error;
+use crate::error::step::Step;
+use crate::finding::counted;
+use crate::history::entry::Action;
+use crate::history::recorder::{Recorder, Subject};
+use crate::message::key::MAX_KEY_BYTES;
+use crate::operator::actions::Actions;
+use crate::operator::actions::erase::places::Search;
+use crate::operator::actions::outcome::{ActionError, Applied, Objection, ObjectionKind, listed};
+use crate::protocol::autonomous::{self, Transaction};
+
+/// How many keys one erasure takes. It runs in one transaction.
+const MOST_KEYS: usize = 200;
+
+/// The data that is stored for some messages.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ErasurePlan {
+    /// How many rows of each kind hold data, as in `("effect", 2)`. Kinds without any are left out.
+    pub found: Vec<(&'static str, u64)>,
+    search: Search,
+    subjects: Vec<Subject>,
+}
+
+impl ErasurePlan {
+    /// The kinds and numbers of [`found`](Self::found), in words.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let parts: Vec<String> = self.found.iter().map(|(kind, rows)| counted(*rows, kind)).collect();
+        parts.join(", ")
+    }
+
+    /// What follows from the erasure, in whole sentences. Backticks mark code.
+    #[must_use]
+    pub fn consequences(&self) -> Vec<String> {
+        let sentences = [
+            "Payloads, headers, errors, requests and results are erased for good, also from the history.",
+            "Keys, fingerprints and states stay, so a late copy is still a duplicate, and no effect is called again. A duplicate no longer gets a stored result.",
+            "Data under a business key or another handler's key is only erased if you name that key too. Archive files, backups, logs and the broker are not touched.",
+        ];
+        sentences.map(str::to_owned).into()
+    }
+}
+
+fn refuse_unfinished(unfinished: &[String]) -> Result<(), Objection> {
+    if unfinished.is_empty() {
+        return Ok(());
+    }
+    let what = format!("nothing can be erased while work is unfinished: {}", listed(unfinished));
+    let remedy = "replay or drop each letter, settle each effect, and let the other messages and events finish";
+    Err(ObjectionKind::Conflict.because(what, remedy))
+}
+
+#[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
+impl<DB: Backend> Actions<DB> {
+    /// Plans to erase the messages that have one of these keys or business keys, in their stored form: of one consumer,
+    /// or of all. That includes the copies of the sent events that have such a key or id, or that such a message caused.
+    ///
+    /// It objects if any of this work is unfinished, or an effect is unsettled.
+    pub async fn plan_erasure(&self, keys: &[String], consumer: Option<&str>) -> Result<ErasurePlan, ActionError> {
+        let keys: Vec<&str> = keys.iter().map(|key| key.strip_prefix('|').unwrap_or(key)).collect();
+        if !(1..=MOST_KEYS).contains(&keys.len()) || keys.iter().any(|key| !(1..=MAX_KEY_BYTES).contains(&key.len())) {
+            let what = format!("an erasure takes 1 to {MOST_KEYS} keys, each of 1 to {MAX_KEY_BYTES} bytes");
+            return Err(ObjectionKind::Invalid
+                .because(what, "write each key as it is stored")
+                .into());
+        }
+        let search = Search::new(&self.pool, &keys, consumer).await?;
+        let mut unfinished = Vec::new();
+        for query in &search.unfinished {
+            let result = autonomous::run_on(&self.pool, &query.select).await?;
+            unfinished.extend(query.describe(&result).map_err(Error::at_letters)?);
+        }
+        refuse_unfinished(&unfinished)?;
+        let mut found = Vec::new();
+        for place in &search.places {
+            let rows = autonomous::run_on(&self.pool, &place.count()).await?.rows;
+            let count = rows
+                .first()
+                .map_or(Ok(0), |row| row.number(0))
+                .map_err(Error::at_letters)?;
+            found.extend((count > 0).then_some((place.kind, count.unsigned_abs())));
+        }
+        let subjects = keys.iter().map(|key| Subject::message(consumer, key)).collect();
+        Ok(ErasurePlan {
+            found,
+            search,
+            subjects,
+        })
+    }
+
+    /// Erases the data in one transaction, unless some of the work has become unfinished since the plan. The plan's
+    /// [`found`](ErasurePlan::found) then says what was erased.
+    pub async fn apply_erasure(&self, plan: &mut ErasurePlan) -> Result<Applied, ActionError> {
+        let recorder = self.recorder(Step::Letters).await?;
+        let mut tx = Transaction::begin(&self.pool).await?;
+        let erased = erase::<DB>(tx.connection(), plan, &recorder).await;
+        plan.found = tx.end(erased, Error::at_letters).await??;
+        Ok(Applied::new(recorder.is_active))
+    }
+}
+
+async fn erase<DB: Backend>(
+    conn: &mut DB::Connection,
+    plan: &ErasurePlan,
+    recorder: &Recorder<'_>,
+) -> sqlx::Result<Result<Vec<(&'static str, u64)>, Objection>> {
+    if let Some(lock) = &plan.search.lock {
+        DB::query(conn, lock.clone()).await?;
+    }
+    let mut unfinished = Vec::new();
+    for query in &plan.search.unfinished {
+        unfinished.extend(query.describe(&DB::query(conn, query.select.clone()).await?)?);
+    }
+    if let Err(objection) = refuse_unfinished(&unfinished) {
+        return Ok(Err(objection));
+    }
+    let mut erased = Vec::new();
+    for place in &plan.search.places {
+        let rows = DB::query(conn, place.erase()).await?.changed;
+        erased.extend((rows > 0).then_some((place.kind, rows)));
+    }
+    if !erased.is_empty() {
+        recorder.write::<DB>(conn, Action::Erase, &plan.subjects).await?;
+    }
+    Ok(Ok(erased))
+}

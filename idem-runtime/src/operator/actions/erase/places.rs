@@ -1,0 +1,262 @@
+//! Lists every place that holds a message's data, and every sign that the message is unfinished. A new table that stores
+//! users' data has to be added here.
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::backend::ledger::{UNDONE, UNSETTLED};
+use crate::backend::letters::has_id;
+use crate::backend::query::{QueryResult, Row};
+use crate::backend::syntax::one_of;
+use crate::dead_letters::queries::{MOST_CONSUMERS, consumers_in};
+use crate::effects::table::Ledger;
+use crate::error::Error;
+use crate::event::headers::{CAUSATION_ID, of_key};
+use crate::event::id::EventId;
+use crate::operator::actions::Actions;
+use crate::protocol::autonomous;
+
+/// Takes the place of an effect's error. A delivery that needs the result after all fails with this reason.
+const ERASED: &str = "it was erased";
+
+/// The statements of one erasure, for the tables that exist.
+#[derive(Debug, Default)]
+pub(super) struct Search {
+    pub(super) places: Vec<Place>,
+    pub(super) unfinished: Vec<Unfinished>,
+    /// Keeps deliveries from starting the effects again between the check and the erasure.
+    pub(super) lock: Option<String>,
+}
+
+/// The rows of one table that hold data.
+#[derive(Debug)]
+pub(super) struct Place {
+    pub(super) kind: &'static str,
+    table: &'static str,
+    condition: String,
+    /// The assignments that erase the data. Without any, the rows are deleted.
+    assignments: Option<String>,
+}
+
+impl Place {
+    pub(super) fn count(&self) -> String {
+        format!("SELECT count(*) FROM {} WHERE {}", self.table, self.condition)
+    }
+
+    pub(super) fn erase(&self) -> String {
+        match &self.assignments {
+            Some(assignments) => format!("UPDATE {} SET {assignments} WHERE {}", self.table, self.condition),
+            None => format!("DELETE FROM {} WHERE {}", self.table, self.condition),
+        }
+    }
+}
+
+/// A query whose rows each stand in the way of the erasure.
+#[derive(Debug)]
+pub(super) struct Unfinished {
+    pub(super) select: String,
+    name: fn(&dyn Row) -> sqlx::Result<String>,
+}
+
+impl Unfinished {
+    pub(super) fn describe(&self, result: &QueryResult) -> sqlx::Result<Vec<String>> {
+        result.rows.iter().map(|row| (self.name)(&**row)).collect()
+    }
+}
+
+/// The messages that are looked for.
+struct Wanted<'a, DB: Backend> {
+    pool: &'a Pool<DB>,
+    keys: &'a [&'a str],
+    /// Each key, and each as a business key.
+    stored: Vec<String>,
+    consumer: Option<&'a str>,
+}
+
+impl<DB: Backend> Wanted<'_, DB> {
+    async fn exists(&self, table: &str) -> Result<bool, Error> {
+        let found = autonomous::run_on(self.pool, &(DB::SYNTAX.tables.find)(table)).await?;
+        Ok(!found.rows.is_empty())
+    }
+
+    /// The condition for the messages' rows in a table whose index starts with `consumer, message_id`, if it exists.
+    async fn rows_in(&self, table: &str) -> Result<Option<String>, Error> {
+        if !self.exists(table).await? {
+            return Ok(None);
+        }
+        let consumers = match self.consumer {
+            Some(consumer) => vec![consumer.to_owned()],
+            None => consumers_in(self.pool, table).await?,
+        };
+        let among = |column, texts: &[String]| one_of(column, texts.iter().map(|text| DB::SYNTAX.text(text)));
+        let keys = among("message_id", &self.stored);
+        // Naming the consumers only serves the index, and a list that was cut off would miss rows.
+        if consumers.len() >= MOST_CONSUMERS {
+            return Ok(Some(keys));
+        }
+        Ok(Some(format!("{} AND {keys}", among("consumer", &consumers))))
+    }
+
+    /// Adds the consumer, if there is one, to a condition. With `sql_safe_updates`, MySQL also wants one on a key.
+    fn of_consumer(&self, condition: &str) -> String {
+        let consumer = self
+            .consumer
+            .map(|name| format!(" AND consumer = {}", DB::SYNTAX.text(name)));
+        format!("({condition}){} AND id > 0", consumer.unwrap_or_default())
+    }
+
+    /// The condition for the events that have one of the keys as their key, their id or their cause.
+    fn events(&self) -> String {
+        let sql = DB::SYNTAX;
+        let ids = self.keys.iter().filter_map(|key| key.parse::<EventId>().ok());
+        let mut conditions = vec![
+            one_of("id", ids.map(|id| format!("'{id}'"))),
+            one_of("aggregateid", self.keys.iter().map(|key| sql.text(key))),
+        ];
+        for key in self.keys {
+            let header = sql.text(&format!("\"{CAUSATION_ID}\":{}", serde_json::Value::from(of_key(key))));
+            conditions.push(format!("length(replace(headers, {header}, '')) < length(headers)"));
+        }
+        format!("({}) AND position > 0", conditions.join(" OR "))
+    }
+}
+
+impl Search {
+    pub(super) async fn new<DB: Backend>(
+        pool: &Pool<DB>,
+        keys: &[&str],
+        consumer: Option<&str>,
+    ) -> Result<Self, Error> {
+        let stored = keys.iter().flat_map(|key| [(*key).to_owned(), format!("|{key}")]);
+        let wanted = Wanted {
+            pool,
+            keys,
+            stored: stored.collect(),
+            consumer,
+        };
+        let mut search = Self::default();
+        search.claims(&wanted).await?;
+        search.letters(&wanted).await?;
+        search.effects(&wanted).await?;
+        search.events(&wanted).await?;
+        if wanted.exists("idem_history").await? {
+            let records = wanted.of_consumer(&Actions::<DB>::has_key(&wanted.stored));
+            let condition = format!("{records} AND (length(replaced) > 0 OR length(replacement) > 0)");
+            search.add(
+                "history record",
+                "idem_history",
+                condition,
+                Some("replaced = NULL, replacement = NULL"),
+            );
+        }
+        Ok(search)
+    }
+
+    fn add(&mut self, kind: &'static str, table: &'static str, condition: String, assignments: Option<&str>) {
+        self.places.push(Place {
+            kind,
+            table,
+            condition,
+            assignments: assignments.map(str::to_owned),
+        });
+    }
+
+    async fn claims<DB: Backend>(&mut self, wanted: &Wanted<'_, DB>) -> Result<(), Error> {
+        for (kind, table) in [
+            ("stored result", "processed_messages"),
+            ("day's stored result", "processed_messages_by_day"),
+            ("archived result", "processed_messages_archive"),
+        ] {
+            if let Some(rows) = wanted.rows_in(table).await? {
+                // A result that starts with `!` is a tombstone, which has to stay.
+                self.add(
+                    kind,
+                    table,
+                    format!("{rows} AND result NOT LIKE '!%'"),
+                    Some("result = NULL"),
+                );
+            }
+        }
+        if let Some(rows) = wanted.rows_in("idem_attempts").await? {
+            self.unfinished.push(Unfinished {
+                select: format!(
+                    "SELECT message_id, consumer FROM idem_attempts AS a WHERE {rows} AND NOT EXISTS (\
+                       SELECT 1 FROM processed_messages AS c WHERE c.consumer = a.consumer AND c.message_id = a.message_id)"
+                ),
+                name: |row| Ok(format!("the message `{}` that `{}` is still trying", row.text(0)?, row.text(1)?)),
+            });
+        }
+        Ok(())
+    }
+
+    async fn letters<DB: Backend>(&mut self, wanted: &Wanted<'_, DB>) -> Result<(), Error> {
+        if !wanted.exists("idem_dead_letters").await? {
+            return Ok(());
+        }
+        let ids = wanted.keys.iter().map(|key| has_id(DB::SYNTAX, &DB::SYNTAX.text(key)));
+        let conditions: Vec<String> = ids.chain([Actions::<DB>::has_key(&wanted.stored)]).collect();
+        let letters = wanted.of_consumer(&conditions.join(" OR "));
+        self.unfinished.push(Unfinished {
+            select: format!(
+                "SELECT id, consumer FROM idem_dead_letters WHERE {letters} AND state <> 'archived' ORDER BY id"
+            ),
+            name: |row| Ok(format!("letter {} of `{}`", row.number(0)?, row.text(1)?)),
+        });
+        self.add(
+            "archived letter",
+            "idem_dead_letters",
+            format!("{letters} AND state = 'archived'"),
+            None,
+        );
+        Ok(())
+    }
+
+    async fn effects<DB: Backend>(&mut self, wanted: &Wanted<'_, DB>) -> Result<(), Error> {
+        const HAS_DATA: &str = "(request IS NOT NULL OR result IS NOT NULL)";
+        const NO_DATA: &str = "request = NULL, result = NULL";
+        if let Some(rows) = wanted.rows_in("idem_effects").await? {
+            let status = Ledger::new(wanted.pool).status().await?;
+            self.lock = Some(format!(
+                "SELECT 1 FROM idem_effects WHERE {rows} {}",
+                DB::SYNTAX.for_update
+            ));
+            self.unfinished.push(Unfinished {
+                select: format!(
+                    "SELECT effect_key, {status} FROM idem_effects AS e WHERE {rows} AND {status} IN {UNSETTLED}"
+                ),
+                name: |row| Ok(format!("the {} effect {}", row.text(1)?, row.text(0)?.to_uppercase())),
+            });
+            // An undone effect is recognised by its error.
+            let assignments = format!(
+                "{NO_DATA}, error = CASE WHEN error = '{UNDONE}' THEN error ELSE '{ERASED}' END, token = token + 1"
+            );
+            // A call that has started since the check needs its request.
+            let condition = format!("{rows} AND {HAS_DATA} AND (owner = 0 OR ends_at <= {})", DB::SYNTAX.now);
+            self.add("effect", "idem_effects", condition, Some(&assignments));
+        }
+        if let Some(rows) = wanted.rows_in("idem_effects_archive").await? {
+            self.add(
+                "archived effect",
+                "idem_effects_archive",
+                format!("{rows} AND {HAS_DATA}"),
+                Some(NO_DATA),
+            );
+        }
+        Ok(())
+    }
+
+    async fn events<DB: Backend>(&mut self, wanted: &Wanted<'_, DB>) -> Result<(), Error> {
+        // A table that is only called `outbox` may be another program's.
+        if wanted.exists("idem_outbox_sent").await? {
+            self.unfinished.push(Unfinished {
+                select: format!(
+                    "SELECT position FROM outbox WHERE {} ORDER BY position",
+                    wanted.events()
+                ),
+                name: |row| Ok(format!("the unsent event at position {}", row.number(0)?)),
+            });
+            self.add("sent event", "idem_outbox_sent", wanted.events(), None);
+        }
+        Ok(())
+    }
+}

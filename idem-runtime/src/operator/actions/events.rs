@@ -1,0 +1,250 @@
+//! Retries, drops and resends the events of the outbox.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashSet};
+
+use crate::backend::Backend;
+use crate::backend::syntax::one_of;
+use crate::error::Error;
+use crate::error::step::Step;
+use crate::event::wakeup;
+use crate::history::entry::Action;
+use crate::history::recorder::{Recorder, Subject};
+use crate::operator::actions::Actions;
+use crate::operator::actions::outcome::{ActionError, Applied, Disposition, Objection, ObjectionKind};
+use crate::outbox::changes::{self, Brief};
+use crate::outbox::entry::State;
+use crate::outbox::filter::Filter;
+use crate::outbox::table::Outbox;
+use crate::protocol::autonomous::Transaction;
+
+/// How many events one query of a plan reads.
+const PAGE: usize = 5000;
+
+/// How many events one transaction changes. MariaDB scans the table for a list of a thousand positions.
+const CHUNK: usize = 500;
+
+/// What to do with events.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EventAction {
+    /// Has refused events and dead letters tried again at once.
+    Retry,
+    /// Deletes events, or the copies of sent ones.
+    Drop,
+    /// Puts sent events into the outbox again.
+    Resend,
+}
+
+impl EventAction {
+    /// Checks whether the action applies to events in this state.
+    ///
+    /// # Errors
+    ///
+    /// If it does not.
+    pub fn check(self, state: Option<State>) -> Result<(), Objection> {
+        let what = match (self, state) {
+            (Self::Drop, _)
+            | (_, None)
+            | (Self::Retry, Some(State::Refused | State::Dead))
+            | (Self::Resend, Some(State::Sent)) => return Ok(()),
+            (Self::Retry, _) => "retry only applies to refused events and dead letters",
+            (Self::Resend, _) => "resend only applies to sent events",
+        };
+        Err(ObjectionKind::Invalid.because(what, "select those, or leave the state out"))
+    }
+}
+
+/// The events that an action would change.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct EventPlan {
+    /// What would be done.
+    pub action: EventAction,
+    /// The position and the state of each event. An event that was sent several times is listed once.
+    pub events: Vec<(i64, State)>,
+    /// The same events by topic and state.
+    pub groups: Vec<EventGroup>,
+    /// The position of the newest sent event. An event that is sent after that one is not resent.
+    pub newest_sent: i64,
+    /// Whether the filter selects more events than the plan's limit.
+    pub has_more: bool,
+}
+
+/// The events of a plan that have one topic and one state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EventGroup {
+    /// The topic.
+    pub topic: String,
+    /// The state.
+    pub state: State,
+    /// How many events there are.
+    pub events: u64,
+}
+
+impl EventPlan {
+    /// Makes a plan again from the fields that a form has carried. It has no groups.
+    #[must_use]
+    pub fn restore(action: EventAction, mut events: Vec<(i64, State)>, newest_sent: i64) -> Self {
+        events.retain(|(_, state)| action.check(Some(*state)).is_ok());
+        Self {
+            action,
+            events,
+            groups: Vec::new(),
+            newest_sent,
+            has_more: false,
+        }
+    }
+
+    /// What follows from the action, in whole sentences.
+    #[must_use]
+    pub fn consequences(&self) -> Vec<String> {
+        let sentences: &[&str] = match self.action {
+            EventAction::Retry => &["Nothing is sent unless your program runs a relay."],
+            EventAction::Drop if self.events.iter().all(|(_, state)| *state == State::Sent) => {
+                &["An event whose copy is dropped cannot be resent."]
+            }
+            EventAction::Drop => &[
+                "A dropped event is deleted for good, and the later events of its key are sent without it.",
+                "An event that a relay has already read may still be sent, unless it is a dead letter.",
+            ],
+            EventAction::Resend => &[
+                "The events go back into the outbox under the same ids, behind the newer events of their keys.",
+                "A receiver that still has an event's claim ignores it. One that has pruned the claim applies it again.",
+            ],
+        };
+        sentences.iter().map(ToString::to_string).collect()
+    }
+}
+
+#[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
+impl<DB: Backend> Actions<DB> {
+    /// Plans an action on the first `limit` events that the filter selects, and to which the action applies.
+    pub async fn plan_events(
+        &self,
+        action: EventAction,
+        filter: &Filter,
+        limit: usize,
+    ) -> Result<EventPlan, ActionError> {
+        action.check(filter.state)?;
+        let outbox = Outbox::new(&self.pool);
+        let (filter, newest_sent) = match action {
+            EventAction::Retry => (filter.clone().failed(), 0),
+            EventAction::Drop => (filter.clone(), 0),
+            EventAction::Resend => (filter.clone().state(State::Sent), outbox.last_position(true).await?),
+        };
+        let mut plan = EventPlan::restore(action, Vec::new(), newest_sent);
+        let mut groups: BTreeMap<(String, &str), (State, u64)> = BTreeMap::new();
+        let mut known = HashSet::new();
+        let mut after = 0;
+        while !plan.has_more {
+            let page = outbox.briefs(&filter.clone().after(after), PAGE).await?;
+            let Some(last) = page.last() else { break };
+            after = last.position;
+            for event in page {
+                if action == EventAction::Resend && !known.insert(event.identity()) {
+                    continue;
+                }
+                plan.has_more = plan.events.len() == limit;
+                if plan.has_more {
+                    break;
+                }
+                plan.events.push((event.position, event.state));
+                groups
+                    .entry((event.topic, event.state.name()))
+                    .or_insert((event.state, 0))
+                    .1 += 1;
+            }
+        }
+        let group = |((topic, _), (state, events))| EventGroup { topic, state, events };
+        plan.groups = groups.into_iter().map(group).collect();
+        Ok(plan)
+    }
+
+    /// Applies the plan in short transactions, and calls `progress` with what each of them has done.
+    pub async fn apply_events(
+        &self,
+        plan: &EventPlan,
+        mut progress: impl FnMut(&[(i64, Disposition)]),
+    ) -> Result<Applied, ActionError> {
+        let recorder = self.recorder(Step::Outbox).await?;
+        let mut applied = Applied::new(recorder.is_active);
+        let mut events = plan.events.clone();
+        if plan.action == EventAction::Drop {
+            // Once the event that holds a key is gone, a relay sends those behind it. So those have to go first.
+            events.sort_by_key(|(position, state)| (matches!(state, State::Refused | State::Dead), Reverse(*position)));
+        }
+        // Sent events are in a table of their own, with positions of their own.
+        let runs = events.chunk_by(|one, next| (one.1 == State::Sent) == (next.1 == State::Sent));
+        let chunks: Vec<&[(i64, State)]> = runs.flat_map(|run| run.chunks(CHUNK)).collect();
+        for chunk in chunks {
+            let mut tx = Transaction::begin(&self.pool).await?;
+            let changed = change::<DB>(tx.connection(), plan, chunk, &recorder).await;
+            let items = tx.end(changed, Error::at_outbox).await?;
+            wakeup::wake();
+            progress(&items);
+            applied.items.extend(items);
+        }
+        Ok(applied)
+    }
+}
+
+async fn change<DB: Backend>(
+    conn: &mut DB::Connection,
+    plan: &EventPlan,
+    chunk: &[(i64, State)],
+    recorder: &Recorder<'_>,
+) -> sqlx::Result<Vec<(i64, Disposition)>> {
+    let sql = DB::SYNTAX;
+    let positions: Vec<i64> = chunk.iter().map(|(position, _)| *position).collect();
+    let are_sent = chunk.iter().any(|(_, state)| *state == State::Sent);
+    let mut filter = Filter::all().positions(positions.iter().copied());
+    if are_sent {
+        filter = filter.state(State::Sent);
+    } else {
+        // An event's state is in its block.
+        let blocks = one_of("position", &positions);
+        DB::query(
+            conn,
+            format!("SELECT 1 FROM idem_outbox_blocks WHERE {blocks} {}", sql.for_update),
+        )
+        .await?;
+    }
+    let rows = DB::query(conn, Brief::select(sql, &filter, CHUNK)).await?.rows;
+    let mut unchanged: Vec<Brief> = rows
+        .iter()
+        .map(|row| Brief::read(&**row))
+        .collect::<sqlx::Result<_>>()?;
+    unchanged.retain(|event| chunk.contains(&(event.position, event.state)));
+    let mut done: Vec<i64> = unchanged.iter().map(|event| event.position).collect();
+    let action = match plan.action {
+        EventAction::Retry => {
+            DB::query(conn, changes::retry(sql, &one_of("position", &done))).await?;
+            Action::RetryEvent
+        }
+        EventAction::Drop => {
+            DB::query(conn, changes::discard::<DB>(&one_of("position", &done), are_sent)).await?;
+            Action::DropEvent
+        }
+        EventAction::Resend => {
+            done = changes::resend::<DB>(conn, &unchanged, plan.newest_sent).await?;
+            Action::ResendEvent
+        }
+    };
+    let subject = |event: &Brief| Subject {
+        previous_state: Some(event.state.name().to_owned()),
+        ..Subject::message(None, &event.id)
+    };
+    let changed = unchanged.iter().filter(|event| done.contains(&event.position));
+    let subjects: Vec<Subject> = changed.map(subject).collect();
+    recorder.write::<DB>(conn, action, &subjects).await?;
+    let disposition = |position| match position {
+        _ if done.contains(&position) => Disposition::Done,
+        _ if unchanged.iter().any(|event| event.position == position) => Disposition::Already,
+        _ => Disposition::Changed,
+    };
+    Ok(positions
+        .into_iter()
+        .map(|position| (position, disposition(position)))
+        .collect())
+}

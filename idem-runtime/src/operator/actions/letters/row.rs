@@ -1,0 +1,63 @@
+//! What a plan remembers about a letter, and how that is compared with the letter's row.
+
+use crate::backend::Backend;
+use crate::backend::query::Row;
+use crate::backend::syntax::one_of;
+use crate::dead_letters::entry::{Letter, State};
+use crate::history::recorder::Subject;
+use crate::operator::actions::outcome::stamp;
+
+/// A letter as it was when the plan was made.
+#[derive(Debug, Clone)]
+pub(crate) struct Planned {
+    pub(crate) id: i64,
+    pub(crate) version: Option<i64>,
+    pub(crate) state: State,
+    /// Changes when the letter fails again, or is corrected. The revision would not do, because it also rises each time
+    /// that a replay is put off.
+    pub(crate) stamp: String,
+}
+
+impl Planned {
+    pub(crate) const COLUMNS: &str = "id, version, state, last_at, corrected";
+
+    pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
+        let corrected = row.optional_bytes(4)?.unwrap_or_default();
+        Ok(Self {
+            id: row.number(0)?,
+            version: row.optional_number(1)?,
+            state: State::named(&row.text(2)?),
+            stamp: stamp(&[&row.number(3)?.to_le_bytes(), &corrected]),
+        })
+    }
+
+    /// A word that stands for this letter in this condition.
+    pub(crate) fn word(&self) -> String {
+        format!("{}-{}-{}", self.id, self.state, self.stamp)
+    }
+}
+
+/// Locks the letters that still exist, and returns how they are now, and what the history says about them.
+pub(crate) async fn lock<DB: Backend>(conn: &mut DB::Connection, ids: &[i64]) -> sqlx::Result<Vec<(Planned, Subject)>> {
+    let letters = format!("FROM idem_dead_letters WHERE {} ORDER BY id", one_of("id", ids));
+    let locked = DB::query(
+        conn,
+        format!("SELECT {} {letters} {}", Planned::COLUMNS, DB::SYNTAX.for_update),
+    )
+    .await?;
+    let named = DB::query(conn, format!("SELECT {} {letters}", Letter::COLUMNS)).await?;
+    let mut found = Vec::new();
+    for (locked, named) in locked.rows.iter().zip(&named.rows) {
+        let letter = Letter::read(&**named)?;
+        let subject = Subject {
+            consumer: Some(letter.consumer),
+            key: letter.key.or(letter.message_id),
+            business_key: named.optional_text(3)?,
+            letter: Some(letter.id),
+            effect: None,
+            previous_state: Some(letter.state.to_string()),
+        };
+        found.push((Planned::read(&**locked)?, subject));
+    }
+    Ok(found)
+}

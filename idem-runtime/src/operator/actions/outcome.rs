@@ -1,0 +1,155 @@
+//! What became of an action: an objection, or a disposition for each of its items.
+
+use sha2::{Digest as _, Sha256};
+
+use crate::error::Error;
+
+/// Why an action has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ActionError {
+    /// The action is not possible, and has changed nothing.
+    #[error(transparent)]
+    Refused(#[from] Objection),
+    /// The database has failed.
+    #[error(transparent)]
+    Database(#[from] Error),
+}
+
+/// Why an action is not possible, and what to do instead.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{what}; {remedy}")]
+#[non_exhaustive]
+pub struct Objection {
+    /// What sort of objection this is.
+    pub kind: ObjectionKind,
+    /// What stands in the way. It may quote names and keys, so escape it before you show it.
+    pub what: String,
+    /// What to do about it.
+    pub remedy: &'static str,
+}
+
+/// The sorts of [`Objection`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ObjectionKind {
+    /// The request makes no sense, whatever the tables hold.
+    Invalid,
+    /// The letter or the effect does not exist.
+    Missing,
+    /// The present state does not allow the action.
+    Conflict,
+    /// Something has changed since the plan was made.
+    Changed,
+    /// The action is probably a mistake. The operator can insist on it.
+    Doubtful,
+}
+
+impl ObjectionKind {
+    pub(super) fn because(self, what: impl Into<String>, remedy: &'static str) -> Objection {
+        Objection {
+            kind: self,
+            what: what.into(),
+            remedy,
+        }
+    }
+}
+
+/// The objection that this thing is no longer as it was in the plan.
+pub(super) fn changed(thing: &str) -> Objection {
+    let what = format!("the {thing} has changed in the meantime");
+    ObjectionKind::Changed.because(what, "look at it again before you decide")
+}
+
+/// A short digest of what a plan has seen.
+pub(super) fn stamp(seen: &[&[u8]]) -> String {
+    let digest = seen.iter().fold(Sha256::new(), |digest, part| {
+        digest
+            .chain_update((part.len() as u64).to_le_bytes())
+            .chain_update(part)
+    });
+    hex::encode(digest.finalize().iter().take(8).copied().collect::<Vec<u8>>())
+}
+
+/// What an action has done.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Applied {
+    /// What became of each letter, by its id; of each event, by its position; or of each claim, by its index in the plan.
+    /// Empty for a settlement and for an erasure, which succeed or fail as a whole.
+    pub items: Vec<(i64, Disposition)>,
+    /// Whether the changes are in the history.
+    pub is_recorded: bool,
+}
+
+impl Applied {
+    /// What to tell an operator whose change is not recorded.
+    pub const NOT_RECORDED: &str = "Nothing was recorded, because the table `idem_history` is missing, or this user may \
+        not write to it. `idem migrate --letters` creates it, and `idem schema --history` prints its SQL.";
+
+    pub(super) fn new(is_recorded: bool) -> Self {
+        Self {
+            items: Vec::new(),
+            is_recorded,
+        }
+    }
+
+    /// The items with this disposition.
+    #[must_use]
+    pub fn with(&self, disposition: Disposition) -> Vec<i64> {
+        let items = self.items.iter().filter(|(_, own)| *own == disposition);
+        items.map(|(item, _)| *item).collect()
+    }
+
+    /// How many items have this disposition.
+    #[must_use]
+    pub fn count(&self, disposition: Disposition) -> u64 {
+        self.items.iter().filter(|(_, own)| *own == disposition).count() as u64
+    }
+
+    /// Whether every item is now as the action was to leave it.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        let mut dispositions = self.items.iter().map(|(_, disposition)| disposition);
+        dispositions.all(|it| matches!(it, Disposition::Done | Disposition::Already))
+    }
+}
+
+/// What became of one item of a plan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Disposition {
+    /// The item was changed as planned.
+    Done,
+    /// There was nothing left to do, as after a second submission of the same action.
+    Already,
+    /// The item was spared, because it has changed or gone since the plan.
+    Changed,
+    /// The letter stays because, under `gapless`, only the next version can be skipped.
+    OutOfTurn,
+    /// The letter was not marked, because its replay would repeat an effect that was undone.
+    Undone,
+}
+
+impl Disposition {
+    /// The variant's name in snake case.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Done => "done",
+            Self::Already => "already",
+            Self::Changed => "changed",
+            Self::OutOfTurn => "out_of_turn",
+            Self::Undone => "undone",
+        }
+    }
+}
+
+/// Names the first twenty items in a sentence.
+pub(super) fn listed(items: &[impl ToString]) -> String {
+    const FEW: usize = 20;
+    let named: Vec<String> = items.iter().take(FEW).map(ToString::to_string).collect();
+    match items.len().saturating_sub(FEW) {
+        0 => named.join(", "),
+        rest => format!("{}, and {rest} more", named.join(", ")),
+    }
+}

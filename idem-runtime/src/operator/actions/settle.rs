@@ -1,0 +1,297 @@
+//! Settles an effect with the answer that a person has got from its provider.
+
+use std::fmt;
+
+use serde_json::Value;
+
+use crate::backend::Backend;
+use crate::backend::query::Row;
+use crate::dead_letters::entry::{Letter, State};
+use crate::dead_letters::filter::Filter;
+use crate::dead_letters::queries::select;
+use crate::dead_letters::table::DeadLetters;
+use crate::effects::entry::{Entry, Status};
+use crate::effects::key::EffectKey;
+use crate::effects::settle::{Answer, Settled, lock, lock_letters, settle};
+use crate::effects::table::Ledger;
+use crate::error::Error;
+use crate::error::step::Step;
+use crate::history::entry::Action;
+use crate::history::recorder::{Recorder, Subject};
+use crate::message::replay::Replay as _;
+use crate::operator::actions::Actions;
+use crate::operator::actions::outcome::{ActionError, Applied, Objection, ObjectionKind, changed, listed, stamp};
+use crate::protocol::autonomous::Transaction;
+
+/// What a person has found out about an effect.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Settlement {
+    /// The effect happened, and its `call` would have returned this.
+    Done(Value),
+    /// The same, in place of an earlier answer: a stored result, or "not done".
+    Replace(Value),
+    /// The effect did not happen, and never will.
+    NotDone,
+    /// The effect was stranded, and has been undone, for example by a refund.
+    Undone,
+}
+
+impl Settlement {
+    /// The way to settle this entry as done, for a person who has seen its earlier answer if it has one.
+    #[must_use]
+    pub fn done_after_seeing(entry: &Entry, result: Value) -> Self {
+        if has_answer(entry) {
+            Self::Replace(result)
+        } else {
+            Self::Done(result)
+        }
+    }
+
+    /// Checks whether the entry's status allows this settlement.
+    ///
+    /// # Errors
+    ///
+    /// If it does not. The objection is [doubtful](ObjectionKind::Doubtful) if [`Replace`](Self::Replace) is allowed.
+    pub fn check(&self, entry: &Entry) -> Result<(), Objection> {
+        let (kind, remedy) = match (self, entry.status) {
+            (_, Status::Applied) => (
+                ObjectionKind::Conflict,
+                "its message is processed, so there is nothing to settle",
+            ),
+            _ if entry.is_undone() => (ObjectionKind::Conflict, "it was undone, and stays undone"),
+            (Self::Done(_), _) if has_answer(entry) => (
+                ObjectionKind::Doubtful,
+                "it already has an answer, which you can overrule",
+            ),
+            (Self::Done(_) | Self::Replace(_), _)
+            | (Self::NotDone, Status::Uncertain | Status::TooOld)
+            | (Self::Undone, Status::Stranded) => return Ok(()),
+            // In any other status, a request may still be on its way.
+            (Self::NotDone, _) => (
+                ObjectionKind::Conflict,
+                "only an effect that is uncertain or too old can be settled that way",
+            ),
+            (Self::Undone, _) => (
+                ObjectionKind::Conflict,
+                "only a stranded effect can be settled that way",
+            ),
+        };
+        let what = format!(
+            "the effect cannot be settled as {self}, because its status is {}",
+            entry.status
+        );
+        Err(kind.because(what, remedy))
+    }
+
+    /// What follows from this settlement, in whole sentences.
+    #[must_use]
+    pub fn consequence(&self, entry: &Entry) -> &'static str {
+        match self {
+            Self::Done(_) | Self::Replace(_) if entry.is_replaced => {
+                "A newer key has replaced this one, so the handler never gets the result. The effect becomes stranded, \
+                 and its message makes no further call until you have undone it."
+            }
+            Self::Replace(_) => {
+                "The provider is not called again, and the handler gets your result in place of the earlier answer. If \
+                 the letter was corrected, this also accepts the call for the new payload."
+            }
+            Self::Done(_) => {
+                "The provider is not called again, and the handler goes on with your result. If the call did not happen \
+                 after all, it will not be called again."
+            }
+            Self::NotDone => {
+                "The provider is called again, with a new key. If the earlier request did act, or still does, the \
+                 effect happens twice."
+            }
+            Self::Undone => {
+                "This only records that you have undone it, for example by a refund; it undoes nothing itself. If the \
+                 message is delivered again, or its letter is replayed on its own, the provider is called again with a new key."
+            }
+        }
+    }
+}
+
+/// `done`, `not done` or `undone`.
+impl fmt::Display for Settlement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Done(_) | Self::Replace(_) => "done",
+            Self::NotDone => "not done",
+            Self::Undone => "undone",
+        })
+    }
+}
+
+/// "Not done" counts as an answer, so that the second of two people who disagree is told about the first.
+fn has_answer(entry: &Entry) -> bool {
+    entry.result.is_some() || matches!(entry.status, Status::NotDone | Status::Replaced)
+}
+
+/// An effect that is about to be settled.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct SettlementPlan {
+    /// The effect.
+    pub entry: Entry,
+    /// The dead letters of its message.
+    pub letters: Vec<Letter>,
+    stamp: String,
+}
+
+impl SettlementPlan {
+    /// Checks whether the effect and its letters allow this settlement.
+    ///
+    /// # Errors
+    ///
+    /// If they do not.
+    pub fn check(&self, settlement: &Settlement) -> Result<(), Objection> {
+        settlement.check(&self.entry)?;
+        let marked = self.letters.iter().filter(|letter| letter.state == State::Replay);
+        check_marked(settlement, &marked.map(|letter| letter.id).collect::<Vec<_>>())
+    }
+
+    /// What follows from this settlement, in whole sentences.
+    #[must_use]
+    pub fn consequences(&self, settlement: &Settlement) -> Vec<String> {
+        let is_own = |letter: &Letter| {
+            letter.consumer == self.entry.consumer && (letter.key.is_some() || letter.business_key.is_some())
+        };
+        let next = match settlement {
+            Settlement::Undone => {
+                "Make sure that the message is given up or no longer delivered. A handler that is already running keeps its result."
+            }
+            _ if self.letters.iter().any(is_own) => {
+                "The message's dead letter is marked for replay, unless another of its effects was undone."
+            }
+            _ => "No dead letter is marked. The message goes on at its next delivery, or when you replay its letter.",
+        };
+        vec![settlement.consequence(&self.entry).to_owned(), next.to_owned()]
+    }
+
+    /// What the plan has seen, for a form to carry to another process.
+    #[must_use]
+    pub fn seen(&self) -> &str {
+        &self.stamp
+    }
+
+    /// Checks that the effect is still as an earlier plan has [`seen`](Self::seen) it.
+    ///
+    /// # Errors
+    ///
+    /// If it is not.
+    pub fn confirm(&self, seen: &str) -> Result<(), Objection> {
+        if self.stamp == seen {
+            Ok(())
+        } else {
+            Err(changed("effect"))
+        }
+    }
+}
+
+/// Someone who has asked for a replay wants the message to take effect, and someone who undoes its effect does not.
+fn check_marked(settlement: &Settlement, marked: &[i64]) -> Result<(), Objection> {
+    if *settlement == Settlement::Undone && !marked.is_empty() {
+        let what = format!(
+            "the effect's message is being replayed: letter {} is marked",
+            listed(marked)
+        );
+        return Err(ObjectionKind::Conflict.because(
+            what,
+            "undo nothing yet; wait for the replay to end, or drop the letter first",
+        ));
+    }
+    Ok(())
+}
+
+/// Selects what [`read`] expects. `status` is the expression for a row's status.
+fn query(key: EffectKey, status: &str) -> String {
+    format!(
+        "SELECT {}, {status}, token, seen_at FROM idem_effects AS e WHERE {}",
+        Entry::COLUMNS,
+        key.row()
+    )
+}
+
+/// An entry and its stamp. Each change raises the token, and a delivery that only reads the result sets `seen_at`.
+fn read(row: &dyn Row) -> sqlx::Result<(Entry, String)> {
+    let entry = Entry::read(row)?;
+    let seen = format!("{} {} {}", entry.status, row.number(9)?, row.number(10)?);
+    Ok((entry, stamp(&[seen.as_bytes()])))
+}
+
+#[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
+impl<DB: Backend> Actions<DB> {
+    /// Plans to settle the effect with this key.
+    pub async fn plan_settlement(&self, key: EffectKey) -> Result<SettlementPlan, ActionError> {
+        let status = Ledger::new(&self.pool).status().await?;
+        let Some((entry, stamp)) = select(&self.pool, &query(key, &status), read).await?.pop() else {
+            let remedy = "the key may be another deployment's, or the pruner has removed the effect";
+            return Err(ObjectionKind::Missing
+                .because(format!("no effect has the key {key}"), remedy)
+                .into());
+        };
+        let letters = DeadLetters::new(&self.pool)
+            .list(&Filter::all().effect(&key), 1000)
+            .await?;
+        Ok(SettlementPlan { entry, letters, stamp })
+    }
+
+    /// [Checks](SettlementPlan::check) the settlement, and records it in the ledger.
+    pub async fn apply_settlement(
+        &self,
+        plan: &SettlementPlan,
+        settlement: &Settlement,
+    ) -> Result<Applied, ActionError> {
+        plan.check(settlement)?;
+        let status = Ledger::new(&self.pool).status().await?;
+        let result = match settlement {
+            Settlement::Done(result) | Settlement::Replace(result) => result.encode().map_err(|error| {
+                ObjectionKind::Invalid.because(format!("the result cannot be stored: {error}"), "give a smaller one")
+            })?,
+            Settlement::NotDone | Settlement::Undone => String::new(),
+        };
+        let recorder = self.recorder(Step::Letters).await?;
+        let mut tx = Transaction::begin(&self.pool).await?;
+        let settled = settle_unchanged::<DB>(tx.connection(), plan, (settlement, result), status, &recorder).await;
+        tx.end(settled, Error::at_letters).await??;
+        Ok(Applied::new(recorder.is_active))
+    }
+}
+
+/// The settlement comes with its result as JSON. `status` is the expression for a row's status.
+async fn settle_unchanged<DB: Backend>(
+    conn: &mut DB::Connection,
+    plan: &SettlementPlan,
+    (settlement, result): (&Settlement, String),
+    status: String,
+    recorder: &Recorder<'_>,
+) -> sqlx::Result<Result<(), Objection>> {
+    let entry = &plan.entry;
+    lock::<DB>(conn, entry.key).await?;
+    let marked = lock_letters::<DB>(conn, entry.key).await?;
+    let row = DB::query(conn, query(entry.key, &status)).await?.rows.pop();
+    let seen = row.map(|row| read(&*row)).transpose()?.map(|(_, stamp)| stamp);
+    let allowed = plan.confirm(&seen.unwrap_or_default());
+    if let Err(objection) = allowed.and_then(|()| check_marked(settlement, &marked)) {
+        return Ok(Err(objection));
+    }
+    let (answer, action) = match settlement {
+        Settlement::Done(_) => (Answer::Done(result.clone()), Action::SettleDone),
+        Settlement::Replace(_) => (Answer::Replace(result.clone()), Action::SettleDone),
+        Settlement::NotDone => (Answer::NotDone, Action::SettleNotDone),
+        Settlement::Undone => (Answer::Undone(status), Action::SettleUndone),
+    };
+    if settle::<DB>(conn, entry.key, answer).await? != Settled::Now {
+        return Ok(Err(changed("effect")));
+    }
+    let subject = Subject {
+        effect: Some(entry.key.to_string()),
+        previous_state: Some(entry.status.to_string()),
+        ..Subject::message(Some(&entry.consumer), &entry.message)
+    };
+    let data = [
+        entry.result.as_deref().unwrap_or_default().as_bytes(),
+        result.as_bytes(),
+    ];
+    recorder.write_with::<DB>(conn, action, &subject, data).await.map(Ok)
+}

@@ -1,0 +1,152 @@
+//! Claims and their tables, as operators see them.
+
+use crate::backend::operations::{Consumer, Table, Timestamp};
+use crate::message::tombstone::{PINNED, Tombstone};
+
+/// Which tables of claims exist, and what they have.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Shape {
+    /// The columns of `processed_messages`; empty if the table is missing.
+    pub columns: Vec<String>,
+    /// The columns of an up-to-date table that this one lacks.
+    pub missing_columns: Vec<&'static str>,
+    /// Whether the pruner's index on `processed_at` exists.
+    pub has_index: bool,
+    /// Whether the table by days exists.
+    pub has_days: bool,
+    /// Where the tables were looked for, in words: the search path, the database or the file.
+    pub place: String,
+    /// Whether the database has no file, and ends with this process.
+    pub is_in_memory: bool,
+}
+
+impl Shape {
+    /// The tables in which to look for a claim.
+    pub fn tables(&self) -> impl Iterator<Item = Table> + use<> {
+        [Table::Plain].into_iter().chain(self.has_days.then_some(Table::ByDay))
+    }
+}
+
+/// Whether [`Operator::status`](crate::operator::Operator::status) counts or estimates. On SQLite it always counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Effort {
+    /// Counts a table of up to 512 MiB, and estimates a larger one.
+    BySize,
+    /// Reads the whole table.
+    Exact,
+    /// Reads little, whatever the table's size.
+    Estimate,
+}
+
+/// What a table of claims holds.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Status {
+    /// The table that was read.
+    pub table: Table,
+    /// Its size, including its indexes; on SQLite, the size of the whole file.
+    pub bytes: u64,
+    /// Whether the figures are estimated.
+    pub is_estimate: bool,
+    /// How many claims it has, if that is known.
+    pub rows: Option<u64>,
+    /// The consumers with claims, in the order of their names.
+    pub consumers: Vec<Consumer>,
+}
+
+/// A consumer's record of a message, a business key or an aggregate.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Claim {
+    /// The table that holds the claim.
+    pub table: Table,
+    /// The consumer's name.
+    pub consumer: String,
+    /// The key, as it is stored.
+    pub key: String,
+    /// The day, such as `2026-11-30`, in the table by days.
+    pub day: Option<String>,
+    /// When the row was last written.
+    pub processed_at: Timestamp,
+    /// The message's fingerprint, in hexadecimal.
+    pub fingerprint: Option<String>,
+    /// An aggregate is given up if any of its versions is, and otherwise discarded if any is.
+    pub state: State,
+    /// The version of an aggregate.
+    pub version: Option<i64>,
+    /// The lowest version that is not stale. It replaces `version` while a version is given up, because the row then
+    /// does not say whether the one before was applied or merely precedes the first.
+    pub next_version: Option<i64>,
+    /// The handler's stored result, as JSON.
+    pub result: Option<String>,
+    /// The messages of this claim that were given up or discarded.
+    pub unprocessed: Vec<Unprocessed>,
+}
+
+impl Claim {
+    /// Whether the row holds the version of an aggregate.
+    #[must_use]
+    pub fn is_aggregate(&self) -> bool {
+        self.version.is_some() || self.unprocessed.iter().any(|message| message.version.is_some())
+    }
+
+    /// Reinterprets `result` and `version` if they hold tombstones.
+    pub(super) fn with_tombstones(mut self) -> Self {
+        let tombstones = Tombstone::all(self.result.as_deref().unwrap_or_default().as_bytes());
+        if tombstones.is_empty() {
+            return self;
+        }
+        let state = |is_discarded| if is_discarded { State::Discarded } else { State::GivenUp };
+        let unprocessed = tombstones.iter().map(|tombstone| Unprocessed {
+            state: state(tombstone.is_discarded),
+            version: tombstone.version,
+            attempts: tombstone.attempts,
+        });
+        self.unprocessed = unprocessed.collect();
+        self.state = state(tombstones.iter().all(|tombstone| tombstone.is_discarded));
+        self.result = None;
+        self.version.take_if(|version| [i64::MIN, PINNED].contains(version));
+        if self.state == State::GivenUp {
+            self.next_version = self.version.take().map(|version| version + 1);
+        }
+        self
+    }
+}
+
+/// What has become of a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum State {
+    /// The message has taken effect.
+    Done,
+    /// The message waits in a dead letter.
+    GivenUp,
+    /// The message's dead letter was dropped or archived.
+    Discarded,
+}
+
+impl State {
+    /// `done`, `given_up` or `discarded`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Done => "done",
+            Self::GivenUp => "given_up",
+            Self::Discarded => "discarded",
+        }
+    }
+}
+
+/// A message that was given up or discarded.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct Unprocessed {
+    /// Which of the two happened.
+    pub state: State,
+    /// The message's version, if it belongs to an aggregate.
+    pub version: Option<i64>,
+    /// How often the message was tried.
+    pub attempts: u32,
+}

@@ -1,0 +1,107 @@
+//! The statements that retry, discard and resend one page of events.
+
+use std::collections::HashSet;
+
+use crate::backend::Backend;
+use crate::backend::events::CONTENT;
+use crate::backend::query::Row;
+use crate::backend::syntax::{Syntax, one_of};
+use crate::outbox::entry::State;
+use crate::outbox::filter::Filter;
+use crate::outbox::outgoing::Outgoing;
+
+/// An event without its payload and its headers.
+pub(crate) struct Brief {
+    pub(crate) position: i64,
+    pub(crate) state: State,
+    pub(crate) id: String,
+    pub(crate) topic: String,
+    key_hash: i64,
+}
+
+impl Brief {
+    /// Selects at most `limit` events, by position.
+    pub(crate) fn select(sql: &Syntax, filter: &Filter, limit: usize) -> String {
+        let state = match filter.state {
+            Some(State::Sent) => "'sent'",
+            _ => State::OF_ROW,
+        };
+        format!(
+            "SELECT o.position, {state}, o.id, {}, o.key_hash {} ORDER BY o.position LIMIT {limit}",
+            Outgoing::TOPIC,
+            filter.clauses(sql)
+        )
+    }
+
+    pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
+        Ok(Self {
+            position: row.number(0)?,
+            state: State::named(&row.text(1)?),
+            id: row.text(2)?,
+            topic: row.text(3)?,
+            key_hash: row.number(4)?,
+        })
+    }
+
+    /// What all copies of one event share.
+    pub(crate) fn identity(&self) -> (String, String) {
+        (self.id.clone(), self.topic.clone())
+    }
+}
+
+/// Makes the events that meet this condition on `position` due, with all their attempts.
+pub(crate) fn retry(sql: &Syntax, page: &str) -> String {
+    let now = sql.now;
+    format!("UPDATE idem_outbox_blocks SET due_at = {now}, retried_at = {now}, attempts = 0 WHERE {page}")
+}
+
+/// Deletes the events, or the copies of sent events, that meet this condition on `position`.
+pub(crate) fn discard<DB: Backend>(page: &str, are_sent: bool) -> String {
+    let delete = DB::OUTBOX.delete;
+    if are_sent {
+        return delete("idem_outbox_sent", page);
+    }
+    // Only the relay that owns the key removes a block, since it has to go back for the events behind it.
+    let now = DB::SYNTAX.now;
+    format!(
+        "{}; UPDATE idem_outbox_blocks SET due_at = {now} WHERE {page}",
+        delete("outbox", page)
+    )
+}
+
+/// Puts sent events into the outbox again, and returns the positions of those that it has put there.
+///
+/// Each sending leaves another copy. So an event is resent once however many copies it has, and not at all if it waits
+/// in the outbox, or has been sent again after the position `newest`.
+pub(crate) async fn resend<DB: Backend>(
+    conn: &mut DB::Connection,
+    copies: &[Brief],
+    newest: i64,
+) -> sqlx::Result<Vec<i64>> {
+    let sql = DB::SYNTAX;
+    let positions = one_of("position", copies.iter().map(|copy| copy.position));
+    DB::query(conn, (DB::OUTBOX.lock_sent)(&positions)).await?;
+    let ids = one_of("o.id", copies.iter().map(|copy| sql.text(&copy.id)));
+    let hashes = one_of("o.key_hash", copies.iter().map(|copy| copy.key_hash));
+    // One statement reads both tables, so it cannot miss an event that a relay is moving between them.
+    let select = format!(
+        "SELECT o.id, {topic} FROM outbox o WHERE {hashes} AND {ids} \
+         UNION ALL SELECT o.id, {topic} FROM idem_outbox_sent o WHERE o.position > {newest} AND {ids}",
+        topic = Outgoing::TOPIC
+    );
+    let mut known = HashSet::new();
+    for row in DB::query(conn, select).await?.rows {
+        known.insert((row.text(0)?, row.text(1)?));
+    }
+    let wanted = copies.iter().filter(|copy| known.insert(copy.identity()));
+    let wanted: Vec<i64> = wanted.map(|copy| copy.position).collect();
+    let insert = format!(
+        "INSERT INTO outbox ({CONTENT}) SELECT {}, id, aggregatetype, aggregateid, type, payload, headers, {} \
+         FROM idem_outbox_sent o WHERE {} ORDER BY position",
+        (DB::OUTBOX.resent_key_hash)(),
+        sql.now,
+        one_of("position", &wanted),
+    );
+    DB::query(conn, insert).await?;
+    Ok(wanted)
+}
