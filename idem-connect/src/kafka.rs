@@ -13,8 +13,8 @@ use tokio::runtime::Handle;
 /// How long fetching a token may take. The client asks again ten seconds after a failure.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
 
-type Failure = Box<dyn Error + Send + Sync>;
-type Fetching = Pin<Box<dyn Future<Output = Result<(String, SystemTime), Failure>> + Send>>;
+type BoxError = Box<dyn Error + Send + Sync>;
+type Fetching = Pin<Box<dyn Future<Output = Result<(String, SystemTime), BoxError>> + Send>>;
 
 /// The user's function, which returns a token and when it expires.
 #[derive(Clone)]
@@ -29,7 +29,7 @@ impl TokenSource {
     pub fn new<F, E>(config: &mut ClientConfig, fetch: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<(String, SystemTime), E>> + Send + 'static,
-        E: Into<Failure>,
+        E: Into<BoxError>,
     {
         config.set("sasl.mechanism", "OAUTHBEARER");
         if config.get("security.protocol").is_none() {
@@ -60,7 +60,7 @@ impl Tokens {
     }
 
     /// Adds why the client has no token, if it has none. The client's own error is then only a timeout.
-    pub fn explain(&self, error: impl Into<Failure>) -> Failure {
+    pub fn explain(&self, error: impl Into<BoxError>) -> BoxError {
         match &*self.failure() {
             Some(failure) => format!("cannot get an OAuth token: {failure} ({})", error.into()).into(),
             None => error.into(),
@@ -68,7 +68,7 @@ impl Tokens {
     }
 
     /// Blocks the thread that polls the client. The source runs in a task, so its panic cannot end that thread.
-    fn fetch(&self) -> Result<(String, SystemTime), Failure> {
+    fn fetch(&self) -> Result<(String, SystemTime), BoxError> {
         let (source, runtime) = self.source.clone().ok_or("there is no source; call `oauth(…)`")?;
         let (answer, answered) = mpsc::channel();
         let task = runtime.spawn(async move { answer.send(source.0().await).ok() });

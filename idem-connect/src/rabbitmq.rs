@@ -28,7 +28,7 @@ const LINGER: Duration = Duration::from_secs(1);
 /// How long a message in flight waits for an alarm to end. Giving up means sending a duplicate later.
 const BRIEF_ALARM: Duration = Duration::from_secs(2);
 
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Clone)]
 pub struct Servers {
@@ -66,7 +66,7 @@ impl Servers {
         &self,
         filter: impl Fn(Reader) -> Reader + Clone + Send + Sync + 'static,
         on_alarm: impl Fn(&str) -> G + Send + 'static,
-    ) -> Result<Connection, Failure> {
+    ) -> Result<Connection, BoxError> {
         let uris: Vec<AMQPUri> = self.urls.iter().map(|url| url.parse()).collect::<Result<_, _>>()?;
         if self.tls != OwnedTLSConfig::default() && uris.iter().any(|uri| uri.scheme == AMQPScheme::AMQP) {
             return Err("certificates are set, but a URL starts with `amqp:`, which has no TLS; write `amqps:`".into());

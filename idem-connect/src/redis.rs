@@ -14,7 +14,7 @@ use redis::{
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-type Failure = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
 /// After this time without a request, the server may have closed the connection. Its `timeout` is at least a second.
 const QUIET: Duration = Duration::from_millis(800);
@@ -52,7 +52,7 @@ pub struct Link {
 
 impl Link {
     /// Connects with this timeout for connecting and for each answer. The client's own are a second or less.
-    pub async fn open(server: &Server, timeout: Option<Duration>) -> Result<Self, Failure> {
+    pub async fn open(server: &Server, timeout: Option<Duration>) -> Result<Self, BoxError> {
         let config = AsyncConnectionConfig::new()
             .set_connection_timeout(timeout)
             .set_response_timeout(timeout);
@@ -65,7 +65,7 @@ impl Link {
 
     /// The connection for the next request. An idle one is tested first, because a request that fails cannot be
     /// repeated: it may have taken effect.
-    pub async fn get(&self) -> Result<MultiplexedConnection, Failure> {
+    pub async fn get(&self) -> Result<MultiplexedConnection, BoxError> {
         let (connection, used) = &mut *self.current.lock().await;
         if used.elapsed() >= QUIET
             && let Err(error) = cmd("PING").exec_async(connection).await
@@ -80,7 +80,7 @@ impl Link {
 
 /// Names Redis Cluster where the client would only give the number of a slot.
 #[must_use]
-pub fn explain(error: RedisError) -> Failure {
+pub fn explain(error: RedisError) -> BoxError {
     match error.code() {
         Some("MOVED" | "ASK") => {
             "the server is a node of a Redis Cluster, which is not supported; use one primary, with or without Sentinel"
@@ -91,7 +91,7 @@ pub fn explain(error: RedisError) -> Failure {
 }
 
 /// Refuses a replica, which is what a failover leaves at the old address. It would answer reads, and deliver nothing.
-async fn connect(server: &Server, config: &AsyncConnectionConfig) -> Result<MultiplexedConnection, Failure> {
+async fn connect(server: &Server, config: &AsyncConnectionConfig) -> Result<MultiplexedConnection, BoxError> {
     let client = match server {
         Server::Url(url) => match url.split_once("+sentinel://") {
             Some((scheme @ ("redis" | "rediss"), rest)) => sentinels(scheme, rest)?.async_get_client().await?,
@@ -118,7 +118,7 @@ async fn connect(server: &Server, config: &AsyncConnectionConfig) -> Result<Mult
 }
 
 /// Reads what follows the scheme in a URL of Sentinels. No error repeats the URL, since it may have a password.
-fn sentinels(scheme: &str, url: &str) -> Result<SentinelClient, Failure> {
+fn sentinels(scheme: &str, url: &str) -> Result<SentinelClient, BoxError> {
     let (url, query) = url.split_once('?').unwrap_or((url, ""));
     let (credentials, url) = url.rsplit_once('@').unwrap_or(("", url));
     let (hosts, path) = url.split_once('/').unwrap_or((url, ""));

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use idem::delivery::Workers;
 use idem::error::{AsError, LetterError};
 use idem::failures::Handled;
@@ -67,7 +68,7 @@ pub struct Consumer {
     pub(crate) reader: Reader,
     pub(crate) limit: Option<Limit>,
     pub(crate) policy: Policy,
-    pub(crate) grace: Duration,
+    pub(crate) grace: Option<Duration>,
     max_bytes: usize,
     pub(crate) timeout: Option<Duration>,
     rate: Option<(u32, Duration)>,
@@ -78,7 +79,7 @@ pub struct Consumer {
 impl Consumer {
     /// A consumer of this queue or topic. Its name is the handler's `consumer`. The loop stores its own dead letters
     /// under that name, and they can be replayed to handlers of any name.
-    /// With the feature `metrics`, install the recorder first.
+    /// With the feature `metrics`, install the recorder first, unless a service runs the consumer.
     pub fn new(name: impl Into<String>, broker: impl Broker, id: Id) -> Self {
         let capabilities = broker.capabilities();
         let order = if capabilities.order { Order::Key } else { Order::Any };
@@ -87,7 +88,7 @@ impl Consumer {
             reader: Reader::new(capabilities.system, id, order),
             limit: None,
             policy: Policy::new(),
-            grace: Duration::from_secs(20),
+            grace: None,
             max_bytes: Budget::DEFAULT,
             timeout: None,
             rate: None,
@@ -124,9 +125,10 @@ impl Consumer {
     }
 
     /// How long running deliveries get to finish at a shutdown or a pause, before they are cancelled and rolled back.
-    /// The connection is closed in what is left of this time, or in two more seconds. Default: 20 seconds.
+    /// The connection is closed in what is left of this time, or in two more seconds. Meanwhile, no effect is called
+    /// whose provider's timeout exceeds the time that is left. Default: 20 seconds, or in a service that service's grace.
     pub fn grace(mut self, grace: Duration) -> Self {
-        self.grace = grace;
+        self.grace = Some(grace);
         self
     }
 
@@ -200,7 +202,7 @@ impl Consumer {
         T: Handled,
         E: AsError<Kind>,
     {
-        let handler = handler::single(handler, self.timeout);
+        let handler = handler::of_closure(handler, self.timeout);
         let mut limit = self.limit_for(pool);
         if self.limit.is_none() && handlers().any(|it| it.coalesces && it.consumer == self.status.consumer) {
             limit = limit.with_groups();
@@ -259,7 +261,7 @@ impl Consumer {
         if let Err(error @ Error::Letters(idem::Error::Letter(LetterError::NoTables(_)))) = probed {
             return Err(error);
         }
-        runner.run(stop).await
+        runner.run(std::pin::pin!(stop.map(|_| None))).await
     }
 
     /// Checks the settings, and builds the loop.
@@ -282,7 +284,7 @@ impl Consumer {
         Ok(Runner {
             broker: self.broker,
             reader: Arc::new(self.reader),
-            grace: self.grace,
+            grace: self.grace.unwrap_or(Duration::from_secs(20)),
             // The wait for the rate is deliberate, so it does not count towards a stall.
             stall_after: self.stall_after.saturating_add(spacing.unwrap_or_default()),
             capacity: limit.capacity(),

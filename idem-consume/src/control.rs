@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, SystemTime};
 
 use idem::health::Condition;
@@ -10,8 +10,10 @@ use tokio::sync::watch;
 
 use crate::doctor::Finding;
 use crate::error::{Error, describe};
+use crate::log::{FailureLog, announce};
 use crate::meters::{Counted, Meters};
 use crate::progress::Progress;
+use crate::stop::Deadline;
 
 /// Pauses and resumes a consumer, and reports its health. Get one from [`Consumer::control`](crate::Consumer::control).
 #[derive(Clone)]
@@ -94,6 +96,9 @@ pub(crate) struct Status {
     pub(crate) paused: watch::Sender<bool>,
     pub(crate) meters: Meters,
     pub(crate) progress: Progress,
+    pub(crate) deadline: Arc<Deadline>,
+    /// Set by a service. A consumer without one leaves the logging of failures to its closure.
+    pub(crate) failures: OnceLock<FailureLog>,
     notes: Mutex<Notes>,
 }
 
@@ -114,6 +119,8 @@ impl Status {
             paused: watch::Sender::new(false),
             meters: Meters::new(&consumer),
             progress: Progress::default(),
+            deadline: Arc::default(),
+            failures: OnceLock::new(),
             notes: Mutex::new(Notes {
                 stall_after: None,
                 changed: SystemTime::now(),
@@ -209,11 +216,11 @@ impl Status {
 
     /// Reports that the broker has dropped messages that no handler has seen. `what` names them, and the remedy.
     pub(crate) fn report_loss(&self, what: impl Into<String>) {
-        let loss = Condition::new(what, SystemTime::now());
-        #[cfg(feature = "tracing")]
-        tracing::error!(target: "idem", consumer = self.consumer, loss = loss.reason, "the broker has dropped messages");
+        let consumer = &self.consumer;
+        let loss: String = what.into();
+        announce!(ERROR, "the broker has dropped messages", consumer, loss);
         self.meters.losses.increment();
-        self.notes().last_loss = Some(loss);
+        self.notes().last_loss = Some(Condition::new(loss, SystemTime::now()));
     }
 
     /// Announces a finding once, and keeps it for the health. Its text must not vary from message to message.

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::FutureExt as _;
 use idem::delivery::Workers;
 use idem::error::Marked;
-use idem::failures::Reason;
+use idem::failures::{ID_HEADER, Reason};
 use idem::{Backend, Policy, Received, Verdict};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -29,6 +29,9 @@ pub(crate) const LONG_WAIT: Duration = Duration::from_secs(10);
 
 /// The longest that a waiting message is handed back to the broker for, to make room for others.
 const LONGEST_POSTPONEMENT: Duration = Duration::from_mins(5);
+
+/// What the log says about a message that is not tried again.
+pub(crate) const DEAD_LETTER: &str = "is a dead letter";
 
 /// What all deliveries of a consumer share.
 pub(crate) struct Shared<DB: Backend> {
@@ -87,6 +90,7 @@ pub(crate) async fn deliver<DB: Backend>(
             delivery.attempts(id.into(), calls).await
         }
         Err(reason) => {
+            delivery.log(None, &reason, DEAD_LETTER);
             let letter = Unstored {
                 consumer: None,
                 received: delivery.received.clone(),
@@ -217,10 +221,35 @@ impl<DB: Backend> Delivery<'_, DB> {
                     opened: self.opened.clone(),
                 };
                 let judged = self.call(&call.target.handler, &message, place).await;
+                self.log_failure(&call.target, &judged, &message);
                 call.ended(judged, message.received);
             }
         }
         combine(calls)
+    }
+
+    /// Logs a failed call. A wait for another delivery, or for an earlier version, is no failure.
+    fn log_failure(&self, target: &Target<DB>, judged: &Judged, message: &Message<DB>) {
+        let next = match (judged.verdict, judged.verdict.reason()) {
+            (_, Reason::Done | Reason::InFlight | Reason::Early) => return,
+            (_, Reason::Outage) => "waits for the outage to end",
+            (Verdict::Redeliver { .. }, _) => "is tried again",
+            _ => DEAD_LETTER,
+        };
+        let consumer = target.declared.map(|declared| declared.consumer);
+        self.log(
+            consumer,
+            message.last_failure().as_deref().unwrap_or(&judged.error),
+            next,
+        );
+    }
+
+    fn log(&self, consumer: Option<&str>, error: &str, next: &str) {
+        let status = &self.shared.settlement.status;
+        if let Some(failures) = status.failures.get() {
+            let id = origin::text(&self.received, ID_HEADER).unwrap_or_default();
+            failures.write(consumer.unwrap_or(&status.consumer), id, error, next);
+        }
     }
 
     /// A routed handler gets a delivery of its own, whose headers lead the replay of its letter back to it alone.
@@ -285,6 +314,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         message: &Message<DB>,
         place: &Arc<Place>,
     ) -> Result<Judged, Aborted> {
+        message.stop_by(Arc::clone(&self.shared.settlement.status.deadline) as _);
         let judged = handler(message.clone(), Arc::clone(place));
         #[cfg(feature = "opentelemetry")]
         let judged = {

@@ -1,7 +1,6 @@
 //! Compares what a broker's settings mean for redelivery with what the handlers declare.
 
 use std::fmt;
-use std::io::Write as _;
 use std::time::Duration;
 
 use idem::Policy;
@@ -47,8 +46,7 @@ impl Finding {
             tracing::warn!(target: "idem", finding = %self, "messages are at risk");
             return;
         }
-        // `eprintln!` would panic if stderr is closed.
-        writeln!(std::io::stderr(), "idem: {self}").ok();
+        crate::log::to_stderr(self);
     }
 
     /// A way in which the broker drops messages that nobody has handled.

@@ -39,7 +39,10 @@ pub(crate) struct Judged {
 
 impl Judged {
     pub(crate) fn of<T: Handled, E: AsError<Kind>, Kind>(received: &Received, result: &Result<T, E>) -> Self {
-        let verdict = received.verdict(result);
+        Self::new(received.verdict(result), result)
+    }
+
+    pub(crate) fn new<T, E: AsError<Kind>, Kind>(verdict: Verdict, result: &Result<T, E>) -> Self {
         let error = result.as_ref().err().map(|error| describe(error.as_error()));
         let error = error.unwrap_or_default();
         Self { verdict, error }
@@ -70,7 +73,8 @@ async fn guarded<T, C: Future>(
     ended.map_err(Aborted::Abandoned)?.map_err(|_| Aborted::Panicked)
 }
 
-pub(crate) fn single<DB, F, Fut, T, E, Kind>(handler: F, timeout: Option<Duration>) -> Handler<DB>
+/// The handler for a user's closure, whose error may be any handler's, or none's.
+pub(crate) fn of_closure<DB, F, Fut, T, E, Kind>(handler: F, timeout: Option<Duration>) -> Handler<DB>
 where
     DB: Backend,
     F: Fn(Message<DB>) -> Fut + Send + Sync + 'static,
@@ -78,14 +82,28 @@ where
     T: Handled,
     E: AsError<Kind>,
 {
+    let judged = move |message: Message<DB>| {
+        let received = message.received.clone();
+        handler(message).map(move |result| Judged::of(&received, &result))
+    };
+    single(judged, timeout)
+}
+
+pub(crate) fn single<DB, F, Fut>(handler: F, timeout: Option<Duration>) -> Handler<DB>
+where
+    DB: Backend,
+    F: Fn(Message<DB>) -> Fut + Send + Sync + 'static,
+    Fut: Future<Output = Judged> + Send + 'static,
+{
     let handler = Arc::new(handler);
     Box::new(move |message, place| {
         let handler = Arc::clone(&handler);
         Box::pin(async move {
             // The message's previous call may have been cancelled while it had stepped aside.
             place.come_back().await;
-            let (received, watchdog) = (message.received.clone(), message.workers.watchdog().clone());
-            let judged = Box::pin(async { Judged::of(&received, &handler(message).await) });
+            let received = message.received.clone();
+            let watchdog = message.workers.watchdog().clone();
+            let judged = Box::pin(async { handler(message).await });
             guarded(
                 &watchdog,
                 timeout,

@@ -32,6 +32,7 @@ mod hazards;
 mod id;
 #[cfg(feature = "kafka")]
 pub mod kafka;
+mod log;
 mod message;
 mod meters;
 #[cfg(feature = "nats")]
@@ -54,6 +55,7 @@ mod settlement;
 mod simulation;
 #[cfg(feature = "sqs")]
 pub mod sqs;
+mod stop;
 pub mod testing;
 
 /// The client that [`redis::Stream`] takes, in the version that this crate uses.

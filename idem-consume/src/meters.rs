@@ -1,5 +1,7 @@
 //! The loop's numbers, for both the health and the metrics.
 
+#[cfg(feature = "metrics")]
+use std::sync::RwLock;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 pub(crate) struct Meters {
@@ -15,9 +17,9 @@ pub(crate) struct Meters {
 impl Meters {
     /// A test compares the names and meanings with `monitoring/README.md` and the dashboard.
     pub(crate) fn new(consumer: &str) -> Self {
-        let gauge = |name, meaning| Gauge::new(name, meaning, consumer);
-        let counter = |name, meaning| Counter::new(name, meaning, consumer);
-        Self {
+        let gauge = Gauge::new;
+        let counter = Counter::new;
+        let meters = Self {
             connected: gauge(
                 "idem.consumer.connected",
                 "1 while the loop has a connection to its broker.",
@@ -43,6 +45,54 @@ impl Meters {
                 "idem.consumer.errors",
                 "Errors of the loop itself. Each is also logged as a warning.",
             ),
+        };
+        meters.register(consumer);
+        meters
+    }
+
+    /// Binds the metrics to the present recorder. A service installs its recorder only after its consumers were made.
+    #[cfg_attr(
+        not(feature = "metrics"),
+        allow(unused_variables, clippy::unused_self, reason = "there are no metrics")
+    )]
+    pub(crate) fn register(&self, consumer: &str) {
+        #[cfg(feature = "metrics")]
+        {
+            for Gauge { metric, .. } in [&self.connected, &self.stalled, &self.unsettled, &self.held] {
+                metrics::describe_gauge!(metric.name, metrics::Unit::Count, metric.meaning);
+                metric.bind(metrics::gauge!(metric.name, "consumer" => consumer.to_owned()));
+            }
+            for Counter { metric, .. } in [&self.lost_acknowledgements, &self.losses, &self.errors] {
+                metrics::describe_counter!(metric.name, metrics::Unit::Count, metric.meaning);
+                metric.bind(metrics::counter!(metric.name, "consumer" => consumer.to_owned()));
+            }
+        }
+    }
+}
+
+#[cfg(feature = "metrics")]
+struct Metric<H> {
+    name: &'static str,
+    meaning: &'static str,
+    handle: RwLock<Option<H>>,
+}
+
+#[cfg(feature = "metrics")]
+impl<H> Metric<H> {
+    fn new(name: &'static str, meaning: &'static str) -> Self {
+        let handle = RwLock::new(None);
+        Self { name, meaning, handle }
+    }
+
+    fn bind(&self, new: H) {
+        if let Ok(mut handle) = self.handle.write() {
+            *handle = Some(new);
+        }
+    }
+
+    fn update(&self, change: impl FnOnce(&H)) {
+        if let Ok(Some(handle)) = self.handle.read().as_deref() {
+            change(handle);
         }
     }
 }
@@ -50,18 +100,16 @@ impl Meters {
 pub(crate) struct Gauge {
     value: AtomicUsize,
     #[cfg(feature = "metrics")]
-    metric: metrics::Gauge,
+    metric: Metric<metrics::Gauge>,
 }
 
 impl Gauge {
     #[cfg_attr(not(feature = "metrics"), allow(unused_variables, reason = "they name the metric"))]
-    fn new(name: &'static str, meaning: &'static str, consumer: &str) -> Self {
-        #[cfg(feature = "metrics")]
-        metrics::describe_gauge!(name, metrics::Unit::Count, meaning);
+    fn new(name: &'static str, meaning: &'static str) -> Self {
         Self {
             value: AtomicUsize::new(0),
             #[cfg(feature = "metrics")]
-            metric: metrics::gauge!(name, "consumer" => consumer.to_owned()),
+            metric: Metric::new(name, meaning),
         }
     }
 
@@ -72,14 +120,14 @@ impl Gauge {
     pub(crate) fn set(&self, holds: bool) {
         self.value.store(holds.into(), Relaxed);
         #[cfg(feature = "metrics")]
-        self.metric.set(u8::from(holds));
+        self.metric.update(|gauge| gauge.set(u8::from(holds)));
     }
 
     /// Counts a message until the result is dropped.
     pub(crate) fn count(&self) -> Counted<'_> {
         self.value.fetch_add(1, Relaxed);
         #[cfg(feature = "metrics")]
-        self.metric.increment(1);
+        self.metric.update(|gauge| gauge.increment(1));
         Counted(self)
     }
 }
@@ -90,25 +138,23 @@ impl Drop for Counted<'_> {
     fn drop(&mut self) {
         self.0.value.fetch_sub(1, Relaxed);
         #[cfg(feature = "metrics")]
-        self.0.metric.decrement(1);
+        self.0.metric.update(|gauge| gauge.decrement(1));
     }
 }
 
 pub(crate) struct Counter {
     value: AtomicUsize,
     #[cfg(feature = "metrics")]
-    metric: metrics::Counter,
+    metric: Metric<metrics::Counter>,
 }
 
 impl Counter {
     #[cfg_attr(not(feature = "metrics"), allow(unused_variables, reason = "they name the metric"))]
-    fn new(name: &'static str, meaning: &'static str, consumer: &str) -> Self {
-        #[cfg(feature = "metrics")]
-        metrics::describe_counter!(name, metrics::Unit::Count, meaning);
+    fn new(name: &'static str, meaning: &'static str) -> Self {
         Self {
             value: AtomicUsize::new(0),
             #[cfg(feature = "metrics")]
-            metric: metrics::counter!(name, "consumer" => consumer.to_owned()),
+            metric: Metric::new(name, meaning),
         }
     }
 
@@ -119,6 +165,6 @@ impl Counter {
     pub(crate) fn increment(&self) {
         self.value.fetch_add(1, Relaxed);
         #[cfg(feature = "metrics")]
-        self.metric.increment(1);
+        self.metric.update(|counter| counter.increment(1));
     }
 }

@@ -77,7 +77,7 @@ use idem_connect::redis::Server;
 use redis::Client;
 use redis::sentinel::SentinelClient;
 
-use self::topology::{Group, random};
+use self::topology::{ConsumerGroup, random};
 use crate::broker::{Broker, Capabilities, Session, SessionOptions};
 use crate::doctor::RedeliveryInfo;
 use crate::error::Error;
@@ -85,7 +85,7 @@ use crate::error::Error;
 /// A consumer group of a Redis stream, for [`Consumer::new`](crate::Consumer::new).
 #[must_use]
 pub struct Stream {
-    group: Group,
+    group: ConsumerGroup,
     prefetch: Option<u16>,
     trimmed_after: Option<Duration>,
 }
@@ -112,7 +112,7 @@ impl Stream {
     }
 
     fn on(server: Server, key: String, name: String) -> Self {
-        let group = Group {
+        let group = ConsumerGroup {
             server,
             key,
             name,
@@ -194,7 +194,7 @@ impl Broker for Stream {
 /// A clone is for another consumer, which must not take this one's entries for its own.
 impl Clone for Stream {
     fn clone(&self) -> Self {
-        let group = Group {
+        let group = ConsumerGroup {
             family: random(),
             ..self.group.clone()
         };

@@ -24,6 +24,7 @@ use crate::delivery::{Shared, deliver};
 use crate::error::{Error, describe};
 use crate::hazards::{self, Sample};
 use crate::id::Order;
+use crate::log::announce;
 use crate::origin;
 use crate::progress::later;
 use crate::reader::{Opened, Opening, Reader};
@@ -80,7 +81,8 @@ impl Drop for SessionGuard<'_> {
 }
 
 impl<DB: Backend> Runner<DB> {
-    pub(crate) async fn run(&self, stop: Pin<&mut impl Future>) -> Result<(), Error> {
+    /// `stop` yields the moment by which running deliveries have to end, if there is one besides the loop's own grace.
+    pub(crate) async fn run(&self, stop: Pin<&mut impl Future<Output = Option<Instant>>>) -> Result<(), Error> {
         tokio::select! {
             biased;
             never = self.status().watch(self.stall_after) => match never {},
@@ -88,7 +90,7 @@ impl<DB: Backend> Runner<DB> {
         }
     }
 
-    async fn until(&self, mut stop: Pin<&mut impl Future>) -> Result<(), Error> {
+    async fn until(&self, mut stop: Pin<&mut impl Future<Output = Option<Instant>>>) -> Result<(), Error> {
         let mut paused = self.status().paused.subscribe();
         let mut has_connected = false;
         loop {
@@ -98,13 +100,13 @@ impl<DB: Backend> Runner<DB> {
                 _ = paused.wait_for(|paused| !paused) => {}
             }
             let (mut work, mut open) = (Work::default(), None);
-            let is_stopped = tokio::select! {
+            let (is_stopped, deadline) = tokio::select! {
                 biased;
-                _ = &mut stop => true,
-                _ = paused.wait_for(|paused| *paused) => false,
+                deadline = &mut stop => (true, deadline),
+                _ = paused.wait_for(|paused| *paused) => (false, None),
                 error = self.stay_connected(&mut open, &mut work, &mut has_connected) => return Err(error),
             };
-            self.close(open, work).await;
+            self.close(open, work, deadline).await;
             if is_stopped {
                 return Ok(());
             }
@@ -114,7 +116,7 @@ impl<DB: Backend> Runner<DB> {
     /// Connects once and leaves again, so that the broker declares what it was told to.
     pub(crate) async fn declare(&self) -> Result<(), Error> {
         let open = self.connect().await?;
-        self.close(Some(open), Work::default()).await;
+        self.close(Some(open), Work::default(), None).await;
         Ok(())
     }
 
@@ -294,13 +296,24 @@ impl<DB: Backend> Runner<DB> {
         }
     }
 
-    async fn close(&self, open: Option<Open<'_>>, mut work: Work) {
+    async fn close(&self, open: Option<Open<'_>>, mut work: Work, deadline: Option<Instant>) {
         if let Some(open) = &open {
             open.guard.0.cancel();
         }
         let end_of_grace = later(Instant::now(), self.grace);
+        let end_of_grace = deadline.map_or(end_of_grace, |deadline| deadline.min(end_of_grace));
+        self.status().deadline.set(Some(end_of_grace));
         let drained = async { while work.deliveries.join_next().await.is_some() {} };
-        timeout_at(end_of_grace, drained).await.ok();
+        if timeout_at(end_of_grace, drained).await.is_err() && self.status().failures.get().is_some() {
+            let consumer = &self.status().consumer;
+            let deliveries = work.deliveries.len();
+            announce!(
+                WARN,
+                "deliveries have outlasted the grace, and are cancelled",
+                consumer,
+                deliveries
+            );
+        }
         let left = end_of_grace.saturating_duration_since(Instant::now());
         let closing = async {
             work.deliveries.shutdown().await;
@@ -315,6 +328,7 @@ impl<DB: Backend> Runner<DB> {
         if let Err(error) = closed.map_err(Error::cannot("close the connection")).flatten() {
             self.status().report(&error);
         }
+        self.status().deadline.set(None);
         self.status().progress.refute_backlog();
     }
 

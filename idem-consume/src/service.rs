@@ -86,13 +86,14 @@ mod extract;
 mod handler;
 mod health;
 mod id_change;
-mod parts;
+mod lifecycle;
+mod log;
+mod loops;
 mod pattern;
 mod router;
 mod routes;
 mod run;
 mod start;
-mod supervise;
 
 pub use builder::Service;
 pub use content::{Content, RouteBy};

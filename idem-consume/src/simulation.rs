@@ -99,7 +99,8 @@ async fn simulate(seed: u64, safeguards: Safeguards) -> Result<(), String> {
     let serving = async {
         loop {
             let runner = process(&world, &status, &pool, safeguards);
-            let (stop, stopped) = (pin!(world.next(Fault::Restart)), world.next(Fault::Restart));
+            let stop = pin!(futures_util::FutureExt::map(world.next(Fault::Restart), |()| None));
+            let stopped = world.next(Fault::Restart);
             let overdue = async {
                 stopped.await;
                 sleep(GRACE + Duration::from_millis(2001)).await;

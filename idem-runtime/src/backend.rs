@@ -14,6 +14,7 @@ pub(crate) mod operations;
 pub(crate) mod options;
 #[cfg(feature = "outbox")]
 pub(crate) mod outbox;
+pub(crate) mod pool;
 pub(crate) mod probe;
 pub(crate) mod prune;
 pub(crate) mod query;

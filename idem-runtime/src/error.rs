@@ -324,10 +324,13 @@ pub enum Error {
 /// What a delivery was waiting for when it gave up on a message in flight.
 fn what_held(error: &sqlx::Error) -> &'static str {
     if let sqlx::Error::Io(error) = error {
-        if error.kind() == std::io::ErrorKind::TimedOut {
-            return "the claim was still waiting for a lock or for the database";
+        match error.kind() {
+            std::io::ErrorKind::TimedOut => "the claim was still waiting for a lock or for the database",
+            std::io::ErrorKind::Interrupted => {
+                "the consumer is stopping, and has no time left for this message's effect"
+            }
+            _ => "an earlier call of this message's effect may still be under way",
         }
-        "an earlier call of this message's effect may still be under way"
     } else if codes::waited_for_a_worker(error) {
         "another worker is still processing this message"
     } else {

@@ -2,7 +2,7 @@
 //!
 //! Each function here requires one bound, and the expansion calls it with the span of the user's tokens. So rustc
 //! reports a wrong type once, and where the user wrote it. The wrappers that the functions return meet that bound for
-//! every type, so nothing is reported again further on. The delivery itself is in `run.rs`.
+//! every type, so nothing is reported again further on. `sequence.rs` shows the delivery itself.
 #![allow(
     clippy::must_use_candidate,
     clippy::missing_errors_doc,
@@ -15,8 +15,12 @@ mod attempts;
 mod coalesce;
 #[cfg(feature = "effects")]
 pub mod effects;
+mod ended;
 pub mod pools;
+mod probe;
 mod run;
+#[cfg(debug_assertions)]
+mod sequence;
 
 pub use core::option::Option::{None, Some};
 pub use core::result::Result::{Err, Ok};
@@ -26,16 +30,13 @@ pub use inventory::submit;
 
 pub use crate::__register as register;
 
-use std::marker::PhantomData;
-
 use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::delivery::tx::Tx;
 use crate::error::Error;
 use crate::error::convert::AsError;
-use crate::error::transient::{BodyError, is_conflict};
-use crate::expansion::run::Classify;
+use crate::error::transient::is_conflict;
 use crate::message::fingerprint::Fingerprint;
 #[cfg(feature = "fingerprint")]
 use crate::message::form::part::Part as ContentPart;
@@ -56,8 +57,9 @@ pub use crate::error::chain::Wrapped;
 pub use crate::error::mark::{Judge, Listed};
 pub use crate::expansion::attempts::view;
 pub use crate::expansion::coalesce::lane;
-pub use crate::expansion::run::{DatabaseOf, TransactionParameter};
-pub use crate::expansion::run::{Ended, Failed, Retries, Runs, Unit};
+pub use crate::expansion::ended::{Ended, Failed, Retries, Unit};
+pub use crate::expansion::probe::{Opaque, opaque, probe};
+pub use crate::expansion::run::{DatabaseOf, Runs, TransactionParameter};
 pub use crate::protocol::received::ReceivedSource;
 pub use crate::protocol::source::Source;
 pub use crate::registry::Handler;
@@ -81,11 +83,7 @@ macro_rules! databases {
         #[cfg(all(debug_assertions, feature = $feature))]
         pub fn $compiled(pool: &Pool<$database>) -> futures_util::future::BoxFuture<'_, ()> {
             Box::pin(async move {
-                let (delivery, mut runs) = (Delivery::of("", ""), Runs::of::<sqlx::$connection>());
-                if let Ok(running) = runs.begin(Some(pool), message(&delivery), Error::from, None).await {
-                    running.finish(Ok(()), |_| BodyError::default()).await;
-                }
-                runs.end().await;
+                sequence::deliver(pool, &Delivery::of("", ""), |_| Box::pin(async { Ok(()) })).await.ok();
             })
         }
     )*};
@@ -332,78 +330,4 @@ impl<E: From<Error>> HandlerError for E {
     fn from_idem(error: Error) -> Self {
         E::from(error)
     }
-}
-
-pub use ladder::probe;
-
-/// The probe that accepts every error type, and learns nothing.
-///
-/// Probes look into a body's error without a bound on its type. The expansion calls `probe(failed).classify()` where
-/// that type is known. Each probe derefs to a less demanding one, and method resolution stops at the first whose bound
-/// the type meets.
-pub struct Opaque<E>(PhantomData<fn(&E)>);
-
-pub fn opaque<E>(_: Failed<E>) -> Opaque<E> {
-    Opaque(PhantomData)
-}
-
-impl<E> Opaque<E> {
-    #[allow(clippy::unused_self, reason = "the receiver selects the method")]
-    pub fn classify(&self) -> Classify<E> {
-        |_| BodyError::default()
-    }
-}
-
-mod ladder {
-    use std::error::Error as StdError;
-    use std::ops::Deref;
-
-    use super::{Classify, Failed, Opaque, opaque};
-    use crate::error::Error;
-    use crate::error::mark::Transience;
-    use crate::error::transient::BodyError;
-
-    pub fn probe<E>(failed: Failed<E>) -> Whole<E> {
-        Whole(Shared(Boxed(Sources(opaque(failed)))))
-    }
-
-    /// A type that affects the verdict itself, and not only through its sources.
-    pub trait Decisive: StdError + 'static {}
-
-    impl Decisive for Error {}
-    impl Decisive for sqlx::Error {}
-    impl<E: Transience> Decisive for E {}
-
-    macro_rules! step {
-        ($name:ident, $next:ident, $bound:path, $classify:expr) => {
-            pub struct $name<E>($next<E>);
-
-            impl<E: $bound> $name<E> {
-                #[allow(clippy::unused_self, reason = "the receiver selects the method")]
-                pub fn classify(&self) -> Classify<E> {
-                    $classify
-                }
-            }
-
-            impl<E> Deref for $name<E> {
-                type Target = $next<E>;
-
-                fn deref(&self) -> &$next<E> {
-                    &self.0
-                }
-            }
-        };
-    }
-
-    step! { Whole, Shared, Decisive, |error| BodyError::of(error) }
-    step! { Shared, Boxed, AsRef<dyn StdError + Send + Sync>, |error| BodyError::of(error.as_ref()) }
-    step! { Boxed, Sources, AsRef<dyn StdError>, |error| BodyError::of(error.as_ref()) }
-    // Looking at the error itself would need `'static`. Method resolution ignores lifetimes, so it would pick this step
-    // for a generic handler without that bound, which would then fail to compile.
-    step! { Sources, Opaque, StdError, |error| error.source().map_or(PERMANENT, BodyError::of) }
-
-    const PERMANENT: BodyError = BodyError {
-        is_transient: Some(false),
-        stale: None,
-    };
 }

@@ -10,6 +10,8 @@ pub use crate::dead_letters::replayer::{Replayer, Replaying, Replays};
 pub use crate::error::letter::MAX_LETTER_BYTES;
 pub use crate::protocol::letter::discard::Discarded;
 pub use crate::protocol::received::{On, PoolSource, ReceivedSource};
+#[doc(hidden)]
+pub use crate::verdict::admission::Deadline;
 pub use crate::verdict::breaker::Outage;
 #[doc(hidden)]
 pub use crate::verdict::group::describe;

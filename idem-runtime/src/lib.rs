@@ -1,7 +1,7 @@
 //! The runtime behind [`idem`](https://docs.rs/idem-sqlx). Use that crate instead: it re-exports this one, along with
 //! the attribute.
 //!
-//! `ARCHITECTURE.md` in the repository says where things are.
+//! `ARCHITECTURE.md` in the repository explains the design.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(
     not(all(feature = "postgres", feature = "mysql", feature = "sqlite")),

@@ -32,7 +32,7 @@ use crate::backend::operations::Size;
 pub use crate::backend::operations::{Consumer, Table, Timestamp};
 use crate::backend::query::Row;
 use crate::backend::syntax::one_of;
-pub use crate::codes::Refusal;
+pub use crate::codes::refusal::Refusal;
 pub use crate::operator::entry::{Claim, Effort, Shape, State, Status, Unprocessed};
 pub use crate::operator::rates::Rate;
 #[cfg(all(feature = "effects", feature = "outbox"))]

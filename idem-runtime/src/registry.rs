@@ -46,6 +46,8 @@ pub struct Handler {
     pub letter_retain: Option<Retain>,
     /// The names of the effects that use the ledger.
     pub effects: &'static [&'static str],
+    /// The longest timeout among the providers of the handler's effects, or zero.
+    pub longest_call: Duration,
     /// Whether the handler has a business key.
     pub has_business_key: bool,
     /// Whether the claims are versions of aggregates, which are never pruned.
@@ -92,6 +94,7 @@ impl Handler {
             business_retain: None,
             attempts: None,
             effects: &[],
+            longest_call: Duration::ZERO,
             letter_retain: None,
             has_business_key: false,
             has_version: false,
@@ -140,6 +143,14 @@ impl Handler {
     #[must_use]
     pub const fn effects(mut self, effects: &'static [&'static str]) -> Self {
         self.effects = effects;
+        self
+    }
+
+    #[must_use]
+    pub const fn calls_for(mut self, timeout: Duration) -> Self {
+        if timeout.as_nanos() > self.longest_call.as_nanos() {
+            self.longest_call = timeout;
+        }
         self
     }
 

@@ -26,7 +26,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "engines reach",
         "format",
         "pruning",
-        "archive",
+        "archive history",
         "dead_letters",
         "attempts",
         "failures",
@@ -54,7 +54,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "kafka nats rabbitmq redis",
     ]),
     ("idem-consume", &[
-        "error meters progress budget",
+        "error log meters progress stop budget",
         "admission",
         "doctor",
         "control place",

@@ -9,7 +9,7 @@ use redis::{Cmd, FromRedisValue, cmd};
 use tokio::time::Instant;
 
 use super::inspect::{REMEDY, describe_unread};
-use super::topology::{Group, added, connection, random};
+use super::topology::{ConsumerGroup, added, connection, random};
 use crate::ack_deadline::{self, Acker, Intake, REQUEST_TIMEOUT, Source};
 use crate::broker::{Incoming, Letter, Origin, Session, SessionOptions};
 use crate::error::Error;
@@ -37,7 +37,7 @@ const BACKLOG: &str = concat!(include_str!("position.lua"), include_str!("backlo
 type StreamEntry = (String, Vec<Vec<u8>>, u32, String);
 
 pub(super) async fn open(
-    group: &Group,
+    group: &ConsumerGroup,
     prefetch: Option<u16>,
     options: SessionOptions,
 ) -> Result<Box<dyn Session>, Error> {
@@ -86,7 +86,7 @@ pub(super) async fn open(
 #[derive(Clone)]
 struct GroupMember {
     link: Arc<Link>,
-    group: Group,
+    group: ConsumerGroup,
     name: String,
     /// How many pending entries the scripts look at to keep the order. Zero without one.
     depth: usize,

@@ -7,7 +7,7 @@ use idem::doctor::Severity;
 use idem::duration::write;
 use redis::{FromRedisValue, InfoDict, Value, cmd};
 
-use super::topology::{Group, added, connection};
+use super::topology::{ConsumerGroup, added, connection};
 use crate::doctor::{Finding, RedeliveryInfo};
 use crate::error::Error;
 
@@ -17,7 +17,7 @@ const UNREAD: &str = concat!(include_str!("position.lua"), include_str!("unread.
 pub(super) const REMEDY: &str = "publish them again; then raise the producers' `MAXLEN`, or trim by age with `MINID`";
 
 /// `MAXLEN` is an argument of the producer's commands, so only its traces can be seen, and only since Redis 7.
-pub(super) async fn examine(group: &Group, trimmed_after: Option<Duration>) -> Result<RedeliveryInfo, Error> {
+pub(super) async fn examine(group: &ConsumerGroup, trimmed_after: Option<Duration>) -> Result<RedeliveryInfo, Error> {
     const ACTION: &str = "ask Redis about the stream";
     let mut connection = connection(&group.connect().await?).await?;
     // A group that is yet to be declared has lost nothing.

@@ -15,7 +15,7 @@ use crate::error::Error;
 const CONNECT: &str = "connect to Redis";
 
 #[derive(Clone)]
-pub(super) struct Group {
+pub(super) struct ConsumerGroup {
     pub(super) server: Server,
     pub(super) key: String,
     pub(super) name: String,
@@ -29,7 +29,7 @@ pub(super) struct Group {
     pub(super) family: u64,
 }
 
-impl Group {
+impl ConsumerGroup {
     pub(super) async fn connect(&self) -> Result<Link, Error> {
         let link = Link::open(&self.server, Some(REQUEST_TIMEOUT)).await;
         link.map_err(Error::cannot(CONNECT))

@@ -164,8 +164,11 @@ impl<DB: Backend, S> Service<DB, S> {
         self
     }
 
-    /// How long the whole stop may take. Running deliveries get two thirds of this time, unless their consumer's own
-    /// grace is shorter, and the relay gets the rest. Default: 25 seconds.
+    /// How long the whole stop may take. Default: 25 seconds.
+    ///
+    /// Running deliveries and replays get all of it but the last second (of a short grace, the last twentieth), unless a
+    /// consumer's own grace is shorter. The relay sends their events meanwhile. No effect is called whose provider's
+    /// timeout exceeds the time that is left, and the service warns at its start if a timeout exceeds the whole grace.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.settings.grace = grace;
         self
@@ -203,7 +206,7 @@ impl<DB: Backend, S> fmt::Debug for Service<DB, S> {
 
 /// A relay without the type of its publisher.
 pub(super) trait AnyRelay: Send + Sync {
-    fn run(&self, stop: CancellationToken) -> BoxFuture<'_, Result<(), idem::Error>>;
+    fn relay(&self, stop: CancellationToken) -> BoxFuture<'_, Result<(), idem::Error>>;
     fn flush(&self) -> BoxFuture<'_, Result<u64, idem::Error>>;
     fn doctor(&self) -> BoxFuture<'_, Result<Report, idem::Error>>;
     fn monitor(&self) -> idem::health::Monitor;
@@ -211,7 +214,7 @@ pub(super) trait AnyRelay: Send + Sync {
 }
 
 impl<DB: Backend, P: Publisher> AnyRelay for Relay<DB, P> {
-    fn run(&self, stop: CancellationToken) -> BoxFuture<'_, Result<(), idem::Error>> {
+    fn relay(&self, stop: CancellationToken) -> BoxFuture<'_, Result<(), idem::Error>> {
         Box::pin(self.run(stop.cancelled_owned()))
     }
 

@@ -27,7 +27,7 @@ use crate::service::extract::FromMessage;
 pub trait Handler<DB: Backend, P, Kind>: Send + Sync + 'static {
     /// Runs one delivery.
     #[doc(hidden)]
-    fn call(&self, source: On<Workers<DB>>, parameters: P) -> BoxFuture<'static, Result<Ran, Failure>>;
+    fn call(&self, source: On<Workers<DB>>, parameters: P) -> BoxFuture<'static, Result<Ran, HandlerError>>;
 }
 
 /// The parameter of a handler at position `N`. Implement [`FromMessage`] instead.
@@ -76,9 +76,9 @@ macro_rules! arities {
             Kind: 'static,
         {
             #[allow(non_snake_case, reason = "each value has the name of its type")]
-            fn call(&self, source: On<Workers<DB>>, ($($parameter,)*): ($($parameter,)*)) -> BoxFuture<'static, Result<Ran, Failure>> {
+            fn call(&self, source: On<Workers<DB>>, ($($parameter,)*): ($($parameter,)*)) -> BoxFuture<'static, Result<Ran, HandlerError>> {
                 let delivery = self(source, $($parameter),*);
-                Box::pin(async { delivery.await.map(|value| Ran(value.has_run())).map_err(Failure::new) })
+                Box::pin(async { delivery.await.map(|value| Ran(value.has_run())).map_err(HandlerError::new) })
             }
         }
     )*};
@@ -106,11 +106,11 @@ impl Handled for Ran {
 }
 
 /// Any handler's error. It is not wrapped in another error, so the policy's rules still see its own type.
-pub struct Failure(Box<dyn AsError<()> + Send>);
+pub struct HandlerError(Box<dyn AsError<()> + Send>);
 
 struct OfKind<E, Kind>(E, PhantomData<fn() -> Kind>);
 
-impl Failure {
+impl HandlerError {
     pub(super) fn new<E: AsError<Kind> + Send + 'static, Kind: 'static>(error: E) -> Self {
         Self(Box::new(OfKind(error, PhantomData)))
     }
@@ -122,7 +122,7 @@ impl<E: AsError<Kind>, Kind> AsError<()> for OfKind<E, Kind> {
     }
 }
 
-impl AsError<()> for Failure {
+impl AsError<()> for HandlerError {
     fn as_error(&self) -> &(dyn StdError + 'static) {
         self.0.as_error()
     }
@@ -130,15 +130,21 @@ impl AsError<()> for Failure {
 
 /// A handler without the types of its parameters.
 pub(super) type Erased<DB, S> = Arc<
-    dyn Fn(On<Workers<DB>>, &Content, &S) -> Result<BoxFuture<'static, Result<Ran, Failure>>, Marked> + Send + Sync,
+    dyn Fn(On<Workers<DB>>, &Content, &S) -> Result<BoxFuture<'static, Result<Ran, HandlerError>>, Marked>
+        + Send
+        + Sync,
 >;
 
 pub(super) fn erase<DB: Backend, S, P: Parameters<S>, Kind>(handler: impl Handler<DB, P, Kind>) -> Erased<DB, S> {
     Arc::new(move |source, message, state| Ok(handler.call(source, P::take(message, state)?)))
 }
 
-/// Finds what the attribute has registered for a function. Rust gives a function no identity but the name of its type,
-/// so anything other than one clear match is refused.
+/// Finds what the attribute has registered for a function, by the name of its type. Anything other than one clear match
+/// is refused.
+///
+/// A typed link is not possible while programs pass the function itself to `on`: a function's type can have no trait of
+/// its own. Nor can the attribute register that type's id, because it cannot name the function: it does not see whether
+/// the function is free or in an `impl`, and the function is generic over its source.
 pub(super) fn declared<H>() -> Result<&'static Declared, String> {
     // A method's path may begin with `<Type as Trait>`, and the arguments of a generic function follow its name.
     let mut depth = 0_usize;

@@ -8,6 +8,7 @@ use idem::health::Condition;
 
 use crate::control::Control;
 use crate::doctor::Finding;
+use crate::log::announce;
 
 pub(super) const NOT_RUNNING: &str = "the service is not running";
 pub(super) const NO_RELAY: &str = "no relay sends them; call `publish_to(…)` on the service, or `relay_elsewhere()` if \
@@ -196,22 +197,25 @@ impl Monitor {
     pub(super) fn lacks_relay(&self) {
         self.state().lacks_relay.get_or_insert_with(|| {
             let reason = format!("a handler publishes events, but {NO_RELAY}");
-            #[cfg(feature = "tracing")]
-            tracing::error!(target: "idem", reason, "the service has no relay");
+            announce!(ERROR, "the service has no relay", reason);
             now(&reason)
         });
     }
 
-    pub(super) fn add_finding(&self, finding: String) {
+    /// Keeps a finding of the start. Notes, and what the program has waived, are no warning.
+    pub(super) fn add_finding(&self, finding: String, is_warning: bool) {
         let findings = &mut self.state().findings;
         if !findings.contains(&finding) {
-            #[cfg(feature = "tracing")]
-            tracing::warn!(target: "idem", finding, "the service starts despite a finding");
+            if is_warning {
+                announce!(WARN, "the service starts despite a finding", finding);
+            } else {
+                tracing::info!(target: "idem", finding, "the service starts despite a finding");
+            }
             findings.push(finding);
         }
     }
 
-    /// Like `add_finding`, for a finding that has to be seen even without a subscriber.
+    /// Keeps and announces a finding about the messages or the handlers.
     pub(super) fn warn(&self, finding: &Finding) {
         let text = finding.to_string();
         let mut state = self.state();
@@ -279,11 +283,12 @@ pub(super) struct Reporter(Monitor, usize);
 
 impl Reporter {
     pub(super) fn failed(&self, reason: &str) {
-        if let Some(part) = self.0.state().parts.get_mut(self.1) {
-            #[cfg(feature = "tracing")]
-            tracing::error!(target: "idem", part = part.name, reason, "a loop of the service is started again");
-            let since = part.failure.as_ref().map_or_else(SystemTime::now, |it| it.since);
-            (part.failure, part.last_failure) = (Some(Condition::new(reason, since)), Some(now(reason)));
+        if let Some(watched) = self.0.state().parts.get_mut(self.1) {
+            let part = &watched.name;
+            announce!(ERROR, "a loop of the service is started again", part, reason);
+            let since = watched.failure.as_ref().map_or_else(SystemTime::now, |it| it.since);
+            watched.failure = Some(Condition::new(reason, since));
+            watched.last_failure = Some(now(reason));
         }
     }
 

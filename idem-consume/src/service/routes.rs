@@ -11,14 +11,14 @@ use idem::{Backend, Policy, Received};
 use crate::calls::{Route, Target};
 use crate::consumer::Consumer;
 use crate::error::Error;
-use crate::handler::single;
+use crate::handler::{Judged, single};
 use crate::hazards::{self, Sample};
 use crate::message::Message;
 use crate::origin;
 use crate::reader::{Opened, Reader};
 use crate::service::content::{Content, RouteBy, inner};
 use crate::service::envelope::Envelope;
-use crate::service::handler::{Erased, Failure, Ran};
+use crate::service::handler::{Erased, HandlerError, Ran};
 use crate::service::health::Monitor;
 use crate::service::pattern::Pattern;
 
@@ -167,11 +167,12 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
         let target = |entry: &Entry<DB, S>| {
             let shared = Arc::new((Arc::clone(context), Arc::clone(&entry.call), self.reader.clone()));
             let name = entry.declared.name;
-            let handler = move |message| {
+            let handler = move |message: Message<DB>| {
                 let shared = Arc::clone(&shared);
                 async move {
                     let (context, call, reader) = &*shared;
-                    context.call(name, call, reader, &message).await
+                    let result = context.call(name, call, reader, &message).await;
+                    Judged::new(message.verdict_of_handler(&result), &result)
                 }
             };
             Arc::new(Target {
@@ -196,11 +197,11 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
 
     /// Replays a handler's letter to that handler alone, and any other letter to all handlers of its type. Returns the
     /// first error, after every handler has had its turn.
-    pub(super) async fn replay(&self, letter: &Replaying<DB>, context: &Context<S>) -> Result<(), Failure> {
-        let permanent = |reason: String| Failure::new(Marked::permanent(reason));
+    pub(super) async fn replay(&self, letter: &Replaying<DB>, context: &Context<S>) -> Result<(), HandlerError> {
+        let permanent = |reason: String| HandlerError::new(Marked::permanent(reason));
         let opening = self.reader.open(letter.payload(), letter.headers());
         let read_id = || self.reader.id(letter.payload(), letter.headers(), &opening);
-        let mut message = Message::of_letter_or(letter, read_id).map_err(Failure::new)?;
+        let mut message = Message::of_letter_or(letter, read_id).map_err(HandlerError::new)?;
         message.opened = opening.map_err(permanent)?;
         let found = self.find(letter, message.opened.as_deref()).map_err(permanent)?;
         let mut entries: Vec<_> = self.select(&found).collect();
@@ -266,16 +267,16 @@ impl<S> Context<S> {
         call: &Erased<DB, S>,
         reader: &Reader,
         message: &Message<DB>,
-    ) -> Result<Ran, Failure> {
+    ) -> Result<Ran, HandlerError> {
         let opening = match message.opened.clone() {
             None => reader.open(message.payload(), message.headers()),
             kept => Ok(kept),
         };
-        let opened = opening.map_err(|fault| Failure::new(Marked::permanent(fault)))?;
+        let opened = opening.map_err(|fault| HandlerError::new(Marked::permanent(fault)))?;
         let inner = inner(message, opened.as_deref());
         let id = Arc::clone(&message.id);
         let source = message.worker();
-        let delivery = call(source, &Content { id, inner }, &self.state).map_err(Failure::new)?;
+        let delivery = call(source, &Content { id, inner }, &self.state).map_err(HandlerError::new)?;
         let result = delivery.await;
         if !self.has_relay && message.has_published() {
             self.monitor.lacks_relay();

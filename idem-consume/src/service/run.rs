@@ -1,33 +1,32 @@
 //! Runs a service: builds its loops, starts them, and waits for a reason to stop.
 
-use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use idem::delivery::{Watchdog, Workers};
-use idem::error::Marked;
-use idem::failures::{self, Replayer, Replaying};
-use idem::{Backend, DeadLetters, Outbox};
+use idem::duration::write;
+use idem::{Backend, DeadLetters, Outbox, failures};
 use sqlx::{Connection as _, Pool};
 use tokio::time::{sleep, timeout};
 
 use crate::admission::Limit;
 use crate::consumer::share;
-use crate::error::Error;
+use crate::doctor::Finding;
+use crate::error::{Error, describe};
 use crate::hazards;
 use crate::id::Id;
-use crate::meters::Meters;
+use crate::log::{FailureLog, announce};
 use crate::service::builder::{Events, Service, Settings};
 use crate::service::envelope::Envelope;
-use crate::service::handler::Failure;
 use crate::service::health::{Monitor, NOT_RUNNING};
-use crate::service::parts::Parts;
+use crate::service::lifecycle::{Ended, Loops, time_for_work};
+use crate::service::log;
+use crate::service::loops::Replays;
 use crate::service::router::Router;
-use crate::service::routes::{Context, Routes, UNROUTED};
+use crate::service::routes::{Context, Routes};
 use crate::service::start::{CheckedLoop, Judge, prepare_database};
-use crate::service::supervise::Ended;
 use crate::testing::InMemory;
 
 /// How long the start waits for all brokers to pass their checks, before the other parts run without a slow one.
@@ -55,6 +54,15 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
     /// If the configuration cannot work, with the remedy; or if the pool is closed. A server that is away is no error:
     /// the service waits for it, and its health says so.
     pub async fn run_until(self, stop: impl Future) -> Result<(), Error> {
+        let monitor = self.monitor();
+        self.run_with_admin(stop).await.inspect_err(|error| {
+            let service = monitor.health().name;
+            let error = describe(error);
+            announce!(ERROR, "the service cannot run", service, error);
+        })
+    }
+
+    async fn run_with_admin(self, stop: impl Future) -> Result<(), Error> {
         let monitor = self.monitor();
         #[cfg(feature = "admin")]
         let admin = self.settings.admin.as_deref();
@@ -98,7 +106,8 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
     }
 
     async fn start_and_run(self, stop: impl Future) -> Result<(), Error> {
-        let (mut settings, mut stop) = (self.settings, pin!(stop));
+        let mut settings = self.settings;
+        let mut stop = pin!(stop);
         name_the_store(&settings)?;
         let context = Arc::new(Context {
             state: self.state,
@@ -112,24 +121,41 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
             started = start(&settings, &loops, workers.watchdog()) => started?,
             _ = &mut stop => return Ok(()),
         }
-        let mut parts = Parts::default();
+        let service = settings.monitor.health().name;
+        let described: Vec<String> = routes.iter().map(|routes| log::routes(routes)).collect();
+        let mut running = Loops::default();
         for checked in loops {
-            parts.consume(checked, &settings.monitor);
+            running.start(checked, &settings.monitor);
         }
-        parts.relay(&settings);
-        parts.prune(&mut settings);
-        parts.replay(
-            replayer(&settings, routes, context, workers.watchdog().clone()),
+        if let Events::Relay(relay) = &settings.events {
+            running.start(Arc::clone(relay), &settings.monitor);
+        }
+        if let Some(pruner) = settings.pruner.take() {
+            running.start(pruner, &settings.monitor);
+        }
+        running.start(
+            Replays::new(&settings, routes, context, workers.watchdog().clone()),
             &settings.monitor,
         );
         settings.monitor.set_idle(None);
+        tracing::info!(target: "idem", service, routes = described.join("; "), "the service has started");
         let ended = tokio::select! {
             _ = &mut stop => Ok(()),
             () = settings.pool.close_event() => Err(Error::Settings(POOL_CLOSED.to_owned())),
-            error = parts.refusal() => Err(error),
+            error = running.refusal() => Err(error),
+            never = log::health(&settings.monitor) => match never {},
         };
         settings.monitor.set_idle(Some("the service is stopping"));
-        timeout(settings.grace, parts.stop(&settings.events)).await.ok();
+        tracing::info!(target: "idem", service, grace = write(settings.grace), "the service is stopping");
+        if running.stop(settings.grace).await {
+            tracing::info!(target: "idem", service, "the service has stopped");
+        } else {
+            announce!(
+                WARN,
+                "the service has stopped with work left for its next start",
+                service
+            );
+        }
         ended
     }
 }
@@ -213,16 +239,17 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
             )));
         }
         // The admin server has installed its recorder only after the consumer was made.
-        if let Some(status) = Arc::get_mut(&mut consumer.status) {
-            status.meters = Meters::new(&routes.name);
-        }
+        consumer.status.meters.register(&routes.name);
+        consumer.status.failures.get_or_init(FailureLog::default);
         consumer.status.meters.stalled.set(true);
         consumer.reader = routes.reader.clone();
         let id = routes.reader.newest_id();
         if routes.envelope == Some(Envelope::CloudEvents) && *id == Id::Field("/id") {
             consumer.status.warn(Some(hazards::without_source(&routes.name, id)));
         }
-        consumer.grace = consumer.grace.min(settings.grace / 3 * 2);
+        let grace = time_for_work(settings.grace).min(consumer.grace.unwrap_or(Duration::MAX));
+        consumer.grace = Some(grace);
+        warn_of_long_calls(&routes, grace, &settings.monitor);
         let limit = match consumer.limit.take() {
             Some(limit) => limit,
             None if routes.entries.iter().any(|entry| entry.declared.coalesces) => coalesced.clone(),
@@ -254,31 +281,20 @@ async fn start<DB: Backend>(
     Ok(())
 }
 
-/// A replayer that leads the letters of all consumers and handlers back through their routes.
-fn replayer<DB: Backend, S: Send + Sync + 'static>(
-    settings: &Settings<DB>,
-    routes: Vec<Arc<Routes<DB, S>>>,
-    context: Arc<Context<S>>,
-    watchdog: Watchdog,
-) -> Replayer<'static, DB> {
-    let consumers: BTreeSet<&str> = routes.iter().flat_map(|routes| routes.consumers()).collect();
-    let consumers = consumers.into_iter().map(str::to_owned).collect();
-    let all = Arc::new(routes.clone());
-    let of_consumer = move |letter: &Replaying<DB>| match Routes::of_letter(&routes, letter) {
-        Some(routes) => (Some(routes.policy.clone()), routes.lane(letter)),
-        None => (None, None),
-    };
-    let replay = move |letter: Replaying<DB>| {
-        let (all, context, watchdog) = (Arc::clone(&all), Arc::clone(&context), watchdog.clone());
-        async move {
-            let routes = Routes::of_letter(&all, &letter).ok_or_else(|| Failure::new(Marked::permanent(UNROUTED)))?;
-            let replayed = watchdog.watch(Box::pin(routes.replay(&letter, &context))).await;
-            replayed.unwrap_or_else(|why| match why.excuse() {
-                Some(error) => Err(Failure::new(error)),
-                None => Err(Failure::new(Marked::transient(why))),
-            })
+/// Warns of each handler whose call to a provider may take longer than a stop waits for it.
+fn warn_of_long_calls<DB: Backend, S>(routes: &Routes<DB, S>, grace: Duration, monitor: &Monitor) {
+    for handler in routes.entries.iter().map(|entry| entry.declared) {
+        if handler.longest_call > grace {
+            let what = format!(
+                "`{}` calls a provider whose timeout is {}, but a stop waits only {} for it, so a deploy can leave the \
+                 call's outcome unknown",
+                handler.name,
+                write(handler.longest_call),
+                write(grace)
+            );
+            let remedy =
+                "raise `grace` and the time that your platform allows for a stop, or lower `Provider::timeout`";
+            monitor.warn(&Finding::warning("grace", what, remedy));
         }
-    };
-    let replayer = DeadLetters::worker(&settings.pool).every(settings.replay_every);
-    replayer.on_all(consumers, of_consumer, replay)
+    }
 }

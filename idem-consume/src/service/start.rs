@@ -15,18 +15,19 @@ use crate::admission::next_pause;
 use crate::consumer::examine;
 use crate::doctor;
 use crate::error::{Error, describe};
+use crate::log::announce;
 use crate::run::Runner;
 use crate::service::builder::{Events, Settings};
 use crate::service::health::{Monitor, NO_RELAY};
 use crate::service::id_change::IdChange;
-use crate::service::supervise::Ended;
+use crate::service::lifecycle::Ended;
 use crate::testing;
 
 /// How long one try to prepare the database may take. A migration may have to build an index on a large table, so each
 /// further try gets twice as long.
 const FIRST_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The doctor's checks that look at what has happened, not at a setting. Refusing to start would mend none of that.
+/// The doctor's checks that look at what has happened, not at a setting.
 const ABOUT_THE_PAST: [&str; 15] = [
     "clock",
     "days",
@@ -64,15 +65,17 @@ impl Judge {
         self.waived.iter().any(|waived| waived == check)
     }
 
-    /// Takes each finding with its check, and whether it is an error of configuration. Fails with all such errors that
-    /// are not waived, and shows the other findings in the health.
-    fn judge(&self, findings: impl Iterator<Item = (&'static str, bool, impl Display)>) -> Result<(), Error> {
+    /// Takes each finding with its check and its severity. Fails with all errors that are not waived, and shows the other
+    /// findings in the health.
+    fn judge(&self, findings: impl Iterator<Item = (&'static str, Severity, impl Display)>) -> Result<(), Error> {
         let mut refusals = Vec::new();
-        for (check, is_error, finding) in findings {
-            if is_error && !self.waives(check) {
+        for (check, severity, finding) in findings {
+            let severity = if self.waives(check) { Severity::Note } else { severity };
+            if severity == Severity::Error {
                 refusals.push(format!("{finding}\n  to start anyway: `waive(\"{check}\")`"));
             } else {
-                self.monitor.add_finding(finding.to_string());
+                self.monitor
+                    .add_finding(finding.to_string(), severity == Severity::Warning);
             }
         }
         if refusals.is_empty() {
@@ -82,6 +85,15 @@ impl Judge {
             "the service does not start:\n{}",
             refusals.join("\n")
         )))
+    }
+}
+
+/// An error about the past only warns, because refusing to start would not fix it.
+fn at_start(severity: Severity, is_past: bool) -> Severity {
+    if is_past && severity == Severity::Error {
+        Severity::Warning
+    } else {
+        severity
     }
 }
 
@@ -106,8 +118,7 @@ pub(super) async fn prepare_database<DB: Backend>(
             }
         };
         let reason = format!("the service waits for its database: {reason}");
-        #[cfg(feature = "tracing")]
-        tracing::warn!(target: "idem", reason, "the service cannot start yet");
+        announce!(WARN, "the service cannot start yet", reason);
         settings.monitor.set_idle(Some(&reason));
         sleep(next_pause(&mut pauses)).await;
     }
@@ -142,8 +153,12 @@ async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<(), Error>
     {
         return Err(Error::Settings(format!("the service does not start:\n{pooler}")));
     }
-    let is_error = |it: &idem::doctor::Finding| it.severity == Severity::Error && !ABOUT_THE_PAST.contains(&it.check);
-    judge.judge(findings.iter().map(|it| (it.check, is_error(it), it)))?;
+    let severity = |it: &idem::doctor::Finding| match it.check {
+        // The remedy is the replayer, which the service is about to start.
+        "letter-replay" => Severity::Note,
+        check => at_start(it.severity, ABOUT_THE_PAST.contains(&check)),
+    };
+    judge.judge(findings.iter().map(|it| (it.check, severity(it), it)))?;
     // The doctor misses a table only if a handler declares that it needs it.
     letters.show(0).await.map_err(Error::Database)?;
     match (outbox.list(&Filter::all(), 1).await, publishes) {
@@ -177,7 +192,7 @@ async fn check_memory<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoop
         "use a real broker; in a test, call `run_until_settled`, or `waive(\"in-memory\")`",
     );
     if Judge::new(settings).waives(finding.check) {
-        settings.monitor.add_finding(finding.to_string());
+        settings.monitor.add_finding(finding.to_string(), false);
     } else {
         settings.monitor.warn(&finding);
     }
@@ -191,7 +206,7 @@ async fn check_ids<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoop<DB
     for change in &changes {
         findings.extend(change.examine(&settings.pool).await?);
     }
-    Judge::new(settings).judge(findings.iter().map(|it| (it.check, true, it)))?;
+    Judge::new(settings).judge(findings.iter().map(|it| (it.check, Severity::Error, it)))?;
     for change in &changes {
         change.record(&settings.pool).await?;
     }
@@ -260,7 +275,7 @@ impl<DB: Backend> CheckedLoop<DB> {
         }
         let info = match info {
             Err(error) if self.judge.waives("broker") => {
-                self.judge.monitor.add_finding(describe(&error));
+                self.judge.monitor.add_finding(describe(&error), false);
                 return Ok(());
             }
             Err(Error::Broker { action, source }) => {
@@ -275,7 +290,10 @@ impl<DB: Backend> CheckedLoop<DB> {
             .iter()
             .map(|it| it.attempts.unwrap_or(shared.policy.bounds().0));
         let findings = doctor::findings(name, &self.handlers, attempts.max().unwrap_or(0), &shared.policy, &info);
-        let is_error = |it: &doctor::Finding| it.severity == Severity::Error && !it.is_past;
-        self.judge.judge(findings.iter().map(|it| (it.check, is_error(it), it)))
+        self.judge.judge(
+            findings
+                .iter()
+                .map(|it| (it.check, at_start(it.severity, it.is_past), it)),
+        )
     }
 }

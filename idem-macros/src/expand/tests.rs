@@ -22,6 +22,28 @@ mod windows;
 
 const SNAPSHOT: &str = include_str!("../../expansion.md");
 
+/// The runtime has the sequence of a delivery as a function, for people to read.
+#[test]
+fn the_expansion_has_the_steps_of_the_runtimes_sequence() {
+    let steps = |code: &str| {
+        let names = [
+            "begin", "span", "within", "finish", "confirm", "over", "count", "end", "outcome",
+        ];
+        let mut found: Vec<_> = names
+            .map(|name| (code.rfind(&format!(".{name}(")).expect(name), name))
+            .into();
+        found.sort_unstable();
+        found.into_iter().map(|(_, name)| name).collect::<Vec<_>>()
+    };
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../idem-runtime/src/expansion/sequence.rs");
+    let handler = r#"#[idempotent(key = "id", consumer = "a", attempts = 3, retries = 3, coalesce)]
+        async fn handle(tx: &mut PgConnection, id: &str) -> Result<(), Error> { Ok(()) }"#;
+    assert_eq!(
+        steps(&pretty(&expand(handler))),
+        steps(&std::fs::read_to_string(path).unwrap())
+    );
+}
+
 /// The docs show an input and an output. Comments in the output are whole lines, so the rest can be compared exactly.
 #[test]
 fn the_documented_expansion_is_the_real_one() {

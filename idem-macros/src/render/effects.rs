@@ -128,6 +128,6 @@ pub(super) fn proof(effect: &Effect, args: &Args, runtime: &RuntimePath) -> Toke
     }
 }
 
-fn constant(effect: &Effect) -> Ident {
+pub(super) fn constant(effect: &Effect) -> Ident {
     own(&format!("__IDEM_PROVIDER_{}", effect.place))
 }

@@ -6,6 +6,7 @@ use syn::ext::IdentExt;
 
 use crate::args::{Args, Window, Written};
 use crate::handler::Effect;
+use crate::render::effects::constant;
 use crate::render::runtime_path::RuntimePath;
 
 /// The call that registers a handler, with the facts that the pruner and the doctor need.
@@ -19,6 +20,10 @@ pub(super) fn call(args: &Args, name: &Ident, key: &Written, effects: &[Effect],
         let said = Ident::new(argument, Span::call_site());
         args.has(argument).then(|| quote!(.#said()))
     });
+    let declared = effects
+        .iter()
+        .filter(|effect| effect.args.via.is_some() && effect.args.call.is_some());
+    let providers = declared.map(constant);
     let effects: Vec<String> = effects
         .iter()
         .filter(|effect| effect.args.no_ledger.is_none())
@@ -39,7 +44,8 @@ pub(super) fn call(args: &Args, name: &Ident, key: &Written, effects: &[Effect],
             #private::Handler::new(#consumer, #name, #key)
                 #(.retain(#retain))* #(.redelivery_ms(#redelivery))* #business_key
                 #(.business_retain(#business_retain))* #version #gapless #each #coalesce #(.time(#time))*
-                #(.attempts(#attempts))* #(.letter_retain(#letter_retain))* #effects #(.group_isolation(#isolation))* #pool
+                #(.attempts(#attempts))* #(.letter_retain(#letter_retain))* #effects
+                #(.calls_for(#providers.longest_call()))* #(.group_isolation(#isolation))* #pool
         );
     }
 }

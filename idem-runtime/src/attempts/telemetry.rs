@@ -9,7 +9,7 @@ use crate::protocol::request::MessageRequest;
 #[cfg(feature = "metrics")]
 use crate::telemetry::{catalog::ATTEMPTS, series::label};
 #[cfg(feature = "tracing")]
-use crate::{dead_letters::telemetry::shown, telemetry::ending::Failure};
+use crate::{dead_letters::telemetry::shown, telemetry::ending::ErrorFields};
 
 pub(crate) fn charged(message: &MessageRequest<'_>, charge: i64, attempts: u32, limit: u32) {
     let (consumer, kind) = (message.consumer, if charge > 0 { "failed" } else { "given_back" });
@@ -32,7 +32,7 @@ pub(crate) fn not_recorded(message: &MessageRequest<'_>, error: &Error) {
     count(consumer, "not_recorded", 1);
     #[cfg(feature = "tracing")]
     {
-        let (key, kind, error) = (shown(message.name()), Failure::of(error).kind, error.to_string());
+        let (key, kind, error) = (shown(message.name()), ErrorFields::of(error).kind, error.to_string());
         tracing::error!(target: "idem", consumer, key, kind, error = shown(&error), "failure not recorded");
     }
 }

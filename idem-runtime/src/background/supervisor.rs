@@ -63,13 +63,17 @@ impl Supervisor {
     }
 
     /// Runs a loop that ends when the pool is closed, and drops it if that takes longer than the grace period.
-    pub(crate) async fn watch<DB: Database>(&self, pool: &Pool<DB>, runs: impl Future<Output = Error>) -> Error {
+    pub(crate) async fn watch<DB: Database, T>(
+        &self,
+        pool: &Pool<DB>,
+        runs: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         let mut runs = Box::pin(self.monitor.watch(runs));
         match pool.close_event().do_until(&mut runs).await {
-            Ok(closed) => closed,
+            Ok(ended) => ended,
             Err(closed) => {
                 let ended = timeout(GRACE.min(self.timeout), runs).await;
-                ended.unwrap_or_else(|_| Error::at_begin(closed))
+                ended.unwrap_or_else(|_| Err(Error::at_begin(closed)))
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::collections::HashMap;
-use std::sync::{Arc, LazyLock, PoisonError, RwLock, Weak};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use sqlx::Pool;
@@ -10,7 +10,7 @@ use sqlx::Pool;
 use crate::backend::Backend;
 use crate::backend::group::Hazard;
 use crate::backend::options::{GroupOptions, Isolation};
-use crate::backend::route::PoolId;
+use crate::backend::pool::{PoolState, lock};
 use crate::coalescing::queue::Queue;
 use crate::message::tenant::Tenant;
 use crate::protocol::source::Sharing;
@@ -21,28 +21,26 @@ pub const DEFAULT_TURN_LIMIT: Duration = Duration::from_millis(100);
 /// A queue that has been unused for this long is forgotten, with what it has learned about the size of its groups.
 const IDLE: Duration = Duration::from_mins(1);
 
-static REGISTRY: LazyLock<RwLock<Registry>> = LazyLock::new(RwLock::default);
-
-type WeakPool = Weak<dyn Any + Send + Sync>;
-
-/// Pools are known by the address of their [`PoolId`], which the weak reference keeps from being used again.
+/// The queues of one pool.
 #[derive(Default)]
-struct Registry {
-    queues: HashMap<Name, (WeakPool, Arc<dyn AnyQueue>)>,
-    limits: HashMap<usize, (WeakPool, Duration)>,
+struct Queues {
+    by_name: HashMap<Name, Arc<dyn AnyQueue>>,
     sweep_at: usize,
 }
 
-impl Registry {
-    fn turn_limit(&self, pool: usize) -> Duration {
-        self.limits.get(&pool).map_or(DEFAULT_TURN_LIMIT, |(_, limit)| *limit)
-    }
+fn queues(pool: &PoolState) -> Option<&RwLock<Queues>> {
+    pool.queues
+        .get_or_init(|| Box::new(RwLock::<Queues>::default()))
+        .downcast_ref()
+}
+
+fn turn_limit(pool: &PoolState) -> Duration {
+    lock(&pool.settings.turn_limit).unwrap_or(DEFAULT_TURN_LIMIT)
 }
 
 /// Everything that the members of a group have to agree on.
 #[derive(PartialEq, Eq, Hash)]
 struct Name {
-    pool: usize,
     tenant: Option<Tenant>,
     consumer: &'static str,
     isolation: Option<Isolation>,
@@ -68,20 +66,17 @@ impl<DB: Backend> AnyQueue for Queue<DB> {
 /// Sets for how long one body may take in a group on this pool, from 1 ms to a minute. Default: 100 ms.
 ///
 /// After a longer turn, the group is rolled back, and its members run alone. Groups are sized to take half of this time
-/// altogether. So a longer limit suits a distant database, and a shorter one holds locks more briefly. Set it again
-/// after `Pool::set_connect_options`.
+/// altogether. So a longer limit suits a distant database, and a shorter one holds locks more briefly. idem keeps
+/// a clone of the pool, so end it with `pool.close()` rather than by dropping it.
 ///
 /// On PostgreSQL, keep it below a fifth of `deadlock_timeout`, so that a group gives way before the server ends another
 /// client's transaction. The doctor warns otherwise.
 pub fn set_turn_limit<DB: Backend>(pool: &Pool<DB>, limit: Duration) {
-    let (id, limit): (PoolId, _) = (
-        pool.connect_options(),
-        limit.clamp(Duration::from_millis(1), Duration::from_mins(1)),
-    );
-    let mut registry = REGISTRY.write().unwrap_or_else(PoisonError::into_inner);
-    registry.limits.retain(|_, (pool, _)| pool.strong_count() > 0);
-    registry.limits.insert(address(&id), (Arc::downgrade(&id), limit));
-    registry.queues.retain(|name, _| name.pool != address(&id));
+    let state = PoolState::to_set(pool);
+    *lock(&state.settings.turn_limit) = Some(limit.clamp(Duration::from_millis(1), Duration::from_mins(1)));
+    if let Some(queues) = queues(&state) {
+        queues.write().unwrap_or_else(PoisonError::into_inner).by_name.clear();
+    }
 }
 
 /// With `nests`, each member needs a savepoint.
@@ -91,9 +86,8 @@ pub(crate) fn of<DB: Backend>(
     isolation: Option<Isolation>,
     nests: bool,
 ) -> Option<Arc<Queue<DB>>> {
-    let id = sharing.route.pool.as_ref()?;
+    let pool = sharing.route.pool.as_ref()?;
     let name = Name {
-        pool: address(id),
         tenant: sharing.route.tenant.clone(),
         consumer,
         isolation,
@@ -101,22 +95,19 @@ pub(crate) fn of<DB: Backend>(
         nests,
     };
     let typed = |queue: &Arc<dyn AnyQueue>| (Arc::clone(queue) as Arc<dyn Any + Send + Sync>).downcast().ok();
-    if let Some((_, queue)) = REGISTRY
-        .read()
-        .unwrap_or_else(PoisonError::into_inner)
-        .queues
-        .get(&name)
-    {
+    let queues = queues(pool)?;
+    if let Some(queue) = queues.read().unwrap_or_else(PoisonError::into_inner).by_name.get(&name) {
         return typed(queue);
     }
-    let mut registry = REGISTRY.write().unwrap_or_else(PoisonError::into_inner);
-    if registry.queues.len() >= registry.sweep_at {
-        let is_used = |queue: &Arc<dyn AnyQueue>| Arc::strong_count(queue) > 1 || !queue.is_idle();
-        (registry.queues).retain(|_, (pool, queue)| pool.strong_count() > 0 && is_used(queue));
-        registry.sweep_at = 2 * registry.queues.len() + 16;
+    let mut queues = queues.write().unwrap_or_else(PoisonError::into_inner);
+    if queues.by_name.len() >= queues.sweep_at {
+        queues
+            .by_name
+            .retain(|_, queue| Arc::strong_count(queue) > 1 || !queue.is_idle());
+        queues.sweep_at = 2 * queues.by_name.len() + 16;
     }
     let options = GroupOptions {
-        turn_limit: registry.turn_limit(name.pool),
+        turn_limit: turn_limit(pool),
         isolation,
         persistent: sharing.persistent,
         nests,
@@ -125,24 +116,41 @@ pub(crate) fn of<DB: Backend>(
         has_one_lane: false,
     };
     let permits = sharing.pool.options().get_max_connections().min(DB::MOST_WRITERS) as usize;
-    let new = || {
-        (
-            Arc::downgrade(id),
-            Arc::new(Queue::<DB>::new(consumer, options, permits)) as _,
-        )
-    };
-    typed(&registry.queues.entry(name).or_insert_with(new).1)
+    let new = || Arc::new(Queue::<DB>::new(consumer, options, permits)) as _;
+    typed(queues.by_name.entry(name).or_insert_with(new))
 }
 
 /// For the doctor: a pool's turn limit, and the consumers whose groups are ruled out on it at present.
 pub(crate) fn status<DB: Backend>(pool: &Pool<DB>) -> (Duration, Vec<(&'static str, Hazard)>) {
-    let pool = address(&(pool.connect_options() as PoolId));
-    let registry = REGISTRY.read().unwrap_or_else(PoisonError::into_inner);
-    let queues = registry.queues.iter().filter(|(name, _)| name.pool == pool);
-    let refusals = queues.filter_map(|(name, (_, queue))| Some((name.consumer, queue.refusal()?)));
-    (registry.turn_limit(pool), refusals.collect())
+    let state = PoolState::of(pool);
+    let mut refusals = Vec::new();
+    if let Some(queues) = queues(&state) {
+        let queues = queues.read().unwrap_or_else(PoisonError::into_inner);
+        refusals.extend(
+            queues
+                .by_name
+                .iter()
+                .filter_map(|(name, queue)| Some((name.consumer, queue.refusal()?))),
+        );
+    }
+    (turn_limit(&state), refusals)
 }
 
-fn address(pool: &PoolId) -> usize {
-    Arc::as_ptr(pool).addr()
+#[cfg(all(test, feature = "postgres"))]
+mod tests {
+    use sqlx::postgres::{PgConnectOptions, PgPoolOptions};
+
+    use super::*;
+
+    #[test]
+    fn the_turn_limit_outlasts_a_new_password_and_is_one_pools_own() {
+        // Without these timeouts, a pool starts no task, and needs no runtime.
+        let options = || PgPoolOptions::new().max_lifetime(None).idle_timeout(None);
+        let pool = options().connect_lazy_with(PgConnectOptions::new());
+        let other = options().connect_lazy_with(PgConnectOptions::new());
+        set_turn_limit(&pool, Duration::from_secs(1));
+        pool.set_connect_options(PgConnectOptions::new().password("rotated"));
+        let limits = [&other, &pool].map(|pool| status(pool).0);
+        assert_eq!(limits, [DEFAULT_TURN_LIMIT, Duration::from_secs(1)]);
+    }
 }

@@ -12,7 +12,7 @@ use crate::telemetry::{
     series::label,
 };
 #[cfg(feature = "tracing")]
-use crate::telemetry::{ending::Failure, log::shows_keys};
+use crate::telemetry::{ending::ErrorFields, log::shows_keys};
 use crate::verdict::policy::FirstLetter;
 
 /// Returns a key or the text of an error, unless the program hides those from its logs.
@@ -50,7 +50,7 @@ pub(crate) fn replayed(consumer: &str, letter: i64, outcome: &'static str, error
 pub(crate) fn replayer_failed(error: &Error) {
     #[cfg(feature = "tracing")]
     {
-        let (kind, error) = (Failure::of(error).kind, error.to_string());
+        let (kind, error) = (ErrorFields::of(error).kind, error.to_string());
         tracing::warn!(target: "idem", kind, error = shown(&error), "replaying failed");
     }
 }

@@ -7,6 +7,7 @@ use sqlx::pool::PoolConnection;
 use sqlx::{Connection as _, Pool};
 
 use crate::backend::Backend;
+use crate::backend::pool::PoolState;
 use crate::backend::transactions::Prepared;
 use crate::error::Error;
 use crate::protocol::autonomous::{start_pipelining, stop_pipelining};
@@ -107,8 +108,8 @@ impl<DB: Backend> Worker<DB> {
         }
         (self.acquired, self.prepared) = (Instant::now(), Prepared::nothing_yet());
         if DB::HAS_ENGINES {
-            let pool = self.pool.connect_options();
-            first_use::check(&mut ConnectionGuard::held_of_pool(&mut conn), pool).await?;
+            let pool = PoolState::of(&self.pool);
+            first_use::check(&mut ConnectionGuard::held_of_pool(&mut conn), &pool).await?;
         }
         Ok(conn)
     }

@@ -9,13 +9,14 @@ use sqlx::Pool;
 use sqlx::pool::PoolConnection;
 
 use crate::backend::Backend;
+use crate::backend::pool::Purpose;
 use crate::backend::transactions::Prepared;
 use crate::error::Error;
 use crate::error::step::Step;
 use crate::protocol::autonomous::{start_pipelining, stop_pipelining};
 use crate::protocol::checkout::SILENCE;
 use crate::protocol::connection::{ConnectionGuard, GiveBack, Lender};
-use crate::protocol::quota::{Place, Purpose, Quota};
+use crate::protocol::quota::{Place, Quota};
 use crate::protocol::received::PoolSource;
 use crate::protocol::source::{Connecting, EffectSource, Sharing, Source};
 use crate::protocol::watchdog::Watchdog;

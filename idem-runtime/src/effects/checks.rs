@@ -66,14 +66,14 @@ pub(crate) fn require_durability(findings: &mut [Finding]) {
 }
 
 /// The entries that one effect of one consumer has.
-struct Group {
+struct Tally {
     consumer: String,
     effect: String,
     /// The start of a sentence about the entries.
     text: String,
 }
 
-async fn groups<DB: Backend>(conn: &mut DB::Connection, condition: &str) -> sqlx::Result<Vec<Group>> {
+async fn groups<DB: Backend>(conn: &mut DB::Connection, condition: &str) -> sqlx::Result<Vec<Tally>> {
     let select = format!(
         "SELECT consumer, effect, count(*), min(effect_key) FROM idem_effects AS e \
          WHERE applied = {NOT_APPLIED} AND {condition} GROUP BY consumer, effect ORDER BY consumer, effect"
@@ -84,7 +84,7 @@ async fn groups<DB: Backend>(conn: &mut DB::Connection, condition: &str) -> sqlx
         let key = row.text(3)?.to_uppercase();
         let calls = counted(row.number(2)?.unsigned_abs(), "call");
         let text = format!("the consumer `{consumer}` has {calls} of the effect `{effect}` (such as {key})");
-        Ok(Group { consumer, effect, text })
+        Ok(Tally { consumer, effect, text })
     });
     groups.collect()
 }

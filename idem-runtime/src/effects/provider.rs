@@ -126,6 +126,11 @@ impl Provider {
 #[doc(hidden)]
 impl Provider {
     #[must_use]
+    pub const fn longest_call(&self) -> Duration {
+        self.timeout
+    }
+
+    #[must_use]
     pub const fn is_keyed(&self) -> bool {
         self.window.is_some()
     }

@@ -163,6 +163,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
                 return Err(Error::EffectTooOld { effect, key });
             }
         }
+        self.require_time()?;
         let take = self.statements.take(&record, afresh.as_ref());
         let requested = Moment::now();
         match self.change(&take).await? {
@@ -183,6 +184,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         let deadline = Deadline(Moment::now(), wait);
         let (start, mut backoff) = (self.statements.start(&self.first_call(0)), Retries::new(u32::MAX));
         loop {
+            self.require_time()?;
             let requested = Moment::now();
             let Seen { record, claims, .. } = self.run(Change::First(&start)).await?;
             if !claims.is_empty() {
@@ -226,6 +228,14 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
                 Next::Wait(time) => Error::effect_in_flight(self.name, pause(record, time)),
                 _ => Failed::unknown(failed.source).into_error(self.name),
             }),
+        }
+    }
+
+    /// Fails if the loop's stop could cut a call off. This comes before each statement that records a call as started.
+    fn require_time(&self) -> Result<(), Error> {
+        match self.slot.time_left() {
+            Some(left) if left < self.provider.timeout => Err(Error::effect_put_off(self.name)),
+            _ => Ok(()),
         }
     }
 

@@ -84,6 +84,16 @@ impl Error {
         carried(Error::InFlight, std::io::Error::other(mark.retry_after(rest)).into())
     }
 
+    /// The process is stopping, so the call is left to the next delivery. That is no fault of the message.
+    #[cfg(feature = "effects")]
+    pub(crate) fn effect_put_off(effect: &str) -> Error {
+        let why = format!("the effect `{effect}` was not called");
+        carried(
+            Error::InFlight,
+            std::io::Error::new(std::io::ErrorKind::Interrupted, why).into(),
+        )
+    }
+
     #[cfg(feature = "effects")]
     pub(crate) fn is_of_effect(&self) -> bool {
         matches!(

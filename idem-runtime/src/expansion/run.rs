@@ -1,5 +1,5 @@
-//! The glue between the attribute's expansion and the driver: [`Runs`] begins a run, [`Running`] lends the transaction
-//! to the body and finishes, and [`Ended`] becomes the caller's result or another run.
+//! The glue between the attribute's expansion and the driver: [`Runs`] begins a run, and [`Running`] lends the
+//! transaction to the body and finishes. `sequence.rs` shows the order of the steps.
 //!
 //! The compiler checks and compiles an `async fn` again for each handler that awaits it, down to the last future that
 //! it contains. So the steps return boxed futures, and what they do is generic over the database alone.
@@ -15,13 +15,13 @@ use sqlx::Transaction;
 
 use crate::attempts::attempt::Attempt;
 use crate::backend::Backend;
-use crate::backoff;
 use crate::coalescing::seat::Work;
-use crate::delivery::outcome::{BatchOutcome, Outcome};
+use crate::delivery::outcome::Outcome;
 use crate::delivery::tx::Tx;
 use crate::error::Error;
-use crate::error::transient::{BodyError, is_conflict};
+use crate::error::transient::BodyError;
 use crate::expansion::coalesce::{Confirmed, Joined, Member, Turn, Watch};
+use crate::expansion::ended::{Ended, Failed, Origin};
 use crate::message::replay::Codec;
 use crate::protocol::connection::{Cleanup, Held};
 use crate::protocol::driver::{Driver, Fresh, Hold, Stopped, Taken};
@@ -29,9 +29,6 @@ use crate::protocol::request::Request;
 use crate::protocol::session::{Body, Nesting, Session};
 use crate::protocol::source::Source;
 use crate::protocol::trace::{SharedSpan, Trace};
-
-/// Converts the library's errors to the handler's.
-pub type Failed<E> = fn(Error) -> E;
 
 /// Looks into a body's error, as far as its type allows.
 pub(super) type Classify<E> = fn(&E) -> BodyError;
@@ -231,7 +228,7 @@ impl<'l, DB: Backend, T, E> Running<'l, DB, T, E> {
         };
         Finishing {
             ended: Ended {
-                result: result.map(Outcome::Processed).map_err(Reason::Body),
+                result: result.map(Outcome::Processed).map_err(Origin::Body),
                 fresh: std::mem::take(&mut self.open.fresh),
                 ..Ended::new(self.failed)
             },
@@ -338,90 +335,6 @@ impl<T, E> Future for Finishing<'_, T, E> {
     }
 }
 
-/// The result of a run.
-pub struct Ended<T, E> {
-    pub(super) result: Result<Outcome<T>, Reason<E>>,
-    /// For a batch, whether each message was fresh.
-    fresh: Vec<bool>,
-    pub(super) failed: Failed<E>,
-    may_run_again: bool,
-}
-
-/// Why a run failed.
-pub(super) enum Reason<E> {
-    Library(Error),
-    Body(E),
-}
-
-impl<T, E> Ended<T, E> {
-    pub(super) fn new(failed: Failed<E>) -> Self {
-        Self {
-            result: Ok(Outcome::Duplicate),
-            fresh: Vec::new(),
-            failed,
-            may_run_again: false,
-        }
-    }
-
-    pub(super) fn with(mut self, result: Result<Outcome<T>, Error>) -> Self {
-        self.result = result.map_err(Reason::Library);
-        self
-    }
-
-    /// What the caller of the handler gets.
-    pub fn outcome(self) -> Result<Outcome<T>, E> {
-        self.result.map_err(|reason| match reason {
-            Reason::Library(error) => (self.failed)(error),
-            Reason::Body(error) => error,
-        })
-    }
-
-    /// What the caller of a handler with `keep_type` gets.
-    pub fn without_outcome(self) -> Result<T, E>
-    where
-        T: Unit,
-    {
-        self.outcome().map(|_| T::UNIT)
-    }
-
-    /// What the caller of a handler with `each` gets.
-    pub fn outcome_of_batch(mut self) -> Result<BatchOutcome<T>, E> {
-        let fresh = std::mem::take(&mut self.fresh);
-        let outcome = self.outcome()?;
-        Ok(BatchOutcome::new(&fresh, outcome.value()))
-    }
-}
-
-/// How often a delivery may run again, and after which errors.
-pub struct Retries<E> {
-    backoff: backoff::Retries,
-    is_conflict: fn(&E) -> bool,
-}
-
-impl<E> Retries<E> {
-    pub fn new(retries: u32, is_conflict: fn(&E) -> bool) -> Self {
-        Self {
-            backoff: backoff::Retries::new(retries),
-            is_conflict,
-        }
-    }
-
-    /// Waits before the next run and returns `None`, or returns the result if there is no next run.
-    pub async fn over<T>(&mut self, ended: Ended<T, E>) -> Option<Ended<T, E>> {
-        let is_conflict = match &ended.result {
-            Ok(_) => false,
-            Err(Reason::Library(error)) => is_conflict(error),
-            Err(Reason::Body(error)) => (self.is_conflict)(error),
-        };
-        if !(ended.may_run_again && is_conflict && self.backoff.is_left()) {
-            return Some(ended);
-        }
-        drop(ended);
-        self.backoff.wait().await;
-        None
-    }
-}
-
 /// A type that a handler can declare for its transaction, behind `&mut`.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a transaction that a handler can take",
@@ -457,19 +370,4 @@ impl<'t, DB: Backend> TransactionParameter<'t> for Tx<'t, DB> {
     fn of<'a>(tx: &'a mut Tx<'t, DB>) -> &'a mut Self {
         tx
     }
-}
-
-/// The value of a handler with `keep_type`.
-#[diagnostic::on_unimplemented(
-    message = "a duplicate does not run the body, so it has no `{Self}` to return",
-    label = "needs a handler that returns `Result<(), E>`",
-    note = "leave `keep_type` out, and call the handler from a function that matches its `Outcome`; with `replay`, a duplicate gets the first delivery's value"
-)]
-pub trait Unit {
-    const UNIT: Self;
-}
-
-#[diagnostic::do_not_recommend]
-impl Unit for () {
-    const UNIT: Self = ();
 }

@@ -1,16 +1,18 @@
 //! Inserts, reads and updates claims on MySQL and MariaDB.
 
+mod statements;
+
 use std::collections::HashSet;
 
 use sqlx::mysql::MySqlRow;
 use sqlx::{MySql, MySqlConnection, QueryBuilder, Row as _};
 
 use crate::backend::claims::{ClaimKey, ClaimOptions, Claims, Engine, Inserted, Row, Stored, keys};
-use crate::backend::options::InFlight;
 use crate::message::version::ClaimedVersion;
+use crate::mysql::claims::statements::{insert, insert_rows, insert_version, proof, update_version};
 use crate::mysql::primaries;
-use crate::mysql::query::{QueryResult, affects_rows, constant, desynced, has_number, is_first, next_nonce, query};
-use crate::mysql::tx_state::{Claimed, GUARD_OF_CLAIM, TxState, after_claim, before_claim};
+use crate::mysql::query::{QueryResult, affects_rows, desynced, has_number, is_first, next_nonce, query};
+use crate::mysql::tx_state::{Claimed, TxState, after_claim, before_claim};
 
 /// To the server's parser, each key of a lookup is a SELECT of its own. Up to this number, statements are kept
 /// prepared: closing one is a command without a result, after which the next one waits some 40 ms for a delayed
@@ -347,117 +349,6 @@ async fn claim(
         }
         Err(error) => Err(error),
     }
-}
-
-/// The start of a statement with this keyword, with bounds for its waits. On MariaDB, they cover rows, a lock on the
-/// table, and all waits together; on MySQL, only a lock on the table
-/// (<https://dev.mysql.com/doc/refman/8.4/en/optimizer-hints.html#optimizer-hints-set-var>), and [`before_claim`]
-/// bounds the wait for rows.
-fn bounded(keyword: &str, options: ClaimOptions<'_>, claims: usize) -> String {
-    // The time for the claims' own work must not count as a wait.
-    let work = std::time::Duration::from_millis(250 + claims as u64);
-    let (table, rows) = match options.in_flight {
-        // The session's own bound for rows stays.
-        InFlight::Wait => (10, String::new()),
-        InFlight::Fail => (0, ", innodb_lock_wait_timeout = 0".to_owned()),
-        InFlight::Within(bound) => {
-            let seconds = bound.as_millis().div_ceil(1000).clamp(1, 1_000_000);
-            let all = (bound + work).as_secs_f64();
-            let rows = format!(
-                ", innodb_lock_wait_timeout = {seconds}, max_statement_time = IF(@@max_statement_time BETWEEN 0.000001 AND {all:.3}, @@max_statement_time, {all:.3})"
-            );
-            (seconds, rows)
-        }
-    };
-    format!(
-        "/*M!100100 SET STATEMENT {GUARD_OF_CLAIM}, lock_wait_timeout = LEAST(@@lock_wait_timeout, {table}){rows} FOR */ \
-         {keyword} /*+ SET_VAR(lock_wait_timeout = {}) */ ",
-        table.max(1)
-    )
-}
-
-/// Inserts one claim. The "last insert id" becomes the nonce `fresh` if the claim is new, and `duplicate` if it already
-/// existed. The row count cannot tell, because sqlx makes the server count the rows found.
-///
-/// When a transaction with the claim rolls back, all but one of its waiters deadlock, as with a plain INSERT, and try
-/// again.
-fn insert(options: ClaimOptions<'_>, key: &str, fresh: u64, duplicate: u64) -> String {
-    let insert = bounded("INSERT", options, 1);
-    let [consumer, key] = [options.consumer, key].map(|text| constant(text.as_bytes()));
-    format!(
-        "{insert}INTO processed_messages (consumer, message_id) SELECT {consumer}, {key} FROM DUAL WHERE LAST_INSERT_ID({fresh}) > 0 \
-         ON DUPLICATE KEY UPDATE consumer = IF(LAST_INSERT_ID({duplicate}) > 0, processed_messages.consumer, processed_messages.consumer)"
-    )
-}
-
-/// A condition: whether the version may follow the stored one, and has no [tombstone](crate::message::tombstone).
-fn may_follow(version: ClaimedVersion) -> String {
-    format!(
-        "(processed_messages.version IS NULL OR processed_messages.version < {0}) \
-         AND COALESCE(processed_messages.version, {1}) >= {2} \
-         AND (processed_messages.result IS NULL OR processed_messages.result NOT LIKE '%!{0}:%')",
-        version.number,
-        version.floor(),
-        version.lowest()
-    )
-}
-
-/// Assignments run from left to right, so both conditions see the stored version.
-fn insert_version(
-    options: ClaimOptions<'_>,
-    key: &str,
-    version: ClaimedVersion,
-    [inserted, updated, refused]: [u64; 3],
-) -> String {
-    let insert = bounded("INSERT", options, 1);
-    let [consumer, key] = [options.consumer, key].map(|text| constant(text.as_bytes()));
-    let (new, follows) = (version.number, may_follow(version));
-    format!(
-        "{insert}INTO processed_messages (consumer, message_id, version) \
-         SELECT {consumer}, {key}, {new} FROM DUAL WHERE LAST_INSERT_ID({inserted}) > 0 \
-         ON DUPLICATE KEY UPDATE processed_at = IF(LAST_INSERT_ID(IF({follows}, {updated}, {refused})) = {updated}, \
-           CURRENT_TIMESTAMP(6), processed_messages.processed_at), \
-         version = IF({follows}, {new}, processed_messages.version)"
-    )
-}
-
-fn update_version(options: ClaimOptions<'_>, key: &str, version: ClaimedVersion, applied: u64) -> String {
-    let update = bounded("UPDATE", options, 1);
-    let [consumer, key] = [options.consumer, key].map(|text| constant(text.as_bytes()));
-    let (new, follows) = (version.number, may_follow(version));
-    format!(
-        "{update}processed_messages SET processed_at = CURRENT_TIMESTAMP(6), version = {new} \
-         WHERE consumer = {consumer} AND message_id = {key} AND {follows} AND LAST_INSERT_ID({applied}) > 0"
-    )
-}
-
-/// A condition that a row of the table meets once the claim is committed.
-fn proof(options: ClaimOptions<'_>, key: &str, version: Option<ClaimedVersion>) -> String {
-    let (consumer, key) = (constant(options.consumer.as_bytes()), constant(key.as_bytes()));
-    let version = version.map(|version| format!(" AND version >= {}", version.number));
-    format!(
-        "consumer = {consumer} AND message_id = {key}{}",
-        version.unwrap_or_default()
-    )
-}
-
-/// An INSERT of these rows, up to its ON DUPLICATE KEY UPDATE. Each row leaves the number given for its index as the "last insert id".
-fn insert_rows(options: ClaimOptions<'_>, rows: &[Row<'_>], id: impl Fn(usize) -> String) -> String {
-    let consumer = constant(options.consumer.as_bytes());
-    let values = rows.iter().enumerate().map(|(index, row)| {
-        let fingerprint = row.fingerprint.map(|bytes| constant(bytes));
-        format!(
-            "(IF(LAST_INSERT_ID({}) > 0, {consumer}, ''), {}, {})",
-            id(index),
-            constant(row.place.key.as_bytes()),
-            fingerprint.as_deref().unwrap_or("NULL")
-        )
-    });
-    let values = values.collect::<Vec<_>>().join(", ");
-    let insert = bounded("INSERT", options, rows.len());
-    format!(
-        "{insert}INTO processed_messages (consumer, message_id, fingerprint) VALUES {values} ON DUPLICATE KEY UPDATE"
-    )
 }
 
 /// The storage engine of the table of claims, if it exists. Waits at most one second for a lock on the table.

@@ -9,7 +9,7 @@ use sqlx::{MySqlConnection, Row as _};
 
 use crate::backend::transactions::Unfinished;
 use crate::codes::{self, ErrorClass};
-use crate::mysql::group::Group;
+use crate::mysql::group::GroupXid;
 use crate::mysql::query::{QueryResult, desynced, next_nonce, query};
 use crate::mysql::tx_state::{SETTINGS, Settings, TxState};
 
@@ -34,7 +34,7 @@ pub(super) async fn commit(conn: &mut MySqlConnection, tx_state: &TxState) -> Re
         return committed(result, nonce, sealing, 2).map(|(now, _)| now);
     }
     let (end, commit) = match &tx_state.group {
-        Some(Group { xid, .. }) => (format!("; XA END {xid}"), format!("XA COMMIT {xid} ONE PHASE")),
+        Some(GroupXid { xid, .. }) => (format!("; XA END {xid}"), format!("XA COMMIT {xid} ONE PHASE")),
         None => (String::new(), "COMMIT".to_owned()),
     };
     let before = sealing + 1 + usize::from(tx_state.group.is_some());

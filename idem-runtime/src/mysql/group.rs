@@ -31,7 +31,7 @@ const CLUSTER: Kind = Kind {
 };
 
 #[derive(Debug)]
-pub(crate) struct Group {
+pub(crate) struct GroupXid {
     /// The transaction's id, as a constant.
     pub(crate) xid: String,
     /// Replaces the empty transaction that sqlx has begun.
@@ -61,7 +61,7 @@ struct Counts {
 pub(crate) const LIFT_LIMITS: &str = ", SESSION wait_timeout = @idem_idle, SESSION innodb_lock_wait_timeout = @idem_lock, \
     SESSION /*M!100100 max_statement_time *//*!50720 max_execution_time */ = @idem_time";
 
-impl Group {
+impl GroupXid {
     /// `level` is empty, or a statement that sets the isolation level.
     pub(crate) fn new(options: GroupOptions, level: &str) -> Self {
         let (xid, seconds) = (format!("'idem-{}'", random_number()), options.backstop().as_secs());

@@ -16,7 +16,7 @@ use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{self, PipelinedBegin, Transactions, Unfinished, Wait};
 use crate::codes::{self, ErrorClass};
 use crate::mysql::commit::commit;
-use crate::mysql::group::Group;
+use crate::mysql::group::GroupXid;
 #[cfg(feature = "outbox")]
 use crate::mysql::query::has_number;
 use crate::mysql::query::{desynced, next_nonce, query};
@@ -60,7 +60,7 @@ impl Transactions for MySql {
 
     fn open_group(tx_state: &mut TxState, options: GroupOptions) {
         let level = begin(options.isolation).trim_end_matches("START TRANSACTION");
-        tx_state.group = Some(Group::new(options, level));
+        tx_state.group = Some(GroupXid::new(options, level));
     }
 
     /// Under SERIALIZABLE every read takes a lock, and so sees the latest rows.

@@ -20,7 +20,7 @@ use crate::backend::probe::TransactionId;
 use crate::backend::query::Query as _;
 use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{PipelinedBegin, Transactions as _};
-use crate::mysql::group::{Group, LIFT_LIMITS};
+use crate::mysql::group::{GroupXid, LIFT_LIMITS};
 use crate::mysql::primaries::SERVER;
 use crate::mysql::query::{desynced, next_nonce, query};
 
@@ -31,7 +31,7 @@ pub struct TxState {
     pub(crate) pipelined: Option<PipelinedBegin>,
     /// The statement that inserts the events of a delivery in its own transaction, to be sent in front of the seal.
     pub(super) events: Option<String>,
-    pub(super) group: Option<Group>,
+    pub(super) group: Option<GroupXid>,
     /// Lets a claim ask whether the server is in a cluster.
     pub(super) shortcut: Option<Shortcut>,
 }

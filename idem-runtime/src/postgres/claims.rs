@@ -1,22 +1,21 @@
 //! Inserts, reads and updates claims on PostgreSQL.
 
-use std::collections::HashSet;
-use std::fmt::Write as _;
+pub(super) mod by_day;
+mod statement;
+
 use std::sync::LazyLock;
 
-use sqlx::postgres::{PgArguments, PgRow};
-use sqlx::query::Query;
+use sqlx::postgres::PgRow;
 use sqlx::{PgConnection, Postgres, Row as _};
 
-use crate::backend::claims::{ClaimKey, ClaimOptions, Claims, Engine, Inserted, NoDay, Row, Stored, keys};
-use crate::backend::options::GroupOptions;
-use crate::backend::syntax::or_null;
-use crate::backend::transactions::{PipelinedBegin, Wait, next_nonce};
-use crate::codes::Unfit;
+use crate::backend::claims::{ClaimKey, ClaimOptions, Claims, Engine, Inserted, Row, Stored, keys};
+use crate::backend::transactions::next_nonce;
 use crate::message::version::ClaimedVersion;
-use crate::postgres::query::{Packet, QueryResult, Template, check, desynced, disagrees, query, quote};
-use crate::postgres::tx_state::{self, COLUMNS, KEEPS_KEYS, SEAL, SESSION_COLUMNS, TxState};
-use crate::postgres::{group, shortcut, wait};
+use crate::postgres::claims::by_day::{READ_BY_DAY, insert_by_day};
+use crate::postgres::claims::statement::{Claiming, Value, are_new, require_local};
+use crate::postgres::query::{check, desynced, query, quote};
+use crate::postgres::shortcut;
+use crate::postgres::tx_state::{COLUMNS, SEAL, TxState};
 
 /// The time is that of the claim, not `now()`, which is when the transaction began: a caller's transaction may have
 /// been open for long, and the claim would be pruned before its window is over.
@@ -203,15 +202,6 @@ fn is_one(row: &PgRow) -> sqlx::Result<bool> {
     Ok(count == 1)
 }
 
-/// Refuses a fresh claim that has not given the transaction an id, which means that Citus has written it on another node.
-/// Otherwise the body would run, and be blamed for the seal's failure.
-fn require_local(row: &PgRow) -> sqlx::Result<()> {
-    match row.try_get::<Option<i64>, _>(1).map_err(|_| desynced())? {
-        Some(_) => Ok(()),
-        None => Err(sqlx::Error::Configuration(Box::new(Unfit::Distributed))),
-    }
-}
-
 /// The claims that [`READ`] found, if its result is complete.
 fn stored(rows: &[PgRow], nonce: i64, expected: usize) -> sqlx::Result<Vec<Stored>> {
     if rows.len() != expected {
@@ -230,284 +220,4 @@ fn stored(rows: &[PgRow], nonce: i64, expected: usize) -> sqlx::Result<Vec<Store
         }
     }
     Ok(found)
-}
-
-/// A claiming statement: a SELECT over the INSERT, so that its result always has a row with the nonce.
-struct Claiming(Template);
-
-/// The other columns of the transaction state. The bounds of the wait are lifted here, for the handler's statements.
-const STATE_COLUMNS: &str = "coalesce(current_setting('idem.mark', true), ''), \
-     set_config('lock_timeout', split_part(current_setting('idem.waits'), ' ', 1), true) || \
-     set_config('statement_timeout', split_part(current_setting('idem.waits'), ' ', 2), true) || \
-     set_config('idem.mark', ($1::int8)::text, true)";
-
-/// The new keys, each after its length in bytes. An array would not do: sqlx 0.9.0 fails to decode some keys in a
-/// plain-text array.
-const KEYS: &str = "coalesce(string_agg(concat(octet_length(message_id), ':', message_id), ''), '')";
-
-/// Stands for [`KEYS`] if every claim is new, which spares the server the list.
-const ALL: &str = "all";
-
-/// The values of the parameters from $3 on; $1 is the nonce, and $2 the consumer.
-enum Value {
-    Text(String),
-    Number(i64),
-    Texts(Vec<String>),
-    Numbers(Vec<i32>),
-    Bytes(Vec<Option<Vec<u8>>>),
-}
-
-impl Claiming {
-    /// In the template, `{encoding}` takes the place of a table, `{columns}` that of the result's first columns, and
-    /// `{keys}` or `{all}` that of the column which [`are_new`] reads.
-    fn new(template: &str) -> Self {
-        let columns = format!("{SESSION_COLUMNS}, {STATE_COLUMNS} || {}", wait::PROBES);
-        Self(Template::new(
-            template
-                .replace("{encoding}", &format!("(SELECT 1 WHERE {KEEPS_KEYS}) AS encoding"))
-                .replace("{columns}", &columns)
-                .replace("{keys}", KEYS)
-                .replace("{all}", &format!("'{ALL}'")),
-        ))
-    }
-
-    /// Claims, and captures the transaction state.
-    async fn run(
-        &'static self,
-        conn: &mut PgConnection,
-        options: ClaimOptions<'_>,
-        tx_state: &mut TxState,
-        claims: usize,
-        values: Vec<Value>,
-    ) -> sqlx::Result<PgRow> {
-        let nonce = next_nonce();
-        // BEGIN has bounded the wait of the first claim. Later claims, and those in a caller's transaction, must be
-        // bounded by a separate statement before them, because a statement waits for the table before it runs.
-        let row = if options.joins || tx_state.is_set() || tx_state.pipelined.is_some() {
-            self.bounded(conn, options, tx_state, claims, nonce, &values).await?
-        } else {
-            let query = sqlx::query(self.0.sql.as_str())
-                .persistent(options.persistent)
-                .bind(nonce)
-                .bind(options.consumer.to_owned());
-            let query = values.into_iter().fold(query, |query, value| value.bind(query));
-            match query.fetch_one(conn).await {
-                Err(sqlx::Error::RowNotFound) => return Err(desynced()),
-                row => row?,
-            }
-        };
-        tx_state.set(&row, nonce)?;
-        Ok(row)
-    }
-
-    /// Claims in plain text, with the bounds of the wait in the same packet.
-    async fn bounded(
-        &'static self,
-        conn: &mut PgConnection,
-        options: ClaimOptions<'_>,
-        tx_state: &TxState,
-        claims: usize,
-        nonce: i64,
-        values: &[Value],
-    ) -> sqlx::Result<PgRow> {
-        let mut constants = vec![format!("'{nonce}'"), quote(options.consumer)];
-        constants.extend(values.iter().map(Value::constant));
-        let wait = Wait {
-            in_flight: options.in_flight,
-            claims,
-        };
-        let result = match &tx_state.pipelined {
-            Some(pipelined) if !tx_state.is_set() => {
-                let group = tx_state.group.as_ref().map(|group| group.options);
-                self.begin_and_claim(conn, pipelined, wait, group, &constants).await
-            }
-            _ => {
-                let mut text = format!("{}; {}", wait::bound(wait), self.0.with(&constants));
-                if options.joins {
-                    let _ = write!(text, "; SAVEPOINT {}", tx_state::savepoint(nonce));
-                }
-                query(conn, text).await
-            }
-        };
-        match result.error {
-            Some(error) => Err(error),
-            None => result.rows.into_iter().nth(1).ok_or_else(desynced),
-        }
-    }
-
-    async fn begin_and_claim(
-        &'static self,
-        conn: &mut PgConnection,
-        pipelined: &PipelinedBegin,
-        wait: Wait,
-        group: Option<GroupOptions>,
-        constants: &[String],
-    ) -> QueryResult {
-        let packet = |first: Option<&str>| {
-            let mut packet = Packet::new(&pipelined.prepared);
-            for statement in first.into_iter().chain([pipelined.begin.as_str()]) {
-                packet.push(statement);
-            }
-            // A server that has the claim has the seal too, so a pooler is noticed before the body runs.
-            packet.prepare(&tx_state::SEAL);
-            match group {
-                Some(options) => group::guard(options).iter().for_each(|it| packet.push(it)),
-                None => packet.execute(&wait::BOUND, &wait::constants(wait)),
-            }
-            packet.execute(&self.0, constants);
-            packet
-        };
-        let result = packet(None).send(conn).await;
-        if disagrees(&result) {
-            return packet(Some("ROLLBACK")).send(conn).await;
-        }
-        result
-    }
-}
-
-/// Whether each claim is new. The keys of the new claims follow the columns of the transaction state.
-fn are_new(row: &PgRow, rows: &[Row<'_>]) -> sqlx::Result<Vec<bool>> {
-    let mut keys: &str = row.try_get(COLUMNS).map_err(|_| desynced())?;
-    if !keys.is_empty() && !rows.is_empty() {
-        require_local(row)?;
-    }
-    if keys == ALL {
-        return Ok(vec![true; rows.len()]);
-    }
-    let mut new = HashSet::with_capacity(rows.len());
-    while !keys.is_empty() {
-        let next = keys
-            .split_once(':')
-            .and_then(|(length, rest)| rest.split_at_checked(length.parse().ok()?));
-        let (key, rest) = next.ok_or_else(desynced)?;
-        new.insert(key);
-        keys = rest;
-    }
-    Ok(rows.iter().map(|row| new.contains(row.place.key)).collect())
-}
-
-type Claim = Query<'static, Postgres, PgArguments>;
-
-impl Value {
-    fn keys(rows: &[Row<'_>]) -> Self {
-        Self::Texts(rows.iter().map(|row| row.place.key.to_owned()).collect())
-    }
-
-    /// `None` for the plain table.
-    fn days(rows: &[Row<'_>]) -> Option<Self> {
-        let days: Vec<i32> = rows.iter().filter_map(|row| row.place.day_number()).collect();
-        (!days.is_empty()).then_some(Self::Numbers(days))
-    }
-
-    fn fingerprints(rows: &[Row<'_>]) -> Self {
-        let bytes = |row: &Row<'_>| row.fingerprint.map(|bytes| bytes.to_vec());
-        Self::Bytes(rows.iter().map(bytes).collect())
-    }
-
-    fn bind(self, query: Claim) -> Claim {
-        match self {
-            Self::Text(text) => query.bind(text),
-            Self::Number(value) => query.bind(value),
-            Self::Texts(texts) => query.bind(texts),
-            Self::Numbers(numbers) => query.bind(numbers),
-            Self::Bytes(bytes) => query.bind(bytes),
-        }
-    }
-
-    fn constant(&self) -> String {
-        /// One literal, which is much cheaper to parse than `ARRAY[…]`:
-        /// <https://www.postgresql.org/docs/current/arrays.html#ARRAYS-IO>
-        fn array<T>(values: &[T], element: impl Fn(&T) -> String) -> String {
-            let elements: Vec<String> = values.iter().map(element).collect();
-            quote(&format!("{{{}}}", elements.join(",")))
-        }
-        match self {
-            Self::Text(text) => quote(text),
-            Self::Number(value) => format!("({value})::int8"),
-            Self::Texts(texts) => array(texts, |text| {
-                format!("\"{}\"", text.replace('\\', r"\\").replace('"', "\\\""))
-            }),
-            Self::Numbers(numbers) => array(numbers, i32::to_string),
-            // `unnest` pads a shorter array with nulls.
-            Self::Bytes(all) if all.iter().all(Option::is_none) => "NULL".to_owned(),
-            // Not one literal, in which a null would depend on the setting `array_nulls`.
-            Self::Bytes(all) => {
-                let bytea = |bytes: &Vec<u8>| format!("E'\\\\x{}'", hex::encode(bytes));
-                let all: Vec<String> = all.iter().map(|bytes| or_null(bytes.as_ref().map(bytea))).collect();
-                format!("ARRAY[{}]::bytea[]", all.join(", "))
-            }
-        }
-    }
-}
-
-/// The last day that ever had a partition, as a number of days since 1970, if it is known. The day is kept in the
-/// comment on the column, because the partition itself may have been dropped.
-macro_rules! last_made {
-    () => {
-        "(SELECT to_date(substring(col_description(attrelid, attnum) FROM '[0-9]{4}-[0-9]{2}-[0-9]{2}'), 'YYYY-MM-DD') - date '1970-01-01' \
-           FROM pg_attribute WHERE attrelid = 'processed_messages_by_day'::regclass AND attname = 'day')"
-    };
-}
-
-pub(crate) use last_made;
-
-/// Rows of days without a partition are skipped, since inserting one would abort the transaction without saying which
-/// days exist. Partitions are recognised by their names, which takes one index lookup in the catalogue. A partition
-/// that is being detached accepts no more rows.
-static INSERT_BY_DAY: LazyLock<Claiming> = LazyLock::new(|| {
-    Claiming::new(concat!(
-        "WITH asked AS (\
-       SELECT claim.*, date '1970-01-01' + claim.number AS day, EXISTS (\
-         SELECT FROM pg_class AS parent JOIN pg_class AS partition ON partition.relnamespace = parent.relnamespace \
-           JOIN pg_inherits ON inhrelid = partition.oid AND inhparent = parent.oid \
-         WHERE parent.oid = 'processed_messages_by_day'::regclass AND NOT inhdetachpending \
-           AND partition.relname = 'processed_messages_' || to_char(date '1970-01-01' + claim.number, 'YYYY_MM_DD')) AS has_partition \
-       FROM unnest($3::text[], $4::int[], $5::bytea[]) WITH ORDINALITY AS claim (message_id, number, fingerprint, place)), \
-     claimed AS (\
-       INSERT INTO processed_messages_by_day (consumer, message_id, day, processed_at, fingerprint) \
-       SELECT $2, asked.message_id, asked.day, clock_timestamp(), asked.fingerprint FROM {encoding}, asked WHERE asked.has_partition ORDER BY asked.place \
-       ON CONFLICT (consumer, message_id, day) DO NOTHING RETURNING message_id) \
-     SELECT {columns}, {keys}, (SELECT min(number) FROM asked WHERE NOT has_partition), \
-       CASE WHEN EXISTS (SELECT FROM asked WHERE NOT has_partition) THEN (\
-         SELECT ARRAY[min(known.day), min(known.day) FILTER (WHERE known.day > (SELECT min(number) FROM asked WHERE NOT has_partition)), \
-           coalesce(",
-        last_made!(),
-        ", max(known.day))] \
-         FROM pg_inherits JOIN pg_class AS partition ON partition.oid = inhrelid, \
-           LATERAL (SELECT to_date(right(partition.relname, 10), 'YYYY_MM_DD') - date '1970-01-01' AS day) AS known \
-         WHERE inhparent = 'processed_messages_by_day'::regclass AND NOT inhdetachpending \
-           AND partition.relname ~ '^processed_messages_[0-9]{4}_[0-9]{2}_[0-9]{2}$') END, \
-       (clock_timestamp() AT TIME ZONE 'UTC')::date - date '1970-01-01' \
-     FROM claimed"
-    ))
-});
-
-const READ_BY_DAY: &str = "SELECT $1::int8, asked.message_id, claim.message_id IS NOT NULL, NULL::int8, claim.fingerprint, claim.result \
-    FROM unnest($3::text[], $4::int[]) AS asked (message_id, number) \
-    LEFT JOIN processed_messages_by_day AS claim \
-      ON claim.consumer = $2 AND claim.message_id = asked.message_id AND claim.day = date '1970-01-01' + asked.number";
-
-/// Inserts claims into the table by days. A day is sent as a number, so no date library is needed.
-async fn insert_by_day(
-    conn: &mut PgConnection,
-    options: ClaimOptions<'_>,
-    tx_state: &mut TxState,
-    rows: &[Row<'_>],
-    values: Vec<Value>,
-) -> sqlx::Result<Inserted> {
-    let row = INSERT_BY_DAY.run(conn, options, tx_state, rows.len(), values).await?;
-    let day_at = |index| row.try_get::<Option<i32>, _>(COLUMNS + index);
-    if let (Some(day), Some(today)) = (day_at(1)?, day_at(3)?) {
-        let known: Option<Vec<Option<i32>>> = row.try_get(COLUMNS + 2)?;
-        let mut known = known.unwrap_or_default().into_iter();
-        let mut known = || known.next().flatten();
-        return Ok(Inserted::NoDay(NoDay {
-            day,
-            today,
-            oldest: known(),
-            next: known(),
-            last_made: known(),
-        }));
-    }
-    are_new(&row, rows).map(Inserted::New)
 }

@@ -16,7 +16,7 @@ use crate::backend::options::GroupOptions;
 use crate::backend::query::Query as _;
 use crate::backend::transactions::Transactions as _;
 use crate::postgres::query::desynced;
-use crate::postgres::tx_state::Group;
+use crate::postgres::tx_state::GroupState;
 
 const TEMPORARY: Kind = Kind {
     name: "temporary",
@@ -114,7 +114,7 @@ fn obstacle(name: &str) -> Option<Kind> {
 /// Checks the session, and notes the settings to restore. The claim's nonce has just proved that results are in step.
 pub(crate) async fn before_turns(
     conn: &mut PgConnection,
-    group: &mut Group,
+    group: &mut GroupState,
     survey: &Survey,
 ) -> sqlx::Result<Option<Objection>> {
     let mut names: Vec<String> = SETTINGS.split(' ').chain(SEALED).map(str::to_owned).collect();
@@ -145,7 +145,7 @@ pub(crate) async fn before_turns(
 /// Checks what the bodies have used. If the group is to commit, the last turn's nonce has just proved that results are in step.
 pub(crate) async fn after_turns(
     conn: &mut PgConnection,
-    group: &Group,
+    group: &GroupState,
     survey: &Survey,
 ) -> sqlx::Result<Option<Objection>> {
     let select = sqlx::query_as(AFTER_TURNS.as_str()).persistent(group.options.persistent);

@@ -16,7 +16,7 @@ use crate::codes;
 use crate::codes::ErrorClass;
 use crate::postgres::group;
 use crate::postgres::query::{Packet, QueryResult, check, code, desynced, is_disagreement, query};
-use crate::postgres::tx_state::{Group, SEAL, TxState, has_restored};
+use crate::postgres::tx_state::{GroupState, SEAL, TxState, has_restored};
 use crate::postgres::{aborted, hazards, shortcut, wait};
 use crate::sqlx_internals::detached::{ForgottenWhenDropped, start};
 use crate::sqlx_internals::{SQLX_SAVEPOINT, nesting};
@@ -229,7 +229,7 @@ impl Transactions for Postgres {
     }
 
     fn open_group(tx_state: &mut TxState, options: GroupOptions) {
-        tx_state.group = Some(Group {
+        tx_state.group = Some(GroupState {
             options,
             mark: group::FIRST_MARK,
             settings: Vec::new(),

@@ -51,11 +51,11 @@ pub struct TxState {
     pub(crate) sealing: Option<(Shortcut, bool)>,
     /// A statement to send between the seal and the end.
     pub(crate) after_seal: Option<String>,
-    pub(crate) group: Option<Group>,
+    pub(crate) group: Option<GroupState>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Group {
+pub(crate) struct GroupState {
     pub(crate) options: GroupOptions,
     /// The value of the setting `idem.turn`. Whatever undoes a member's work, or ends the transaction, undoes it too.
     pub(crate) mark: i64,

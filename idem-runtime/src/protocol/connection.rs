@@ -1,8 +1,11 @@
 //! A delivery's connection, and the cleanup that makes it safe to drop the delivery at any `await`.
 //!
-//! Only this file can change a [`Cleanup`]. Each method that starts a statement arms the cleanup before it waits, and
-//! disarms it only after a success. Statements in a transaction get their connection from [`Armed`], which cannot be
-//! made without arming.
+//! Only this module can change a [`Cleanup`]. Each method that starts a statement arms the cleanup before it waits, and
+//! disarms it only after a success. Statements in a transaction get their connection from an [`armed::Armed`], which
+//! cannot be made without arming.
+
+pub(super) mod armed;
+mod begin;
 
 use std::error::Error as StdError;
 use std::mem::ManuallyDrop;
@@ -11,21 +14,18 @@ use std::time::Instant;
 
 use futures_util::future::BoxFuture;
 use sqlx::pool::PoolConnection;
-use sqlx::{Pool, SqlStr, Transaction};
+use sqlx::{Pool, Transaction};
 
 use crate::backend::Backend;
-use crate::backend::options::{GroupOptions, InFlight, Isolation};
-use crate::backend::route::{Route, address};
-use crate::backend::shortcut::Shortcut;
-use crate::backend::transactions::{self, Limit, PipelinedBegin, Prepared};
+use crate::backend::pool::address;
+use crate::backend::route::Route;
+use crate::backend::transactions::{self, Limit, Prepared};
 use crate::codes::Stale;
 use crate::error::Error;
 use crate::error::transient::stale;
 use crate::protocol::checkout::{self, SILENCE};
 use crate::protocol::quota::Place;
-use crate::protocol::request::Request;
 use crate::protocol::watchdog::Watch;
-use crate::sqlx_internals::nesting;
 use crate::verdict::received::Received;
 
 /// The connection of one delivery. Dropped at any point, it restores the connection's state or closes the connection.
@@ -308,88 +308,6 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
     }
 }
 
-/// The ways to begin a transaction. `outer` is sqlx's depth before it. Without a `statement`, a savepoint is set.
-impl<DB: Backend> ConnectionGuard<'_, DB> {
-    /// Whether BEGIN can be left to the claim. Under `retries`, an earlier run may have lowered sqlx's depth.
-    pub(crate) fn can_pipeline(&self) -> bool {
-        self.pipelined.is_some() && nesting::depth::<DB>(self.connection_ref()) == 1
-    }
-
-    /// Makes the next claim send BEGIN in its own round trip.
-    pub(crate) fn pipeline_begin(&mut self, isolation: Option<Isolation>) {
-        let prepared = self.pipelined.clone().filter(|_| self.persistent);
-        self.cleanup.tx_state = DB::pipelined(PipelinedBegin {
-            begin: DB::begin_outer(isolation),
-            prepared: prepared.unwrap_or_else(Prepared::never),
-        });
-    }
-
-    /// Offers the cheap checks to a delivery in a transaction of its own. Returns their BEGIN, if they have one.
-    pub(crate) fn take_shortcut(&mut self, request: Request<'_>) -> Option<SqlStr> {
-        let shortcut = Shortcut::of(&self.route).filter(|_| self.persistent && self.letter().is_none())?;
-        DB::take_shortcut(
-            &mut self.cleanup.tx_state,
-            shortcut,
-            request.isolation(),
-            request.is_plain(),
-        )
-    }
-
-    /// Makes the transaction that has begun a group's.
-    pub(crate) fn open_group(&mut self, options: GroupOptions) {
-        DB::open_group(&mut self.cleanup.tx_state, options);
-    }
-
-    /// Prepares the session for a delivery's BEGIN or savepoint, and bounds how long that may wait.
-    pub(crate) async fn prepare(&mut self, outer: usize, in_flight: InFlight) -> sqlx::Result<()> {
-        let (conn, cleanup) = self.split();
-        if outer > 0 {
-            DB::before_savepoint(conn, &mut cleanup.tx_state).await?;
-        }
-        cleanup.close = outer == 0 && DB::CLOSES;
-        cleanup.limit = DB::limit_wait(conn, in_flight).await?;
-        Ok(())
-    }
-
-    /// Begins on the connection itself. The cleanup stays armed, whatever the result.
-    pub(crate) async fn begin(&mut self, outer: usize, statement: Option<SqlStr>) -> sqlx::Result<()> {
-        let (conn, cleanup) = self.split();
-        cleanup.close = outer == 0 && DB::CLOSES;
-        cleanup.outer = (DB::COUNTS_HERE || outer > 0).then_some(outer);
-        let begun = match statement {
-            Some(_) => nesting::begin::<DB>(conn, statement).await,
-            None => DB::savepoint(conn).await,
-        };
-        cleanup.arm(outer);
-        begun
-    }
-
-    /// Begins sqlx's own `Transaction`, which some handlers declare. A `Transaction` borrows the connection, so the
-    /// cleanup is returned beside it. After an error, call [`after_transaction`](Self::after_transaction); dropping the
-    /// guard then lifts the limit on waits.
-    pub(crate) async fn begin_transaction(
-        &mut self,
-        outer: usize,
-        statement: Option<SqlStr>,
-    ) -> sqlx::Result<(Held<'_, DB>, &mut Cleanup<DB>)> {
-        let (conn, cleanup) = self.split();
-        cleanup.outer = Some(outer);
-        let begun = match statement {
-            Some(_) => Transaction::begin(conn, statement).await,
-            None => DB::nested(conn).await,
-        };
-        cleanup.is_refused = begun.is_err() && outer > 0;
-        Ok((Held::Transaction(ManuallyDrop::new(begun?)), cleanup))
-    }
-
-    /// Cleans up after a refused savepoint, which `begin_transaction` cannot do because it has lent the connection out.
-    pub(crate) async fn after_transaction(&mut self) {
-        if let Some(outer) = self.cleanup.outer.filter(|_| self.cleanup.is_refused) {
-            DB::after_failed_savepoint(self.connection(), outer).await;
-        }
-    }
-}
-
 /// How a delivery holds its open transaction.
 pub(crate) enum Held<'t, DB: Backend> {
     /// Never dropped, since that would roll back one level, whichever is innermost by then. For example, sqlx has
@@ -473,122 +391,5 @@ impl<DB: Backend> Cleanup<DB> {
 
     pub(crate) fn closes(&self) -> bool {
         self.close
-    }
-}
-
-/// The connection of an open transaction or savepoint. Until one of its methods has seen the transaction end, dropping
-/// the [`ConnectionGuard`] rolls the transaction back.
-pub(crate) struct Armed<'s, DB: Backend> {
-    pub(crate) conn: &'s mut DB::Connection,
-    cleanup: &'s mut Cleanup<DB>,
-    outer: usize,
-    returns_to_pool: bool,
-}
-
-impl<'s, DB: Backend> Armed<'s, DB> {
-    pub(crate) fn new(
-        conn: &'s mut DB::Connection,
-        cleanup: &'s mut Cleanup<DB>,
-        outer: usize,
-        returns_to_pool: bool,
-    ) -> Self {
-        cleanup.arm(outer);
-        Self {
-            conn,
-            cleanup,
-            outer,
-            returns_to_pool,
-        }
-    }
-
-    pub(crate) fn parts(&mut self) -> (&mut DB::Connection, &mut DB::TxState) {
-        (self.conn, &mut self.cleanup.tx_state)
-    }
-
-    pub(crate) fn on_commit(&mut self, on_commit: Option<OnCommit>) {
-        self.cleanup.on_commit = on_commit;
-    }
-
-    /// See [`ConnectionGuard::note_error`].
-    pub(crate) fn note_error(&mut self, error: &(dyn StdError + 'static)) {
-        self.note_failure(stale(error));
-    }
-
-    /// Notes a failure, and why the connection has to be replaced, if it has to.
-    pub(crate) fn note_failure(&mut self, stale: Option<Stale>) {
-        self.cleanup.note_failure(stale);
-    }
-
-    /// Lets the watchdog of this pool look for the transaction, until it has ended.
-    pub(crate) fn watch_transaction(&mut self, pool: Option<usize>) {
-        self.cleanup.watch = Watch::transaction::<DB>(pool, &self.cleanup.tx_state);
-    }
-
-    /// Restores the session's own limit on waits. The limit is remembered until that has succeeded.
-    pub(crate) async fn lift_limit(&mut self) -> sqlx::Result<()> {
-        if let Some(limit) = self.cleanup.limit {
-            DB::lift_limit(self.conn, limit).await?;
-            self.cleanup.limit = None;
-        }
-        Ok(())
-    }
-
-    /// Has the connection closed in the end, even if its transaction was ended properly.
-    pub(crate) fn close_if(&mut self, is_unfit: bool) {
-        self.cleanup.close |= is_unfit;
-    }
-
-    /// Disarms, and calls the [`OnCommit`], if the commit has succeeded.
-    pub(crate) fn after_commit(&mut self, result: &Result<(), Error>) {
-        if let Err(error) = result {
-            return self.note_error(error);
-        }
-        let on_commit = self.cleanup.on_commit.take();
-        self.cleanup.reset();
-        if let Some(on_commit) = on_commit {
-            on_commit();
-        }
-    }
-
-    /// Rolls back after a body. If that fails, abandons the connection and returns the error.
-    pub(crate) async fn roll_back_body(&mut self) -> Option<sqlx::Error> {
-        let undone = DB::undo(self.conn, &mut self.cleanup.tx_state, self.outer, self.returns_to_pool).await;
-        match &undone {
-            Ok(()) => self.cleanup.reset(),
-            Err(error) => self.abandon(!matches!(error, sqlx::Error::Io(_))).await,
-        }
-        undone.err()
-    }
-
-    /// Rolls back a claim whose body has not run.
-    pub(crate) async fn roll_back_claim(&mut self) {
-        let rolled_back = DB::roll_back_claim(self.conn, &mut self.cleanup.tx_state, self.outer).await;
-        self.cleanup.reset();
-        self.cleanup.close = rolled_back.is_err();
-    }
-
-    /// Ends what a failed BEGIN or savepoint may have opened. The cleanup stays armed.
-    pub(crate) async fn after_failed_begin(&mut self) {
-        let tx_state = &mut self.cleanup.tx_state;
-        if self.outer > 0 {
-            DB::after_failed_savepoint(self.conn, self.outer).await;
-        } else if DB::undo(self.conn, tx_state, 0, self.returns_to_pool).await.is_err() {
-            self.abandon(true).await;
-        }
-        self.cleanup.close |= self.lift_limit().await.is_err();
-    }
-
-    /// Gives up a connection that must not be used again. If the caller holds it and it is still connected, the server
-    /// is made to close it, because its leftover results would be taken for those of later statements.
-    pub(crate) async fn abandon(&mut self, is_connected: bool) {
-        self.cleanup.reset();
-        self.cleanup.close = true;
-        if is_connected && !self.returns_to_pool {
-            DB::disconnect(self.conn).await;
-        }
-        // The caller may still use the connection, so sqlx must not go on counting this transaction.
-        while nesting::depth::<DB>(self.conn) > self.outer && DB::CLOSES {
-            nesting::start_rollback::<DB>(self.conn);
-        }
     }
 }

@@ -5,14 +5,13 @@
 //! The check also refuses a group with several primaries. The claim does that too, but only after the delivery's
 //! effects.
 
-use std::any::Any;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::FutureExt as _;
 
 use crate::backend::Backend;
 use crate::backend::claims::Engine;
-use crate::backend::route::PoolId;
+use crate::backend::pool::PoolState;
 use crate::codes::{self, ErrorClass};
 use crate::error::Error;
 use crate::error::cause::Cause;
@@ -20,12 +19,9 @@ use crate::error::step::Step;
 use crate::finding::{Finding, Report};
 use crate::protocol::connection::ConnectionGuard;
 
-/// Pools that passed the check. While an entry is here, no other pool's options can have the same address.
-static FIT: Mutex<Vec<Weak<dyn Any + Send + Sync>>> = Mutex::new(Vec::new());
-
-/// Checks the pool with this id, unless it has passed before. Only for databases that have several engines.
-pub(crate) async fn check<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, pool: PoolId) -> Result<(), Error> {
-    if is_fit(&pool) {
+/// Checks the pool, unless it has passed before. Only for databases that have several engines.
+pub(crate) async fn check<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, pool: &PoolState) -> Result<(), Error> {
+    if pool.is_fit.load(Relaxed) {
         return Ok(());
     }
     let _watch = guard.watch_statement();
@@ -35,9 +31,7 @@ pub(crate) async fn check<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, pool
         // The claim will report that the table is missing.
         Ok(Engine::NoTable) => Ok(()),
         Ok(Engine::Transactional) => {
-            let mut fit = FIT.lock().unwrap_or_else(PoisonError::into_inner);
-            fit.retain(|pool| pool.strong_count() > 0);
-            fit.push(Arc::downgrade(&pool));
+            pool.is_fit.store(true, Relaxed);
             Ok(())
         }
         Ok(Engine::Other(engine)) => Err(Error::Unfit {
@@ -49,10 +43,4 @@ pub(crate) async fn check<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, pool
         Err(error) if codes::unfit(&error).is_some() => Err(Error::at_claim(error)),
         Err(error) => Err(Error::database(Step::Begin)(error)),
     }
-}
-
-fn is_fit(pool: &PoolId) -> bool {
-    let fit = FIT.lock().unwrap_or_else(PoisonError::into_inner);
-    fit.iter()
-        .any(|known| std::ptr::addr_eq(known.as_ptr(), Arc::as_ptr(pool)))
 }

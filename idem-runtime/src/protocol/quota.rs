@@ -1,20 +1,12 @@
 //! Bounds how many of a pool's connections serve one purpose, however many loops of the process use that pool.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::Arc;
 
 use sqlx::Pool;
 
 use crate::backend::Backend;
-use crate::backend::route::address;
+use crate::backend::pool::{PoolState, Purpose, lock};
 use crate::sqlx_internals::AsyncSemaphore;
-
-/// What a quota counts.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Purpose {
-    Deliveries,
-    Workers,
-}
 
 /// A number of places. Its holder has to keep a clone of the pool, so that no other pool can get the same address.
 pub(crate) struct Quota(Arc<AsyncSemaphore>);
@@ -25,11 +17,9 @@ pub(crate) struct Place(Arc<AsyncSemaphore>);
 impl Quota {
     /// All quotas with the same pool, purpose and size share their places.
     pub(crate) fn new<DB: Backend>(pool: &Pool<DB>, purpose: Purpose, size: u32) -> Self {
-        type Name = (usize, Purpose, u32);
-        static QUOTAS: Mutex<BTreeMap<Name, Weak<AsyncSemaphore>>> = Mutex::new(BTreeMap::new());
-        let mut quotas = QUOTAS.lock().unwrap_or_else(PoisonError::into_inner);
-        quotas.retain(|_, quota| quota.strong_count() > 0);
-        let known = quotas.entry((address(pool), purpose, size)).or_default();
+        let state = PoolState::of(pool);
+        let mut quotas = lock(&state.settings.quotas);
+        let known = quotas.entry((purpose, size)).or_default();
         let places = known.upgrade();
         let places = places.unwrap_or_else(|| Arc::new(AsyncSemaphore::new(true, size as usize)));
         *known = Arc::downgrade(&places);

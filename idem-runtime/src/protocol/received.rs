@@ -11,7 +11,7 @@ use crate::error::letter::LetterError;
 use crate::protocol::autonomous;
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::{Cached, Connecting, EffectSource, Sharing, Source, Unprepared};
-use crate::verdict::admission::Admission;
+use crate::verdict::admission::{Admission, Deadline};
 use crate::verdict::received::{Received, Trail, hash};
 
 impl Received {
@@ -45,6 +45,19 @@ impl Received {
     #[doc(hidden)]
     pub fn report_to(&self, admission: Weak<dyn Admission>) {
         self.trail().admission = Some(admission);
+    }
+
+    /// Keeps the handlers of this delivery from beginning a call that the loop's stop would cut off.
+    #[doc(hidden)]
+    pub fn stop_by(&self, deadline: Arc<dyn Deadline>) {
+        self.trail().deadline = Some(deadline);
+    }
+
+    /// The text of the last failure under `attempts`, even if the handler has returned another error for it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_failure(&self) -> Option<String> {
+        self.trail().failure.clone()
     }
 
     pub(crate) fn admission(&self) -> Option<Arc<dyn Admission>> {

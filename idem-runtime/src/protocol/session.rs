@@ -15,7 +15,8 @@ use crate::error::transient::{BodyError, is_conflict};
 #[cfg(feature = "outbox")]
 use crate::event::{pending::Pending, wakeup};
 use crate::message::value::InvalidValue;
-use crate::protocol::connection::{Armed, Cleanup, ConnectionGuard};
+use crate::protocol::connection::armed::Armed;
+use crate::protocol::connection::{Cleanup, ConnectionGuard};
 use crate::protocol::decide::{self, Decision};
 #[cfg(feature = "testing")]
 use crate::protocol::failpoints::{self, Point};

@@ -84,6 +84,12 @@ impl<'c, DB: Backend> ConnectionSlot<'c, DB> {
         self.guard.iter_mut().for_each(ConnectionGuard::close);
     }
 
+    /// How long the delivery's loop still waits for it, if that loop is stopping.
+    #[cfg(feature = "effects")]
+    pub(crate) fn time_left(&self) -> Option<std::time::Duration> {
+        self.received.as_ref()?.trail().deadline.as_ref()?.time_left()
+    }
+
     pub(crate) fn is_replay(&self) -> bool {
         self.letter().is_some()
     }

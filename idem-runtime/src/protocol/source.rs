@@ -156,11 +156,12 @@ impl<'c, DB: Backend> Source<'c> for &Pool<DB> {
 
     fn connect(self) -> Connecting<'c, DB> {
         let connecting = ConnectionGuard::of_pool(self);
-        let pool = DB::HAS_ENGINES.then(|| self.connect_options());
         Box::pin(async move {
             let mut guard = connecting.await?;
-            if let Some(pool) = pool {
-                first_use::check(&mut guard, pool).await?;
+            if DB::HAS_ENGINES
+                && let Some(pool) = guard.route.pool.clone()
+            {
+                first_use::check(&mut guard, &pool).await?;
             }
             Ok(guard)
         })

@@ -2,12 +2,12 @@
 //!
 //! A store is a schema, a database or a file with a table of claims. Nothing here changes a key or an id.
 
-use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use crate::backend::Backend;
+use crate::backend::pool::{PoolState, lock};
 use crate::backend::route::Route;
 use crate::message::tenant::Tenant;
 
@@ -15,18 +15,19 @@ use crate::message::tenant::Tenant;
 const CAPACITY: usize = 10_000;
 
 static STORES: Mutex<Stores> = Mutex::new(Stores {
-    known: BTreeMap::new(),
     delivered: BTreeSet::new(),
     prepared: BTreeMap::new(),
     warned: BTreeSet::new(),
 });
 
-/// A weak reference to a pool's id, which keeps other pools from getting the same address.
-type WeakPool = Option<Weak<dyn Any + Send + Sync>>;
+/// The paths and the tenants whose store is known, for connections that the caller holds.
+static KNOWN_WITHOUT_POOL: Mutex<Known> = Mutex::new(BTreeSet::new());
+
+type Known = BTreeSet<(String, Option<Tenant>)>;
+
+type WeakPool = Option<Weak<PoolState>>;
 
 struct Stores {
-    /// The routes of deliveries whose store is known: the pool's address, the session's path, and the tenant.
-    known: BTreeMap<(usize, String, Option<Tenant>), WeakPool>,
     delivered: BTreeSet<(Store, Option<Tenant>)>,
     /// The stores that `migrate` or `doctor` has seen, each with its latest pool and that pool's tenant.
     prepared: BTreeMap<Store, (WeakPool, Option<Tenant>)>,
@@ -43,22 +44,19 @@ pub(crate) struct Deriving<'a> {
 impl Deriving<'_> {
     /// Whether to call [`note`](Self::note), which costs a round trip or two.
     pub(crate) fn is_new(&self) -> bool {
-        let stores = stores();
-        stores.known.len() < CAPACITY && !stores.known.contains_key(&self.key())
+        let known = self.known();
+        known.len() < CAPACITY && !known.contains(&self.key())
     }
 
     /// Finds out which store the connection uses, and warns if another store has the same keys and ids.
     pub(crate) async fn note<DB: Backend>(&self, conn: &mut DB::Connection) -> sqlx::Result<()> {
         let store = Store::of::<DB>(conn, self.path).await?;
-        let mut stores = stores();
         // Nothing tells two of the caller's connections apart, so an embedded database is queried each time, which
         // costs no round trip.
         if !DB::SYNTAX.is_embedded || self.route.pool.is_some() {
-            stores
-                .known
-                .retain(|_, pool| pool.as_ref().is_none_or(|pool| pool.strong_count() > 0));
-            stores.known.insert(self.key(), weak(self.route));
+            self.known().insert(self.key());
         }
+        let mut stores = stores();
         let tenant = &self.route.tenant;
         if let Some(store) = store
             && stores.delivered.len() < CAPACITY
@@ -72,9 +70,17 @@ impl Deriving<'_> {
         Ok(())
     }
 
-    fn key(&self) -> (usize, String, Option<Tenant>) {
-        let pool = self.route.pool.as_ref().map_or(0, |pool| Arc::as_ptr(pool).addr());
-        (pool, self.path.to_owned(), self.route.tenant.clone())
+    fn key(&self) -> (String, Option<Tenant>) {
+        (self.path.to_owned(), self.route.tenant.clone())
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        lock(
+            self.route
+                .pool
+                .as_ref()
+                .map_or(&KNOWN_WITHOUT_POOL, |pool| &pool.known_stores),
+        )
     }
 }
 
@@ -162,7 +168,7 @@ fn weak(route: &Route) -> WeakPool {
 }
 
 fn stores() -> MutexGuard<'static, Stores> {
-    STORES.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&STORES)
 }
 
 /// Where a connection finds its table of claims.

@@ -3,7 +3,8 @@
 use sqlx::Pool;
 
 use crate::backend::Backend;
-use crate::backend::route::{self, Route};
+use crate::backend::pool::PoolState;
+use crate::backend::route::Route;
 use crate::message::tenant::{InvalidTenant, Tenant};
 use crate::protocol::received::{PoolSource, ReceivedSource};
 use crate::protocol::request::Request;
@@ -24,7 +25,11 @@ impl Tenant {
     ///
     /// [`InvalidTenant::Assigned`] if the pool belongs to another tenant.
     pub fn assign<DB: Backend>(&self, pool: &Pool<DB>) -> Result<(), InvalidTenant> {
-        route::assign(pool, self)?;
+        let state = PoolState::to_set(pool);
+        let assigned = state.settings.tenant.get_or_init(|| self.clone());
+        if assigned != self {
+            return Err(InvalidTenant::Assigned(assigned.clone()));
+        }
         stores::assigned(&Route::of(pool));
         Ok(())
     }

@@ -20,7 +20,7 @@ use crate::error::Error;
 use crate::protocol::decide::Decision;
 use crate::protocol::request::Request;
 #[cfg(any(feature = "metrics", feature = "tracing"))]
-use crate::telemetry::ending::{Ending, Failure};
+use crate::telemetry::ending::{Ending, ErrorFields};
 #[cfg(feature = "tracing")]
 use crate::telemetry::log::{self, Log};
 #[cfg(feature = "metrics")]
@@ -95,12 +95,12 @@ impl Trace {
 
     pub(crate) fn failed(&mut self, error: &Error) {
         #[cfg(any(feature = "metrics", feature = "tracing"))]
-        self.end(Ending::Failed, Some(Failure::of(error)));
+        self.end(Ending::Failed, Some(ErrorFields::of(error)));
     }
 
     pub(crate) fn body_failed(&mut self, transient: Option<bool>) {
         #[cfg(any(feature = "metrics", feature = "tracing"))]
-        self.end(Ending::Failed, Some(Failure::new("body", transient)));
+        self.end(Ending::Failed, Some(ErrorFields::new("body", transient)));
     }
 
     /// Reports a delivery that has no valid request to start a trace with.
@@ -108,7 +108,7 @@ impl Trace {
         #[cfg(any(feature = "metrics", feature = "tracing"))]
         let (name, failure) = (
             crate::message::consumer::check(name).is_ok().then_some(name),
-            Failure::of(error),
+            ErrorFields::of(error),
         );
         #[cfg(feature = "tracing")]
         Log::new(name, None).end(Ending::Failed, Some(failure), std::time::Duration::ZERO);
@@ -119,9 +119,9 @@ impl Trace {
     /// Reports a failure that has no consumer, such as that of an outer transaction.
     pub(crate) fn failed_outside(error: &Error) {
         #[cfg(feature = "tracing")]
-        log::failed(None, None, Failure::of(error));
+        log::failed(None, None, ErrorFields::of(error));
         #[cfg(feature = "metrics")]
-        meter::failed(Failure::of(error));
+        meter::failed(ErrorFields::of(error));
     }
 
     /// Reports a group, and why its members run alone if they do.
@@ -152,7 +152,7 @@ impl Trace {
     }
 
     #[cfg(any(feature = "metrics", feature = "tracing"))]
-    fn end(&mut self, ending: Ending, failure: Option<Failure<'_>>) {
+    fn end(&mut self, ending: Ending, failure: Option<ErrorFields<'_>>) {
         let Some(started) = self.started.take() else {
             return;
         };
@@ -172,7 +172,7 @@ impl Drop for Trace {
         } else {
             (Ending::Cancelled, Some(true))
         };
-        self.end(ending, Some(Failure::new(ending.name(), transient)));
+        self.end(ending, Some(ErrorFields::new(ending.name(), transient)));
     }
 }
 

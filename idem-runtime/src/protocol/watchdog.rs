@@ -15,8 +15,8 @@ use futures_util::future::{BoxFuture, Either, select};
 use sqlx::{Connection as _, Pool};
 
 use crate::backend::Backend;
+use crate::backend::pool::address;
 use crate::backend::probe::{Fate, Probed, TransactionId};
-use crate::backend::route::address;
 use crate::backend::transactions::Wait;
 use crate::error::Error;
 use crate::error::step::Step;

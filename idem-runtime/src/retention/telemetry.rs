@@ -12,7 +12,7 @@ use crate::pruning::PruneError;
 #[cfg(feature = "metrics")]
 use crate::telemetry::catalog::{PRUNER_CAUGHT_UP, PRUNER_DROPPED, PRUNER_REFUSED, PRUNER_REMOVED, PRUNER_RUNS};
 #[cfg(feature = "tracing")]
-use crate::telemetry::ending::Failure;
+use crate::telemetry::ending::ErrorFields;
 #[cfg(feature = "tracing")]
 use crate::telemetry::log::shows_keys;
 
@@ -96,7 +96,7 @@ fn log(pruned: &Pruned) {
 fn log_failure(error: &PruneError) {
     let kind = match error {
         PruneError::Window(_) => "window",
-        PruneError::Database(error) => Failure::of(error).kind,
+        PruneError::Database(error) => ErrorFields::of(error).kind,
         PruneError::Archive(_) => "archive",
     };
     let transient = error.is_transient();

@@ -33,14 +33,14 @@ impl Ending {
 
 /// Why a delivery must not be acknowledged.
 #[derive(Clone, Copy)]
-pub(crate) struct Failure<'e> {
+pub(crate) struct ErrorFields<'e> {
     pub(crate) kind: &'static str,
     /// `None` if the library cannot tell.
     pub(crate) transient: Option<bool>,
     pub(crate) error: Option<&'e Error>,
 }
 
-impl<'e> Failure<'e> {
+impl<'e> ErrorFields<'e> {
     /// A failure without an error of the library.
     pub(crate) fn new(kind: &'static str, transient: Option<bool>) -> Self {
         Self {

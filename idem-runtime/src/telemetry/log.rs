@@ -6,7 +6,7 @@ use std::time::Duration;
 use tracing::Span;
 use tracing::field::{Empty, display};
 
-use crate::telemetry::ending::{Ending, Failure};
+use crate::telemetry::ending::{Ending, ErrorFields};
 
 static SHOWS_KEYS: AtomicBool = AtomicBool::new(true);
 
@@ -44,7 +44,7 @@ impl Log {
         }
     }
 
-    pub(crate) fn end(&self, ending: Ending, failure: Option<Failure<'_>>, duration: Duration) {
+    pub(crate) fn end(&self, ending: Ending, failure: Option<ErrorFields<'_>>, duration: Duration) {
         let outcome = ending.name();
         self.span.record("outcome", outcome);
         self.span.record("duration_ms", duration.as_secs_f64() * 1000.0);
@@ -59,8 +59,8 @@ impl Log {
 }
 
 /// Logs a failure in the current span.
-pub(crate) fn failed(consumer: Option<&str>, key: Option<&str>, failure: Failure<'_>) {
-    let Failure { kind, transient, error } = failure;
+pub(crate) fn failed(consumer: Option<&str>, key: Option<&str>, failure: ErrorFields<'_>) {
+    let ErrorFields { kind, transient, error } = failure;
     let error = error.filter(|_| shows_keys()).map(display);
     if transient == Some(true) {
         tracing::warn!(target: "idem", consumer, key, kind, transient, error, "delivery failed");

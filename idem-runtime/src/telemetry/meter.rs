@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::telemetry::catalog::{
     FAILURES, GROUP_FALLBACKS, GROUP_REFUSALS, GROUP_SIZE, IN_FLIGHT_DURATION, PROCESS_DURATION, RETRIES,
 };
-use crate::telemetry::ending::{Ending, Failure};
+use crate::telemetry::ending::{Ending, ErrorFields};
 use crate::telemetry::series::{Consumer, OPERATION};
 
 pub(crate) struct Meter {
@@ -39,7 +39,7 @@ impl Meter {
         self.committing = Some(Instant::now());
     }
 
-    pub(crate) fn end(&self, ending: Ending, failure: Option<Failure<'_>>, started: Instant, now: Instant) {
+    pub(crate) fn end(&self, ending: Ending, failure: Option<ErrorFields<'_>>, started: Instant, now: Instant) {
         self.count(ending);
         let series = self.consumer.by(ending);
         let mut until = now;
@@ -84,14 +84,14 @@ impl Meter {
 }
 
 /// Counts a delivery that failed before it began, and so has no duration.
-pub(crate) fn refused(consumer: Option<&str>, failure: Failure<'_>) {
+pub(crate) fn refused(consumer: Option<&str>, failure: ErrorFields<'_>) {
     let consumer = Consumer::named(consumer);
     consumer.by(Ending::Failed).deliveries.counter().increment(1);
     count_failure(consumer, failure);
 }
 
 /// Counts a failure outside any delivery.
-pub(crate) fn failed(failure: Failure<'_>) {
+pub(crate) fn failed(failure: ErrorFields<'_>) {
     count_failure(Consumer::named(None), failure);
 }
 
@@ -113,7 +113,7 @@ pub(crate) fn retried(consumer: Option<&str>, scope: &'static str) {
     RETRIES.series(&[label, scope]).counter().increment(1);
 }
 
-fn count_failure(consumer: &Consumer, failure: Failure<'_>) {
+fn count_failure(consumer: &Consumer, failure: ErrorFields<'_>) {
     let transient = match failure.transient {
         Some(true) => "true",
         Some(false) => "false",

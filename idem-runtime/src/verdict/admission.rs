@@ -1,6 +1,15 @@
-//! What a delivery with `coalesce` tells the loop that has called it, so that the loop need not guess whether it joins a group.
+//! What a delivery and the loop that has called it tell each other: whether it joins a group, and when the loop stops.
+
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+
+/// The end of a loop's grace period.
+#[doc(hidden)]
+pub trait Deadline: Send + Sync {
+    /// How long the loop still waits for its deliveries, once it is stopping.
+    fn time_left(&self) -> Option<Duration>;
+}
 
 /// A loop's limit and timeout for one call of its closure.
 #[doc(hidden)]

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use crate::decode;
 use crate::error::convert::AsError;
-use crate::verdict::admission::Admission;
+use crate::verdict::admission::{Admission, Deadline};
 use crate::verdict::blame::Failure;
 use crate::verdict::judge::Standing;
 use crate::verdict::kind::{Reason, Verdict};
@@ -63,6 +63,7 @@ pub(crate) struct Trail {
     /// The text of the last failure under `attempts`. The caller gets another error if that gave the message up.
     pub(crate) failure: Option<String>,
     pub(crate) admission: Option<Weak<dyn Admission>>,
+    pub(crate) deadline: Option<Arc<dyn Deadline>>,
     pub(crate) current_span: Option<CurrentSpan>,
 }
 
@@ -202,6 +203,22 @@ impl Received {
     /// The broker's count includes deliveries during an outage or a wait for an effect. A process leaves out those that
     /// it has excused itself, but only until it restarts. Only `attempts` leaves out all of them.
     pub fn verdict<T: Handled, E: AsError<Kind>, Kind>(&self, result: &Result<T, E>) -> Verdict {
+        self.decide(result, |failure| self.judged(failure))
+    }
+
+    /// Like [`verdict`](Self::verdict), for the unchanged result of the only handler that has got this delivery. Any
+    /// verdict that the handler has reached is then the one on this result.
+    #[doc(hidden)]
+    pub fn verdict_of_handler<T: Handled, E: AsError<Kind>, Kind>(&self, result: &Result<T, E>) -> Verdict {
+        self.decide(result, |_| Some(self.notes().last()?.judged.as_ref()?.1))
+    }
+
+    /// `reached` finds the verdict that a handler with `attempts` has reached on a failure.
+    fn decide<T: Handled, E: AsError<Kind>, Kind>(
+        &self,
+        result: &Result<T, E>,
+        reached: impl FnOnce(&Failure) -> Option<Verdict>,
+    ) -> Verdict {
         let policy = &self.0.policy;
         let noted = self.notes().last().map(|note| (note.consumer.clone(), note.message));
         let (consumer, message) = noted.unwrap_or_else(|| (String::new(), hash(self.payload())));
@@ -212,7 +229,7 @@ impl Received {
             }
             Err(error) => {
                 let mut failure = Failure::of(error.as_error(), policy);
-                self.judged(&failure).unwrap_or_else(|| {
+                reached(&failure).unwrap_or_else(|| {
                     let charge = policy.charge(&consumer, message, &mut failure, Instant::now());
                     let failures = self.delivery_count().min(charge.counted.unwrap_or(u32::MAX));
                     let (limit, age) = (policy.attempts, self.0.age);
@@ -226,6 +243,9 @@ impl Received {
 
     /// The verdict that a handler with `attempts` has reached. The error in hand may be another one, so only a
     /// redelivery, which is always safe, is taken on trust.
+    ///
+    /// The text is all that links the two errors. The handler's error has the user's type, in which nothing can be
+    /// stored, and a closure may wrap it or turn it into a string before it asks for the verdict.
     fn judged(&self, failure: &Failure) -> Option<Verdict> {
         let notes = self.notes();
         let judged = notes.iter().filter_map(|note| note.judged.as_ref());

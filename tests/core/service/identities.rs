@@ -150,7 +150,8 @@ async fn p18_a_corrected_envelope_gets_the_id_of_its_copies() {
     );
     test.settle(routes()).await;
     assert_eq!(test.effects().await, ["bill /a 1"]);
-    assert_eq!(test.letters().await, [""; 0]);
+    let letters = test.letters().await;
+    assert!(letters[0].contains("corrected payload is a duplicate"), "{letters:?}");
 }
 
 /// Deploys one program after the other, each of which gets the same message.

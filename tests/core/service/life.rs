@@ -206,8 +206,12 @@ async fn get(monitor: &Monitor, path: &str) -> String {
 #[tokio::test]
 async fn p16_tenants_share_an_admin_port_which_shows_a_failure_of_any() {
     let (first, second) = (Test::new().await, Test::new().await);
-    let start = |test: &Test| Running::start(test.service(test.consumer().on("#", bill)).admin("127.0.0.1:0"));
-    let (one, other) = (start(&first), start(&second));
+    // A consumer has its metrics even if its control is kept. No other test has a consumer of this name.
+    let consumer = |test: &Test| Consumer::new("controlled", test.broker.clone(), Id::Producer);
+    let consumers = [&first, &second].map(|test| (test, consumer(test)));
+    let _controls = consumers.each_ref().map(|(_, consumer)| consumer.control());
+    let start = |(test, consumer): (&Test, Consumer)| test.service(consumer.on("#", bill)).admin("127.0.0.1:0");
+    let [one, other] = consumers.map(start).map(Running::start);
     first.send("paid", "a", "");
     first.broker.settled().await;
     one.until_healthy().await;
@@ -221,7 +225,7 @@ async fn p16_tenants_share_an_admin_port_which_shows_a_failure_of_any() {
     );
     let metrics = get(&one.monitor, "/metrics").await;
     assert!(
-        metrics.contains("idem_consumer_connected{consumer=\"orders\"}"),
+        metrics.contains("idem_consumer_connected{consumer=\"controlled\"}"),
         "{metrics}"
     );
 

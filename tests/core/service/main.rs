@@ -11,7 +11,9 @@ mod handlers;
 mod hazards;
 mod identities;
 mod life;
+mod logs;
 mod routes;
+mod stopping;
 mod traces;
 
 use std::collections::HashMap;

@@ -1,8 +1,12 @@
 //! Goes through the marked letters, and tells the monitor about those that stay.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::PoisonError;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
+
+use futures_util::future::{Either, select};
 
 use crate::backend::Backend;
 use crate::backend::tables::{LEASES, LETTERS};
@@ -17,6 +21,19 @@ use crate::error::Error;
 use crate::error::step::Step;
 use crate::verdict::group;
 use crate::{format, reach};
+
+/// Lets a stop wait for the replay that is under way. At any other time, the loop can simply be dropped.
+#[derive(Default)]
+struct Shutdown {
+    has_lease: AtomicBool,
+    is_requested: AtomicBool,
+}
+
+impl Shutdown {
+    fn is_requested(&self) -> bool {
+        self.is_requested.load(Relaxed)
+    }
+}
 
 /// What a run has done so far.
 #[derive(Default)]
@@ -53,13 +70,40 @@ impl<DB: Backend> Replayer<'_, DB> {
     /// Replays in a loop, for as long as the future is polled. It may be dropped at any point. It returns only when the
     /// pool is closed, within ten seconds, and tries again after any other error.
     pub async fn run(&self) -> Error {
+        let shutdown = Shutdown::default();
+        loop {
+            if let Err(closed) = self.runs(&shutdown).await {
+                return closed;
+            }
+        }
+    }
+
+    /// Like [`run`](Self::run), until `stop` completes. It then lets the present replay end, and starts no other.
+    ///
+    /// # Errors
+    ///
+    /// If the pool is closed.
+    pub async fn run_until(&self, stop: impl Future) -> Result<(), Error> {
+        let shutdown = Shutdown::default();
+        match select(pin!(stop), Box::pin(self.runs(&shutdown))).await {
+            Either::Left((_, runs)) if shutdown.has_lease.load(Relaxed) => {
+                shutdown.is_requested.store(true, Relaxed);
+                runs.await
+            }
+            Either::Left(_) => Ok(()),
+            Either::Right((ended, _)) => ended,
+        }
+    }
+
+    async fn runs(&self, shutdown: &Shutdown) -> Result<(), Error> {
         let runs = async {
             let mut schedule = Schedule::start("replayer", &self.pool, self.every);
             loop {
-                let result = Box::pin(self.run_once()).await.inspect_err(&self.on_error);
-                if let Err(closed) = schedule.next(result).await {
-                    return closed;
+                let result = Box::pin(self.replay_marked(shutdown)).await.inspect_err(&self.on_error);
+                if shutdown.is_requested() {
+                    return Ok(());
                 }
+                schedule.next(result).await?;
             }
         };
         self.supervisor.watch(&self.pool, runs).await
@@ -73,9 +117,17 @@ impl<DB: Backend> Replayer<'_, DB> {
     /// [`Error`] if the letters cannot be read or updated, or have a newer [format](crate::sql::FORMAT). They stay
     /// marked. [`Error::Unfit`] if row-level security may hide some, after the others were replayed.
     pub async fn run_once(&self) -> Result<Replays, Error> {
-        let (mut run, mut result) = (Run::default(), Ok(()));
+        self.replay_marked(&Shutdown::default()).await
+    }
+
+    async fn replay_marked(&self, shutdown: &Shutdown) -> Result<Replays, Error> {
+        let mut run = Run::default();
+        let mut result = Ok(());
         for (name, handler) in &self.handlers {
-            let replayed = self.under_lease(name, handler, &mut run).await;
+            let replayed = self.under_lease(name, handler, &mut run, shutdown).await;
+            if shutdown.is_requested() {
+                return replayed.map(|()| run.replays);
+            }
             result = result.and(replayed.inspect_err(telemetry::replayer_failed));
         }
         let tables = [LETTERS.name, LEASES.name];
@@ -92,15 +144,23 @@ impl<DB: Backend> Replayer<'_, DB> {
         result.map(|()| run.replays)
     }
 
-    async fn under_lease(&self, name: &str, handler: &Handler<'_, DB>, run: &mut Run) -> Result<(), Error> {
+    async fn under_lease(
+        &self,
+        name: &str,
+        handler: &Handler<'_, DB>,
+        run: &mut Run,
+        shutdown: &Shutdown,
+    ) -> Result<(), Error> {
         if !self.marked(handler, 0).await?.is_empty() {
             self.bounded(format::check(&self.pool, Step::Letters)).await?;
             let name = format!("replay {name}");
             let taken = self.bounded(Lease::take(&self.pool, &name, self.lease, Error::at_letters));
             if let Some(mut lease) = taken.await? {
-                let drained = self.drain(handler, &mut lease, run).await;
+                shutdown.has_lease.store(true, Relaxed);
+                let drained = self.drain(handler, &mut lease, run, shutdown).await;
                 // A lease that is not released runs out.
                 self.supervisor.bounded(Duration::ZERO, lease.release()).await.ok();
+                shutdown.has_lease.store(false, Relaxed);
                 drained?;
             }
         }
@@ -112,7 +172,13 @@ impl<DB: Backend> Replayer<'_, DB> {
     }
 
     /// Goes through the letters again for as long as that gets any done, since one may have waited for another.
-    async fn drain(&self, handler: &Handler<'_, DB>, lease: &mut Lease<'_, DB>, run: &mut Run) -> Result<(), Error> {
+    async fn drain(
+        &self,
+        handler: &Handler<'_, DB>,
+        lease: &mut Lease<'_, DB>,
+        run: &mut Run,
+        shutdown: &Shutdown,
+    ) -> Result<(), Error> {
         let interrupted = || handler.interrupted.lock().unwrap_or_else(PoisonError::into_inner);
         let resumed = interrupted().take();
         let mut done = resumed.is_none().then_some(run.replays.done);
@@ -126,7 +192,7 @@ impl<DB: Backend> Replayer<'_, DB> {
                 pass = Pass::default();
             }
             for id in ids {
-                if !self.bounded(lease.keep()).await? {
+                if shutdown.is_requested() || !self.bounded(lease.keep()).await? {
                     return Ok(());
                 }
                 pass.tried.insert(id);

@@ -134,6 +134,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         if has_ledger && (self.run(Change::Look).await?.record.is_some() || self.rival().is_some()) {
             return self.with_ledger(call, None).await;
         }
+        self.require_time()?;
         self.slot.release();
         let first @ Sent { key, .. } = self.first_call(0);
         let answer = TimedCall::within(call(first), limit).await;

@@ -84,7 +84,7 @@ pub(super) enum Fate {
     },
 }
 
-enum Failure {
+enum SendError {
     /// A refusal that counts as an attempt.
     Refused(PublishError),
     /// A refusal that may have been meant for another event, since this one could not be tried alone.
@@ -111,7 +111,7 @@ impl<P: Publisher> Sender<'_, P> {
             }
             let called = Instant::now();
             let result = self.call(&queued.event, &mut first_panic).await;
-            if !matches!(result, Err(Failure::Outage(_))) {
+            if !matches!(result, Err(SendError::Outage(_))) {
                 outages.end_total();
             }
             match result {
@@ -120,18 +120,18 @@ impl<P: Publisher> Sender<'_, P> {
                     telemetry::confirmed(queued.age());
                     return (queued, Fate::Confirmed);
                 }
-                Err(Failure::Refused(error)) => {
+                Err(SendError::Refused(error)) => {
                     (settings.complain)(&error);
                     let pause = settings.backoff.delay(queued.attempts);
                     queued.attempts = queued.attempts.saturating_add(1);
                     break (stored(&error), (queued.attempts < settings.attempts).then_some(pause));
                 }
-                Err(Failure::Unproven(error)) => {
+                Err(SendError::Unproven(error)) => {
                     (settings.complain)(&error);
                     let pause = settings.backoff.delay(queued.attempts);
                     break (stored(&error), Some(pause.max(queued.rest())));
                 }
-                Err(Failure::Outage(error)) => {
+                Err(SendError::Outage(error)) => {
                     telemetry::unavailable();
                     settings.report_outage(&error);
                     let error = stored(&error);
@@ -164,7 +164,7 @@ impl<P: Publisher> Sender<'_, P> {
         (queued, Fate::Failed { error, pause })
     }
 
-    async fn call(&self, event: &Outgoing, first_panic: &mut Option<u64>) -> Result<(), Failure> {
+    async fn call(&self, event: &Outgoing, first_panic: &mut Option<u64>) -> Result<(), SendError> {
         let (calls, isolates) = (&self.calls, self.publisher.isolates_refusals());
         let mut called = calls.together(self.publish(event, first_panic)).await;
         if matches!(called.result, Err(PublishError::Refused(_))) && !called.was_alone && !isolates {
@@ -175,9 +175,9 @@ impl<P: Publisher> Sender<'_, P> {
                 calls.confirmed(event.topic(), called.number);
                 Ok(())
             }
-            Err(error @ PublishError::Unavailable(_)) => Err(Failure::Outage(error)),
-            Err(error) if called.was_alone || isolates => Err(Failure::Refused(error)),
-            Err(error) => Err(Failure::Unproven(error)),
+            Err(error @ PublishError::Unavailable(_)) => Err(SendError::Outage(error)),
+            Err(error) if called.was_alone || isolates => Err(SendError::Refused(error)),
+            Err(error) => Err(SendError::Unproven(error)),
         }
     }
 

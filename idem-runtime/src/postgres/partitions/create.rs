@@ -3,7 +3,7 @@
 use sqlx::{PgConnection, Postgres, Row as _, SqlStr};
 
 use crate::message::time::day::Day;
-use crate::postgres::claims::last_made;
+use crate::postgres::claims::by_day::last_made;
 use crate::postgres::found::{found, is_found};
 use crate::postgres::partitions::table::{NAMES, TABLE, list};
 use crate::postgres::query::run;

@@ -4,7 +4,7 @@
 use sqlx::PgConnection;
 
 use crate::message::time::day::Day;
-use crate::postgres::claims::last_made;
+use crate::postgres::claims::by_day::last_made;
 use crate::postgres::partitions::table::{Table, list};
 use crate::postgres::query::row;
 

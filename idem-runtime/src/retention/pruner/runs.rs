@@ -1,5 +1,6 @@
 //! Starts runs, gives them their deadlines, and tells a pruner at work from a lock that is stuck.
 
+use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use crate::backend::Backend;
@@ -60,12 +61,11 @@ impl<DB: Backend> Pruner<DB> {
                     self.supervisor.failed(error.to_string());
                     self.on_error.iter().for_each(|on_error| on_error(error));
                 }
-                if let Err(closed) = schedule.next(result).await {
-                    return closed;
-                }
+                schedule.next(result).await?;
             }
         };
-        PruneError::Database(self.supervisor.watch(&self.pool, runs).await)
+        let Err::<Infallible, _>(closed) = self.supervisor.watch(&self.pool, runs).await;
+        PruneError::Database(closed)
     }
 
     async fn run_or_stand_by(&self) -> Result<(), PruneError> {

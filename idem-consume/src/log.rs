@@ -1,0 +1,95 @@
+//! Writes warnings and errors to `tracing`, or to stderr if no subscriber would show them.
+
+use std::io::Write as _;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Takes a level, a message, and the names of the variables that become its fields.
+macro_rules! announce {
+    ($level:ident, $message:literal $(, $field:ident)*) => {{
+        #[cfg(feature = "tracing")]
+        let is_heard = {
+            tracing::event!(target: "idem", tracing::Level::$level, $($field,)* $message);
+            tracing::event_enabled!(target: "idem", tracing::Level::$level)
+        };
+        #[cfg(not(feature = "tracing"))]
+        let is_heard = false;
+        if !is_heard {
+            // The debug form escapes control characters, which a message could otherwise send to a terminal.
+            $crate::log::to_stderr(&format_args!(concat!($message $(, " ", stringify!($field), "={:?}")*) $(, $field)*));
+        }
+    }};
+}
+
+pub(crate) use announce;
+
+pub(crate) fn to_stderr(text: &dyn std::fmt::Display) {
+    // `eprintln!` would panic if stderr is closed.
+    writeln!(std::io::stderr(), "idem: {text}").ok();
+}
+
+/// The start of a text that may quote a message, unless the program hides such data from its logs.
+pub(crate) fn shown(text: &str) -> &str {
+    #[cfg(feature = "tracing")]
+    if !idem::observe::shows_keys() {
+        return "(hidden)";
+    }
+    &text[..text.floor_char_boundary(1000)]
+}
+
+/// How many failures are logged in one period.
+const MOST_FAILURES: u32 = 10;
+const PERIOD: Duration = Duration::from_secs(10);
+
+/// Logs the failures of handlers, at a bounded rate.
+#[derive(Default)]
+pub(crate) struct FailureLog(Mutex<Allowance>);
+
+#[derive(Default)]
+struct Allowance {
+    period_ends: Option<Instant>,
+    logged: u32,
+    /// The failures that were not logged since the last one that was.
+    omitted: u64,
+}
+
+impl FailureLog {
+    /// `next` says what happens to the message.
+    pub(crate) fn write(&self, consumer: &str, id: &str, error: &str, next: &str) {
+        if let Some(omitted) = self.admit() {
+            let [id, error] = [id, error].map(shown);
+            announce!(WARN, "a message has failed", consumer, id, error, next, omitted);
+        }
+    }
+
+    /// Returns how many failures were omitted before this one, or `None` if this one has to be omitted too.
+    fn admit(&self) -> Option<u64> {
+        let mut allowance = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
+        if allowance.period_ends.is_none_or(|end| now >= end) {
+            allowance.period_ends = Some(now + PERIOD);
+            allowance.logged = 0;
+        }
+        if allowance.logged == MOST_FAILURES {
+            allowance.omitted += 1;
+            return None;
+        }
+        allowance.logged += 1;
+        Some(std::mem::take(&mut allowance.omitted))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flood_of_failures_is_counted_instead_of_logged() {
+        let log = FailureLog::default();
+        assert_eq!((0..1000).filter_map(|_| log.admit()).count(), 10);
+        tokio::time::advance(PERIOD).await;
+        assert_eq!([log.admit(), log.admit()], [Some(990), Some(0)]);
+    }
+}

@@ -1,0 +1,239 @@
+//! The one interface of a service's loops, and what starts, restarts and stops them.
+//!
+//! All waits here are on tokio's clock, which tests can move.
+
+use std::future::pending;
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use crate::admission::next_pause;
+use crate::error::{Error, describe};
+use crate::progress::later;
+use crate::service::health::{Monitor, Probe, Reporter};
+use crate::stop::Deadline;
+
+/// A loop that has failed stays unhealthy until it has run for this long, so one that keeps failing never looks healthy.
+const PROBATION: Duration = Duration::from_secs(2);
+
+/// One of the things that a service keeps running.
+pub(super) trait Loop: Send + Sync + 'static {
+    /// The loop's name in the health.
+    fn name(&self) -> String;
+
+    /// Where the health reads the loop's conditions. That has to work while the loop hangs.
+    fn probe(&self) -> Probe;
+
+    fn stage(&self) -> Stage {
+        Stage::Intake
+    }
+
+    /// Runs until a stop is requested, and then ends its work by the stop's deadline. After an error or a panic, this is
+    /// called again.
+    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>>;
+}
+
+/// When a loop is stopped. A stage is stopped once all loops of the one before have ended.
+#[derive(Clone, Copy)]
+pub(super) enum Stage {
+    /// The loop may still publish events, or needs no orderly end.
+    Intake,
+    /// The loop sends what the others have published.
+    Outflow,
+}
+
+/// Why a loop has ended before it was stopped.
+pub(super) enum Ended {
+    /// Starting the loop again may help.
+    Failed(String),
+    /// The settings cannot work, so the service ends.
+    Refused(Error),
+}
+
+impl From<Error> for Ended {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Settings(_) => Self::Refused(error),
+            error => Self::Failed(describe(&error)),
+        }
+    }
+}
+
+/// Tells the loops of one stage to stop, and by when.
+#[derive(Clone, Default)]
+pub(super) struct Stop {
+    pub(super) token: CancellationToken,
+    pub(super) deadline: Arc<Deadline>,
+}
+
+impl Stop {
+    /// Waits for the request, and returns its deadline.
+    pub(super) async fn requested(&self) -> Option<Instant> {
+        self.token.cancelled().await;
+        self.deadline.get()
+    }
+}
+
+/// The tasks of a running service. Dropping them ends them.
+#[derive(Default)]
+pub(super) struct Loops {
+    intake: Tasks,
+    outflow: Tasks,
+}
+
+#[derive(Default)]
+struct Tasks {
+    running: JoinSet<Result<(), Error>>,
+    stop: Stop,
+}
+
+impl Tasks {
+    async fn stop(&mut self, deadline: Instant) {
+        self.stop.deadline.set(Some(deadline));
+        self.stop.token.cancel();
+        while self.running.join_next().await.is_some() {}
+    }
+}
+
+impl Loops {
+    pub(super) fn start(&mut self, work: impl Loop, monitor: &Monitor) {
+        let tasks = match work.stage() {
+            Stage::Intake => &mut self.intake,
+            Stage::Outflow => &mut self.outflow,
+        };
+        let reporter = monitor.add_part(work.name(), work.probe());
+        let stop = tasks.stop.clone();
+        tasks
+            .running
+            .spawn(async move { supervise(&work, &reporter, &stop).await });
+    }
+
+    /// Completes if a broker that was unavailable at the start turns out to have settings that cannot work.
+    pub(super) async fn refusal(&mut self) -> Error {
+        while let Some(ended) = self.intake.running.join_next().await {
+            if let Ok(Err(error)) = ended {
+                return error;
+            }
+        }
+        pending().await
+    }
+
+    /// Stops all loops within the grace, whatever they do. Returns whether they have all ended by themselves.
+    pub(super) async fn stop(mut self, grace: Duration) -> bool {
+        let now = Instant::now();
+        let deadline = later(now, grace);
+        let stopped = async {
+            self.intake.stop(later(now, time_for_work(grace))).await;
+            self.outflow.stop(deadline).await;
+        };
+        timeout_at(deadline, stopped).await.is_ok()
+    }
+}
+
+/// How much of the grace running work gets. The rest is for returning the messages that it has not finished.
+pub(super) fn time_for_work(grace: Duration) -> Duration {
+    grace.saturating_sub((grace / 20).min(Duration::from_secs(1)))
+}
+
+/// Runs a loop until it returns `Ok`. After a failure or a panic, reports that and runs the loop again.
+async fn supervise(work: &impl Loop, reporter: &Reporter, stop: &Stop) -> Result<(), Error> {
+    let mut pauses = 0;
+    loop {
+        let mut running = pin!(AssertUnwindSafe(work.run(stop)).catch_unwind());
+        let ended = if let Ok(ended) = timeout(PROBATION, &mut running).await {
+            ended
+        } else {
+            reporter.runs();
+            pauses = 0;
+            running.await
+        };
+        match ended {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(Ended::Refused(error))) => return Err(error),
+            Ok(Err(Ended::Failed(reason))) => reporter.failed(&reason),
+            Err(_) => reporter.failed("the loop has panicked"),
+        }
+        if stop
+            .token
+            .run_until_cancelled(sleep(next_pause(&mut pauses)))
+            .await
+            .is_none()
+        {
+            return Ok(());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use super::*;
+    use crate::control::{Control, Status};
+
+    /// Each loop's name, when it was told to stop, and its deadline, in seconds since the start.
+    type Stops = Arc<Mutex<Vec<(&'static str, u64, u64)>>>;
+
+    /// A loop that needs this many seconds to stop.
+    struct Slow(&'static str, Stage, u64, Stops);
+
+    impl Loop for Slow {
+        fn name(&self) -> String {
+            self.0.to_owned()
+        }
+
+        fn probe(&self) -> Probe {
+            Probe::Consumer(Control(Arc::new(Status::new(self.name()))))
+        }
+
+        fn stage(&self) -> Stage {
+            self.1
+        }
+
+        fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>> {
+            Box::pin(async move {
+                let start = Instant::now();
+                let deadline = stop.requested().await.unwrap_or(start);
+                if let Ok(mut stops) = self.3.lock() {
+                    stops.push((self.0, start.elapsed().as_secs(), (deadline - start).as_secs()));
+                }
+                sleep(Duration::from_secs(self.2)).await;
+                Ok(())
+            })
+        }
+    }
+
+    /// Returns whether the loops have ended by themselves, after how many seconds, and what they were told.
+    async fn stop_within_two_minutes(handler: u64) -> (bool, u64, Vec<(&'static str, u64, u64)>) {
+        let stops = Stops::default();
+        let mut loops = Loops::default();
+        let monitor = Monitor::new("test");
+        loops.start(Slow("relay", Stage::Outflow, 1, Arc::clone(&stops)), &monitor);
+        loops.start(Slow("consumer", Stage::Intake, handler, Arc::clone(&stops)), &monitor);
+        let start = Instant::now();
+        let is_orderly = loops.stop(Duration::from_mins(2)).await;
+        let stops = stops.lock().map(|stops| stops.clone()).unwrap_or_default();
+        (is_orderly, start.elapsed().as_secs(), stops)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_relay_stops_last_and_all_share_one_deadline() {
+        let stops = vec![("consumer", 0, 119), ("relay", 110, 120)];
+        assert_eq!(stop_within_two_minutes(110).await, (true, 111, stops));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn p16_a_loop_that_ignores_its_deadline_does_not_delay_the_stop() {
+        assert_eq!(
+            stop_within_two_minutes(3600).await,
+            (false, 120, vec![("consumer", 0, 119)])
+        );
+    }
+}

@@ -1,0 +1,46 @@
+//! Logs a service's routes, and the changes of its health.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use idem::Backend;
+
+use crate::log::{announce, shown};
+use crate::service::health::Monitor;
+use crate::service::routes::Routes;
+
+/// How often the health is read. A stall is logged once it has been seen twice, which a quick reconnect is not.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// A consumer's routes, as in `shop: orders.paid -> bill, orders.* -> count`.
+pub(super) fn routes<DB: Backend, S>(routes: &Routes<DB, S>) -> String {
+    let entries = routes.entries.iter().flat_map(|entry| {
+        let patterns = entry.patterns.iter();
+        patterns.map(|pattern| format!("{} -> {}", pattern.text, entry.declared.name))
+    });
+    format!("{}: {}", routes.name, entries.collect::<Vec<_>>().join(", "))
+}
+
+pub(super) async fn health(monitor: &Monitor) -> Infallible {
+    // For each stalled part, how often in a row it was seen to be so.
+    let mut stalled: BTreeMap<String, u32> = BTreeMap::new();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let health = monitor.health();
+        let service = &health.name;
+        for state in &health.parts {
+            let part = &state.name;
+            if let Some(stall) = &state.stall {
+                let seen = stalled.entry(part.clone()).or_default();
+                *seen = seen.saturating_add(1);
+                if *seen == 2 {
+                    let reason = shown(&stall.reason);
+                    announce!(WARN, "the service is unhealthy", service, part, reason);
+                }
+            } else if stalled.remove(part).is_some_and(|seen| seen >= 2) {
+                tracing::info!(target: "idem", service, part, "a part of the service is healthy again");
+            }
+        }
+    }
+}

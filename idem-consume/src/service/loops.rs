@@ -1,0 +1,169 @@
+//! The four kinds of loop that a service runs: consumers, the relay, the pruner and the replayer.
+
+use std::collections::BTreeSet;
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+
+use futures_util::future::BoxFuture;
+use idem::delivery::Watchdog;
+use idem::error::{AsError as _, Marked};
+use idem::failures::{Replayer, Replaying};
+use idem::{Backend, DeadLetters, Pruner};
+use tokio::time::timeout_at;
+
+use crate::control::Control;
+use crate::error::describe;
+use crate::log::FailureLog;
+use crate::service::builder::{AnyRelay, Settings};
+use crate::service::handler::HandlerError;
+use crate::service::health::Probe;
+use crate::service::lifecycle::{Ended, Loop, Stage, Stop};
+use crate::service::routes::{Context, Routes, UNROUTED};
+use crate::service::start::CheckedLoop;
+
+impl<DB: Backend> Loop for CheckedLoop<DB> {
+    fn name(&self) -> String {
+        format!("consumer {}", self.runner.shared.settlement.status.consumer)
+    }
+
+    fn probe(&self) -> Probe {
+        Probe::Consumer(Control(Arc::clone(&self.runner.shared.settlement.status)))
+    }
+
+    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>> {
+        Box::pin(async move {
+            stop.token.run_until_cancelled(self.check()).await.transpose()?;
+            Ok(self.runner.run(pin!(stop.requested())).await?)
+        })
+    }
+}
+
+impl Loop for Arc<dyn AnyRelay> {
+    fn name(&self) -> String {
+        "relay".to_owned()
+    }
+
+    fn probe(&self) -> Probe {
+        Probe::Background(self.monitor())
+    }
+
+    fn stage(&self) -> Stage {
+        Stage::Outflow
+    }
+
+    /// Events that the last flush does not get to stay in the outbox.
+    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>> {
+        Box::pin(async move {
+            self.relay(stop.token.clone())
+                .await
+                .map_err(|error| Ended::Failed(describe(&error)))?;
+            self.flush().await.ok();
+            Ok(())
+        })
+    }
+}
+
+impl<DB: Backend> Loop for Pruner<DB> {
+    fn name(&self) -> String {
+        "pruner".to_owned()
+    }
+
+    fn probe(&self) -> Probe {
+        Probe::Background(self.monitor())
+    }
+
+    /// A chunk that is dropped is rolled back, and the next run takes it again, so the pruner stops at once.
+    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>> {
+        Box::pin(async move {
+            let error = stop.token.run_until_cancelled(Pruner::run(self)).await;
+            error.map_or(Ok(()), |error| Err(Ended::Failed(describe(&error))))
+        })
+    }
+}
+
+/// Leads the letters of all consumers and handlers back through their routes.
+pub(super) struct Replays<DB: Backend> {
+    replayer: Replayer<'static, DB>,
+    /// The service's stop, whose deadline each replay is given.
+    stop: Arc<OnceLock<Stop>>,
+}
+
+impl<DB: Backend> Replays<DB> {
+    pub(super) fn new<S: Send + Sync + 'static>(
+        settings: &Settings<DB>,
+        routes: Vec<Arc<Routes<DB, S>>>,
+        context: Arc<Context<S>>,
+        watchdog: Watchdog,
+    ) -> Self {
+        let consumers: BTreeSet<&str> = routes.iter().flat_map(|routes| routes.consumers()).collect();
+        let consumers = consumers.into_iter().map(str::to_owned).collect();
+        let shared = Arc::new((routes.clone(), context, watchdog, FailureLog::default()));
+        let of_consumer = move |letter: &Replaying<DB>| match Routes::of_letter(&routes, letter) {
+            Some(routes) => (Some(routes.policy.clone()), routes.lane(letter)),
+            None => (None, None),
+        };
+        let stop = Arc::new(OnceLock::<Stop>::new());
+        let of_run = Arc::clone(&stop);
+        let replay = move |letter: Replaying<DB>| {
+            if let Some(stop) = of_run.get() {
+                letter.stop_by(Arc::clone(&stop.deadline) as _);
+            }
+            let shared = Arc::clone(&shared);
+            async move {
+                let (routes, context, watchdog, failures) = &*shared;
+                replay(&letter, routes, context, watchdog).await.inspect_err(|error| {
+                    let letter = letter.letter();
+                    let id = letter
+                        .key
+                        .as_deref()
+                        .or(letter.message_id.as_deref())
+                        .unwrap_or_default();
+                    failures.write(&letter.consumer, id, &describe(error.as_error()), "stays a dead letter");
+                })
+            }
+        };
+        let replayer = DeadLetters::worker(&settings.pool).every(settings.replay_every);
+        Self {
+            replayer: replayer.on_all(consumers, of_consumer, replay),
+            stop,
+        }
+    }
+}
+
+async fn replay<DB: Backend, S: Send + Sync + 'static>(
+    letter: &Replaying<DB>,
+    routes: &[Arc<Routes<DB, S>>],
+    context: &Context<S>,
+    watchdog: &Watchdog,
+) -> Result<(), HandlerError> {
+    let routes = Routes::of_letter(routes, letter).ok_or_else(|| HandlerError::new(Marked::permanent(UNROUTED)))?;
+    let replayed = watchdog.watch(Box::pin(routes.replay(letter, context))).await;
+    replayed.unwrap_or_else(|why| match why.excuse() {
+        Some(error) => Err(HandlerError::new(error)),
+        None => Err(HandlerError::new(Marked::transient(why))),
+    })
+}
+
+impl<DB: Backend> Loop for Replays<DB> {
+    fn name(&self) -> String {
+        "replayer".to_owned()
+    }
+
+    fn probe(&self) -> Probe {
+        Probe::Background(self.replayer.monitor())
+    }
+
+    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>> {
+        self.stop.get_or_init(|| stop.clone());
+        Box::pin(async move {
+            let mut replays = pin!(self.replayer.run_until(stop.token.cancelled()));
+            let ended = tokio::select! {
+                biased;
+                ended = &mut replays => ended,
+                // A replay that outlasts the deadline must not take the relay's turn.
+                Some(deadline) = stop.requested() => timeout_at(deadline, replays).await.unwrap_or(Ok(())),
+            };
+            ended.map_err(|error| Ended::Failed(describe(&error)))
+        })
+    }
+}

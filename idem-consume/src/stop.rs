@@ -1,0 +1,26 @@
+//! The moment at which a loop that is stopping cancels its deliveries. It is on tokio's clock, which tests can move.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Empty while the loop is not stopping. Deliveries read it, so that they begin no call that would be cut off.
+#[derive(Default)]
+pub(crate) struct Deadline(Mutex<Option<Instant>>);
+
+impl Deadline {
+    pub(crate) fn get(&self) -> Option<Instant> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set(&self, deadline: Option<Instant>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = deadline;
+    }
+}
+
+impl idem::failures::Deadline for Deadline {
+    fn time_left(&self) -> Option<Duration> {
+        Some(self.get()?.saturating_duration_since(Instant::now()))
+    }
+}

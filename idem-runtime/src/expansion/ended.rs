@@ -1,0 +1,108 @@
+//! The result of a run, and the decision to run again after a conflict.
+
+use crate::backoff;
+use crate::delivery::outcome::{BatchOutcome, Outcome};
+use crate::error::Error;
+use crate::error::transient::is_conflict;
+
+/// Converts the library's errors to the handler's.
+pub type Failed<E> = fn(Error) -> E;
+
+/// The result of a run.
+pub struct Ended<T, E> {
+    pub(super) result: Result<Outcome<T>, Origin<E>>,
+    /// For a batch, whether each message was fresh.
+    pub(super) fresh: Vec<bool>,
+    pub(super) failed: Failed<E>,
+    pub(super) may_run_again: bool,
+}
+
+/// Whose error has ended a run.
+pub(super) enum Origin<E> {
+    Library(Error),
+    Body(E),
+}
+
+impl<T, E> Ended<T, E> {
+    pub(super) fn new(failed: Failed<E>) -> Self {
+        Self {
+            result: Ok(Outcome::Duplicate),
+            fresh: Vec::new(),
+            failed,
+            may_run_again: false,
+        }
+    }
+
+    pub(super) fn with(mut self, result: Result<Outcome<T>, Error>) -> Self {
+        self.result = result.map_err(Origin::Library);
+        self
+    }
+
+    /// What the caller of the handler gets.
+    pub fn outcome(self) -> Result<Outcome<T>, E> {
+        self.result.map_err(|origin| match origin {
+            Origin::Library(error) => (self.failed)(error),
+            Origin::Body(error) => error,
+        })
+    }
+
+    /// What the caller of a handler with `keep_type` gets.
+    pub fn without_outcome(self) -> Result<T, E>
+    where
+        T: Unit,
+    {
+        self.outcome().map(|_| T::UNIT)
+    }
+
+    /// What the caller of a handler with `each` gets.
+    pub fn outcome_of_batch(mut self) -> Result<BatchOutcome<T>, E> {
+        let fresh = std::mem::take(&mut self.fresh);
+        let outcome = self.outcome()?;
+        Ok(BatchOutcome::new(&fresh, outcome.value()))
+    }
+}
+
+/// How often a delivery may run again, and after which errors.
+pub struct Retries<E> {
+    backoff: backoff::Retries,
+    is_conflict: fn(&E) -> bool,
+}
+
+impl<E> Retries<E> {
+    pub fn new(retries: u32, is_conflict: fn(&E) -> bool) -> Self {
+        Self {
+            backoff: backoff::Retries::new(retries),
+            is_conflict,
+        }
+    }
+
+    /// Waits before the next run and returns `None`, or returns the result if there is no next run.
+    pub async fn over<T>(&mut self, ended: Ended<T, E>) -> Option<Ended<T, E>> {
+        let is_conflict = match &ended.result {
+            Ok(_) => false,
+            Err(Origin::Library(error)) => is_conflict(error),
+            Err(Origin::Body(error)) => (self.is_conflict)(error),
+        };
+        if !(ended.may_run_again && is_conflict && self.backoff.is_left()) {
+            return Some(ended);
+        }
+        drop(ended);
+        self.backoff.wait().await;
+        None
+    }
+}
+
+/// The value of a handler with `keep_type`.
+#[diagnostic::on_unimplemented(
+    message = "a duplicate does not run the body, so it has no `{Self}` to return",
+    label = "needs a handler that returns `Result<(), E>`",
+    note = "leave `keep_type` out, and call the handler from a function that matches its `Outcome`; with `replay`, a duplicate gets the first delivery's value"
+)]
+pub trait Unit {
+    const UNIT: Self;
+}
+
+#[diagnostic::do_not_recommend]
+impl Unit for () {
+    const UNIT: Self = ();
+}

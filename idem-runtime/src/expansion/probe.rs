@@ -1,0 +1,73 @@
+//! Looks into a body's error as far as its type allows, without a bound on that type.
+
+use std::error::Error as StdError;
+use std::marker::PhantomData;
+use std::ops::Deref;
+
+use crate::error::Error;
+use crate::error::mark::Transience;
+use crate::error::transient::BodyError;
+use crate::expansion::ended::Failed;
+use crate::expansion::run::Classify;
+
+/// The probe that accepts every error type, and learns nothing.
+///
+/// Probes look into a body's error without a bound on its type. The expansion calls `probe(failed).classify()` where
+/// that type is known. Each probe derefs to a less demanding one, and method resolution stops at the first whose bound
+/// the type meets.
+pub struct Opaque<E>(PhantomData<fn(&E)>);
+
+pub fn opaque<E>(_: Failed<E>) -> Opaque<E> {
+    Opaque(PhantomData)
+}
+
+impl<E> Opaque<E> {
+    #[allow(clippy::unused_self, reason = "the receiver selects the method")]
+    pub fn classify(&self) -> Classify<E> {
+        |_| BodyError::default()
+    }
+}
+
+pub fn probe<E>(failed: Failed<E>) -> Whole<E> {
+    Whole(Shared(Boxed(Sources(opaque(failed)))))
+}
+
+/// A type that affects the verdict itself, and not only through its sources.
+pub trait Decisive: StdError + 'static {}
+
+impl Decisive for Error {}
+impl Decisive for sqlx::Error {}
+impl<E: Transience> Decisive for E {}
+
+macro_rules! step {
+    ($name:ident, $next:ident, $bound:path, $classify:expr) => {
+        pub struct $name<E>($next<E>);
+
+        impl<E: $bound> $name<E> {
+            #[allow(clippy::unused_self, reason = "the receiver selects the method")]
+            pub fn classify(&self) -> Classify<E> {
+                $classify
+            }
+        }
+
+        impl<E> Deref for $name<E> {
+            type Target = $next<E>;
+
+            fn deref(&self) -> &$next<E> {
+                &self.0
+            }
+        }
+    };
+}
+
+step! { Whole, Shared, Decisive, |error| BodyError::of(error) }
+step! { Shared, Boxed, AsRef<dyn StdError + Send + Sync>, |error| BodyError::of(error.as_ref()) }
+step! { Boxed, Sources, AsRef<dyn StdError>, |error| BodyError::of(error.as_ref()) }
+// Looking at the error itself would need `'static`. Method resolution ignores lifetimes, so it would pick this step
+// for a generic handler without that bound, which would then fail to compile.
+step! { Sources, Opaque, StdError, |error| error.source().map_or(PERMANENT, BodyError::of) }
+
+const PERMANENT: BodyError = BodyError {
+    is_transient: Some(false),
+    stale: None,
+};

@@ -1,0 +1,61 @@
+//! The main sequence of a delivery: begin, body, finish, confirm, retry, count and end.
+//!
+//! The attribute prints these steps, in this order, and leaves out those whose argument the handler lacks. A test of
+//! `idem-macros` compares the two. The attribute cannot call this function instead, because rustc cannot prove that a
+//! body which is passed as a closure is `Send`, and would report the body's errors far from where they are.
+
+use futures_util::future::BoxFuture;
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::delivery::builder::Delivery;
+use crate::delivery::outcome::Outcome;
+use crate::delivery::tx::Tx;
+use crate::error::Error;
+use crate::error::transient::{BodyError, is_conflict};
+use crate::expansion::ended::Retries;
+use crate::expansion::run::Runs;
+use crate::protocol::request::Request;
+
+/// One delivery. A handler's effects come before it, each through `Runs::effect`.
+pub(super) async fn deliver<DB: Backend>(
+    pool: &Pool<DB>,
+    delivery: &Delivery<'_>,
+    body: for<'t> fn(&'t mut DB::Connection) -> BoxFuture<'t, Result<(), Error>>,
+) -> Result<Outcome<()>, Error> {
+    let mut retries = Retries::new(3, |error: &Error| is_conflict(error));
+    let mut runs = Runs::of::<DB::Connection>();
+    let mut source = Some(pool);
+    let ended = loop {
+        // Takes a connection, begins a transaction, and claims the message.
+        let ended = match runs
+            .begin(
+                source.take(),
+                delivery.request().map(Request::Message),
+                Error::from,
+                None,
+            )
+            .await
+        {
+            // A duplicate has no body to run, and neither has a claim that failed.
+            Err(ended) => ended,
+            Ok(mut running) => {
+                let result = running.span().within(body(running.transaction::<Tx<'_, DB>>())).await;
+                // After `Ok`, this stores the value and the events, seals and commits. Otherwise it rolls back.
+                running.finish(result, |error| BodyError::of(error)).await
+            }
+        };
+        // With `coalesce`, the result only stands once the group has committed. Otherwise the delivery runs again.
+        let Some(ended) = runs.confirm(ended).await else {
+            continue;
+        };
+        // With `retries`, a run that has lost a conflict is repeated.
+        if let Some(ended) = retries.over(ended).await {
+            break ended;
+        }
+    };
+    // With `attempts`, a failure is counted, and the last one makes the message a dead letter.
+    let ended = runs.count(delivery, ended, |error| error).await;
+    runs.end().await;
+    ended.outcome()
+}

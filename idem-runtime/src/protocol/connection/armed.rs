@@ -1,0 +1,128 @@
+//! The connection of an open transaction, and the ways in which that transaction ends.
+
+use std::error::Error as StdError;
+
+use crate::backend::Backend;
+use crate::codes::Stale;
+use crate::error::Error;
+use crate::error::transient::stale;
+use crate::protocol::connection::{Cleanup, OnCommit};
+use crate::protocol::watchdog::Watch;
+use crate::sqlx_internals::nesting;
+
+/// The connection of an open transaction or savepoint. Until one of its methods has seen the transaction end, dropping
+/// the [`ConnectionGuard`] rolls the transaction back.
+pub(crate) struct Armed<'s, DB: Backend> {
+    pub(crate) conn: &'s mut DB::Connection,
+    cleanup: &'s mut Cleanup<DB>,
+    outer: usize,
+    returns_to_pool: bool,
+}
+
+impl<'s, DB: Backend> Armed<'s, DB> {
+    pub(crate) fn new(
+        conn: &'s mut DB::Connection,
+        cleanup: &'s mut Cleanup<DB>,
+        outer: usize,
+        returns_to_pool: bool,
+    ) -> Self {
+        cleanup.arm(outer);
+        Self {
+            conn,
+            cleanup,
+            outer,
+            returns_to_pool,
+        }
+    }
+
+    pub(crate) fn parts(&mut self) -> (&mut DB::Connection, &mut DB::TxState) {
+        (self.conn, &mut self.cleanup.tx_state)
+    }
+
+    pub(crate) fn on_commit(&mut self, on_commit: Option<OnCommit>) {
+        self.cleanup.on_commit = on_commit;
+    }
+
+    /// See [`ConnectionGuard::note_error`].
+    pub(crate) fn note_error(&mut self, error: &(dyn StdError + 'static)) {
+        self.note_failure(stale(error));
+    }
+
+    /// Notes a failure, and why the connection has to be replaced, if it has to.
+    pub(crate) fn note_failure(&mut self, stale: Option<Stale>) {
+        self.cleanup.note_failure(stale);
+    }
+
+    /// Lets the watchdog of this pool look for the transaction, until it has ended.
+    pub(crate) fn watch_transaction(&mut self, pool: Option<usize>) {
+        self.cleanup.watch = Watch::transaction::<DB>(pool, &self.cleanup.tx_state);
+    }
+
+    /// Restores the session's own limit on waits. The limit is remembered until that has succeeded.
+    pub(crate) async fn lift_limit(&mut self) -> sqlx::Result<()> {
+        if let Some(limit) = self.cleanup.limit {
+            DB::lift_limit(self.conn, limit).await?;
+            self.cleanup.limit = None;
+        }
+        Ok(())
+    }
+
+    /// Has the connection closed in the end, even if its transaction was ended properly.
+    pub(crate) fn close_if(&mut self, is_unfit: bool) {
+        self.cleanup.close |= is_unfit;
+    }
+
+    /// Disarms, and calls the [`OnCommit`], if the commit has succeeded.
+    pub(crate) fn after_commit(&mut self, result: &Result<(), Error>) {
+        if let Err(error) = result {
+            return self.note_error(error);
+        }
+        let on_commit = self.cleanup.on_commit.take();
+        self.cleanup.reset();
+        if let Some(on_commit) = on_commit {
+            on_commit();
+        }
+    }
+
+    /// Rolls back after a body. If that fails, abandons the connection and returns the error.
+    pub(crate) async fn roll_back_body(&mut self) -> Option<sqlx::Error> {
+        let undone = DB::undo(self.conn, &mut self.cleanup.tx_state, self.outer, self.returns_to_pool).await;
+        match &undone {
+            Ok(()) => self.cleanup.reset(),
+            Err(error) => self.abandon(!matches!(error, sqlx::Error::Io(_))).await,
+        }
+        undone.err()
+    }
+
+    /// Rolls back a claim whose body has not run.
+    pub(crate) async fn roll_back_claim(&mut self) {
+        let rolled_back = DB::roll_back_claim(self.conn, &mut self.cleanup.tx_state, self.outer).await;
+        self.cleanup.reset();
+        self.cleanup.close = rolled_back.is_err();
+    }
+
+    /// Ends what a failed BEGIN or savepoint may have opened. The cleanup stays armed.
+    pub(crate) async fn after_failed_begin(&mut self) {
+        let tx_state = &mut self.cleanup.tx_state;
+        if self.outer > 0 {
+            DB::after_failed_savepoint(self.conn, self.outer).await;
+        } else if DB::undo(self.conn, tx_state, 0, self.returns_to_pool).await.is_err() {
+            self.abandon(true).await;
+        }
+        self.cleanup.close |= self.lift_limit().await.is_err();
+    }
+
+    /// Gives up a connection that must not be used again. If the caller holds it and it is still connected, the server
+    /// is made to close it, because its leftover results would be taken for those of later statements.
+    pub(crate) async fn abandon(&mut self, is_connected: bool) {
+        self.cleanup.reset();
+        self.cleanup.close = true;
+        if is_connected && !self.returns_to_pool {
+            DB::disconnect(self.conn).await;
+        }
+        // The caller may still use the connection, so sqlx must not go on counting this transaction.
+        while nesting::depth::<DB>(self.conn) > self.outer && DB::CLOSES {
+            nesting::start_rollback::<DB>(self.conn);
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Begins a transaction or a savepoint on a guarded connection.
+
+use std::mem::ManuallyDrop;
+
+use sqlx::{SqlStr, Transaction};
+
+use crate::backend::Backend;
+use crate::backend::options::{GroupOptions, InFlight, Isolation};
+use crate::backend::shortcut::Shortcut;
+use crate::backend::transactions::{PipelinedBegin, Prepared};
+use crate::protocol::connection::{Cleanup, ConnectionGuard, Held};
+use crate::protocol::request::Request;
+use crate::sqlx_internals::nesting;
+
+/// `outer` is sqlx's depth before the transaction. Without a `statement`, a savepoint is set.
+impl<DB: Backend> ConnectionGuard<'_, DB> {
+    /// Whether BEGIN can be left to the claim. Under `retries`, an earlier run may have lowered sqlx's depth.
+    pub(crate) fn can_pipeline(&self) -> bool {
+        self.pipelined.is_some() && nesting::depth::<DB>(self.connection_ref()) == 1
+    }
+
+    /// Makes the next claim send BEGIN in its own round trip.
+    pub(crate) fn pipeline_begin(&mut self, isolation: Option<Isolation>) {
+        let prepared = self.pipelined.clone().filter(|_| self.persistent);
+        self.cleanup.tx_state = DB::pipelined(PipelinedBegin {
+            begin: DB::begin_outer(isolation),
+            prepared: prepared.unwrap_or_else(Prepared::never),
+        });
+    }
+
+    /// Offers the cheap checks to a delivery in a transaction of its own. Returns their BEGIN, if they have one.
+    pub(crate) fn take_shortcut(&mut self, request: Request<'_>) -> Option<SqlStr> {
+        let shortcut = Shortcut::of(&self.route).filter(|_| self.persistent && self.letter().is_none())?;
+        DB::take_shortcut(
+            &mut self.cleanup.tx_state,
+            shortcut,
+            request.isolation(),
+            request.is_plain(),
+        )
+    }
+
+    /// Makes the transaction that has begun a group's.
+    pub(crate) fn open_group(&mut self, options: GroupOptions) {
+        DB::open_group(&mut self.cleanup.tx_state, options);
+    }
+
+    /// Prepares the session for a delivery's BEGIN or savepoint, and bounds how long that may wait.
+    pub(crate) async fn prepare(&mut self, outer: usize, in_flight: InFlight) -> sqlx::Result<()> {
+        let (conn, cleanup) = self.split();
+        if outer > 0 {
+            DB::before_savepoint(conn, &mut cleanup.tx_state).await?;
+        }
+        cleanup.close = outer == 0 && DB::CLOSES;
+        cleanup.limit = DB::limit_wait(conn, in_flight).await?;
+        Ok(())
+    }
+
+    /// Begins on the connection itself. The cleanup stays armed, whatever the result.
+    pub(crate) async fn begin(&mut self, outer: usize, statement: Option<SqlStr>) -> sqlx::Result<()> {
+        let (conn, cleanup) = self.split();
+        cleanup.close = outer == 0 && DB::CLOSES;
+        cleanup.outer = (DB::COUNTS_HERE || outer > 0).then_some(outer);
+        let begun = match statement {
+            Some(_) => nesting::begin::<DB>(conn, statement).await,
+            None => DB::savepoint(conn).await,
+        };
+        cleanup.arm(outer);
+        begun
+    }
+
+    /// Begins sqlx's own `Transaction`, which some handlers declare. A `Transaction` borrows the connection, so the
+    /// cleanup is returned beside it. After an error, call [`after_transaction`](Self::after_transaction); dropping the
+    /// guard then lifts the limit on waits.
+    pub(crate) async fn begin_transaction(
+        &mut self,
+        outer: usize,
+        statement: Option<SqlStr>,
+    ) -> sqlx::Result<(Held<'_, DB>, &mut Cleanup<DB>)> {
+        let (conn, cleanup) = self.split();
+        cleanup.outer = Some(outer);
+        let begun = match statement {
+            Some(_) => Transaction::begin(conn, statement).await,
+            None => DB::nested(conn).await,
+        };
+        cleanup.is_refused = begun.is_err() && outer > 0;
+        Ok((Held::Transaction(ManuallyDrop::new(begun?)), cleanup))
+    }
+
+    /// Cleans up after a refused savepoint, which `begin_transaction` cannot do because it has lent the connection out.
+    pub(crate) async fn after_transaction(&mut self) {
+        if let Some(outer) = self.cleanup.outer.filter(|_| self.cleanup.is_refused) {
+            DB::after_failed_savepoint(self.connection(), outer).await;
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! What a service logs.
+//!
+//! The subscriber and `hide_keys` belong to a whole process, so each test runs `scenario` in a process of its own.
+
+use std::process::Command;
+
+use tracing_subscriber::fmt::writer::MakeWriterExt as _;
+
+use super::hazards::assert_has;
+use super::*;
+
+/// Has a service start twice, fail a message, stall, recover, stop, and be refused. `IDEM_TEST_LOG` says who listens.
+#[tokio::test]
+async fn scenario() {
+    let listener = std::env::var("IDEM_TEST_LOG").unwrap_or_default();
+    let log = tempfile::NamedTempFile::new().unwrap();
+    if !listener.is_empty() {
+        let subscriber = tracing_subscriber::fmt().with_ansi(false);
+        let writer = std::io::stderr.and(Mutex::new(log.reopen().unwrap()));
+        subscriber.with_writer(writer).init();
+    }
+    if listener == "hiding" {
+        idem::observe::hide_keys();
+    }
+    let logged = async |text| {
+        let is_logged = async || listener.is_empty() || std::fs::read_to_string(&log).unwrap().contains(text);
+        until(text, is_logged).await;
+    };
+    let test = Test::new().await;
+    let routes = || test.consumer().on("orders.*", bill);
+    test.settle(routes()).await;
+
+    test.script.fail("bill secret-1", Fault::Permanent);
+    test.script.fail("bill secret-2", Fault::Outage);
+    test.send("orders.paid", "secret-1", "");
+    test.send("orders.paid", "secret-2", "");
+    let running = Running::start(test.service(routes()));
+    running.until_health_says("the provider is away").await;
+    logged("the service is unhealthy").await;
+    test.script.mend("bill secret-2");
+    test.broker.settled().await;
+    logged("healthy again").await;
+    running.stop().await;
+    assert_eq!(test.letters().await, ["billing: never"]);
+    refusal(test.service(routes()).consume(routes())).await;
+}
+
+fn stderr_with(listener: &str) -> String {
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    let command = command
+        .args(["--exact", "logs::scenario"])
+        .env("IDEM_TEST_LOG", listener);
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[test]
+fn a_service_logs_its_start_its_failures_its_health_and_its_stop() {
+    let log = stderr_with("subscriber");
+    for line in [
+        "the service has started",
+        r#"routes="orders: orders.* -> bill""#,
+        r#"id="secret-1" error="never""#,
+        r#"part="consumer orders" reason="a message is held: the provider is away"#,
+        "a part of the service is healthy again",
+        "the service has stopped",
+        "the service cannot run",
+    ] {
+        assert_has(&log, line);
+    }
+    assert!(!log.contains("already exists"), "{log}");
+}
+
+#[test]
+fn hidden_keys_hide_the_text_of_failures_too() {
+    let log = stderr_with("hiding");
+    assert_has(&log, "a message has failed");
+    for data in ["secret", "never", "the provider is away"] {
+        assert!(!log.contains(data), "{data}: {log}");
+    }
+}
+
+#[test]
+fn p18_failures_go_to_stderr_if_nothing_listens() {
+    let log = stderr_with("");
+    assert_has(
+        &log,
+        r#"idem: a message has failed consumer="billing" id="secret-1" error="never""#,
+    );
+    assert_has(&log, "idem: the service cannot run");
+    assert!(!log.contains("has started"), "{log}");
+}

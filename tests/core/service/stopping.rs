@@ -1,0 +1,105 @@
+//! What a stop does to calls that are running, and to those that have not begun.
+
+use idem::effects::{EffectKey, Failed, Provider};
+
+use super::hazards::assert_has;
+use super::*;
+
+const MONTH: Provider = Provider::keyed(Duration::from_hours(30 * 24));
+const SLOW: Provider = MONTH.timeout(Duration::from_secs(100));
+const TOO_SLOW: Provider = MONTH.timeout(Duration::from_secs(200));
+
+impl Script {
+    /// A provider that answers once the script has no fault for this call.
+    async fn call(&self, name: &str, _: &EffectKey) -> Result<(), Failed> {
+        self.calls.lock().unwrap().push(name.to_owned());
+        while self.faults.lock().unwrap().contains_key(name) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        Ok(())
+    }
+}
+
+macro_rules! reserve_and_charge {
+    ($name:ident, $consumer:literal, $provider:literal) => {
+        #[idempotent(key = "id", consumer = $consumer, attempts = 3, redelivery = "1d", retain = "30d")]
+        async fn $name(
+            tx: &mut PgConnection,
+            MessageId(id): MessageId,
+            State(script): State<Script>,
+            #[effect(via = "SLOW", call = "script.call(\"reserve\", key)")] _reserved: (),
+            #[effect(via = $provider, call = "script.call(\"charge\", key)")] _charged: (),
+        ) -> anyhow::Result<()> {
+            script.perform(tx, format!("sell {id}")).await
+        }
+    };
+}
+
+reserve_and_charge!(sell, "sales", "SLOW");
+reserve_and_charge!(sell_slowly, "slow-sales", "TOO_SLOW");
+
+/// Stops a service with a grace of two minutes during the call `reserve`, and returns its findings.
+async fn stop_during_the_first_call(test: &Test, routes: Routes) -> String {
+    test.script.fail("reserve", Fault::Hang);
+    let before = test.script.count("reserve");
+    let running = Running::start(test.service(routes).grace(Duration::from_mins(2)));
+    until("the first call", async || test.script.count("reserve") > before).await;
+    let findings = running.monitor.health().findings.concat();
+    running.stop.cancel();
+    running.until_health_says("service: the service is stopping").await;
+    test.script.mend("reserve");
+    running.stop().await;
+    findings
+}
+
+#[tokio::test]
+async fn a_delivery_has_the_whole_grace() {
+    let test = Test::new().await;
+    test.send("paid", "a", "");
+    let findings = stop_during_the_first_call(&test, test.consumer().on("#", sell)).await;
+    assert_eq!(test.effects().await, ["sell a"]);
+    assert!(!findings.contains("[grace]"), "{findings}");
+}
+
+#[tokio::test]
+async fn a_call_that_could_outlast_the_grace_waits_for_the_next_start() {
+    let test = Test::new().await;
+    let routes = || test.consumer().on("#", sell_slowly);
+    test.send("paid", "a", "");
+    let findings = stop_during_the_first_call(&test, routes()).await;
+    assert_has(&findings, "warning [grace]: `sell_slowly` calls a provider");
+    assert_eq!((test.script.count("charge"), test.letters().await), (0, vec![]));
+
+    test.settle(routes()).await;
+    assert_eq!(test.effects().await, ["sell a"]);
+    assert_eq!(["reserve", "charge"].map(|call| test.script.count(call)), [1, 1]);
+}
+
+/// Marks a letter that no handler has seen, so that its replay makes both calls.
+async fn mark_a_letter(test: &Test) {
+    test.send("paid", "a", "");
+    test.settle(test.consumer().on("placed", audit)).await;
+    test.replay_all().await;
+}
+
+#[tokio::test]
+async fn a_replay_has_the_whole_grace() {
+    let test = Test::new().await;
+    mark_a_letter(&test).await;
+    stop_during_the_first_call(&test, test.consumer().on("#", sell)).await;
+    assert_eq!(test.effects().await, ["sell a"]);
+    assert_eq!(test.letters().await, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_replay_whose_call_could_outlast_the_grace_stays_marked() {
+    let test = Test::new().await;
+    let routes = || test.consumer().on("#", sell_slowly);
+    mark_a_letter(&test).await;
+    stop_during_the_first_call(&test, routes()).await;
+    assert_eq!(test.script.count("charge"), 0);
+
+    test.settle(routes()).await;
+    assert_eq!(test.effects().await, ["sell a"]);
+    assert_eq!(["reserve", "charge"].map(|call| test.script.count(call)), [1, 1]);
+}
