@@ -12,8 +12,8 @@ use serde_json::Value;
 
 /// Built with the features of the test suites, so that nothing is built twice.
 static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
-    // With `--lib --examples`, the dependencies get the features that they have for the tests.
-    cargo_build(&["--workspace", "--all-features", "--lib", "--examples", "--bin", "idem"])
+    // With an example among the targets, the dependencies get the features that they have for the tests.
+    cargo_build(&["--workspace", "--all-features", "--example=quickstart", "--bin=idem"])
         .join(format!("idem{}", std::env::consts::EXE_SUFFIX))
 });
 
@@ -151,6 +151,10 @@ impl Terminal {
         }
     }
 
+    pub(crate) fn has_ended(&mut self) -> bool {
+        self.child.try_wait().unwrap().is_some() && self.reader.is_finished()
+    }
+
     pub(crate) fn type_in(&mut self, text: &str) {
         let keyboard = self.child.stdin.as_mut().unwrap();
         keyboard.write_all(text.as_bytes()).unwrap();
@@ -160,16 +164,11 @@ impl Terminal {
     /// Waits for the program to end. Returns its exit code and everything that was shown.
     pub(crate) fn end(mut self) -> (i32, String) {
         let start = Instant::now();
-        let status = loop {
-            if let Some(status) = self.child.try_wait().unwrap()
-                && self.reader.is_finished()
-            {
-                break status;
-            }
+        while !self.has_ended() {
             assert!(start.elapsed() < PATIENCE, "{}", self.screen());
             std::thread::sleep(Duration::from_millis(10));
-        };
-        (status.code().unwrap(), self.screen())
+        }
+        (self.child.wait().unwrap().code().unwrap(), self.screen())
     }
 }
 

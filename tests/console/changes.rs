@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use idem::effects::Status;
 use idem::error::Marked;
 use idem::operator::{Operator, Table};
-use idem::{DeadLetters, Delivery, Event, Received, Tx, idempotent, outbox};
+use idem::{DeadLetters, Delivery, Received, Tx, idempotent, outbox};
 use idem_console::Console;
 use idem_tests::Fixture;
 
@@ -17,14 +17,6 @@ async fn open() -> (Store<Db>, Site) {
     let store = Store::<Db>::new().await;
     let site = Site::of(Console::new(&store.pool)).await;
     (store, site)
-}
-
-async fn publish(store: &Store<Db>, events: impl IntoIterator<Item = Event>) {
-    let mut tx = store.pool.begin().await.unwrap();
-    for event in events {
-        idem::publish(&mut tx, event).await.unwrap();
-    }
-    tx.commit().await.unwrap();
 }
 
 /// Loads a question until it counts this many letters. A letter is only counted once its millisecond has passed.
@@ -188,7 +180,9 @@ async fn events_are_dropped_and_resent_unless_they_have_changed() {
         ("mail", "8", "c"),
         ("orders", "9", "d"),
     ];
-    publish(&store, events.map(|(topic, key, payload)| event(topic, key, payload))).await;
+    store
+        .publish(events.map(|(topic, key, payload)| event(topic, key, payload)))
+        .await;
     assert_eq!(store.relay("mail").await, ["d"]);
     site.get("/outbox").await.has(200, &["1 event behind it", "3 events"]);
     site.get("/outbox/1").await.has(200, &["no route"]);

@@ -1,15 +1,19 @@
-//! The console, over HTTP and in a browser.
+//! The console, over HTTP and in a browser, and the actions that it shares with the command line.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,
     reason = "a test fails by panicking"
 )]
-#![allow(clippy::duplicate_mod, reason = "`changes.rs` is compiled once for each database")]
+#![allow(clippy::duplicate_mod, reason = "two files are compiled once for each database")]
 
 mod browser;
+mod fronts;
 mod guard;
 mod http;
+#[path = "../cli/run.rs"]
+#[allow(dead_code, reason = "the suite `cli` uses the rest")]
+mod run;
 mod safety;
 mod scale;
 mod service;
@@ -21,18 +25,21 @@ mod stories;
 mod postgres {
     type Db = sqlx::Postgres;
     mod changes;
+    mod operations;
 }
 
 #[path = "."]
 mod mysql {
     type Db = sqlx::MySql;
     mod changes;
+    mod operations;
 }
 
 #[path = "."]
 mod sqlite {
     type Db = sqlx::Sqlite;
     mod changes;
+    mod operations;
 }
 
 /// Waits until the condition holds.

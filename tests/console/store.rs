@@ -11,7 +11,7 @@ pub(crate) struct Store<DB: Backend + Server<Db = DB>> {
     pub(crate) letters: DeadLetters<DB>,
     pub(crate) ledger: Ledger<DB>,
     pub(crate) outbox: Outbox<DB>,
-    _fixture: Fixture<DB>,
+    fixture: Fixture<DB>,
 }
 
 impl<DB: Backend + Server<Db = DB>> Store<DB> {
@@ -28,8 +28,20 @@ impl<DB: Backend + Server<Db = DB>> Store<DB> {
             letters,
             ledger,
             outbox,
-            _fixture: fixture,
+            fixture,
         }
+    }
+
+    pub(crate) fn url(&self) -> String {
+        self.fixture.url.clone()
+    }
+
+    pub(crate) async fn publish(&self, events: impl IntoIterator<Item = Event>) {
+        let mut tx = self.pool.begin().await.unwrap();
+        for event in events {
+            idem::publish(&mut tx, event).await.unwrap();
+        }
+        tx.commit().await.unwrap();
     }
 
     /// Gives up a message of `billing`.
@@ -53,7 +65,8 @@ impl<DB: Backend + Server<Db = DB>> Store<DB> {
         let effect = Effect::new(name, Provider::once(), &message.to_owned(), async |_| answer);
         let charged = Delivery::of("billing", message).effect(&self.pool, effect).await;
         assert_eq!(charged.is_ok(), result.is_some());
-        self.ledger.of_message(message).await.unwrap()[0].key
+        let entries = self.ledger.of_message(message).await.unwrap();
+        entries.iter().find(|entry| entry.effect == name).unwrap().key
     }
 
     /// Runs a relay that refuses one topic, and returns the payloads that it has sent.

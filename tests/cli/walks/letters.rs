@@ -29,6 +29,17 @@ pub(super) async fn walk(operator: &mut Operator) {
         std::fs::write(&file, vec![b' '; bytes]).unwrap();
         operator.fails(correct, 2, what, "name a file");
     }
+    std::fs::write(&file, "[").unwrap();
+    operator.gets_there(&format!("{correct} --dry-run"), &["not valid JSON"]);
+    operator.fails(
+        "dead show 1 --payload --copy 9",
+        1,
+        "has no copy 9",
+        "`idem dead show 1`",
+    );
+    operator.succeeds("dead show 1");
+    db.sql("DROP TABLE idem_history").await;
+    operator.gets_there("history", &["`idem_history` is missing"]);
     std::fs::write(&file, "[]").unwrap();
     operator.succeeds(correct);
 

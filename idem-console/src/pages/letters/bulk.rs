@@ -185,16 +185,17 @@ async fn apply<DB: Backend>(
     let actions = app.actions(visit);
     let mut plan = actions.plan_letters(action, filter, usize::MAX).await?;
     plan.confirm(confirmed, visit.params.get("seen").unwrap_or_default())?;
-    let applied = actions.apply_letters(&plan, |items| {
+    let note = |items: &[(i64, Disposition)]| {
         tried.extend(items.iter().map(|(id, _)| id));
         job.note(items);
-    });
-    Ok(applied.await?)
+    };
+    let applied = actions.apply_letters(&plan, note).await?;
+    job.update(|progress| progress.is_unrecorded = !applied.is_recorded);
+    Ok(applied)
 }
 
 /// Ends a job whose action is applied: at once after a drop, and otherwise once the marked letters have been tried.
 pub(super) async fn follow<DB: Backend>(app: &App<DB>, job: &Job, applied: &Applied) {
-    job.update(|progress| progress.is_unrecorded = !applied.is_recorded);
     let result = match job.progress().action {
         LetterAction::Replay(_) => job.watch(&app.letters, &applied.with(Disposition::Done)).await,
         _ => Ok(()),

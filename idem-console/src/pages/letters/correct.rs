@@ -85,6 +85,7 @@ pub(crate) async fn submit<DB: Backend>(app: &Arc<App<DB>>, visit: &Visit, id: i
     let applied = applied.inspect_err(|_| job.end(Ok(())))?;
     app.changed(visit, format!("corrected dead letter {id}, and marked it for replay"));
     job.note(&applied.items);
+    job.update(|progress| progress.is_unrecorded = !applied.is_recorded);
     let reply = progress::redirect(visit, &job);
     let app = Arc::clone(app);
     tokio::spawn(async move { bulk::follow(&app, &job, &applied).await });

@@ -1,0 +1,408 @@
+//! The rules of operators' actions on one database. Each test runs through the console, and through the command line.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use idem::effects::{Effect, Provider, Settled, Status};
+use idem::error::Marked;
+use idem::failures::{Filter, Put, Reason};
+use idem::operator::{Actions, Operator, Settlement, Table};
+use idem::{DeadLetters, Delivery, Outcome, Pruner, Received, Verdict, outbox};
+use idem_console::Console;
+use serde_json::Value;
+
+use super::Db;
+use crate::fronts::{Change, Front, has};
+use crate::http::Site;
+use crate::store::{Store, event};
+
+macro_rules! through_both {
+    ($($name:ident)*) => {
+        mod console {
+            $(#[tokio::test] async fn $name() {
+                let store = super::Store::<super::Db>::new().await;
+                let site = super::Site::of(super::Console::new(&store.pool)).await;
+                super::$name(&store, &super::Front::Console(site)).await;
+            })*
+        }
+        mod command_line {
+            $(#[tokio::test] async fn $name() {
+                let store = super::Store::<super::Db>::new().await;
+                super::$name(&store, &super::Front::CommandLine(store.url())).await;
+            })*
+        }
+    };
+}
+
+through_both! {
+    a_drop_spares_letters_that_are_marked_or_corrected_during_its_question
+    p13_an_effect_is_not_undone_while_its_letter_is_marked
+    p13_a_bulk_replay_skips_a_refunded_charge_and_names_its_letter
+    only_one_of_two_opposite_answers_is_taken
+    a_repeated_resend_sends_one_copy_each_time
+    a_letter_is_not_lost_to_another_letters_correction
+    a_producers_corrected_copy_is_kept_with_its_letter
+    a_correction_is_checked_and_recorded
+    erasing_removes_the_data_and_still_prevents_a_second_run
+    erasing_names_what_is_unfinished
+    without_the_history_a_change_is_made_and_not_recorded
+}
+
+async fn execute(store: &Store<Db>, statement: &'static str) {
+    sqlx::raw_sql(statement).execute(&store.pool).await.unwrap();
+}
+
+async fn a_drop_spares_letters_that_are_marked_or_corrected_during_its_question(store: &Store<Db>, front: &Front) {
+    for key in ["a", "b", "c"] {
+        store.give_up(key, b"{}", "no account").await;
+    }
+    let question = front.ask(Change::Drop("dead")).await;
+    store.letters.replay(&Filter::all().ids([1])).await.unwrap();
+    store.letters.replay_corrected(2, b"[1]").await.unwrap();
+    question.confirm().await.done(&["never takes effect"]);
+    assert_eq!(store.states().await, ["1 replay", "2 replay"]);
+
+    let question = front.ask(Change::Drop("replay")).await;
+    store.letters.replay_corrected(2, b"[2]").await.unwrap();
+    question.confirm().await.done(&[]);
+    assert_eq!(store.states().await, ["2 replay"]);
+    has(&front.history("c").await, &["dropped letter 3"]);
+}
+
+async fn p13_an_effect_is_not_undone_while_its_letter_is_marked(store: &Store<Db>, front: &Front) {
+    let key = store.charge("charge", "a", Some("ch_1")).await;
+    store.give_up("a", b"{}", "the body failed").await;
+    let question = front.ask(Change::Settle(key, "undone")).await;
+    store.letters.replay(&Filter::all()).await.unwrap();
+    question.confirm().await.refused(&["letter 1 is marked"]);
+    front
+        .make(Change::Settle(key, "undone"))
+        .await
+        .refused(&["letter 1 is marked"]);
+    assert_eq!(store.ledger.show(&key).await.unwrap().unwrap().status, Status::Stranded);
+
+    // A program's webhook reports a refund that has happened, so that is recorded, and the replay is called off.
+    assert_eq!(store.ledger.settle_undone(&key).await.unwrap(), Settled::Now);
+    assert_eq!(store.states().await, ["1 dead"]);
+}
+
+async fn p13_a_bulk_replay_skips_a_refunded_charge_and_names_its_letter(store: &Store<Db>, front: &Front) {
+    let refunded = store.charge("charge", "a", Some("ch_1")).await;
+    let mail = store.charge("mail", "a", None).await;
+    let refunded_without_key = store.charge("charge", "c", Some("ch_3")).await;
+    for key in ["a", "b"] {
+        store.give_up(key, b"{}", "the body failed").await;
+    }
+    let received = Received::new("{}").header("idem-id", "c");
+    store.letters.put_without_key("orders", &received, "no").await.unwrap();
+    execute(store, "UPDATE idem_effects SET ends_at = 0").await;
+    for key in [refunded, refunded_without_key] {
+        front.make(Change::Settle(key, "undone")).await.done(&[]);
+    }
+
+    front
+        .make(Change::ReplayAll)
+        .await
+        .done(&["skips 2 letters", "refunded charge: 1, 3."]);
+    assert_eq!(store.letters.replay(&Filter::all()).await.unwrap(), 1);
+    front.make(Change::Settle(mail, "done")).await.done(&[]);
+    assert_eq!(store.states().await, ["1 dead", "2 replay", "3 dead"]);
+
+    front.make(Change::Replay(1)).await.done(&["is charged again"]);
+    assert_eq!(store.states().await, ["1 replay", "2 replay", "3 dead"]);
+}
+
+async fn only_one_of_two_opposite_answers_is_taken(store: &Store<Db>, front: &Front) {
+    for (message, answers, status) in [
+        ("a", ["not done", "done"], None),
+        ("b", ["done", "not done"], Some("1")),
+    ] {
+        let key = store.charge("charge", message, None).await;
+        let first = front.ask(Change::Settle(key, answers[0])).await;
+        let second = front.ask(Change::Settle(key, answers[1])).await;
+        first.confirm().await.done(&[]);
+        second.confirm().await.refused(&["has changed in the meantime"]);
+        // The console shows the first answer before it asks, and the command line needs `--replace`.
+        if let Front::CommandLine(_) = front {
+            front
+                .make(Change::Settle(key, answers[1]))
+                .await
+                .refused(&["cannot be settled"]);
+        }
+        assert_eq!(
+            store.ledger.show(&key).await.unwrap().unwrap().result.as_deref(),
+            status
+        );
+    }
+}
+
+#[tokio::test]
+async fn one_of_two_racing_answers_wins() {
+    let store = Store::<Db>::new().await;
+    let actions = Actions::new(&store.pool, "test");
+    for round in 0..10 {
+        let key = store.charge("charge", &format!("m-{round}"), None).await;
+        let settle = async |answer| {
+            actions
+                .apply_settlement(&actions.plan_settlement(key).await?, &answer)
+                .await
+        };
+        let (one, other) = tokio::join!(settle(Settlement::NotDone), settle(Settlement::Done(Value::Null)));
+        assert_ne!(one.is_ok(), other.is_ok(), "{one:?} {other:?}");
+    }
+}
+
+async fn a_repeated_resend_sends_one_copy_each_time(store: &Store<Db>, front: &Front) {
+    store
+        .publish([event("orders", "7", "a"), event("orders", "7", "b")])
+        .await;
+    assert_eq!(store.relay("").await, ["a", "b"]);
+    for _ in 0..3 {
+        let stale = front.ask(Change::ResendAll).await;
+        front.make(Change::ResendAll).await.done(&["2 events"]);
+        front.make(Change::ResendAll).await.done(&["skipped 2 events"]);
+        assert_eq!(store.outbox.resend(&outbox::Filter::all()).await.unwrap(), 0);
+        assert_eq!(store.relay("").await, ["a", "b"]);
+        stale.confirm().await.done(&["skipped 2 events"]);
+        assert_eq!(store.relay("").await, [""; 0]);
+    }
+    assert_eq!(store.outbox.resend(&outbox::Filter::all()).await.unwrap(), 2);
+}
+
+/// Replays letters whose payload names an order, and returns the orders that were placed.
+async fn place_orders(store: &Store<Db>) -> Vec<String> {
+    let placed = &Mutex::new(Vec::new());
+    let worker = DeadLetters::worker(&store.pool).on("orders", move |letter| async move {
+        let order = letter.json::<Value>()?["order"].to_string();
+        let delivery = Delivery::of("orders", &order);
+        let outcome = delivery
+            .once(letter.source(), async |_| Ok::<_, idem::Error>(()))
+            .await?;
+        placed.lock().unwrap().extend(outcome.is_processed().then_some(order));
+        Ok::<_, idem::Error>(())
+    });
+    worker.run_once().await.unwrap();
+    placed.lock().unwrap().clone()
+}
+
+async fn a_letter_is_not_lost_to_another_letters_correction(store: &Store<Db>, front: &Front) {
+    const FIRST: &str = r#"{"order":1}"#;
+    for payload in [r#"{"order":1"#, r#"{"order":2"#] {
+        store
+            .letters
+            .put_without_key("orders", &Received::new(payload), "no")
+            .await
+            .unwrap();
+    }
+    front.make(Change::Correct(1, FIRST)).await.done(&[]);
+    front
+        .make(Change::Correct(2, FIRST))
+        .await
+        .refused(&["letter 1 had another payload"]);
+    assert_eq!(place_orders(store).await, ["1"]);
+    front
+        .make(Change::Correct(2, FIRST))
+        .await
+        .refused(&["letter 1 had another payload"]);
+
+    // Only the replay can tell that these other bytes are the same message.
+    front.make(Change::Correct(2, r#"{"order":1,"a":0}"#)).await.done(&[]);
+    assert_eq!(place_orders(store).await, [""; 0]);
+    let kept = store.letters.show(2).await.unwrap().unwrap();
+    assert_eq!(kept.original.unwrap(), br#"{"order":2"#);
+    has(&kept.letter.error, &["is a duplicate"]);
+    front.make(Change::Correct(2, r#"{"order":2}"#)).await.done(&[]);
+    assert_eq!(place_orders(store).await, ["2"]);
+    assert_eq!(store.states().await, [""; 0]);
+}
+
+/// Delivers the message `a` to a handler that always fails for good.
+async fn deliver(store: &Store<Db>, payload: &str) {
+    let received = Received::new(payload);
+    let fail =
+        async |_: &mut <Db as sqlx::Database>::Connection| Err::<(), anyhow::Error>(Marked::permanent("no").into());
+    let result = Delivery::of("billing", "a")
+        .attempt(1, received.on(&store.pool), fail)
+        .await;
+    let reason = Reason::GivenUp;
+    assert_eq!(received.verdict(&result), Verdict::Acknowledge { reason });
+}
+
+async fn a_producers_corrected_copy_is_kept_with_its_letter(store: &Store<Db>, front: &Front) {
+    for payload in ["[-100]", "[-100]", "[4711]", "[4711]"] {
+        deliver(store, payload).await;
+    }
+    let put = store
+        .letters
+        .put(Delivery::of("billing", "a"), &Received::new("[4712]"), "no")
+        .await;
+    assert_eq!(put.unwrap(), Put::AlreadyGivenUp);
+    assert_eq!(store.states().await, ["1 dead"]);
+    has(&front.letter(1).await, &["-100", "4711", "4712"]);
+
+    // The copies stay for as long as their letter does.
+    execute(store, "UPDATE idem_history SET acted_at = 0").await;
+    let pruner = Pruner::new(&store.pool);
+    assert_eq!(pruner.run_once().await.unwrap().records, 0);
+    front.make(Change::Drop("dead")).await.done(&[]);
+    assert_eq!(pruner.run_once().await.unwrap().records, 2);
+    let records = Actions::new(&store.pool, "test")
+        .history(&[], 10)
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(records.len(), 1, "{records:?}");
+}
+
+async fn a_correction_is_checked_and_recorded(store: &Store<Db>, front: &Front) {
+    store.give_up("a", br#"{"cents":-100}"#, "negative").await;
+    front
+        .make(Change::Correct(1, r#"{"cents":99900"#))
+        .await
+        .refused(&["not valid JSON"]);
+    assert_eq!(store.states().await, ["1 dead"]);
+    front.make(Change::Correct(1, r#"{"cents":99900}"#)).await.done(&[]);
+    let worker = DeadLetters::worker(&store.pool).on("billing", |letter| async move {
+        let delivery = Delivery::of("billing", "a");
+        delivery.once(letter.source(), async |_| Ok::<_, idem::Error>(())).await
+    });
+    assert_eq!(worker.run_once().await.unwrap().done, 1);
+    let who = match front {
+        Front::Console(_) => "token (console)",
+        Front::CommandLine(_) => "on-call (command line)",
+    };
+    let parts = [
+        who,
+        "corrected the payload of letter 1",
+        r#"{"cents":-100}"#,
+        r#"{"cents":99900}"#,
+    ];
+    has(&front.history("a").await, &parts);
+}
+
+async fn erasing_removes_the_data_and_still_prevents_a_second_run(store: &Store<Db>, front: &Front) {
+    const SECRET: &str = "jo@example.org";
+    let process = async |key: &str| {
+        let delivery = Delivery::of("billing", key);
+        delivery
+            .replay(&store.pool, async |_| Ok::<_, idem::Error>(SECRET.to_owned()))
+            .await
+            .unwrap()
+    };
+    let charge = store.charge("charge", "a", Some(SECRET)).await;
+    let others = store.charge("charge", "b", Some(SECRET)).await;
+    for key in ["a", "b"] {
+        assert!(process(key).await.is_processed());
+    }
+    let received = Received::new(SECRET).header("idem-id", "a");
+    store
+        .letters
+        .put_without_key("orders", &received, SECRET)
+        .await
+        .unwrap();
+    front.make(Change::Correct(1, "jo@example.com")).await.done(&[]);
+    store.letters.archive(&Filter::all()).await.unwrap();
+    store
+        .publish([event("orders", "a", SECRET), event("orders", "b", "other")])
+        .await;
+    store.relay("").await;
+
+    let kinds = [
+        "1 stored result",
+        "1 archived letter",
+        "1 effect",
+        "1 sent event",
+        "1 history record",
+    ];
+    front.make(Change::Erase("a")).await.done(&kinds);
+    let history = front.history("a").await;
+    assert!(history.contains("erased") && !history.contains("jo@"), "{history}");
+    assert!(store.letters.show(1).await.unwrap().is_none());
+    assert_eq!(
+        store
+            .outbox
+            .count(&outbox::Filter::all().state(outbox::State::Sent))
+            .await
+            .unwrap(),
+        1
+    );
+    assert_eq!(
+        store.ledger.settle(&charge, &SECRET.to_owned()).await.unwrap(),
+        Settled::AlreadyDone
+    );
+    let entry = store.ledger.show(&charge).await.unwrap().unwrap();
+    assert_eq!(
+        (&*entry.request, entry.result, entry.status),
+        ("", None, Status::Applied)
+    );
+    assert!(store.ledger.show(&others).await.unwrap().unwrap().result.is_some());
+    assert_eq!(
+        [process("a").await, process("b").await],
+        [Outcome::Duplicate, Outcome::Replayed(SECRET.to_owned())]
+    );
+    front
+        .make(Change::Erase("a"))
+        .await
+        .done(&["no payload, request or result is stored"]);
+
+    // Even without the claim, the provider is not called again.
+    let operator = Operator::new(&store.pool);
+    let claims = operator.find(Table::Plain, "billing", "a").await.unwrap();
+    assert_eq!(operator.forget(&claims[0]).await.unwrap(), 1);
+    let provider = Provider::keyed(Duration::from_hours(24));
+    let effect = Effect::new(
+        "charge",
+        provider,
+        &"a".to_owned(),
+        async |_| -> Result<String, idem::effects::Failed> { panic!("a second charge") },
+    );
+    let error = Delivery::of("billing", "a")
+        .effect(&store.pool, effect)
+        .await
+        .unwrap_err();
+    has(&error.to_string(), &["it was erased"]);
+}
+
+async fn erasing_names_what_is_unfinished(store: &Store<Db>, front: &Front) {
+    let uncertain = store.charge("charge", "a", None).await;
+    store.give_up("a", b"{}", "uncertain").await;
+    store.publish([event("orders", "a", "payload")]).await;
+    let names = [
+        "letter 1 of",
+        &format!("the uncertain effect {uncertain}"),
+        "the unsent event at position 1",
+    ];
+    front.make(Change::Erase("a")).await.refused(&names);
+
+    let key = store.charge("charge", "b", Some("ch_2")).await;
+    let processed = Delivery::of("billing", "b")
+        .once(&store.pool, async |_| Ok::<_, idem::Error>(()))
+        .await;
+    assert!(processed.unwrap().is_processed());
+    let question = front.ask(Change::Erase("b")).await;
+    let put = store
+        .letters
+        .put(Delivery::of("mail", "b"), &Received::new("{}"), "no")
+        .await;
+    assert_eq!(put.unwrap(), Put::Stored(2));
+    question.confirm().await.refused(&["letter 2 of"]);
+    assert!(store.ledger.show(&key).await.unwrap().unwrap().result.is_some());
+}
+
+async fn without_the_history_a_change_is_made_and_not_recorded(store: &Store<Db>, front: &Front) {
+    execute(store, "DROP TABLE idem_history").await;
+    let key = store.charge("charge", "z", None).await;
+    front
+        .make(Change::Settle(key, "not done"))
+        .await
+        .done(&["nothing was recorded"]);
+
+    // A producer's copy gets a letter of its own.
+    for payload in ["[1]", "[2]", "[2]"] {
+        deliver(store, payload).await;
+    }
+    assert_eq!(store.states().await, ["1 dead", "2 dead"]);
+    front.make(Change::Drop("dead")).await.done(&["nothing was recorded"]);
+    assert_eq!(store.states().await, [""; 0]);
+    assert_eq!(Pruner::new(&store.pool).run_once().await.unwrap().records, 0);
+}
