@@ -25,13 +25,14 @@
 //! notice.
 //!
 //! Two separate models cover messages that keep failing: [`letters`] and [`crashes`].
-//! Three more cover [`effects`] outside the database, the [`outbox`], and [`groups`] that share a transaction.
+//! Four more cover [`effects`] outside the database, the [`outbox`], the [`inbox`], and [`groups`] that share a transaction.
 
 mod actions;
 pub mod crashes;
 mod database;
 pub mod effects;
 pub mod groups;
+pub mod inbox;
 pub mod letters;
 pub mod outbox;
 mod properties;

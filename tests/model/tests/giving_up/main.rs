@@ -4,6 +4,7 @@
 mod crashes;
 mod effects;
 mod groups;
+mod inbox;
 mod letters;
 mod outbox;
 
