@@ -251,6 +251,7 @@ async fn p17_each_tenant_has_the_record_beside_its_claims() {
     let path = format!("SET search_path = {}, {}", other.fixture.name(), tenant.fixture.name());
     idem::migrate(&pool_after(&tenant, path).await).await.unwrap();
     assert_eq!(recorded(&tenant.pool).await, Some(NEWEST));
+    Postgres::execute(&tenant.pool, "SELECT 1 FROM idem_history").await;
     // A newer format may keep its claims elsewhere. A new, empty table would let every message run again.
     assert!(matches!(idem::migrate(&other.pool).await, Err(Error::Unfit { .. })));
     assert_eq!(Postgres::texts(&other.pool, Postgres::TABLES).await, ["idem_format"]);

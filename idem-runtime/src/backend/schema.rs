@@ -16,6 +16,12 @@ pub trait Schema: Transactions {
     /// Ends the transaction that reading the format may have begun, if a query can begin one.
     const AFTER_READING_FORMAT: Option<&str>;
 
+    /// A statement that makes the rest of its query create tables in the schema of this qualified table.
+    #[must_use]
+    fn create_beside(_table: &str) -> String {
+        String::new()
+    }
+
     /// What follows the creation of this table, if default privileges would open it to the public.
     fn after_create(_: &mut Self::Connection, _table: &str) -> impl Future<Output = sqlx::Result<String>> + Send {
         ready(Ok(String::new()))

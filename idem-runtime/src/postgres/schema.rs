@@ -47,6 +47,11 @@ impl Schema for Postgres {
         web_roles::revoke(conn, table).await
     }
 
+    fn create_beside(table: &str) -> String {
+        let schema = Self::SYNTAX.text(table.rsplit_once('.').unwrap_or_default().0);
+        format!("SELECT set_config('search_path', {schema}, true);\n")
+    }
+
     async fn probe_claims(conn: &mut PgConnection) -> sqlx::Result<()> {
         sqlx::raw_sql(PROBE).execute(conn).await.map(drop)
     }

@@ -67,7 +67,7 @@ impl Letter {
         let letters = DeadLetters::new(&self.0.pool);
         match corrected {
             Some(payload) => assert!(letters.replay_corrected(1, payload.as_bytes()).await.unwrap()),
-            None => assert_eq!(letters.replay(&Filter::all()).await.unwrap(), 1),
+            None => assert_eq!(letters.replay(&Filter::all().ids([1])).await.unwrap(), 1),
         }
         let error = std::sync::Mutex::new(String::new());
         let worker = DeadLetters::worker(&self.0.pool).on("billing", async |it| {
