@@ -54,6 +54,11 @@ chapter! {
     pub use idem_runtime::failures::*;
 }
 chapter! {
+    inbox,
+    #[cfg(feature = "outbox")]
+    pub use idem_runtime::inbox::*;
+}
+chapter! {
     outbox,
     #[cfg(feature = "outbox")]
     pub use idem_runtime::outbox::*;

@@ -208,7 +208,8 @@ impl Lanes {
         }
         let (end, ended) = oneshot::channel();
         KeyPermit {
-            before: self.last.insert(key, ended),
+            before: self.last.insert(key.clone(), ended),
+            key,
             _end: end,
         }
     }
@@ -216,6 +217,7 @@ impl Lanes {
 
 /// A message's position in its lane. Dropping it lets the next message of the key start.
 pub(crate) struct KeyPermit {
+    pub(crate) key: Vec<u8>,
     before: Option<oneshot::Receiver<()>>,
     _end: oneshot::Sender<()>,
 }

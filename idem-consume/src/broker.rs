@@ -29,6 +29,9 @@ pub trait Broker: Send + Sync + 'static {
     fn capabilities(&self) -> Capabilities;
 }
 
+/// The [system](Capabilities::system) of the inbox.
+pub(crate) const INBOX: &str = "idem_inbox";
+
 /// What identifies and orders the messages of a broker.
 pub struct Capabilities {
     /// The broker's name as OpenTelemetry's `messaging.system`.
@@ -50,6 +53,8 @@ pub struct SessionOptions {
     pub(crate) budget: Budget,
     /// For how long messages may wait without moving before the health is false.
     pub(crate) stall_after: Duration,
+    /// For how long the inbox reserves a row.
+    pub(crate) lease: Duration,
     pub(crate) status: Arc<Status>,
 }
 
@@ -105,6 +110,8 @@ pub(crate) struct Origin {
     pub(crate) is_tombstone: bool,
     /// The name of the payload's field, if a Redis entry lacks that field.
     pub(crate) missing_field: Option<String>,
+    /// For a copy that has waited in the inbox, the consumer of its handler. Its headers have its origin and its id.
+    pub(crate) copy_for: Option<String>,
 }
 
 impl Origin {
@@ -132,6 +139,10 @@ pub(crate) trait Settle: Send + Sync {
     ) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(async { Ok(false) })
     }
+
+    /// Gives a waiting copy back to the inbox. No other broker delivers such copies.
+    #[cfg(feature = "service")]
+    fn wait_again(&self, _wait: idem::inbox::Wait) {}
 
     /// Copies a dead letter to the broker's dead-letter queue, if the table does not have it or the user wants copies. `Ok`
     /// means that the letter is kept somewhere, so the message may be acknowledged.

@@ -1,6 +1,7 @@
 //! The handlers that one message is routed to, and the one verdict that follows from theirs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use idem::failures::Reason;
 use idem::{Backend, Received, Verdict};
@@ -20,6 +21,12 @@ pub(crate) struct Target<DB: Backend> {
     pub(crate) declared: Option<&'static idem::retention::Handler>,
 }
 
+impl<DB: Backend> Target<DB> {
+    pub(crate) fn consumer(&self) -> Option<&'static str> {
+        self.declared.map(|declared| declared.consumer)
+    }
+}
+
 /// The route that leads every message to this closure.
 pub(crate) fn always<DB: Backend>(handler: Handler<DB>) -> Route<DB> {
     let target = Arc::new(Target {
@@ -34,25 +41,43 @@ pub(crate) struct HandlerCall<DB: Backend> {
     pub(crate) target: Arc<Target<DB>>,
     /// The handler's last verdict, what it was given, and when.
     last: Option<(Judged, Received, Instant)>,
+    /// Why the handler was not called, if that is its last verdict.
+    pub(crate) obstacle: Option<Obstacle>,
+}
+
+/// What keeps a handler with an inbox from being called.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    /// An earlier message of the key waits for it.
+    Order,
+    /// The inbox cannot be asked about that.
+    Lookup,
+    /// It is paused for an outage.
+    Pause,
 }
 
 /// A dead letter that the loop has to store, because no handler has.
 pub(crate) struct Unstored {
     /// `None` for the loop's own name.
-    pub(crate) consumer: Option<&'static str>,
+    pub(crate) consumer: Option<String>,
     pub(crate) received: Received,
     pub(crate) reason: String,
 }
 
 impl<DB: Backend> HandlerCall<DB> {
     pub(crate) fn new(target: Arc<Target<DB>>) -> Self {
-        Self { target, last: None }
+        Self {
+            target,
+            last: None,
+            obstacle: None,
+        }
     }
 
     /// Whether to call the handler now. A handler's own delay holds even if another's outage brings the message round
     /// sooner, which would otherwise use up its attempts.
     pub(crate) fn is_due(&mut self) -> bool {
         match &mut self.last {
+            _ if matches!(self.obstacle, Some(Obstacle::Order | Obstacle::Lookup)) => false,
             None => true,
             Some((
                 Judged {
@@ -72,13 +97,38 @@ impl<DB: Backend> HandlerCall<DB> {
 
     pub(crate) fn ended(&mut self, judged: Judged, received: Received) {
         self.last = Some((judged, received, Instant::now()));
+        self.obstacle = None;
+    }
+
+    pub(crate) fn judged(&self) -> Option<&Judged> {
+        self.last.as_ref().map(|(judged, ..)| judged)
+    }
+
+    /// Whether the handler still has to be called.
+    pub(crate) fn is_open(&self) -> bool {
+        self.judged()
+            .is_none_or(|it| matches!(it.verdict, Verdict::Redeliver { .. }))
+    }
+
+    /// Leaves the handler uncalled. Unless the inbox takes the call over, the message is held for this long.
+    pub(crate) fn put_off(&mut self, obstacle: Obstacle, after: Duration, why: &str, received: Received) {
+        let reason = Reason::Outage;
+        self.ended(Judged::with(Verdict::Redeliver { after, reason }, why), received);
+        self.obstacle = Some(obstacle);
+    }
+
+    /// Notes that the inbox has a copy for the handler.
+    pub(crate) fn hand_over(&mut self) {
+        if let Some((judged, ..)) = &mut self.last {
+            *judged = Judged::with(Verdict::Acknowledge { reason: Reason::Done }, "");
+        }
     }
 
     /// The handler's dead letter, if it has failed for good and has not stored one itself.
     pub(crate) fn into_unstored(self) -> Option<Unstored> {
         let (judged, received, _) = self.last?;
         matches!(judged.verdict, Verdict::DeadLetter { .. }).then(|| Unstored {
-            consumer: self.target.declared.map(|declared| declared.consumer),
+            consumer: self.target.consumer().map(str::to_owned),
             received,
             reason: judged.error,
         })
@@ -87,9 +137,7 @@ impl<DB: Backend> HandlerCall<DB> {
 
 /// The verdict on the message: it comes again while any handler needs it, and is done only if all are.
 pub(crate) fn combine<DB: Backend>(calls: &[HandlerCall<DB>]) -> Judged {
-    let all = calls
-        .iter()
-        .filter_map(|call| call.last.as_ref().map(|(judged, ..)| judged));
+    let all = calls.iter().filter_map(HandlerCall::judged);
     let delay = |judged: &Judged| match judged.verdict {
         Verdict::Redeliver { after, .. } => Some(after),
         _ => None,
@@ -98,11 +146,7 @@ pub(crate) fn combine<DB: Backend>(calls: &[HandlerCall<DB>]) -> Judged {
         .clone()
         .max_by_key(|judged| (gravity(judged.verdict), delay(judged)))
     else {
-        let verdict = Verdict::Acknowledge { reason: Reason::Done };
-        return Judged {
-            verdict,
-            error: String::new(),
-        };
+        return Judged::with(Verdict::Acknowledge { reason: Reason::Done }, "");
     };
     let mut combined = gravest.clone();
     // The broker remembers no handler's own delay, so the message waits for the longest. An outage's delay also pauses

@@ -28,6 +28,8 @@ use crate::message::Message;
 use crate::reader::Reader;
 use crate::run::Runner;
 use crate::settlement::{DEADLINE, Settlement};
+#[cfg(feature = "service")]
+use crate::waits::Waiting;
 
 /// The loop that takes messages from a broker to a handler, and each verdict back.
 ///
@@ -74,6 +76,11 @@ pub struct Consumer {
     rate: Option<(u32, Duration)>,
     stall_after: Duration,
     pub(crate) status: Arc<Status>,
+    has_own_policy: bool,
+    #[cfg(feature = "service")]
+    pub(crate) waiting: Option<Waiting>,
+    /// The [`address`] of the pool, if the broker is an inbox.
+    pub(crate) inbox_pool: Option<usize>,
 }
 
 impl Consumer {
@@ -94,6 +101,10 @@ impl Consumer {
             rate: None,
             stall_after: Duration::from_mins(1),
             status: Arc::new(Status::new(name.into())),
+            has_own_policy: false,
+            #[cfg(feature = "service")]
+            waiting: None,
+            inbox_pool: None,
         }
     }
 
@@ -118,9 +129,29 @@ impl Consumer {
         self
     }
 
-    /// The delays between attempts, and what counts as an outage. Default: [`Policy::new`].
+    /// The delays between attempts, and what counts as an outage. Default: [`Policy::new`], or [`Policy::patient`] with an inbox.
     pub fn policy(mut self, policy: &Policy) -> Self {
         self.policy = policy.clone();
+        self.has_own_policy = true;
+        self
+    }
+
+    /// Lets a message that has to wait for a second or more do so in the service's database. The service stores a copy
+    /// for each handler that is not done, and acknowledges the message. So an outage pauses only the handler that has met
+    /// it, and uses up neither the prefetch nor the broker's delivery limit.
+    ///
+    /// A message that succeeds writes nothing there. Under an [`Order`], each message first asks the inbox whether an
+    /// earlier one of its key waits, and then queues behind it. That keeps the order for each handler, but one
+    /// handler may overtake another. **Every replica needs this setting** before one stores a copy, or the others let
+    /// later messages overtake it.
+    ///
+    /// Unless you give the consumer a policy, it gets [`Policy::patient`].
+    #[cfg(feature = "service")]
+    pub fn wait_in_inbox(mut self, waiting: Waiting) -> Self {
+        if !self.has_own_policy {
+            self.policy = Policy::patient();
+        }
+        self.waiting = Some(waiting);
         self
     }
 
@@ -251,6 +282,12 @@ impl Consumer {
         handler: Handler<DB>,
         limit: Limit,
     ) -> Result<(), Error> {
+        #[cfg(feature = "service")]
+        if self.waiting.is_some() {
+            let what =
+                "only a service lets messages wait in an inbox; add routes with `on`, and call `Service::consume`";
+            return Err(Error::Settings(what.to_owned()));
+        }
         let workers = Workers::new(pool, share(pool, None));
         let (runner, mut stop) = (self.runner(workers, always(handler), limit)?, std::pin::pin!(stop));
         // Only a missing table is fatal. Any other error is an outage, which the deliveries will wait for.
@@ -275,6 +312,10 @@ impl Consumer {
         self.status
             .warn(hazards::of_settings(&self.status.consumer, &self.reader));
         let spacing = self.spacing()?;
+        #[cfg(feature = "service")]
+        let lease = self.waiting.unwrap_or_default().lease;
+        #[cfg(not(feature = "service"))]
+        let lease = Duration::ZERO;
         let settlement = Settlement {
             status: self.status,
             letters: Box::new(DeadLetters::new(workers.pool())),
@@ -287,6 +328,7 @@ impl Consumer {
             grace: self.grace.unwrap_or(Duration::from_secs(20)),
             // The wait for the rate is deliberate, so it does not count towards a stall.
             stall_after: self.stall_after.saturating_add(spacing.unwrap_or_default()),
+            lease,
             capacity: limit.capacity(),
             budget: Budget::new(self.max_bytes),
             shared: Arc::new(Shared {
@@ -294,9 +336,11 @@ impl Consumer {
                 workers,
                 policy: self.policy,
                 route,
-                gate: Gate::new(limit, spacing),
+                gate: Arc::new(Gate::new(limit, spacing)),
                 settlement,
                 long_wait: LONG_WAIT,
+                #[cfg(feature = "service")]
+                waits: std::sync::OnceLock::new(),
             }),
         })
     }
@@ -328,6 +372,11 @@ pub(crate) fn share<DB: Backend>(pool: &Pool<DB>, reserve: Option<u32>) -> u32 {
     let size = pool.options().get_max_connections();
     let default = (size.saturating_sub(1) / 2).min(2).max(size / 5);
     size.saturating_sub(reserve.unwrap_or(default)).max(1)
+}
+
+/// A number that all clones of a pool share, while one of them exists.
+pub(crate) fn address<DB: Backend>(pool: &Pool<DB>) -> usize {
+    std::ptr::from_ref(pool.options()).addr()
 }
 
 /// Checks the database before the first delivery.

@@ -133,6 +133,17 @@ impl Status {
         }
     }
 
+    /// The status of the loop that delivers this consumer's waiting copies. It has its own metrics, and the same pause.
+    pub(crate) fn for_copies(&self) -> Self {
+        let status = Self {
+            paused: self.paused.clone(),
+            consumer: self.consumer.clone(),
+            ..Self::new(format!("{}/inbox", self.consumer))
+        };
+        status.failures.get_or_init(FailureLog::default);
+        status
+    }
+
     pub(crate) fn health(&self) -> Health {
         let (notes, meters) = (self.notes(), &self.meters);
         let (is_connected, is_paused) = (meters.connected.get() == 1, *self.paused.borrow());

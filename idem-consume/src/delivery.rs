@@ -1,5 +1,8 @@
 //! One message, from its arrival until the broker may forget it, or has it back.
 
+#[cfg(feature = "service")]
+mod waiting;
+
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -39,9 +42,12 @@ pub(crate) struct Shared<DB: Backend> {
     pub(crate) workers: Workers<DB>,
     pub(crate) policy: Policy,
     pub(crate) route: Route<DB>,
-    pub(crate) gate: Gate,
+    pub(crate) gate: Arc<Gate>,
     pub(crate) settlement: Settlement,
     pub(crate) long_wait: Duration,
+    /// Set by a service, for a consumer with an inbox.
+    #[cfg(feature = "service")]
+    pub(crate) waits: std::sync::OnceLock<Arc<crate::waits::Waits<DB>>>,
 }
 
 /// Settles the message, unless it is cancelled first. The message keeps its key's permit until then.
@@ -71,9 +77,19 @@ pub(crate) async fn deliver<DB: Backend>(
         tracked,
         key_permit,
         opened: None,
+        is_copy: incoming.origin.copy_for.is_some(),
     };
+    let copy_for = incoming.origin.copy_for;
     let routed = identified.and_then(|(id, opened)| {
-        let targets = (shared.route)(&delivery.received, opened.as_deref())?;
+        let mut targets = (shared.route)(&delivery.received, opened.as_deref())?;
+        if let Some(handler) = &copy_for {
+            targets.retain(|target| target.consumer() == Some(handler));
+            if targets.is_empty() {
+                return Err(format!(
+                    "the message has waited for `{handler}`, but no route leads it there any more"
+                ));
+            }
+        }
         // The budget has counted the bytes that arrived. An envelope that inflates is opened again for each call.
         let payload = delivery.received.payload();
         delivery.opened = opened.filter(|opened| !opened.is_inflated(payload));
@@ -92,8 +108,8 @@ pub(crate) async fn deliver<DB: Backend>(
         Err(reason) => {
             delivery.log(None, &reason, DEAD_LETTER);
             let letter = Unstored {
-                consumer: None,
-                received: delivery.received.clone(),
+                consumer: copy_for,
+                received: delivery.received_for_letter(),
                 reason: reason.clone(),
             };
             delivery.dead_letter(&reason, vec![letter]).await
@@ -130,21 +146,30 @@ struct Delivery<'a, DB: Backend> {
     tracked: Tracked,
     key_permit: &'a mut Option<KeyPermit>,
     opened: Option<Arc<Opened>>,
+    /// Whether the message comes from the inbox, where it has waited for one handler.
+    is_copy: bool,
 }
 
-/// The methods return `None` if the message was cancelled.
+/// The methods return `None` if the message was cancelled, or has gone back to the inbox.
 impl<DB: Backend> Delivery<'_, DB> {
     async fn attempts(&mut self, id: Arc<str>, mut calls: Vec<HandlerCall<DB>>) -> Option<()> {
         let Shared { gate, settlement, .. } = self.shared;
-        let (mut held, mut call, mut first_refused) = (None, Call::First, None);
+        let mut held = None;
+        let mut call = Call::First;
+        let mut first_refused: Option<Instant> = None;
         loop {
             self.tracked.enter(Phase::Ready);
+            #[cfg(feature = "service")]
+            self.keep_order(&mut calls).await;
             let (pass, share) = self
-                .unless_cancelled(gate.enter(call, self.count.attempt > 1))
+                .unless_cancelled(gate.enter(call, self.count.attempt > 1 || self.is_copy))
                 .await??;
             self.tracked.enter(Phase::Running);
             let place = Place::new(&gate.limit, pass);
-            let Judged { verdict, error } = self.call_unless_cancelled(&id, &mut calls, &place).await?;
+            let judged = self.call_unless_cancelled(&id, &mut calls, &place).await?;
+            #[cfg(feature = "service")]
+            let judged = self.wait_in_inbox(&id, &mut calls, judged, first_refused).await?;
+            let Judged { verdict, error, .. } = judged;
             match verdict {
                 Verdict::Redeliver {
                     after,
@@ -214,6 +239,10 @@ impl<DB: Backend> Delivery<'_, DB> {
     async fn call_all(&mut self, id: &Arc<str>, calls: &mut [HandlerCall<DB>], place: &Arc<Place>) -> Judged {
         for call in &mut *calls {
             if call.is_due() {
+                #[cfg(feature = "service")]
+                if self.is_paused(call) {
+                    continue;
+                }
                 let message = Message {
                     id: Arc::clone(id),
                     received: self.received_by(&call.target),
@@ -222,6 +251,8 @@ impl<DB: Backend> Delivery<'_, DB> {
                 };
                 let judged = self.call(&call.target.handler, &message, place).await;
                 self.log_failure(&call.target, &judged, &message);
+                #[cfg(feature = "service")]
+                self.note_outage(call, &judged);
                 call.ended(judged, message.received);
             }
         }
@@ -236,9 +267,8 @@ impl<DB: Backend> Delivery<'_, DB> {
             (Verdict::Redeliver { .. }, _) => "is tried again",
             _ => DEAD_LETTER,
         };
-        let consumer = target.declared.map(|declared| declared.consumer);
         self.log(
-            consumer,
+            target.consumer(),
             message.last_failure().as_deref().unwrap_or(&judged.error),
             next,
         );
@@ -260,6 +290,17 @@ impl<DB: Backend> Delivery<'_, DB> {
         self.received_anew()
             .header(origin::LOOP, self.shared.settlement.status.consumer.as_str())
             .header(origin::HANDLER, declared.name)
+    }
+
+    /// The letter of a copy is only for that copy's handler, because the others have had the message.
+    fn received_for_letter(&self) -> Received {
+        if !self.is_copy {
+            return self.received.clone();
+        }
+        let name = self.shared.settlement.status.consumer.as_str();
+        self.received_anew()
+            .header(origin::LOOP, name)
+            .header(origin::HANDLER, "-")
     }
 
     fn received_anew(&self) -> Received {

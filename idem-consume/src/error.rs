@@ -4,6 +4,9 @@ use std::error::Error as StdError;
 
 pub(crate) use idem::failures::describe;
 
+#[cfg(feature = "schedule")]
+pub(crate) type BoxedError = Box<dyn StdError + Send + Sync>;
+
 /// Why a consumer cannot start, or what it has to get over while it runs. A handler's errors are not among these: they
 /// become verdicts.
 #[derive(Debug, thiserror::Error)]

@@ -9,7 +9,7 @@ use futures_util::future::{BoxFuture, join_all};
 use idem::coalescing::Admission as _;
 use idem::delivery::{Abandoned, Watchdog};
 use idem::error::{AsError, Marked};
-use idem::failures::Handled;
+use idem::failures::{Culprit, Handled};
 use idem::{Backend, BatchOutcome, Received, Verdict};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -35,6 +35,7 @@ pub(crate) struct Judged {
     pub(crate) verdict: Verdict,
     /// The text of the handler's error. Empty after a success.
     pub(crate) error: String,
+    pub(crate) culprit: Culprit,
 }
 
 impl Judged {
@@ -43,9 +44,20 @@ impl Judged {
     }
 
     pub(crate) fn new<T, E: AsError<Kind>, Kind>(verdict: Verdict, result: &Result<T, E>) -> Self {
-        let error = result.as_ref().err().map(|error| describe(error.as_error()));
-        let error = error.unwrap_or_default();
-        Self { verdict, error }
+        let error = result.as_ref().err().map(AsError::as_error);
+        Self {
+            verdict,
+            error: error.map(describe).unwrap_or_default(),
+            culprit: error.map(Culprit::of).unwrap_or_default(),
+        }
+    }
+
+    pub(crate) fn with(verdict: Verdict, error: impl Into<String>) -> Self {
+        Self {
+            verdict,
+            error: error.into(),
+            culprit: Culprit::Other,
+        }
     }
 
     pub(crate) fn failed(received: &Received, error: Marked) -> Self {

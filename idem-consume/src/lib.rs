@@ -16,6 +16,8 @@
 #[cfg(any(feature = "nats", feature = "redis", feature = "sqs"))]
 mod ack_deadline;
 mod admission;
+#[cfg(feature = "service")]
+mod batching;
 mod broker;
 mod budget;
 mod calls;
@@ -30,6 +32,8 @@ mod error;
 mod handler;
 mod hazards;
 mod id;
+#[cfg(feature = "service")]
+pub mod inbox;
 #[cfg(feature = "kafka")]
 pub mod kafka;
 mod log;
@@ -40,6 +44,8 @@ pub mod nats;
 mod origin;
 #[cfg(feature = "opentelemetry")]
 mod otel;
+#[cfg(feature = "service")]
+mod pattern;
 mod place;
 mod progress;
 #[cfg(feature = "rabbitmq")]
@@ -57,6 +63,8 @@ mod simulation;
 pub mod sqs;
 mod stop;
 pub mod testing;
+#[cfg(feature = "service")]
+mod waits;
 
 /// The client that [`redis::Stream`] takes, in the version that this crate uses.
 #[cfg(feature = "redis")]
@@ -75,6 +83,8 @@ pub use control::{Control, Health};
 pub use doctor::Finding;
 pub use error::Error;
 pub use id::{Arrival, Id, IdFn, Order};
+#[cfg(feature = "service")]
+pub use inbox::Inbox;
 pub use message::Message;
 #[cfg(feature = "service")]
 pub use service::Service;

@@ -9,6 +9,7 @@ pub(crate) struct Meters {
     pub(crate) stalled: Gauge,
     pub(crate) unsettled: Gauge,
     pub(crate) held: Gauge,
+    pub(crate) waiting: Gauge,
     pub(crate) lost_acknowledgements: Counter,
     pub(crate) losses: Counter,
     pub(crate) errors: Counter,
@@ -32,6 +33,10 @@ impl Meters {
             held: gauge(
                 "idem.consumer.held",
                 "Messages that wait for an outage to end, or for their letter to be stored.",
+            ),
+            waiting: gauge(
+                "idem.consumer.waiting",
+                "Copies that wait in the inbox for the loop's handlers. All processes report the same ones.",
             ),
             lost_acknowledgements: counter(
                 "idem.consumer.lost_acknowledgements",
@@ -58,7 +63,13 @@ impl Meters {
     pub(crate) fn register(&self, consumer: &str) {
         #[cfg(feature = "metrics")]
         {
-            for Gauge { metric, .. } in [&self.connected, &self.stalled, &self.unsettled, &self.held] {
+            for Gauge { metric, .. } in [
+                &self.connected,
+                &self.stalled,
+                &self.unsettled,
+                &self.held,
+                &self.waiting,
+            ] {
                 metrics::describe_gauge!(metric.name, metrics::Unit::Count, metric.meaning);
                 metric.bind(metrics::gauge!(metric.name, "consumer" => consumer.to_owned()));
             }
@@ -118,9 +129,14 @@ impl Gauge {
     }
 
     pub(crate) fn set(&self, holds: bool) {
-        self.value.store(holds.into(), Relaxed);
+        self.set_to(holds.into());
+    }
+
+    pub(crate) fn set_to(&self, value: u64) {
+        let value = u32::try_from(value).unwrap_or(u32::MAX);
+        self.value.store(value as usize, Relaxed);
         #[cfg(feature = "metrics")]
-        self.metric.update(|gauge| gauge.set(u8::from(holds)));
+        self.metric.update(|gauge| gauge.set(value));
     }
 
     /// Counts a message until the result is dropped.

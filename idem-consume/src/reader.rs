@@ -6,7 +6,7 @@ use std::sync::Arc;
 use idem::decode::exact_header;
 use idem::failures::ID_HEADER;
 
-use crate::broker::Capabilities;
+use crate::broker::{Capabilities, INBOX};
 use crate::error::Error;
 use crate::id::{Headers, Id, NEEDS_ENVELOPE, Order};
 use crate::origin;
@@ -102,6 +102,11 @@ impl Reader {
     pub(crate) fn check(&self, capabilities: &Capabilities) -> Result<(), Error> {
         self.id.check(capabilities)?;
         self.newest_id().check(capabilities)?;
+        if capabilities.system == INBOX && matches!(self.order, Order::Field(_) | Order::Header(_)) {
+            let what = "an inbox orders messages by the key that they were sent with, and no other order would hold \
+                across processes; remove `order`, and call `Event::key` or `Webhook::key`";
+            return Err(Error::Settings(what.to_owned()));
+        }
         let setting = match (self.envelope, &self.switch) {
             (None, Some(_)) => "switch_id".to_owned(),
             (None, None) if self.id.needs_envelope() => format!("Id::{:?}", self.id),

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Fuse, FusedFuture as _};
 use idem::Backend;
+use idem::decode::exact_header;
 use idem::failures::ID_HEADER;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -48,6 +49,7 @@ pub(crate) struct Runner<DB: Backend> {
     pub(crate) grace: Duration,
     /// For how long messages may wait without moving.
     pub(crate) stall_after: Duration,
+    pub(crate) lease: Duration,
     pub(crate) capacity: usize,
     pub(crate) budget: Budget,
     pub(crate) shared: Arc<Shared<DB>>,
@@ -168,6 +170,7 @@ impl<DB: Backend> Runner<DB> {
             cancelled: guard.0.clone(),
             budget: self.budget.clone(),
             stall_after: self.stall_after,
+            lease: self.lease,
             status: Arc::clone(status),
         });
         // Connecting takes several requests.
@@ -244,11 +247,16 @@ impl<DB: Backend> Runner<DB> {
         session: &CancellationToken,
         failures: &mpsc::UnboundedSender<Error>,
     ) {
-        origin::stamp(&mut incoming);
+        // A waiting copy has been through these steps, and the inbox keeps its order.
+        let is_new = incoming.origin.copy_for.is_none();
+        if is_new {
+            origin::stamp(&mut incoming);
+        }
         let reader = Arc::clone(&self.reader);
         let opening = reader.open(&incoming.payload, &incoming.headers);
         let key = reader.lane(&incoming.payload, &incoming.headers, incoming.key.as_deref(), &opening);
-        if let Ok(opened) = &opening {
+        let key = key.filter(|_| is_new);
+        if is_new && let Ok(opened) = &opening {
             self.inspect(&incoming, opened.as_deref(), key.as_deref(), &work.sample);
         }
         let lane = (key.as_ref()).map(|key| BuildHasherDefault::<DefaultHasher>::new().hash_one(key));
@@ -344,6 +352,11 @@ fn identify(
     opening: Opening,
     status: &Status,
 ) -> Result<(String, Option<Arc<Opened>>), String> {
+    if message.origin.copy_for.is_some()
+        && let Some(id) = exact_header(&message.headers, ID_HEADER)
+    {
+        return Ok((String::from_utf8_lossy(id).into_owned(), opening?));
+    }
     let id = reader.id(&message.payload, &message.headers, &opening);
     // Remove any such header that the producer has sent. Otherwise a message without an id could get one from a header
     // that its producer has copied.

@@ -89,11 +89,13 @@ mod id_change;
 mod lifecycle;
 mod log;
 mod loops;
-mod pattern;
 mod router;
 mod routes;
 mod run;
+#[cfg(feature = "schedule")]
+mod schedule;
 mod start;
+mod waiting;
 
 pub use builder::Service;
 pub use content::{Content, RouteBy};

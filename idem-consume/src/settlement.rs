@@ -74,7 +74,7 @@ impl Settlement {
 
     /// Stores a dead letter. Returns `false` if the letter is too large for the table.
     pub(crate) async fn store(&self, letter: &Unstored) -> Result<bool, Error> {
-        let consumer = letter.consumer.unwrap_or(&self.status.consumer);
+        let consumer = letter.consumer.as_ref().unwrap_or(&self.status.consumer);
         let storing = async {
             match self.letters.put(consumer, &letter.received, &letter.reason).await {
                 Ok(()) => Ok(true),

@@ -133,6 +133,7 @@ fn process(world: &World, status: &Arc<Status>, pool: &SqlitePool, safeguards: S
         reader: Arc::new(crate::reader::Reader::new("simulation", Id::Position, order)),
         grace: GRACE,
         stall_after: safeguards.stall_after,
+        lease: Duration::ZERO,
         capacity: PERMITS,
         budget: Budget::new(safeguards.budget),
         shared: Arc::new(Shared {
@@ -140,13 +141,15 @@ fn process(world: &World, status: &Arc<Status>, pool: &SqlitePool, safeguards: S
             workers: idem::delivery::Workers::new(pool, 0),
             policy: idem::Policy::new(),
             route: crate::calls::always(Box::new(move |message, _| Box::pin(handling.clone().handle(message)))),
-            gate: Gate::new(Limit::new(PERMITS), None),
+            gate: Arc::new(Gate::new(Limit::new(PERMITS), None)),
             settlement: Settlement {
                 status: Arc::clone(status),
                 letters: Box::new(world.clone()),
                 deadline: safeguards.deadline,
             },
             long_wait: safeguards.long_wait,
+            #[cfg(feature = "service")]
+            waits: std::sync::OnceLock::new(),
         }),
     }
 }

@@ -75,12 +75,13 @@ use crate::{dead_letters, effects, engines, format};
 /// | `outbox-order` | positions that do not ascend: a cached sequence on PostgreSQL, or several servers on MySQL and MariaDB |
 /// | `outbox-gates` | on MySQL and MariaDB, the two rows that publishing transactions lock |
 /// | `outbox-age` | only in `Relay::doctor`: events may be sent again after a handler of this program has forgotten them |
+/// | `inbox-lag` | messages that have been due in the inbox for over five minutes, or have waited for over a day |
 /// | `tenants` | this process has effects or events in several stores that lack a [`Tenant`](crate::Tenant), or have the same |
 /// | `coalesce` | why handlers form no [groups](crate::coalescing), and what the members of a group would share |
 /// | `shared-consumer` | handlers that share a consumer's name |
 /// | `renamed-consumer` | a consumer without claims, next to claims of an unknown one: it may have been renamed, and no longer recognises what it has processed |
 ///
-/// The checks of the outbox need the feature `outbox`, and run where its tables exist.
+/// The checks of the outbox and the inbox need the feature `outbox`, and run where its tables exist.
 ///
 /// # Errors
 ///
@@ -190,6 +191,10 @@ async fn examine_features<DB: Backend>(
     #[cfg(feature = "outbox")]
     outbox::checks::examine::<DB>(conn, &tables, outbox, findings).await?;
     let readable = tables.readable;
+    #[cfg(feature = "outbox")]
+    if readable.contains(&crate::backend::tables::INBOX_TABLE.name) {
+        crate::inbox::checks::examine::<DB>(conn, findings).await?;
+    }
     // Letters and effects are compared with their claims. If those cannot be read, another finding says why.
     let claims = "SELECT consumer, message_id, version, result FROM processed_messages WHERE 1 = 0";
     let mut has_effects = effects::checks::are_declared();

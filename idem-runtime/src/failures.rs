@@ -12,6 +12,8 @@ pub use crate::protocol::letter::discard::Discarded;
 pub use crate::protocol::received::{On, PoolSource, ReceivedSource};
 #[doc(hidden)]
 pub use crate::verdict::admission::Deadline;
+#[doc(hidden)]
+pub use crate::verdict::blame::Culprit;
 pub use crate::verdict::breaker::Outage;
 #[doc(hidden)]
 pub use crate::verdict::group::describe;

@@ -47,6 +47,8 @@ mod finding;
 mod format;
 pub mod health;
 mod history;
+#[cfg(feature = "outbox")]
+pub mod inbox;
 #[cfg(feature = "memory")]
 mod memory;
 pub mod message;

@@ -43,6 +43,7 @@ pub use crate::{
     operator::actions::erase::ErasurePlan,
     operator::actions::events::{EventAction, EventGroup, EventPlan},
     operator::actions::forget::ForgetPlan,
+    operator::actions::inbox::{InboxAction, InboxPlan},
     operator::actions::letters::{LetterAction, LetterPlan},
     operator::actions::outcome::{ActionError, Applied, Disposition, Objection, ObjectionKind},
     operator::actions::settle::{Settlement, SettlementPlan},

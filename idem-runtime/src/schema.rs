@@ -111,6 +111,23 @@ impl<DB: Backend> crate::outbox::table::Outbox<DB> {
     }
 }
 
+#[cfg(feature = "outbox")]
+impl<DB: Backend> crate::inbox::Queue<DB> {
+    /// Creates the [table of all inboxes](sql::INBOX_TABLE) if it is missing. A service does this at its start. Like
+    /// [`migrate`], it is safe to run at every start and in many processes at once.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`], and [`Error::Unfit`] if a newer release has recorded its [format](sql::FORMAT).
+    pub async fn migrate(&self) -> Result<(), Error> {
+        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        crate::format::check_on(&mut guard, Step::Inbox).await?;
+        guard
+            .run(|conn| create_with_history::<DB>(conn, &[sql::INBOX_TABLE], Step::Inbox))
+            .await
+    }
+}
+
 async fn migrate_on<DB: Backend>(conn: &mut DB::Connection, route: &Route) -> Result<(), Error> {
     let engine = engines::find::<DB>(conn).await;
     let engine = engine.map_err(Error::database(Step::Migrate))?;
@@ -164,13 +181,19 @@ async fn make_commits_atomic<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Re
 
 /// Creates the side tables that are missing. Each is looked for first, so that an existing table needs no right to
 /// create it, and is not hidden by a second one in an earlier schema.
-async fn create<DB: Backend>(conn: &mut DB::Connection, tables: &[SideTable], step: Step) -> Result<(), Error> {
+/// `place` is a statement that chooses the schema, or empty.
+async fn create<DB: Backend>(
+    conn: &mut DB::Connection,
+    tables: &[SideTable],
+    place: &str,
+    step: Step,
+) -> Result<(), Error> {
     let failed = || Error::database(step);
     for table in tables {
         let found = DB::query(conn, table.find(DB::SYNTAX)).await.map_err(failed())?;
         let statements = if found.rows.is_empty() {
             let after = DB::after_create(conn, table.name).await.map_err(failed())?;
-            format!("{}{}{after}", DB::BEFORE_CREATE, table.create(DB::SYNTAX))
+            format!("{}{place}{}{after}", DB::BEFORE_CREATE, table.create(DB::SYNTAX))
         } else {
             table.probe()
         };
@@ -185,7 +208,7 @@ async fn create_with_history<DB: Backend>(
     tables: &[SideTable],
     step: Step,
 ) -> Result<(), Error> {
-    create::<DB>(conn, tables, step).await?;
+    create::<DB>(conn, tables, "", step).await?;
     // A refusal would abort the caller's transaction.
     if nesting::depth::<DB>(conn) > 0 {
         return Ok(());
@@ -199,14 +222,17 @@ async fn create_with_history<DB: Backend>(
 
 async fn create_history<DB: Backend>(conn: &mut DB::Connection, step: Step) -> Result<(), Error> {
     let failed = || Error::database(step);
+    let (Record::Missing(neighbour) | Record::Found(neighbour, _)) = DB::locate_format(conn).await.map_err(failed())?
+    else {
+        return Ok(());
+    };
     // Ask first, because a refusal would be in the server's log after every start.
-    if let Record::Missing(neighbour) | Record::Found(neighbour, _) = DB::locate_format(conn).await.map_err(failed())? {
-        let may_create = DB::query(conn, DB::may_record_format(&neighbour, true)).await;
-        if may_create.map_err(failed())?.rows.is_empty() {
-            return Ok(());
-        }
+    let may_create = DB::query(conn, DB::may_record_format(&neighbour, true)).await;
+    if may_create.map_err(failed())?.rows.is_empty() {
+        return Ok(());
     }
-    create::<DB>(conn, &[HISTORY_TABLE], step).await
+    // An existing store gets this table unasked. In an earlier schema of the path, several tenants might share it.
+    create::<DB>(conn, &[HISTORY_TABLE], &DB::create_beside(&neighbour), step).await
 }
 
 async fn upgrade<DB: Backend>(conn: &mut DB::Connection) -> Result<(), Error> {

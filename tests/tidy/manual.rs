@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::markdown::{Document, documents};
 use crate::source::{assert_none, root, sources, tree};
 
-const MOST_WORDS_IN_THE_GUIDE: usize = 20_000;
+const MOST_WORDS_IN_THE_GUIDE: usize = 24_000;
 const MOST_LINES_IN_THE_README: usize = 130;
 
 fn chapters(root: &Path) -> Vec<Document> {

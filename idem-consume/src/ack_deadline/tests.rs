@@ -106,6 +106,7 @@ async fn stop_after(held: Duration, broker: &SlowBroker, prefetch: u16) {
     let cancelled = CancellationToken::new();
     let options = SessionOptions {
         capacity: 1,
+        lease: Duration::ZERO,
         is_ordered: true,
         cancelled: cancelled.clone(),
         budget: Budget::new(Budget::DEFAULT),

@@ -39,6 +39,9 @@ pub(super) struct Settings<DB: Backend> {
     pub(super) grace: Duration,
     pub(super) replay_every: Duration,
     pub(super) monitor: Monitor,
+    /// Each type, with its cron expression.
+    #[cfg(feature = "schedule")]
+    pub(super) schedules: Vec<(String, String)>,
     #[cfg(feature = "admin")]
     pub(super) admin: Option<String>,
     #[cfg(feature = "console")]
@@ -71,6 +74,8 @@ impl<DB: Backend> Service<DB> {
             waived: Vec::new(),
             grace: Duration::from_secs(25),
             replay_every: Duration::from_secs(5),
+            #[cfg(feature = "schedule")]
+            schedules: Vec::new(),
             #[cfg(feature = "admin")]
             admin: None,
             #[cfg(feature = "console")]

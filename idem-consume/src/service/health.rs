@@ -42,6 +42,9 @@ struct Watched {
 pub(super) enum Probe {
     Consumer(Control),
     Background(idem::health::Monitor),
+    /// Each of the loop's waits has a deadline, so its supervisor sees every failure.
+    #[cfg_attr(not(feature = "schedule"), allow(dead_code, reason = "only schedules need it"))]
+    Supervisor,
 }
 
 /// The state of a service at one moment.
@@ -148,7 +151,7 @@ impl Monitor {
     pub(super) fn control(&self, name: &str) -> Option<Control> {
         match &self.state().parts.iter().find(|part| part.name == name)?.probe {
             Probe::Consumer(control) => Some(control.clone()),
-            Probe::Background(_) => None,
+            Probe::Background(_) | Probe::Supervisor => None,
         }
     }
 
@@ -253,7 +256,7 @@ impl Watched {
     fn findings(&self) -> Vec<String> {
         match &self.probe {
             Probe::Consumer(control) => control.health().findings.iter().map(Finding::to_string).collect(),
-            Probe::Background(_) => Vec::new(),
+            Probe::Background(_) | Probe::Supervisor => Vec::new(),
         }
     }
 
@@ -267,6 +270,7 @@ impl Watched {
                 let health = monitor.health();
                 (health.stall, health.wait, None)
             }
+            Probe::Supervisor => (None, None, None),
         };
         Part {
             name: self.name.clone(),

@@ -6,12 +6,12 @@ use idem::Backend;
 
 use crate::consumer::Consumer;
 use crate::id::Id;
+use crate::pattern::Pattern;
 use crate::reader::Switch;
 use crate::service::content::RouteBy;
 use crate::service::envelope::Envelope;
 use crate::service::envelope::json::seconds;
 use crate::service::handler::{Handler, Parameters, declared, erase};
-use crate::service::pattern::Pattern;
 use crate::service::routes::{Entry, Routes};
 
 /// A [`Consumer`] with the handlers for each type of message. [`Consumer::on`] makes one, and

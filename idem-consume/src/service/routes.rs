@@ -15,12 +15,12 @@ use crate::handler::{Judged, single};
 use crate::hazards::{self, Sample};
 use crate::message::Message;
 use crate::origin;
+use crate::pattern::Pattern;
 use crate::reader::{Opened, Reader};
 use crate::service::content::{Content, RouteBy, inner};
 use crate::service::envelope::Envelope;
 use crate::service::handler::{Erased, HandlerError, Ran};
 use crate::service::health::Monitor;
-use crate::service::pattern::Pattern;
 
 pub(super) const UNROUTED: &str = "no route leads this letter to its handler; add one, or drop the letter";
 
@@ -78,6 +78,11 @@ impl<DB: Backend, S> Routes<DB, S> {
             self.check_consumers(&matching).map_err(Error::Settings)?;
         }
         Ok(())
+    }
+
+    #[cfg(feature = "schedule")]
+    pub(super) fn has_route(&self, kind: &str) -> bool {
+        !self.matching(&[kind.to_owned()]).is_empty()
     }
 
     fn matching(&self, types: &[String]) -> Vec<usize> {

@@ -1,5 +1,6 @@
 //! Runs a service: builds its loops, starts them, and waits for a reason to stop.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use sqlx::{Connection as _, Pool};
 use tokio::time::{sleep, timeout};
 
 use crate::admission::Limit;
-use crate::consumer::share;
+use crate::consumer::{address, share};
 use crate::doctor::Finding;
 use crate::error::{Error, describe};
 use crate::hazards;
@@ -27,6 +28,7 @@ use crate::service::loops::Replays;
 use crate::service::router::Router;
 use crate::service::routes::{Context, Routes};
 use crate::service::start::{CheckedLoop, Judge, prepare_database};
+use crate::service::waiting::WaitingLoop;
 use crate::testing::InMemory;
 
 /// How long the start waits for all brokers to pass their checks, before the other parts run without a slow one.
@@ -116,7 +118,11 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         });
         let connections = share(&settings.pool, settings.reserve);
         let workers = Workers::with_quota(&settings.pool, settings.workers, Some(connections));
-        let (loops, routes) = build(self.routers, &settings, &workers, &context)?;
+        let (loops, waiting, routes) = build(self.routers, &settings, &workers, &context)?;
+        #[cfg(feature = "schedule")]
+        let schedules = (settings.schedules.iter())
+            .map(|(kind, cron)| super::schedule::Schedule::new(&settings.pool, &routes, kind, cron))
+            .collect::<Result<Vec<_>, _>>()?;
         tokio::select! {
             started = start(&settings, &loops, workers.watchdog()) => started?,
             _ = &mut stop => return Ok(()),
@@ -126,6 +132,13 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         let mut running = Loops::default();
         for checked in loops {
             running.start(checked, &settings.monitor);
+        }
+        for copies in waiting {
+            running.start(copies, &settings.monitor);
+        }
+        #[cfg(feature = "schedule")]
+        for schedule in schedules {
+            running.start(schedule, &settings.monitor);
         }
         if let Events::Relay(relay) = &settings.events {
             running.start(Arc::clone(relay), &settings.monitor);
@@ -212,7 +225,7 @@ fn name_the_store<DB: Backend>(settings: &Settings<DB>) -> Result<(), Error> {
         .map_err(|error| Error::Settings(error.to_string()))
 }
 
-type Built<DB, S> = (Vec<CheckedLoop<DB>>, Vec<Arc<Routes<DB, S>>>);
+type Built<DB, S> = (Vec<CheckedLoop<DB>>, Vec<WaitingLoop<DB>>, Vec<Arc<Routes<DB, S>>>);
 
 /// Checks the routes, and builds a loop for each consumer.
 fn build<DB: Backend, S: Send + Sync + 'static>(
@@ -223,7 +236,7 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
 ) -> Result<Built<DB, S>, Error> {
     let alone = Limit::for_connections(share(&settings.pool, settings.reserve));
     let coalesced = alone.with_groups();
-    let (mut loops, mut all): Built<DB, S> = Default::default();
+    let (mut loops, mut waiting, mut all): Built<DB, S> = Default::default();
     for Router {
         mut consumer,
         routes,
@@ -235,6 +248,12 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
         if all.iter().any(|other| other.name == routes.name) {
             return Err(Error::Settings(format!(
                 "two consumers are named `{}`, so their dead letters could not be told apart; give each its own name",
+                routes.name
+            )));
+        }
+        if consumer.inbox_pool.is_some_and(|pool| pool != address(&settings.pool)) {
+            return Err(Error::Settings(format!(
+                "the inbox `{}` is on another pool than its service, whose pruner has to see what waits there; give both the same",
                 routes.name
             )));
         }
@@ -256,12 +275,18 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
             None => alone.clone(),
         };
         let routes = Arc::new(routes);
+        let waits = consumer.waiting.clone();
         let runner = consumer.runner(workers.clone(), routes.for_loop(context), limit)?;
+        if let Some(waits) = waits {
+            let handlers: BTreeSet<_> = routes.entries.iter().map(|entry| entry.declared.consumer).collect();
+            let handlers = handlers.into_iter().collect();
+            waiting.push(WaitingLoop::beside(&runner, waits, handlers, routes.for_loop(context)));
+        }
         let handlers = routes.entries.iter().map(|entry| entry.declared).collect();
         loops.push(CheckedLoop::new(runner, handlers, Judge::new(settings)));
         all.push(routes);
     }
-    Ok((loops, all))
+    Ok((loops, waiting, all))
 }
 
 /// Prepares the database, and checks the brokers that answer. Each other broker is checked by its own loop, later.

@@ -28,13 +28,14 @@ use crate::testing;
 const FIRST_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The doctor's checks that look at what has happened, not at a setting.
-const ABOUT_THE_PAST: [&str; 15] = [
+const ABOUT_THE_PAST: [&str; 16] = [
     "clock",
     "days",
     "effect-name",
     "effect-outcome",
     "effect-stranded",
     "growth",
+    "inbox-lag",
     "letter-claim",
     "letter-replay",
     "letter-window",
@@ -106,6 +107,7 @@ pub(super) async fn prepare_database<DB: Backend>(
     loop {
         let prepared = async {
             try_database(settings).await?;
+            prepare_inbox(settings, loops).await?;
             check_memory(settings, loops).await?;
             check_ids(settings, loops).await
         };
@@ -168,6 +170,17 @@ async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<(), Error>
         (Err(error), true) => Err(Error::Database(error)),
         _ => Ok(()),
     }
+}
+
+/// Creates the inbox's table or checks that it exists, if any consumer needs it.
+async fn prepare_inbox<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoop<DB>]) -> Result<(), Error> {
+    for waits in loops.iter().filter_map(|it| it.runner.shared.waits.get()) {
+        if settings.migrates {
+            waits.queue.migrate().await.map_err(Error::Database)?;
+        }
+        waits.count().await.map_err(Error::Database)?;
+    }
+    Ok(())
 }
 
 /// Warns if the database outlasts the process, and a broker does not.

@@ -183,7 +183,7 @@ impl World {
             }
         };
         let error = verdict.reason().to_string();
-        Ok(Judged { verdict, error })
+        Ok(Judged::with(verdict, error))
     }
 }
 

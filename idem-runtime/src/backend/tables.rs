@@ -153,6 +153,45 @@ pub const HISTORY_TABLE: SideTable = SideTable {
     ],
 };
 
+/// The table of all inboxes. Only programs that use one need it, and their schedules also need `idem_leases`.
+pub const INBOX_TABLE: SideTable = SideTable {
+    name: "idem_inbox",
+    columns: &[
+        ("id", Type::Serial, ""),
+        // The version of the row's layout. A release only takes the rows that it knows.
+        ("version", Type::Number, REQUIRED),
+        ("queue", Type::Name, REQUIRED),
+        // The consumer of the handler that a copy waits for. Empty for a message to all its handlers.
+        ("handler", Type::Name, REQUIRED),
+        ("message_id", Type::Key, REQUIRED),
+        ("topic", Type::Name, REQUIRED),
+        // The hash of queue, handler and key, if the row keeps its key's order.
+        ("lane", Type::Number, OPTIONAL),
+        // 1 until the row is first taken.
+        ("is_fresh", Type::Number, REQUIRED),
+        ("is_redelivered", Type::Number, REQUIRED),
+        // The reason for its last wait.
+        ("state", Type::Name, REQUIRED),
+        ("attempt", Type::Number, REQUIRED),
+        ("owner", Type::Number, ZERO),
+        // With an owner, the end of the lease. Null while the row sleeps behind another of its lane.
+        ("due_at", Type::Number, OPTIONAL),
+        ("sent_at", Type::Number, REQUIRED),
+        // When the row was written or, if its sender has delayed it, when it becomes due.
+        ("waits_from", Type::Number, REQUIRED),
+        ("size", Type::Number, REQUIRED),
+        ("error", Type::Text, OPTIONAL),
+        ("headers", Type::Bytes, REQUIRED),
+        ("payload", Type::Bytes, REQUIRED),
+    ],
+    key: "id",
+    indexes: &[
+        ("due", "queue, handler, due_at, id"),
+        ("lane", "lane, is_fresh, id"),
+        ("message", "message_id"),
+    ],
+};
+
 /// The tables of the outbox. Their times are milliseconds since 1970, by the database's clock.
 pub const OUTBOX_TABLES: &[SideTable] = &[OUTBOX, BLOCKS, SENT, LEASES];
 

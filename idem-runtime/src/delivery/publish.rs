@@ -110,7 +110,7 @@ pub async fn publish<DB: Backend>(
 ) -> Result<EventId, Error> {
     let draft = event.0?;
     let id = draft.id(transaction.tenant()).unwrap_or_else(EventId::fresh);
-    let insert = events::insert(DB::SYNTAX, "", &[draft.into_row(id)?]);
+    let insert = events::insert(DB::SYNTAX, "", &[draft.into_row(&id)?]);
     let written = Box::pin(DB::write_if_open(OpenTransaction::connection(transaction), insert)).await;
     let is_written = written.map_err(Error::database(Step::Publish))?;
     is_written.then_some(id).ok_or_else(Error::outer_transaction)

@@ -1,8 +1,8 @@
-//! Checks the tables for attempts, dead letters, effects and the outbox.
+//! Checks the tables for attempts, dead letters, effects, the outbox and the inbox.
 
 use crate::backend::Backend;
 use crate::backend::inspect::{Purpose, Tables};
-use crate::backend::tables::{OUTBOX, OUTBOX_TABLES, SENT, SIDE_TABLES, SideTable};
+use crate::backend::tables::{INBOX_TABLE, OUTBOX, OUTBOX_TABLES, SENT, SIDE_TABLES, SideTable};
 use crate::codes::{self, ErrorClass};
 use crate::finding::{Finding, Severity};
 use crate::reach;
@@ -32,6 +32,14 @@ pub(crate) async fn examine<DB: Backend>(
                 None => all.push((table, purpose)),
             }
         }
+    }
+    let inbox = Purpose {
+        users: "inboxes",
+        option: "--inbox",
+        is_needed: false,
+    };
+    if !DB::query(conn, INBOX_TABLE.find(DB::SYNTAX)).await?.rows.is_empty() {
+        all.push((&INBOX_TABLE, inbox));
     }
     let mut tables = Tables::default();
     for (table, purpose) in all {

@@ -77,6 +77,10 @@ impl Error {
         Error::database(Step::Outbox)(error)
     }
 
+    pub(crate) fn at_inbox(error: sqlx::Error) -> Error {
+        Error::database(Step::Inbox)(error)
+    }
+
     /// Another call of this effect may act for this long. The verdict takes its delay from the mark.
     #[cfg(feature = "effects")]
     pub(crate) fn effect_in_flight(effect: &str, rest: std::time::Duration) -> Error {

@@ -32,6 +32,8 @@ pub enum Step {
     Days,
     /// Inspecting the tables, for [`doctor`](crate::doctor()).
     Doctor,
+    /// Creating, reading or changing the table of the inbox.
+    Inbox,
 }
 
 impl std::fmt::Display for Step {
@@ -48,6 +50,7 @@ impl std::fmt::Display for Step {
             Step::MigrateLetters => "could not create or use the tables for attempts and dead letters",
             Step::Letters => "could not read or write attempts, dead letters or effects",
             Step::Outbox => "could not use the tables of the outbox, which `Outbox::migrate` creates",
+            Step::Inbox => "could not use the table `idem_inbox`, which `idem migrate --inbox` creates",
             Step::Prune => "could not remove old claims",
             Step::Days => "could not manage the partitions of the table `processed_messages_by_day`",
             Step::Doctor => "could not inspect the tables of claims",

@@ -161,7 +161,7 @@ impl Draft {
         Some(EventId::of_key(tenant, self.id_from.as_ref()?.as_str(), &self.name))
     }
 
-    pub(crate) fn into_row(mut self, id: EventId) -> Result<EventRow, InvalidEvent> {
+    pub(crate) fn into_row(mut self, id: &impl ToString) -> Result<EventRow, InvalidEvent> {
         let id = id.to_string();
         self.or_header(CORRELATION_ID, Some(&id));
         if !self.headers.contains_key(TRACEPARENT) {

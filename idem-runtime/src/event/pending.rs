@@ -91,7 +91,7 @@ impl Pending {
             draft.key = inherited(EVENT_KEY).and_then(|key| label("key", key.to_owned()).ok());
         }
 
-        let row = draft.into_row(id)?;
+        let row = draft.into_row(&id)?;
         let bytes = self.bytes + row.bytes() + OVERHEAD;
         if bytes > MAX_PUBLISHED_BYTES {
             return Err(InvalidEvent::TooMany);

@@ -80,6 +80,8 @@ impl Record {
             Action::RetryEvent => "retried the event".to_owned(),
             Action::DropEvent => "dropped the event".to_owned(),
             Action::ResendEvent => "resent the event".to_owned(),
+            Action::RunMessage => "ended the message's wait in the inbox".to_owned(),
+            Action::DropMessage => "dropped the message from the inbox".to_owned(),
             Action::Forget => "removed the claim".to_owned(),
             Action::Erase => "erased the message's data".to_owned(),
             Action::Other => "made a change that only a newer release knows".to_owned(),
@@ -113,6 +115,10 @@ pub enum Action {
     DropEvent,
     /// A sent event was put back into the outbox.
     ResendEvent,
+    /// A message in the inbox was made due.
+    RunMessage,
+    /// A message in the inbox was deleted.
+    DropMessage,
     /// A claim was removed.
     Forget,
     /// A message's payloads, requests and results were erased.
@@ -122,7 +128,7 @@ pub enum Action {
 }
 
 impl Action {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 15] = [
         Self::Replay,
         Self::Correct,
         Self::Copy,
@@ -134,6 +140,8 @@ impl Action {
         Self::RetryEvent,
         Self::DropEvent,
         Self::ResendEvent,
+        Self::RunMessage,
+        Self::DropMessage,
         Self::Forget,
         Self::Erase,
     ];
@@ -153,6 +161,8 @@ impl Action {
             Self::RetryEvent => "retry_event",
             Self::DropEvent => "drop_event",
             Self::ResendEvent => "resend_event",
+            Self::RunMessage => "run_message",
+            Self::DropMessage => "drop_message",
             Self::Forget => "forget",
             Self::Erase => "erase",
             Self::Other => "other",

@@ -18,7 +18,7 @@ pub enum InvalidEvent {
     #[error("the event's {part} {fault}; brokers need 1 to 255 bytes without control characters")]
     #[non_exhaustive]
     Label {
-        /// `name`, `topic` or `key`.
+        /// `name`, `topic` or `key`; or, for an inbox, `id` or `inbox`.
         part: &'static str,
         /// What is wrong with it.
         fault: &'static str,

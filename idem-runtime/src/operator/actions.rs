@@ -4,6 +4,7 @@ pub(super) mod correct;
 pub(super) mod erase;
 pub(super) mod events;
 pub(super) mod forget;
+pub(super) mod inbox;
 pub(super) mod letters;
 pub(super) mod outcome;
 pub(super) mod settle;

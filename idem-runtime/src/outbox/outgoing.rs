@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::SystemTime;
 
+use crate::backend::events::EventRow;
 use crate::backend::query::Row;
 use crate::event::headers::{CONTENT_TYPE, CORRELATION_ID, EVENT_KEY, EVENT_NAME, Headers, MESSAGE_ID, SUBJECT};
 use crate::message::time::day::Day;
@@ -44,6 +45,20 @@ impl Outgoing {
             published_at: row.number(at + 6)?,
             cloud_events: Vec::new(),
         })
+    }
+
+    /// An event that goes straight into an inbox.
+    pub(crate) fn of_row(row: EventRow) -> Self {
+        Self {
+            id: row.id,
+            topic: row.topic,
+            key: row.key,
+            name: row.name,
+            payload: row.payload,
+            headers: serde_json::from_str(&row.headers).ok(),
+            published_at: 0,
+            cloud_events: Vec::new(),
+        }
     }
 
     /// The event's [id](crate::outbox::EventId), which is the same however often it is sent.

@@ -209,6 +209,19 @@ impl Windows {
             .collect()
     }
 
+    /// The same windows, with every claim kept for this much longer.
+    pub(crate) fn lengthened(&self, time: Duration) -> Self {
+        let mut windows = self.clone();
+        for window in windows.of_consumers.values_mut().chain([&mut windows.default]) {
+            for retain in [&mut window.retain, &mut window.business] {
+                if let Some(Retain::For(retain)) = retain {
+                    *retain = retain.saturating_add(time);
+                }
+            }
+        }
+        windows
+    }
+
     /// The consumers with their own windows.
     pub(crate) fn named(&self) -> impl Iterator<Item = &str> {
         self.of_consumers.keys().map(String::as_str)

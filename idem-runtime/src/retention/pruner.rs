@@ -1,5 +1,6 @@
 //! The pruner and its settings. `runs` repeats runs, `run` has the steps of one, and `take` removes the claims.
 
+mod hold;
 mod memory;
 pub(crate) mod run;
 mod runs;

@@ -46,7 +46,7 @@
 //! checks both. If PostgreSQL's logical replication publishes all of your tables, create `idem_format` on the
 //! subscribers first, without its row.
 
-pub use crate::backend::tables::{HISTORY_TABLE, OUTBOX_TABLES, SIDE_TABLES, SideTable};
+pub use crate::backend::tables::{HISTORY_TABLE, INBOX_TABLE, OUTBOX_TABLES, SIDE_TABLES, SideTable};
 pub use crate::format::FORMAT;
 
 macro_rules! statements {

@@ -83,6 +83,34 @@ impl Failure {
     }
 }
 
+/// What a failure is due to, as far as that decides how its message waits in an inbox.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Culprit {
+    /// The database, which all handlers share, has a passing fault.
+    Database,
+    /// A query has found no row, which another message may write.
+    MissingRow,
+    /// Something else, or nothing.
+    #[default]
+    Other,
+}
+
+impl Culprit {
+    /// Judges a handler's error.
+    #[must_use]
+    pub fn of(error: &(dyn StdError + 'static)) -> Self {
+        let library = Error::find(error);
+        let of_sqlx = links(error).find_map(downcast::<sqlx::Error>);
+        let is_of_provider =
+            matches!(library, Some(Error::EffectFailed { .. })) || links(error).any(|it| Mark::of(it).is_some());
+        match of_sqlx {
+            Some(sqlx::Error::RowNotFound) => Self::MissingRow,
+            _ if (library.is_some() || of_sqlx.is_some()) && !is_of_provider && is_transient(error) => Self::Database,
+            _ => Self::Other,
+        }
+    }
+}
+
 /// The library's errors for which no message is at fault. No rule overrides these.
 pub(crate) fn excuse(error: &Error) -> Option<Reason> {
     match error {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::backoff::Backoff;
+use crate::codes::refusal::Refusal;
 use crate::error::chain::{downcast, links};
 use crate::verdict::breaker::{Breaker, Outage};
 use crate::verdict::circuit::Limits;
@@ -81,10 +82,13 @@ pub struct Policy {
     pub(crate) limits: Limits,
     pub(crate) give_up_within: Option<Duration>,
     immediate: u32,
+    /// How often the delay doubles from one attempt to the next.
+    doublings: u32,
     pub(crate) first_delay: Duration,
     pub(crate) longest_delay: Duration,
     jitter: u8,
     rules: Vec<FindRule>,
+    is_patient: bool,
     pub(crate) on_new_group: Option<Hook>,
     pub(crate) breaker: Arc<Breaker>,
 }
@@ -132,12 +136,29 @@ impl Policy {
             },
             give_up_within: None,
             immediate: 1,
+            doublings: 1,
             first_delay: Duration::from_secs(1),
             longest_delay: Duration::from_mins(5),
             jitter: 50,
             rules: Vec::new(),
+            is_patient: false,
             on_new_group: None,
             breaker: Arc::default(),
+        }
+    }
+
+    /// The default of consumers with an inbox, where a wait costs nothing. It differs from [`new`](Self::new) in this:
+    ///
+    /// - The delays are about 2 seconds, 16 seconds, 2 minutes, and from then on 10 minutes. So five attempts span
+    ///   more than ten minutes.
+    /// - `sqlx::Error::RowNotFound` is retried, because the message may have overtaken the one that writes the row.
+    /// - A missing table or column is an outage, because a migration may be late.
+    pub fn patient() -> Self {
+        let policy = Self::new().backoff(Duration::from_secs(2), Duration::from_mins(10));
+        Self {
+            doublings: 3,
+            is_patient: true,
+            ..policy.immediate(0).jitter(10)
         }
     }
 
@@ -164,7 +185,9 @@ impl Policy {
 
     /// The first delay, which doubles with each attempt up to `longest`. Default: 1 second and 5 minutes.
     pub fn backoff(mut self, first: Duration, longest: Duration) -> Self {
-        (self.first_delay, self.longest_delay) = (first, longest);
+        self.first_delay = first;
+        self.longest_delay = longest;
+        self.doublings = 1;
         self
     }
 
@@ -240,13 +263,25 @@ impl Policy {
     }
 
     pub(crate) fn rule(&self, error: &(dyn StdError + 'static)) -> Option<Rule> {
-        self.rules.iter().find_map(|rule| rule(error))
+        let of_user = self.rules.iter().find_map(|rule| rule(error));
+        let patient = |error: &sqlx::Error| match error {
+            sqlx::Error::RowNotFound => Some(Rule::Retry),
+            _ => (Refusal::of(error.as_database_error()?)? == Refusal::NoTable).then_some(Rule::Outage),
+        };
+        of_user.or_else(|| {
+            links(error)
+                .filter(|_| self.is_patient)
+                .filter_map(downcast)
+                .find_map(patient)
+        })
     }
 
     /// The delay after this many failures, without jitter.
     pub(crate) fn delay(&self, failures: u32) -> Duration {
         match failures.saturating_sub(1).checked_sub(self.immediate) {
-            Some(doublings) => Backoff::new(self.first_delay, self.longest_delay).delay(doublings),
+            Some(steps) => {
+                Backoff::new(self.first_delay, self.longest_delay).delay(steps.saturating_mul(self.doublings))
+            }
             None => Duration::ZERO,
         }
     }
@@ -271,5 +306,18 @@ impl fmt::Debug for Policy {
             .field("immediate", &self.immediate)
             .field("backoff", &(self.first_delay, self.longest_delay))
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn p19_five_patient_attempts_span_ten_minutes_whatever_the_jitter() {
+        let policy = Policy::patient();
+        let delays = [1, 2, 3, 4].map(|failures| policy.delay(failures).as_secs());
+        assert_eq!(delays, [2, 16, 128, 600]);
+        assert!(delays.iter().sum::<u64>() * u64::from(100 - policy.jitter) / 100 >= 600);
     }
 }

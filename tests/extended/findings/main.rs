@@ -41,9 +41,30 @@ async fn every_other_finding_is_gone_after_its_remedy() {
     walked.insert(wrong_encoding().await);
     walked.insert(no_journal().await);
     walked.insert(newer_format().await);
+    walked.insert(inbox_lag().await);
     walked.insert(engines::like_postgres().await);
     walked.insert(engines::like_mysql().await);
     findings::assert_all(Suite::Rest, &walked);
+}
+
+async fn inbox_lag() -> Place {
+    let (_fixture, pool) = table().await;
+    let inbox = idem::inbox::Queue::new(&pool, "billing");
+    inbox.migrate().await.unwrap();
+    let mut tx = pool.begin().await.unwrap();
+    inbox.send(&mut tx, "a", idem::Event::new("paid", &1)).await.unwrap();
+    tx.commit().await.unwrap();
+    run(&pool, "UPDATE idem_inbox SET due_at = due_at - 600000").await;
+    let overdue = find(&pool, "inbox-lag").await;
+    assert!(overdue.what.contains("has been due for 10m"), "{overdue}");
+    run(&pool, "UPDATE idem_inbox SET due_at = NULL, waits_from = 0").await;
+    let finding = find(&pool, "inbox-lag").await;
+    assert!(finding.what.contains("claims are kept that much longer"), "{finding}");
+    let actions = idem::operator::Actions::new(&pool, "tests");
+    let all = idem::inbox::Filter::all();
+    let plan = actions.plan_inbox(idem::operator::InboxAction::Drop, &all, 1).await;
+    actions.apply_inbox(&plan.unwrap()).await.unwrap();
+    gone(&pool, &finding).await
 }
 
 async fn table() -> (Fixture<Postgres>, PgPool) {

@@ -74,7 +74,7 @@ pub(super) fn stamp(seen: &[&[u8]]) -> String {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Applied {
-    /// What became of each letter, by its id; of each event, by its position; or of each claim, by its index in the plan.
+    /// What became of each letter, by its id; of each event or waiting message, by its position; or of each claim, by its index in the plan.
     /// Empty for a settlement and for an erasure, which succeed or fail as a whole.
     pub items: Vec<(i64, Disposition)>,
     /// Whether the changes are in the history.

@@ -7,8 +7,9 @@ use crate::backend::tables::{ATTEMPTS, EFFECTS, LETTERS};
 use crate::error::step::Step;
 use crate::protocol::connection::ConnectionGuard;
 use crate::pruning::{Context, PruneError};
-use crate::retention::pruner::Pruner;
+use crate::registry::windows::Windows;
 use crate::retention::pruner::take::{begin, ended, failed};
+use crate::retention::pruner::{Pruner, hold};
 use crate::retention::search_path;
 use crate::sqlx_internals::nesting;
 use crate::{attempts, dead_letters, effects, format, history, reach};
@@ -19,21 +20,21 @@ impl<DB: Backend> Pruner<DB> {
             self.supervisor.moved();
             self.on_progress.iter().for_each(|on_progress| on_progress(pruned));
         };
-        let run = &Context {
-            pool: &self.pool,
-            windows: &self.windows,
-            chunk: self.chunk,
-            pause: self.pause,
-            on_progress: &on_progress,
-        };
-        let bounds = Bounds::new(&self.windows);
         let mut guard = self.connect().await?;
         // Days come first, so that the next days' messages have a partition even if the rest fails.
         let created = guard.run(|conn| DB::create_days_ahead(conn, &self.windows, self.days_ahead));
         let created = created.await.map_err(PruneError::at_days);
         pruned.days_created += created.as_ref().unwrap_or(&0);
         self.windows.check()?;
-        self.check_tables(&mut guard).await?;
+        let windows = self.check_tables(&mut guard).await?;
+        let run = &Context {
+            pool: &self.pool,
+            windows: &windows,
+            chunk: self.chunk,
+            pause: self.pause,
+            on_progress: &on_progress,
+        };
+        let bounds = Bounds::new(&windows);
         // The effects that a policy hides would look stranded once their claims are gone.
         let ledger = reach::check(&mut guard, &[EFFECTS.name], Step::Prune).await;
         ledger.map_err(PruneError::Database)?;
@@ -47,7 +48,7 @@ impl<DB: Backend> Pruner<DB> {
         let ledger = Box::pin(effects::prune::mark_applied(run)).await;
         let ledger = ledger.map_err(PruneError::Database)?;
         self.take_chunks(run, &bounds, &portions, pruned).await?;
-        self.tidy(&portions, pruned).await?;
+        self.tidy(&windows, &portions, pruned).await?;
         let letters = if pruned.is_busy {
             Ok(())
         } else {
@@ -78,15 +79,15 @@ impl<DB: Backend> Pruner<DB> {
     /// Same as [`run_once`](Pruner::run_once).
     pub async fn preview(&self) -> Result<Vec<Due>, PruneError> {
         self.windows.check()?;
-        let bounds = Bounds::new(&self.windows);
         let mut guard = self.connect().await?;
-        self.check_tables(&mut guard).await?;
+        let bounds = Bounds::new(&self.check_tables(&mut guard).await?);
         let due = due(&mut guard, &bounds).await;
         let (_, due) = ended(&mut guard, due).await.map_err(failed)?;
         Ok(due)
     }
 
-    async fn check_tables(&self, guard: &mut ConnectionGuard<'_, DB>) -> Result<(), PruneError> {
+    /// Returns the windows for this run.
+    async fn check_tables(&self, guard: &mut ConnectionGuard<'_, DB>) -> Result<Windows, PruneError> {
         format::check_on(guard, Step::Prune)
             .await
             .map_err(PruneError::Database)?;
@@ -97,7 +98,8 @@ impl<DB: Backend> Pruner<DB> {
         {
             return Err(PruneError::Database(search_path::unfit(finding)));
         }
-        Ok(())
+        let windows = Box::pin(hold::windows(guard, &self.windows)).await;
+        windows.map_err(PruneError::Database)
     }
 
     /// Creates the archive's table if it is missing, and decides what to search in which order.
@@ -124,7 +126,7 @@ impl<DB: Backend> Pruner<DB> {
     }
 
     /// Keeps the index useful after a run, and drops the days that are past their window.
-    async fn tidy(&self, portions: &[DB::Portion], pruned: &mut Pruned) -> Result<(), PruneError> {
+    async fn tidy(&self, windows: &Windows, portions: &[DB::Portion], pruned: &mut Pruned) -> Result<(), PruneError> {
         let mut guard = self.connect().await?;
         let tidied = guard.run(|conn| async {
             if pruned.claims > 0 {
@@ -135,7 +137,7 @@ impl<DB: Backend> Pruner<DB> {
                 return Ok(());
             }
             let options = self.pool.connect_options();
-            let dropped = DB::drop_past_days(conn, &options, &self.windows, &self.archive, pruned).await;
+            let dropped = DB::drop_past_days(conn, &options, windows, &self.archive, pruned).await;
             dropped.map_err(PruneError::at_days)?
         });
         tidied.await

@@ -139,6 +139,7 @@ impl Search {
         search.letters(&wanted).await?;
         search.effects(&wanted).await?;
         search.events(&wanted).await?;
+        search.inbox(&wanted).await?;
         if wanted.exists("idem_history").await? {
             let records = wanted.of_consumer(&Actions::<DB>::has_key(&wanted.stored));
             let condition = format!("{records} AND (length(replaced) > 0 OR length(replacement) > 0)");
@@ -241,6 +242,17 @@ impl Search {
                 format!("{rows} AND {HAS_DATA}"),
                 Some(NO_DATA),
             );
+        }
+        Ok(())
+    }
+
+    async fn inbox<DB: Backend>(&mut self, wanted: &Wanted<'_, DB>) -> Result<(), Error> {
+        if wanted.exists("idem_inbox").await? {
+            let ids = one_of("message_id", wanted.keys.iter().map(|key| DB::SYNTAX.text(key)));
+            self.unfinished.push(Unfinished {
+                select: format!("SELECT id FROM idem_inbox WHERE {ids} ORDER BY id"),
+                name: |row| Ok(format!("the message at position {} of the inbox", row.number(0)?)),
+            });
         }
         Ok(())
     }

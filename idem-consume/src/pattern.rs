@@ -5,13 +5,13 @@ const SEPARATORS: [char; 5] = ['.', ':', '/', '-', '_'];
 
 /// Words between separators. `*` stands for one word, `#` for any number, and a final `>` for at least one.
 #[derive(Debug, Clone)]
-pub(super) struct Pattern {
-    pub(super) text: String,
+pub(crate) struct Pattern {
+    pub(crate) text: String,
     separators: Vec<char>,
 }
 
 impl Pattern {
-    pub(super) fn new(text: &str) -> Self {
+    pub(crate) fn new(text: &str) -> Self {
         let mut separators = vec!['.'];
         let mut words = split(text, &SEPARATORS).peekable();
         while let Some((before, word)) = words.next() {
@@ -27,7 +27,7 @@ impl Pattern {
     }
 
     /// Says why no type would ever match as its author meant.
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         let words: Vec<&str> = self.text.split(&self.separators[..]).collect();
         let is_partial = |word: &&str| word.len() > 1 && word.contains('*');
         let fault = if self.text.is_empty() {
@@ -44,7 +44,7 @@ impl Pattern {
     }
 
     /// Takes time in proportion to the product of the two lengths at worst, whatever a producer sends.
-    pub(super) fn matches(&self, kind: &str) -> bool {
+    pub(crate) fn matches(&self, kind: &str) -> bool {
         if !self.text.contains(['*', '#', '>']) {
             return self.text == kind;
         }

@@ -1,0 +1,155 @@
+//! Lets each handler's call wait in the inbox, so that the message need not wait in the process.
+
+use std::time::Duration;
+
+use idem::failures::{Culprit, Reason};
+use idem::inbox::{NewRow, State, Wait, lane};
+use idem::{Backend, Verdict};
+use tokio::time::Instant;
+
+use crate::calls::{HandlerCall, Obstacle, combine};
+use crate::delivery::{Delivery, LONG_WAIT};
+use crate::handler::Judged;
+use crate::origin;
+use crate::waits::Waits;
+
+/// A message that waits for less than this in all stays in the process. It is also the time between two tries to store one.
+const SHORT: Duration = Duration::from_secs(1);
+
+impl<DB: Backend> Delivery<'_, DB> {
+    fn lane_of(&self, waits: &Waits<DB>, call: &HandlerCall<DB>) -> Option<i64> {
+        let key = &self.key_permit.as_ref()?.key;
+        Some(lane(waits.queue.name(), call.target.consumer()?, key))
+    }
+
+    /// Puts off the calls of the handlers for which an earlier message of this key still waits.
+    pub(super) async fn keep_order(&mut self, calls: &mut [HandlerCall<DB>]) {
+        let Some(waits) = self.shared.waits.get() else { return };
+        let open = calls.iter_mut().filter(|call| call.is_open());
+        let ordered: Vec<_> = open
+            .filter_map(|call| Some((self.lane_of(waits, call)?, call)))
+            .collect();
+        if ordered.is_empty() {
+            return;
+        }
+        let occupied = waits.occupied(ordered.iter().map(|(lane, _)| *lane).collect()).await;
+        for (lane, call) in ordered {
+            let (obstacle, why) = match &occupied {
+                Ok(occupied) if occupied.contains(&lane) => {
+                    (Obstacle::Order, "an earlier message of its key waits in the inbox")
+                }
+                Ok(_) => {
+                    call.obstacle.take_if(|it| *it != Obstacle::Pause);
+                    continue;
+                }
+                Err(error) => (Obstacle::Lookup, error.as_str()),
+            };
+            call.put_off(obstacle, SHORT, why, self.received.clone());
+        }
+    }
+
+    /// Puts the call off if its handler is paused, and returns whether it is.
+    pub(super) fn is_paused(&self, call: &mut HandlerCall<DB>) -> bool {
+        let pause = self.shared.waits.get().zip(call.target.consumer());
+        let Some(pause) = pause.and_then(|(waits, handler)| waits.pause(handler)) else {
+            return false;
+        };
+        let why = "its handler waits for an outage to end";
+        call.put_off(Obstacle::Pause, pause, why, self.received.clone());
+        true
+    }
+
+    /// Pauses a handler that has met an outage, and ends the outage of one that has succeeded.
+    pub(super) fn note_outage(&self, call: &HandlerCall<DB>, judged: &Judged) {
+        if let Some((waits, handler)) = self.shared.waits.get().zip(call.target.consumer()) {
+            match (judged.verdict, judged.verdict.reason()) {
+                _ if judged.culprit == Culprit::Database => {}
+                (Verdict::Redeliver { after, .. }, Reason::Outage) => waits.met_outage(handler, after, &judged.error),
+                (_, Reason::Done) => waits.succeeded(handler),
+                _ => {}
+            }
+        }
+    }
+
+    /// Stores a copy for each call that has to wait long, and returns the verdict on the others. A call whose copy cannot
+    /// be stored waits in the process. Returns `None` for a message that is such a copy, and has gone back to the inbox.
+    pub(super) async fn wait_in_inbox(
+        &mut self,
+        id: &str,
+        calls: &mut [HandlerCall<DB>],
+        judged: Judged,
+        first_refused: Option<Instant>,
+    ) -> Option<Judged> {
+        let (Some(waits), Verdict::Redeliver { .. }) = (self.shared.waits.get(), judged.verdict) else {
+            return Some(judged);
+        };
+        if self.is_copy {
+            let all = calls.iter().filter_map(|call| self.wait_of(waits, call));
+            if let Some(wait) = all.max_by_key(|wait| (wait.holds_key, wait.after)) {
+                self.tracked.failed(&judged.error);
+                self.tracked.returned(wait.after);
+                self.upstream.handle.wait_again(wait);
+            }
+            self.tracked.settled();
+            return None;
+        }
+        let waited = first_refused.map(|since| since.elapsed()).unwrap_or_default();
+        let mut refusal = None;
+        for call in &mut *calls {
+            let is_shared = call.judged().is_some_and(|judged| judged.culprit == Culprit::Database);
+            // Once a copy is stored, the key's later messages reach the other handlers first. So a message stays in the
+            // process for as long as they would meet the same obstacle, or another delivery is about to finish it.
+            let is_long = |wait: &Wait| match wait.state {
+                _ if call.obstacle == Some(Obstacle::Lookup) => false,
+                _ if !wait.holds_key => true,
+                State::Outage => !is_shared,
+                State::InFlight => wait.after >= LONG_WAIT,
+                State::Failed if is_shared => wait.after >= LONG_WAIT,
+                State::Failed => wait.after.saturating_add(waited) >= SHORT,
+                _ => true,
+            };
+            let (Some(wait), Some(handler)) = (self.wait_of(waits, call).filter(is_long), call.target.consumer())
+            else {
+                continue;
+            };
+            let topic = origin::text(&self.received, origin::TOPIC).unwrap_or_default();
+            let content = (self.received.payload(), self.received.headers(), self.count.sent);
+            let copy = NewRow::copy(handler, [id, topic], content, self.lane_of(waits, call), wait);
+            match waits.store(copy).await {
+                Ok(()) => call.hand_over(),
+                Err(error) => refusal = Some(error),
+            }
+        }
+        let mut judged = combine(calls);
+        if let Some(refusal) = refusal.filter(|refusal| *refusal != judged.error) {
+            judged.error = format!("{}; {refusal}", judged.error);
+        }
+        Some(judged)
+    }
+
+    /// What a call has to wait for, unless it has ended for good.
+    fn wait_of(&self, waits: &Waits<DB>, call: &HandlerCall<DB>) -> Option<Wait> {
+        let judged = call.judged()?;
+        let Verdict::Redeliver { after, reason } = judged.verdict else {
+            return None;
+        };
+        let state = match reason {
+            _ if call.obstacle == Some(Obstacle::Order) => State::Behind,
+            Reason::Outage | Reason::Undecided => State::Outage,
+            Reason::Early => State::Early,
+            Reason::InFlight => State::InFlight,
+            _ => State::Failed,
+        };
+        let was_called = call.obstacle.is_none();
+        let is_overtaken =
+            reason == Reason::Early || judged.culprit == Culprit::MissingRow && waits.settings.overtakes_missing_rows;
+        Some(Wait {
+            state,
+            // A call that was not made stays due, so that it comes before those that have failed.
+            after: if was_called { after } else { Duration::ZERO },
+            attempt: self.count.attempt.saturating_add((reason == Reason::Failed).into()),
+            error: was_called.then(|| judged.error.clone()),
+            holds_key: !is_overtaken,
+        })
+    }
+}

@@ -1,0 +1,172 @@
+//! A durable queue in your database, for a service without a broker.
+//!
+//! ```
+//! use idem::{Event, idempotent};
+//! use idem_consume::service::{Json, MessageId};
+//! use idem_consume::{Inbox, Service};
+//! use sqlx::{SqliteConnection, SqlitePool};
+//!
+//! #[idempotent(key = "id", consumer = "billing", attempts = 5, retain = "forever")]
+//! async fn book(tx: &mut SqliteConnection, MessageId(id): MessageId, Json(cents): Json<i64>) -> sqlx::Result<()> {
+//!     sqlx::query("INSERT INTO payments VALUES (?, ?)").bind(&id).bind(cents).execute(tx).await?;
+//!     Ok(())
+//! }
+//!
+//! async fn pay(pool: &SqlitePool, inbox: &Inbox<sqlx::Sqlite>) -> anyhow::Result<()> {
+//!     let mut tx = pool.begin().await?;
+//!     inbox.send(&mut tx, "pay-1", Event::new("invoice.paid", &500).key("customer-7")).await?;
+//!     Ok(tx.commit().await?)
+//! }
+//!
+//! async fn serve(pool: &SqlitePool) -> anyhow::Result<()> {
+//!     let inbox = Inbox::new(pool, "billing");
+//!     let service = Service::new(pool, "billing-production").consume(inbox.consumer().on("invoice.paid", book));
+//!     Ok(service.publish_to(inbox).run().await?)
+//! }
+//! ```
+
+pub(crate) mod session;
+#[cfg(feature = "webhooks")]
+mod webhook;
+
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use idem::Backend;
+use idem::inbox::{NewRow, Queue};
+use idem::outbox::{Outgoing, PublishError, Publisher};
+use sqlx::Pool;
+
+use crate::batching::Batches;
+use crate::consumer::{Consumer, address};
+use crate::id::Id;
+#[doc(hidden)]
+pub use crate::inbox::session::Source;
+#[cfg(feature = "webhooks")]
+pub use crate::inbox::webhook::{Rejection, Verified, Webhook};
+use crate::pattern::Pattern;
+pub use crate::waits::Waiting;
+
+/// A named queue in the table `idem_inbox`. Any number of processes share it, and each key's messages keep their order.
+///
+/// It derefs to a [`Queue`], which has [`send`](Queue::send) and [`cancel`](Queue::cancel). It is also a [`Publisher`],
+/// so a service's events can come back to it. Clones are the same inbox.
+pub struct Inbox<DB: Backend> {
+    queue: Queue<DB>,
+    pool: usize,
+    inserts: Arc<Batches<NewRow, ()>>,
+}
+
+impl<DB: Backend> Inbox<DB> {
+    /// The inbox with this name, of 1 to 255 bytes. The name is stored with each message, so keep it.
+    #[must_use]
+    pub fn new(pool: &Pool<DB>, name: impl Into<String>) -> Self {
+        let queue = Queue::new(pool, name);
+        Self {
+            inserts: Batches::inserting(queue.clone()),
+            pool: address(pool),
+            queue,
+        }
+    }
+
+    /// The consumer of this inbox, for a service on the same pool. It has the inbox's name, reads the producers' ids, and
+    /// lets messages [wait in the inbox](Consumer::wait_in_inbox).
+    pub fn consumer(&self) -> Consumer {
+        let mut consumer = Consumer::new(self.name(), self.broker(), Id::Event);
+        consumer.inbox_pool = Some(self.pool);
+        consumer.wait_in_inbox(Waiting::new().max_messages(u64::MAX))
+    }
+
+    /// The inbox as a plain broker, for the contract's tests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn broker(&self) -> Source<DB> {
+        Source::new(self.queue.clone(), None)
+    }
+
+    /// A publisher that keeps the events whose topic matches one of these [patterns](crate::service::Router::on) in this
+    /// inbox, and hands all others to `broker`.
+    pub fn topics_or<P: Publisher>(&self, patterns: &[&str], broker: P) -> Split<DB, P> {
+        Split {
+            inbox: self.clone(),
+            patterns: patterns.iter().map(|text| Pattern::new(text)).collect(),
+            broker,
+        }
+    }
+}
+
+impl<DB: Backend> Clone for Inbox<DB> {
+    fn clone(&self) -> Self {
+        Self {
+            queue: self.queue.clone(),
+            pool: self.pool,
+            inserts: Arc::clone(&self.inserts),
+        }
+    }
+}
+
+impl<DB: Backend> Deref for Inbox<DB> {
+    type Target = Queue<DB>;
+
+    fn deref(&self) -> &Queue<DB> {
+        &self.queue
+    }
+}
+
+impl<DB: Backend> fmt::Debug for Inbox<DB> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Inbox").field(&self.name()).finish()
+    }
+}
+
+/// Adds each event as a message with the event's id, topic, key and headers.
+impl<DB: Backend> Publisher for Inbox<DB> {
+    async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
+        let row = NewRow::of_event(self.name(), event);
+        if row.bytes() > NewRow::MAX_BYTES {
+            return Err(PublishError::refused("the event is too large for the inbox"));
+        }
+        self.inserts.submit(row).await.map_err(PublishError::unavailable)
+    }
+
+    fn isolates_refusals(&self) -> bool {
+        true
+    }
+}
+
+/// The publisher that [`Inbox::topics_or`] returns.
+pub struct Split<DB: Backend, P> {
+    inbox: Inbox<DB>,
+    patterns: Vec<Pattern>,
+    broker: P,
+}
+
+impl<DB: Backend, P: Publisher> Publisher for Split<DB, P> {
+    async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
+        // With a faulty pattern, a local event would go to the broker.
+        let checked = self.patterns.iter().try_for_each(Pattern::check);
+        checked.map_err(PublishError::unavailable)?;
+        if self.patterns.iter().any(|pattern| pattern.matches(event.topic())) {
+            self.inbox.publish(event).await
+        } else {
+            self.broker.publish(event).await
+        }
+    }
+
+    fn isolates_refusals(&self) -> bool {
+        self.broker.isolates_refusals()
+    }
+
+    fn is_in_memory(&self) -> bool {
+        self.broker.is_in_memory()
+    }
+}
+
+impl<DB: Backend, P> fmt::Debug for Split<DB, P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Split")
+            .field("inbox", &self.inbox)
+            .finish_non_exhaustive()
+    }
+}

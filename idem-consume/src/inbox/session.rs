@@ -1,0 +1,295 @@
+//! The inbox as a broker: a task takes rows in batches, extends their leases, and settles them in batches.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use idem::decode::exact_header;
+use idem::inbox::{Queue, Settled, State, Subscription, Taken, Wait, listen};
+use idem::{Backend, Received};
+use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::broker::{Broker, Capabilities, INBOX, Incoming, Letter, Origin, Session, SessionOptions, Settle};
+use crate::doctor::RedeliveryInfo;
+use crate::error::Error;
+use crate::waits::Waits;
+
+/// The pauses between two searches. They double while nothing happens.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(2);
+const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+/// The longest pause for waiting copies, which are in no hurry.
+const LONGEST_PAUSE_FOR_COPIES: Duration = Duration::from_secs(1);
+/// How long a settled message waits for others, unless half of those that are held are settled.
+const LINGER: Duration = Duration::from_millis(20);
+const COUNT_EVERY: Duration = Duration::from_secs(5);
+/// How long one round of statements may take.
+const DEADLINE: Duration = Duration::from_secs(30);
+const READ: &str = "read the inbox";
+
+/// The messages of an inbox or, with `waits`, the waiting copies of a consumer.
+pub struct Source<DB: Backend> {
+    queue: Queue<DB>,
+    waits: Option<Arc<Waits<DB>>>,
+    /// Outlives a session, so that the next one can release what a failed one held.
+    subscription: Arc<Mutex<Option<Subscription<DB>>>>,
+}
+
+impl<DB: Backend> Source<DB> {
+    pub(crate) fn new(queue: Queue<DB>, waits: Option<Arc<Waits<DB>>>) -> Self {
+        let subscription = Arc::default();
+        Self {
+            queue,
+            waits,
+            subscription,
+        }
+    }
+}
+
+impl<DB: Backend> Broker for Source<DB> {
+    fn connect(&self, options: SessionOptions) -> BoxFuture<'_, Result<Box<dyn Session>, Error>> {
+        Box::pin(async move {
+            let mut subscription = Arc::clone(&self.subscription).lock_owned().await;
+            let held = subscription.get_or_insert_with(|| Subscription::new(self.queue.clone(), options.lease));
+            held.release().await.map_err(Error::cannot(READ))?;
+            let (deliveries, incoming) = mpsc::unbounded_channel();
+            let (commands, received) = mpsc::unbounded_channel();
+            let has_backlog = Arc::default();
+            let pump = Pump {
+                prefetch: options.prefetch(None).into(),
+                options,
+                waits: self.waits.clone(),
+                deliveries,
+                commands: commands.clone(),
+                has_backlog: Arc::clone(&has_backlog),
+                counted: None,
+            };
+            let mut task = JoinSet::new();
+            task.spawn(pump.run(subscription, received));
+            Ok(Box::new(Open {
+                incoming,
+                commands,
+                has_backlog,
+                task,
+            }) as Box<dyn Session>)
+        })
+    }
+
+    /// The pruner keeps claims for as long as a row waits, so the inbox adds nothing to a redelivery window.
+    fn examine(&self) -> BoxFuture<'_, Result<RedeliveryInfo, Error>> {
+        let info = RedeliveryInfo {
+            redelivery: Some(Duration::ZERO),
+            ..RedeliveryInfo::default()
+        };
+        Box::pin(async { Ok(info) })
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        Capabilities {
+            system: INBOX,
+            producer_id: true,
+            position: true,
+            order: true,
+        }
+    }
+}
+
+/// What a delivery tells the task. `None` closes the session.
+type Command = Option<Settled>;
+
+struct Open {
+    incoming: mpsc::UnboundedReceiver<Incoming>,
+    commands: mpsc::UnboundedSender<Command>,
+    has_backlog: Arc<AtomicBool>,
+    task: JoinSet<Result<(), Error>>,
+}
+
+impl Open {
+    async fn ended(&mut self) -> Result<(), Error> {
+        let ended = self.task.join_next().await.unwrap_or(Ok(Ok(())));
+        ended.map_err(Error::cannot(READ))?
+    }
+}
+
+impl Session for Open {
+    fn next(&mut self) -> BoxFuture<'_, Result<Incoming, Error>> {
+        Box::pin(async {
+            if let Some(incoming) = self.incoming.recv().await {
+                return Ok(incoming);
+            }
+            self.ended().await?;
+            Err(Error::cannot(READ)("the session has ended"))
+        })
+    }
+
+    /// The task searches all the time, and ends the session if that fails.
+    fn backlog(&self) -> BoxFuture<'static, Result<u64, Error>> {
+        std::future::ready(Ok(self.has_backlog.load(Relaxed).into())).boxed()
+    }
+
+    fn close(mut self: Box<Self>) -> BoxFuture<'static, Result<(), Error>> {
+        self.commands.send(None).ok();
+        Box::pin(async move { self.ended().await })
+    }
+}
+
+struct Pump<DB: Backend> {
+    options: SessionOptions,
+    prefetch: usize,
+    waits: Option<Arc<Waits<DB>>>,
+    deliveries: mpsc::UnboundedSender<Incoming>,
+    commands: mpsc::UnboundedSender<Command>,
+    has_backlog: Arc<AtomicBool>,
+    counted: Option<Instant>,
+}
+
+impl<DB: Backend> Pump<DB> {
+    async fn run(
+        mut self,
+        mut subscription: OwnedMutexGuard<Option<Subscription<DB>>>,
+        mut commands: mpsc::UnboundedReceiver<Command>,
+    ) -> Result<(), Error> {
+        let Some(subscription) = &mut *subscription else {
+            return Ok(());
+        };
+        let waits = self.waits.clone();
+        let longest = waits.as_ref().map_or(LONGEST_PAUSE, |_| LONGEST_PAUSE_FOR_COPIES);
+        let longest = longest.min(self.options.lease / 6);
+        let mut settled = Vec::new();
+        let mut pause = SHORTEST_PAUSE;
+        loop {
+            let mut written = match &waits {
+                Some(waits) => waits.stored.notified().boxed(),
+                None => listen().boxed(),
+            };
+            let round = timeout(DEADLINE, self.round(subscription, &settled)).await;
+            let has_taken = round.map_err(Error::cannot(READ))?.map_err(Error::cannot(READ))?;
+            let has_moved = has_taken || !settled.is_empty();
+            pause = if has_moved {
+                SHORTEST_PAUSE
+            } else {
+                longest.min(pause * 2)
+            };
+            settled.clear();
+            let has_room = self.room(subscription) > 0;
+            let mut end = Instant::now();
+            if !has_room {
+                end += pause.max(LINGER);
+            } else if !self.has_backlog.load(Relaxed) {
+                end += pause;
+            }
+            while settled.is_empty() || 2 * settled.len() < subscription.held() || !commands.is_empty() {
+                tokio::select! {
+                    biased;
+                    command = commands.recv() => {
+                        let Some(next) = command.flatten() else {
+                            subscription.settle(&settled).await.map_err(Error::cannot(READ))?;
+                            return subscription.release().await.map_err(Error::cannot(READ));
+                        };
+                        settled.push(next);
+                        end = end.min(Instant::now() + LINGER);
+                    }
+                    () = &mut written, if has_room => {
+                        pause = SHORTEST_PAUSE / 2;
+                        break;
+                    }
+                    () = sleep_until(end) => break,
+                }
+            }
+        }
+    }
+
+    fn room(&self, subscription: &Subscription<DB>) -> usize {
+        if self.options.cancelled.is_cancelled() || self.options.budget.room() == 0 {
+            return 0;
+        }
+        self.prefetch.saturating_sub(subscription.held())
+    }
+
+    /// Returns whether any row was taken.
+    async fn round(&mut self, subscription: &mut Subscription<DB>, settled: &[Settled]) -> Result<bool, idem::Error> {
+        let mut handlers = self.waits.as_ref().map_or(vec![""], |waits| waits.handlers.clone());
+        subscription.settle(settled).await?;
+        subscription.keep(&handlers).await?;
+        if let Some(waits) = &self.waits {
+            handlers.retain(|handler| waits.pause(handler).is_none());
+            if self.counted.is_none_or(|at| at.elapsed() >= COUNT_EVERY) {
+                self.counted = Some(Instant::now());
+                waits.count().await?;
+            }
+        }
+        let room = self.room(subscription);
+        if room == 0 {
+            return Ok(false);
+        }
+        let is_ordered = self.options.is_ordered || self.waits.is_some();
+        let bytes = self.options.budget.fetch_bytes();
+        let (taken, has_more) = subscription.take(&handlers, is_ordered, room, bytes).await?;
+        self.has_backlog.store(has_more, Relaxed);
+        let has_taken = !taken.is_empty();
+        for row in taken {
+            self.deliveries.send(self.incoming(row)).ok();
+        }
+        Ok(has_taken)
+    }
+
+    fn incoming(&self, row: Taken) -> Incoming {
+        Incoming {
+            reservation: self.options.budget.reserve(&row.payload, &row.headers),
+            key: exact_header(&row.headers, "event-key").map(<[u8]>::to_vec),
+            payload: row.payload,
+            headers: row.headers,
+            producer_id: Some(row.id.into_bytes()),
+            position: Some(row.position.to_string()),
+            origin: Origin {
+                copy_for: Some(row.handler).filter(|handler| !handler.is_empty()),
+                ..Origin::new(row.topic, Some(row.sent))
+            },
+            attempt: row.attempt,
+            is_redelivered: row.is_redelivered,
+            sent: row.sent,
+            cancelled: self.options.cancelled.clone(),
+            handle: Box::new(Handle(row.position, self.commands.clone())),
+        }
+    }
+}
+
+/// A row's position, and the way to its session. If the session has ended, the row is delivered again.
+struct Handle(i64, mpsc::UnboundedSender<Command>);
+
+impl Handle {
+    fn settle(&self, wait: Option<Wait>) -> bool {
+        self.1.send(Some((self.0, wait))).is_ok()
+    }
+}
+
+impl Settle for Handle {
+    fn acknowledge(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { self.settle(None) })
+    }
+
+    fn postpone<'a>(&'a self, _: &'a Received, attempt: u32, after: Duration) -> BoxFuture<'a, Result<bool, Error>> {
+        let wait = Wait {
+            state: State::Failed,
+            after,
+            attempt,
+            error: None,
+            // The loop only postpones a message that has no place in an order.
+            holds_key: false,
+        };
+        Box::pin(async { Ok(self.settle(Some(wait))) })
+    }
+
+    fn wait_again(&self, wait: Wait) {
+        self.settle(Some(wait));
+    }
+
+    fn forward<'a>(&'a self, letter: Letter<'a>) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(
+            async move { letter.require_stored("a dead letter is too large for its table, and stays in the inbox") },
+        )
+    }
+}

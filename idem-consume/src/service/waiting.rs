@@ -1,0 +1,67 @@
+//! The second loop of a consumer with an inbox, which delivers its waiting copies.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use idem::inbox::Queue;
+use idem::{Backend, DeadLetters};
+
+use crate::budget::Budget;
+use crate::calls::Route;
+use crate::control::Control;
+use crate::delivery::Shared;
+use crate::inbox::session::Source;
+use crate::run::Runner;
+use crate::service::health::Probe;
+use crate::service::lifecycle::{Ended, Loop, Stop};
+use crate::settlement::Settlement;
+use crate::waits::{Waiting, Waits};
+
+/// It has its own prefetch, so that copies never keep new messages out. It shares the consumer's limit, rate and pause.
+pub(super) struct WaitingLoop<DB: Backend>(Runner<DB>);
+
+impl<DB: Backend> WaitingLoop<DB> {
+    /// Makes `first` store copies for the handlers with these consumers, and returns the loop that reads them.
+    pub(super) fn beside(first: &Runner<DB>, settings: Waiting, handlers: Vec<&'static str>, route: Route<DB>) -> Self {
+        let shared = &first.shared;
+        let pool = shared.workers.pool();
+        let status = &shared.settlement.status;
+        let queue = Queue::new(pool, &status.consumer);
+        let waits = Waits::new(queue.clone(), settings, handlers, Arc::clone(status));
+        let waits = shared.waits.get_or_init(|| Arc::new(waits));
+        Self(Runner {
+            broker: Box::new(Source::new(queue, Some(Arc::clone(waits)))),
+            reader: Arc::clone(&first.reader),
+            budget: Budget::new(first.budget.limit()),
+            shared: Arc::new(Shared {
+                workers: shared.workers.clone(),
+                policy: shared.policy.clone(),
+                route,
+                gate: Arc::clone(&shared.gate),
+                settlement: Settlement {
+                    status: Arc::new(status.for_copies()),
+                    letters: Box::new(DeadLetters::new(pool)),
+                    deadline: shared.settlement.deadline,
+                },
+                waits: shared.waits.clone(),
+                ..**shared
+            }),
+            ..*first
+        })
+    }
+}
+
+impl<DB: Backend> Loop for WaitingLoop<DB> {
+    fn name(&self) -> String {
+        format!("inbox of {}", self.0.shared.settlement.status.consumer)
+    }
+
+    fn probe(&self) -> Probe {
+        Probe::Consumer(Control(Arc::clone(&self.0.shared.settlement.status)))
+    }
+
+    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>> {
+        Box::pin(async move { Ok(self.0.run(pin!(stop.requested())).await?) })
+    }
+}

@@ -1,0 +1,188 @@
+//! The copies of one consumer's messages that wait in the inbox, and the outages of its handlers.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use idem::Backend;
+use idem::inbox::{NewRow, Queue};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::admission::LONGEST_PAUSE;
+use crate::batching::Batches;
+use crate::control::{Impairment, Status};
+use crate::doctor::Finding;
+
+/// How a consumer's messages wait in the inbox: see [`Consumer::wait_in_inbox`](crate::Consumer::wait_in_inbox).
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct Waiting {
+    pub(crate) max_messages: u64,
+    pub(crate) lease: Duration,
+    pub(crate) overtakes_missing_rows: bool,
+}
+
+impl Waiting {
+    /// The defaults that each method names.
+    pub fn new() -> Self {
+        Self {
+            max_messages: 100_000,
+            lease: Duration::from_secs(15),
+            overtakes_missing_rows: false,
+        }
+    }
+
+    /// How many copies may wait for this consumer's handlers. Beyond that, it holds messages as it would without an
+    /// inbox, soon takes no more, and is unhealthy. Processes count every five seconds, so several can exceed the limit
+    /// together. Default: 100,000, and no limit for messages that come from an inbox.
+    pub fn max_messages(mut self, messages: u64) -> Self {
+        self.max_messages = messages;
+        self
+    }
+
+    /// After how long the messages that a dead or frozen process has taken go to another, from a second to an hour. A
+    /// process that is alive extends its leases, so a handler may take longer. Default: 15 seconds.
+    pub fn lease(mut self, time: Duration) -> Self {
+        self.lease = time.clamp(Duration::from_secs(1), Duration::from_hours(1));
+        self
+    }
+
+    /// Lets the later messages of a key overtake one that has failed with `sqlx::Error::RowNotFound`. Choose this if one
+    /// of them may be the message that writes the row.
+    pub fn overtake_missing_rows(mut self) -> Self {
+        self.overtakes_missing_rows = true;
+        self
+    }
+}
+
+impl Default for Waiting {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// What a consumer's two loops share: the one that reads its broker, and the one that reads the waiting copies.
+pub(crate) struct Waits<DB: Backend> {
+    pub(crate) queue: Queue<DB>,
+    pub(crate) settings: Waiting,
+    /// The consumers of the handlers.
+    pub(crate) handlers: Vec<&'static str>,
+    /// Notified when a copy is stored.
+    pub(crate) stored: Notify,
+    status: Arc<Status>,
+    inserts: Arc<Batches<NewRow, ()>>,
+    lookups: Arc<Batches<Vec<i64>, Arc<[i64]>>>,
+    state: Mutex<WaitsState>,
+}
+
+#[derive(Default)]
+struct WaitsState {
+    /// For each handler in an outage, the end of its pause.
+    outages: BTreeMap<&'static str, (Instant, Impairment)>,
+    copies: u64,
+    full: Option<Impairment>,
+}
+
+impl<DB: Backend> Waits<DB> {
+    pub(crate) fn new(queue: Queue<DB>, settings: Waiting, handlers: Vec<&'static str>, status: Arc<Status>) -> Self {
+        let read = queue.clone();
+        let occupied = move |lanes: Vec<Vec<i64>>| -> BoxFuture<'static, _> {
+            let queue = read.clone();
+            Box::pin(async move { Ok(queue.occupied(&lanes.concat()).await?.into()) })
+        };
+        Self {
+            inserts: Batches::inserting(queue.clone()),
+            lookups: Batches::new(|_| 0, Box::new(occupied)),
+            queue,
+            settings,
+            handlers,
+            stored: Notify::new(),
+            status,
+            state: Mutex::default(),
+        }
+    }
+
+    /// Finds those of the lanes that have copies, among others. The table is asked each time, because the key's former
+    /// owner may have stored a copy a moment ago.
+    pub(crate) async fn occupied(&self, lanes: Vec<i64>) -> Result<Arc<[i64]>, String> {
+        self.lookups.submit(lanes).await
+    }
+
+    pub(crate) async fn store(&self, row: NewRow) -> Result<(), String> {
+        if row.bytes() > NewRow::MAX_BYTES {
+            return Err("the message is too large to wait in the inbox".to_owned());
+        }
+        self.reserve()?;
+        let stored = self.inserts.submit(row).await;
+        self.stored.notify_one();
+        stored
+    }
+
+    fn reserve(&self) -> Result<(), String> {
+        let mut state = self.state();
+        let most = self.settings.max_messages;
+        if state.copies < most {
+            state.copies += 1;
+            return Ok(());
+        }
+        let reason = format!("the inbox is full: {most} messages wait, which is the consumer's `max_messages`");
+        state.full.get_or_insert_with(|| self.status.impair(&reason));
+        // The health's reason is usually the outage that has filled the inbox.
+        let remedy = "end the outage, or raise `Waiting::max_messages`; meanwhile messages stay at the broker";
+        self.status.warn(Some(Finding::warning("inbox", &reason, remedy)));
+        Err(reason)
+    }
+
+    /// How much longer this handler is paused.
+    pub(crate) fn pause(&self, handler: &str) -> Option<Duration> {
+        let (end, _) = *self.state().outages.get(handler)?;
+        end.checked_duration_since(Instant::now())
+    }
+
+    /// Pauses the handler, and makes the health false until the handler succeeds or nothing waits for it.
+    pub(crate) fn met_outage(&self, handler: &'static str, pause: Duration, error: &str) {
+        // One message's `Retry-After` must not stop all others for long.
+        let end = Instant::now() + pause.min(LONGEST_PAUSE);
+        let error = &error[..error.floor_char_boundary(500)];
+        let impair = || {
+            (
+                end,
+                self.status
+                    .impair(format!("`{handler}` waits for an outage to end: {error}")),
+            )
+        };
+        self.state().outages.entry(handler).or_insert_with(impair).0 = end;
+    }
+
+    pub(crate) fn succeeded(&self, handler: &str) {
+        self.state().outages.remove(handler);
+    }
+
+    /// Counts the copies, which other processes store and remove too.
+    pub(crate) async fn count(&self) -> Result<(), idem::Error> {
+        let copies = self.queue.copies().await?;
+        let consumer = &self.status.consumer;
+        for (handler, _) in copies.iter().filter(|(name, _)| !self.handlers.contains(&&**name)) {
+            let what = format!("messages of `{consumer}` wait in the inbox for `{handler}`, which this process lacks");
+            let remedy = "run a release that has the handler, or drop them with `idem inbox drop`";
+            self.status.warn(Some(Finding::warning("inbox", what, remedy)));
+        }
+        let mut state = self.state();
+        state.copies = copies.iter().map(|(_, count)| count).sum();
+        self.status.meters.waiting.set_to(state.copies);
+        if state.copies < self.settings.max_messages {
+            state.full = None;
+        }
+        let has_copies = |handler: &str| copies.iter().any(|(name, _)| name == handler);
+        state
+            .outages
+            .retain(|handler, (end, _)| *end > Instant::now() || has_copies(handler));
+        Ok(())
+    }
+
+    fn state(&self) -> MutexGuard<'_, WaitsState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,20 @@
+//! The inbox: a durable queue in the database.
+//!
+//! It holds two kinds of rows. A *message* was sent to an inbox, and is for every handler that its type is routed to. A
+//! *waiting copy* is for one handler, which could not process the message when it arrived.
+
+pub(crate) mod checks;
+mod entry;
+pub(crate) mod queue;
+mod row;
+mod statements;
+mod subscription;
+
+pub use crate::inbox::entry::{Entry, Filter, Group, State};
+pub use crate::inbox::queue::Queue;
+#[doc(hidden)]
+pub use crate::inbox::{
+    queue::listen,
+    row::{NewRow, Taken, Wait, lane},
+    subscription::{Settled, Subscription},
+};

@@ -1,0 +1,221 @@
+//! The rows of the inbox, as they are written and as they are taken.
+
+use std::time::{Duration, SystemTime};
+
+use crate::backend::query::Row;
+use crate::backend::syntax::{Syntax, milliseconds, or_null};
+use crate::error::letter::MAX_LETTER_BYTES;
+use crate::event::draft::{Event, label};
+use crate::event::id::key_hash;
+use crate::inbox::entry::State;
+use crate::message::invalid_event::InvalidEvent;
+use crate::message::key::MAX_KEY_BYTES;
+use crate::message::tombstone::time_of;
+use crate::outbox::Outgoing;
+use crate::protocol::letter::progress::{Headers, decode_headers, encode_headers};
+
+/// The layout of the rows that this release writes and takes.
+pub(super) const VERSION: u32 = 1;
+
+/// The longest wait. It keeps the database's arithmetic from overflowing.
+const LONGEST: Duration = Duration::from_hours(24 * 365 * 100);
+
+/// The number that rows share if they have to run one after the other. If two keys collide, they merely wait for each other.
+#[must_use]
+pub fn lane(queue: &str, handler: &str, key: &[u8]) -> i64 {
+    key_hash(&format!("{queue}\0{handler}\0{}", key.escape_ascii()))
+}
+
+/// Why a handler's copy waits, and for how long.
+#[derive(Debug, Clone)]
+pub struct Wait {
+    /// The reason.
+    pub state: State,
+    /// The least time until the next call.
+    pub after: Duration,
+    /// The number of the next attempt.
+    pub attempt: u32,
+    /// The last error, unless the handler was not called.
+    pub error: Option<String>,
+    /// Whether the later messages of its key have to wait too.
+    pub holds_key: bool,
+}
+
+impl Wait {
+    pub(super) fn due(&self, sql: &Syntax) -> String {
+        format!("{} + {}", sql.now, self.after.min(LONGEST).as_millis())
+    }
+
+    pub(super) fn error(&self, sql: &Syntax) -> String {
+        sql.text_or_null(
+            self.error
+                .as_deref()
+                .map(|text| &text[..text.floor_char_boundary(2000)]),
+        )
+    }
+}
+
+/// A row that is ready to be inserted.
+#[derive(Debug)]
+pub struct NewRow {
+    handler: String,
+    id: String,
+    topic: String,
+    lane: Option<i64>,
+    headers: Vec<u8>,
+    payload: Vec<u8>,
+    timing: Timing,
+}
+
+#[derive(Debug)]
+enum Timing {
+    Now,
+    At(i64),
+    /// A waiting copy, and when its message was sent.
+    After(Wait, SystemTime),
+}
+
+impl NewRow {
+    /// The most bytes in a row, so that it fits into a dead letter, and its statement into a packet of MySQL.
+    pub const MAX_BYTES: usize = MAX_LETTER_BYTES - (128 << 10);
+
+    pub(super) const COLUMNS: &str = "version, queue, handler, message_id, topic, lane, is_fresh, state, attempt, \
+        is_redelivered, error, sent_at, waits_from, due_at, size, headers, payload";
+
+    /// A message with the producer's id.
+    ///
+    /// # Errors
+    ///
+    /// If the id or the event is invalid.
+    pub fn message(queue: &str, id: &str, event: Event) -> Result<Self, InvalidEvent> {
+        label("inbox", queue.to_owned())?;
+        let row = event.0?.into_row(&label("id", id.to_owned())?)?;
+        let not_before = row.not_before;
+        let mut message = Self::of_event(queue, &Outgoing::of_row(row));
+        if let Some(time) = not_before {
+            message.timing = Timing::At(time);
+            message.lane = None;
+        }
+        Ok(message)
+    }
+
+    /// A message for an event from the outbox.
+    #[must_use]
+    pub fn of_event(queue: &str, event: &Outgoing) -> Self {
+        let headers: Headers = event
+            .headers()
+            .map(|(name, value)| (name.into(), value.into()))
+            .collect();
+        Self {
+            handler: String::new(),
+            id: event.id().to_owned(),
+            topic: event.topic().to_owned(),
+            lane: event.key().map(|key| lane(queue, "", key.as_bytes())),
+            headers: encode_headers(&headers),
+            payload: event.payload().to_vec(),
+            timing: Timing::Now,
+        }
+    }
+
+    /// A copy for one handler. The id and the topic are only for operators: a delivery reads them from the headers.
+    #[must_use]
+    pub fn copy(handler: &str, [id, topic]: [&str; 2], message: Content<'_>, lane: Option<i64>, wait: Wait) -> Self {
+        let (payload, headers, sent) = message;
+        // A NUL is stored as three bytes.
+        let shown = |text: &str, bytes| {
+            let text = text.replace('\0', "\u{fffd}");
+            text[..text.floor_char_boundary(bytes)].to_owned()
+        };
+        Self {
+            handler: handler.to_owned(),
+            id: shown(id, MAX_KEY_BYTES),
+            topic: shown(topic, 255),
+            lane: lane.filter(|_| wait.holds_key),
+            headers: encode_headers(headers),
+            payload: payload.to_vec(),
+            timing: Timing::After(wait, sent),
+        }
+    }
+
+    /// The size of the payload and the headers.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.payload.len() + self.headers.len()
+    }
+
+    pub(super) fn values(&self, sql: &Syntax, queue: &str) -> String {
+        let now = sql.now;
+        let timing = match &self.timing {
+            Timing::Now => format!("'{}', 1, 0, NULL, {now}, {now}, {now}", State::Ready.name()),
+            Timing::At(time) => {
+                let due = format!("CASE WHEN {now} < {time} THEN {time} ELSE {now} END");
+                format!("'{}', 1, 0, NULL, {due}, {due}, {due}", State::Delayed.name())
+            }
+            Timing::After(wait, sent) => format!(
+                "'{}', {}, {}, {}, {}, {now}, {}",
+                wait.state.name(),
+                wait.attempt,
+                u8::from(wait.error.is_some()),
+                wait.error(sql),
+                milliseconds(*sent).min(LONGEST.as_millis() * 2),
+                wait.due(sql),
+            ),
+        };
+        format!(
+            "({VERSION}, {}, {}, {}, {}, {}, 1, {timing}, {}, {}, {})",
+            sql.text(queue),
+            sql.text(&self.handler),
+            sql.text(&self.id),
+            sql.text(&self.topic),
+            or_null(self.lane),
+            self.bytes(),
+            (sql.bytes)(&self.headers),
+            (sql.bytes)(&self.payload),
+        )
+    }
+}
+
+/// A message's payload, its headers, and when it was sent.
+type Content<'a> = (&'a [u8], &'a [(String, Vec<u8>)], SystemTime);
+
+/// A row that a subscription has leased.
+#[derive(Debug)]
+pub struct Taken {
+    /// The row's id.
+    pub position: i64,
+    /// The handler of a waiting copy. Empty for a message.
+    pub handler: String,
+    /// The message's id.
+    pub id: String,
+    /// The message's topic.
+    pub topic: String,
+    /// One more than the message's known failures.
+    pub attempt: u32,
+    /// Whether a handler may have been called for it before.
+    pub is_redelivered: bool,
+    /// When the message was sent or, if it was delayed, when it became due.
+    pub sent: SystemTime,
+    /// The headers.
+    pub headers: Headers,
+    /// The payload.
+    pub payload: Vec<u8>,
+}
+
+impl Taken {
+    pub(super) const COLUMNS: &str =
+        "id, handler, message_id, topic, attempt, is_redelivered, sent_at, headers, payload";
+
+    pub(super) fn read(row: &dyn Row) -> sqlx::Result<Self> {
+        Ok(Self {
+            position: row.number(0)?,
+            handler: row.text(1)?,
+            id: row.text(2)?,
+            topic: row.text(3)?,
+            attempt: row.count(4)?,
+            is_redelivered: row.number(5)? != 0,
+            sent: time_of(row.number(6)?),
+            headers: decode_headers(&row.optional_bytes(7)?.unwrap_or_default()).0,
+            payload: row.optional_bytes(8)?.unwrap_or_default(),
+        })
+    }
+}

@@ -1,0 +1,63 @@
+//! Sends the inbox's statements, and has the queries on lanes.
+//!
+//! Each change is sent together with its COMMIT, so a frozen process holds no lock.
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::backend::query::{QueryResult, Row};
+use crate::error::Error;
+use crate::error::transient::is_conflict;
+use crate::protocol::autonomous;
+use crate::protocol::connection::ConnectionGuard;
+
+/// The most ids or lanes in one statement. SQLite joins at most 500 queries, and MariaDB scans the table for a long list.
+pub(super) const MOST_IDS: usize = 400;
+
+/// Runs the statements in one round trip. Each commits before the next begins, and has to be safe to repeat.
+pub(super) async fn run<DB: Backend>(pool: &Pool<DB>, statements: &[String]) -> Result<QueryResult, Error> {
+    let statements: Vec<String> = statements.iter().map(|it| (DB::SYNTAX.committed)(it)).collect();
+    let mut guard = ConnectionGuard::of_pool(pool).await?;
+    let mut conflicts = 0;
+    loop {
+        match autonomous::send_or(&mut guard, statements.join("; "), Error::at_inbox).await {
+            Err(error) if conflicts < 3 && is_conflict(&error) => conflicts += 1,
+            result => return result,
+        }
+    }
+}
+
+pub(super) fn read<T>(rows: &[Box<dyn Row>], read: impl Fn(&dyn Row) -> sqlx::Result<T>) -> Result<Vec<T>, Error> {
+    let read: sqlx::Result<_> = rows.iter().map(|row| read(&**row)).collect();
+    read.map_err(Error::at_inbox)
+}
+
+/// The numbers in the first column, without nulls.
+pub(super) fn numbers(rows: &[Box<dyn Row>]) -> Result<Vec<i64>, Error> {
+    Ok(read(rows, |row| row.optional_number(0))?
+        .into_iter()
+        .flatten()
+        .collect())
+}
+
+/// An expression on the first row `h` of the lane `l.lane`. A row that has been taken stays first, even if a transaction
+/// with a lower id commits late.
+pub(super) fn of_first(expression: &str) -> String {
+    format!("(SELECT {expression} FROM idem_inbox AS h WHERE h.lane = l.lane ORDER BY h.is_fresh, h.id LIMIT 1)")
+}
+
+/// The id of the lane's first row, if that sleeps.
+pub(super) const SLEEPER: &str = "CASE WHEN h.due_at IS NULL THEN h.id END";
+
+/// Queries that return one row for each lane, with this expression on its first row.
+pub(super) fn firsts(lanes: &[i64], expression: &str) -> Vec<String> {
+    let select = |lanes: &[i64]| {
+        let lanes: Vec<String> = lanes.iter().map(|lane| format!("SELECT {lane} AS lane")).collect();
+        format!(
+            "SELECT {} FROM ({}) AS l",
+            of_first(expression),
+            lanes.join(" UNION ALL ")
+        )
+    };
+    lanes.chunks(MOST_IDS).map(select).collect()
+}

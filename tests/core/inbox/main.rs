@@ -1,0 +1,41 @@
+//! The inbox on each database: as a service's only broker, behind another broker, and as the end of webhooks.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    reason = "a test that cannot go on fails"
+)]
+#![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
+
+#[path = "."]
+mod postgres {
+    type Db = sqlx::Postgres;
+    const SERIAL: &str = "bigserial PRIMARY KEY";
+    mod contract;
+    mod queue;
+    mod waits;
+    mod webhooks;
+    mod world;
+}
+
+#[path = "."]
+mod mysql {
+    type Db = sqlx::MySql;
+    const SERIAL: &str = "bigint AUTO_INCREMENT PRIMARY KEY";
+    mod contract;
+    mod queue;
+    mod waits;
+    mod webhooks;
+    mod world;
+}
+
+#[path = "."]
+mod sqlite {
+    type Db = sqlx::Sqlite;
+    const SERIAL: &str = "integer PRIMARY KEY";
+    mod contract;
+    mod queue;
+    mod waits;
+    mod webhooks;
+    mod world;
+}

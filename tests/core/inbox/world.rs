@@ -1,0 +1,263 @@
+//! A database with an inbox, two handlers whose failures a test sets, and services that run them.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use idem::error::Marked;
+use idem::inbox::{Entry, Filter, State as Waits};
+use idem::{DeadLetters, Event, Tenant, Tx, idempotent};
+use idem_consume::inbox::Waiting;
+use idem_consume::service::{MessageId, Monitor, Router, State};
+use idem_consume::testing::InMemory;
+use idem_consume::{Consumer, Id, Inbox, Order, Service};
+use idem_tests::Fixture;
+use idem_tests::consuming::until;
+use sqlx::{AssertSqlSafe, Pool};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use super::{Db, SERIAL};
+
+#[derive(Clone, Copy)]
+pub(super) enum Fault {
+    Outage,
+    /// A failure that asks for an hour's delay.
+    Later,
+    /// The handler waits until the fault is gone.
+    Hang,
+    /// The handler fetches one row with this query.
+    Needs(&'static str),
+}
+
+/// The services' state. A call is named `HANDLER ID`, and a fault applies to the calls that begin with its name.
+#[derive(Clone, Default)]
+pub(super) struct Script {
+    faults: Arc<Mutex<Vec<(&'static str, Fault)>>>,
+    calls: Arc<Mutex<Vec<String>>>,
+}
+
+impl Script {
+    pub(super) fn fail(&self, calls: &'static str, fault: Fault) {
+        self.faults.lock().unwrap().push((calls, fault));
+    }
+
+    pub(super) fn fix(&self) {
+        self.faults.lock().unwrap().clear();
+    }
+
+    pub(super) fn count(&self, start: &str) -> usize {
+        let calls = self.calls.lock().unwrap();
+        calls.iter().filter(|call| call.starts_with(start)).count()
+    }
+
+    fn fault(&self, call: &str) -> Option<Fault> {
+        let faults = self.faults.lock().unwrap();
+        faults.iter().find(|it| call.starts_with(it.0)).map(|it| it.1)
+    }
+
+    pub(super) async fn perform(&self, tx: &mut Tx<'_, Db>, call: String) -> anyhow::Result<()> {
+        self.calls.lock().unwrap().push(call.clone());
+        while let Some(Fault::Hang) = self.fault(&call) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        match self.fault(&call) {
+            Some(Fault::Outage) => return Err(Marked::outage("the provider is down").into()),
+            Some(Fault::Later) => return Err(Marked::transient("not yet").retry_after(Duration::from_hours(1)).into()),
+            Some(Fault::Needs(query)) => drop(sqlx::query(query).fetch_one(&mut **tx).await?),
+            Some(Fault::Hang) | None => {}
+        }
+        let insert = format!("INSERT INTO applied (name) VALUES ('{call}')");
+        sqlx::raw_sql(AssertSqlSafe(insert)).execute(&mut **tx).await?;
+        Ok(())
+    }
+}
+
+#[idempotent(key = "id", consumer = "books", attempts = 5, redelivery = "1d", retain = "30d")]
+pub(super) async fn book(
+    tx: &mut Tx<'_, Db>,
+    MessageId(id): MessageId,
+    State(script): State<Script>,
+) -> anyhow::Result<()> {
+    script.perform(tx, format!("book {id}")).await
+}
+
+#[idempotent(key = "id", consumer = "mails", attempts = 5, redelivery = "1d", retain = "30d")]
+pub(super) async fn mail(
+    tx: &mut Tx<'_, Db>,
+    MessageId(id): MessageId,
+    State(script): State<Script>,
+) -> anyhow::Result<()> {
+    script.perform(tx, format!("mail {id}")).await
+}
+
+pub(super) struct World {
+    pub(super) fixture: Fixture<Db>,
+    pub(super) pool: Pool<Db>,
+    pub(super) inbox: Inbox<Db>,
+    /// With a broker, messages come from there, and only wait in the inbox.
+    pub(super) broker: Option<InMemory>,
+    pub(super) script: Script,
+}
+
+impl World {
+    pub(super) async fn new() -> Self {
+        let fixture = Fixture::<Db>::new().await;
+        let pool = fixture.pool(5).await;
+        let world = Self {
+            inbox: Inbox::new(&pool, "billing"),
+            fixture,
+            pool,
+            broker: None,
+            script: Script::default(),
+        };
+        world.inbox.migrate().await.unwrap();
+        DeadLetters::new(&world.pool).migrate().await.unwrap();
+        let table = format!("CREATE TABLE applied (number {SERIAL}, name varchar(200) NOT NULL)");
+        world.execute(&table).await;
+        world
+    }
+
+    /// One world without a broker, and one with.
+    pub(super) async fn both() -> [Self; 2] {
+        let mut behind = Self::new().await;
+        behind.broker = Some(InMemory::new());
+        [Self::new().await, behind]
+    }
+
+    pub(super) async fn execute(&self, sql: &str) {
+        sqlx::raw_sql(AssertSqlSafe(sql)).execute(&self.pool).await.unwrap();
+    }
+
+    /// Sends a message for each id, in one transaction. What precedes a `/` in an id is its key.
+    pub(super) async fn send(&self, topic: &str, ids: impl IntoIterator<Item: AsRef<str>>) {
+        let mut tx = idem::begin(&self.pool).await.unwrap();
+        for id in ids {
+            let id = id.as_ref();
+            let key = id.split_once('/').map(|(key, _)| key);
+            if let Some(broker) = &self.broker {
+                let header = key.map(|key| ("event-key", key.as_bytes()));
+                broker.publish_to(topic, id, header.as_slice(), "{}");
+            } else {
+                let event = key.into_iter().fold(Event::new(topic, &()), Event::key);
+                self.inbox.send(&mut tx, id, event).await.unwrap();
+            }
+        }
+        tx.commit().await.unwrap();
+    }
+
+    pub(super) fn consumer(&self, waiting: Waiting) -> Consumer {
+        let consumer = match &self.broker {
+            Some(broker) => Consumer::new("billing", broker.clone(), Id::Producer).order(Order::EventKey),
+            None => self.inbox.consumer(),
+        };
+        consumer.wait_in_inbox(waiting)
+    }
+
+    /// `paid` goes to both handlers, and `book` and `mail` to one each.
+    pub(super) fn routes(&self, waiting: Waiting) -> Router<Db, Script> {
+        let routes = self.consumer(waiting).on("paid", mail).on("paid", book);
+        routes.on("book", book).on("mail", mail)
+    }
+
+    /// The tests share a process, so each store has its own tenant.
+    pub(super) fn service(&self, routes: Router<Db, Script>) -> Service<Db, Script> {
+        let service = Service::new(&self.pool, "tests").tenant(&Tenant::new(self.fixture.name()).unwrap());
+        let service = service.state(self.script.clone()).consume(routes).pruner(None);
+        let waived = ["durability", "in-memory", "shared-consumer"];
+        waived.into_iter().fold(service, Service::waive)
+    }
+
+    pub(super) fn start(&self) -> Running {
+        Running::start(self.service(self.routes(Waiting::new())))
+    }
+
+    /// The calls that have taken effect and begin with this text, in order.
+    pub(super) async fn applied(&self, start: &str) -> Vec<String> {
+        let select = sqlx::query_scalar("SELECT name FROM applied ORDER BY number");
+        let mut all: Vec<String> = select.fetch_all(&self.pool).await.unwrap();
+        all.retain(|name| name.starts_with(start));
+        all
+    }
+
+    pub(super) async fn until_applied(&self, start: &str, count: usize) {
+        until(&format!("{count} of `{start}`"), async || {
+            self.applied(start).await.len() >= count
+        })
+        .await;
+    }
+
+    pub(super) async fn entries(&self) -> Vec<Entry> {
+        Filter::all().list(&self.pool, usize::MAX).await.unwrap()
+    }
+
+    /// Waits until the inbox has exactly these ids, in these states.
+    pub(super) async fn until_waiting(&self, wanted: &[(&str, Waits)]) {
+        until(&format!("{wanted:?}"), async || {
+            let entries = self.entries().await;
+            entries.iter().map(|it| (&*it.id, it.state)).eq(wanted.iter().copied())
+        })
+        .await;
+    }
+
+    pub(super) async fn letters(&self) -> Vec<String> {
+        let letters = DeadLetters::new(&self.pool)
+            .list(&idem::failures::Filter::all(), 100)
+            .await;
+        let describe = |it: idem::failures::Letter| format!("{}: {}", it.consumer, it.error);
+        letters.unwrap().into_iter().map(describe).collect()
+    }
+
+    /// Waits until nothing is left, stops the services, and checks that no message was given up.
+    pub(super) async fn finish(&self, services: impl IntoIterator<Item = Running>) {
+        if let Some(broker) = &self.broker {
+            broker.settled().await;
+        }
+        self.until_waiting(&[]).await;
+        for service in services {
+            until("health", async || service.monitor.health().is_healthy()).await;
+            service.stop().await;
+        }
+        assert_eq!(self.letters().await, [""; 0]);
+    }
+}
+
+pub(super) struct Running {
+    pub(super) monitor: Monitor,
+    pub(super) task: JoinHandle<Result<(), idem_consume::Error>>,
+    stop: CancellationToken,
+}
+
+impl Running {
+    pub(super) fn start(service: Service<Db, Script>) -> Self {
+        let monitor = service.monitor();
+        let stop = CancellationToken::new();
+        let task = tokio::spawn(service.run_until(stop.clone().cancelled_owned()));
+        Self { monitor, task, stop }
+    }
+
+    pub(super) async fn until_health_says(&self, text: &str) {
+        until(text, async || self.monitor.health().to_string().contains(text)).await;
+    }
+
+    pub(super) async fn stop(self) {
+        self.stop.cancel();
+        self.task.await.unwrap().unwrap();
+    }
+}
+
+pub(super) async fn refusal(service: Service<Db, Script>) -> String {
+    let error = service.run_until(std::future::pending::<()>()).await.unwrap_err();
+    format!("{:#}", anyhow::Error::from(error))
+}
+
+/// Asserts that these calls, named `HANDLER KEY/NUMBER`, count up from 0 for each handler and key.
+#[track_caller]
+pub(super) fn assert_in_order(applied: &[String]) {
+    let mut next = std::collections::HashMap::new();
+    for call in applied {
+        let (lane, number) = call.split_once('/').unwrap();
+        let next: &mut u32 = next.entry(lane).or_default();
+        assert_eq!(number, next.to_string(), "{lane}");
+        *next += 1;
+    }
+}
