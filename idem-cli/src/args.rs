@@ -3,6 +3,7 @@
 mod console;
 mod dead;
 mod effects;
+mod inbox;
 mod outbox;
 mod prune;
 mod time;
@@ -18,6 +19,7 @@ use crate::failure::Code;
 pub(crate) use console::ConsoleArgs;
 pub(crate) use dead::{DeadAction, DiscardArgs, FilterArgs, ReplayArgs, ShowArgs};
 pub(crate) use effects::{EffectsAction, ListArgs, SettleArgs};
+pub(crate) use inbox::{InboxAction, MessageChangeArgs, SendArgs};
 pub(crate) use outbox::{EventChangeArgs, EventFilterArgs, OutboxAction};
 pub(crate) use prune::{PruneArgs, WindowArgs};
 pub(crate) use time::Moment;
@@ -111,6 +113,9 @@ pub(crate) enum Command {
         /// The optional table that records operators' actions
         #[arg(long, conflicts_with_all = ["by_day", "upgrade", "archive", "letters", "outbox"])]
         history: bool,
+        /// The table of the inbox
+        #[arg(long, conflicts_with_all = ["by_day", "upgrade", "archive", "letters", "outbox", "history"])]
+        inbox: bool,
     },
 
     /// Create the table of claims, or upgrade it
@@ -129,6 +134,9 @@ pub(crate) enum Command {
         /// Also create the tables of the outbox
         #[arg(long)]
         outbox: bool,
+        /// Also create the table of the inbox
+        #[arg(long)]
+        inbox: bool,
     },
 
     /// Serve the web console, and print its link
@@ -194,6 +202,16 @@ pub(crate) enum Command {
     /// Inspect, retry, drop or resend the events that handlers have published
     #[command(subcommand, after_help = outbox::EXAMPLES)]
     Outbox(OutboxAction),
+
+    /// Inspect, run or drop the messages that wait in the inbox
+    #[command(subcommand, after_help = inbox::EXAMPLES)]
+    Inbox(InboxAction),
+
+    /// Add a message to an inbox
+    #[command(
+        after_help = "Example:\n  idem send billing invoice.paid '{\"cents\": 500}' --id pay-17 --key customer-7"
+    )]
+    Send(SendArgs),
 
     /// Remove the claims that are past their retention window
     ///

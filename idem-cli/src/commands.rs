@@ -11,11 +11,13 @@ mod effects;
 mod erase;
 mod forget;
 mod history;
+mod inbox;
 mod man;
 mod migrate;
 mod outbox;
 mod prune;
 mod schema;
+mod send;
 mod shared;
 mod status;
 
@@ -41,9 +43,11 @@ pub(crate) async fn run(cli: Cli) -> Result<Report, Failure> {
             letters,
             outbox,
             history,
+            inbox,
         } => {
             let chosen = [
                 (history, Part::History),
+                (inbox, Part::Inbox),
                 (letters, Part::Letters),
                 (outbox, Part::Outbox),
                 (by_day, Part::ByDay),
@@ -98,7 +102,8 @@ async fn dispatch<DB: Backend>(database: &Database<DB>, command: Command, is_jso
             by_day,
             letters,
             outbox,
-        } => migrate::run(database, by_day, letters, outbox).await,
+            inbox,
+        } => migrate::run(database, by_day, [letters, outbox, inbox]).await,
         Command::Console(args) => console::run(database, &args, is_json).await,
         Command::Status { exact, estimate } => status::run(database, exact, estimate).await,
         Command::Show(args) => claim::show(database, &args).await,
@@ -108,6 +113,8 @@ async fn dispatch<DB: Backend>(database: &Database<DB>, command: Command, is_jso
         Command::Dead(action) => dead::run(database, action).await,
         Command::Effects(action) => effects::run(database, action).await,
         Command::Outbox(action) => outbox::run(database, action).await,
+        Command::Inbox(action) => inbox::run(database, action).await,
+        Command::Send(args) => send::run(database, &args).await,
         Command::Prune(args) => prune::run(database, &args).await,
         Command::Days { action, retain, ahead } => days::run(database, action, retain, ahead).await,
         Command::Doctor { windows } => doctor::run(database, &windows).await,

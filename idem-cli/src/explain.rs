@@ -161,11 +161,15 @@ fn of_refused_statement(
             format!("the server at {} is read-only: {why}", target.place),
         )
         .remedy("connect to the primary; or, if this user's transactions are read-only by default, as another user"),
-        Some(Refusal::NoTable) if is_of_the_outbox(error) => {
+        Some(Refusal::NoTable) if step(error) == Some(Step::Outbox) => {
             Failure::new(Code::NoTable, format!("a table or column of the outbox is missing: {why}")).remedy(
                 "run `idem migrate --outbox`; if that fails too, a table of another program is called `outbox`: \
                  rename it, or use another schema",
             )
+        }
+        Some(Refusal::NoTable) if step(error) == Some(Step::Inbox) => {
+            Failure::new(Code::NoTable, format!("the inbox's table or one of its columns is missing: {why}"))
+                .remedy("run `idem migrate --inbox`")
         }
         // `require_claims` has already found whatever a plain `idem migrate` could add.
         Some(Refusal::NoTable) => Failure::new(Code::NoTable, format!("a table or column is missing: {why}"))
@@ -189,9 +193,11 @@ fn of_refused_statement(
     }
 }
 
-fn is_of_the_outbox(error: &(dyn Error + 'static)) -> bool {
-    let found = chain(error).find_map(|error| error.downcast_ref());
-    matches!(found, Some(idem::Error::Database { step: Step::Outbox, .. }))
+fn step(error: &(dyn Error + 'static)) -> Option<Step> {
+    match chain(error).find_map(|error| error.downcast_ref())? {
+        idem::Error::Database { step, .. } => Some(*step),
+        _ => None,
+    }
 }
 
 const READ_ONLY_FILE: &str =

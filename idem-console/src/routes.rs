@@ -11,13 +11,13 @@ use axum::response::Response;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use idem::Backend;
-use idem::operator::EventAction;
+use idem::operator::{EventAction, InboxAction};
 use tokio::time::timeout;
 
 use crate::access::Access;
 use crate::app::App;
 use crate::guard;
-use crate::pages::{effects, letters, message, outbox, overview};
+use crate::pages::{effects, inbox, letters, message, outbox, overview};
 use crate::problem::Problem;
 use crate::reply::{self, Answer, Reply};
 use crate::visit::Visit;
@@ -102,6 +102,9 @@ fn read<'a, DB: Backend>(app: &'a App<DB>, visit: &'a Visit, path: &[&str]) -> O
         ["effects"] => effects::list::show(app, visit).boxed(),
         ["effects", key] => effects::one::show(app, visit, key.parse().ok()?).boxed(),
         ["effects", key, "settle"] => effects::settle::ask(app, visit, key.parse().ok()?).boxed(),
+        ["inbox"] => inbox::show(app, visit).boxed(),
+        ["inbox", "run"] => inbox::ask(app, visit, InboxAction::Run).boxed(),
+        ["inbox", "drop"] => inbox::ask(app, visit, InboxAction::Drop).boxed(),
         ["outbox"] => outbox::list::show(app, visit).boxed(),
         ["outbox", "drop"] => outbox::change::ask(app, visit, EventAction::Drop).boxed(),
         ["outbox", "resend"] => outbox::change::ask(app, visit, EventAction::Resend).boxed(),
@@ -118,6 +121,8 @@ fn change<'a, DB: Backend>(app: &'a Arc<App<DB>>, visit: &'a Visit, path: &[&str
         ["letters", "drop"] => async { letters::bulk::start(app, visit, true) }.boxed(),
         ["letters", id, "correct"] => letters::correct::submit(app, visit, id.parse().ok()?).boxed(),
         ["effects", key, "settle"] => effects::settle::submit(app, visit, key.parse().ok()?).boxed(),
+        ["inbox", "run"] => inbox::submit(app, visit, InboxAction::Run).boxed(),
+        ["inbox", "drop"] => inbox::submit(app, visit, InboxAction::Drop).boxed(),
         ["outbox", "retry"] => outbox::change::retry(app, visit).boxed(),
         ["outbox", "drop"] => outbox::change::submit(app, visit, EventAction::Drop).boxed(),
         ["outbox", "resend"] => outbox::change::submit(app, visit, EventAction::Resend).boxed(),

@@ -6,7 +6,7 @@ use idem::doctor::{Report, Severity};
 use idem::effects::{Ledger, Status};
 use idem::failures::Backlog;
 use idem::operator::Operator;
-use idem::{Backend, DeadLetters, Outbox};
+use idem::{Backend, DeadLetters, Outbox, inbox};
 use sqlx::Pool;
 
 use crate::problem::{Problem, if_used};
@@ -17,9 +17,9 @@ use crate::text::{self, MOST_COUNTED, at_least, count};
 #[non_exhaustive]
 pub struct Concern {
     /// `letters`, `marked_letters`, `no_replayer`, `uncertain_effects`, `too_old_effects`, `stranded_effects`,
-    /// `dead_events`, `refused_events`, `no_relay`, `outbox_lag`, `doctor` or `unreadable`.
+    /// `dead_events`, `refused_events`, `no_relay`, `outbox_lag`, `inbox_outage`, `inbox_lag`, `doctor` or `unreadable`.
     pub kind: &'static str,
-    /// How many letters, effects or events it is about, if that is known.
+    /// How many letters, effects, events or messages it is about, if that is known.
     pub count: Option<u64>,
     /// Whether counting stopped early, so that there may be more.
     pub may_be_more: bool,
@@ -76,7 +76,7 @@ impl Concern {
     }
 }
 
-/// What needs a person among the effects, the dead letters and the outbox. Letters are counted up to 10,000 for each
+/// What needs a person among the effects, the dead letters, the inbox and the outbox. Letters are counted up to 10,000 for each
 /// consumer. The doctor is not asked, since that can take long: see [`Concern::of_report`].
 ///
 /// A feature whose tables do not exist has no concerns. A failure to read is itself a concern.
@@ -89,7 +89,9 @@ pub async fn concerns<DB: Backend>(pool: &Pool<DB>) -> Vec<Concern> {
     let effects = Ledger::new(pool).counts().await.map(|counts| of_effects(&counts));
     let letters = of_letters(&DeadLetters::new(pool)).await;
     let outbox = Outbox::new(pool).status().await.map(of_outbox);
-    let each = [effects, letters, outbox]
+    let inbox = inbox::Filter::all().groups(pool).await;
+    let inbox = inbox.map(|groups| groups.iter().filter_map(of_inbox).collect());
+    let each = [effects, letters, inbox, outbox]
         .into_iter()
         .flat_map(|part| match if_used(part) {
             Ok(concerns) => concerns.unwrap_or_default(),
@@ -181,6 +183,32 @@ async fn of_letters<DB: Backend>(letters: &DeadLetters<DB>) -> Result<Vec<Concer
 
 pub(crate) const START_A_REPLAYER: &str = "A replayer picks up marked letters within seconds. If these stay, start your \
     service, or run `DeadLetters::worker` for their consumer.";
+
+fn of_inbox(group: &inbox::Group) -> Option<Concern> {
+    let messages = count(group.messages, "message");
+    let whose = group.handler.as_ref().unwrap_or(&group.queue);
+    let concern = match group.state {
+        inbox::State::Outage => Concern::new(
+            "inbox_outage",
+            format!("An outage holds up {messages} for `{whose}`"),
+            "Look at the error. The messages go on by themselves once the outage is over.",
+        ),
+        inbox::State::Ready if group.overdue > Duration::from_mins(1) => Concern::new(
+            "inbox_lag",
+            format!(
+                "`{whose}` is {} behind, with {messages} to do",
+                text::duration(group.overdue)
+            ),
+            "Start your service, or look at its health. If it is only busy, run more processes.",
+        ),
+        _ => return None,
+    };
+    Some(
+        concern
+            .counting(group.messages, false)
+            .shown_by("idem inbox status", "/inbox", "See the inbox"),
+    )
+}
 
 pub(crate) fn of_outbox(status: idem::outbox::Status) -> Vec<Concern> {
     let mut concerns = Vec::new();

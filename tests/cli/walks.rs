@@ -5,6 +5,7 @@ mod archives;
 mod arguments;
 mod connections;
 mod effects;
+mod inbox;
 mod letters;
 mod operator;
 mod outbox;
@@ -47,6 +48,7 @@ async fn every_error_has_a_remedy_that_works() {
     letters::walk(&mut operator).await;
     effects::walk(&mut operator).await;
     outbox::walk(&mut operator).await;
+    inbox::walk(&mut operator).await;
     archives::walk(&mut operator).await;
     connections::urls(&mut operator).await;
     connections::addresses(&mut operator).await;

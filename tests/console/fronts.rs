@@ -24,6 +24,8 @@ pub(crate) enum Change<'a> {
     Settle(EffectKey, &'a str),
     ResendAll,
     Erase(&'a str),
+    /// Does this, `run` or `drop`, to the inbox's delayed messages.
+    Inbox(&'a str),
 }
 
 /// What a front has shown, from its question to its result.
@@ -81,6 +83,10 @@ impl Front {
             .await
     }
 
+    pub(crate) async fn inbox(&self) -> String {
+        self.read("/inbox", &["inbox", "list"]).await
+    }
+
     pub(crate) async fn history(&self, key: &str) -> String {
         self.read(&format!("/message?id={key}"), &["history", key]).await
     }
@@ -114,6 +120,7 @@ async fn ask_console<'f>(site: &'f Site, change: Change<'_>) -> Question<'f> {
         ),
         Change::ResendAll => ("/outbox/resend".to_owned(), String::new(), String::new()),
         Change::Erase(key) => ("/message/erase".to_owned(), format!("id={key}"), String::new()),
+        Change::Inbox(verb) => (format!("/inbox/{verb}"), "state=delayed".to_owned(), String::new()),
     };
     let page = site.get(&format!("{path}?{query}")).await;
     Question::Page(site, path, page.form() + &fields, page)
@@ -134,6 +141,7 @@ async fn ask_terminal(url: &str, change: Change<'_>) -> Question<'static> {
         Change::Settle(key, answer) => format!("effects settle {key} --{}", answer.replace(' ', "-")),
         Change::ResendAll => "outbox resend --all".to_owned(),
         Change::Erase(key) => format!("erase {key}"),
+        Change::Inbox(verb) => format!("inbox {verb} --state delayed"),
     };
     let environment = [("DATABASE_URL", url), ("IDEM_OPERATOR", "on-call"), ("NO_COLOR", "1")];
     let mut terminal = Terminal::start(&line.split(' ').collect::<Vec<_>>(), &environment);
@@ -158,11 +166,8 @@ impl Question<'_> {
                 if !is_refused {
                     let location = answer.header("location").to_owned();
                     // A job logs its start and its end.
-                    let entries = if path.ends_with("/drop") || path.ends_with("/replay") {
-                        2
-                    } else {
-                        0
-                    };
+                    let is_job = ["/letters/drop", "/letters/replay"].contains(&path.as_str());
+                    let entries = if is_job { 2 } else { 0 };
                     crate::until("the job", async || site.log().len() >= logged + entries).await;
                     answer = site.get(&location).await;
                 }

@@ -45,7 +45,39 @@ through_both! {
     a_correction_is_checked_and_recorded
     erasing_removes_the_data_and_still_prevents_a_second_run
     erasing_names_what_is_unfinished
+    waiting_messages_are_shown_run_and_dropped_unless_they_are_taken
     without_the_history_a_change_is_made_and_not_recorded
+}
+
+async fn waiting_messages_are_shown_run_and_dropped_unless_they_are_taken(store: &Store<Db>, front: &Front) {
+    let inbox = idem::inbox::Queue::new(&store.pool, "billing");
+    inbox.migrate().await.unwrap();
+    let send = async |id| {
+        let tomorrow = std::time::SystemTime::now() + Duration::from_hours(24);
+        let mut tx = store.pool.begin().await.unwrap();
+        let event = idem::Event::new("remind", &1).not_before(tomorrow);
+        inbox.send(&mut tx, id, event).await.unwrap();
+        tx.commit().await.unwrap();
+    };
+    send("early").await;
+    front.make(Change::Inbox("run")).await.done(&["1 message"]);
+    send("unwanted").await;
+    send("<b>busy").await;
+    let shown = front.inbox().await;
+    has(&shown, &["early", "ready", "unwanted", "delayed", "busy"]);
+    assert_eq!(shown.contains("<b>"), matches!(front, Front::CommandLine(_)));
+
+    let question = front.ask(Change::Inbox("drop")).await;
+    execute(store, "UPDATE idem_inbox SET owner = 7 WHERE id = 3").await;
+    send("late").await;
+    question.confirm().await.done(&["for good", "changed"]);
+    let left = idem::inbox::Filter::all().list(&store.pool, 10).await.unwrap();
+    let left: Vec<String> = left.iter().map(|it| format!("{} {}", it.id, it.state.name())).collect();
+    assert_eq!(left, ["early ready", "<b>busy taken", "late delayed"]);
+    has(
+        &front.history("unwanted").await,
+        &["dropped the message from the inbox"],
+    );
 }
 
 async fn execute(store: &Store<Db>, statement: &'static str) {

@@ -21,7 +21,7 @@ struct Document {
     /// The earlier name of `days_created`.
     #[serde(skip_serializing_if = "Option::is_none")]
     partitions_created: Option<u32>,
-    /// Only with --letters or --outbox.
+    /// Only with --letters, --outbox or --inbox.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     side_tables: Vec<&'static str>,
     /// What is left for the operator to do.
@@ -29,14 +29,16 @@ struct Document {
     warnings: Vec<String>,
 }
 
+/// Whether the tables of letters, of the outbox and of the inbox are wanted.
+type Features = [bool; 3];
+
 const RIGHTS: &str = "the right to create tables and indexes (PostgreSQL: CREATE on the schema, and to upgrade an \
     existing table, its ownership)";
 
 pub(super) async fn run<DB: Backend>(
     database: &Database<DB>,
     by_day: bool,
-    letters: bool,
-    outbox: bool,
+    features: Features,
 ) -> Result<Report, Failure> {
     if by_day {
         super::days::require_postgres(database)?;
@@ -74,7 +76,7 @@ pub(super) async fn run<DB: Backend>(
         text = format!("{text}\n{}", super::days::created(created));
         days_created = Some(created);
     }
-    let side_tables = side_tables(&database.pool, letters, outbox)
+    let side_tables = side_tables(&database.pool, features)
         .await
         .map_err(database.explain(RIGHTS))?;
     if !side_tables.is_empty() {
@@ -98,8 +100,7 @@ pub(super) async fn run<DB: Backend>(
 /// Creates the tables of the features that were asked for, and returns their names.
 async fn side_tables<DB: Backend>(
     pool: &Pool<DB>,
-    letters: bool,
-    outbox: bool,
+    [letters, outbox, inbox]: Features,
 ) -> Result<Vec<&'static str>, idem::Error> {
     let mut tables = Vec::new();
     if letters {
@@ -111,6 +112,10 @@ async fn side_tables<DB: Backend>(
         let names = idem::sql::OUTBOX_TABLES.iter().map(|table| table.name);
         tables.retain(|name| names.clone().all(|shared| shared != *name));
         tables.extend(names);
+    }
+    if inbox {
+        idem::inbox::Queue::new(pool, "").migrate().await?;
+        tables.push(idem::sql::INBOX_TABLE.name);
     }
     Ok(tables)
 }

@@ -18,6 +18,7 @@ pub(super) enum Part {
     Letters,
     Outbox,
     History,
+    Inbox,
 }
 
 #[derive(Serialize)]
@@ -38,6 +39,7 @@ pub(super) fn run(kind: Option<Kind>, part: Part, url: Option<&str>) -> Result<R
     let tables = match part {
         Part::Outbox => sql::OUTBOX_TABLES,
         Part::History => &[sql::HISTORY_TABLE],
+        Part::Inbox => &[sql::INBOX_TABLE],
         _ => sql::SIDE_TABLES,
     };
     let side_tables = |create: fn(&SideTable) -> String| tables.iter().map(create).collect::<Vec<_>>().join("\n");
@@ -46,15 +48,17 @@ pub(super) fn run(kind: Option<Kind>, part: Part, url: Option<&str>) -> Result<R
         (Kind::Postgres, Part::ByDay) => sql::POSTGRES_BY_DAY,
         (Kind::Postgres, Part::Upgrade) => sql::POSTGRES_UPGRADE,
         (Kind::Postgres, Part::Archive) => sql::POSTGRES_ARCHIVE,
-        (Kind::Postgres, Part::Letters | Part::Outbox | Part::History) => &side_tables(SideTable::postgres),
+        (Kind::Postgres, Part::Letters | Part::Outbox | Part::History | Part::Inbox) => {
+            &side_tables(SideTable::postgres)
+        }
         (Kind::MySql, Part::Table) => sql::MYSQL,
         (Kind::MySql, Part::Upgrade) => sql::MYSQL_UPGRADE,
         (Kind::MySql, Part::Archive) => sql::MYSQL_ARCHIVE,
-        (Kind::MySql, Part::Letters | Part::Outbox | Part::History) => &side_tables(SideTable::mysql),
+        (Kind::MySql, Part::Letters | Part::Outbox | Part::History | Part::Inbox) => &side_tables(SideTable::mysql),
         (Kind::Sqlite, Part::Table) => sql::SQLITE,
         (Kind::Sqlite, Part::Upgrade) => sql::SQLITE_UPGRADE,
         (Kind::Sqlite, Part::Archive) => sql::SQLITE_ARCHIVE,
-        (Kind::Sqlite, Part::Letters | Part::Outbox | Part::History) => &side_tables(SideTable::sqlite),
+        (Kind::Sqlite, Part::Letters | Part::Outbox | Part::History | Part::Inbox) => &side_tables(SideTable::sqlite),
         (Kind::MySql | Kind::Sqlite, Part::ByDay) => {
             return Err(super::days::only_postgres(kind));
         }

@@ -8,10 +8,11 @@ use crate::text::{count, visible};
 use crate::view::parts::{Tone, badge, banner, icon, prose};
 use crate::visit::Visit;
 
-const SECTIONS: [(&str, &str); 4] = [
+const SECTIONS: [(&str, &str); 5] = [
     ("/", "Overview"),
     ("/letters", "Dead letters"),
     ("/effects", "Effects"),
+    ("/inbox", "Inbox"),
     ("/outbox", "Outbox"),
 ];
 
@@ -80,15 +81,18 @@ fn header(visit: &Visit) -> Markup {
 /// What the last change did. The address only chooses among these texts, so a link cannot put words on the page.
 fn notice(visit: &Visit) -> Option<String> {
     let number = |name| visit.params.parsed::<u64>(name).ok().flatten().unwrap_or(0);
-    let events = count(number("changed"), "event");
-    let notice = match visit.params.get("notice").filter(|_| visit.who.is_some())? {
+    let kind = visit.params.get("notice").filter(|_| visit.who.is_some())?;
+    let noun = if kind.starts_with("inbox-") { "message" } else { "event" };
+    let changed = count(number("changed"), noun);
+    let notice = match kind {
         "paused" => "The consumer is paused in this process. Its running deliveries still finish.".to_owned(),
         "resumed" => "The consumer is resumed.".to_owned(),
         "settled" => "The effect is settled.".to_owned(),
         "erased" => "The data is erased.".to_owned(),
-        "retried" => format!("{events} will be tried again at once."),
-        "dropped" => format!("Dropped {events}."),
-        "resent" => format!("Put {events} back into the outbox."),
+        "retried" => format!("{changed} will be tried again at once."),
+        "dropped" | "inbox-dropped" => format!("Dropped {changed}."),
+        "inbox-ran" => format!("Your service takes {changed} when it next looks."),
+        "resent" => format!("Put {changed} back into the outbox."),
         _ => return None,
     };
     let notice = match number("already") {
@@ -102,7 +106,7 @@ fn notice(visit: &Visit) -> Option<String> {
         0 => notice,
         spared => format!(
             "{notice} Spared {} that had changed since you were asked.",
-            count(spared, "event")
+            count(spared, noun)
         ),
     })
 }

@@ -1,0 +1,52 @@
+//! `idem send` adds a message to an inbox.
+
+use std::io::Read as _;
+use std::time::SystemTime;
+
+use idem::inbox::{NewRow, Queue};
+use idem::{Backend, Event};
+use serde_json::json;
+
+use crate::args::SendArgs;
+use crate::database::Database;
+use crate::failure::Failure;
+use crate::report::Report;
+use crate::text;
+
+pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SendArgs) -> Result<Report, Failure> {
+    let message = message(args).map_err(|what| {
+        Failure::usage(format!("the message cannot be sent: {}", text::shown(&what)))
+            .remedy("correct that, and try again")
+    })?;
+    let sent = Queue::new(&database.pool, &args.inbox).put(&[message]).await;
+    sent.map_err(database.explain("INSERT on idem_inbox"))?;
+    let text = format!(
+        "sent `{}` to the inbox `{}`",
+        text::shown(&args.id),
+        text::shown(&args.inbox)
+    );
+    Report::new(text, &json!({ "inbox": args.inbox, "id": args.id }))
+}
+
+fn message(args: &SendArgs) -> Result<NewRow, String> {
+    let mut payload = args.payload.clone().unwrap_or_default().into_bytes();
+    if let Some(path) = &args.file {
+        // One byte more than fits is enough for the refusal.
+        let most = idem::message::MAX_EVENT_BYTES as u64 + 1;
+        let read = std::fs::File::open(path).and_then(|file| file.take(most).read_to_end(&mut payload));
+        read.map_err(|error| format!("{}: {error}", path.display()))?;
+    }
+    let mut event = Event::bytes(&args.kind, &args.content_type, payload.clone());
+    event = args.key.iter().fold(event, Event::key);
+    if let Some(delay) = args.delay {
+        event = event.not_before(SystemTime::now().checked_add(delay).ok_or("the delay is too long")?);
+    }
+    let message = NewRow::message(&args.inbox, &args.id, event).map_err(|error| error.to_string())?;
+    if args.content_type == "application/json" {
+        let json = payload.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&payload);
+        let parsed = serde_json::from_slice::<serde::de::IgnoredAny>(json);
+        parsed
+            .map_err(|error| format!("the payload is not JSON ({error}); for another format, pass `--content-type`"))?;
+    }
+    Ok(message)
+}
