@@ -3,7 +3,7 @@
 //! until Ctrl-C.
 //!
 //! ```text
-//! cargo run --example shop                      # on SQLite and a broker in memory
+//! cargo run --example shop                      # on a SQLite file, without a broker
 //! DATABASE_URL=postgres://… BROKER_URL=nats://… cargo run --example shop --features shop    # or amqp://…
 //! ```
 //!
@@ -18,8 +18,7 @@ mod trouble;
 mod world;
 
 use idem_console::{Access, Console};
-use idem_consume::Service;
-use idem_consume::testing::InMemory;
+use idem_consume::{Inbox, Service};
 use sqlx::Pool;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions};
 
@@ -57,26 +56,33 @@ async fn without_servers() -> anyhow::Result<()> {
         .connect_with(options)
         .await?;
     sqlx::raw_sql(TABLES).execute(&pool).await?;
-    let broker = InMemory::new();
-    let shop = trouble::extend(on_sqlite::shop(&pool, broker.clone(), broker.clone()), &pool, broker);
+    let inbox = Inbox::new(&pool, "shop");
+    let shop = trouble::extend(on_sqlite::shop(&pool, inbox.consumer(), inbox.clone()), &pool, inbox).await?;
     let revenue = async || sqlx::query_as(REVENUE).fetch_one(&pool).await;
-    // This demonstration may lose what its broker holds at the end. A real shop needs a real broker.
-    open(shop.waive("in-memory"), &pool, revenue, trouble::bustle(&pool)).await
+    open(shop, &pool, revenue, trouble::bustle(&pool)).await
 }
 
 #[cfg(feature = "shop")]
 async fn on_servers(url: &str) -> anyhow::Result<()> {
-    use idem_consume::{nats, rabbitmq};
+    use idem_consume::{Consumer, Id, nats, rabbitmq};
 
     let pool = sqlx::PgPool::connect(&setting("DATABASE_URL", "postgres://postgres@127.0.0.1:5432/postgres")).await?;
     let name = setting("STREAM", "orders");
     let shop = if url.starts_with("amqp") {
         let queue = rabbitmq::Queue::new(url, name).declare().bind("amq.topic", "orders.#");
         let publisher = idem_outbox::RabbitMq::new(url, "amq.topic");
-        on_postgres::shop(&pool, queue.single_active_consumer(), publisher)
+        on_postgres::shop(
+            &pool,
+            Consumer::new("shop", queue.single_active_consumer(), Id::Event),
+            publisher,
+        )
     } else {
         let stream = nats::Stream::new(url, name, "shop").declare(["orders.>"]);
-        on_postgres::shop(&pool, stream, idem_outbox::Nats::new(url))
+        on_postgres::shop(
+            &pool,
+            Consumer::new("shop", stream, Id::Event),
+            idem_outbox::Nats::new(url),
+        )
     };
     sqlx::raw_sql(TABLES).execute(&pool).await?;
     let revenue = async || sqlx::query_as(REVENUE).fetch_one(&pool).await;

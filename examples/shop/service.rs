@@ -4,7 +4,7 @@ use idem::effects::Provider;
 use idem::outbox::Publisher;
 use idem::{Event, Tx, idempotent};
 use idem_consume::service::{Json, MessageId, State};
-use idem_consume::{Broker, Consumer, Id, Order, Service};
+use idem_consume::{Consumer, Order, Service};
 use sqlx::Pool;
 
 use crate::world::{Payments, Purchase};
@@ -39,16 +39,17 @@ async fn paid(
 
 #[idempotent(key = "order.id", consumer = "shipping", attempts = 5, retain = "forever", coalesce)]
 async fn ship(tx: &mut Tx<'_, Db>, Json(order): Json<Purchase>) -> anyhow::Result<()> {
-    let update = sqlx::query("UPDATE orders SET state = 'shipped' WHERE id = $1");
-    update.bind(&order.id).execute(&mut **tx).await?;
+    // On an inbox, `placed` may still be waiting. `fetch_one` then fails, and the message is tried again.
+    let update = sqlx::query("UPDATE orders SET state = 'shipped' WHERE id = $1 RETURNING id");
+    update.bind(&order.id).fetch_one(&mut **tx).await?;
     tx.publish(Event::new("orders.shipped", &order))?;
     Ok(())
 }
 
 #[idempotent(key = "order.id", consumer = "cancellations", attempts = 5, retain = "forever")]
 async fn cancelled(tx: &mut Tx<'_, Db>, Json(order): Json<Purchase>) -> anyhow::Result<()> {
-    let update = sqlx::query("UPDATE orders SET state = 'cancelled' WHERE id = $1");
-    update.bind(&order.id).execute(&mut **tx).await?;
+    let update = sqlx::query("UPDATE orders SET state = 'cancelled' WHERE id = $1 RETURNING id");
+    update.bind(&order.id).fetch_one(&mut **tx).await?;
     Ok(())
 }
 
@@ -59,8 +60,8 @@ async fn project(tx: &mut Tx<'_, Db>, MessageId(id): MessageId, Json(order): Jso
     Ok(())
 }
 
-pub(crate) fn shop(pool: &Pool<Db>, orders: impl Broker, publisher: impl Publisher + 'static) -> Service<Db, Payments> {
-    let orders = Consumer::new("shop", orders, Id::Event)
+pub(crate) fn shop(pool: &Pool<Db>, orders: Consumer, publisher: impl Publisher + 'static) -> Service<Db, Payments> {
+    let orders = orders
         .order(Order::EventKey)
         .on("orders.placed", placed)
         .on("orders.paid", paid)

@@ -9,8 +9,7 @@ use idem::error::Marked;
 use idem::outbox::{Outgoing, PublishError, Publisher};
 use idem::{Event, Outbox, Tx, idempotent};
 use idem_consume::service::Json;
-use idem_consume::testing::InMemory;
-use idem_consume::{Consumer, Id, Service};
+use idem_consume::{Inbox, Service};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sqlx::{Sqlite, SqlitePool};
@@ -53,7 +52,7 @@ async fn sold(
 }
 
 /// A broker that refuses the first parcel it sees, once.
-struct Moody(InMemory, Mutex<HashSet<String>>);
+struct Moody(Inbox<Sqlite>, Mutex<HashSet<String>>);
 
 impl Publisher for Moody {
     async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
@@ -71,21 +70,25 @@ impl Publisher for Moody {
 }
 
 /// Adds a till with its own queue, and a relay that keeps what it has sent.
-pub(crate) fn extend(
+pub(crate) async fn extend(
     shop: Service<Sqlite, Payments>,
     pool: &SqlitePool,
-    broker: InMemory,
-) -> Service<Sqlite, Payments> {
-    let sales = InMemory::new();
+    orders: Inbox<Sqlite>,
+) -> anyhow::Result<Service<Sqlite, Payments>> {
+    let sales = Inbox::new(pool, "counter");
+    sales.migrate().await?;
+    let mut tx = pool.begin().await?;
     for (number, currency) in (1..).zip(["EUR", "EUR", "EUR", "EURO", "EUR"]) {
         let id = format!("sale-{number}");
         let sale = json!({ "id": id, "cents": 1250 * number, "currency": currency });
-        sales.publish_to("sales.made", &id, &[], sale.to_string());
+        sales.send(&mut tx, &id, Event::new("sales.made", &sale)).await?;
     }
-    let relay = Outbox::new(pool).relay(Moody(broker, Mutex::default()));
-    shop.consume(Consumer::new("counter", sales, Id::Producer).on("sales.made", sold))
+    tx.commit().await?;
+    let relay = Outbox::new(pool).relay(Moody(orders, Mutex::default()));
+    Ok(shop
+        .consume(sales.consumer().on("sales.made", sold))
         .relay(relay.attempts(1).keep_sent(Duration::from_hours(24)))
-        .replay_every(Duration::from_secs(1))
+        .replay_every(Duration::from_secs(1)))
 }
 
 /// Sends a parcel's events and some broken orders, and then a steady trickle of good ones.

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use idem_consume::{nats, rabbitmq};
+use idem_consume::inbox::Waiting;
+use idem_consume::{Id, Inbox, nats, rabbitmq};
 
 type Db = sqlx::Postgres;
 include!("../../examples/shop/service.rs");
@@ -18,15 +19,26 @@ async fn main() -> anyhow::Result<()> {
         .max_connections(6)
         .acquire_timeout(LEASE);
     let pool = options.connect_lazy(&setting("DATABASE_URL", ""))?;
-    let service = if url.starts_with("amqp") {
+    let service = if url.is_empty() {
+        let inbox = Inbox::new(&pool, "shop");
+        with_short_leases(&pool, inbox.consumer(), inbox)
+    } else if url.starts_with("amqp") {
         let queue = rabbitmq::Queue::new(&url, "orders")
             .declare()
             .bind("amq.topic", "orders.#");
         let publisher = idem_outbox::RabbitMq::new(&url, "amq.topic");
-        with_short_leases(&pool, queue.single_active_consumer(), publisher)
+        with_short_leases(
+            &pool,
+            Consumer::new("shop", queue.single_active_consumer(), Id::Event),
+            publisher,
+        )
     } else {
         let stream = nats::Stream::new(&url, "orders", "shop").declare(["orders.>"]);
-        with_short_leases(&pool, stream.ack_wait(LEASE), idem_outbox::Nats::new(&url))
+        with_short_leases(
+            &pool,
+            Consumer::new("shop", stream.ack_wait(LEASE), Id::Event),
+            idem_outbox::Nats::new(&url),
+        )
     };
     let monitor = service.monitor();
     tokio::spawn(async move {
@@ -50,9 +62,12 @@ async fn main() -> anyhow::Result<()> {
 
 fn with_short_leases(
     pool: &Pool<Db>,
-    orders: impl Broker,
+    mut orders: Consumer,
     publisher: impl Publisher + 'static,
 ) -> Service<Db, Payments> {
+    if setting("INBOX", "") == "true" {
+        orders = orders.wait_in_inbox(Waiting::new().lease(LEASE));
+    }
     let publisher = std::sync::Arc::new(publisher);
     let relay = idem::Outbox::new(pool)
         .relay(publisher.clone())

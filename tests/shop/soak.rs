@@ -35,3 +35,14 @@ async fn p1_on_rabbitmq() {
     )
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p19_on_the_inbox() {
+    soak(World::start(Broker::Inbox(None), Program::current()).await, &FAULTS).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p19_on_the_inbox_behind_nats() {
+    let broker = Broker::Inbox(Some(MessageServer::nats()));
+    soak(World::start(broker, Program::current()).await, &FAULTS).await;
+}

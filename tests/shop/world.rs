@@ -21,7 +21,7 @@ const TABLES: &str = "
     CREATE TABLE orders (id text PRIMARY KEY, cents bigint NOT NULL, state text NOT NULL);
     CREATE TABLE receipts (order_id text NOT NULL, charge text NOT NULL);
     CREATE TABLE revenue AS SELECT 0::bigint AS orders, 0::bigint AS cents;
-    CREATE TABLE log (what text, number bigint);
+    CREATE TABLE log (what text, number bigint, at bigserial);
     CREATE FUNCTION state() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO log VALUES (new.state, new.cents); RETURN NULL; END $$;
     CREATE FUNCTION sum() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO log VALUES ('projected', new.cents - old.cents); RETURN NULL; END $$;
     CREATE TRIGGER state AFTER UPDATE ON orders FOR EACH ROW EXECUTE FUNCTION public.state();
@@ -62,6 +62,8 @@ pub(crate) enum Fault<'a> {
 pub(crate) enum Broker {
     Nats(MessageServer),
     Rabbit(RabbitMq),
+    /// The inbox, alone or behind NATS.
+    Inbox(Option<MessageServer>),
 }
 
 pub(crate) struct World {
@@ -123,6 +125,12 @@ pub(crate) async fn soak(mut world: World, faults: &[Fault<'_>]) {
             found.len()
         );
     }
+    let overtaken = format!(
+        "SELECT count(*) FROM (SELECT number < lag(number) OVER (PARTITION BY what, number % {} ORDER BY at) AS is_late \
+         FROM log) AS steps WHERE is_late",
+        world.keys()
+    );
+    assert_eq!(world.number(&overtaken).await, 0);
     // Each poison message has a letter, or two if its acknowledgement was lost.
     let poison = "SELECT count(DISTINCT payload) FROM idem_dead_letters";
     assert_eq!(world.number(poison).await, slices);
@@ -158,13 +166,24 @@ impl World {
         world
     }
 
+    fn has_inbox(&self) -> bool {
+        matches!(self.broker, Broker::Inbox(_))
+    }
+
+    /// With an inbox, orders share keys, so that each handler has an order to keep.
+    fn keys(&self) -> i64 {
+        if self.has_inbox() { 97 } else { i64::MAX }
+    }
+
     fn process(&self, number: usize) -> Process {
         let Program { path, user } = &self.programs[number];
         let broker = match &self.broker {
-            Broker::Nats(nats) => nats.url().to_owned(),
+            Broker::Nats(nats) | Broker::Inbox(Some(nats)) => nats.url().to_owned(),
+            Broker::Inbox(None) => String::new(),
             Broker::Rabbit(rabbit) => rabbit.url(),
         };
         let mut command = Command::new(path);
+        command.env("INBOX", self.has_inbox().to_string());
         command.env("BROKER_URL", broker).env("ADMIN", "127.0.0.1:0");
         command.env(
             "DATABASE_URL",
@@ -186,7 +205,7 @@ impl World {
                 _ => &["orders.paid"],
             };
             for name in ["orders.placed"].iter().chain(next) {
-                idem::publish(&mut tx, Event::new(*name, &order).key(number))
+                idem::publish(&mut tx, Event::new(*name, &order).key(number % self.keys()))
                     .await
                     .unwrap();
             }
@@ -222,7 +241,8 @@ impl World {
             }
             Fault::CrashDatabase => block_in_place(|| self.server.restart_immediate()),
             Fault::RestartBroker => block_in_place(|| match &mut self.broker {
-                Broker::Nats(nats) => nats.restart_with(&[]),
+                Broker::Nats(nats) | Broker::Inbox(Some(nats)) => nats.restart_with(&[]),
+                Broker::Inbox(None) => self.server.restart_immediate(),
                 Broker::Rabbit(rabbit) => ["stop_app", "start_app"]
                     .into_iter()
                     .for_each(|it| rabbit.control(&[it])),
