@@ -5,6 +5,8 @@ mod cpu;
 mod database;
 mod deliver;
 mod effects;
+#[cfg(feature = "inbox")]
+mod inbox;
 mod link;
 mod measure;
 #[cfg(feature = "observe")]
@@ -39,6 +41,8 @@ const SUITES: &[&str] = &[
     "relay",
     #[cfg(feature = "relay")]
     "backlog",
+    #[cfg(feature = "inbox")]
+    "inbox",
     "pruning",
     "growth",
 ];

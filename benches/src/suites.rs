@@ -52,6 +52,8 @@ pub(crate) async fn run(suite: &str, kind: Kind) -> Result<()> {
         "relay" => Box::pin(crate::relay::under_strain(&scratch)).await,
         #[cfg(feature = "relay")]
         "backlog" => Box::pin(crate::relay::by_size(&scratch)).await,
+        #[cfg(feature = "inbox")]
+        "inbox" => Box::pin(crate::inbox::run(&scratch)).await,
         "pools" => pools(&mut report, &scratch).await,
         "pruning" => pruning(&mut report, &scratch).await,
         "growth" => {
