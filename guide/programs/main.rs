@@ -13,6 +13,8 @@ mod existing_code;
 #[rustfmt::skip]
 mod failures;
 #[rustfmt::skip]
+mod inbox;
+#[rustfmt::skip]
 mod keys;
 #[rustfmt::skip]
 mod observing;

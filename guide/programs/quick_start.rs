@@ -3,7 +3,7 @@
 #![allow(unreachable_pub, reason = "the handlers are written for a program of their own")]
 
 mod first_handler;
-#[path = "quick_start/in_memory.rs"]
-mod in_memory;
+#[path = "quick_start/on_a_file.rs"]
+mod on_a_file;
 #[path = "quick_start/on_servers.rs"]
 mod on_servers;

@@ -2,7 +2,7 @@
 
 use idem::{Event, Tx, idempotent};
 use idem_consume::service::Json;
-use idem_consume::{Broker, Consumer, Id, Service};
+use idem_consume::{Consumer, Service};
 
 use super::Db;
 
@@ -28,9 +28,7 @@ async fn receipt(tx: &mut Tx<'_, Db>, Json(payment): Json<Payment>) -> anyhow::R
     Ok(())
 }
 
-pub fn service(pool: &sqlx::Pool<Db>, broker: impl Broker) -> Service<Db> {
-    let routes = Consumer::new("payments", broker, Id::Producer)
-        .on("payments.received", credit)
-        .on("payments.credited", receipt);
+pub fn service(pool: &sqlx::Pool<Db>, consumer: Consumer) -> Service<Db> {
+    let routes = consumer.on("payments.received", credit).on("payments.credited", receipt);
     Service::new(pool, "tutorial").consume(routes)
 }

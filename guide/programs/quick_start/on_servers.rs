@@ -3,7 +3,7 @@
 
 mod handlers;
 
-use idem_consume::nats::Stream;
+use idem_consume::{Consumer, Id, nats::Stream};
 
 type Db = sqlx::Postgres;
 
@@ -22,6 +22,7 @@ async fn main() -> anyhow::Result<()> {
 
     let url = std::env::var("NATS_URL")?;
     let stream = Stream::new(&url, "payments", "tutorial").declare(["payments.>"]);
-    let service = handlers::service(&pool, stream).publish_to(idem_outbox::Nats::new(&url));
+    let consumer = Consumer::new("payments", stream, Id::Event);
+    let service = handlers::service(&pool, consumer).publish_to(idem_outbox::Nats::new(&url));
     Ok(service.admin("127.0.0.1:9090").run().await?)
 }
