@@ -79,10 +79,15 @@ pub(crate) struct Waits<DB: Backend> {
 
 #[derive(Default)]
 struct WaitsState {
-    /// For each handler in an outage, the end of its pause.
-    outages: BTreeMap<&'static str, (Instant, Impairment)>,
+    outages: BTreeMap<&'static str, Outage>,
     copies: u64,
     full: Option<Impairment>,
+}
+
+/// One handler's outage. It makes the health false until the handler gets through, or nothing waits for it.
+struct Outage {
+    paused_until: Instant,
+    _impairment: Impairment,
 }
 
 impl<DB: Backend> Waits<DB> {
@@ -135,28 +140,44 @@ impl<DB: Backend> Waits<DB> {
         Err(reason)
     }
 
-    /// How much longer this handler is paused.
-    pub(crate) fn pause(&self, handler: &str) -> Option<Duration> {
-        let (end, _) = *self.state().outages.get(handler)?;
-        end.checked_duration_since(Instant::now())
+    pub(crate) fn is_paused(&self, handler: &str) -> bool {
+        let outages = &self.state().outages;
+        outages.get(handler).is_some_and(|it| it.paused_until > Instant::now())
     }
 
-    /// Pauses the handler, and makes the health false until the handler succeeds or nothing waits for it.
+    /// Whether the handler may be called now. After a pause, one call goes first, because calls to a provider that hangs
+    /// would otherwise take all the places of the other handlers.
+    pub(crate) fn admit(&self, handler: &str) -> bool {
+        let now = Instant::now();
+        match self.state().outages.get_mut(handler) {
+            Some(outage) if outage.paused_until > now => return false,
+            Some(outage) => outage.paused_until = now + LONGEST_PAUSE,
+            None => {}
+        }
+        true
+    }
+
+    /// Pauses the handler. One message's `Retry-After` must not stop all others for long.
     pub(crate) fn met_outage(&self, handler: &'static str, pause: Duration, error: &str) {
-        // One message's `Retry-After` must not stop all others for long.
-        let end = Instant::now() + pause.min(LONGEST_PAUSE);
+        let paused_until = Instant::now() + pause.min(LONGEST_PAUSE);
         let error = &error[..error.floor_char_boundary(500)];
-        let impair = || {
-            (
-                end,
-                self.status
-                    .impair(format!("`{handler}` waits for an outage to end: {error}")),
-            )
+        let begin = || Outage {
+            paused_until,
+            _impairment: self
+                .status
+                .impair(format!("`{handler}` waits for an outage to end: {error}")),
         };
-        self.state().outages.entry(handler).or_insert_with(impair).0 = end;
+        self.state().outages.entry(handler).or_insert_with(begin).paused_until = paused_until;
     }
 
-    pub(crate) fn succeeded(&self, handler: &str) {
+    /// Lets another call try after this time, because the last one has not shown whether the handler's outage is over.
+    pub(crate) fn try_again(&self, handler: &str, pause: Duration) {
+        if let Some(outage) = self.state().outages.get_mut(handler) {
+            outage.paused_until = outage.paused_until.min(Instant::now() + pause);
+        }
+    }
+
+    pub(crate) fn end_outage(&self, handler: &str) {
         self.state().outages.remove(handler);
     }
 
@@ -178,7 +199,7 @@ impl<DB: Backend> Waits<DB> {
         let has_copies = |handler: &str| copies.iter().any(|(name, _)| name == handler);
         state
             .outages
-            .retain(|handler, (end, _)| *end > Instant::now() || has_copies(handler));
+            .retain(|handler, outage| outage.paused_until > Instant::now() || has_copies(handler));
         Ok(())
     }
 

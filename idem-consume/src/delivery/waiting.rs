@@ -50,24 +50,28 @@ impl<DB: Backend> Delivery<'_, DB> {
 
     /// Puts the call off if its handler is paused, and returns whether it is.
     pub(super) fn is_paused(&self, call: &mut HandlerCall<DB>) -> bool {
-        let pause = self.shared.waits.get().zip(call.target.consumer());
-        let Some(pause) = pause.and_then(|(waits, handler)| waits.pause(handler)) else {
-            return false;
-        };
-        let why = "its handler waits for an outage to end";
-        call.put_off(Obstacle::Pause, pause, why, self.received.clone());
-        true
+        let handler = self.shared.waits.get().zip(call.target.consumer());
+        let is_paused = handler.is_some_and(|(waits, handler)| !waits.admit(handler));
+        if is_paused {
+            let why = "its handler waits for an outage to end";
+            call.put_off(Obstacle::Pause, SHORT, why, self.received.clone());
+        }
+        is_paused
     }
 
-    /// Pauses a handler that has met an outage, and ends the outage of one that has succeeded.
+    /// Pauses a handler that has met an outage, and ends the outage of one that has got through.
     pub(super) fn note_outage(&self, call: &HandlerCall<DB>, judged: &Judged) {
-        if let Some((waits, handler)) = self.shared.waits.get().zip(call.target.consumer()) {
-            match (judged.verdict, judged.verdict.reason()) {
-                _ if judged.culprit == Culprit::Database => {}
-                (Verdict::Redeliver { after, .. }, Reason::Outage) => waits.met_outage(handler, after, &judged.error),
-                (_, Reason::Done) => waits.succeeded(handler),
-                _ => {}
+        let Some((waits, handler)) = self.shared.waits.get().zip(call.target.consumer()) else {
+            return;
+        };
+        match (judged.verdict, judged.verdict.reason(), judged.culprit) {
+            // The circuit breaker takes many missing rows for an outage. A pause would hold up the messages that write them.
+            (_, _, Culprit::MissingRow) => waits.end_outage(handler),
+            (Verdict::Redeliver { after, .. }, Reason::Outage, Culprit::Other) => {
+                waits.met_outage(handler, after, &judged.error);
             }
+            (_, Reason::Outage | Reason::Undecided | Reason::InFlight, _) => waits.try_again(handler, SHORT),
+            _ => waits.end_outage(handler),
         }
     }
 
@@ -85,12 +89,16 @@ impl<DB: Backend> Delivery<'_, DB> {
         };
         if self.is_copy {
             let all = calls.iter().filter_map(|call| self.wait_of(waits, call));
-            if let Some(wait) = all.max_by_key(|wait| (wait.holds_key, wait.after)) {
-                self.tracked.failed(&judged.error);
+            let wait = all.max_by_key(|wait| (wait.holds_key, wait.after))?;
+            self.tracked.failed(&judged.error);
+            // Only other messages can show whether this is an outage. If none succeeds, the health has to say so.
+            if judged.verdict.reason() == Reason::Undecided {
+                self.tracked.returned_in_doubt(wait.after);
+            } else {
                 self.tracked.returned(wait.after);
-                self.upstream.handle.wait_again(wait);
+                self.tracked.settled();
             }
-            self.tracked.settled();
+            self.upstream.handle.wait_again(wait);
             return None;
         }
         let waited = first_refused.map(|since| since.elapsed()).unwrap_or_default();
@@ -135,6 +143,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         };
         let state = match reason {
             _ if call.obstacle == Some(Obstacle::Order) => State::Behind,
+            _ if judged.culprit == Culprit::MissingRow => State::Failed,
             Reason::Outage | Reason::Undecided => State::Outage,
             Reason::Early => State::Early,
             Reason::InFlight => State::InFlight,

@@ -215,7 +215,7 @@ impl<DB: Backend> Pump<DB> {
         subscription.settle(settled).await?;
         subscription.keep(&handlers).await?;
         if let Some(waits) = &self.waits {
-            handlers.retain(|handler| waits.pause(handler).is_none());
+            handlers.retain(|handler| !waits.is_paused(handler));
             if self.counted.is_none_or(|at| at.elapsed() >= COUNT_EVERY) {
                 self.counted = Some(Instant::now());
                 waits.count().await?;

@@ -47,6 +47,42 @@ async fn p19_an_outage_of_the_mail_provider_holds_up_no_payment() {
 }
 
 #[tokio::test]
+async fn p19_a_provider_that_hangs_after_its_outage_gets_one_call_at_a_time() {
+    // SQLite has one writer, so a handler that hangs in its transaction stops all others.
+    if <Db as sqlx::Database>::NAME == "SQLite" {
+        return;
+    }
+    let world = World::new().await;
+    world.script.fail("mail first", Fault::Outage);
+    world.script.fail("mail", Fault::Hang);
+    world.send("mail", ["first"]).await;
+    let running = world.start();
+    running.until_health_says("`mails` waits for an outage").await;
+    world.send("mail", (0..20).map(|it| format!("more-{it}"))).await;
+    until("a call that hangs", async || world.script.count("mail more") > 0).await;
+    world.send("paid", (0..20).map(|it| format!("paid-{it}"))).await;
+    world.until_applied("book", 20).await;
+    world.script.fix();
+    world.finish([running]).await;
+    assert_eq!(world.applied("mail").await.len(), 41);
+}
+
+#[tokio::test]
+async fn p19_many_missing_rows_do_not_hold_up_the_message_that_writes_them() {
+    let world = World::new().await;
+    world.script.fail(
+        "book paid",
+        Fault::Needs("SELECT 1 FROM applied WHERE name = 'book placed'"),
+    );
+    world.send("book", (0..100).map(|it| format!("paid-{it}"))).await;
+    let running = world.start();
+    until("ten failures", async || world.script.count("book paid") >= 10).await;
+    world.send("book", ["placed"]).await;
+    world.finish([running]).await;
+    assert_eq!(world.applied("book").await.len(), 101);
+}
+
+#[tokio::test]
 async fn p19_a_migration_that_is_late_costs_no_attempt() {
     for world in World::both().await {
         world.script.fail("book", Fault::Needs("SELECT count(cents) FROM late"));
