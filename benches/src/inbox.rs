@@ -107,7 +107,7 @@ pub(crate) async fn run(scratch: &Scratch) -> Result<()> {
         println!("| {name} | {median:.2} ({low:.2} to {high:.2}) |");
     }
     execute(admin, "TRUNCATE idem_inbox").await?;
-    let [_, median, longest] = serve(&pool, &inbox, false, latencies(&pool, &inbox)).await??;
+    let [_, median, longest] = serve(&pool, &inbox, false, Box::pin(latencies(&pool, &inbox))).await??;
     println!("\nFrom commit to handler in an idle process: {median:.1} ms, at most {longest:.1} ms");
     let counts = "SELECT (SELECT sum(credits)::bigint FROM accounts) - (SELECT count(*) FROM processed_messages)";
     let by_jobs: i64 = sqlx::query_scalar(counts).fetch_one(admin).await?;
@@ -176,7 +176,8 @@ async fn serve<T>(
     };
     let mut measured = None;
     let service = Service::new(pool, "bench").consume(routes).pruner(None);
-    service.run_until(async { measured = Some(measure.await) }).await?;
+    let stop = async { measured = Some(measure.await) };
+    Box::pin(service.run_until(stop)).await?;
     measured.ok_or_else(|| anyhow::anyhow!("the service has ended early"))
 }
 

@@ -6,7 +6,7 @@ use crate::db::Db;
 pub(super) async fn walk(operator: &mut Operator) {
     let db = Db::sqlite().await;
     operator.on(&db.url);
-    assert!(operator.succeeds("inbox status").contains("no message waits"));
+    assert!(operator.run("inbox status").done().contains("no message waits"));
     operator.gets_there("send billing paid -5 --id a --key k", &["the inbox's table"]);
     for (arguments, what) in [
         ("{ --id b", "is not JSON"),
