@@ -23,8 +23,8 @@ pub struct Subscription<DB: Backend> {
     queue: Queue<DB>,
     owner: String,
     lease: Duration,
-    /// The rows that are leased, or may be, with their lanes.
-    held: BTreeMap<i64, Option<i64>>,
+    /// The rows that are leased, or may be, as they were found.
+    held: BTreeMap<i64, Due>,
     /// The rows to wake.
     sleepers: Vec<i64>,
     extended: Instant,
@@ -37,8 +37,10 @@ pub struct Subscription<DB: Backend> {
 pub type Settled = (i64, Option<Wait>);
 
 /// A row that is due.
+#[derive(Debug, Clone, Copy)]
 struct Due {
     id: i64,
+    since: i64,
     lane: Option<i64>,
     bytes: usize,
     is_first: bool,
@@ -110,20 +112,21 @@ impl<DB: Backend> Subscription<DB> {
                 self.lease_end()
             ));
             let ours = self.ours(&wanted);
-            statements.push(format!(
-                "SELECT {} FROM idem_inbox WHERE {ours} ORDER BY id",
-                Taken::COLUMNS
-            ));
+            statements.push(format!("SELECT {} FROM idem_inbox WHERE {ours}", Taken::COLUMNS));
         }
         // The answer may be lost, so the rows count as held before it arrives.
-        self.held.extend(chosen.iter().map(|row| (row.id, row.lane)));
+        self.held.extend(chosen.iter().map(|row| (row.id, **row)));
         let rows = run(&self.queue.pool, &statements).await?.rows;
         let (sleepers, taken) = rows.split_at(lanes.len().min(rows.len()));
         self.sleepers.extend(numbers(sleepers)?);
-        let taken = read(taken, Taken::read)?;
-        let positions: BTreeSet<i64> = taken.iter().map(|row| row.position).collect();
-        for lost in chosen.iter().filter(|row| !positions.contains(&row.id)) {
-            self.held.remove(&lost.id);
+        let read = read(taken, Taken::read)?.into_iter();
+        let mut read: BTreeMap<i64, Taken> = read.map(|row| (row.position, row)).collect();
+        let mut taken = Vec::new();
+        for row in &chosen {
+            match read.remove(&row.id) {
+                Some(row) => taken.push(row),
+                None => _ = self.held.remove(&row.id),
+            }
         }
         let has_more = has_more || taken.len() < chosen.len() || !self.sleepers.is_empty();
         Ok((taken, has_more))
@@ -134,7 +137,8 @@ impl<DB: Backend> Subscription<DB> {
         let select = |handler: &&str| {
             // PostgreSQL only uses its clock for an index if a subquery reads it.
             format!(
-                "SELECT l.id, l.lane, l.size, CASE WHEN l.lane IS NULL THEN l.id ELSE {} END, l.handler FROM idem_inbox AS l \
+                "SELECT l.id, l.lane, l.size, CASE WHEN l.lane IS NULL THEN l.id ELSE {} END, l.handler, l.due_at \
+                 FROM idem_inbox AS l \
                  WHERE {} AND due_at <= (SELECT {}) AND version <= {VERSION} ORDER BY l.due_at, l.id LIMIT {limit}",
                 of_first("h.id"),
                 self.queue.rows_of(handler),
@@ -151,6 +155,7 @@ impl<DB: Backend> Subscription<DB> {
         let due = |row: &dyn Row| {
             let due = Due {
                 id: row.number(0)?,
+                since: row.number(5)?,
                 lane: row.optional_number(1)?,
                 bytes: row.count(2)? as usize,
                 is_first: row.number(0)? == row.number(3)?,
@@ -176,12 +181,18 @@ impl<DB: Backend> Subscription<DB> {
         let mut lanes = Vec::new();
         for (id, wait) in settled {
             let holds_key = wait.as_ref().is_some_and(|wait| wait.holds_key);
-            lanes.extend(self.held.get(id).copied().flatten().filter(|_| !holds_key));
+            let Some(found) = self.held.get(id) else { continue };
+            lanes.extend(found.lane.filter(|_| !holds_key));
             changes.extend(wait.iter().map(|wait| {
                 format!(
                     "UPDATE idem_inbox SET owner = 0, due_at = {}, state = '{}', attempt = {}, \
                        error = coalesce({}, error), lane = {} WHERE {}",
-                    wait.due(sql),
+                    // A row that was not tried keeps its place. Otherwise one that always fails could take every turn.
+                    if wait.error.is_none() && wait.after.is_zero() {
+                        found.since.to_string()
+                    } else {
+                        wait.due(sql)
+                    },
                     wait.state.name(),
                     wait.attempt,
                     wait.error(sql),

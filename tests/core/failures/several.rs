@@ -147,7 +147,7 @@ async fn p2_between_two_handlers_another_replayer_may_take_over() {
         assert_eq!(world.prune().await, 3);
         true
     });
-    assert_eq!(replays.await, Some([0, 0, 0]));
+    assert_eq!(Box::pin(replays).await, Some([0, 0, 0]));
     is_complete(&world).await;
 }
 

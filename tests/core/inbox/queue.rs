@@ -84,9 +84,9 @@ async fn p19_a_delayed_message_lets_its_key_go_on_and_can_be_cancelled_until_it_
         let mut tx = idem::begin(&world.pool).await.unwrap();
         let was_in_time = world.inbox.cancel(&mut tx, id).await.unwrap();
         if commits {
-            tx.commit().await.unwrap()
+            tx.commit().await.unwrap();
         } else {
-            tx.rollback().await
+            tx.rollback().await;
         }
         was_in_time
     };

@@ -55,7 +55,7 @@ async fn p19_a_provider_that_hangs_after_its_outage_gets_one_call_at_a_time() {
     let world = World::new().await;
     world.script.fail("mail first", Fault::Outage);
     world.script.fail("mail", Fault::Hang);
-    world.send("mail", ["first"]).await;
+    world.send("mail", ["first", "first-too"]).await;
     let running = world.start();
     running.until_health_says("`mails` waits for an outage").await;
     world.send("mail", (0..20).map(|it| format!("more-{it}"))).await;
@@ -64,7 +64,7 @@ async fn p19_a_provider_that_hangs_after_its_outage_gets_one_call_at_a_time() {
     world.until_applied("book", 20).await;
     world.script.fix();
     world.finish([running]).await;
-    assert_eq!(world.applied("mail").await.len(), 41);
+    assert_eq!(world.applied("mail").await.len(), 42);
 }
 
 #[tokio::test]

@@ -104,7 +104,7 @@ async fn what_is_forged_old_or_too_large_is_refused_and_not_stored() {
     let later = STRIPE_NEW.replace("t=17", "t=18");
     let other_id = [("webhook-id", "msg_2"), STANDARD[1], STANDARD[2]];
     let recent = Duration::from_mins(5);
-    let cases: [(Webhook, &[(&str, &str)], &str, u16); 14] = [
+    let cases: [(_, &[_], &str, _); 14] = [
         (stripe(), &[], INVOICE, 401),
         (stripe(), &signed, &INVOICE.replace('é', "e"), 401),
         (stripe(), &[("stripe-signature", STRIPE_OLD)], INVOICE, 401),
