@@ -33,11 +33,11 @@ pub use crate::backend::operations::{Consumer, Table, Timestamp};
 use crate::backend::query::Row;
 use crate::backend::syntax::one_of;
 pub use crate::codes::refusal::Refusal;
+pub use crate::history::entry::{Action, Record};
 pub use crate::operator::entry::{Claim, Effort, Shape, State, Status, Unprocessed};
 pub use crate::operator::rates::Rate;
 #[cfg(all(feature = "effects", feature = "outbox"))]
 pub use crate::{
-    history::entry::{Action, Record},
     operator::actions::Actions,
     operator::actions::correct::CorrectionPlan,
     operator::actions::erase::ErasurePlan,
