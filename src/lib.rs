@@ -110,7 +110,7 @@ pub mod guide {
 #[cfg(doc)]
 mod chapters {
     pub(crate) use crate::guide::{self as index, *};
-    pub(crate) use crate::{arguments, clusters, effects, failures, outbox, retention};
+    pub(crate) use crate::{arguments, clusters, effects, failures, inbox, outbox, retention};
 }
 
 #[doc(hidden)]
