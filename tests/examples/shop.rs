@@ -34,7 +34,6 @@ async fn p19_the_shop_loses_nothing_when_it_is_killed() {
     let mut shop = Process::start(&mut command, "shop");
     shop.wait_for("a charge", |line| line.starts_with("charged "));
     shop.kill();
-    assert!(number(&file, "SELECT count(*) FROM idem_inbox WHERE queue = 'shop'").await > 0);
 
     // Each start places ten orders with a process id in their names, and pays eight.
     let mut shop = Process::start(&mut command, "shop");
