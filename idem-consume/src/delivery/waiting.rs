@@ -7,6 +7,7 @@ use idem::inbox::{NewRow, State, Wait, lane};
 use idem::{Backend, Verdict};
 use tokio::time::Instant;
 
+use crate::broker::INBOX;
 use crate::calls::{HandlerCall, Obstacle, combine};
 use crate::delivery::{Delivery, LONG_WAIT};
 use crate::handler::Judged;
@@ -123,7 +124,7 @@ impl<DB: Backend> Delivery<'_, DB> {
             let topic = origin::text(&self.received, origin::TOPIC).unwrap_or_default();
             let content = (self.received.payload(), self.received.headers(), self.count.sent);
             let copy = NewRow::copy(handler, [id, topic], content, self.lane_of(waits, call), wait);
-            match waits.store(copy).await {
+            match waits.store(copy.has_waited(self.shared.system == INBOX)).await {
                 Ok(()) => call.hand_over(),
                 Err(error) => refusal = Some(error),
             }

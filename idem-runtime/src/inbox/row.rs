@@ -65,6 +65,8 @@ pub struct NewRow {
     headers: Vec<u8>,
     payload: Vec<u8>,
     timing: Timing,
+    /// Whether a copy counts as waiting since its message was sent.
+    has_waited: bool,
 }
 
 #[derive(Debug)]
@@ -114,6 +116,7 @@ impl NewRow {
             headers: encode_headers(&headers),
             payload: event.payload().to_vec(),
             timing: Timing::Now,
+            has_waited: false,
         }
     }
 
@@ -134,7 +137,15 @@ impl NewRow {
             headers: encode_headers(headers),
             payload: payload.to_vec(),
             timing: Timing::After(wait, sent),
+            has_waited: false,
         }
+    }
+
+    /// Says whether the copy's message comes from an inbox. The copy then continues that message's wait, for which the
+    /// pruner has been keeping claims.
+    #[must_use]
+    pub fn has_waited(self, has_waited: bool) -> Self {
+        Self { has_waited, ..self }
     }
 
     /// The size of the payload and the headers.
@@ -151,15 +162,22 @@ impl NewRow {
                 let due = format!("CASE WHEN {now} < {time} THEN {time} ELSE {now} END");
                 format!("'{}', 1, 0, NULL, {due}, {due}, {due}", State::Delayed.name())
             }
-            Timing::After(wait, sent) => format!(
-                "'{}', {}, {}, {}, {}, {now}, {}",
-                wait.state.name(),
-                wait.attempt,
-                u8::from(wait.error.is_some()),
-                wait.error(sql),
-                milliseconds(*sent).min(LONGEST.as_millis() * 2),
-                wait.due(sql),
-            ),
+            Timing::After(wait, sent) => {
+                let sent = milliseconds(*sent).min(LONGEST.as_millis() * 2);
+                let since = if self.has_waited {
+                    format!("CASE WHEN {sent} < {now} THEN {sent} ELSE {now} END")
+                } else {
+                    now.to_owned()
+                };
+                format!(
+                    "'{}', {}, {}, {}, {sent}, {since}, {}",
+                    wait.state.name(),
+                    wait.attempt,
+                    u8::from(wait.error.is_some()),
+                    wait.error(sql),
+                    wait.due(sql),
+                )
+            }
         };
         format!(
             "({VERSION}, {}, {}, {}, {}, {}, 1, {timing}, {}, {}, {})",

@@ -176,6 +176,27 @@ async fn p19_the_pruner_keeps_a_claim_while_a_copy_of_its_message_waits() {
 }
 
 #[tokio::test]
+async fn p19_a_duplicate_keeps_its_claim_when_it_goes_on_waiting_as_a_copy() {
+    let world = World::new().await;
+    world.send("book", ["k/0"]).await;
+    world.finish([world.start()]).await;
+    world.script.fail("book k/1", Fault::Later);
+    world.send("book", ["k/1", "k/0"]).await;
+    world
+        .execute("UPDATE processed_messages SET processed_at = '2020-01-01 00:00:00'")
+        .await;
+    world
+        .execute("UPDATE idem_inbox SET sent_at = 1577840400000, waits_from = 1577840400000")
+        .await;
+    let running = world.start();
+    world
+        .until_waiting(&[("k/1", Waits::Failed), ("k/0", Waits::Behind)])
+        .await;
+    running.stop().await;
+    assert_eq!(Pruner::new(&world.pool).run_once().await.unwrap().claims, 0);
+}
+
+#[tokio::test]
 async fn three_services_make_one_message_for_each_tick_and_one_for_all_missed_ticks() {
     let world = World::new().await;
     let service = |cron| world.service(world.routes(Waiting::new())).schedule("book", cron);
