@@ -77,10 +77,12 @@
 
 #[cfg(feature = "admin")]
 pub mod admin;
+mod assembly;
 mod builder;
 #[cfg(feature = "console")]
 mod console;
 mod content;
+mod context;
 mod envelope;
 mod extract;
 mod handler;
@@ -89,6 +91,7 @@ mod id_change;
 mod lifecycle;
 mod log;
 mod loops;
+mod replica;
 mod router;
 mod routes;
 mod run;
@@ -103,4 +106,5 @@ pub use envelope::Envelope;
 pub use extract::{Bytes, FromMessage, Headers, Json, Key, MessageId, State};
 pub use handler::{Handler, Parameter, Parameters};
 pub use health::{Health, Monitor, Part};
+pub use replica::Replica;
 pub use router::Router;

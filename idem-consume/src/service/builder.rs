@@ -12,6 +12,7 @@ use sqlx::Pool;
 use tokio_util::sync::CancellationToken;
 
 use crate::service::health::Monitor;
+use crate::service::replica::Replica;
 use crate::service::router::Router;
 
 /// Consumers with their routes, and the relay, the pruner and the replayer that they need. Any number of processes may
@@ -39,6 +40,7 @@ pub(super) struct Settings<DB: Backend> {
     pub(super) grace: Duration,
     pub(super) replay_every: Duration,
     pub(super) monitor: Monitor,
+    pub(super) replica: Replica,
     /// Each type, with its cron expression.
     #[cfg(feature = "schedule")]
     pub(super) schedules: Vec<(String, String)>,
@@ -64,6 +66,7 @@ impl<DB: Backend> Service<DB> {
             pool: pool.clone(),
             monitor: Monitor::new(&namespace),
             namespace,
+            replica: Replica::default(),
             tenant: None,
             events: Events::Nobody,
             pruner: Some(Pruner::new(pool)),

@@ -15,10 +15,11 @@ use crate::control::Control;
 use crate::error::describe;
 use crate::log::FailureLog;
 use crate::service::builder::{AnyRelay, Settings};
+use crate::service::context::Context;
 use crate::service::handler::HandlerError;
 use crate::service::health::Probe;
 use crate::service::lifecycle::{Ended, Loop, Stage, Stop};
-use crate::service::routes::{Context, Routes, UNROUTED};
+use crate::service::routes::{Routes, UNROUTED};
 use crate::service::start::CheckedLoop;
 
 impl<DB: Backend> Loop for CheckedLoop<DB> {

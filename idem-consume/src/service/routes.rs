@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use idem::error::{AsError as _, Marked};
+use idem::error::Marked;
 use idem::failures::Replaying;
 use idem::retention::Handler as Declared;
 use idem::{Backend, Policy, Received};
@@ -17,10 +17,10 @@ use crate::message::Message;
 use crate::origin;
 use crate::pattern::Pattern;
 use crate::reader::{Opened, Reader};
-use crate::service::content::{Content, RouteBy, inner};
+use crate::service::content::{Content, RouteBy};
+use crate::service::context::Context;
 use crate::service::envelope::Envelope;
-use crate::service::handler::{Erased, HandlerError, Ran};
-use crate::service::health::Monitor;
+use crate::service::handler::{Erased, HandlerError};
 
 pub(super) const UNROUTED: &str = "no route leads this letter to its handler; add one, or drop the letter";
 
@@ -42,14 +42,6 @@ pub(super) struct Entry<DB: Backend, S> {
     pub(super) patterns: Vec<Pattern>,
     pub(super) declared: &'static Declared,
     pub(super) call: Erased<DB, S>,
-}
-
-/// What all handlers of a service are called with.
-pub(super) struct Context<S> {
-    pub(super) state: S,
-    pub(super) monitor: Monitor,
-    /// Whether anything sends the events that handlers publish.
-    pub(super) has_relay: bool,
 }
 
 impl<DB: Backend, S> Routes<DB, S> {
@@ -262,37 +254,6 @@ impl<DB: Backend> Routes<DB, ()> {
             envelope: self.envelope,
             allows_shared_consumers: self.allows_shared_consumers,
         }
-    }
-}
-
-impl<S> Context<S> {
-    async fn call<DB: Backend>(
-        &self,
-        name: &str,
-        call: &Erased<DB, S>,
-        reader: &Reader,
-        message: &Message<DB>,
-    ) -> Result<Ran, HandlerError> {
-        let opening = match message.opened.clone() {
-            None => reader.open(message.payload(), message.headers()),
-            kept => Ok(kept),
-        };
-        let opened = opening.map_err(|fault| HandlerError::new(Marked::permanent(fault)))?;
-        let inner = inner(message, opened.as_deref());
-        let id = Arc::clone(&message.id);
-        let source = message.worker();
-        let delivery = call(source, &Content { id, inner }, &self.state).map_err(HandlerError::new)?;
-        let result = delivery.await;
-        if !self.has_relay && message.has_published() {
-            self.monitor.lacks_relay();
-        }
-        // The retry may be a duplicate, which would leave no trace of the half-applied message.
-        if let Err(error) = &result
-            && let Some(finding) = hazards::lost_transaction(name, error.as_error())
-        {
-            self.monitor.warn(&finding);
-        }
-        result
     }
 }
 

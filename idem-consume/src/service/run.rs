@@ -1,38 +1,22 @@
-//! Runs a service: builds its loops, starts them, and waits for a reason to stop.
+//! Runs a service: starts it, and waits for a reason to stop.
 
-use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use idem::delivery::{Watchdog, Workers};
 use idem::duration::write;
 use idem::{Backend, DeadLetters, Outbox, failures};
 use sqlx::{Connection as _, Pool};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::admission::Limit;
-use crate::consumer::{address, share};
-use crate::doctor::Finding;
 use crate::error::{Error, describe};
-use crate::hazards;
-use crate::id::Id;
-use crate::log::{FailureLog, announce};
+use crate::log::announce;
+use crate::service::assembly::Assembly;
 use crate::service::builder::{Events, Service, Settings};
-use crate::service::envelope::Envelope;
+use crate::service::context::Context;
 use crate::service::health::{Monitor, NOT_RUNNING};
-use crate::service::lifecycle::{Ended, Loops, time_for_work};
 use crate::service::log;
-use crate::service::loops::Replays;
-use crate::service::router::Router;
-use crate::service::routes::{Context, Routes};
-use crate::service::start::{CheckedLoop, Judge, prepare_database};
-use crate::service::waiting::WaitingLoop;
 use crate::testing::InMemory;
-
-/// How long the start waits for all brokers to pass their checks, before the other parts run without a slow one.
-const BROKERS_TIMEOUT: Duration = Duration::from_secs(10);
 
 const POOL_CLOSED: &str = "the pool was closed under the service; stop the service first";
 
@@ -116,42 +100,16 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
             monitor: settings.monitor.clone(),
             has_relay: !matches!(settings.events, Events::Nobody),
         });
-        let connections = share(&settings.pool, settings.reserve);
-        let workers = Workers::with_quota(&settings.pool, settings.workers, Some(connections));
-        let (loops, waiting, routes) = build(self.routers, &settings, &workers, &context)?;
-        #[cfg(feature = "schedule")]
-        let schedules = (settings.schedules.iter())
-            .map(|(kind, cron)| super::schedule::Schedule::new(&settings.pool, &routes, kind, cron))
-            .collect::<Result<Vec<_>, _>>()?;
+        let assembly = Assembly::new(self.routers, &settings, context)?;
         tokio::select! {
-            started = start(&settings, &loops, workers.watchdog()) => started?,
+            prepared = assembly.prepare(&settings) => prepared?,
             _ = &mut stop => return Ok(()),
         }
         let service = settings.monitor.health().name;
-        let described: Vec<String> = routes.iter().map(|routes| log::routes(routes)).collect();
-        let mut running = Loops::default();
-        for checked in loops {
-            running.start(checked, &settings.monitor);
-        }
-        for copies in waiting {
-            running.start(copies, &settings.monitor);
-        }
-        #[cfg(feature = "schedule")]
-        for schedule in schedules {
-            running.start(schedule, &settings.monitor);
-        }
-        if let Events::Relay(relay) = &settings.events {
-            running.start(Arc::clone(relay), &settings.monitor);
-        }
-        if let Some(pruner) = settings.pruner.take() {
-            running.start(pruner, &settings.monitor);
-        }
-        running.start(
-            Replays::new(&settings, routes, context, workers.watchdog().clone()),
-            &settings.monitor,
-        );
+        let routes = assembly.describe_routes();
+        let mut running = assembly.start(&mut settings);
         settings.monitor.set_idle(None);
-        tracing::info!(target: "idem", service, routes = described.join("; "), "the service has started");
+        tracing::info!(target: "idem", service, routes, "the service has started");
         let ended = tokio::select! {
             _ = &mut stop => Ok(()),
             () = settings.pool.close_event() => Err(Error::Settings(POOL_CLOSED.to_owned())),
@@ -223,103 +181,4 @@ fn name_the_store<DB: Backend>(settings: &Settings<DB>) -> Result<(), Error> {
     assigned
         .unwrap_or(Ok(()))
         .map_err(|error| Error::Settings(error.to_string()))
-}
-
-type Built<DB, S> = (Vec<CheckedLoop<DB>>, Vec<WaitingLoop<DB>>, Vec<Arc<Routes<DB, S>>>);
-
-/// Checks the routes, and builds a loop for each consumer.
-fn build<DB: Backend, S: Send + Sync + 'static>(
-    consumers: Vec<Router<DB, S>>,
-    settings: &Settings<DB>,
-    workers: &Workers<DB>,
-    context: &Arc<Context<S>>,
-) -> Result<Built<DB, S>, Error> {
-    let alone = Limit::for_connections(share(&settings.pool, settings.reserve));
-    let coalesced = alone.with_groups();
-    let (mut loops, mut waiting, mut all): Built<DB, S> = Default::default();
-    for Router {
-        mut consumer,
-        routes,
-        fault,
-    } in consumers
-    {
-        fault.map_or(Ok(()), |fault| Err(Error::Settings(fault)))?;
-        routes.check()?;
-        if all.iter().any(|other| other.name == routes.name) {
-            return Err(Error::Settings(format!(
-                "two consumers are named `{}`, so their dead letters could not be told apart; give each its own name",
-                routes.name
-            )));
-        }
-        if consumer.inbox_pool.is_some_and(|pool| pool != address(&settings.pool)) {
-            return Err(Error::Settings(format!(
-                "the inbox `{}` is on another pool than its service, whose pruner has to see what waits there; give both the same",
-                routes.name
-            )));
-        }
-        // The admin server has installed its recorder only after the consumer was made.
-        consumer.status.meters.register(&routes.name);
-        consumer.status.failures.get_or_init(FailureLog::default);
-        consumer.status.meters.stalled.set(true);
-        consumer.reader = routes.reader.clone();
-        let id = routes.reader.newest_id();
-        if routes.envelope == Some(Envelope::CloudEvents) && *id == Id::Field("/id") {
-            consumer.status.warn(Some(hazards::without_source(&routes.name, id)));
-        }
-        let grace = time_for_work(settings.grace).min(consumer.grace.unwrap_or(Duration::MAX));
-        consumer.grace = Some(grace);
-        warn_of_long_calls(&routes, grace, &settings.monitor);
-        let limit = match consumer.limit.take() {
-            Some(limit) => limit,
-            None if routes.entries.iter().any(|entry| entry.declared.coalesces) => coalesced.clone(),
-            None => alone.clone(),
-        };
-        let routes = Arc::new(routes);
-        let waits = consumer.waiting.clone();
-        let runner = consumer.runner(workers.clone(), routes.for_loop(context), limit)?;
-        if let Some(waits) = waits {
-            let handlers: BTreeSet<_> = routes.entries.iter().map(|entry| entry.declared.consumer).collect();
-            let handlers = handlers.into_iter().collect();
-            waiting.push(WaitingLoop::beside(&runner, waits, handlers, routes.for_loop(context)));
-        }
-        let handlers = routes.entries.iter().map(|entry| entry.declared).collect();
-        loops.push(CheckedLoop::new(runner, handlers, Judge::new(settings)));
-        all.push(routes);
-    }
-    Ok((loops, waiting, all))
-}
-
-/// Prepares the database, and checks the brokers that answer. Each other broker is checked by its own loop, later.
-async fn start<DB: Backend>(
-    settings: &Settings<DB>,
-    loops: &[CheckedLoop<DB>],
-    watchdog: &Watchdog,
-) -> Result<(), Error> {
-    prepare_database(settings, loops).await?;
-    watchdog.note_server().await;
-    let checks = loops.iter().map(|checked| timeout(BROKERS_TIMEOUT, checked.check()));
-    for checked in join_all(checks).await {
-        if let Ok(Err(Ended::Refused(error))) = checked {
-            return Err(error);
-        }
-    }
-    Ok(())
-}
-
-/// Warns of each handler whose call to a provider may take longer than a stop waits for it.
-fn warn_of_long_calls<DB: Backend, S>(routes: &Routes<DB, S>, grace: Duration, monitor: &Monitor) {
-    for handler in routes.entries.iter().map(|entry| entry.declared) {
-        if handler.longest_call > grace {
-            let what = format!(
-                "`{}` calls a provider whose timeout is {}, but a stop waits only {} for it, so a deploy can leave the \
-                 call's outcome unknown",
-                handler.name,
-                write(handler.longest_call),
-                write(grace)
-            );
-            let remedy =
-                "raise `grace` and the time that your platform allows for a stop, or lower `Provider::timeout`";
-            monitor.warn(&Finding::warning("grace", what, remedy));
-        }
-    }
 }
