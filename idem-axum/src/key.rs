@@ -1,10 +1,35 @@
 //! Reads the `Idempotency-Key` header.
 
-use axum::http::HeaderMap;
+use axum::extract::FromRequestParts;
+use axum::http::{HeaderMap, request::Parts};
+use axum::response::Response;
+use idem::Key;
 
 use crate::problem::Problem;
 
 const MAX_KEY_LENGTH: usize = 255;
+
+/// The extractor for the header `Idempotency-Key`, for the handler of an [`endpoint`](crate::endpoint()). A request whose
+/// key is missing or malformed gets a 400. A key has up to 255 ASCII characters, with or without quotes.
+#[derive(Debug, Clone)]
+pub struct IdempotencyKey(String);
+
+impl IdempotencyKey {
+    /// The key within a scope, such as the id of the authenticated client: `key = "request.of(client.id)"`. Clients choose
+    /// their keys, so one could otherwise read another's response. If you only have one client, pass any constant.
+    pub fn of<S: Key>(&self, scope: S) -> (S, &str) {
+        (scope, &self.0)
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for IdempotencyKey {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Response> {
+        let key = of(&parts.headers).and_then(|key| key.ok_or(Problem::MissingKey));
+        key.map(Self).map_err(|problem| problem.respond(None))
+    }
+}
 
 /// The request's key, or `None` if it has no such header.
 pub(crate) fn of(headers: &HeaderMap) -> Result<Option<String>, Problem> {

@@ -114,7 +114,7 @@ impl<DB: Backend> IdempotencyLayer<DB> {
     /// If it finishes in time, the client's retry gets its response. Otherwise it is rolled back. Default: one minute.
     ///
     /// The request continues in a new Tokio task, with its span but without the task-local values of outer middleware.
-    /// A graceful shutdown does not wait for that task, unless you call `pool.close().await`. To limit how long an
+    /// `Service::serve` waits for that task at a stop; with your own server, call `pool.close().await`. To limit how long an
     /// endpoint runs in any case, put a timeout layer inside this one.
     #[must_use]
     pub fn finish_within(mut self, limit: Duration) -> Self {

@@ -1,10 +1,11 @@
-//! The layer's own answers, as problem details (RFC 9457).
+//! The crate's own answers, as problem details (RFC 9457).
 
 use std::sync::Arc;
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
+use crate::reply::Refusal;
 use crate::response::{MAX_HEADER_BYTES, MAX_RESPONSE_BYTES};
 
 #[derive(Debug)]
@@ -13,7 +14,9 @@ pub(crate) enum Problem {
     MalformedKey,
     NoScope,
     UnreadableRequest,
-    LargeRequest { limit: Option<usize> },
+    LargeRequest {
+        limit: Option<usize>,
+    },
     InFlight,
     Mismatch,
     Panic,
@@ -25,6 +28,11 @@ pub(crate) enum Problem {
     TwoLayers,
     OnlyConnection,
     Delivery(idem::Error),
+    /// The handler of an endpoint has failed, perhaps after an effect.
+    Handler {
+        is_transient: bool,
+    },
+    Refused(Refusal),
 }
 
 impl From<idem::Error> for Problem {
@@ -46,6 +54,8 @@ impl Problem {
             Self::LargeRequest { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             Self::Mismatch => StatusCode::UNPROCESSABLE_ENTITY,
             Self::Delivery(error) if error.is_transient() => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Handler { is_transient: true } => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Refused(refusal) => refusal.status,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         }
     }
@@ -84,7 +94,10 @@ impl Problem {
                 "The endpoint failed, and nothing was applied. It probably waited for the pool's only connection, which its own transaction holds. Run its queries on the Transaction, or give the pool more connections."
             }
             // The error's own text is not for clients, and after a lost COMMIT it is unknown what was applied.
-            Self::Delivery(_) => "The request could not be completed. Repeat it later with the same Idempotency-Key.",
+            Self::Delivery(_) | Self::Handler { .. } => {
+                "The request could not be completed. Repeat it later with the same Idempotency-Key."
+            }
+            Self::Refused(refusal) => &refusal.to_string(),
         };
         text.to_owned()
     }
@@ -93,7 +106,7 @@ impl Problem {
     pub(crate) fn respond(self, documentation: Option<&str>) -> Response {
         let status = self.status();
         // These are faults of the application, whose developers do not see the response.
-        if status.is_server_error() && !matches!(self, Self::Delivery(_)) {
+        if status.is_server_error() && !matches!(self, Self::Delivery(_) | Self::Handler { .. } | Self::Refused(_)) {
             tracing::error!("{}", self.detail());
         }
         let body = serde_json::json!({
@@ -104,7 +117,7 @@ impl Problem {
         });
         let content_type = [(header::CONTENT_TYPE, "application/problem+json")];
         let mut response = (status, content_type, body.to_string()).into_response();
-        if matches!(status, StatusCode::CONFLICT | StatusCode::SERVICE_UNAVAILABLE) {
+        if matches!(self, Self::InFlight) || status == StatusCode::SERVICE_UNAVAILABLE {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(1));
         }
         if let Self::Delivery(error) = self {

@@ -1,6 +1,7 @@
 //! The path of one request up to its endpoint: its key, its turn at the pool, and its claim.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::body::Bytes;
@@ -8,6 +9,7 @@ use axum::extract::Request;
 use axum::http::{header, request::Parts};
 use axum::response::Response;
 use futures_util::future::BoxFuture;
+use idem::failures::Deadline;
 use idem::{Backend, Claimed, Delivery, InFlight};
 use tokio::sync::OwnedSemaphorePermit;
 use tower::{Layer, Service};
@@ -138,8 +140,10 @@ async fn answer_once<DB: Backend>(
         head.headers.remove(header::ACCEPT_ENCODING);
     }
     let owned = layer.clone();
+    // A service that stops waits for as long as its requests hold this extension.
+    let deadline = head.extensions.get::<Arc<dyn Deadline>>().cloned();
     let work = async move {
-        let _held = (entry, permit);
+        let _held = (entry, permit, deadline);
         run(
             &owned,
             open,

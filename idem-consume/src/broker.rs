@@ -15,7 +15,7 @@ use crate::error::Error;
 /// Where a [`Consumer`](crate::Consumer) gets its messages: a queue, a topic or a stream.
 ///
 /// For a broker of your own, implement [`CustomBroker`](crate::custom::CustomBroker), which gives you this trait.
-pub trait Broker: Send + Sync + 'static {
+pub trait Broker: std::any::Any + Send + Sync + 'static {
     /// Declares or checks the topology, and starts to receive.
     #[doc(hidden)]
     fn connect(&self, options: SessionOptions) -> BoxFuture<'_, Result<Box<dyn Session>, Error>>;

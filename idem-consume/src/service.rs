@@ -3,7 +3,8 @@
 //!
 //! # Testing a service
 //!
-//! This program needs no server. It sends messages, runs until they are settled, and checks the result.
+//! `Harness`, with the feature `testing`, sends messages and requests, and moves the time. This program does without it.
+//! It needs no server: it sends messages, runs until they are settled, and checks the result.
 //!
 //! ```standalone_crate
 //! use idem::{Event, Tx, idempotent};
@@ -86,7 +87,10 @@ mod context;
 mod envelope;
 mod extract;
 mod handler;
+#[cfg(feature = "testing")]
+mod harness;
 mod health;
+mod hook;
 mod id_change;
 mod lifecycle;
 mod log;
@@ -97,6 +101,9 @@ mod routes;
 mod run;
 #[cfg(feature = "schedule")]
 mod schedule;
+#[cfg(feature = "serve")]
+mod server;
+mod settled;
 mod start;
 mod waiting;
 
@@ -105,6 +112,9 @@ pub use content::{Content, RouteBy};
 pub use envelope::Envelope;
 pub use extract::{Bytes, FromMessage, Headers, Json, Key, MessageId, State};
 pub use handler::{Handler, Parameter, Parameters};
+#[cfg(feature = "testing")]
+pub use harness::Harness;
 pub use health::{Health, Monitor, Part};
+pub use hook::{Call, Finished};
 pub use replica::Replica;
 pub use router::Router;

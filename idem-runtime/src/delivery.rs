@@ -28,6 +28,8 @@ pub use crate::delivery::savepoint::DetachedSavepoint;
 pub use crate::delivery::workers::Workers;
 #[doc(hidden)]
 pub use crate::message::fingerprint::CompareStored;
+#[doc(hidden)]
+pub use crate::protocol::http_source::HttpSource;
 pub use crate::protocol::tenant::OfTenant;
 #[doc(hidden)]
 pub use crate::protocol::watchdog::{Abandoned, Watchdog};

@@ -72,6 +72,9 @@ mod sqlite;
 mod sqlx_internals;
 #[cfg(any(feature = "metrics", feature = "tracing"))]
 mod telemetry;
+#[cfg(feature = "outbox")]
+#[doc(hidden)]
+pub mod test_support;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod verdict;

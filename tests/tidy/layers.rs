@@ -33,6 +33,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "effects",
         "outbox",
         "inbox",
+        "test_support",
         "retention",
         "testing",
         "doctor",
@@ -80,11 +81,11 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "kafka nats rabbitmq redis sqs",
     ]),
     ("idem-axum", &[
-        "fingerprint running",
+        "fingerprint reply running",
         "response",
         "problem",
         "body detach key layer transaction",
-        "endpoint nesting",
+        "endpoint handler nesting",
         "service",
     ]),
     ("idem-sea-orm", &[

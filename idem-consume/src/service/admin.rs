@@ -2,27 +2,30 @@
 //!
 //! | Route | Answer |
 //! |---|---|
-//! | `/healthz`, `/readyz` | 200 if every service [is healthy](super::Health::is_healthy), and otherwise 503, with each part's reason as JSON |
+//! | `/healthz` | 200 if every service [is healthy](super::Health::is_healthy), and otherwise 503, with each part's reason as JSON |
+//! | `/readyz` | The same. But a service that [serves](crate::Service::serve) requests is ready from its start until its stop |
 //! | `/livez` | 200 for as long as the process answers |
 //! | `/metrics` | the metrics, for Prometheus |
 //!
-//! The routes have no login, and a reason may quote a handler's error, so keep them on an internal address.
+//! The routes have no login, and a reason may quote a handler's error, so keep them on an internal address, or see
+//! [`Options::hide_data`].
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
-use axum::http::{StatusCode, header};
+use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::get;
+use axum::routing::{MethodRouter, any};
 use idem::health::Condition;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use serde_json::{Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::error::Error;
-use crate::service::health::{Health, Monitor, Part};
+use crate::service::health::{Monitor, Part};
+use crate::service::server;
 
 /// The recorder behind `/metrics`. `None` if the program has installed its own.
 static RECORDER: LazyLock<Option<PrometheusHandle>> = LazyLock::new(|| {
@@ -46,36 +49,107 @@ static RECORDER: LazyLock<Option<PrometheusHandle>> = LazyLock::new(|| {
 /// The running servers, by the address that services have named.
 static SERVERS: Mutex<BTreeMap<String, Weak<Server>>> = Mutex::new(BTreeMap::new());
 
-type Monitors = Arc<Mutex<Vec<Monitor>>>;
+type Monitors = Arc<Mutex<Vec<(Monitor, Options)>>>;
 
-/// The admin routes for these services, to mount in your own server. Call this before the services run, because it
-/// installs the recorder for `/metrics` unless the program has one.
+/// What `/readyz` means, and what the health routes show. Pass it to [`Service::admin_with`](crate::Service::admin_with),
+/// or make a [`router`](Self::router) of it.
+#[derive(Debug, Clone, Copy, Default)]
+#[must_use]
+pub struct Options {
+    is_ready_once_started: bool,
+    hides_data: bool,
+}
+
+impl Options {
+    /// The defaults, with which the routes are as [the module](self) describes them.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Makes `/readyz` mean that the service has started and is not stopping, as it does with
+    /// [`serve`](crate::Service::serve). Choose this if the process also answers requests, because a provider's outage
+    /// would otherwise take every replica off the load balancer.
+    pub fn ready_once_started(mut self) -> Self {
+        self.is_ready_once_started = true;
+        self
+    }
+
+    /// Replaces each reason and finding with the word `hidden`, because they can quote a handler's error or a message's
+    /// id. The names of services, tenants and parts remain, and so do the times. The console has its own `hide_data`.
+    pub fn hide_data(mut self) -> Self {
+        self.hides_data = true;
+        self
+    }
+
+    /// Like [`router`], with these options.
+    pub fn router<S: Clone + Send + Sync + 'static>(
+        self,
+        monitors: impl IntoIterator<Item = Monitor>,
+    ) -> axum::Router<S> {
+        routes(Arc::new(Mutex::new(
+            monitors.into_iter().map(|it| (it, self)).collect(),
+        )))
+    }
+
+    fn show(self, text: &str) -> &str {
+        if self.hides_data { "hidden" } else { text }
+    }
+}
+
+/// The admin routes for these services, to merge into your own router. If that has its own GET route for one of the
+/// paths, such as `/metrics`, yours is used.
+///
+/// Call this before the services run, because it installs the recorder for `/metrics`. If you have your own recorder,
+/// install that first, and it gets idem's metrics too.
 pub fn router<S: Clone + Send + Sync + 'static>(monitors: impl IntoIterator<Item = Monitor>) -> axum::Router<S> {
-    routes(Arc::new(Mutex::new(monitors.into_iter().collect())))
+    Options::new().router(monitors)
 }
 
 fn routes<S: Clone + Send + Sync + 'static>(monitors: Monitors) -> axum::Router<S> {
     LazyLock::force(&RECORDER);
-    let health = get(move || std::future::ready(health(&monitors)));
+    let of_ready = Arc::clone(&monitors);
     axum::Router::new()
-        .route("/healthz", health.clone())
-        .route("/readyz", health)
-        .route("/livez", get(async || "alive\n"))
-        .route("/metrics", get(async || metrics()))
+        .route("/healthz", yielding(move || health(&monitors, Question::Healthy)))
+        .route("/readyz", yielding(move || health(&of_ready, Question::Ready)))
+        .route("/livez", yielding(|| "alive\n".into_response()))
+        .route("/metrics", yielding(metrics))
 }
 
-fn health(monitors: &Monitors) -> Response {
-    let all: Vec<Health> = lock(monitors).iter().map(Monitor::health).collect();
-    let is_healthy = !all.is_empty() && all.iter().all(Health::is_healthy);
-    let services = all.iter().map(|health| {
-        let parts: Vec<Value> = health.parts.iter().map(part).collect();
-        json!({"name": health.name, "healthy": health.is_healthy(), "parts": parts, "findings": health.findings})
+/// A GET route that yields to the application's own. Merging two GET routes panics, so this is the path's fallback.
+fn yielding<S: Clone + Send + Sync + 'static>(
+    answer: impl Fn() -> Response + Clone + Send + Sync + 'static,
+) -> MethodRouter<S> {
+    any(move |method: Method| {
+        std::future::ready(match method {
+            Method::GET | Method::HEAD => answer(),
+            _ => (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "GET,HEAD")]).into_response(),
+        })
+    })
+}
+
+#[derive(Clone, Copy)]
+enum Question {
+    Healthy,
+    Ready,
+}
+
+fn health(monitors: &Monitors, question: Question) -> Response {
+    let monitors = lock(monitors).clone();
+    let (mut is_healthy, mut is_ready) = (!monitors.is_empty(), !monitors.is_empty());
+    let services = monitors.iter().map(|(monitor, options)| {
+        let health = monitor.health();
+        let serves = options.is_ready_once_started || health.parts.iter().any(|part| part.name == server::PART);
+        is_healthy &= health.is_healthy();
+        is_ready &= health.is_healthy() || serves && monitor.has_started();
+        let parts: Vec<Value> = health.parts.iter().map(|it| part(it, *options)).collect();
+        let findings: Vec<&str> = health.findings.iter().map(|it| options.show(it)).collect();
+        json!({"name": health.name, "healthy": health.is_healthy(), "parts": parts, "findings": findings})
     });
-    let body = json!({"healthy": is_healthy, "services": services.collect::<Vec<_>>()});
-    let status = if is_healthy {
-        StatusCode::OK
-    } else {
-        StatusCode::SERVICE_UNAVAILABLE
+    let services: Vec<Value> = services.collect();
+    let body = json!({"healthy": is_healthy, "ready": is_ready, "services": services});
+    let status = match (question, is_healthy, is_ready) {
+        (Question::Healthy, true, _) | (Question::Ready, _, true) => StatusCode::OK,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
     };
     (
         status,
@@ -85,10 +159,11 @@ fn health(monitors: &Monitors) -> Response {
         .into_response()
 }
 
-fn part(part: &Part) -> Value {
+fn part(part: &Part, options: Options) -> Value {
     let condition = |condition: &Option<Condition>| {
         let Condition { reason, since, .. } = condition.as_ref()?;
-        Some(json!({"reason": reason, "since": since.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()}))
+        let since = since.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        Some(json!({"reason": options.show(reason), "since": since}))
     };
     json!({
         "name": part.name,
@@ -140,7 +215,7 @@ impl Server {
         #[cfg(feature = "console")]
         let consoles = Consoles::default();
         #[cfg(feature = "console")]
-        let routes = routes.fallback_service(axum::routing::any(to_console).with_state(Arc::clone(&consoles)));
+        let routes = routes.fallback_service(any(to_console).with_state(Arc::clone(&consoles)));
         let serving = axum::serve(listener, routes);
         tokio::spawn(
             serving
@@ -164,7 +239,7 @@ pub(super) struct Membership(Arc<Server>, Monitor);
 impl Membership {
     /// Takes a service that was stopped on purpose off the list.
     pub(super) fn leave(self) {
-        lock(&self.0.monitors).retain(|other| !other.is(&self.1));
+        lock(&self.0.monitors).retain(|(other, _)| !other.is(&self.1));
         #[cfg(feature = "console")]
         lock(&self.0.consoles).retain(|_, (owner, _)| !owner.is(&self.1));
     }
@@ -187,7 +262,7 @@ impl Membership {
 }
 
 /// Lists a service on the server at this address, and starts that server if none runs.
-pub(super) fn join(address: &str, monitor: &Monitor) -> Result<Membership, Error> {
+pub(super) fn join(address: &str, monitor: &Monitor, options: Options) -> Result<Membership, Error> {
     let mut servers = lock(&SERVERS);
     let server = match servers.get(address).and_then(Weak::upgrade) {
         Some(server) => server,
@@ -200,8 +275,8 @@ pub(super) fn join(address: &str, monitor: &Monitor) -> Result<Membership, Error
     servers.insert(address.to_owned(), Arc::downgrade(&server));
     monitor.set_admin_address(server.address);
     let mut monitors = lock(&server.monitors);
-    monitors.retain(|other| !monitor.replaces(other));
-    monitors.push(monitor.clone());
+    monitors.retain(|(other, _)| !monitor.replaces(other));
+    monitors.push((monitor.clone(), options));
     drop(monitors);
     Ok(Membership(server, monitor.clone()))
 }

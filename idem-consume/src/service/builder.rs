@@ -12,8 +12,11 @@ use sqlx::Pool;
 use tokio_util::sync::CancellationToken;
 
 use crate::service::health::Monitor;
+use crate::service::hook::{Call, Finished, Hook};
 use crate::service::replica::Replica;
 use crate::service::router::Router;
+#[cfg(feature = "serve")]
+use crate::service::server::Listen;
 
 /// Consumers with their routes, and the relay, the pruner and the replayer that they need. Any number of processes may
 /// run the same service. `S` is the [state](Self::state).
@@ -34,18 +37,21 @@ pub(super) struct Settings<DB: Backend> {
     pub(super) workers: u32,
     pub(super) reserve: Option<u32>,
     pub(super) migrates: bool,
-    /// Whether the service stops only once the broker in memory is empty.
+    /// Whether a test runs the service until it has settled.
     pub(super) settles: bool,
     pub(super) waived: Vec<String>,
     pub(super) grace: Duration,
     pub(super) replay_every: Duration,
     pub(super) monitor: Monitor,
     pub(super) replica: Replica,
+    pub(super) hooks: Vec<Hook>,
+    #[cfg(feature = "serve")]
+    pub(super) server: Option<(Listen, axum::Router)>,
     /// Each type, with its cron expression.
     #[cfg(feature = "schedule")]
     pub(super) schedules: Vec<(String, String)>,
     #[cfg(feature = "admin")]
-    pub(super) admin: Option<String>,
+    pub(super) admin: Option<(String, super::admin::Options)>,
     #[cfg(feature = "console")]
     pub(super) console: Option<(axum::Router, idem_console::Access)>,
 }
@@ -77,6 +83,9 @@ impl<DB: Backend> Service<DB> {
             waived: Vec::new(),
             grace: Duration::from_secs(25),
             replay_every: Duration::from_secs(5),
+            hooks: Vec::new(),
+            #[cfg(feature = "serve")]
+            server: None,
             #[cfg(feature = "schedule")]
             schedules: Vec::new(),
             #[cfg(feature = "admin")]
@@ -188,11 +197,71 @@ impl<DB: Backend, S> Service<DB, S> {
         self
     }
 
+    /// Runs this hook around each call of a handler, including retries and the replays of dead letters. Use it for logs,
+    /// error reports, spans and task-local values.
+    ///
+    /// ```
+    /// # use idem_consume::Service;
+    /// # fn example(service: Service<sqlx::Sqlite>) -> Service<sqlx::Sqlite> {
+    /// service.around(async |call| {
+    ///     let (handler, id) = (call.handler(), call.message().id().to_owned());
+    ///     let finished = call.run().await;
+    ///     if let Some(failure) = finished.failure() {
+    ///         eprintln!("{handler} has failed on {id}: {failure}");
+    ///     }
+    ///     finished
+    /// })
+    /// # }
+    /// ```
+    ///
+    /// The hook has to return what [`Call::run`] has returned, so it can neither skip a handler nor hide a failure. It
+    /// runs outside the transaction, and its time counts towards the consumer's `timeout`. A timeout or a stop may drop
+    /// it. If it panics, the message is delivered again.
+    ///
+    /// Extractors run just before the hook, which sees their errors. A message without an id or a route reaches no
+    /// handler, and so no hook. If you add several hooks, the first is the outermost.
+    pub fn around<F>(mut self, hook: impl Fn(Call) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Finished> + Send + 'static,
+    {
+        self.settings.hooks.push(Arc::new(move |call| Box::pin(hook(call))));
+        self
+    }
+
+    /// Serves your application's routes on this address, such as `0.0.0.0:8080`, for as long as the service runs.
+    /// Handlers can extract `ConnectInfo<SocketAddr>`. A second call replaces the first.
+    ///
+    /// - **At the start**, only GET, HEAD, OPTIONS and TRACE reach the router. Other requests get a 503 until the service
+    ///   has created its tables and passed its checks.
+    /// - **`/readyz`** means that the service has started and is not stopping. So a provider's outage shows in `/healthz`,
+    ///   but does not take your API off the load balancer.
+    /// - **At a stop**, the port closes, and running requests finish while deliveries go on. Then the deliveries finish,
+    ///   and the relay sends the events of both. Requests get a head start of a tenth of the [grace](Self::grace). Slower
+    ///   ones continue beside the last deliveries, and are cancelled when the grace ends.
+    #[cfg(feature = "serve")]
+    pub fn serve(mut self, address: impl Into<String>, router: axum::Router) -> Self {
+        self.settings.server = Some((Listen::At(address.into()), router));
+        self
+    }
+
+    /// Like [`serve`](Self::serve), on a listener that you have bound yourself.
+    #[cfg(feature = "serve")]
+    pub fn serve_on(mut self, listener: tokio::net::TcpListener, router: axum::Router) -> Self {
+        self.settings.server = Some((Listen::On(listener), router));
+        self
+    }
+
     /// Serves the [admin routes](super::admin) on this address, such as `127.0.0.1:9090`. Services of one process that
     /// name the same address share the server.
     #[cfg(feature = "admin")]
-    pub fn admin(mut self, address: impl Into<String>) -> Self {
-        self.settings.admin = Some(address.into());
+    pub fn admin(self, address: impl Into<String>) -> Self {
+        self.admin_with(address, super::admin::Options::new())
+    }
+
+    /// Like [`admin`](Self::admin), with options for this service's readiness and for what its health shows.
+    #[cfg(feature = "admin")]
+    pub fn admin_with(mut self, address: impl Into<String>, options: super::admin::Options) -> Self {
+        self.settings.admin = Some((address.into(), options));
         self
     }
 
@@ -219,9 +288,12 @@ pub(super) trait AnyRelay: Send + Sync {
     fn doctor(&self) -> BoxFuture<'_, Result<Report, idem::Error>>;
     fn monitor(&self) -> idem::health::Monitor;
     fn is_in_memory(&self) -> bool;
+    /// The same relay, which also keeps a copy of each event that it sends. `None` if the relay is shared.
+    #[cfg(feature = "testing")]
+    fn keeping_sent(self: Arc<Self>) -> Option<Arc<dyn AnyRelay>>;
 }
 
-impl<DB: Backend, P: Publisher> AnyRelay for Relay<DB, P> {
+impl<DB: Backend, P: Publisher + 'static> AnyRelay for Relay<DB, P> {
     fn relay(&self, stop: CancellationToken) -> BoxFuture<'_, Result<(), idem::Error>> {
         Box::pin(self.run(stop.cancelled_owned()))
     }
@@ -240,5 +312,11 @@ impl<DB: Backend, P: Publisher> AnyRelay for Relay<DB, P> {
 
     fn is_in_memory(&self) -> bool {
         self.publisher().is_in_memory()
+    }
+
+    #[cfg(feature = "testing")]
+    fn keeping_sent(self: Arc<Self>) -> Option<Arc<dyn AnyRelay>> {
+        let relay = Arc::into_inner(self)?.keep_sent(Duration::from_hours(24 * 365));
+        Some(Arc::new(relay.without_notifications()))
     }
 }

@@ -11,6 +11,7 @@ use crate::reader::Reader;
 use crate::service::content::{Content, inner};
 use crate::service::handler::{Erased, HandlerError, Ran};
 use crate::service::health::Monitor;
+use crate::service::hook::{self, Hook};
 
 /// What all handlers of a service are called with.
 pub(super) struct Context<S> {
@@ -18,12 +19,13 @@ pub(super) struct Context<S> {
     pub(super) monitor: Monitor,
     /// Whether anything sends the events that handlers publish.
     pub(super) has_relay: bool,
+    pub(super) hooks: Vec<Hook>,
 }
 
 impl<S> Context<S> {
     pub(super) async fn call<DB: Backend>(
         &self,
-        name: &str,
+        name: &'static str,
         call: &Erased<DB, S>,
         reader: &Reader,
         message: &Message<DB>,
@@ -35,9 +37,10 @@ impl<S> Context<S> {
         let opened = opening.map_err(|fault| HandlerError::new(Marked::permanent(fault)))?;
         let inner = inner(message, opened.as_deref());
         let id = Arc::clone(&message.id);
-        let source = message.worker();
-        let delivery = call(source, &Content { id, inner }, &self.state).map_err(HandlerError::new)?;
-        let result = delivery.await;
+        let content = Content { id, inner };
+        let delivery = call(message.worker(), &content, &self.state)
+            .unwrap_or_else(|error| Box::pin(std::future::ready(Err(HandlerError::new(error)))));
+        let result = hook::run(&self.hooks, name, (content, message), delivery).await;
         if !self.has_relay && message.has_published() {
             self.monitor.lacks_relay();
         }

@@ -2,12 +2,9 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
+use idem::Backend;
 use idem::duration::write;
-use idem::{Backend, DeadLetters, Outbox, failures};
-use sqlx::{Connection as _, Pool};
-use tokio::time::sleep;
 
 use crate::error::{Error, describe};
 use crate::log::announce;
@@ -16,12 +13,16 @@ use crate::service::builder::{Events, Service, Settings};
 use crate::service::context::Context;
 use crate::service::health::{Monitor, NOT_RUNNING};
 use crate::service::log;
-use crate::testing::InMemory;
+#[cfg(feature = "serve")]
+use crate::service::server::Server;
 
 const POOL_CLOSED: &str = "the pool was closed under the service; stop the service first";
 
 impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
     /// Starts the service, and runs it until the process gets SIGTERM or SIGINT.
+    ///
+    /// From then on, these signals no longer end the process, so await this at the end of `main`, and do not spawn it. To
+    /// run a web server beside the service, use `serve`, or [`run_until`](Self::run_until) with your own signal.
     ///
     /// # Errors
     ///
@@ -51,9 +52,11 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
     async fn run_with_admin(self, stop: impl Future) -> Result<(), Error> {
         let monitor = self.monitor();
         #[cfg(feature = "admin")]
-        let admin = self.settings.admin.as_deref();
+        let admin = self.settings.admin.as_ref();
         #[cfg(feature = "admin")]
-        let admin = admin.map(|address| super::admin::join(address, &monitor)).transpose()?;
+        let admin = admin.map(|(address, options)| super::admin::join(address, &monitor, *options));
+        #[cfg(feature = "admin")]
+        let admin = admin.transpose()?;
         #[cfg(feature = "console")]
         super::console::mount(&self.settings, admin.as_ref())?;
         let _running = Running(monitor.clone());
@@ -66,31 +69,6 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         ended
     }
 
-    /// For tests: runs until this broker has no message, no event is due, and no letter is marked for replay. The check
-    /// `durability` is waived, so the database may be in memory.
-    ///
-    /// # Errors
-    ///
-    /// As for [`run_until`](Self::run_until).
-    pub async fn run_until_settled(mut self, broker: &InMemory) -> Result<(), Error> {
-        const PAUSE: Duration = Duration::from_millis(20);
-        let (pool, monitor) = (self.settings.pool.clone(), self.monitor());
-        let relays = matches!(self.settings.events, Events::Relay(_));
-        let settled = async {
-            while !(monitor.has_started() && is_settled(&pool, broker, relays).await.unwrap_or(false)) {
-                sleep(PAUSE).await;
-            }
-        };
-        // A database in memory ends with its last connection, and the pool loses one that a loop is just taking when it
-        // is stopped. So another connection stays open until the pool is sure to have one again.
-        let keeper = DB::Connection::connect_with(&pool.connect_options()).await;
-        self.settings.settles = true;
-        let ended = self.waive("durability").replay_every(PAUSE).run_until(settled).await;
-        drop(pool.acquire().await);
-        drop(keeper);
-        ended
-    }
-
     async fn start_and_run(self, stop: impl Future) -> Result<(), Error> {
         let mut settings = self.settings;
         let mut stop = pin!(stop);
@@ -99,8 +77,14 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
             state: self.state,
             monitor: settings.monitor.clone(),
             has_relay: !matches!(settings.events, Events::Nobody),
+            hooks: std::mem::take(&mut settings.hooks),
         });
         let assembly = Assembly::new(self.routers, &settings, context)?;
+        #[cfg(feature = "serve")]
+        let server = match settings.server.take() {
+            Some(server) => Some(Server::start(server, &settings.monitor).await?),
+            None => None,
+        };
         tokio::select! {
             prepared = assembly.prepare(&settings) => prepared?,
             _ = &mut stop => return Ok(()),
@@ -108,6 +92,10 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         let service = settings.monitor.health().name;
         let routes = assembly.describe_routes();
         let mut running = assembly.start(&mut settings);
+        #[cfg(feature = "serve")]
+        if let Some(server) = &server {
+            running.start(server.requests.clone(), &settings.monitor);
+        }
         settings.monitor.set_idle(None);
         tracing::info!(target: "idem", service, routes, "the service has started");
         let ended = tokio::select! {
@@ -118,6 +106,10 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         };
         settings.monitor.set_idle(Some("the service is stopping"));
         tracing::info!(target: "idem", service, grace = write(settings.grace), "the service is stopping");
+        #[cfg(feature = "serve")]
+        if let Some(server) = &server {
+            settings.grace = server.drain(settings.grace).await;
+        }
         if running.stop(settings.grace).await {
             tracing::info!(target: "idem", service, "the service has stopped");
         } else {
@@ -157,21 +149,10 @@ fn signal() -> std::io::Result<impl Future> {
     Ok(tokio::signal::ctrl_c())
 }
 
-/// Work moves between the broker and the tables, so it is settled only if the broker got nothing while they were read.
-async fn is_settled<DB: Backend>(pool: &Pool<DB>, broker: &InMemory, relays: bool) -> Result<bool, idem::Error> {
-    let Some(before) = broker.settled_count() else {
-        return Ok(false);
-    };
-    // A replay may publish, so the letters are read first.
-    let marked = failures::Filter::all().state(failures::State::Replay);
-    let is_busy = DeadLetters::new(pool).count(&marked).await? > 0
-        || relays && Outbox::new(pool).status().await?.oldest.is_some();
-    Ok(!is_busy && broker.settled_count() == Some(before))
-}
-
 /// Sets what goes into the keys of effects and the ids of events.
-fn name_the_store<DB: Backend>(settings: &Settings<DB>) -> Result<(), Error> {
-    if !idem::effects::set_namespace(&settings.namespace) {
+pub(super) fn name_the_store<DB: Backend>(settings: &Settings<DB>) -> Result<(), Error> {
+    // Tests share their process, and have no provider in common.
+    if !idem::effects::set_namespace(&settings.namespace) && !settings.settles {
         return Err(Error::Settings(format!(
             "this process already has another namespace than `{}`; give all its services the same, and each store a `tenant`",
             settings.namespace

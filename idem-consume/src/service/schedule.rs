@@ -1,6 +1,6 @@
 //! Schedules, which add one message to an inbox for each tick, however many processes run them.
 
-use std::sync::Arc;
+use std::ops::Deref;
 use std::time::{Duration, SystemTime};
 
 use croner::Cron;
@@ -86,7 +86,7 @@ impl Times {
 impl<DB: Backend> Schedule<DB> {
     pub(super) fn new<S>(
         pool: &Pool<DB>,
-        routes: &[Arc<Routes<DB, S>>],
+        routes: &[impl Deref<Target = Routes<DB, S>>],
         kind: &str,
         cron: &str,
     ) -> Result<Self, Error> {
@@ -134,6 +134,18 @@ impl<DB: Backend> Schedule<DB> {
             return Ok(Duration::ZERO);
         }
         Ok(self.times.next(now)?.duration_since(now).unwrap_or_default())
+    }
+}
+
+/// The harness keeps the time itself.
+#[cfg(feature = "testing")]
+impl<DB: Backend> Schedule<DB> {
+    pub(super) fn next(&self, after: SystemTime) -> Option<SystemTime> {
+        self.times.next(after).ok()
+    }
+
+    pub(super) async fn send(&self, tick: SystemTime) -> Result<(), BoxedError> {
+        Ok(self.queue.put(&[self.message(tick.try_into()?)?]).await?)
     }
 }
 

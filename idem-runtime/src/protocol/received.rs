@@ -35,6 +35,13 @@ impl Received {
         self.trail().has_published
     }
 
+    /// Whether this delivery replays a dead letter.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_replay(&self) -> bool {
+        self.0.letter.is_some()
+    }
+
     /// Has the events of this delivery carry the trace context that this function returns when they are published.
     #[doc(hidden)]
     pub fn trace_events_with(&self, current_span: fn() -> Option<(String, String)>) {

@@ -18,6 +18,7 @@ static STORES: Mutex<Stores> = Mutex::new(Stores {
     delivered: BTreeSet::new(),
     prepared: BTreeMap::new(),
     warned: BTreeSet::new(),
+    exempt: BTreeSet::new(),
 });
 
 /// The paths and the tenants whose store is known, for connections that the caller holds.
@@ -32,6 +33,8 @@ struct Stores {
     /// The stores that `migrate` or `doctor` has seen, each with its latest pool and that pool's tenant.
     prepared: BTreeMap<Store, (WeakPool, Option<Tenant>)>,
     warned: BTreeSet<Option<Tenant>>,
+    /// The stores that tests have declared to be theirs.
+    exempt: BTreeSet<Store>,
 }
 
 /// A delivery that is about to derive a key or an id.
@@ -96,6 +99,14 @@ pub(crate) async fn prepared<DB: Backend>(conn: &mut DB::Connection, route: &Rou
     Ok(())
 }
 
+/// Notes that a store belongs to a test.
+#[cfg(feature = "outbox")]
+pub(crate) async fn exempt<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result<()> {
+    let store = Store::of::<DB>(conn, "").await?;
+    stores().exempt.extend(store);
+    Ok(())
+}
+
 /// Notes that a pool has got its tenant, perhaps after `migrate`.
 pub(crate) fn assigned(route: &Route) {
     let Some(assigned) = weak(route) else { return };
@@ -119,7 +130,8 @@ impl Stores {
         let unused = unused.map(|(store, (_, tenant))| (store, tenant));
         let mut groups: BTreeMap<&Option<Tenant>, Vec<&Store>> = BTreeMap::new();
         let delivered = self.delivered.iter().map(|(store, tenant)| (store, tenant));
-        for (store, tenant) in delivered.chain(unused) {
+        let is_real = |(store, _): &(&Store, _)| !self.exempt.contains(store) && !store.is_of_sqlx_test();
+        for (store, tenant) in delivered.chain(unused).filter(is_real) {
             groups.entry(tenant).or_default().push(store);
         }
         let shared = groups.into_iter().filter(|(_, stores)| stores.len() > 1);
@@ -180,6 +192,11 @@ struct Store {
 }
 
 impl Store {
+    /// Whether `#[sqlx::test]` has created the database, on a server or as a file.
+    fn is_of_sqlx_test(&self) -> bool {
+        self.name.starts_with("_sqlx_test_") || self.name.replace('\\', "/").contains("target/sqlx/test-dbs/")
+    }
+
     /// The connection's store. Returns `None` if `path` is not empty, and the session has switched to another path.
     ///
     /// Raises no error for a missing table or right, which would abort a transaction on PostgreSQL.

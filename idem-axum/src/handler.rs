@@ -1,0 +1,204 @@
+//! Turns an `#[idempotent]` function into an axum handler.
+
+use std::error::Error as StdError;
+use std::fmt;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{FromRequest, Request};
+use axum::http::HeaderValue;
+use axum::response::{IntoResponse, Response};
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use idem::delivery::HttpSource;
+use idem::error::AsError;
+use idem::failures::{Deadline, describe};
+use idem::{Backend, Outcome};
+use sqlx::Pool;
+
+use crate::detach;
+use crate::problem::Problem;
+use crate::reply::Refusal;
+
+/// How long a handler may go on after its client has hung up. Each of its effects has a timeout of its own.
+const FINISH_WITHIN: Duration = Duration::from_mins(10);
+
+/// Makes an axum handler of an `#[idempotent]` function, which can have effects and publish events. Its first parameter is
+/// the transaction, and up to eight more are axum's extractors.
+///
+/// ```no_run
+/// use axum::{Router, extract::Path, http::StatusCode, routing::post};
+/// use idem_axum::{IdempotencyKey, Refusal, Reply, endpoint};
+/// # use sqlx::{SqliteConnection, SqlitePool};
+///
+/// #[idem::idempotent(
+///     key = "request.of(account)",
+///     consumer = "top-ups",
+///     fingerprint = "cents",
+///     replay,
+///     redelivery = "24h",
+///     retain = "7d"
+/// )]
+/// async fn top_up(
+///     tx: &mut SqliteConnection,
+///     request: IdempotencyKey,
+///     Path((account, cents)): Path<(i64, u32)>,
+/// ) -> anyhow::Result<Reply<i64>> {
+///     let update = sqlx::query_scalar("UPDATE accounts SET cents = cents + ? WHERE id = ? RETURNING cents");
+///     let balance = update.bind(cents).bind(account).fetch_optional(tx).await?;
+///     let balance = balance.ok_or(Refusal::new(StatusCode::NOT_FOUND, "There is no such account."))?;
+///     Ok(Reply(StatusCode::CREATED, balance))
+/// }
+///
+/// fn routes(pool: &SqlitePool) -> Router {
+///     Router::new().route("/accounts/{id}/top-ups/{cents}", post(endpoint(pool, top_up)))
+/// }
+/// ```
+///
+/// | Argument | Why |
+/// |---|---|
+/// | `key` | Usually [`IdempotencyKey::of`] the client. Extractors also run for a repeated request, so one can authenticate it. |
+/// | `fingerprint` | Required: everything in the request that decides the result. Without it, each request gets a 500. |
+/// | `replay` | Stores the `Ok` value, such as a [`Reply`], of up to 64 KiB. Without it, a repeated request gets a 500. |
+/// | `redelivery`, `retain` | How long clients may retry, and when the pruner removes the claim. |
+///
+/// The handler has its pool's [`Tenant`](idem::Tenant). It cannot have `attempts`, because it is the client that retries.
+///
+/// | If | The answer is |
+/// |---|---|
+/// | the handler returns `Ok` | that value, after the commit, whatever its status |
+/// | the request is repeated | the stored value, with `Idempotent-Replayed: true` |
+/// | the first request is still running after the handler's `in_flight`, or the service has no time left for an effect | 409, with `Retry-After` |
+/// | the key was used with another fingerprint | 422 |
+/// | the error is or wraps a [`Refusal`] | that refusal |
+/// | the error is transient, or an effect's outcome is unknown | 503, with `Retry-After` |
+/// | the handler fails in another way, or panics | 500 |
+///
+/// After an error, the writes and events are rolled back, and a retry runs the body again. An effect that has succeeded is
+/// not called again, but **stays stranded unless the client retries**. So validate the request in an extractor, before
+/// any effect, and let the body record what has happened. The causes of a 500 or 503 are logged with `tracing`.
+///
+/// If the client hangs up, the handler continues in a task of its own for up to ten minutes, so that no call to a
+/// provider is cut off. `Service::serve` waits for that task when it stops.
+pub fn endpoint<DB: Backend, F: EndpointFn<DB, P, Kind>, P, Kind>(pool: &Pool<DB>, handler: F) -> Endpoint<DB, F> {
+    let pool = pool.clone();
+    Endpoint { pool, handler }
+}
+
+/// The axum handler that [`endpoint`] returns.
+pub struct Endpoint<DB: Backend, F> {
+    pool: Pool<DB>,
+    handler: F,
+}
+
+/// A function that [`endpoint`] accepts. `P` is the tuple of its extractors.
+#[diagnostic::on_unimplemented(
+    message = "this function cannot be an endpoint",
+    label = "expected an `#[idempotent]` function, with the transaction first and at most eight extractors",
+    note = "its `Ok` value has to implement `IntoResponse`, as `idem_axum::Reply(status, value)` does",
+    note = "its future has to be `Send`, and it can have none of `attempts`, `pool` and `each`"
+)]
+pub trait EndpointFn<DB: Backend, P, Kind>: Clone + Send + Sync + 'static {
+    /// Runs one delivery.
+    #[doc(hidden)]
+    fn answer(&self, source: HttpSource<DB>, parameters: P) -> BoxFuture<'static, Response>;
+}
+
+macro_rules! arities {
+    ($(($($parameter:ident)*))*) => {$(
+        #[diagnostic::do_not_recommend]
+        impl<DB, Func, Fut, Value, Err, Kind, $($parameter),*> EndpointFn<DB, ($($parameter,)*), Kind> for Func
+        where
+            DB: Backend,
+            Func: Fn(HttpSource<DB>, $($parameter),*) -> Fut + Clone + Send + Sync + 'static,
+            Fut: Future<Output = Result<Outcome<Value>, Err>> + Send + 'static,
+            Value: IntoResponse,
+            Err: AsError<Kind>,
+        {
+            #[allow(non_snake_case, reason = "each value has the name of its type")]
+            fn answer(&self, source: HttpSource<DB>, ($($parameter,)*): ($($parameter,)*)) -> BoxFuture<'static, Response> {
+                let delivery = self(source, $($parameter),*);
+                Box::pin(async {
+                    match delivery.await {
+                        Ok(outcome) => of_outcome(outcome.map(IntoResponse::into_response)),
+                        Err(error) => of_error(error.as_error()),
+                    }
+                })
+            }
+        }
+    )*};
+}
+
+arities! { (A) (A B) (A B C) (A B C D) (A B C D E) (A B C D E F) (A B C D E F G) (A B C D E F G H) }
+
+#[diagnostic::do_not_recommend]
+impl<DB, F, P, Kind, Via, S> axum::handler::Handler<(P, Kind, Via), S> for Endpoint<DB, F>
+where
+    DB: Backend,
+    F: EndpointFn<DB, P, Kind>,
+    P: FromRequest<S, Via>,
+    S: Send + Sync + 'static,
+{
+    type Future = BoxFuture<'static, Response>;
+
+    fn call(self, request: Request, state: S) -> Self::Future {
+        Box::pin(async move {
+            let deadline = request.extensions().get::<Arc<dyn Deadline>>().cloned();
+            let answer = match P::from_request(request, &state).await {
+                Ok(parameters) => (self.handler).answer(HttpSource::new(self.pool, deadline), parameters),
+                Err(rejection) => return rejection.into_response(),
+            };
+            let answer = AssertUnwindSafe(answer).catch_unwind();
+            let answer = answer.map(|answer| answer.map_err(|_| Problem::Handler { is_transient: false }));
+            let answer = detach::on_drop(FINISH_WITHIN, Box::pin(answer)).await;
+            answer.unwrap_or_else(|problem| problem.respond(None))
+        })
+    }
+}
+
+fn of_outcome(outcome: Outcome<Response>) -> Response {
+    match outcome {
+        Outcome::Processed(response) => response,
+        Outcome::Replayed(mut response) => {
+            let replayed = HeaderValue::from_static("true");
+            response.headers_mut().insert("idempotent-replayed", replayed);
+            response
+        }
+        Outcome::Duplicate | Outcome::Stale => {
+            tracing::error!("an endpoint has stored no response for a repeated request; give its handler `replay`");
+            Problem::NoStoredResponse.respond(None)
+        }
+    }
+}
+
+fn of_error(error: &(dyn StdError + 'static)) -> Response {
+    let mut chain = std::iter::successors(Some(error), |&error| error.source());
+    let problem = match (idem::Error::find(error), chain.find_map(<dyn StdError>::downcast_ref)) {
+        (Some(idem::Error::InFlight(_)), _) => Problem::InFlight,
+        (Some(idem::Error::Mismatch), _) => Problem::Mismatch,
+        // A refusal would tell the client that nothing has happened, although an earlier call may have acted.
+        (Some(idem::Error::EffectFailed { is_unknown: true, .. }), _) | (_, None) => {
+            tracing::error!(error = describe(error), "an endpoint has failed");
+            let is_transient = idem::is_transient(error);
+            Problem::Handler { is_transient }
+        }
+        (_, Some(refusal)) => Problem::Refused(Refusal::clone(refusal)),
+    };
+    problem.respond(None)
+}
+
+impl<DB: Backend, F: Clone> Clone for Endpoint<DB, F> {
+    fn clone(&self) -> Self {
+        Self {
+            pool: self.pool.clone(),
+            handler: self.handler.clone(),
+        }
+    }
+}
+
+impl<DB: Backend, F> fmt::Debug for Endpoint<DB, F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Endpoint").finish_non_exhaustive()
+    }
+}

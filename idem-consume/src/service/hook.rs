@@ -1,0 +1,147 @@
+//! The hook that runs around each call of a handler.
+
+use std::error::Error as StdError;
+use std::fmt;
+use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use idem::Received;
+use idem::error::{AsError as _, Marked};
+use idem::failures::Handled as _;
+
+use crate::error::describe;
+use crate::service::content::Content;
+use crate::service::handler::{HandlerError, Ran};
+
+pub(super) type Hook = Arc<dyn Fn(Call) -> BoxFuture<'static, Finished> + Send + Sync>;
+type Delivering = BoxFuture<'static, Result<Ran, HandlerError>>;
+
+/// A handler that is about to be called for a message: see [`Service::around`](crate::Service::around).
+#[must_use = "call `run`, and return its result"]
+pub struct Call {
+    about: Arc<About>,
+    delivery: Delivering,
+}
+
+struct About {
+    handler: &'static str,
+    message: Content,
+    received: Received,
+}
+
+impl Call {
+    /// The name of the handler's function.
+    #[must_use]
+    pub fn handler(&self) -> &'static str {
+        self.about.handler
+    }
+
+    /// The message, as extractors see it: its id, topic, headers, payload and `delivery_count`.
+    #[must_use]
+    pub fn message(&self) -> &Content {
+        &self.about.message
+    }
+
+    /// Whether the message comes from a dead letter.
+    #[must_use]
+    pub fn is_replay(&self) -> bool {
+        self.about.received.is_replay()
+    }
+
+    /// Delivers the message to the handler, up to its commit or rollback.
+    pub async fn run(self) -> Finished {
+        let (result, panic) = match AssertUnwindSafe(self.delivery).catch_unwind().await {
+            Ok(result) => (result, None),
+            Err(panic) => (Err(HandlerError::new(Marked::panicked())), Some(panic)),
+        };
+        let about = self.about;
+        Finished { about, result, panic }
+    }
+}
+
+/// How a [`Call`] has ended.
+#[must_use = "return it from the hook"]
+pub struct Finished {
+    about: Arc<About>,
+    result: Result<Ran, HandlerError>,
+    panic: Option<Box<dyn std::any::Any + Send>>,
+}
+
+impl Finished {
+    /// Whether the handler's body has run and committed. It has not for a duplicate.
+    #[must_use]
+    pub fn is_processed(&self) -> bool {
+        self.result.as_ref().is_ok_and(Ran::has_run)
+    }
+
+    /// The error that the call has returned, or one that stands for its panic. If the failure has made the message a dead
+    /// letter under `attempts`, this is [`idem::Error::GivenUp`].
+    #[must_use]
+    pub fn error(&self) -> Option<&(dyn StdError + 'static)> {
+        self.result.as_ref().err().map(HandlerError::as_error)
+    }
+
+    /// The text of the failure with its sources. Unlike [`error`](Self::error), it names the cause of a dead letter.
+    #[must_use]
+    pub fn failure(&self) -> Option<String> {
+        let error = self.error()?;
+        let is_given_up = matches!(idem::Error::find(error), Some(idem::Error::GivenUp { .. }));
+        let cause = self.about.received.last_failure().filter(|_| is_given_up);
+        Some(cause.unwrap_or_else(|| describe(error)))
+    }
+}
+
+/// Runs a delivery within the hooks.
+pub(super) async fn run(
+    hooks: &[Hook],
+    handler: &'static str,
+    (message, received): (Content, &Received),
+    mut delivery: Delivering,
+) -> Result<Ran, HandlerError> {
+    const ANOTHER: &str = "the hook has returned the result of another call; return what its own `call.run()` returns";
+    if hooks.is_empty() {
+        return delivery.await;
+    }
+    let received = received.clone();
+    let about = Arc::new(About {
+        handler,
+        message,
+        received,
+    });
+    for hook in hooks.iter().rev().cloned() {
+        let about = Arc::clone(&about);
+        delivery = Box::pin(async move {
+            let call = Call {
+                about: Arc::clone(&about),
+                delivery,
+            };
+            let finished = hook(call).await;
+            if let Some(panic) = finished.panic {
+                resume_unwind(panic);
+            }
+            if !Arc::ptr_eq(&finished.about, &about) {
+                return Err(HandlerError::new(Marked::transient(ANOTHER)));
+            }
+            finished.result
+        });
+    }
+    delivery.await
+}
+
+impl fmt::Debug for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Call")
+            .field("handler", &self.handler())
+            .finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for Finished {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Finished")
+            .field("error", &self.error())
+            .finish_non_exhaustive()
+    }
+}

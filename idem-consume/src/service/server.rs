@@ -1,0 +1,144 @@
+//! Serves the application's own routes, and drains their requests when the service stops.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::http::{StatusCode, header};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse as _, Response};
+use futures_util::future::BoxFuture;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::error::Error;
+use crate::log::announce;
+use crate::progress::later;
+use crate::service::health::{Monitor, Probe};
+use crate::service::lifecycle::{Ended, Loop, Stop, time_for_work};
+use crate::stop::Deadline;
+
+/// The server's name in the health.
+pub(super) const PART: &str = "server";
+
+pub(super) enum Listen {
+    At(String),
+    On(TcpListener),
+}
+
+/// A running server. Dropping it closes the port, and cancels the requests.
+pub(super) struct Server {
+    pub(super) requests: Requests,
+    closing: CancellationToken,
+    _cancel: DropGuard,
+}
+
+/// What all requests share.
+#[derive(Clone)]
+pub(super) struct Requests {
+    monitor: Monitor,
+    deadline: Arc<Deadline>,
+    cancelled: CancellationToken,
+    /// Each [`Running`] has a receiver, and so does the task that serves the connections.
+    running: watch::Sender<()>,
+}
+
+/// A request's extension. `idem-axum` reads the stop's deadline from it, and keeps it for as long as it works on the
+/// request, which may be after the client has gone.
+struct Running {
+    deadline: Arc<Deadline>,
+    _counted: watch::Receiver<()>,
+}
+
+impl idem::failures::Deadline for Running {
+    fn time_left(&self) -> Option<Duration> {
+        self.deadline.time_left()
+    }
+}
+
+impl Server {
+    pub(super) async fn start((listen, router): (Listen, axum::Router), monitor: &Monitor) -> Result<Self, Error> {
+        let listener = match listen {
+            Listen::On(listener) => listener,
+            Listen::At(address) => TcpListener::bind(&address).await.map_err(|error| {
+                Error::Settings(format!(
+                    "cannot listen on `{address}`: {error}; give `serve` a free address, such as `0.0.0.0:8080`"
+                ))
+            })?,
+        };
+        if let Ok(address) = listener.local_addr() {
+            tracing::info!(target: "idem", %address, "the service listens");
+        }
+        let (running, counted) = watch::channel(());
+        let requests = Requests {
+            monitor: monitor.clone(),
+            deadline: Arc::default(),
+            cancelled: CancellationToken::new(),
+            running,
+        };
+        let closing = requests.cancelled.child_token();
+        let router = router.layer(from_fn_with_state(requests.clone(), admit));
+        let serving = axum::serve(listener, router.into_make_service_with_connect_info::<SocketAddr>());
+        let serving = serving.with_graceful_shutdown(closing.clone().cancelled_owned());
+        tokio::spawn(async move {
+            serving.await.ok();
+            drop(counted);
+        });
+        Ok(Self {
+            _cancel: requests.cancelled.clone().drop_guard(),
+            requests,
+            closing,
+        })
+    }
+
+    /// Closes the port, gives the requests their head start, and returns what is left of the grace. The head start is
+    /// short because deliveries still begin calls meanwhile, which the rest has to cover.
+    pub(super) async fn drain(&self, grace: Duration) -> Duration {
+        let now = Instant::now();
+        self.requests.deadline.set(Some(later(now, time_for_work(grace))));
+        self.closing.cancel();
+        timeout(grace / 10, self.requests.running.closed()).await.ok();
+        grace.saturating_sub(now.elapsed())
+    }
+}
+
+async fn admit(State(requests): State<Requests>, mut request: Request, next: Next) -> Response {
+    let unavailable = |why| (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], why).into_response();
+    let is_starting = !requests.monitor.has_started() && requests.deadline.get().is_none();
+    if is_starting && !request.method().is_safe() {
+        return unavailable("the service has not started yet");
+    }
+    let running: Arc<dyn idem::failures::Deadline> = Arc::new(Running {
+        deadline: requests.deadline,
+        _counted: requests.running.subscribe(),
+    });
+    request.extensions_mut().insert(running);
+    let response = requests.cancelled.run_until_cancelled(next.run(request)).await;
+    response.unwrap_or_else(|| unavailable("the service has stopped"))
+}
+
+/// Keeps the relay running until the last request has ended.
+impl Loop for Requests {
+    fn name(&self) -> String {
+        PART.to_owned()
+    }
+
+    fn probe(&self) -> Probe {
+        Probe::Supervisor
+    }
+
+    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>> {
+        Box::pin(async {
+            let deadline = stop.requested().await.unwrap_or_else(Instant::now);
+            if timeout_at(deadline, self.running.closed()).await.is_err() {
+                let service = self.monitor.health().name;
+                announce!(WARN, "requests have outlasted the grace, and are cancelled", service);
+                self.cancelled.cancel();
+            }
+            Ok(())
+        })
+    }
+}

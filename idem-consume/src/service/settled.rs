@@ -1,0 +1,85 @@
+//! Runs a service in a test, until it has nothing left to do.
+
+use std::time::Duration;
+
+use idem::Backend;
+use idem::test_support::{self, Agenda};
+use sqlx::{Connection as _, Pool};
+use tokio::time::sleep;
+
+use crate::error::Error;
+use crate::service::builder::{Events, Service};
+use crate::testing::InMemory;
+
+/// How often a test looks for work.
+pub(super) const PAUSE: Duration = Duration::from_millis(20);
+
+impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
+    /// For tests: runs until this broker has no message, nothing waits in the service's inbox or outbox, and no letter is
+    /// marked for replay. It waits for retries in real time, but not for delayed messages and events. `Harness`, with the
+    /// feature `testing`, can move the time instead.
+    ///
+    /// The check `durability` is waived, so the database may be in memory. Each test may have its own database, without
+    /// a tenant. The first test's namespace applies to all.
+    ///
+    /// # Errors
+    ///
+    /// As for [`run_until`](Self::run_until).
+    pub async fn run_until_settled(self, broker: &InMemory) -> Result<(), Error> {
+        let (pool, monitor) = (self.settings.pool.clone(), self.monitor());
+        let with_inbox = self.routers.iter().filter(|it| it.consumer.waiting.is_some());
+        let workload = Workload {
+            pool: pool.clone(),
+            queues: with_inbox.map(|it| it.routes.name.clone()).collect(),
+            brokers: vec![broker.clone()],
+            relays: matches!(self.settings.events, Events::Relay(_)),
+        };
+        let settled = async {
+            let is_done = |agenda: Agenda| !agenda.is_busy && agenda.next_retry.is_none();
+            while !(monitor.has_started() && workload.agenda().await.is_ok_and(is_done)) {
+                sleep(PAUSE).await;
+            }
+        };
+        let keeper = open_for_test(&pool).await;
+        let ended = self.for_test().run_until(settled).await;
+        drop(pool.acquire().await);
+        drop(keeper);
+        ended
+    }
+
+    pub(super) fn for_test(mut self) -> Self {
+        self.settings.settles = true;
+        self.waive("durability").replay_every(PAUSE)
+    }
+}
+
+/// Marks the store as a test's, and returns a connection to keep. A database in memory ends with its last connection, and
+/// the pool loses one that a loop is just taking when it is stopped. Errors are left for the service's start to report.
+pub(super) async fn open_for_test<DB: Backend>(pool: &Pool<DB>) -> Option<DB::Connection> {
+    let keeper = DB::Connection::connect_with(&pool.connect_options()).await.ok()?;
+    test_support::exempt(pool).await.ok();
+    Some(keeper)
+}
+
+/// The places where a service's work waits.
+pub(super) struct Workload<DB: Backend> {
+    pub(super) pool: Pool<DB>,
+    pub(super) queues: Vec<String>,
+    pub(super) brokers: Vec<InMemory>,
+    pub(super) relays: bool,
+}
+
+impl<DB: Backend> Workload<DB> {
+    /// Work moves between the brokers and the tables, so there is none only if the brokers got nothing while the tables
+    /// were read.
+    pub(super) async fn agenda(&self) -> Result<Agenda, idem::Error> {
+        let counts = || -> Option<Vec<u64>> { self.brokers.iter().map(InMemory::settled_count).collect() };
+        let before = counts();
+        let mut agenda = match before {
+            Some(_) => test_support::agenda(&self.pool, &self.queues, self.relays).await?,
+            None => Agenda::default(),
+        };
+        agenda.is_busy |= before.is_none() || counts() != before;
+        Ok(agenda)
+    }
+}

@@ -1,0 +1,173 @@
+//! What users' tests rely on: settling, moving the time, and failing on a dead letter.
+
+use std::panic::AssertUnwindSafe;
+use std::time::{Duration, SystemTime};
+
+use futures_util::FutureExt as _;
+use idem::{DeadLetters, Event, Tx, idempotent};
+use idem_consume::service::{Harness, Json, MessageId, State};
+use idem_consume::testing::InMemory;
+use idem_consume::{Consumer, Id, Service};
+
+use super::Db;
+use super::world::{BANK, Bank, DAY, Fault, HOUR, World, book, write};
+
+const MINUTE: Duration = Duration::from_mins(1);
+
+/// Publishes its number less one, an hour later.
+#[idempotent(key = "id", consumer = "countdown", attempts = 3, retain = "forever")]
+async fn count_down(tx: &mut Tx<'_, Db>, MessageId(id): MessageId, Json(left): Json<u32>) -> anyhow::Result<()> {
+    if let Some(left) = left.checked_sub(1) {
+        tx.publish(Event::new("count", &left).not_before(SystemTime::now() + HOUR))?;
+    }
+    write(tx, &left.to_string()).await
+}
+
+#[idempotent(key = "id", consumer = "nights", attempts = 3, retain = "forever")]
+async fn nightly(tx: &mut Tx<'_, Db>, MessageId(id): MessageId, Json(time): Json<String>) -> anyhow::Result<()> {
+    write(tx, &time).await
+}
+
+#[idempotent(key = "id", consumer = "charges", attempts = 3, retain = "forever")]
+async fn charge(
+    tx: &mut Tx<'_, Db>,
+    MessageId(id): MessageId,
+    State(bank): State<Bank>,
+    #[effect(via = "BANK", call = "bank.charge(key, 5)")] charge: String,
+) -> anyhow::Result<()> {
+    tx.publish(Event::new("charged", &charge))?;
+    Ok(())
+}
+
+async fn failure(test: impl Future) -> String {
+    let panic = AssertUnwindSafe(Box::pin(test)).catch_unwind().await.err();
+    *panic.expect("the test fails").downcast().unwrap()
+}
+
+#[tokio::test]
+async fn delayed_messages_and_events_come_when_their_time_has_passed() {
+    let world = World::new().await;
+    let mut app = (world.harness(|it| it.service(it.inbox.consumer().on("count", count_down)))).await;
+    let later = Event::new("count", &3).not_before(SystemTime::now() + DAY);
+    app.send("a", later).await;
+    app.advance(23 * HOUR).await;
+    assert_eq!(world.applied().await, [""; 0]);
+    // Each delay begins when the one before it has ended.
+    app.advance(3 * HOUR).await;
+    assert_eq!(world.applied().await, ["3", "2", "1"]);
+    app.advance(HOUR).await;
+    let events = app.events().await;
+    let payloads: Vec<_> = events.iter().map(idem::outbox::Outgoing::payload).collect();
+    assert_eq!(payloads, [b"2", b"1", b"0"]);
+}
+
+#[tokio::test]
+async fn retries_come_on_time_behind_any_broker_and_a_letter_fails_the_test() {
+    let in_memory = |it: &World| it.service(Consumer::new("orders", InMemory::new(), Id::Producer).on("#", book));
+    for service in [World::booking, in_memory] {
+        let world = World::new().await;
+        let mut app = world.harness(service).await;
+        world.bank.set(Fault::Retry(HOUR));
+        app.send("a", Event::new("paid", &())).await;
+        app.advance(50 * MINUTE).await;
+        assert_eq!(world.bank.books().calls, 1);
+        app.advance(10 * MINUTE).await;
+        assert_eq!(world.bank.books().calls, 2);
+        let failure = failure(app.advance(DAY)).await;
+        assert!(failure.contains("`a` of `books`: no answer"), "{failure}");
+
+        app.allow_letters(1);
+        assert_eq!(app.letters().await[0].attempts, 3);
+        world.bank.set(None);
+        let all = idem::failures::Filter::all();
+        DeadLetters::new(&world.pool).replay(&all).await.unwrap();
+        assert!(app.letters().await.is_empty());
+        assert_eq!(world.applied().await, ["a"]);
+    }
+}
+
+#[tokio::test]
+async fn p19_an_outage_of_hours_makes_no_letter_and_keeps_the_order() {
+    let world = World::new().await;
+    let mut app = world.harness(World::booking).await;
+    world.bank.set(Fault::Outage);
+    for (id, key) in [("a1", "a"), ("b1", "b"), ("a2", "a"), ("c1", "c")] {
+        app.send(id, Event::new("paid", &()).key(key)).await;
+    }
+    app.advance(2 * HOUR).await;
+    assert_eq!(world.applied().await, [""; 0]);
+    world.bank.set(None);
+    app.advance(MINUTE).await;
+    let mut applied = world.applied().await;
+    applied.sort_by_key(|id| id.as_bytes()[0]);
+    assert_eq!(applied, ["a1", "a2", "b1", "c1"]);
+}
+
+#[tokio::test]
+async fn each_tick_on_the_way_comes_once() {
+    let world = World::new().await;
+    let service = |it: &World| (it.service(it.inbox.consumer().on("night", nightly))).schedule("night", "0 3 * * *");
+    let mut app = world.harness(service).await;
+    app.advance(36 * HOUR).await;
+    app.advance(36 * HOUR).await;
+    let ticks = world.applied().await;
+    assert!(ticks.len() == 3 && ticks.is_sorted_by(|a, b| a < b), "{ticks:?}");
+    assert!(ticks.iter().all(|it| it.ends_with("T03:00:00Z")), "{ticks:?}");
+}
+
+#[tokio::test]
+async fn p13_a_providers_window_runs_out() {
+    let world = World::new().await;
+    let mut app = (world.harness(|it| it.service(it.inbox.consumer().on("due", charge)))).await;
+    world.bank.set(Fault::Lost(2 * DAY));
+    app.send("a", Event::new("due", &())).await;
+    let failure = failure(app.advance(2 * DAY)).await;
+    assert!(failure.contains("too long ago for its provider"), "{failure}");
+    assert_eq!(world.bank.books().calls, 1);
+}
+
+#[tokio::test]
+async fn a_handler_needs_no_setup_in_any_of_several_databases() {
+    for world in [World::new().await, World::new().await] {
+        let mut app = Harness::for_handlers(&world.pool).await;
+        let outcome = charge(app.source(), MessageId("a".into()), State(world.bank.clone())).await;
+        assert!(outcome.unwrap().is_processed());
+        assert_eq!(app.events().await[0].name(), "charged");
+    }
+}
+
+#[tokio::test]
+async fn a_service_that_cannot_work_fails_the_test_with_the_reason() {
+    let world = World::new().await;
+    let refused = failure(world.harness(|it| it.booking().schedule("night", "at three"))).await;
+    assert!(refused.contains("the schedule `night` cannot run"), "{refused}");
+    let without_relay = |it: &World| {
+        let service = Service::new(&it.pool, "test").state(it.bank.clone());
+        service.consume(it.inbox.consumer().on("due", charge))
+    };
+    let mut app = world.harness(without_relay).await;
+    app.send("a", Event::new("due", &())).await;
+    let stuck = failure(app.settle()).await;
+    assert!(stuck.contains("no relay sends them"), "{stuck}");
+}
+
+#[tokio::test]
+async fn run_until_settled_waits_for_copies_but_not_for_delays() {
+    for world in [World::new().await, World::new().await] {
+        world.inbox.migrate().await.unwrap();
+        let mut tx = world.pool.begin().await.unwrap();
+        for (id, delay) in [("now", Duration::ZERO), ("later", DAY)] {
+            let event = Event::new("paid", &()).not_before(SystemTime::now() + delay);
+            world.inbox.send(&mut tx, id, event).await.unwrap();
+        }
+        tx.commit().await.unwrap();
+        world.bank.set(Fault::Retry(Duration::from_millis(1200)));
+        let bank = world.bank.clone();
+        let service = world.booking().around(move |call| {
+            let bank = bank.clone();
+            call.run().inspect(move |_| bank.set(None))
+        });
+        service.run_until_settled(&InMemory::new()).await.unwrap();
+        assert_eq!(world.applied().await, ["now"]);
+    }
+}

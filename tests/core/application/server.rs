@@ -1,0 +1,259 @@
+//! The application's own server under the service's start and stop, and the health routes beside it.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use axum::routing::get;
+use idem::{Event, Tenant};
+use idem_consume::Service;
+use idem_consume::service::{Monitor, admin};
+use idem_consume::testing::InMemory;
+use idem_tests::consuming::until;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use super::Db;
+use super::endpoints::{payment, serving};
+use super::world::{Bank, Fault, HOUR, World};
+
+const PAY: &str =
+    "POST /ann/payments HTTP/1.0\r\nidempotency-key: k\r\ncontent-type: application/json\r\ncontent-length: 1\r\n\r\n5";
+
+struct Running {
+    address: SocketAddr,
+    monitor: Monitor,
+    stop: CancellationToken,
+    task: JoinHandle<Result<(), idem_consume::Error>>,
+}
+
+impl Running {
+    /// Runs the service, which serves the router if there is one.
+    async fn start(world: &World, service: Service<Db, Bank>, router: Option<axum::Router>) -> Self {
+        let tenant = Tenant::new(world.fixture.name()).unwrap();
+        let mut service = service.tenant(&tenant).waive("durability").waive("in-memory");
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, monitor, stop) = (
+            listener.local_addr().unwrap(),
+            service.monitor(),
+            CancellationToken::new(),
+        );
+        if let Some(router) = router {
+            service = service.serve_on(listener, router.merge(admin::router([monitor.clone()])));
+        }
+        Self {
+            task: tokio::spawn(service.run_until(stop.clone().cancelled_owned())),
+            address,
+            monitor,
+            stop,
+        }
+    }
+
+    async fn started(self) -> Self {
+        until("the start", async || self.monitor.health().is_healthy()).await;
+        self
+    }
+
+    async fn begin_stop(&self) {
+        self.stop.cancel();
+        until("a closed port", async || {
+            TcpStream::connect(self.address).await.is_err()
+        })
+        .await;
+    }
+
+    async fn end(self) {
+        self.stop.cancel();
+        self.task.await.unwrap().unwrap();
+    }
+}
+
+async fn send(address: SocketAddr, request: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    stream.write_all(request.as_bytes()).await.unwrap();
+    stream
+}
+
+async fn answer(mut stream: TcpStream) -> (u16, String) {
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await.unwrap();
+    (answer[9..12].parse().unwrap(), answer)
+}
+
+async fn fetch(address: SocketAddr, path: &str) -> (u16, String) {
+    answer(send(address, &format!("GET {path} HTTP/1.0\r\n\r\n")).await).await
+}
+
+async fn add_message(world: &World, id: &str) {
+    let mut tx = world.pool.begin().await.unwrap();
+    world.inbox.send(&mut tx, id, Event::new("paid", &())).await.unwrap();
+    tx.commit().await.unwrap();
+}
+
+#[tokio::test]
+async fn p16_requests_drain_while_deliveries_go_on() {
+    let (world, entered) = (World::new().await, CancellationToken::new());
+    let shared = (world.clone(), entered.clone());
+    let awaits_a_delivery = get(async move || {
+        shared.1.cancel();
+        let applied = async {
+            while shared.0.applied().await.is_empty() {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::time::timeout(idem_tests::examples::PATIENCE, applied)
+            .await
+            .unwrap();
+    });
+    let router = axum::Router::new().route("/wait", awaits_a_delivery);
+    let running = Running::start(&world, world.booking().grace(HOUR), Some(router)).await;
+    let running = running.started().await;
+    let request = send(running.address, "GET /wait HTTP/1.0\r\n\r\n").await;
+    entered.cancelled().await;
+    running.begin_stop().await;
+    add_message(&world, "a").await;
+    assert_eq!(answer(request).await.0, 200);
+    running.end().await;
+}
+
+#[tokio::test]
+async fn p13_a_stop_waits_for_the_charge_of_a_client_that_has_gone_and_sends_its_event() {
+    let (world, outside) = (World::new().await, InMemory::new());
+    let service = world.booking().publish_to(outside.clone()).grace(HOUR);
+    let running = Running::start(&world, service, Some(world.api())).await.started().await;
+    world.bank.set(Fault::Hang);
+    let mut request = send(running.address, PAY).await;
+    until("the call", async || world.bank.books().calls == 1).await;
+    // The server takes this for a hang-up, and closes the connection.
+    request.shutdown().await.unwrap();
+    assert_eq!(request.read(&mut [0]).await.unwrap(), 0);
+    running.begin_stop().await;
+    // A stop that did not wait would be over by now. One that waits is not affected.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    world.bank.set(None);
+    running.end().await;
+    assert!(futures_util::FutureExt::now_or_never(outside.settled()).is_none());
+    assert_eq!(world.applied().await, ["ann 5"]);
+}
+
+#[tokio::test]
+async fn p13_a_stopping_service_begins_no_call_that_it_would_cut_off() {
+    let (world, entered, gate) = (World::new().await, CancellationToken::new(), CancellationToken::new());
+    let tokens = (entered.clone(), gate.clone());
+    let hold = axum::middleware::map_request(move |request: axum::extract::Request| {
+        tokens.0.cancel();
+        futures_util::FutureExt::map(tokens.1.clone().cancelled_owned(), |()| request)
+    });
+    // The bank's timeout is 20 seconds.
+    let service = world.booking().grace(Duration::from_secs(20));
+    let running = Running::start(&world, service, Some(world.api().layer(hold))).await;
+    let running = running.started().await;
+    let request = send(running.address, PAY).await;
+    entered.cancelled().await;
+    running.begin_stop().await;
+    gate.cancel();
+    assert_eq!((answer(request).await.0, world.bank.books().calls), (409, 0));
+    running.end().await;
+}
+
+#[tokio::test]
+async fn p16_a_request_that_hangs_is_cancelled_at_the_end_of_the_grace() {
+    let (world, entered) = (World::new().await, CancellationToken::new());
+    let signal = entered.clone();
+    let hangs = get(async move || {
+        signal.cancel();
+        std::future::pending::<()>().await;
+    });
+    let service = world.booking().grace(Duration::from_millis(300));
+    let running = Running::start(&world, service, Some(axum::Router::new().route("/hang", hangs))).await;
+    let running = running.started().await;
+    let request = send(running.address, "GET /hang HTTP/1.0\r\n\r\n").await;
+    entered.cancelled().await;
+    running.end().await;
+    assert_eq!(answer(request).await.0, 503);
+}
+
+#[tokio::test]
+async fn p18_only_reads_are_served_before_the_start() {
+    let world = World::new().await;
+    let mut connections = Vec::new();
+    for _ in 0..world.pool.options().get_max_connections() {
+        connections.push(world.pool.acquire().await.unwrap());
+    }
+    let running = Running::start(&world, world.booking(), Some(world.api())).await;
+    let (status, text) = answer(send(running.address, PAY).await).await;
+    assert!(status == 503 && text.contains("not started yet"), "{text}");
+    assert_eq!(fetch(running.address, "/livez").await.0, 200);
+    assert_eq!(fetch(running.address, "/readyz").await.0, 503);
+    drop(connections);
+    let running = running.started().await;
+    assert_eq!(answer(send(running.address, PAY).await).await.0, 201);
+
+    let taken = world.booking().serve(running.address.to_string(), world.api());
+    let error = taken.run_until(std::future::pending::<()>()).await.unwrap_err();
+    assert!(error.to_string().contains("give `serve` a free address"), "{error}");
+    running.end().await;
+}
+
+#[tokio::test]
+async fn p16_an_outage_leaves_a_service_with_requests_ready() {
+    let plain = admin::Options::new();
+    let cases = [
+        (false, plain, 503, true),
+        (true, plain, 200, true),
+        (false, plain.ready_once_started(), 200, true),
+        (false, plain.hide_data(), 503, false),
+    ];
+    for (serves, options, ready, shows_data) in cases {
+        let world = World::new().await;
+        let service = world.booking().admin_with("127.0.0.1:0", options);
+        let running = Running::start(&world, service, serves.then(|| world.api())).await;
+        let running = running.started().await;
+        let address = running.monitor.admin_address().unwrap();
+        world.bank.set(Fault::Outage);
+        add_message(&world, "a").await;
+        until("the outage", async || {
+            running.monitor.health().to_string().contains("ann@")
+        })
+        .await;
+        for (path, expected) in [("/healthz", 503), ("/readyz", ready)] {
+            let (status, text) = fetch(address, path).await;
+            assert_eq!(status, expected, "{text}");
+            assert_eq!(text.contains("ann@example.org"), shows_data, "{text}");
+            assert_eq!(text.contains("remedy"), shows_data, "{text}");
+        }
+        running.end().await;
+    }
+}
+
+#[tokio::test]
+async fn the_applications_own_routes_take_the_place_of_the_admin_routes() {
+    let world = World::new().await;
+    let own = axum::Router::new().route("/metrics", get(async || "our own"));
+    let own = own.route("/livez", get(async || "our own"));
+    let running = Running::start(&world, world.booking(), Some(own)).await.started().await;
+    for path in ["/metrics", "/livez"] {
+        assert!(fetch(running.address, path).await.1.ends_with("our own"));
+    }
+    assert_eq!(fetch(running.address, "/healthz").await.0, 200);
+    let post = send(running.address, "POST /healthz HTTP/1.0\r\n\r\n").await;
+    assert_eq!(answer(post).await.0, 405);
+    running.end().await;
+}
+
+#[tokio::test]
+async fn p12_the_service_prunes_an_endpoints_claims() {
+    let world = World::new().await;
+    let mut app = world.harness(serving).await;
+    for key in ["old", "new"] {
+        assert_eq!(app.request(payment("ann", key, 5)).await.status(), 201);
+    }
+    let age = "UPDATE processed_messages SET processed_at = now() - interval '3 days' WHERE message_id = 'ann|old'";
+    sqlx::raw_sql(age).execute(&world.pool).await.unwrap();
+    let running = Running::start(&world, world.booking(), Some(world.api())).await;
+    let kept = "SELECT message_id FROM processed_messages WHERE consumer = 'payments'";
+    let kept = async || sqlx::query_scalar::<_, String>(kept).fetch_all(&world.pool).await;
+    until("the pruner", async || kept().await.unwrap() == ["ann|new"]).await;
+    running.end().await;
+}
