@@ -9,6 +9,8 @@ mod arguments;
 #[rustfmt::skip]
 mod brokers;
 #[rustfmt::skip]
+mod effects;
+#[rustfmt::skip]
 mod existing_code;
 #[rustfmt::skip]
 mod failures;

@@ -175,7 +175,14 @@ impl Delivery<'_> {
             steps = self.again(&steps, spans);
         }
         for effect in self.effects.iter().rev() {
-            steps = effects::before(&steps, effect, self.effects, &self.codec(), &self.runtime);
+            steps = effects::before(
+                &steps,
+                effect,
+                self.effects,
+                self.transaction,
+                &self.codec(),
+                &self.runtime,
+            );
         }
         quote! {
             #new_retries

@@ -10,10 +10,13 @@ use crate::types::text;
 
 type Row = (&'static str, &'static str, fn(&mut EffectArgs, &mut Reader<'_, '_>));
 
-const ARGUMENTS: [Row; 6] = [
+const ARGUMENTS: [Row; 7] = [
     ("via", "via = \"STRIPE\"", |args, it| args.via = it.expression()),
     ("request", "request = \"order.amount\"", |args, it| {
         args.request = it.expression();
+    }),
+    ("read", "read = \"unpaid(tx, order.id)\"", |args, it| {
+        args.read = it.expression();
     }),
     ("call", "call = \"stripe.charge(key, order)\"", |args, it| {
         args.call = it.expression();
@@ -32,6 +35,7 @@ const ARGUMENTS: [Row; 6] = [
 pub(crate) struct EffectArgs {
     pub(crate) via: Option<Expr>,
     pub(crate) request: Option<Expr>,
+    pub(crate) read: Option<Expr>,
     pub(crate) call: Option<Expr>,
     pub(crate) find: Option<Expr>,
     pub(crate) name: Option<LitStr>,
@@ -69,6 +73,15 @@ pub(crate) fn parse(attribute: &Attribute, errors: &mut Errors) -> EffectArgs {
 }
 
 impl EffectArgs {
+    /// The names that the attribute adds for `call`.
+    pub(crate) fn given_to_call(&self) -> &'static [&'static str] {
+        if self.request.is_some() || self.read.is_some() {
+            &["key", "request"]
+        } else {
+            &["key"]
+        }
+    }
+
     fn parse_one(&mut self, input: ParseStream<'_>, errors: &mut Errors) -> syn::Result<()> {
         let names = ARGUMENTS.map(|(name, ..)| name);
         let all = format!("the arguments of an effect are `{}`", names.join("`, `"));
@@ -93,6 +106,10 @@ impl EffectArgs {
             None => {
                 let hint = match name.to_string().as_str() {
                     "provider" => "did you mean `via`?".to_owned(),
+                    "skip" | "when" | "if" | "unless" | "prepare" => {
+                        "write `read = \"unpaid(tx, order.id)\"`, which returns the request, or `None` to skip the call"
+                            .to_owned()
+                    }
                     "timeout" | "lease" | "margin" => {
                         format!("it belongs to the provider: `Provider::keyed(..).{name}(..)`")
                     }

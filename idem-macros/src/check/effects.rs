@@ -92,12 +92,18 @@ fn ledger(effect: &Effect, args: &Args, errors: &mut Errors) {
     let Some(at) = &effect.args.no_ledger else {
         return;
     };
-    let find = effect
-        .args
-        .find
-        .as_ref()
-        .map(|_| ("find", "nothing records that there is a call to ask about"));
-    if let Some((other, reason)) = NEED_LEDGER.into_iter().find(|(other, _)| args.has(other)).or(find) {
+    let own = [
+        (
+            &effect.args.find,
+            "find",
+            "nothing records that there is a call to ask about",
+        ),
+        (&effect.args.read, "read", "a skip could hide an earlier call"),
+    ];
+    let own = own
+        .into_iter()
+        .find_map(|(it, name, reason)| it.as_ref().map(|_| (name, reason)));
+    if let Some((other, reason)) = NEED_LEDGER.into_iter().find(|(other, _)| args.has(other)).or(own) {
         errors.at(
             at,
             format!("`no_ledger` cannot be combined with `{other}`: {reason}; leave `no_ledger` out"),
@@ -133,14 +139,14 @@ impl Checker<'_> {
         {
             errors.at(via, "the provider is checked at compile time, so it is a constant outside the `impl`; declare `const STRIPE: Provider = Provider::keyed(..)`, and write `via = \"STRIPE\"`");
         }
-        let of_call: &[&str] = if args.request.is_some() {
-            &["key", "request"]
-        } else {
-            &["key"]
-        };
+        if let (Some(request), Some(_)) = (&args.request, &args.read) {
+            errors.at(request, "`read` returns the request, so there cannot be another; leave `request` out, and let `read` return all that the call needs");
+        }
+        let transaction = self.scope.transaction.as_deref();
         for (argument, expression, given) in [
             ("request", &args.request, &[][..]),
-            ("call", &args.call, of_call),
+            ("read", &args.read, transaction.as_slice()),
+            ("call", &args.call, args.given_to_call()),
             ("find", &args.find, &["key"]),
         ] {
             if let Some(expression) = expression
@@ -158,7 +164,7 @@ impl Checker<'_> {
             message: self.scope.message.clone(),
             others: given.iter().map(ToString::to_string).collect(),
             batch: None,
-            transaction: self.scope.transaction.clone(),
+            transaction: self.scope.transaction.clone().filter(|_| argument != "read"),
         };
         let mut later = self.later.iter().flat_map(|effect| bindings(&effect.parameter.pat));
         let is_known = |name: &str| scope.message.iter().any(|known| known == name);
@@ -174,16 +180,21 @@ impl Checker<'_> {
                 )
             } else if let Some((wrong, path)) = Names::of(expression, &scope).worst() {
                 match (wrong, text(path)) {
-                (Wrong::Transaction, _) => "an effect runs before the transaction begins, so that no connection waits for it; read what it needs beforehand, or in an earlier effect".to_owned(),
+                (Wrong::Transaction, _) => "an effect runs before the transaction begins, so that no connection waits for it; query the database in `read = \"unpaid(tx, order.id)\"`, and pass its `request` to `call`".to_owned(),
                 (_, name) => format!("`{argument}` names `{name}`, which is not a parameter of the handler; {}", scope.hint(&name, "")),
             }
+            } else if argument == "request" && matches!(expression, Expr::Await(_) | Expr::Try(_)) {
+                "`request` is a plain value, and takes no `.await` or `?`; for a future, write `read` in its place, and return `Ok(Some(request))`".to_owned()
+            } else if argument == "read" && matches!(expression, Expr::Await(_) | Expr::Try(_)) {
+                "`read` takes no `.await` or `?`, because the attribute awaits it and records its error; leave it out"
+                    .to_owned()
             } else if matches!(expression, Expr::Await(_) | Expr::Try(_)) {
                 format!(
                     "`{argument}` takes no `.await` or `?`: the attribute awaits `call` and `find` under a time limit, and records their errors; leave it out"
                 )
             } else if argument == "call" && is_known("key") {
                 "in `call` and `find`, `key` is the effect's idempotency key, which hides the parameter `key`; rename the parameter".to_owned()
-            } else if given.contains(&"request") && !uses(expression, "request") {
+            } else if argument == "call" && given.contains(&"request") && !uses(expression, "request") {
                 "`call` ignores `request`, so a repetition could send something else under the same key; pass it on, as in `call = \"stripe.charge(key, request)\"`".to_owned()
             } else {
                 return None;

@@ -6,16 +6,20 @@ use syn::Expr;
 use syn::spanned::Spanned as _;
 
 use crate::args::Args;
+use crate::args::effect::EffectArgs;
 use crate::check::effects::uses;
-use crate::handler::Effect;
+use crate::handler::{Effect, Transaction};
 use crate::render::message::borrow;
 use crate::render::runtime_path::{RuntimePath, own};
+use crate::render::signature;
+use crate::types::bindings;
 
 /// `match runs.effect(..).await { Ok(charge) => rest, Err(ended) => ended }`
 pub(super) fn before(
     rest: &TokenStream,
     effect: &Effect,
     all: &[Effect],
+    transaction: &Transaction,
     codec: &TokenStream,
     runtime: &RuntimePath,
 ) -> TokenStream {
@@ -24,37 +28,45 @@ pub(super) fn before(
     let [runs, source, message, failed, ended, built] =
         ["runs", "source", "message", "failed", "ended", "effect"].map(own);
     let [answer, sent, called, stored, receive] = ["answer", "sent", "called", "stored", "receive"].map(own);
-    let at_type = runtime.at(ty.span());
-    let parameter = quote_spanned!(ty.span()=> #at_type::answers::parameter::<#ty, _>(&#answer).stored());
-    let (span, request) = args
-        .request
-        .as_ref()
-        .map_or((Span::call_site(), quote!(&())), |it| (it.span(), borrow(it)));
-    let at_request = runtime.at(span);
-    let [lent, present] = ["lent", "present"].map(|name| Ident::new(name, Span::mixed_site().located_at(span)));
-    let with_codec = quote_spanned!(span=> #at_request::effects::request(#at_request::effects::Lent(#lent).value()));
-    let given: &[&str] = if args.request.is_some() {
-        &["key", "request"]
-    } else {
-        &["key"]
+    let (at_type, reads) = (runtime.at(ty.span()), own("reads"));
+    let method = Ident::new(if args.read.is_some() { "optional" } else { "stored" }, ty.span());
+    let parameter = quote_spanned!(ty.span()=> #at_type::answers::parameter::<#ty, _>(&#answer).#method());
+    let (present, request) = match &args.read {
+        Some(expression) => read(expression, transaction, runtime),
+        None => request(args.request.as_ref(), runtime),
     };
-    let call = args.call.as_ref().map(|call| closure("called", call, given, runtime));
-    let find = args.find.iter().map(|find| closure("found", find, &["key"], runtime));
+    let arguments = quote!(#source.take(), &#message, #failed, #codec, #built);
+    // `receive` converts to the parameter's type: the effect itself, or with `read` its optional value.
+    let (bound, value, run) = if args.read.is_some() {
+        let both = quote!((#receive, #built));
+        (
+            both.clone(),
+            both,
+            quote!(#runs.read_effect(#arguments, #reads).await.map(#receive)),
+        )
+    } else {
+        (
+            quote!(#built),
+            quote!(#receive(#built)),
+            quote!(#runs.effect(#arguments).await),
+        )
+    };
+    let call = args.call.as_ref().map(|call| closure("called", call, args, runtime));
+    let find = args.find.iter().map(|find| closure("found", find, args, runtime));
     let ledger = args.no_ledger.as_ref().map(|_| quote!(.without_ledger()));
     let names = all.iter().map(Effect::name);
     quote! {{
-        use #private::effects::Plain as _;
         let #answer = #private::answers::answer();
-        let #lent = #request;
-        let #present = #with_codec;
-        let #built = match #private::answers::calling(#present, #call) {
+        #request
+        let #bound = match #private::answers::calling(#present, #call) {
             (#sent, #called) => {
                 let (#stored, #receive) = #parameter;
                 let #built = #private::effects::Effect::with_codecs(#name, #provider, #stored, #sent, #called);
-                #receive(#built.among(&[#(#names),*]) #(.find(#find))* #ledger)
+                let #built = #built.among(&[#(#names),*]) #(.find(#find))* #ledger;
+                #value
             }
         };
-        let #built = #runs.effect(#source.take(), &#message, #failed, #codec, #built).await;
+        let #built = #run;
         match #built {
             #private::Err(#ended) => #ended,
             #private::Ok(#pattern) => #rest,
@@ -62,13 +74,54 @@ pub(super) fn before(
     }}
 }
 
+/// The name of the request and its codec, and the statements that define it.
+fn request(expression: Option<&Expr>, runtime: &RuntimePath) -> (Ident, TokenStream) {
+    let (span, request) = expression.map_or((Span::call_site(), quote!(&())), |it| (it.span(), borrow(it)));
+    let (private, at_request) = (runtime.path(), runtime.at(span));
+    let [lent, present] = ["lent", "present"].map(|name| Ident::new(name, Span::mixed_site().located_at(span)));
+    let with_codec = quote_spanned!(span=> #at_request::effects::request(#at_request::effects::Lent(#lent).value()));
+    let statements = quote! {
+        use #private::effects::Plain as _;
+        let #lent = #request;
+        let #present = #with_codec;
+    };
+    (present, statements)
+}
+
+/// Like [`request`], for `read`. The statements also define `reads`, whose closure borrows the parameters.
+fn read(expression: &Expr, transaction: &Transaction, runtime: &RuntimePath) -> (Ident, TokenStream) {
+    let (span, reads) = (expression.span(), own("reads"));
+    let (private, database) = (
+        runtime.at(span),
+        signature::database(&transaction.ty, transaction.ty.span(), runtime),
+    );
+    let [inferred, present, connection, future, reading] = ["request", "present", "connection", "future", "reading"]
+        .map(|name| Ident::new(name, Span::mixed_site().located_at(span)));
+    let name = bindings(&transaction.pattern).pop().map(|name| &name.ident);
+    let name = name.filter(|name| uses(expression, &name.to_string())).into_iter();
+    let answer = quote_spanned!(span=> #private::answers::returned(&#private::answers::answer(), #future.await).read());
+    let block = quote!(async { #(let #name = { #connection };)* let #inferred = match #expression { #future => #answer }; #inferred });
+    let boxed = quote_spanned!(span=> #private::answers::boxed(#block));
+    let stored = quote_spanned!(span=> #reading.stored::<#database>());
+    let statements = quote! {
+        let #reading = #private::answers::reading::<#database, _, _>(|#connection, _| #boxed);
+        let (#present, #reads) = #stored;
+    };
+    (present, statements)
+}
+
 /// `|call| async { let key = &call.key; expression.await }`, which owns the call and borrows the parameters.
-fn closure(method: &str, expression: &Expr, given: &[&str], runtime: &RuntimePath) -> TokenStream {
+fn closure(method: &str, expression: &Expr, args: &EffectArgs, runtime: &RuntimePath) -> TokenStream {
     let (span, call, future) = (expression.span(), own("call"), own("future"));
-    let present = own("present");
+    let given = if method == "called" {
+        args.given_to_call()
+    } else {
+        &["key"]
+    };
     let given = given.iter().filter(|name| uses(expression, name)).map(|&name| {
         let local = Ident::new(name, span);
-        if name == "request" {
+        if name == "request" && args.read.is_none() {
+            let present = own("present");
             quote!(let #local = #call.request_or(#present.1);)
         } else {
             quote!(let #local = &#call.#local;)

@@ -35,6 +35,12 @@ pub struct Syntax {
     /// Makes one statement a transaction of its own, whatever the session's defaults are. READ COMMITTED takes no gap
     /// locks, and has no serialization failures.
     pub(crate) committed: fn(&str) -> String,
+    /// Begins a transaction that only reads.
+    #[cfg(feature = "effects")]
+    pub(crate) begin_reading: &'static str,
+    /// Selects how many rows the connection has written, if the database accepts writes in such a transaction.
+    #[cfg(feature = "effects")]
+    pub(crate) count_changes: Option<&'static str>,
     /// How the side tables are created and found.
     pub(crate) tables: &'static crate::backend::tables::syntax::TableSyntax,
     /// Whether [`committed`](Self::committed) opens a transaction, which a failed statement leaves open.

@@ -28,6 +28,28 @@ use crate::message::value::{InvalidValue, MAX_VALUE_BYTES};
 /// of a dead letter, first try their claim and roll it back. On MySQL, "started" is written under READ COMMITTED, so it
 /// takes no gap locks and does not wait for a running body.
 ///
+/// # Reading first
+///
+/// Under the attribute, `read` can take the place of `request`. It is a future that returns `Result<Option<R>, E>`,
+/// where `None` skips the call. The parameter is then an `Option` of the call's value. In `read`, the name of the
+/// handler's transaction is a `&mut` connection in a read-only transaction, which ends before the call. An attempt to
+/// write is a permanent error, and other errors count as [rejections](Failed::rejected).
+///
+/// | The ledger says | A delivery |
+/// |---|---|
+/// | nothing, or that an earlier delivery skipped and then failed | reads |
+/// | that a call may have acted | does not read: it asks `find`, repeats the stored request, or is uncertain |
+/// | that a call has acted | does not read: the body gets `Some` of the stored result |
+/// | that no call has acted: after a rejection, a decline, `Found::Never`, the settle time, or settling as not done or undone | reads again; a different request gets a new key |
+///
+/// The body gets `None` only if no call has acted, and none can start before it commits. If another delivery of the
+/// message starts a call first, the one that skipped fails with `Error::InFlight`. A skip stays in the ledger, with the
+/// error "it was skipped".
+///
+/// **The data can still change between `read` and the call**, and a repeated call sends what was read before the first.
+/// If that matters, check again in the body, and make up for it there. `call` gets the request as it is read back from
+/// its JSON. `read` does not combine with `no_ledger`, and [`Delivery::effect`](crate::Delivery::effect) has none.
+///
 /// # If a deploy changes an effect
 ///
 /// A call is *open* from "started" until its message is processed, unless it was rejected, declined or undone. A
@@ -43,6 +65,7 @@ use crate::message::value::{InvalidValue, MAX_VALUE_BYTES};
 /// | `find` is added or removed | `NotSeen` counts only if every request under the key was sent with a `find`. Otherwise the call ends too old or uncertain: settle it. |
 /// | The value of `request`, such as a timestamp in it | The stored request is repeated. After a rejection, the new one is sent under a new key. |
 /// | The type of `request`; adding or removing it | The stored request is repeated if the new type keeps all its values. Otherwise refused: let the type accept the earlier form, or settle the call. |
+/// | `read` is added or removed | The stored request is repeated, as above. |
 /// | The result's type | A stored result that cannot be read is an error, and nothing is called. Fix the type, or use `settle --done JSON --replace`. |
 /// | `name`, or the parameter's name | Refused. Give the effect its old `name`. |
 /// | An effect is added, or the order changes | Each effect keeps its own row and key. |
@@ -91,6 +114,9 @@ pub(crate) struct Calls<'a> {
 
 /// A value as JSON, or why it cannot be stored.
 pub(crate) type Json = Result<String, String>;
+
+/// The request of an effect that declares none, or whose `read` has returned none.
+pub(crate) const NO_REQUEST: &str = "null";
 
 /// Reads a stored request as the present type, and writes it again.
 pub(crate) type Reread<'a> = Box<dyn Fn(&str) -> Json + Send + Sync + 'a>;
@@ -151,16 +177,17 @@ impl<'a, T: 'a> Effect<'a, T> {
         Fut: Future<Output = Result<T, E>> + Send + 'a,
         E: Into<Failed>,
     {
-        Self::with_codecs(name, provider, Codec::new(), (Codec::new(), request), call)
+        Self::with_codecs(name, provider, Codec::new(), (Codec::new(), Some(request)), call)
     }
 
-    /// Like [`new`](Self::new), for the attribute, which reports unsuitable types by itself.
+    /// Like [`new`](Self::new), for the attribute, which reports unsuitable types by itself. With `read`, there is no
+    /// request yet.
     #[doc(hidden)]
     pub fn with_codecs<R, F, Fut, E>(
         name: &'a str,
         provider: Provider,
         Codec { encode, decode }: Codec<T>,
-        (codec, request): (Codec<R>, &R),
+        (codec, request): (Codec<R>, Option<&R>),
         call: F,
     ) -> Self
     where
@@ -169,7 +196,7 @@ impl<'a, T: 'a> Effect<'a, T> {
         Fut: Future<Output = Result<T, E>> + Send + 'a,
         E: Into<Failed>,
     {
-        let request = (codec.encode)(request).map_err(unfit);
+        let request = request.map_or_else(|| Ok(NO_REQUEST.to_owned()), |it| (codec.encode)(it).map_err(unfit));
         let reread: Reread<'a> =
             Box::new(move |stored| (codec.decode)(stored).and_then(|it| (codec.encode)(&it)).map_err(unfit));
         let present = request.clone();

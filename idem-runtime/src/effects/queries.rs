@@ -11,7 +11,7 @@ use crate::backend::syntax::{Syntax, or_null};
 use crate::backend::transactions::random_number;
 use crate::effects::effect::{Calls, Json, Sent};
 use crate::effects::key::EffectKey;
-use crate::effects::record::{Content, Record, State, WITH_FIND};
+use crate::effects::record::{Content, Record, SKIPPED, State, WITH_FIND};
 use crate::error::Error;
 use crate::message::fingerprint::Digest;
 use crate::message::time::day::Day;
@@ -43,6 +43,8 @@ pub(crate) struct Statements {
     window: Option<u128>,
     /// What each change adds to the token.
     step: i64,
+    /// The state and the error with which `start` and `take` open a key.
+    opens_as: (State, Option<&'static str>),
 }
 
 impl Statements {
@@ -93,7 +95,19 @@ impl Statements {
             lease: provider.lease.as_millis(),
             window: provider.usable().map(|usable| usable.as_millis()),
             step: if calls.find.is_some() { WITH_FIND } else { 1 },
+            opens_as: (State::Started, None),
         }
+    }
+
+    /// Makes [`start`](Self::start) and [`take`](Self::take) record a skip, which needs no lease.
+    pub(crate) fn skip_instead(&mut self) {
+        (self.opens_as, self.lease) = ((State::Declined, Some(SKIPPED)), 0);
+    }
+
+    /// Changes the row if it still has this token.
+    pub(crate) fn fence(&self, token: i64) -> String {
+        let row = &self.row;
+        format!("UPDATE idem_effects SET token = token + 1 WHERE {row} AND token = {token}")
     }
 
     pub(crate) fn holds(&self, record: &Record) -> bool {
@@ -113,28 +127,41 @@ impl Statements {
         self.sql.text_or_null(self.content.column(None).as_deref())
     }
 
-    /// Records "started" unless the message has a claim or the row exists. An existing row ages by the time that has
-    /// passed, so a clock that steps back cannot make it younger. It also takes on a shorter window, so that its status
-    /// agrees with what this delivery decides.
+    /// Records "started" unless the message has a claim or the row exists. An existing row [ages](Self::ageing).
     pub(crate) fn start(&self, call: &Sent) -> String {
         let (sql, values, claims, letter) = (self.sql, &self.values, &self.claims, &self.letter);
-        let (owner, lease) = (self.owner, self.lease);
+        let (owner, lease, window) = (self.owner, self.lease, or_null(self.window));
+        let (state, error) = (self.opens_as.0.name(), sql.text_or_null(self.opens_as.1));
         let token = if self.step == WITH_FIND { WITH_FIND } else { 0 };
-        let (limit, window) = (self.window.unwrap_or(0), or_null(self.window));
         format!(
-            "INSERT INTO idem_effects (consumer, message_id, effect, day, state, effect_key, request, fingerprint, owner, token, \
-               max_age, ends_at, seen_at, first_at) \
-             SELECT {values}, 'started', '{}', {}, {}, {owner}, {token}, {window}, {now} + {lease}, {now}, {now} {} \
-             WHERE NOT EXISTS (SELECT 1 {claims}){letter} {} \
-               age = idem_effects.age + CASE WHEN {now} > idem_effects.seen_at THEN {now} - idem_effects.seen_at ELSE 0 END, \
-               max_age = CASE WHEN idem_effects.max_age > {limit} THEN {limit} ELSE idem_effects.max_age END, \
-               seen_at = {now}, applied = {NOT_APPLIED}",
+            "INSERT INTO idem_effects (consumer, message_id, effect, day, state, error, effect_key, request, fingerprint, \
+               owner, token, max_age, ends_at, seen_at, first_at) \
+             SELECT {values}, '{state}', {error}, '{}', {}, {}, {owner}, {token}, {window}, {now} + {lease}, {now}, {now} {} \
+             WHERE NOT EXISTS (SELECT 1 {claims}){letter} {} {}",
             call.key,
             sql.text(&call.request),
             self.fingerprint(),
             sql.no_table,
             (sql.or_update)("consumer, message_id, effect"),
+            self.ageing(),
             now = sql.now,
+        )
+    }
+
+    /// Like [`start`](Self::start), for a delivery that has no request yet, and so inserts nothing.
+    pub(crate) fn touch(&self) -> String {
+        let (ageing, row, claims) = (self.ageing(), &self.row, &self.claims);
+        format!("UPDATE idem_effects SET {ageing} WHERE {row} AND NOT EXISTS (SELECT 1 {claims})")
+    }
+
+    /// The assignments by which a row ages by the time that has passed, so a clock that steps back cannot make it
+    /// younger. It also takes on a shorter window, so that its status agrees with what this delivery decides.
+    fn ageing(&self) -> String {
+        let (now, limit) = (self.sql.now, self.window.unwrap_or(0));
+        format!(
+            "age = idem_effects.age + CASE WHEN {now} > idem_effects.seen_at THEN {now} - idem_effects.seen_at ELSE 0 END, \
+             max_age = CASE WHEN idem_effects.max_age > {limit} THEN {limit} ELSE idem_effects.max_age END, \
+             seen_at = {now}, applied = {NOT_APPLIED}"
         )
     }
 
@@ -142,13 +169,14 @@ impl Statements {
     pub(crate) fn take(&self, seen: &Record, afresh: Option<&(i64, Sent)>) -> String {
         let (sql, row, claims, letter) = (self.sql, &self.row, &self.claims, &self.letter);
         let (owner, lease) = (self.owner, self.lease);
+        let (state, error) = (self.opens_as.0.name(), sql.text_or_null(self.opens_as.1));
         let mut token = seen.token.saturating_add(self.step);
         let (mut restart, mut keep) = (String::new(), String::new());
         if let Some((generation, Sent { key, request })) = afresh {
             // No earlier request can act, so it no longer matters how those were sent.
             token -= token % self.step;
             restart = format!(
-                ", generation = {generation}, effect_key = '{key}', request = {}, fingerprint = {}, error = NULL, \
+                ", generation = {generation}, effect_key = '{key}', request = {}, fingerprint = {}, error = {error}, \
                  max_age = {}, age = 0, seen_at = {}",
                 sql.text(request),
                 self.fingerprint(),
@@ -160,7 +188,7 @@ impl Statements {
             }
         }
         format!(
-            "UPDATE idem_effects SET state = 'started', owner = {owner}, token = {token}, ends_at = {} + {lease}{restart} \
+            "UPDATE idem_effects SET state = '{state}', owner = {owner}, token = {token}, ends_at = {} + {lease}{restart} \
              WHERE {row} AND token = {} AND NOT EXISTS (SELECT 1 {claims}){letter}{keep}",
             sql.now, seen.token,
         )

@@ -15,6 +15,9 @@ use crate::protocol::failpoints;
 /// this only as long as every request under the key was sent with a `find`.
 pub(crate) const WITH_FIND: i64 = 1 << 32;
 
+/// The error of a declined row whose key was never sent, because `read` has skipped the call.
+pub(crate) const SKIPPED: &str = "it was skipped";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
     /// A request may have acted, or may still.
@@ -113,6 +116,10 @@ impl Record {
 
     pub(crate) fn is_undone(&self) -> bool {
         self.state == State::Declined && self.result.as_ref().is_err_and(|error| error == UNDONE)
+    }
+
+    pub(crate) fn is_skipped(&self) -> bool {
+        self.state == State::Declined && self.result.as_ref().is_err_and(|error| error == SKIPPED)
     }
 
     /// What is left of the lease, if someone holds it.

@@ -4,6 +4,7 @@ mod call;
 mod changes;
 mod deadline;
 mod next;
+pub(crate) mod read;
 
 use std::time::{Duration, Instant};
 
@@ -21,12 +22,17 @@ use crate::effects::queries::run::{Change, Seen};
 use crate::effects::record::{Other, Record, State, digest};
 use crate::effects::resolve::deadline::{Deadline, TimedCall};
 use crate::effects::resolve::next::{Next, next, pause};
+use crate::effects::resolve::read::{Fence, Reads};
 use crate::effects::{names, telemetry};
 use crate::error::Error;
 use crate::error::mark::Marked;
 use crate::protocol::autonomous;
+use crate::protocol::connection::ConnectionGuard;
+use crate::protocol::decide::Decision;
+use crate::protocol::driver::begin;
 use crate::protocol::failpoints::{self, Stage};
 use crate::protocol::request::{MessageRequest, Request};
+use crate::protocol::session::Session;
 use crate::protocol::slot::ConnectionSlot;
 use crate::sqlx_internals::timeout;
 use crate::verdict::received::Moment;
@@ -35,12 +41,16 @@ pub(crate) enum Resolved {
     Done(EffectKey, Json),
     /// The message has these claims, so nothing was called.
     Claimed(Vec<Stored>),
+    /// The message's claim is not fresh, so nothing was called.
+    Decided(Decision),
+    Skipped(Fence),
 }
 
 pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
     slot: &'a mut ConnectionSlot<'_, DB>,
     message: &'a MessageRequest<'a>,
     calls: Calls<'e>,
+    read: Option<&'a dyn Reads<DB>>,
 ) -> BoxFuture<'a, Result<Resolved, Error>> {
     const NO_NAMESPACE: &str =
         "its key needs a namespace; call `idem::effects::set_namespace(\"shop-production\")` at start-up";
@@ -80,6 +90,7 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
             provider: calls.provider,
             declared: calls.declared,
             request,
+            read,
             reread: calls.reread,
             statements,
             others: Vec::new(),
@@ -106,6 +117,21 @@ async fn correction<DB: Backend>(slot: &mut ConnectionSlot<'_, DB>) -> Result<Op
     Ok(corrected.as_deref().map(digest))
 }
 
+/// Claims the message, and rolls back if it is fresh.
+pub(crate) async fn try_claim<DB: Backend>(
+    guard: &mut ConnectionGuard<'_, DB>,
+    message: &MessageRequest<'_>,
+) -> Result<Decision, Error> {
+    let request = Request::Message(message);
+    let level = begin(guard, request).await?;
+    let mut session = Session::on(guard, level);
+    let decision = session.claim(request).await?;
+    if decision.is_fresh() {
+        session.roll_back().await;
+    }
+    Ok(decision)
+}
+
 struct Resolver<'a, 'c, DB: Backend> {
     slot: &'a mut ConnectionSlot<'c, DB>,
     message: &'a MessageRequest<'a>,
@@ -114,6 +140,8 @@ struct Resolver<'a, 'c, DB: Backend> {
     provider: Provider,
     declared: Option<&'a [&'a str]>,
     request: String,
+    /// Replaces `request` whenever it is certain that no call has acted.
+    read: Option<&'a dyn Reads<DB>>,
     reread: Reread<'a>,
     statements: Statements,
     /// The message's other rows, as the last statement saw them.
@@ -139,8 +167,21 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         } else if found.is_some() {
             failpoints::stage(Stage::NotFound).await;
         }
+        // A message can be processed without a result only after a skip, and the statements do not see claims by day.
+        if record.is_skipped() && self.message.day.is_some() {
+            let decision = failpoints::spared(try_claim(self.slot.guard().await?, self.message)).await?;
+            if !decision.is_fresh() {
+                return Ok(Resolved::Decided(decision));
+            }
+        }
+        let next = next(&self.provider, &record, found.as_ref());
+        if matches!(next, Next::Afresh | Next::NewKey)
+            && let Some(skipped) = self.read_or_skip(Some(&record)).await?
+        {
+            return Ok(skipped);
+        }
         let (mut afresh, mut window) = (None, None);
-        match next(&self.provider, &record, found.as_ref()) {
+        match next {
             Next::Repeat(left) => {
                 self.check_payload(&record).await?;
                 self.check_request(&record)?;
@@ -168,6 +209,13 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         let requested = Moment::now();
         match self.change(&take).await? {
             Some(record) if self.statements.holds(&record) => self.call(call, record, requested, window).await,
+            other => self.overtaken(other).await,
+        }
+    }
+
+    /// Goes on from the row that another worker has changed first.
+    async fn overtaken(&mut self, record: Option<Record>) -> Result<Resolved, Error> {
+        match record {
             Some(record) if record.state == State::Done => self.done(record).await,
             other => {
                 let lease = other.and_then(|record| record.leased_for());
@@ -182,9 +230,14 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         let wait = Request::Message(self.message).in_flight().milliseconds();
         let wait = Duration::from_millis(wait.unwrap_or(10_000).unsigned_abs().into());
         let deadline = Deadline(Moment::now(), wait);
-        let (start, mut backoff) = (self.statements.start(&self.first_call(0)), Retries::new(u32::MAX));
+        let (mut has_request, mut backoff) = (self.read.is_none(), Retries::new(u32::MAX));
         loop {
             self.require_time()?;
+            let start = if has_request {
+                self.statements.start(&self.first_call(0))
+            } else {
+                self.statements.touch()
+            };
             let requested = Moment::now();
             let Seen { record, claims, .. } = self.run(Change::First(&start)).await?;
             if !claims.is_empty() {
@@ -199,6 +252,13 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
                     Some(lease) => lease,
                     None => return Ok(Ok((requested, record))),
                 },
+                None if !has_request => {
+                    if let Some(skipped) = self.read_or_skip(None).await? {
+                        return Ok(Err(skipped));
+                    }
+                    has_request = true;
+                    continue;
+                }
                 // Another node of a cluster has won, and its row has not arrived yet.
                 None => Duration::ZERO,
             };

@@ -1,11 +1,15 @@
-//! The bounds on what an effect's `call` and `find` return. Each mistake breaks exactly one of them.
+//! The bounds on what an effect's `read`, `call` and `find` return. Each mistake breaks exactly one of them.
 //!
 //! The bounds are on methods without arguments. Otherwise rustc would infer an argument's type from a bound, and report
 //! a plain mismatch in place of the advice.
 
 use std::marker::PhantomData;
 
-use crate::effects::effect::{Call, Effect, Failed, Found};
+use futures_util::future::BoxFuture;
+
+use crate::backend::Backend;
+use crate::effects::effect::{Call, Effect, Failed, Found, Json, unfit};
+use crate::effects::resolve::read::Reads;
 use crate::expansion::effects::Storable;
 use crate::message::replay::Codec;
 
@@ -18,8 +22,52 @@ pub fn answer<V>() -> Answer<V> {
 }
 
 /// Gives the closure the type of its argument, so that rustc can check it here.
-pub fn calling<R, F: FnOnce(Call<R>) -> Fut, Fut>(request: (Codec<R>, &R), call: F) -> ((Codec<R>, &R), F) {
-    (request, call)
+pub fn calling<'a, R, F: FnOnce(Call<R>) -> Fut, Fut>(
+    (codec, request): (Codec<R>, impl Into<Option<&'a R>>),
+    call: F,
+) -> (Present<'a, R>, F) {
+    ((codec, request.into()), call)
+}
+
+type Present<'a, R> = (Codec<R>, Option<&'a R>);
+
+/// The closure of a `read`. Its second argument only tells rustc that what the closure borrows outlives its future.
+pub struct Reading<'a, F, R>(F, PhantomData<fn(&'a ()) -> (&'a (), R)>);
+
+type Read<'t, R> = BoxFuture<'t, Result<Option<R>, Failed>>;
+
+/// Gives the closure the types of its arguments.
+pub fn reading<'a, DB: Backend, R, F>(read: F) -> Reading<'a, F, R>
+where
+    F: for<'t> Fn(&'t mut DB::Connection, [&'t &'a (); 0]) -> Read<'t, R>,
+{
+    Reading(read, PhantomData)
+}
+
+/// Boxes the future of a `read`, which has to be `Send`.
+pub fn boxed<'t, T>(future: impl Future<Output = T> + Send + 't) -> BoxFuture<'t, T> {
+    Box::pin(future)
+}
+
+impl<'a, F: 'a, R: 'a> Reading<'a, F, R> {
+    /// Requires that the request can be stored.
+    pub fn stored<DB: Backend>(self) -> (Present<'a, R>, Option<Box<dyn Reads<DB> + 'a>>)
+    where
+        R: Storable,
+        F: for<'t> Fn(&'t mut DB::Connection, [&'t &'a (); 0]) -> Read<'t, R> + Send + Sync,
+    {
+        ((R::codec(), None), Some(Box::new(self)))
+    }
+}
+
+impl<'a, DB: Backend, F, R: Storable> Reads<DB> for Reading<'a, F, R>
+where
+    F: for<'t> Fn(&'t mut DB::Connection, [&'t &'a (); 0]) -> Read<'t, R> + Send + Sync,
+{
+    fn read<'t>(&'t self, conn: &'t mut DB::Connection) -> Read<'t, Json> {
+        let (read, encode) = ((self.0)(conn, []), R::codec().encode);
+        Box::pin(async move { Ok(read.await?.map(|request| encode(&request).map_err(unfit))) })
+    }
 }
 
 /// An effect's parameter, of the type `P`.
@@ -39,6 +87,15 @@ impl<P, V> Parameter<P, V> {
         (): Receives<P, V>,
     {
         (<() as Receives<P, V>>::codec(), <()>::effect)
+    }
+
+    /// Like [`stored`](Self::stored), for an effect that `read` may skip.
+    #[allow(clippy::unused_self, reason = "the receiver carries the types")]
+    pub fn optional(self) -> (Codec<V>, fn(Option<V>) -> P)
+    where
+        (): ReceivesOption<P, V>,
+    {
+        (<() as ReceivesOption<P, V>>::codec(), <()>::value)
     }
 }
 
@@ -65,6 +122,14 @@ impl<V, R> Returned<V, R> {
         Found<V>: FoundBy<A>,
     {
         <Result<A, Failed> as CallResult<R>>::of(self.0).map(FoundBy::of)
+    }
+
+    /// Requires that `read` returns a `Result` of an `Option`.
+    pub fn read(self) -> Result<Option<V>, Failed>
+    where
+        (): ReadResult<R, V>,
+    {
+        <() as ReadResult<R, V>>::of(self.0)
     }
 }
 
@@ -104,6 +169,43 @@ impl<V: Storable> Receives<V, V> for () {
 
     fn effect(effect: Effect<'_, V>) -> Effect<'_, V> {
         effect
+    }
+}
+
+/// Like [`Receives`], for an effect that `read` may skip.
+#[diagnostic::on_unimplemented(
+    message = "the effect's parameter is declared as `{P}`, but with `read` it gets an `Option<{V}>`",
+    label = "write `Option<{V}>`",
+    note = "the parameter is `None` if `read` has skipped the call, and otherwise has the value inside the call's `Ok`"
+)]
+pub trait ReceivesOption<P, V> {
+    fn codec() -> Codec<V>;
+    fn value(value: Option<V>) -> P;
+}
+
+impl<V: Storable> ReceivesOption<Option<V>, V> for () {
+    fn codec() -> Codec<V> {
+        V::codec()
+    }
+
+    fn value(value: Option<V>) -> Option<V> {
+        value
+    }
+}
+
+/// `read` returns an `R`, with a request of the type `V` inside.
+#[diagnostic::on_unimplemented(
+    message = "`read` has to return a `Result` of an `Option`, not `{R}`",
+    label = "expected `Result<Option<_>, _>`",
+    note = "return `Ok(Some(request))` to call the provider, and `Ok(None)` to skip the call, as `fetch_optional` does"
+)]
+pub trait ReadResult<R, V> {
+    fn of(returned: R) -> Result<Option<V>, Failed>;
+}
+
+impl<V, E: CallError> ReadResult<Result<Option<V>, E>, V> for () {
+    fn of(returned: Result<Option<V>, E>) -> Result<Option<V>, Failed> {
+        returned.map_err(E::failed)
     }
 }
 

@@ -14,18 +14,16 @@ use crate::delivery::outcome::Outcome;
 use crate::effects::effect::{Calls, Json, unfit};
 use crate::effects::key::EffectKey;
 use crate::effects::names;
-use crate::effects::resolve::{Resolved, resolve};
+use crate::effects::resolve::read::{Fence, Reads};
+use crate::effects::resolve::{Resolved, resolve, try_claim};
 use crate::error::Error;
 use crate::expansion::ended::{Ended, Failed};
 use crate::expansion::run::Runs;
 use crate::message::consumer;
 use crate::message::replay::{Codec, Replay};
-use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::decide::{Decision, Earlier, earlier_value};
-use crate::protocol::driver::begin;
 use crate::protocol::failpoints;
 use crate::protocol::request::{MessageRequest, Request};
-use crate::protocol::session::Session;
 use crate::protocol::slot::ConnectionSlot;
 use crate::protocol::source::Source;
 use crate::protocol::trace::Trace;
@@ -93,8 +91,22 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         delivery: &Delivery<'_>,
         failed: Failed<E>,
         codec: Option<Codec<T>>,
-        Effect { calls, decode, .. }: Effect<'_, V>,
+        effect: Effect<'_, V>,
     ) -> Result<V, Ended<T, E>> {
+        let value = self.read_effect(source, delivery, failed, codec, effect, None).await?;
+        value.ok_or_else(|| Ended::new(failed).with(Err(Error::Combination("only `read` can skip an effect"))))
+    }
+
+    /// Like [`effect`](Self::effect), but returns `None` if `read` has skipped the call.
+    pub async fn read_effect<S: Source<'c, Database = DB>, V, T, E>(
+        &mut self,
+        source: Option<S>,
+        delivery: &Delivery<'_>,
+        failed: Failed<E>,
+        codec: Option<Codec<T>>,
+        Effect { calls, decode, .. }: Effect<'_, V>,
+        read: Option<Box<dyn Reads<DB> + '_>>,
+    ) -> Result<Option<V>, Ended<T, E>> {
         let message = delivery
             .request()
             .map_err(|error| Ended::new(failed).with(Err(error)))?;
@@ -105,20 +117,24 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         let taken = self.take(source, request);
         let taken = Attempt::counted(self.attempt.as_deref_mut(), taken, request);
         let result = match self.driver.connect(taken).await {
-            Ok(None) => result(&mut self.driver.slot, message, calls, is_first).await,
-            Ok(Some(decision)) => Ok(Err(decision)),
+            Ok(None) => result(&mut self.driver.slot, message, calls, read.as_deref(), is_first).await,
+            Ok(Some(decision)) => Ok(Got::Decided(decision)),
             Err(error) => Err(error),
         };
         let error = match result {
-            Ok(Ok((key, json))) => match json.and_then(|json| decode(&json).map_err(unfit)) {
-                Ok(value) => return Ok(value),
+            Ok(Got::Skipped(fence)) => {
+                self.fences.push(fence);
+                return Ok(None);
+            }
+            Ok(Got::Done(key, json)) => match json.and_then(|json| decode(&json).map_err(unfit)) {
+                Ok(value) => return Ok(Some(value)),
                 Err(reason) => Error::EffectResult {
                     effect: name.to_owned(),
                     key: key.to_string(),
                     reason,
                 },
             },
-            Ok(Err(decision)) => {
+            Ok(Got::Decided(decision)) => {
                 return Err(Ended::new(failed).with(Outcome::of(&decision, codec, Trace::start(request))));
             }
             Err(error) => error,
@@ -131,13 +147,18 @@ impl<'c, DB: Backend> Runs<'c, DB> {
     }
 }
 
-/// The effect's result, or the decision on a message that needs none.
-type Got = Result<(EffectKey, Json), Decision>;
+enum Got {
+    Done(EffectKey, Json),
+    Skipped(Fence),
+    /// The message needs no result.
+    Decided(Decision),
+}
 
 fn result<'a, 'e: 'a, DB: Backend>(
     slot: &'a mut ConnectionSlot<'_, DB>,
     message: &'a MessageRequest<'a>,
     calls: Calls<'e>,
+    read: Option<&'a (dyn Reads<DB> + 'a)>,
     is_first: bool,
 ) -> BoxFuture<'a, Result<Got, Error>> {
     Box::pin(async move {
@@ -147,11 +168,13 @@ fn result<'a, 'e: 'a, DB: Backend>(
         if is_first && (message.day.is_some() || slot.is_replay()) {
             let decision = failpoints::spared(try_claim(slot.outside_transaction().await?, message)).await?;
             if !decision.is_fresh() {
-                return Ok(Err(decision));
+                return Ok(Got::Decided(decision));
             }
         }
-        let claims = match resolve(slot, message, calls).await? {
-            Resolved::Done(key, json) => return Ok(Ok((key, json))),
+        let claims = match resolve(slot, message, calls, read).await? {
+            Resolved::Done(key, json) => return Ok(Got::Done(key, json)),
+            Resolved::Skipped(fence) => return Ok(Got::Skipped(fence)),
+            Resolved::Decided(decision) => return Ok(Got::Decided(decision)),
             Resolved::Claimed(claims) => claims,
         };
         let has_own = message
@@ -160,7 +183,7 @@ fn result<'a, 'e: 'a, DB: Backend>(
             .is_none_or(|own| claims.iter().any(|claim| claim.key == own.as_str()));
         if has_own && !slot.is_replay() {
             let value = earlier_value(message, claims)?;
-            return Ok(Err(Decision::Duplicate(Earlier {
+            return Ok(Got::Decided(Decision::Duplicate(Earlier {
                 value,
                 ..Earlier::default()
             })));
@@ -168,7 +191,7 @@ fn result<'a, 'e: 'a, DB: Backend>(
         // There is something to write: the key of a message whose action another has done, or the end of a letter.
         match try_claim(slot.guard().await?, message).await? {
             Decision::Fresh => Err(Error::transaction_lost()),
-            decision => Ok(Err(decision)),
+            decision => Ok(Got::Decided(decision)),
         }
     })
 }
@@ -185,21 +208,6 @@ fn check(message: &MessageRequest<'_>, calls: &Calls<'_>) -> Result<(), &'static
     } else {
         Ok(())
     }
-}
-
-/// Claims the message, and rolls back if it is fresh.
-async fn try_claim<DB: Backend>(
-    guard: &mut ConnectionGuard<'_, DB>,
-    message: &MessageRequest<'_>,
-) -> Result<Decision, Error> {
-    let request = Request::Message(message);
-    let level = begin(guard, request).await?;
-    let mut session = Session::on(guard, level);
-    let decision = session.claim(request).await?;
-    if decision.is_fresh() {
-        session.roll_back().await;
-    }
-    Ok(decision)
 }
 
 /// An effect's request or result.

@@ -18,6 +18,8 @@ use crate::backend::Backend;
 use crate::coalescing::seat::Work;
 use crate::delivery::outcome::Outcome;
 use crate::delivery::tx::Tx;
+#[cfg(feature = "effects")]
+use crate::effects::resolve::read::Fence;
 use crate::error::Error;
 use crate::error::transient::BodyError;
 use crate::expansion::coalesce::{Confirmed, Joined, Member, Turn, Watch};
@@ -44,6 +46,9 @@ pub struct Runs<'c, DB: Backend> {
     number: u32,
     /// Whether the handler can do without a `sqlx::Transaction`, which a pipelined BEGIN does not make.
     pipelines: bool,
+    /// One for each effect that was skipped.
+    #[cfg(feature = "effects")]
+    pub(super) fences: Vec<Fence>,
 }
 
 impl<'c, DB: Backend> Runs<'c, DB> {
@@ -55,6 +60,8 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             member: None,
             number: 0,
             pipelines: TypeId::of::<P>() != TypeId::of::<Transaction<'static, DB>>(),
+            #[cfg(feature = "effects")]
+            fences: Vec::new(),
         }
     }
 
@@ -94,7 +101,15 @@ impl<'c, DB: Backend> Runs<'c, DB> {
                 Err(error) => return Err(Ended::new(failed).with(Err(error))),
             };
             let taken = self.take(source, request);
-            let (result, may_run_again) = match self.start(taken, request).await {
+            #[cfg(feature = "effects")]
+            let fences = self.fences.clone();
+            let started = self.start(taken, request).await;
+            #[cfg(feature = "effects")]
+            let started = match started {
+                Ok(open) if !fences.is_empty() => open.pass(fences).await,
+                started => started,
+            };
+            let (result, may_run_again) = match started {
                 Ok(open) => return Ok(Running { open, failed, codec }),
                 Err(Stopped::Skipped(decision, trace)) => (Outcome::of(&decision, codec, trace), false),
                 Err(Stopped::Failed { error, may_run_again }) => (Err(error), may_run_again),
@@ -278,6 +293,20 @@ impl<'l, DB: Backend> Open<'l, DB> {
             fresh: fresh.messages,
             turn,
         }
+    }
+
+    /// Makes the skips of effects binding. If one no longer holds, the run ends as if its body had failed.
+    #[cfg(feature = "effects")]
+    fn pass(mut self, fences: Vec<Fence>) -> BoxFuture<'l, Result<Self, Stopped>> {
+        Box::pin(async move {
+            for fence in fences {
+                if let Err(error) = fence.pass::<DB>(self.tx.transaction.connection()).await {
+                    let Closed { may_run_again, .. } = self.close(Body::Failed(BodyError::of(&error))).await;
+                    return Err(Stopped::Failed { error, may_run_again });
+                }
+            }
+            Ok(self)
+        })
     }
 
     /// Ends the transaction, or leaves the body's work to the group.

@@ -28,6 +28,10 @@ impl Query for MySql {
                  {statement}; COMMIT AND NO CHAIN NO RELEASE"
             )
         },
+        #[cfg(feature = "effects")]
+        begin_reading: "START TRANSACTION READ ONLY",
+        #[cfg(feature = "effects")]
+        count_changes: None,
         tables: &crate::backend::tables::MYSQL,
         opens_transaction: true,
         settings: None,

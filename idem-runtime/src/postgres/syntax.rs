@@ -27,6 +27,10 @@ impl Query for Postgres {
         parameter: |position| format!("${position}"),
         after_reading: "",
         committed: |statement| format!("BEGIN ISOLATION LEVEL READ COMMITTED; {BOUND}; {statement}; COMMIT"),
+        #[cfg(feature = "effects")]
+        begin_reading: "BEGIN READ ONLY",
+        #[cfg(feature = "effects")]
+        count_changes: None,
         tables: &crate::backend::tables::POSTGRES,
         opens_transaction: true,
         settings: Some(BOUND),

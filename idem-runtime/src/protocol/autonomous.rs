@@ -1,6 +1,6 @@
 //! The library's own transactions, before, after and between deliveries.
 
-use sqlx::Pool;
+use sqlx::{Pool, SqlStr};
 
 use crate::backend::Backend;
 use crate::backend::ledger::LedgerSql;
@@ -11,7 +11,7 @@ use crate::codes;
 use crate::error::Error;
 use crate::error::letter::LetterError;
 use crate::protocol::connection::ConnectionGuard;
-use crate::protocol::driver::begin_outer;
+use crate::protocol::driver::begin_outer_with;
 use crate::protocol::session::{Nesting, Session};
 use crate::sqlx_internals::nesting;
 
@@ -106,6 +106,21 @@ pub(crate) async fn ledger<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> 
 /// Begins a transaction for several statements, which is sealed like a delivery's.
 pub(crate) async fn begin<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> Result<Nesting, Error> {
     let _watch = guard.watch_statement();
+    let level = begin_with(guard, DB::begin_outer(Some(Isolation::ReadCommitted))).await?;
+    if let Some(settings) = DB::SYNTAX.settings {
+        DB::run(guard.connection(), settings).await.map_err(Error::at_begin)?;
+    }
+    Ok(level)
+}
+
+/// Begins a transaction for the user's queries, with the session's own settings.
+#[cfg(feature = "effects")]
+pub(crate) async fn begin_reading<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> Result<Nesting, Error> {
+    let _watch = guard.watch_statement();
+    begin_with(guard, SqlStr::from_static(DB::SYNTAX.begin_reading)).await
+}
+
+async fn begin_with<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, statement: SqlStr) -> Result<Nesting, Error> {
     if guard.pipelined.take().is_some() {
         let stopped = guard.run(|conn| async move {
             stop_pipelining::<DB>(conn).await?;
@@ -116,11 +131,7 @@ pub(crate) async fn begin<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> R
         });
         stopped.await?;
     }
-    let level = begin_outer(guard, Some(Isolation::ReadCommitted)).await?;
-    if let Some(settings) = DB::SYNTAX.settings {
-        DB::run(guard.connection(), settings).await.map_err(Error::at_begin)?;
-    }
-    Ok(level)
+    begin_outer_with(guard, statement).await
 }
 
 /// Commits after `Ok`, and rolls back otherwise.

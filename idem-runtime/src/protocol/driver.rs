@@ -239,12 +239,20 @@ pub(crate) async fn begin_outer<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     isolation: Option<Isolation>,
 ) -> Result<Nesting, Error> {
+    begin_outer_with(guard, DB::begin_outer(isolation)).await
+}
+
+/// Like [`begin_outer`], with this statement as its BEGIN.
+pub(crate) async fn begin_outer_with<DB: Backend>(
+    guard: &mut ConnectionGuard<'_, DB>,
+    statement: SqlStr,
+) -> Result<Nesting, Error> {
     if settled_depth::<DB>(guard.connection()).await? > 0 || guard.joins {
         return Err(Error::outer_transaction());
     }
     let level = Nesting::on(guard, 0);
     let _watch = guard.watch_statement();
-    let mut begun = guard.begin(0, Some(DB::begin_outer(isolation))).await;
+    let mut begun = guard.begin(0, Some(statement)).await;
     let mut armed = Session::on(guard, level).armed;
     if begun.is_ok() {
         let (conn, tx_state) = armed.parts();

@@ -23,6 +23,10 @@ impl Query for Sqlite {
         parameter: |_| "?".to_owned(),
         after_reading: "",
         committed: str::to_owned,
+        #[cfg(feature = "effects")]
+        begin_reading: "BEGIN",
+        #[cfg(feature = "effects")]
+        count_changes: Some("SELECT total_changes()"),
         tables: &crate::backend::tables::SQLITE,
         opens_transaction: false,
         settings: None,

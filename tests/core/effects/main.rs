@@ -23,6 +23,7 @@ macro_rules! suite {
             mod deploys;
             mod forms;
             mod ledger;
+            mod reading;
             mod settling;
             mod sources;
             mod waiting;
@@ -33,7 +34,7 @@ macro_rules! suite {
 }
 
 suite! {
-    postgres Postgres Some(idem_tests::Wire::Postgres), costs;
+    postgres Postgres Some(idem_tests::Wire::Postgres), costs, reading_by_day;
     mysql MySql Some(idem_tests::Wire::MySql), costs, gap_locks;
     sqlite Sqlite None;
 }

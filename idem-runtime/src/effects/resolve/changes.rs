@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use crate::backend::Backend;
 use crate::backend::ledger::{is_replaced, name_of};
+use crate::effects::effect::NO_REQUEST;
 use crate::effects::key::EffectKey;
 use crate::effects::names;
 use crate::effects::record::{Other, Record};
@@ -44,7 +45,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
     /// A request that differs proves nothing, since it may contain the time. One that is the same shows that the
     /// correction does not concern the call, unless the effect declares none.
     fn is_for_other_payload(&self, record: &Record) -> bool {
-        let is_same_request = record.request == self.request && self.request != "null";
+        let is_same_request = record.request == self.request && self.request != NO_REQUEST;
         record.content.correction != self.statements.content.correction && !is_same_request
     }
 
@@ -64,9 +65,9 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
     }
 
     /// Whether the stored request can be sent under its key once more, now that no earlier one can act. A provider may
-    /// have stored a rejection, so a request that has changed after one needs a new key.
+    /// have stored a rejection, so a request that has changed after one needs a new key. So does one that `read` has changed.
     pub(super) fn can_keep_key(&self, record: &Record) -> bool {
-        let is_fit = if record.state.may_have_acted() {
+        let is_fit = if record.state.may_have_acted() && self.read.is_none() {
             self.check_request(record).is_ok()
         } else {
             record.request == self.request

@@ -15,6 +15,7 @@ pub mod identity;
 mod next;
 mod properties;
 mod provider;
+pub mod reading;
 mod state;
 mod worker;
 

@@ -1,4 +1,5 @@
 use idem_model::effects::identity::{self, NOT_STALE, Second};
+use idem_model::effects::reading::{self, Case, FRESH, NOT_HIDDEN, REPORTED};
 use idem_model::effects::{
     Action, CERTAIN, CHARGED_ONCE, Change, DUPLICATE, Find, Mutation, ONE_REQUEST, Outcome, RECEIPT, SAME_PAYLOAD,
     SUCCESS_KEPT, World,
@@ -158,5 +159,30 @@ fn deliveries_of_one_action_never_call_under_two_keys() {
             mutation: Some(mutation),
         };
         breaks(&format!("`{mutation:?}`"), world, promise);
+    }
+}
+
+#[test]
+fn a_skip_hides_no_call() {
+    for case in [Case::Plain, Case::ByDay, Case::WrongOperator] {
+        holds(&format!("`{case:?}`"), reading::World { case, mutation: None });
+    }
+}
+
+#[test]
+fn a_skip_needs_each_of_its_rules() {
+    use reading::Mutation;
+    for (mutation, case, promise) in [
+        (Mutation::ReadsAfterCall, Case::Plain, NOT_HIDDEN),
+        (Mutation::RepeatsNewRequest, Case::Plain, ONE_REQUEST),
+        (Mutation::KeepsRejectedRequest, Case::Plain, FRESH),
+        (Mutation::KeepsSkip, Case::Plain, FRESH),
+        (Mutation::NoFence, Case::Plain, NOT_HIDDEN),
+        (Mutation::FenceWithoutLock, Case::Plain, NOT_HIDDEN),
+        (Mutation::NoSecondClaim, Case::ByDay, NOT_HIDDEN),
+        (Mutation::SkipKeepsKey, Case::WrongOperator, REPORTED),
+    ] {
+        let (name, mutation) = (format!("`{mutation:?}`"), Some(mutation));
+        breaks(&name, reading::World { case, mutation }, promise);
     }
 }

@@ -1,0 +1,28 @@
+//! A skip whose claim is in the table by days, where the ledger's statements do not see it.
+
+use std::time::SystemTime;
+
+use super::world::*;
+
+#[idempotent(key = "id", consumer = "billing", time = "sent_at", retain = "7d", redelivery = "1d")]
+async fn remind(
+    #[tx] tx: &mut Conn,
+    (id, sent_at): (&str, SystemTime),
+    (due, bank, brake): (Option<u32>, &Bank, &Bank),
+    #[effect(via = KEYED, call = brake.charge(key, 1))] _first: usize,
+    #[effect(via = KEYED, read = async { anyhow::Ok(due) }, call = bank.charge(key, *request))] charge: Option<usize>,
+) -> sqlx::Result<usize> {
+    receipt(tx, charge.unwrap_or(0), SUCCEED).await
+}
+
+/// The first effect holds the rival up after it has found its claim fresh.
+#[tokio::test]
+async fn p13_no_rival_calls_after_a_skip_was_committed_by_day() {
+    let (world, bank, message) = (World::new(Keyed).await, Bank::default(), ("m1", SystemTime::now()));
+    idem::retention::Days::new(&world.pool).create().await.unwrap();
+    let deliver = async |due| end(Box::pin(remind(&world.pool, message, (due, &bank, &world.bank))).await);
+    let rival = world.hold(Step::DelayAnswer, deliver(Some(5))).await;
+    world.pass(LEASE).await;
+    assert_eq!((deliver(None).await, rival.await), (Charged(0), Duplicate));
+    assert_eq!(bank.calls(), []);
+}
