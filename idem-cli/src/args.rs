@@ -116,6 +116,12 @@ pub(crate) enum Command {
         /// The table of the inbox
         #[arg(long, conflicts_with_all = ["by_day", "upgrade", "archive", "letters", "outbox", "history"])]
         inbox: bool,
+        /// The optional tables that follow replays and drops
+        #[arg(long, conflicts_with_all = ["by_day", "upgrade", "archive", "letters", "outbox", "history", "inbox"])]
+        jobs: bool,
+        /// The optional table for the last errors of messages that are being retried
+        #[arg(long, conflicts_with_all = ["by_day", "upgrade", "archive", "letters", "outbox", "history", "inbox", "jobs"])]
+        errors: bool,
     },
 
     /// Create the table of claims, or upgrade it

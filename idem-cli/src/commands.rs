@@ -44,8 +44,12 @@ pub(crate) async fn run(cli: Cli) -> Result<Report, Failure> {
             outbox,
             history,
             inbox,
+            jobs,
+            errors,
         } => {
             let chosen = [
+                (jobs, Part::Jobs),
+                (errors, Part::Errors),
                 (history, Part::History),
                 (inbox, Part::Inbox),
                 (letters, Part::Letters),

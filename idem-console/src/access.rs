@@ -32,7 +32,7 @@ pub(crate) enum Proof {
 #[derive(Clone)]
 pub(crate) struct Token {
     secret: String,
-    is_random: bool,
+    pub(crate) is_random: bool,
 }
 
 impl Access {
@@ -51,6 +51,7 @@ impl Access {
     }
 
     /// Admits those who have the [link](Self::link), which holds a new random token. Only for loopback addresses.
+    /// Each process has its own, so replicas behind a load balancer need the same [`token`](Self::token) instead.
     ///
     /// # Errors
     ///

@@ -12,9 +12,9 @@ use sqlx::Pool;
 use tokio::sync::Semaphore;
 
 use crate::cache::{Cache, Pace};
-use crate::jobs::Jobs;
 use crate::log::Log;
 use crate::loops::Loops;
+use crate::problem::Problem;
 use crate::summary::Concern;
 use crate::visit::{Mode, Visit};
 
@@ -54,7 +54,6 @@ pub(crate) struct App<DB: Backend> {
     pub(crate) concerns: Cache<Vec<Concern>>,
     pub(crate) rates: Cache<Vec<Rate>>,
     pub(crate) doctor: Cache<Report>,
-    pub(crate) jobs: Jobs,
     pub(crate) turns: Semaphore,
 }
 
@@ -72,7 +71,6 @@ impl<DB: Backend> App<DB> {
             concerns: Cache::new(CONCERNS),
             rates: Cache::new(RATES),
             doctor: Cache::new(DOCTOR),
-            jobs: Jobs::default(),
             turns: Semaphore::new(PAGES_AT_ONCE),
         }
     }
@@ -83,6 +81,18 @@ impl<DB: Backend> App<DB> {
         let mut letters = self.letters.list(message, 100_000).await?;
         letters.truncate(50);
         Ok(letters)
+    }
+
+    /// Asks the doctor. A read-only console may well have a role or a server that cannot write.
+    pub(crate) fn examine(&self) -> impl Future<Output = Result<Report, Problem>> + use<DB> {
+        let (pool, is_read_only) = (self.pool.clone(), self.mode.is_read_only);
+        async move {
+            let mut report = idem::doctor(&pool).await?;
+            report
+                .findings
+                .retain(|finding| !is_read_only || finding.check != "rights");
+            Ok(report)
+        }
     }
 
     /// The actions, under the name that the history gives the visitor.

@@ -16,7 +16,8 @@ use crate::app::App;
 use crate::error::Error;
 use crate::log::{Change, Log};
 use crate::loops::Loops;
-use crate::routes;
+use crate::view::layout::SECTIONS;
+use crate::{guard, routes};
 
 /// A console for the tables that one pool reaches. It needs Tokio.
 #[must_use = "a console does nothing until it is served"]
@@ -34,14 +35,39 @@ impl<DB: Backend> Console<DB> {
         self
     }
 
-    /// Refuses every change.
+    /// The whole path under which browsers see the console, such as `/ops/idem`, if a proxy in front of it adds to the
+    /// path. The proxy forwards that path to the console's own: `/` for [`bind`](Self::bind), where it may also keep the
+    /// prefix, or `/console` on a service's admin port. Without this, the console follows the header `X-Forwarded-Prefix`.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::BasePath`].
+    pub fn base_path(mut self, path: &str) -> Result<Self, Error> {
+        let path = path.trim_end_matches('/');
+        let pages = SECTIONS
+            .iter()
+            .map(|(page, _)| *page)
+            .chain(["/assets", "/loops", "/message"]);
+        if !guard::is_base(path)
+            || pages
+                .into_iter()
+                .any(|page| format!("{path}/").starts_with(&format!("{page}/")))
+        {
+            return Err(Error::BasePath);
+        }
+        self.0.mode.base_path = Some(path.to_owned());
+        Ok(self)
+    }
+
+    /// Refuses every change. The pool's role then needs only SELECT, and its server may be a replica.
     pub fn read_only(mut self) -> Self {
         self.0.mode.is_read_only = true;
         self
     }
 
     /// Hides payloads, keys, headers, the requests and results of effects, and errors. A group of letters still shows
-    /// its error, with `?` for numbers, addresses and quoted values. A visitor who knows a key can still search for it.
+    /// its error, with `?` for numbers, addresses and quoted values. A visitor who knows a key can still search for it, but
+    /// payloads are not searched.
     pub fn hide_data(mut self) -> Self {
         self.0.mode.hides_data = true;
         self

@@ -17,6 +17,11 @@ pub enum Error {
     /// The address is taken, or is not one of this machine's.
     #[error("the console cannot listen on {0}: {1}; choose another address or port")]
     Listen(SocketAddr, #[source] std::io::Error),
+    /// The [base path](crate::Console::base_path) cannot go into links, or could be taken for one of the console's pages.
+    #[error(
+        "the console's base path must look like `/ops/idem`: letters, digits and `/-._~%+*`, and not the path of one of its own pages"
+    )]
+    BasePath,
     /// The operating system has no random numbers.
     #[error("no random token can be made: {0}; set a token instead")]
     Random(String),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::body::{Body, to_bytes};
 use axum::extract::OriginalUri;
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
 use tokio::time::timeout;
 
@@ -54,7 +54,7 @@ pub(crate) async fn admit(
     visit.params = match request.method {
         Method::GET | Method::HEAD => Params::parse(query.as_bytes()),
         Method::POST => {
-            check_origin(request, is_script)?;
+            check_origin(access, request, is_script)?;
             form(body, visit.who.is_some()).await?
         }
         _ => {
@@ -76,20 +76,44 @@ pub(crate) fn check_host(access: &Access, request: &Parts) -> Result<(), Problem
     ))
 }
 
-/// The path under which the console is mounted. It goes into links and cookies, and part of it may be a parameter.
-pub(crate) fn base(request: &Parts) -> Result<String, Problem> {
-    let Some(OriginalUri(whole)) = request.extensions.get() else {
-        return Ok(String::new());
+/// Finds the path under which the browser sees the console, and the path below that.
+pub(crate) fn locate(request: &Parts, visit: &mut Visit) -> Result<(), Problem> {
+    let own = request.uri.path();
+    let whole = request.extensions.get().map_or(own, |OriginalUri(whole)| whole.path());
+    let mount = whole.strip_suffix(own).unwrap_or(whole).trim_end_matches('/');
+    let base = if let Some(base) = &visit.mode.base_path {
+        // Some proxies remove their prefix, and others do not.
+        if let Some(rest) = own
+            .strip_prefix(base)
+            .filter(|rest| rest.is_empty() || rest.starts_with('/'))
+        {
+            visit.path = if rest.is_empty() { "/" } else { rest }.to_owned();
+        }
+        base.clone()
+    } else {
+        visit.is_mounted = !mount.is_empty();
+        let prefix = forwarded(request, "x-forwarded-prefix").unwrap_or_default();
+        format!("{}{mount}", prefix.trim_end_matches('/'))
     };
-    let (whole, own) = (whole.path(), request.uri.path());
-    let base = whole.strip_suffix(own).unwrap_or(whole).trim_end_matches('/');
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%+*".contains(&byte);
-    if base.starts_with("//") || !base.bytes().all(is_plain) {
+    if !is_base(&base) {
+        visit.is_mounted = false;
         return Err(Problem::bad_request(
-            "The console's path may only have letters, digits and `/-._~%+*`.",
+            "The console's path has to start with one `/`, and may only have letters, digits and `/-._~%+*`.",
         ));
     }
-    Ok(base.to_owned())
+    visit.base = base;
+    Ok(())
+}
+
+/// Whether a path can go into links and cookies. Part of it may come from a parameter or a header.
+pub(crate) fn is_base(path: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%+*".contains(&byte);
+    path.is_empty() || path.starts_with('/') && !path.starts_with("//") && path.bytes().all(is_plain)
+}
+
+/// What the proxy nearest to the browser has put into a header.
+fn forwarded<'r>(request: &'r Parts, name: &str) -> Option<&'r str> {
+    text(request, name)?.split(',').next().map(str::trim)
 }
 
 fn text<'r>(request: &'r Parts, name: &str) -> Option<&'r str> {
@@ -113,10 +137,15 @@ fn has_cookie(request: &Parts, token: &Token) -> bool {
 
 /// Refuses a forged request. Browsers set these headers themselves, and no page can change them. Unlike a secret in each
 /// form, this needs no state that the processes behind a load balancer would have to share.
-fn check_origin(request: &Parts, is_script: bool) -> Result<(), Problem> {
+fn check_origin(access: &Access, request: &Parts, is_script: bool) -> Result<(), Problem> {
+    // A proxy may replace the host. Another origin's page cannot send this header, because no preflight is granted.
+    let public = forwarded(request, "x-forwarded-host").filter(|host| access.allows_host(host));
     let is_own = match (text(request, "sec-fetch-site"), text(request, "origin")) {
         (Some(site), _) => site == "same-origin",
-        (None, Some(origin)) => origin.split_once("://").map(|(_, authority)| authority) == host(request),
+        (None, Some(origin)) => {
+            let origin = origin.split_once("://").map(|(_, authority)| authority);
+            origin.is_some() && [host(request), public].contains(&origin)
+        }
         (None, None) => is_script,
     };
     let remedy = "Nothing was changed. Open the console itself, and make the change there.";
@@ -152,15 +181,18 @@ fn sign_in(token: &Token, request: &Parts, visit: &Visit) -> Option<Response> {
     let path = format!("/{}", visit.path.trim_start_matches(['/', '\\']));
     let wanted = visit.url_with(path, &query.without("token"));
     if !offered.is_some_and(|offered| token.is(offered.trim())) {
-        let form = layout::sign_in(&wanted, offered.is_some());
+        let mut names = request.headers.keys().map(HeaderName::as_str);
+        let has_proxy = names.any(|name| name.starts_with("x-forwarded-") || name == "forwarded");
+        let form = layout::sign_in(&wanted, offered.is_some(), has_proxy && token.is_random);
         return Some(Reply::Page(StatusCode::UNAUTHORIZED, "Sign in".to_owned(), form).into_response(visit));
     }
-    let is_https = text(request, "x-forwarded-proto") == Some("https") || request.uri.scheme_str() == Some("https");
+    let is_https =
+        forwarded(request, "x-forwarded-proto") == Some("https") || request.uri.scheme_str() == Some("https");
     let secure = if is_https { "; Secure" } else { "" };
     let cookie = format!(
         "{}; Path={}; HttpOnly; SameSite=Lax{secure}",
         token.cookie(),
-        visit.url("/")
+        if visit.base.is_empty() { "/" } else { &visit.base }
     );
     let mut response = Reply::Redirect(wanted).into_response(visit);
     if let Ok(cookie) = HeaderValue::try_from(cookie) {

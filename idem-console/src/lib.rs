@@ -22,7 +22,6 @@ mod cache;
 mod console;
 mod error;
 mod guard;
-mod jobs;
 mod log;
 mod loops;
 mod pages;
@@ -41,3 +40,5 @@ pub use error::Error;
 pub use log::Change;
 pub use loops::{Loop, Loops};
 pub use summary::{Concern, concerns};
+#[doc(hidden)]
+pub use view::payload::inflated;

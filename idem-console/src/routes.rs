@@ -42,7 +42,7 @@ async fn guarded<DB: Backend>(
     (request, body): (&Parts, Body),
     visit: &mut Visit,
 ) -> Result<Response, Problem> {
-    visit.base = guard::base(request)?;
+    guard::locate(request, visit)?;
     if let Some(asset) = reply::asset(&visit.path) {
         return Ok(asset);
     }
@@ -53,6 +53,10 @@ async fn guarded<DB: Backend>(
     let is_change = request.method == Method::POST;
     if is_change {
         visit.require_changes()?;
+    }
+    // The change that led here may have been made by another process, whose readings are the only ones that it expired.
+    if visit.params.get("notice").is_some() {
+        app.concerns.expire();
     }
     // The page runs in its own task. Otherwise a closed tab could stop a change between its statement and its log.
     let page = tokio::spawn(answer(app, visit.clone(), is_change));
@@ -95,7 +99,7 @@ fn read<'a, DB: Backend>(app: &'a App<DB>, visit: &'a Visit, path: &[&str]) -> O
         ["letters"] => letters::list::show(app, visit).boxed(),
         ["letters", "replay"] => letters::bulk::ask(app, visit, false).boxed(),
         ["letters", "drop"] => letters::bulk::ask(app, visit, true).boxed(),
-        ["letters", "jobs", id] => letters::progress::show(app, visit, id.parse().ok()?).boxed(),
+        ["letters", "jobs", id] => letters::job::show(app, visit, id.parse().ok()?).boxed(),
         ["letters", id] => letters::one::show(app, visit, id.parse().ok()?).boxed(),
         ["letters", id, "payload"] => letters::one::download(app, visit, id.parse().ok()?).boxed(),
         ["letters", id, "correct"] => letters::correct::edit(app, visit, id.parse().ok()?).boxed(),
@@ -117,8 +121,10 @@ fn read<'a, DB: Backend>(app: &'a App<DB>, visit: &'a Visit, path: &[&str]) -> O
 fn change<'a, DB: Backend>(app: &'a Arc<App<DB>>, visit: &'a Visit, path: &[&str]) -> Option<BoxFuture<'a, Answer>> {
     Some(match *path {
         ["message", "erase"] => message::erase::submit(app, visit).boxed(),
-        ["letters", "replay"] => async { letters::bulk::start(app, visit, false) }.boxed(),
-        ["letters", "drop"] => async { letters::bulk::start(app, visit, true) }.boxed(),
+        ["letters", "replay"] => letters::bulk::start(app, visit, false).boxed(),
+        ["letters", "drop"] => letters::bulk::start(app, visit, true).boxed(),
+        ["letters", "jobs", id, "stop"] => letters::job::stop(app, visit, id.parse().ok()?).boxed(),
+        ["letters", "jobs", id, "continue"] => letters::job::resume(app, visit, id.parse().ok()?).boxed(),
         ["letters", id, "correct"] => letters::correct::submit(app, visit, id.parse().ok()?).boxed(),
         ["effects", key, "settle"] => effects::settle::submit(app, visit, key.parse().ok()?).boxed(),
         ["inbox", "run"] => inbox::submit(app, visit, InboxAction::Run).boxed(),

@@ -10,14 +10,18 @@ pub(crate) struct Mode {
     pub(crate) name: String,
     pub(crate) is_read_only: bool,
     pub(crate) hides_data: bool,
+    /// The path under which browsers see the console, if it was set.
+    pub(crate) base_path: Option<String>,
 }
 
 /// One request.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Visit {
     pub(crate) mode: Mode,
-    /// The path under which the console is mounted, without a slash at its end.
+    /// The path under which the browser sees the console, without a slash at its end.
     pub(crate) base: String,
+    /// Whether the base ends in a path under which a router has mounted the console, which may not match with a slash.
+    pub(crate) is_mounted: bool,
     /// The path below the base.
     pub(crate) path: String,
     /// The query of a GET, or the form of a POST.
@@ -30,7 +34,7 @@ impl Visit {
     /// The address of a page of the console.
     pub(crate) fn url(&self, path: impl AsRef<str>) -> String {
         match path.as_ref() {
-            "/" if !self.base.is_empty() => self.base.clone(),
+            "/" if self.is_mounted => self.base.clone(),
             path => format!("{}{path}", self.base),
         }
     }

@@ -3,6 +3,7 @@
 pub(crate) mod alone;
 pub(crate) mod attempt;
 pub(crate) mod entry;
+mod last_error;
 pub(crate) mod prune;
 pub(crate) mod queries;
 pub(crate) mod run;

@@ -6,6 +6,7 @@ mod copies;
 pub(crate) mod entry;
 pub(crate) mod filter;
 pub(crate) mod give_up;
+pub(crate) mod jobs;
 pub(crate) mod mark;
 pub(crate) mod prune;
 pub(crate) mod queries;

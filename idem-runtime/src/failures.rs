@@ -1,6 +1,6 @@
 //! The public types of verdicts, attempts and dead letters.
 
-pub use crate::attempts::entry::Attempts;
+pub use crate::attempts::entry::{Attempts, Retry};
 pub use crate::backend::letters::ID_HEADER;
 pub use crate::dead_letters::backlog::Backlog;
 pub use crate::dead_letters::entry::{Contents, Group, Letter, State};

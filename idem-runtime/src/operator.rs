@@ -44,8 +44,10 @@ pub use crate::{
     operator::actions::events::{EventAction, EventGroup, EventPlan},
     operator::actions::forget::ForgetPlan,
     operator::actions::inbox::{InboxAction, InboxPlan},
+    operator::actions::jobs::entry::{Job, JobProgress, JobState},
     operator::actions::letters::{LetterAction, LetterPlan},
     operator::actions::outcome::{ActionError, Applied, Disposition, Objection, ObjectionKind},
+    operator::actions::search::{Mentions, Scope},
     operator::actions::settle::{Settlement, SettlementPlan},
 };
 

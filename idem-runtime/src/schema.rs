@@ -7,6 +7,7 @@ use std::convert::Infallible;
 use crate::backend::Backend;
 use crate::backend::route::Route;
 use crate::backend::schema::Record;
+use crate::backend::tables::optional::{ERRORS_TABLE, JOB_TABLES};
 use crate::backend::tables::{HISTORY_TABLE, SIDE_TABLES, SideTable};
 use crate::codes::{self, ErrorClass};
 use crate::dead_letters::table::DeadLetters;
@@ -25,8 +26,8 @@ use crate::sqlx_internals::nesting;
 /// once, and leaves sqlx's own migrations table alone. For your own migrations, use the statements in [`sql`].
 ///
 /// On PostgreSQL, it also creates the table by days if one of the program's handlers has a `time`: see
-/// [`Days`]. If one has `attempts` or an effect, it creates the [side tables](sql::SIDE_TABLES), and the
-/// [history](sql::HISTORY_TABLE) if it may.
+/// [`Days`]. If one has `attempts` or an effect, it creates the [side tables](sql::SIDE_TABLES), and if it
+/// may, the optional tables for the [history](sql::HISTORY_TABLE), [jobs](sql::JOB_TABLES) and [errors](sql::ERRORS_TABLE).
 ///
 /// On Citus, it adds the trigger that makes deliveries commit in two phases: see [`sql::POSTGRES_CITUS`].
 ///
@@ -232,7 +233,13 @@ async fn create_history<DB: Backend>(conn: &mut DB::Connection, step: Step) -> R
         return Ok(());
     }
     // An existing store gets this table unasked. In an earlier schema of the path, several tenants might share it.
-    create::<DB>(conn, &[HISTORY_TABLE], &DB::create_beside(&neighbour), step).await
+    let place = DB::create_beside(&neighbour);
+    create::<DB>(conn, &[HISTORY_TABLE], &place, step).await?;
+    if matches!(step, Step::MigrateLetters) {
+        create::<DB>(conn, JOB_TABLES, &place, step).await?;
+        create::<DB>(conn, &[ERRORS_TABLE], &place, step).await?;
+    }
+    Ok(())
 }
 
 async fn upgrade<DB: Backend>(conn: &mut DB::Connection) -> Result<(), Error> {

@@ -175,6 +175,7 @@ async fn p17_letters_and_effects_have_every_released_field() {
     script.run(0, "dead list --state archived");
     script.run(0, "show billing b");
     script.run(0, "prune --letters billing=30d --dry-run");
+    script.run(0, "dead jobs 1");
     script.run(0, "history a");
     script.run(0, "erase c --yes");
     assert_kept("letters.txt", &script.seen);

@@ -38,13 +38,19 @@ async fn p17_today_stores_what_the_newest_format_did<DB: Inspect>() {
 /// A line for each column, index, row and archive.
 async fn describe<DB: Inspect>(pool: &Pool<DB>, folder: &Path) -> Vec<String> {
     let mut lines = Vec::new();
-    // The first release of format 2 did not record its format. `format.rs` pins that table. The history is optional,
-    // and its rows have a version of their own.
+    // The first release of format 2 did not record its format. `format.rs` pins that table. The other tables are
+    // optional, and not part of the format.
     let tables = DB::texts(pool, DB::TABLES).await;
-    for table in tables
-        .iter()
-        .filter(|table| !["idem_format", "idem_history"].contains(&table.as_str()))
-    {
+    for table in tables.iter().filter(|table| {
+        ![
+            "idem_format",
+            "idem_history",
+            "idem_errors",
+            "idem_jobs",
+            "idem_job_letters",
+        ]
+        .contains(&table.as_str())
+    }) {
         let mut parts = Vec::new();
         for select in DB::DEFINITION {
             parts.extend(DB::texts(pool, &select.replace("{table}", table)).await);

@@ -19,13 +19,6 @@ async fn open() -> (Store<Db>, Site) {
     (store, site)
 }
 
-/// Loads a question until it counts this many letters. A letter is only counted once its millisecond has passed.
-async fn ask(site: &Site, path: &str, count: u32) -> String {
-    site.wait_for(path, &format!("name=\"count\" value=\"{count}\""))
-        .await
-        .form()
-}
-
 #[tokio::test]
 async fn a_drop_spares_what_has_changed_since_the_question() {
     let (store, site) = open().await;
@@ -43,7 +36,7 @@ async fn a_drop_spares_what_has_changed_since_the_question() {
         .has(200, &["ff 00 41", "Effects of this message"]);
     site.wait_for("/letters/drop?id=4", "does not undo 1 effect").await;
     let group = store.letters.show(1).await.unwrap().unwrap().letter.group;
-    let form = ask(&site, &format!("/letters/drop?group={group}"), 3).await;
+    let form = site.ask(&format!("/letters/drop?group={group}"), 3).await;
 
     store.give_up("late", b"{}", "no account 18").await;
     store
@@ -56,11 +49,13 @@ async fn a_drop_spares_what_has_changed_since_the_question() {
         .await
         .has(200, &["spared"]);
     assert_eq!(store.states().await, ["2 replay", "4 dead", "5 dead"]);
+    crate::until("the log", async || site.log().len() == 2).await;
     assert_eq!(site.log()[1], "token: dropped 2 dead letters (tried ids: 1, 3)");
 
-    let too_few = ask(&site, "/letters/drop", 2).await.replace("count=2", "count=1");
-    let job = site.post("/letters/drop", &too_few).await;
-    site.wait_for(job.header("location"), "More letters match").await;
+    let too_few = site.ask("/letters/drop", 2).await.replace("count=2", "count=1");
+    site.post("/letters/drop", &too_few)
+        .await
+        .has(409, &["More letters match"]);
     assert_eq!(store.states().await.len(), 3);
 }
 
@@ -76,7 +71,7 @@ async fn a_replay_shows_its_progress_and_says_if_no_replayer_runs() {
             .unwrap();
     }
     site.wait_for("/", "3 dead letters").await;
-    let form = ask(&site, "/letters/replay?consumer=mail", 3).await;
+    let form = site.ask("/letters/replay?consumer=mail", 3).await;
     let job = site.post("/letters/replay", &format!("{form}&rate=500")).await;
     let job = job.header("location");
     site.wait_for(job, "No replayer")

@@ -114,6 +114,65 @@ async fn a_mounted_console_asks_the_login_and_keeps_to_its_path() {
     }
 }
 
+#[tokio::test]
+async fn a_console_keeps_to_its_proxys_prefix() {
+    let store = Store::<Sqlite>::new().await;
+    let set = Site::of(Console::new(&store.pool).base_path("/ops/idem/").unwrap()).await;
+    let told = Site::of(Console::new(&store.pool)).await;
+    let prefix = ("x-forwarded-prefix", "/ops/idem");
+    for (site, path) in [(&set, "/letters"), (&set, "/ops/idem/letters"), (&told, "/letters")] {
+        let page = site.send("GET", path, &[BEARER, prefix], "").await;
+        page.has(
+            200,
+            &[
+                "No dead letters",
+                "href=\"/ops/idem/\"",
+                "href=\"/ops/idem/assets/style.css\"",
+            ],
+        );
+        let signed_in = site.send("GET", &format!("{path}?token={TOKEN}"), &[prefix], "").await;
+        assert_eq!(signed_in.header("location"), "/ops/idem/letters");
+        assert!(signed_in.header("set-cookie").contains("; Path=/ops/idem;"));
+    }
+    set.get("/ops/idem").await.has(200, &["Overview"]);
+    set.get("/ops/idem/assets/style.css").await.has(200, &[":root"]);
+    for bad in [
+        "//other.invalid",
+        "https://other.invalid",
+        "/a;Domain=x",
+        "/\\other.invalid",
+        "ops",
+    ] {
+        let headers = [BEARER, ("x-forwarded-prefix", bad)];
+        assert!(
+            !told
+                .send("GET", "/", &headers, "")
+                .await
+                .has(400, &[])
+                .body
+                .contains(&format!("\"{bad}"))
+        );
+        assert!(matches!(Console::new(&store.pool).base_path(bad), Err(Error::BasePath)));
+    }
+    assert!(Console::new(&store.pool).base_path("/inbox").is_err());
+
+    // Over plain HTTP, a browser sends only its origin, and the proxy has replaced the host.
+    for (origin, public, status) in [
+        ("http://localhost:1", "localhost:1", 303),
+        ("http://localhost:2", "localhost:1", 403),
+        ("http://other.invalid", "other.invalid", 403),
+        ("null", "other.invalid", 403),
+    ] {
+        let headers = [BEARER, ("origin", origin), ("x-forwarded-host", public)];
+        set.send("POST", "/outbox/retry", &headers, "").await.has(status, &[]);
+    }
+    let random = Site::serve(Console::new(&store.pool).router(Access::random_token().unwrap())).await;
+    random
+        .send("GET", "/", &[prefix], "")
+        .await
+        .has(401, &["no other replica knows"]);
+}
+
 #[test]
 fn only_a_token_that_was_set_is_enough_beyond_loopback() {
     let (own, any) = ("127.0.0.1:1".parse().unwrap(), "0.0.0.0:1".parse().unwrap());

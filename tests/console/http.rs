@@ -102,6 +102,14 @@ impl Site {
         self.send("POST", path, &[BEARER], &form.replace(' ', "+")).await
     }
 
+    /// Loads a question until it counts this many letters, and returns its form. A letter is only counted once its
+    /// millisecond has passed.
+    pub(crate) async fn ask(&self, path: &str, count: u32) -> String {
+        self.wait_for(path, &format!("name=\"count\" value=\"{count}\""))
+            .await
+            .form()
+    }
+
     /// Loads a page until it has this text.
     pub(crate) async fn wait_for(&self, path: &str, text: &str) -> Answer {
         let mut last = None;

@@ -5,8 +5,9 @@
     clippy::panic,
     reason = "a test fails by panicking"
 )]
-#![allow(clippy::duplicate_mod, reason = "two files are compiled once for each database")]
+#![allow(clippy::duplicate_mod, reason = "some files are compiled once for each database")]
 
+mod balancer;
 mod browser;
 mod fronts;
 mod guard;
@@ -25,21 +26,30 @@ mod stories;
 mod postgres {
     type Db = sqlx::Postgres;
     mod changes;
+    mod finding;
+    mod jobs;
     mod operations;
+    mod replicas;
 }
 
 #[path = "."]
 mod mysql {
     type Db = sqlx::MySql;
     mod changes;
+    mod finding;
+    mod jobs;
     mod operations;
+    mod replicas;
 }
 
 #[path = "."]
 mod sqlite {
     type Db = sqlx::Sqlite;
     mod changes;
+    mod finding;
+    mod jobs;
     mod operations;
+    mod replicas;
 }
 
 /// Waits until the condition holds.

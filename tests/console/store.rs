@@ -32,8 +32,27 @@ impl<DB: Backend + Server<Db = DB>> Store<DB> {
         }
     }
 
+    pub(crate) fn name(&self) -> &str {
+        self.fixture.name()
+    }
+
     pub(crate) fn url(&self) -> String {
         self.fixture.url.clone()
+    }
+
+    pub(crate) async fn execute(&self, statements: &str)
+    where
+        for<'c> &'c Pool<DB>: sqlx::Executor<'c, Database = DB>,
+    {
+        let statements = sqlx::raw_sql(sqlx::AssertSqlSafe(statements.to_owned()));
+        statements.execute(&self.pool).await.unwrap();
+    }
+
+    /// Runs the command line.
+    pub(crate) fn idem(&self, line: &str) -> crate::run::Answer {
+        let mut command = crate::run::command(&line.split(' ').collect::<Vec<_>>());
+        command.args(["--url", &self.url()]).env("IDEM_OPERATOR", "on-call");
+        command.output().unwrap().into()
     }
 
     pub(crate) async fn publish(&self, events: impl IntoIterator<Item = Event>) {

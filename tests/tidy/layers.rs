@@ -95,7 +95,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
     ]),
     ("idem-console", &[
         "error loops problem text",
-        "access cache jobs log params summary",
+        "access cache log params summary",
         "visit",
         "view",
         "reply",

@@ -23,7 +23,13 @@ pub(crate) struct ConsoleArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) host: Vec<String>,
 
-    /// Refuse every change
+    /// The path under which a proxy shows the console, such as /ops/idem
+    ///
+    /// The proxy may remove this prefix or keep it. A proxy that sends `X-Forwarded-Prefix` needs no option.
+    #[arg(long, value_name = "PATH")]
+    pub(crate) base_path: Option<String>,
+
+    /// Refuse every change; the database's user then needs only SELECT
     #[arg(long)]
     pub(crate) read_only: bool,
 

@@ -14,6 +14,7 @@ Examples:
   idem dead show 17
   idem dead replay --group 3fa9c01b7e --rate 50
   idem dead replay 17 --payload corrected.json
+  idem dead stop 4
   idem dead drop --before 30d --dry-run";
 
 #[derive(Debug, Subcommand)]
@@ -32,7 +33,8 @@ pub(crate) enum DeadAction {
 
     /// Show one line for each consumer and kind of error, the largest group first
     ///
-    /// Errors are of one kind if they differ only in numbers, ids and quoted values, which are shown as `?`.
+    /// Errors are of one kind if they differ only in numbers, ids and quoted values, which are shown as `?`. An HTTP
+    /// status is kept.
     Groups(FilterArgs),
 
     /// Show one letter with its error, headers and payload
@@ -57,6 +59,29 @@ pub(crate) enum DeadAction {
     /// An archived letter cannot be replayed. It stays until its window ends, or until you drop it with `--state
     /// archived`.
     Archive(DiscardArgs),
+
+    /// Show the replays and drops that are not finished, whichever process has started them
+    Jobs {
+        /// Show only this job, even if it is finished
+        job: Option<i64>,
+    },
+
+    /// Stop a replay or a drop, and unmark the letters that have not been replayed
+    ///
+    /// What was replayed or dropped stays so. A letter whose replay is under way stays marked if that takes more than
+    /// three seconds; the exit code is then 1, and you can stop the job again.
+    Stop {
+        /// The job's id, from `idem dead jobs`
+        job: i64,
+    },
+
+    /// Continue a replay or a drop whose process has died
+    ///
+    /// Only the letters that were confirmed are changed, and only if they are still as they were.
+    Continue {
+        /// The job's id, from `idem dead jobs`
+        job: i64,
+    },
 }
 
 #[derive(Debug, Args)]

@@ -56,6 +56,9 @@ pub(super) struct Outcome {
     recorded: bool,
     /// The items that were not changed.
     skipped: Vec<Skipped>,
+    /// The job that follows a replay or a drop of letters.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    job: Option<i64>,
 }
 
 #[derive(Serialize)]
@@ -75,6 +78,7 @@ impl From<&Applied> for Outcome {
         Self {
             recorded: applied.is_recorded,
             skipped: skipped.collect(),
+            job: applied.job,
         }
     }
 }

@@ -309,6 +309,7 @@ pub(super) fn not_found(found: &Found) -> String {
 pub(super) async fn show<DB: Backend>(database: &Database<DB>, args: &ClaimArgs) -> Result<Report, Failure> {
     let mut found = find(database, args).await?;
     found.hints.splice(..0, letters_without_key(database, &found.key).await);
+    found.hints.splice(..0, retries(database, &found).await);
     if found.claims.is_empty() {
         terminal::note(not_found(&found));
         return Ok(Report::new("", &found)?.code(Code::No));
@@ -317,6 +318,26 @@ pub(super) async fn show<DB: Backend>(database: &Database<DB>, args: &ClaimArgs)
         terminal::note(format_args!("note: {hint}"));
     }
     Report::new(text(&found), &found)
+}
+
+/// The message's last error and next attempt, if it is being retried. The tables for that are optional.
+async fn retries<DB: Backend>(database: &Database<DB>, found: &Found) -> Vec<String> {
+    let attempts = DeadLetters::new(&database.pool).attempts(&found.key).await;
+    let own = attempts
+        .into_iter()
+        .flatten()
+        .filter(|it| it.consumer == found.consumer);
+    let hints = own.filter_map(|attempts| {
+        let (retry, failures) = (
+            attempts.retry?,
+            text::count(attempts.failures.into(), "failure", "failures"),
+        );
+        let (due, error) = (text::time(&text::rfc3339(retry.due_at)), text::shown(&retry.error));
+        Some(format!(
+            "it is being retried after {failures}, next at {due}; its last error: {error}"
+        ))
+    });
+    hints.collect()
 }
 
 /// A letter without a key has no claim, and may bear another name than its handler. The table of letters is optional, and so is

@@ -31,6 +31,9 @@ pub(super) async fn run<DB: Backend>(
     let mut console = Console::new(&pool)
         .name(database.target.to_string().replace('`', ""))
         .on_change(|change| terminal::note(format_args!("{} {change}", text::rfc3339(SystemTime::now()))));
+    if let Some(path) = &args.base_path {
+        console = console.base_path(path).map_err(explain)?;
+    }
     if args.read_only {
         console = console.read_only();
     }
@@ -51,6 +54,7 @@ pub(super) async fn run<DB: Backend>(
 fn explain(error: Error) -> Failure {
     let (code, remedy) = match error {
         Error::Listen(..) => (Code::Failed, "set --listen, for example to 127.0.0.1:0"),
+        Error::BasePath => (Code::Usage, "correct --base-path"),
         _ => (Code::Usage, "the token goes into IDEM_CONSOLE_TOKEN"),
     };
     Failure::new(code, error.to_string()).remedy(remedy)

@@ -1,6 +1,7 @@
 //! `idem dead` checks its arguments and runs an action on dead letters.
 
 mod discard;
+mod jobs;
 mod letters;
 mod list;
 mod replay;
@@ -33,7 +34,7 @@ pub(super) fn check(action: &DeadAction, is_json: bool) -> Result<(), Failure> {
         DeadAction::Replay(args) => ("replay", LetterAction::Replay(args.rate), &args.change),
         DeadAction::Drop(args) => ("drop", LetterAction::Drop, &args.change),
         DeadAction::Archive(args) => ("archive", LetterAction::Archive, &args.change),
-        DeadAction::List { .. } | DeadAction::Groups(_) | DeadAction::Show(_) => return Ok(()),
+        _ => return Ok(()),
     };
     if change.filter.is_empty() && !change.all {
         return Err(Failure::usage(format!("nothing says which letters to {verb}"))
@@ -50,6 +51,11 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, action: DeadAction
         DeadAction::Show(_) => "SELECT on idem_dead_letters, idem_effects and processed_messages",
         DeadAction::Replay(_) => "SELECT and UPDATE on idem_dead_letters",
         DeadAction::Archive(_) => "SELECT and UPDATE on idem_dead_letters and processed_messages",
+        DeadAction::Jobs { .. } => "SELECT on idem_dead_letters, idem_jobs and idem_job_letters",
+        DeadAction::Stop { .. } => "SELECT and UPDATE on idem_dead_letters, idem_jobs and idem_job_letters",
+        DeadAction::Continue { .. } => {
+            "SELECT and UPDATE on idem_jobs and idem_job_letters, and the rights of the job's own command"
+        }
         DeadAction::Drop(_) => {
             "SELECT, UPDATE and DELETE on idem_dead_letters, and SELECT and UPDATE on processed_messages"
         }
@@ -62,5 +68,8 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, action: DeadAction
         DeadAction::Replay(args) => replay::run(&letters, &args).await,
         DeadAction::Drop(args) => discard::run(&letters, &args, LetterAction::Drop).await,
         DeadAction::Archive(args) => discard::run(&letters, &args, LetterAction::Archive).await,
+        DeadAction::Jobs { job } => jobs::list(&letters, job).await,
+        DeadAction::Stop { job } => jobs::stop(&letters, job).await,
+        DeadAction::Continue { job } => jobs::resume(&letters, job).await,
     }
 }

@@ -19,6 +19,8 @@ pub(super) enum Part {
     Outbox,
     History,
     Inbox,
+    Jobs,
+    Errors,
 }
 
 #[derive(Serialize)]
@@ -40,6 +42,8 @@ pub(super) fn run(kind: Option<Kind>, part: Part, url: Option<&str>) -> Result<R
         Part::Outbox => sql::OUTBOX_TABLES,
         Part::History => &[sql::HISTORY_TABLE],
         Part::Inbox => &[sql::INBOX_TABLE],
+        Part::Jobs => sql::JOB_TABLES,
+        Part::Errors => &[sql::ERRORS_TABLE],
         _ => sql::SIDE_TABLES,
     };
     let side_tables = |create: fn(&SideTable) -> String| tables.iter().map(create).collect::<Vec<_>>().join("\n");
@@ -48,20 +52,18 @@ pub(super) fn run(kind: Option<Kind>, part: Part, url: Option<&str>) -> Result<R
         (Kind::Postgres, Part::ByDay) => sql::POSTGRES_BY_DAY,
         (Kind::Postgres, Part::Upgrade) => sql::POSTGRES_UPGRADE,
         (Kind::Postgres, Part::Archive) => sql::POSTGRES_ARCHIVE,
-        (Kind::Postgres, Part::Letters | Part::Outbox | Part::History | Part::Inbox) => {
-            &side_tables(SideTable::postgres)
-        }
         (Kind::MySql, Part::Table) => sql::MYSQL,
         (Kind::MySql, Part::Upgrade) => sql::MYSQL_UPGRADE,
         (Kind::MySql, Part::Archive) => sql::MYSQL_ARCHIVE,
-        (Kind::MySql, Part::Letters | Part::Outbox | Part::History | Part::Inbox) => &side_tables(SideTable::mysql),
         (Kind::Sqlite, Part::Table) => sql::SQLITE,
         (Kind::Sqlite, Part::Upgrade) => sql::SQLITE_UPGRADE,
         (Kind::Sqlite, Part::Archive) => sql::SQLITE_ARCHIVE,
-        (Kind::Sqlite, Part::Letters | Part::Outbox | Part::History | Part::Inbox) => &side_tables(SideTable::sqlite),
         (Kind::MySql | Kind::Sqlite, Part::ByDay) => {
             return Err(super::days::only_postgres(kind));
         }
+        (Kind::Postgres, _) => &side_tables(SideTable::postgres),
+        (Kind::MySql, _) => &side_tables(SideTable::mysql),
+        (Kind::Sqlite, _) => &side_tables(SideTable::sqlite),
     };
     Report::verbatim(
         sql,

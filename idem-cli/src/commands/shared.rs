@@ -153,8 +153,15 @@ impl<'b> Bytes<'b> {
 
 /// The payload's first lines, indented so that none can pass for a property. `show` is the command.
 pub(super) fn beginning(show: &str, payload: &[u8]) -> String {
+    let inflated = idem_console::inflated(payload);
+    let mut out = if inflated.is_some() {
+        "compressed with gzip, it holds:\n"
+    } else {
+        ""
+    }
+    .to_owned();
+    let payload = inflated.as_deref().unwrap_or(payload);
     let shown = terminal::shown_bytes(payload.get(..BYTES).unwrap_or(payload));
-    let mut out = String::new();
     for line in shown.lines().take(LINES) {
         writeln!(out, "  {line}").ok();
     }

@@ -80,7 +80,7 @@ addEventListener("DOMContentLoaded", () => {
   // A notice is about one change, so it does not belong in an address that may be shared.
   const url = new URL(location.href);
   if (url.searchParams.has("notice")) {
-    for (const name of ["notice", "changed", "spared"]) url.searchParams.delete(name);
+    for (const name of ["notice", "changed", "spared", "skipped", "already"]) url.searchParams.delete(name);
     history.replaceState(null, "", url);
   }
   keepFresh();

@@ -10,7 +10,9 @@ use crate::params::Params;
 use crate::problem::Problem;
 use crate::reply::{Answer, Reply};
 use crate::text::{self, count, number};
-use crate::view::parts::{Tone, badge, banner, consequences, data, empty, heading, hidden_fields, name, time};
+use crate::view::parts::{
+    Tone, badge, banner, consequences, data, empty, heading, hidden_fields, message_link, name, time,
+};
 use crate::visit::Visit;
 
 const FIELDS: [&str; 4] = ["inbox", "handler", "state", "position"];
@@ -48,7 +50,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     Ok(Reply::page("Inbox", body))
 }
 
-fn state_badge(state: State) -> Markup {
+pub(super) fn state_badge(state: State) -> Markup {
     let (tone, label) = match state {
         State::Failed => (Tone::Bad, "failed, and is tried again"),
         State::Outage => (Tone::Bad, "waits for an outage to end"),
@@ -99,11 +101,11 @@ fn group(visit: &Visit, group: &Group) -> Markup {
     }
 }
 
-fn entry(visit: &Visit, entry: &Entry) -> Markup {
+pub(super) fn entry(visit: &Visit, entry: &Entry) -> Markup {
     html! {
         li.concern {
             div.main {
-                span.title.mono { (data(visit, &entry.id, 200)) }
+                span.title { (message_link(visit, &entry.id)) }
                 @if let Some(error) = &entry.error { p.reason { (data(visit, error, 300)) } }
                 div.meta {
                     (state_badge(entry.state))

@@ -3,6 +3,6 @@
 pub(crate) mod bulk;
 pub(crate) mod correct;
 mod filter;
+pub(crate) mod job;
 pub(crate) mod list;
 pub(crate) mod one;
-pub(crate) mod progress;

@@ -1,6 +1,8 @@
 //! The story of one message, as a timeline.
 
 pub(crate) mod erase;
+mod mentions;
+mod spellings;
 pub(super) mod story;
 mod timeline;
 
@@ -9,6 +11,7 @@ use idem::message::MAX_KEY_BYTES;
 use maud::{Markup, html};
 
 use crate::app::App;
+use crate::pages::message::mentions::Found;
 use crate::pages::message::story::Story;
 use crate::params::Params;
 use crate::problem::Problem;
@@ -21,10 +24,11 @@ const NOTHING: &str = "The message may not have arrived yet, its claim may have 
 
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let id = visit.params.get("id").filter(|id| id.len() <= MAX_KEY_BYTES);
-    let id = id.ok_or_else(|| Problem::bad_request(format!("Search for an id of 1 to {MAX_KEY_BYTES} bytes.")))?;
-    let story = Story::read(app, visit, id).await?;
+    let pasted = id.ok_or_else(|| Problem::bad_request(format!("Search for an id of 1 to {MAX_KEY_BYTES} bytes.")))?;
+    let (id, story, found) = find(app, visit, pasted).await?;
+    let id = id.as_str();
     if story.is_empty()
-        && let Ok(key) = id.trim().parse()
+        && let Ok(key) = spellings::core(pasted).parse()
         && let Ok(Some(effect)) = app.ledger.show(&key).await
     {
         return Ok(Reply::Redirect(visit.url(format!("/effects/{}", effect.key))));
@@ -35,24 +39,51 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
         html! { @if visit.may_change() && visit.shows_data() { a.button.danger href=(erase) { "Erase data…" } } };
     let body = html! {
         (heading(None, &html! { span.faint { "Message " } span.mono { (name(id)) } }, &erase))
+        @if id != pasted && id != pasted.trim() { p.lead { "You searched for " code { (name(pasted)) } ", under which nothing is kept." } }
         div.columns {
-            section.card {
-                @if story.is_empty() { (empty(Tone::Info, "Nothing is kept under this id", NOTHING)) }
-                @else { h2 { "Timeline" } (timeline::render(visit, &story)) }
+            div {
+                @if !story.is_empty() { section.card { h2 { "Timeline" } (timeline::render(visit, &story)) } }
+                @else if found.is_empty() { section.card { (empty(Tone::Info, "Nothing is kept under this id", NOTHING)) } }
+                (found.card(visit))
             }
-            (not_kept(&story))
+            (not_kept(visit, &story))
         }
     };
     Ok(Reply::page("Message", body))
 }
 
-fn not_kept(story: &Story) -> Markup {
+/// The first spelling that has a story, or else the first that is mentioned anywhere.
+async fn find<DB: Backend>(app: &App<DB>, visit: &Visit, pasted: &str) -> Result<(String, Story, Found), Problem> {
+    let (spellings, mut story) = (spellings::of(pasted), Story::default());
+    for id in &spellings {
+        story = Story::read(app, visit, id).await?;
+        if !story.is_empty() {
+            let found = Found::read(app, visit, id, &story).await?;
+            return Ok((id.clone(), story, found));
+        }
+    }
+    // This search reads many rows, so it tries fewer spellings.
+    let core = spellings::core(pasted);
+    let mut likely = vec![pasted.trim().to_owned(), core.clone(), core.to_lowercase()];
+    likely.dedup();
+    for id in likely.into_iter().filter(|id| !id.is_empty()) {
+        let found = Found::read(app, visit, &id, &story).await?;
+        if !found.is_empty() {
+            return Ok((id, story, found));
+        }
+    }
+    Ok((pasted.trim().to_owned(), story, Found::default()))
+}
+
+fn not_kept(visit: &Visit, story: &Story) -> Markup {
+    let bounds = mentions::bounds(visit);
     let mut notes = vec![
-        "A payload is only kept while the message is a dead letter, or if it was corrected.",
+        bounds.as_str(),
+        "A payload is only kept while the message waits in the inbox or is a dead letter, or if it was corrected.",
         "Duplicates leave no trace, and a letter that was replayed leaves only the record of who marked it.",
         "Failures are only counted for handlers with `attempts`.",
         "A handler that uses another key, such as an order's number, has its own story under that key.",
     ];
     notes.extend(&story.gaps);
-    html! { section.card { h2 { "What is not kept" } ul.notes { @for note in notes { li { (prose(note)) } } } } }
+    html! { section.card { h2 { "What a search cannot find" } ul.notes { @for note in notes { li { (prose(note)) } } } } }
 }

@@ -23,11 +23,11 @@ const MINUTES: u16 = 30;
 const MOST_CONSUMERS: usize = 100;
 
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
-    let (first, second) = (app.pool.clone(), app.pool.clone());
+    let first = app.pool.clone();
     let (found, rates, report) = tokio::join!(
         app.concerns.get(async move { Ok(concerns(&first).await) }),
         app.rates.get(read_rates(app.pool.clone())),
-        app.doctor.get(async move { Ok(idem::doctor(&second).await?) }),
+        app.doctor.get(app.examine()),
     );
     let loops = app.loops.as_ref().map(|loops| loops.loops()).unwrap_or_default();
     let checked = html! { @if let Some(found) = &found { span.faint { "Checked " (time(found.at)) } } };

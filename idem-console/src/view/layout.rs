@@ -8,7 +8,7 @@ use crate::text::{count, visible};
 use crate::view::parts::{Tone, badge, banner, icon, prose};
 use crate::visit::Visit;
 
-const SECTIONS: [(&str, &str); 5] = [
+pub(crate) const SECTIONS: [(&str, &str); 5] = [
     ("/", "Overview"),
     ("/letters", "Dead letters"),
     ("/effects", "Effects"),
@@ -35,7 +35,7 @@ pub(crate) fn page(visit: &Visit, title: &str, body: &Markup) -> Markup {
                     p.banner.bad id="offline" role="alert" hidden {
                         "The console does not answer, so this page may be out of date. Trying again…"
                     }
-                    @if let Some(notice) = notice(visit) { p.banner.good role="status" { (notice) } }
+                    @if let Some(notice) = notice(visit) { p.banner.good role="status" { (prose(&notice)) } }
                     @if visit.who.is_some() && visit.params.get("unrecorded").is_some() { (banner(Tone::Info, Applied::NOT_RECORDED)) }
                     (body)
                 }
@@ -56,8 +56,8 @@ fn header(visit: &Visit) -> Markup {
                     @if !visit.shows_data() { (badge(Tone::Info, "data hidden")) }
                 }
                 form.search action=(visit.url("/message")) role="search" {
-                    input id="search" type="search" name="id" placeholder="Find a message by its id" required
-                        aria-label="Find a message by its id" aria-keyshortcuts="/" autocomplete="off" spellcheck="false";
+                    input id="search" type="search" name="id" placeholder="Find an id, a key or an order" required
+                        aria-label="Find a message by its id, its key or its payload" aria-keyshortcuts="/" autocomplete="off" spellcheck="false";
                     kbd aria-hidden="true" { "/" }
                 }
             }
@@ -82,7 +82,11 @@ fn header(visit: &Visit) -> Markup {
 fn notice(visit: &Visit) -> Option<String> {
     let number = |name| visit.params.parsed::<u64>(name).ok().flatten().unwrap_or(0);
     let kind = visit.params.get("notice").filter(|_| visit.who.is_some())?;
-    let noun = if kind.starts_with("inbox-") { "message" } else { "event" };
+    let noun = match kind.split_once('-') {
+        Some(("inbox", _)) => "message",
+        Some(("letters", _)) => "letter",
+        _ => "event",
+    };
     let changed = count(number("changed"), noun);
     let notice = match kind {
         "paused" => "The consumer is paused in this process. Its running deliveries still finish.".to_owned(),
@@ -93,6 +97,20 @@ fn notice(visit: &Visit) -> Option<String> {
         "dropped" | "inbox-dropped" => format!("Dropped {changed}."),
         "inbox-ran" => format!("Your service takes {changed} when it next looks."),
         "resent" => format!("Put {changed} back into the outbox."),
+        "letters-replay" => format!(
+            "Marked {changed} for replay, and skipped {}. {}",
+            number("skipped"),
+            Applied::NO_JOB
+        ),
+        "letters-drop" => format!(
+            "Dropped {changed}, and skipped {}. {}",
+            number("skipped"),
+            Applied::NO_JOB
+        ),
+        "under-way" => {
+            "That is a lot of letters, so the change goes on in the background. Reload this page to follow it."
+                .to_owned()
+        }
         _ => return None,
     };
     let notice = match number("already") {
@@ -122,12 +140,15 @@ pub(crate) fn problem(problem: &Problem) -> Markup {
     }
 }
 
-pub(crate) fn sign_in(action: &str, was_wrong: bool) -> Markup {
+pub(crate) fn sign_in(action: &str, was_wrong: bool, may_be_one_of_many: bool) -> Markup {
     html! {
         form.card.message.narrow method="post" action=(action) {
             h1 { "Sign in" }
             p { "Open the link that the console printed when it started, or enter its token." }
             @if was_wrong { p.banner.bad role="alert" { "That token is wrong. A random token changes with each start." } }
+            @if may_be_one_of_many {
+                (banner(Tone::Warn, "This process has a random token, which no other replica knows. Behind a load balancer, give all the same token, with `IDEM_CONSOLE_TOKEN` or `Access::token`."))
+            }
             label.field { "Token" input type="password" name="token" required autofocus autocomplete="current-password"; }
             button.primary { "Sign in" }
         }

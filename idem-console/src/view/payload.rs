@@ -1,7 +1,12 @@
 //! Shows a payload as formatted JSON, as text or in hexadecimal, and shows how two payloads differ.
 
+use std::borrow::Cow;
+use std::io::{Read as _, Write as _};
 use std::time::Duration;
 
+use flate2::Compression;
+use flate2::bufread::MultiGzDecoder;
+use flate2::write::GzEncoder;
 use maud::{Markup, html};
 use serde_json::value::RawValue;
 use similar::{ChangeTag, TextDiff};
@@ -27,16 +32,16 @@ pub(crate) enum Form {
 }
 
 impl Form {
-    /// The form in which a browser can show the payload, and send it back unchanged.
-    pub(crate) fn of(payload: &[u8]) -> Self {
+    /// The form in which a browser can show the payload.
+    fn of(payload: &[u8]) -> Self {
         match str::from_utf8(payload) {
             Ok(text) if text.len() <= MOST_FORMATTED && check_json(text).is_ok() => Self::Json,
-            Ok(text) if !text.contains(|it: char| it.is_ascii() && is_deceptive(it)) => Self::Text,
+            Ok(text) if !text.contains(|it: char| it.is_ascii() && it != '\r' && is_deceptive(it)) => Self::Text,
             _ => Self::Hex,
         }
     }
 
-    pub(crate) fn label(self) -> &'static str {
+    fn label(self) -> &'static str {
         match self {
             Self::Json => "JSON",
             Self::Text => "text",
@@ -45,16 +50,110 @@ impl Form {
     }
 }
 
-fn check_json(text: &str) -> serde_json::Result<()> {
+/// How the text of the editor stands for a payload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Encoding {
+    pub(crate) form: Form,
+    pub(crate) is_gzip: bool,
+    has_crlf: bool,
+}
+
+impl Encoding {
+    /// The encoding in which a browser sends the payload back unchanged, and the text to edit.
+    pub(crate) fn of(payload: &[u8]) -> (Self, String) {
+        let inflated = inflated(payload).filter(|inflated| inflated.len() <= MOST_FORMATTED);
+        let (is_gzip, plain) = (inflated.is_some(), inflated.as_deref().unwrap_or(payload));
+        let mut form = Form::of(plain);
+        let has_crlf = form == Form::Text && plain.contains(&b'\r');
+        // A form makes all line breaks alike.
+        if has_crlf && editable(plain, form).replace('\r', "").replace('\n', "\r\n").as_bytes() != plain {
+            form = Form::Hex;
+        }
+        (
+            Self {
+                form,
+                is_gzip,
+                has_crlf,
+            },
+            editable(plain, form),
+        )
+    }
+
+    /// The word that stands for this encoding in a form.
+    pub(crate) fn name(self) -> String {
+        let form = match self.form {
+            Form::Hex => "hex",
+            _ if self.has_crlf => "crlf",
+            _ => "text",
+        };
+        format!("{form}{}", if self.is_gzip { ".gz" } else { "" })
+    }
+
+    pub(crate) fn named(name: &str) -> Self {
+        let (form, compression) = name.split_once('.').unwrap_or((name, ""));
+        Self {
+            form: if form == "hex" { Form::Hex } else { Form::Text },
+            is_gzip: compression == "gz",
+            has_crlf: form == "crlf",
+        }
+    }
+
+    pub(crate) fn label(self) -> String {
+        label(self.form, self.is_gzip)
+    }
+
+    /// The payload that an edited text stands for. Returns `None` for invalid hexadecimal.
+    pub(crate) fn encode(self, text: &str) -> Option<Vec<u8>> {
+        let plain = match self.form {
+            Form::Hex => hex::decode(text.split_whitespace().collect::<String>()).ok()?,
+            _ if self.has_crlf => text.replace('\n', "\r\n").into(),
+            _ => text.into(),
+        };
+        if !self.is_gzip {
+            return Some(plain);
+        }
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+        encoder.write_all(&plain).and_then(|()| encoder.finish()).ok()
+    }
+}
+
+fn label(form: Form, is_gzip: bool) -> String {
+    format!(
+        "{}{}",
+        form.label(),
+        if is_gzip { ", compressed with gzip" } else { "" }
+    )
+}
+
+/// What a payload in gzip holds. A few kilobytes may hold gigabytes, so this stops one byte after what a page shows.
+#[must_use]
+pub fn inflated(payload: &[u8]) -> Option<Vec<u8>> {
+    let (mut reader, mut inflated) = (MultiGzDecoder::new(payload).take(MOST_FORMATTED as u64 + 1), Vec::new());
+    let is_gzip = payload.starts_with(b"\x1f\x8b") && reader.read_to_end(&mut inflated).is_ok();
+    // The cut may have split a character, which would make the text look binary.
+    if inflated.len() > MOST_FORMATTED
+        && let Err(error) = str::from_utf8(&inflated)
+        && error.error_len().is_none()
+    {
+        inflated[error.valid_up_to()..].fill(b' ');
+    }
+    is_gzip.then_some(inflated)
+}
+
+fn plain(payload: &[u8]) -> Cow<'_, [u8]> {
+    inflated(payload).map_or(Cow::Borrowed(payload), Cow::Owned)
+}
+
+pub(crate) fn check_json(text: &str) -> serde_json::Result<()> {
     serde_json::from_str::<&RawValue>(text).map(drop)
 }
 
 /// The payload as it is edited and compared.
-pub(crate) fn editable(payload: &[u8], form: Form) -> String {
+fn editable(payload: &[u8], form: Form) -> String {
     let text = String::from_utf8_lossy(payload);
     match form {
         Form::Json if check_json(&text).is_ok() => tokens(&text).into_iter().map(|(_, token)| token).collect(),
-        Form::Json | Form::Text => text.into_owned(),
+        Form::Json | Form::Text => text.replace("\r\n", "\n"),
         Form::Hex => payload.chunks(16).map(|line| spaced(line) + "\n").collect(),
     }
 }
@@ -113,13 +212,15 @@ fn string_length(json: &str) -> usize {
 }
 
 pub(crate) fn card(visit: &Visit, title: &str, payload: &[u8], download: Option<String>) -> Markup {
+    let (size, plain) = (count(payload.len() as u64, "byte"), plain(payload));
+    let (is_gzip, payload) = (matches!(plain, Cow::Owned(_)), &*plain);
     let form = Form::of(payload);
     let most = if form == Form::Hex { MOST_DUMPED } else { MOST_FORMATTED };
     html! {
         section.card {
             div.head {
                 h2 { (title) }
-                span.faint { (count(payload.len() as u64, "byte")) ", " (form.label()) }
+                span.faint { (size) ", " (label(form, is_gzip)) }
                 @if let Some(url) = download.filter(|_| visit.shows_data()) { a.end href=(url) download { "Download" } }
             }
             @if visit.shows_data() {
@@ -146,7 +247,7 @@ fn block(payload: &[u8], form: Form) -> Markup {
                         @if let Some(class) = class { span class=(class) { (visible(&token)) } } @else { (token) }
                     }
                 }
-                Form::Text => { (visible(&String::from_utf8_lossy(payload))) }
+                Form::Text => { (visible(&editable(payload, form))) }
                 Form::Hex => {
                     @for (index, line) in payload.chunks(16).enumerate() {
                         span.faint { (format!("{:04x}  ", index * 16)) } (format!("{:49}", spaced(line)))
@@ -160,6 +261,7 @@ fn block(payload: &[u8], form: Form) -> Markup {
 
 /// The lines that differ, with three lines around each.
 pub(crate) fn diff(old: &[u8], new: &[u8]) -> Markup {
+    let (old, new) = (&*plain(old), &*plain(new));
     let is_binary = [old, new].iter().any(|payload| Form::of(payload) == Form::Hex);
     let form = if is_binary { Form::Hex } else { Form::Json };
     let [old, new] = [old, new].map(|payload| editable(payload, form).trim_end_matches('\n').to_owned() + "\n");
@@ -203,10 +305,29 @@ mod tests {
     }
 
     #[test]
-    fn what_a_form_would_change_is_edited_in_hexadecimal() {
-        for payload in [&b"a\r\nb"[..], b"a\0", b"\xff"] {
-            assert_eq!(Form::of(payload), Form::Hex);
+    fn a_payload_survives_the_editor() {
+        let gzip = Encoding::named("text.gz").encode("a\nb").unwrap();
+        for (payload, name) in [
+            (&b"a\n\tb"[..], "text"),
+            (b"a\r\nb\r\n", "crlf"),
+            (b"a\r\nb\n", "hex"),
+            (b"a\rb", "hex"),
+            (b"a\0", "hex"),
+            (b"\xff", "hex"),
+            (&gzip, "text.gz"),
+            (&gzip[..gzip.len() - 1], "hex"),
+        ] {
+            let (encoding, text) = Encoding::of(payload);
+            assert_eq!(encoding.name(), name, "{payload:?}");
+            assert_eq!(Encoding::named(name).encode(&text).unwrap(), payload);
         }
-        assert_eq!(Form::of(b"a\n\tb"), Form::Text);
+    }
+
+    #[test]
+    fn inflating_stops_at_what_a_page_shows() {
+        let bomb = Encoding::named("text.gz").encode(&"é".repeat(MOST_FORMATTED)).unwrap();
+        let inflated = inflated(&bomb).unwrap();
+        assert_eq!((inflated.len(), Form::of(&inflated)), (MOST_FORMATTED + 1, Form::Text));
+        assert_eq!(Encoding::of(&bomb).0.name(), "hex");
     }
 }

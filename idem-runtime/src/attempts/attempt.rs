@@ -7,7 +7,7 @@ use sqlx::{Connection as _, Pool};
 use crate::attempts::alone::{self, Permit};
 use crate::attempts::queries::{Count, Counts};
 use crate::attempts::run::{self, Run};
-use crate::attempts::telemetry;
+use crate::attempts::{last_error, telemetry};
 use crate::backend::Backend;
 use crate::backend::tables::ATTEMPTS;
 use crate::backend::transactions::random_number;
@@ -258,6 +258,12 @@ impl<DB: Backend> Attempt<DB> {
                 let why = Why::Failed(reason);
                 let given_up = self.give_up(&mut guard, message, why, &failure.text, count).await?;
                 given_up.map_or(Ok(overtaken), Err)
+            }
+            // The testing kit removes only the rows that it knows of.
+            verdict @ Verdict::Redeliver { after, .. } if !failpoints::is_watched() => {
+                let written = last_error::write(&mut guard, message.identity(), &self.received, (&failure.text, after));
+                Box::pin(written).await.ok();
+                Ok(verdict)
             }
             verdict => Ok(verdict),
         }

@@ -2,13 +2,18 @@
 
 use std::time::SystemTime;
 
+use crate::attempts::last_error::OF_COUNT;
 use crate::backend::Backend;
 use crate::backend::query::Row;
 use crate::backend::syntax::one_of;
-use crate::dead_letters::queries::{consumers_in, select};
+use crate::backend::tables::optional::ERRORS_TABLE;
+use crate::dead_letters::entry;
+use crate::dead_letters::queries::{consumers_in, read_all, select};
 use crate::dead_letters::table::DeadLetters;
 use crate::error::Error;
 use crate::message::tombstone::time_of;
+use crate::protocol::autonomous;
+use crate::protocol::connection::ConnectionGuard;
 
 /// How often a message has failed in one consumer. Giving the message up moves the count into its letter.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,6 +31,20 @@ pub struct Attempts {
     pub first_at: SystemTime,
     /// When the count last changed.
     pub last_at: SystemTime,
+    /// The last failure, if the [table for it](crate::sql::ERRORS_TABLE) exists and the message has no claim.
+    pub retry: Option<Retry>,
+}
+
+/// Why a message is being retried, and when.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Retry {
+    /// The last error, with that error's sources. After 8 KiB it ends in `…`.
+    pub error: String,
+    /// When that was, by the database's clock.
+    pub failed_at: SystemTime,
+    /// When the next attempt is due. The broker may deliver the message later than that, and after a restart earlier.
+    pub due_at: SystemTime,
 }
 
 impl<DB: Backend> DeadLetters<DB> {
@@ -36,11 +55,14 @@ impl<DB: Backend> DeadLetters<DB> {
     /// Those that [`DeadLetters`] lists.
     pub async fn attempts(&self, key: &str) -> Result<Vec<Attempts>, Error> {
         let consumers = consumers_in(&self.pool, "idem_attempts").await?;
-        let query = format!(
-            "SELECT consumer, version, failures, crashes, first_at, last_at FROM idem_attempts \
-             WHERE {} AND message_id = {} ORDER BY last_at LIMIT 100",
-            one_of("consumer", consumers.iter().map(|name| DB::SYNTAX.text(name))),
+        let rows = format!(
+            "{} AND a.message_id = {}",
+            one_of("a.consumer", consumers.iter().map(|name| DB::SYNTAX.text(name))),
             DB::SYNTAX.text(key)
+        );
+        let query = format!(
+            "SELECT consumer, version, failures, crashes, first_at, last_at FROM idem_attempts AS a \
+             WHERE {rows} ORDER BY last_at LIMIT 100"
         );
         let read = |row: &dyn Row| {
             Ok(Attempts {
@@ -50,8 +72,62 @@ impl<DB: Backend> DeadLetters<DB> {
                 crashes: row.count(3)?,
                 first_at: time_of(row.number(4)?),
                 last_at: time_of(row.number(5)?),
+                retry: None,
             })
         };
-        select(&self.pool, &query, read).await
+        let mut all = select(&self.pool, &query, read).await?;
+        if all.is_empty() {
+            return Ok(all);
+        }
+        let query = format!(
+            "SELECT e.consumer, e.version, e.error, e.failed_at, e.due_at {} AND {rows}",
+            retrying()
+        );
+        let read = |row: &dyn Row| {
+            let retry = Retry {
+                error: entry::error(row, 2)?,
+                failed_at: time_of(row.number(3)?),
+                due_at: time_of(row.number(4)?),
+            };
+            Ok((row.text(0)?, row.text(1)?.parse().ok(), retry))
+        };
+        for (consumer, version, retry) in self.errors(&query, read).await? {
+            if let Some(own) = all
+                .iter_mut()
+                .find(|it| it.consumer == consumer && it.version == version)
+            {
+                own.retry = Some(retry);
+            }
+        }
+        Ok(all)
     }
+
+    /// The keys under which handlers are retrying the message with this [id](crate::failures::ID_HEADER).
+    ///
+    /// # Errors
+    ///
+    /// Those that [`DeadLetters`] lists.
+    pub async fn retried_keys(&self, id: &str) -> Result<Vec<String>, Error> {
+        let id = DB::SYNTAX.text(id);
+        let query = format!(
+            "SELECT DISTINCT e.message_id {} AND e.received_id = {id} LIMIT 20",
+            retrying()
+        );
+        self.errors(&query, |row| row.text(0)).await
+    }
+
+    async fn errors<T>(&self, query: &str, read: fn(&dyn Row) -> sqlx::Result<T>) -> Result<Vec<T>, Error> {
+        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let result = autonomous::run_if_possible(&mut guard, &ERRORS_TABLE, query).await?;
+        read_all(&result.unwrap_or_default(), read)
+    }
+}
+
+/// The FROM and WHERE for the errors `e` of messages that are still being retried. An error outlasts its message's last
+/// attempt until the pruner removes it.
+fn retrying() -> String {
+    format!(
+        "FROM idem_errors AS e JOIN idem_attempts AS a ON {OF_COUNT} WHERE e.failed_at >= a.first_at AND NOT EXISTS (\
+           SELECT 1 FROM processed_messages AS c WHERE c.consumer = a.consumer AND c.message_id = a.message_id AND a.version = '-')"
+    )
 }

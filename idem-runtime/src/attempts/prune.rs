@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::attempts::last_error::{self, LARGEST_CHUNK};
 use crate::backend::Backend;
 use crate::backend::prune::report::Pruned;
 use crate::backend::query::Row;
@@ -15,9 +16,6 @@ use crate::pruning::Context;
 /// A message that has not come back for this long has expired, or went to the broker's own dead letters.
 const ABANDONED_AFTER: Duration = Duration::from_hours(30 * 24);
 
-/// Each row adds a term to a condition, and SQLite limits their number.
-const LARGEST_CHUNK: u32 = 250;
-
 /// Reads first, and then deletes by key: on MySQL, a DELETE that looks at claims would wait for those in flight.
 pub(crate) async fn prune<DB: Backend>(run: &Context<'_, DB>, pruned: &mut Pruned) -> Result<(), Error> {
     if !run.has_table(&ATTEMPTS).await? {
@@ -29,7 +27,7 @@ pub(crate) async fn prune<DB: Backend>(run: &Context<'_, DB>, pruned: &mut Prune
         let mut obsolete = Vec::new();
         let rows = autonomous::run_on(run.pool, &select).await?.rows;
         if rows.is_empty() {
-            return Ok(());
+            return last_error::prune(run, pruned).await;
         }
         for row in rows {
             let count = Count::read(DB::SYNTAX, &*row).map_err(Error::at_letters)?;

@@ -34,23 +34,26 @@ pub(crate) fn mark_went_on(sql: &Syntax, consumer: &str, key: &str) -> String {
         "UPDATE idem_dead_letters SET headers = {headers} WHERE consumer = {} AND {column} = {} AND NOT ({})",
         sql.text(consumer),
         sql.text(key),
-        (sql.headers.contains)(&format!("'{WENT_ON}'")),
+        (sql.headers.contains)("headers", &format!("'{WENT_ON}'")),
     )
+}
+
+/// The stored form of the header that has the value of this expression as the message's id.
+pub(crate) fn id_header(sql: &Syntax, id: &str) -> String {
+    (sql.headers.header)(&format!("'{}:{ID_HEADER}'", ID_HEADER.len()), id)
 }
 
 /// The condition that the letter has no key, and that its message's id is the value of this expression.
 pub(crate) fn has_id(sql: &Syntax, id: &str) -> String {
-    let name = format!("'{}:{ID_HEADER}'", ID_HEADER.len());
-    let header = (sql.headers.header)(&name, id);
     format!(
         "idem_dead_letters.message_id IS NULL AND {}",
-        (sql.headers.contains)(&header)
+        (sql.headers.contains)("headers", &id_header(sql, id))
     )
 }
 
 /// The condition that a replay has completed the letter's own handler, so that only other handlers remain.
 pub(crate) fn is_passed(sql: &Syntax) -> String {
-    (sql.headers.contains)(&format!("'{PROGRESS}0:'"))
+    (sql.headers.contains)("headers", &format!("'{PROGRESS}0:'"))
 }
 
 /// The primary key of the ledger's rows for the letter's own handler, without the effect's name.

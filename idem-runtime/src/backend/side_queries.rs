@@ -17,8 +17,8 @@ pub trait SideQueries {
 pub struct HeaderSql {
     /// The column, followed by these bytes.
     pub(crate) append: fn(bytes: &str) -> String,
-    /// The condition that the column contains this text.
-    pub(crate) contains: fn(text: &str) -> String,
+    /// The condition that these bytes, which may be those of another column, contain this text.
+    pub(crate) contains: fn(bytes: &str, text: &str) -> String,
     /// A header as text: its encoded name, the length of its value in bytes, a colon, and the value.
     pub(crate) header: fn(name: &str, value: &str) -> String,
 }

@@ -147,7 +147,7 @@ impl fmt::Display for State {
     }
 }
 
-/// A consumer's letters that have the same error, apart from numbers, ids and quoted values.
+/// A consumer's letters that have the same error, apart from numbers, ids and quoted values. HTTP statuses are told apart.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Group {

@@ -159,7 +159,7 @@ impl<DB: Backend> DeadLetters<DB> {
             Ok(Group {
                 id: row.text(0)?,
                 consumer: row.text(1)?,
-                error: group::pattern(&entry::error(row, 2)?),
+                error: group::pattern_of(&row.text(0)?, &entry::error(row, 2)?),
                 letters: row.number(3)?.unsigned_abs(),
                 first_at: time_of(row.number(4)?),
                 last_at: time_of(row.number(5)?),

@@ -70,6 +70,7 @@ impl Record {
         let effect = self.effect.as_deref().unwrap_or_default();
         match self.action {
             Action::Replay => format!("marked letter {letter} for replay"),
+            Action::Unmark => format!("stopped the replay of letter {letter}"),
             Action::Correct => format!("corrected the payload of letter {letter}"),
             Action::Copy => format!("sent the message of letter {letter} again, with another payload"),
             Action::Drop => format!("dropped letter {letter}"),
@@ -123,13 +124,16 @@ pub enum Action {
     Forget,
     /// A message's payloads, requests and results were erased.
     Erase,
+    /// A letter's mark for replay was removed, because its job was stopped.
+    Unmark,
     /// An action that this release does not know.
     Other,
 }
 
 impl Action {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 16] = [
         Self::Replay,
+        Self::Unmark,
         Self::Correct,
         Self::Copy,
         Self::Drop,
@@ -151,6 +155,7 @@ impl Action {
     pub fn name(self) -> &'static str {
         match self {
             Self::Replay => "replay",
+            Self::Unmark => "unmark",
             Self::Correct => "correct",
             Self::Copy => "copy",
             Self::Drop => "drop",

@@ -5,7 +5,7 @@ use crate::backend::side_queries::{HeaderSql, SideQueries};
 impl SideQueries for sqlx::MySql {
     const HEADERS: HeaderSql = HeaderSql {
         append: |bytes| format!("concat(headers, {bytes})"),
-        contains: |text| format!("instr(headers, CAST({text} AS binary)) > 0"),
+        contains: |bytes, text| format!("instr({bytes}, CAST({text} AS binary)) > 0"),
         header: |name, value| format!("concat({name}, length({value}), ':', {value})"),
     };
     const FIND_CLAIMS_BY_DAY: Option<&str> = None;

@@ -5,8 +5,10 @@ pub(super) mod erase;
 pub(super) mod events;
 pub(super) mod forget;
 pub(super) mod inbox;
+pub(super) mod jobs;
 pub(super) mod letters;
 pub(super) mod outcome;
+pub(super) mod search;
 pub(super) mod settle;
 
 use sqlx::Pool;

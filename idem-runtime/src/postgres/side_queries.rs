@@ -5,7 +5,7 @@ use crate::backend::side_queries::{HeaderSql, SideQueries};
 impl SideQueries for sqlx::Postgres {
     const HEADERS: HeaderSql = HeaderSql {
         append: |bytes| format!("headers || {bytes}"),
-        contains: |text| format!("position(convert_to({text}, 'UTF8') IN headers) > 0"),
+        contains: |bytes, text| format!("position(convert_to({text}, 'UTF8') IN {bytes}) > 0"),
         header: |name, value| format!("{name} || octet_length({value}) || ':' || {value}"),
     };
     const FIND_CLAIMS_BY_DAY: Option<&str> =

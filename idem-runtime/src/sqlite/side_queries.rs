@@ -5,7 +5,7 @@ use crate::backend::side_queries::{HeaderSql, SideQueries};
 impl SideQueries for sqlx::Sqlite {
     const HEADERS: HeaderSql = HeaderSql {
         append: |bytes| format!("CAST(headers || {bytes} AS blob)"),
-        contains: |text| format!("instr(headers, CAST({text} AS blob)) > 0"),
+        contains: |bytes, text| format!("instr({bytes}, CAST({text} AS blob)) > 0"),
         header: |name, value| format!("{name} || length(CAST({value} AS blob)) || ':' || {value}"),
     };
     const FIND_CLAIMS_BY_DAY: Option<&str> = None;

@@ -26,7 +26,44 @@ pub(crate) fn stored(error: &str) -> String {
 }
 
 /// The text with `?` for what usually differs between messages: quoted values, and words with a digit or an `@`.
+/// An HTTP status stays, since 402 and 503 call for different remedies.
 pub(crate) fn pattern(error: &str) -> String {
+    pattern_keeping(error, is_status)
+}
+
+/// The pattern of a stored group, from one of its errors. Earlier releases left statuses out, so their groups may mix them.
+pub(crate) fn pattern_of(group: &str, error: &str) -> String {
+    let earlier = pattern_keeping(error, |_, _| false);
+    if hash(&earlier) == group {
+        earlier
+    } else {
+        pattern(error)
+    }
+}
+
+/// Whether a word is a status from 300 to 599, and the text before it says that it is one.
+fn is_status(before: &str, word: &str) -> bool {
+    const CUES: [&str; 8] = [
+        "http",
+        "status",
+        "statuscode",
+        "code",
+        "error",
+        "returned",
+        "responded",
+        "answered",
+    ];
+    let is_cue = |word: &str| CUES.iter().any(|cue| cue.eq_ignore_ascii_case(word));
+    // Skips the version in `HTTP/1.1 503`, and the preposition in `responded with 503`.
+    let mut words = before.rsplit(|c: char| !c.is_alphanumeric());
+    matches!(
+        word.trim_end_matches('.').as_bytes(),
+        [b'3'..=b'5', b'0'..=b'9', b'0'..=b'9']
+    ) && words.find(|word| word.len() > 1 && *word != "with").is_some_and(is_cue)
+}
+
+/// `is_kept` gets the text before a word with a digit, and that word.
+fn pattern_keeping(error: &str, is_kept: fn(&str, &str) -> bool) -> String {
     const NAMES: [&str; 6] = ["column ", "constraint ", "field ", "for key ", "relation ", "table "];
     let is_in_word = |c: char| c.is_alphanumeric() || "-_.@".contains(c);
     let (mut pattern, mut rest) = (String::new(), error);
@@ -39,7 +76,11 @@ pub(crate) fn pattern(error: &str) -> String {
             (end + 2, !NAMES.iter().any(|name| pattern.ends_with(name)))
         } else if is_in_word(first) {
             let length = rest.find(|c| !is_in_word(c)).unwrap_or(rest.len());
-            (length, rest[..length].contains(|c: char| c.is_numeric() || c == '@'))
+            let (before, word) = (&error[..error.len() - rest.len()], &rest[..length]);
+            (
+                length,
+                word.contains(|c: char| c.is_numeric() || c == '@') && !is_kept(before, word),
+            )
         } else {
             (first.len_utf8(), false)
         };
@@ -49,11 +90,16 @@ pub(crate) fn pattern(error: &str) -> String {
     shortened(&pattern, MAX_PATTERN_BYTES)
 }
 
-/// The id of an error's group. It is stored, so it uses FNV-1a and not the standard hasher, which may change:
-/// <http://www.isthe.com/chongo/tech/comp/fnv/>
+/// The id of an error's group.
 pub(crate) fn id(error: &str) -> String {
+    hash(&pattern(&stored(error)))
+}
+
+/// The result is stored, so this uses FNV-1a and not the standard hasher, which may change:
+/// <http://www.isthe.com/chongo/tech/comp/fnv/>
+fn hash(pattern: &str) -> String {
     let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-    let hash = pattern(&stored(error)).bytes().fold(0xcbf2_9ce4_8422_2325, step);
+    let hash = pattern.bytes().fold(0xcbf2_9ce4_8422_2325, step);
     format!("{:010x}", (hash ^ hash >> 40) & 0xff_ffff_ffff)
 }
 
@@ -76,12 +122,26 @@ mod tests {
             ("unknown currency \"€uro\"", "unknown currency ?"),
             ("Duplicate entry 'x' for key 'sku2'", "Duplicate entry ? for key 'sku2'"),
             ("missing field `id` at line 1", "missing field `id` at line ?"),
+            ("HTTP/1.1 503 for order 402", "HTTP/? 503 for order ?"),
+            (
+                "HTTP status client error (402 Payment Required)",
+                "HTTP status client error (402 Payment Required)",
+            ),
+            (
+                "{\"status_code\":401} responded with 429.",
+                "{?:401} responded with 429.",
+            ),
+            ("barcode 412, status 5030, error 17", "barcode ?, status ?, error ?"),
             ("an open \"quote", "an open \"quote"),
         ] {
             assert_eq!(pattern(error), expected);
         }
         assert_eq!(id("no account 17"), id("no account 4"));
         assert_ne!(id("no account a"), id("no account b"));
+        assert_ne!(id("HTTP 503"), id("HTTP 402"));
+        assert_eq!(pattern_of(&id("HTTP 503"), "HTTP 503"), "HTTP 503");
+        // The id that earlier releases gave to every status.
+        assert_eq!(pattern_of(&id("HTTP 1"), "HTTP 503"), "HTTP ?");
         let long = "é".repeat(MAX_ERROR_BYTES);
         assert_eq!(id(&long), id(&stored(&long)));
     }

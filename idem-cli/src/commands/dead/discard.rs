@@ -8,6 +8,7 @@ use idem::operator::{Applied, Disposition, LetterAction};
 use indicatif::ProgressBar;
 use serde::Serialize;
 
+use super::jobs;
 use super::letters::{Letters, count, note_unmatched};
 use super::list::{self, OfGroup};
 use crate::args::DiscardArgs;
@@ -83,15 +84,14 @@ pub(super) async fn run<DB: Backend>(
     let applied = applied.map_err(explain(letters.explain_half_way(done), &[]))?;
     document.discarded = applied.count(Disposition::Done);
     document.out_of_turn = applied.count(Disposition::OutOfTurn);
-    document.changed = document
-        .selected
-        .saturating_sub(document.discarded + document.out_of_turn);
+    document.changed = (applied.items.len() as u64).saturating_sub(document.discarded + document.out_of_turn);
     document.outcome = Outcome::from(&applied);
-    let mut text = outcome(&applied, done);
+    let mut text = outcome(&applied, done) + &jobs::cut_short(&applied, document.selected);
+    let is_complete = applied.is_complete() && applied.items.len() as u64 == document.selected;
     if args.yes && document.discarded > 0 {
         text = format!("{preface}\n{text}");
     }
-    Ok(Report::new(text, &document)?.yes_if(applied.is_complete()))
+    Ok(Report::new(text, &document)?.yes_if(is_complete))
 }
 
 fn left_behind(effects: &[Entry]) -> String {

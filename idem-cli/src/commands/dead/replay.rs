@@ -9,6 +9,7 @@ use idem::failures::MAX_LETTER_BYTES;
 use idem::operator::{Applied, Disposition, LetterAction, ObjectionKind};
 use serde::Serialize;
 
+use super::jobs;
 use super::letters::{Letters, count, note_unmatched};
 use super::list::{self, OfGroup};
 use crate::args::ReplayArgs;
@@ -85,11 +86,17 @@ pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ReplayArg
     document.marked = applied.count(Disposition::Done);
     document.outcome = Outcome::from(&applied);
     let marked = count(document.marked);
+    let job = applied
+        .job
+        .map(|id| format!("\n`idem dead jobs {id}` shows the progress, and `idem dead stop {id}` stops it."));
+    let job = job.unwrap_or_else(|| action::note(Applied::NO_JOB));
+    let is_complete = applied.is_complete() && applied.items.len() as u64 == document.selected;
     let text = format!(
-        "{summary}\n\nmarked {marked} for replay{how}{}\n{WORKER}",
-        action::notes(&applied, count)
+        "{summary}\n\nmarked {marked} for replay{how}{}{}\n{WORKER}{job}",
+        action::notes(&applied, count),
+        jobs::cut_short(&applied, document.selected)
     );
-    Ok(Report::new(text, &document)?.yes_if(applied.is_complete()))
+    Ok(Report::new(text, &document)?.yes_if(is_complete))
 }
 
 /// Returns `None` after a dry run, which only checks the payload.

@@ -6,13 +6,12 @@ use std::time::SystemTime;
 
 use idem::Backend;
 use idem::failures::{Filter, Letter};
-use idem::operator::{Applied, Disposition, LetterAction, LetterPlan};
+use idem::operator::{LetterAction, LetterPlan};
 use maud::{Markup, html};
 
 use crate::app::App;
-use crate::jobs::{Job, Progress};
 use crate::pages::letters::filter::{self, FIELDS};
-use crate::pages::letters::progress;
+use crate::pages::letters::job;
 use crate::pages::rows;
 use crate::params::Params;
 use crate::problem::Problem;
@@ -124,7 +123,7 @@ fn about(visit: &Visit, plan: &LetterPlan, total: u64) -> Markup {
     }
 }
 
-pub(crate) fn start<DB: Backend>(app: &Arc<App<DB>>, visit: &Visit, is_drop: bool) -> Answer {
+pub(crate) async fn start<DB: Backend>(app: &Arc<App<DB>>, visit: &Visit, is_drop: bool) -> Answer {
     let as_of = text::of_milliseconds(visit.params.required("as_of")?);
     let filter = selection(&visit.params, as_of, is_drop)?.before(as_of);
     let rate = visit.params.parsed("rate")?.map(NonZeroU32::get);
@@ -133,73 +132,35 @@ pub(crate) fn start<DB: Backend>(app: &Arc<App<DB>>, visit: &Visit, is_drop: boo
     } else {
         LetterAction::Replay(rate)
     };
-    let job = app.jobs.add(action, visit.params.required("count")?)?;
-    let reply = progress::redirect(visit, &job);
-    tokio::spawn(run(Arc::clone(app), visit.clone(), job, filter));
-    Ok(reply)
-}
-
-async fn run<DB: Backend>(app: Arc<App<DB>>, visit: Visit, job: Job, filter: Filter) {
-    let asked = job.progress();
-    let (verb, done) = match asked.action {
-        LetterAction::Replay(_) => ("replay", "marked for replay"),
-        _ => ("drop", "dropped"),
-    };
-    // The start is logged too, because the process may end half-way.
-    let letters = count(asked.confirmed, "dead letter");
-    let fields = visit.params.only(&FIELDS).query();
-    app.changed(
-        &visit,
-        format!("asked to {verb} {letters} {fields}").trim_end().to_owned(),
-    );
-    let mut tried = Vec::new();
-    let applied = apply(&app, &visit, &job, &filter, &mut tried).await;
-    let changed = count(job.progress().changed, "dead letter");
-    let ending = applied
-        .as_ref()
-        .err()
-        .map(|problem| format!(", and stopped: {}", problem.title));
-    app.changed(
-        &visit,
-        format!(
-            "{done} {changed} (tried ids: {}){}",
-            text::some_of(&tried),
-            ending.unwrap_or_default()
-        ),
-    );
-    match applied {
-        Ok(applied) => follow(&app, &job, &applied).await,
-        Err(problem) => job.end(Err(problem)),
-    }
+    let confirmed = visit.params.required("count")?;
+    job::detached(visit, apply(Arc::clone(app), visit.clone(), action, filter, confirmed)).await
 }
 
 /// Plans again, since another process may have asked the question, and applies what the visitor has confirmed.
 async fn apply<DB: Backend>(
-    app: &App<DB>,
-    visit: &Visit,
-    job: &Job,
-    filter: &Filter,
-    tried: &mut Vec<i64>,
-) -> Result<Applied, Problem> {
-    let Progress { action, confirmed, .. } = job.progress();
-    let actions = app.actions(visit);
-    let mut plan = actions.plan_letters(action, filter, usize::MAX).await?;
-    plan.confirm(confirmed, visit.params.get("seen").unwrap_or_default())?;
-    let note = |items: &[(i64, Disposition)]| {
-        tried.extend(items.iter().map(|(id, _)| id));
-        job.note(items);
+    app: Arc<App<DB>>,
+    visit: Visit,
+    action: LetterAction,
+    filter: Filter,
+    confirmed: u64,
+) -> Answer {
+    // The start is logged too, because the process may end half-way.
+    let (letters, fields) = (count(confirmed, "dead letter"), visit.params.only(&FIELDS).query());
+    let asked = format!("asked to {} {letters} {fields}", action.name());
+    app.changed(&visit, asked.trim_end().to_owned());
+    let (actions, mut tally) = (app.actions(&visit), job::Tally::default());
+    let applied = async {
+        let mut plan = actions.plan_letters(action, &filter, usize::MAX).await?;
+        plan.confirm(confirmed, visit.params.get("seen").unwrap_or_default())?;
+        match actions.start_job(&plan).await? {
+            started if started.job.is_some() => Ok(started),
+            _ => actions.apply_letters(&plan, |items| tally.add(items)).await,
+        }
     };
-    let applied = actions.apply_letters(&plan, note).await?;
-    job.update(|progress| progress.is_unrecorded = !applied.is_recorded);
-    Ok(applied)
-}
-
-/// Ends a job whose action is applied: at once after a drop, and otherwise once the marked letters have been tried.
-pub(super) async fn follow<DB: Backend>(app: &App<DB>, job: &Job, applied: &Applied) {
-    let result = match job.progress().action {
-        LetterAction::Replay(_) => job.watch(&app.letters, &applied.with(Disposition::Done)).await,
-        _ => Ok(()),
-    };
-    app.concerns.expire();
-    job.end(result);
+    let applied = applied.await.map_err(Problem::from);
+    match applied.as_ref().ok().and_then(|applied| applied.job) {
+        Some(id) => drop(tokio::spawn(job::run(Arc::clone(&app), visit.clone(), id, action))),
+        None => app.changed(&visit, tally.sentence(action, applied.as_ref().err())),
+    }
+    Ok(job::redirect(&visit, action, &applied?))
 }

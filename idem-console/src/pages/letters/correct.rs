@@ -1,19 +1,17 @@
 //! Corrects a letter's payload: edit it, look at the difference, and replay it.
 
-use std::sync::Arc;
-
 use axum::http::StatusCode;
 use idem::Backend;
 use idem::operator::{ActionError, CorrectionPlan, LetterAction, ObjectionKind};
 use maud::{Markup, html};
 
 use crate::app::App;
-use crate::pages::letters::{bulk, progress};
+use crate::pages::letters::job;
 use crate::params::Params;
 use crate::problem::{Problem, capitalized};
 use crate::reply::{Answer, Reply};
 use crate::view::parts::{Tone, banner, consequences, error_card, heading, hidden_fields};
-use crate::view::payload::{self, Form, MOST_FORMATTED};
+use crate::view::payload::{self, Encoding, Form, MOST_FORMATTED};
 use crate::visit::Visit;
 
 const TOO_LARGE: &str = "The console corrects up to 128 KiB. For more, use `idem dead replay ID --payload FILE`.";
@@ -38,19 +36,16 @@ pub(crate) async fn edit<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
             .ok_or_else(|| Problem::not_found("The letter has no such copy", "The letter's page lists its copies."))?;
         check_size(&payload)?;
     }
-    let form = Form::of(&payload);
-    Ok(editor(visit, &plan, form, &payload::editable(&payload, form), None))
+    let (form, text) = Encoding::of(&payload);
+    Ok(editor(visit, &plan, form, &text, None))
 }
 
 /// The field `step` says whether to edit again, to show the difference, or to replay.
-pub(crate) async fn submit<DB: Backend>(app: &Arc<App<DB>>, visit: &Visit, id: i64) -> Answer {
+pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> Answer {
     let plan = plan(app, visit, id).await?;
     plan.confirm(visit.params.get("seen").unwrap_or_default())?;
-    let form = match visit.params.get("form") {
-        Some("hex") => Form::Hex,
-        Some(_) => Form::Text,
-        None => Form::of(plan.contents.received.payload()),
-    };
+    let own = Encoding::of(plan.contents.received.payload()).0;
+    let form = visit.params.get("form").map_or(own, Encoding::named);
     // Browsers send each line break as CR LF.
     let text = visit.params.get("payload").unwrap_or_default().replace("\r\n", "\n");
     let step = visit.params.choice("step", &["edit", "review", "replay"])?;
@@ -63,9 +58,13 @@ pub(crate) async fn submit<DB: Backend>(app: &Arc<App<DB>>, visit: &Visit, id: i
         };
         Ok(editor(visit, &plan, form, &text, Some(&fault)))
     };
-    let Some(corrected) = decode(&text, form) else {
+    let Some(corrected) = form.encode(&text) else {
         return again("Write each byte as two hexadecimal digits.".to_owned(), false);
     };
+    // The library's check cannot see into a compressed payload.
+    if let (true, Form::Json, Err(error)) = (form.is_gzip && !insists, own.form, payload::check_json(&text)) {
+        return again(format!("The corrected payload is not valid JSON: {error}."), true);
+    }
     if let Err(error) = actions.check_correction(&plan, &corrected, insists).await {
         let ActionError::Refused(objection) = error else {
             return Err(error.into());
@@ -80,16 +79,9 @@ pub(crate) async fn submit<DB: Backend>(app: &Arc<App<DB>>, visit: &Visit, id: i
         Some("edit") => return Ok(editor(visit, &plan, form, &text, None)),
         _ => return Ok(review(visit, &plan, form, &text, &corrected)),
     }
-    let job = app.jobs.add(LetterAction::Replay(None), 1)?;
-    let applied = actions.apply_correction(&plan, &corrected, insists).await;
-    let applied = applied.inspect_err(|_| job.end(Ok(())))?;
+    let applied = actions.apply_correction(&plan, &corrected, insists).await?;
     app.changed(visit, format!("corrected dead letter {id}, and marked it for replay"));
-    job.note(&applied.items);
-    job.update(|progress| progress.is_unrecorded = !applied.is_recorded);
-    let reply = progress::redirect(visit, &job);
-    let app = Arc::clone(app);
-    tokio::spawn(async move { bulk::follow(&app, &job, &applied).await });
-    Ok(reply)
+    Ok(job::redirect(visit, LetterAction::Replay(None), &applied))
 }
 
 async fn plan<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> Result<CorrectionPlan, Problem> {
@@ -111,17 +103,10 @@ fn check_size(payload: &[u8]) -> Result<(), Problem> {
     Ok(())
 }
 
-fn decode(text: &str, form: Form) -> Option<Vec<u8>> {
-    match form {
-        Form::Json | Form::Text => Some(text.into()),
-        Form::Hex => hex::decode(text.split_whitespace().collect::<String>()).ok(),
-    }
-}
-
-fn frame(visit: &Visit, plan: &CorrectionPlan, form: Form, fields: &Markup) -> Markup {
+fn frame(visit: &Visit, plan: &CorrectionPlan, form: Encoding, fields: &Markup) -> Markup {
     let letter = &plan.contents.letter;
     let back = visit.url(format!("/letters/{}", letter.id));
-    let hidden = Params::of("seen", plan.seen()).with("form", if form == Form::Hex { "hex" } else { "text" });
+    let hidden = Params::of("seen", plan.seen()).with("form", form.name());
     html! {
         div.focus {
             (heading(Some((back.clone(), &format!("Letter #{}", letter.id))), &html! { "Correct the payload" }, &html! {}))
@@ -131,7 +116,7 @@ fn frame(visit: &Visit, plan: &CorrectionPlan, form: Form, fields: &Markup) -> M
     }
 }
 
-fn editor(visit: &Visit, plan: &CorrectionPlan, form: Form, text: &str, fault: Option<&Fault>) -> Reply {
+fn editor(visit: &Visit, plan: &CorrectionPlan, form: Encoding, text: &str, fault: Option<&Fault>) -> Reply {
     let fields = html! {
         div.head { h2 { label for="payload" { "Payload" } } span.faint { (form.label()) } }
         div.pad {
@@ -152,7 +137,7 @@ fn editor(visit: &Visit, plan: &CorrectionPlan, form: Form, text: &str, fault: O
     )
 }
 
-fn review(visit: &Visit, plan: &CorrectionPlan, form: Form, text: &str, corrected: &[u8]) -> Reply {
+fn review(visit: &Visit, plan: &CorrectionPlan, form: Encoding, text: &str, corrected: &[u8]) -> Reply {
     let fields = html! {
         input type="hidden" name="payload" value=(text);
         (hidden_fields(&visit.params.only(&["insist"])))

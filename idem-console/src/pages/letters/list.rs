@@ -8,6 +8,7 @@ use maud::{Markup, html};
 
 use crate::app::App;
 use crate::pages::letters::filter::{self, FIELDS, STATES};
+use crate::pages::letters::job;
 use crate::pages::rows;
 use crate::params::Params;
 use crate::reply::{Answer, Reply};
@@ -39,6 +40,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let backlogs = app.letters.backlog(1).await?;
     let lacks_replayer = backlogs.iter().any(|it| it.marked > 0) && !app.letters.has_active_worker().await?;
     let consumers: Vec<String> = backlogs.into_iter().map(|backlog| backlog.consumer).collect();
+    let jobs = app.actions(visit).open_jobs().await?;
     let fields = visit.params.only(&FIELDS);
     let title = html! { "Dead letters " @if total > 0 { span.faint { (number(total)) @if is_partial { "+" } } } };
     let body = html! {
@@ -46,6 +48,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
         @if lacks_replayer {
             (banner(Tone::Warn, &format!("Letters are marked for replay, but no replayer is at work. {START_A_REPLAYER}")))
         }
+        (job::banners(visit, &jobs))
         (filters(visit, &fields, &consumers))
         @if is_partial { (partial(visit, &fields, before)) }
         @if total > 0 {

@@ -3,7 +3,7 @@
 use idem::failures::{self, Attempts, Letter};
 use idem::operator::{Claim, Record, State};
 use idem::outbox::{self, EventId, Outgoing};
-use idem::{Backend, effects};
+use idem::{Backend, effects, inbox};
 
 use crate::app::App;
 use crate::problem::{Problem, if_used};
@@ -26,6 +26,8 @@ pub(super) struct Story {
     pub(super) attempts: Vec<Attempts>,
     pub(super) effects: Vec<effects::Entry>,
     pub(super) letters: Vec<Letter>,
+    /// The message, and its handlers' copies, in the inbox.
+    pub(super) waiting: Vec<inbox::Entry>,
     /// The event that has the message's id.
     pub(super) origin: Option<outbox::Entry>,
     /// The events that the message has caused, and the claims that have their ids.
@@ -40,16 +42,13 @@ pub(super) struct Story {
 impl Story {
     pub(super) async fn read<DB: Backend>(app: &App<DB>, visit: &Visit, id: &str) -> Result<Self, Problem> {
         // The id may be a stored key, a business key, or text in which the library has escaped the separators.
-        let mut keys = vec![
-            id.to_owned(),
-            id.trim().to_owned(),
-            id.replace('\\', "\\\\").replace('|', "\\|"),
-        ];
+        let mut keys = vec![id.to_owned(), id.replace('\\', "\\\\").replace('|', "\\|")];
         keys.extend(keys.clone().iter().map(|key| format!("|{key}")));
         keys.sort();
         keys.dedup();
         let mut story = Self {
             claims: claims(app, &keys).await?,
+            waiting: inbox::Filter::all().id(id).list(&app.pool, 50).await?,
             ..Self::default()
         };
         if if_used(story.read_failures(app, &keys).await)?.is_none() {
@@ -57,7 +56,18 @@ impl Story {
                 .gaps
                 .push("This database has no tables for attempts, dead letters and effects.");
         }
-        if if_used(story.read_events(app, id.trim()).await)?.is_none() {
+        // A handler may be retrying the message under another key, such as an order's number.
+        for key in app
+            .letters
+            .retried_keys(id)
+            .await?
+            .iter()
+            .filter(|key| !keys.contains(key))
+        {
+            let all = app.letters.attempts(key).await?.into_iter();
+            story.attempts.extend(all.filter(|it| it.retry.is_some()));
+        }
+        if if_used(story.read_events(app, id).await)?.is_none() {
             story.gaps.push("This database has no outbox.");
         }
         match app.actions(visit).history(&keys, MOST_RECORDS).await? {
@@ -71,7 +81,7 @@ impl Story {
 
     pub(super) fn is_empty(&self) -> bool {
         let rows = self.claims.len() + self.attempts.len() + self.effects.len() + self.letters.len();
-        rows == 0 && self.origin.is_none() && self.records.is_empty()
+        rows + self.waiting.len() == 0 && self.origin.is_none() && self.records.is_empty()
     }
 
     pub(super) fn stored_key(&self) -> Option<&str> {

@@ -4,11 +4,12 @@ use std::time::SystemTime;
 
 use idem::failures::{Attempts, Letter};
 use idem::operator::{Claim, Record, State};
-use idem::{effects, outbox};
+use idem::{effects, inbox, outbox};
 use maud::{Markup, html};
 
 use crate::pages::message::story::{Story, cause_of};
-use crate::pages::rows;
+use crate::pages::{self, rows};
+use crate::params::Params;
 use crate::text::{self, count};
 use crate::view::parts::{Tone, data, icon, message_link, name, time};
 use crate::visit::Visit;
@@ -27,8 +28,8 @@ pub(super) fn render(visit: &Visit, story: &Story) -> Markup {
         story
             .attempts
             .iter()
-            .filter(|it| it.failures > 0 || it.crashes > 0)
-            .map(attempts),
+            .filter(|it| it.failures > 0 || it.crashes > 0 || !is_over(it, story))
+            .map(|it| attempts(visit, it, story)),
     );
     // A letter says more than the claim that only points to it.
     let has_letter = |claim: &Claim| story.letters.iter().any(|letter| letter.consumer == claim.consumer);
@@ -40,6 +41,7 @@ pub(super) fn render(visit: &Visit, story: &Story) -> Markup {
     steps.extend(story.letters.iter().map(|it| letter(visit, it)));
     steps.extend(story.events.iter().map(|entry| event(visit, entry, &story.received)));
     steps.extend(story.records.iter().rev().map(|it| record(visit, it)));
+    steps.extend(story.waiting.iter().map(|it| waiting(visit, it)));
     steps.sort_by_key(|step| step.at);
     html! {
         ol.timeline {
@@ -85,15 +87,59 @@ fn effect(visit: &Visit, entry: &effects::Entry) -> Step {
     }
 }
 
-fn attempts(attempts: &Attempts) -> Step {
+/// Whether the message has a claim by now. Its count stays until the pruner removes it.
+fn is_over(attempts: &Attempts, story: &Story) -> bool {
+    let mut claims = story.claims.iter();
+    attempts.retry.is_none() && claims.any(|it| it.consumer == attempts.consumer && it.version >= attempts.version)
+}
+
+fn attempts(visit: &Visit, attempts: &Attempts, story: &Story) -> Step {
+    let consumer = &attempts.consumer;
+    // A copy in the inbox has the same error, and knows better when it is due.
+    let has_copy = story
+        .waiting
+        .iter()
+        .any(|it| it.handler.as_ref() == Some(consumer) && it.error.is_some());
     Step {
-        at: attempts.first_at,
+        at: attempts
+            .retry
+            .as_ref()
+            .map_or(attempts.last_at, |retry| retry.failed_at),
         tone: Tone::Warn,
         title: html! {
-            strong { (name(&attempts.consumer)) } " failed " (count(attempts.failures.into(), "time"))
+            strong { (name(consumer)) }
+            @if attempts.failures + attempts.crashes == 0 { " is still trying, and has used up no attempt" }
+            @else { " failed " (count(attempts.failures.into(), "time")) }
             @if attempts.crashes > 0 { " and crashed " (count(attempts.crashes.into(), "time")) }
         },
-        detail: html! { "Last counted " (time(attempts.last_at)) ". These errors are only in your logs." },
+        detail: html! {
+            @match &attempts.retry {
+                _ if has_copy || is_over(attempts, story) => {}
+                Some(retry) => { p.reason { (data(visit, &retry.error, 2000)) } (next_attempt(retry.due_at)) }
+                None => { "No error is stored, so look in your logs. Errors are kept if the table " code { "idem_errors" } " exists." }
+            }
+        },
+    }
+}
+
+fn next_attempt(due: SystemTime) -> Markup {
+    html! { p { "Next attempt: " @if due.elapsed().is_ok() { "was due " } (time(due)) } }
+}
+
+/// The step has the present time, since the message is still waiting.
+fn waiting(visit: &Visit, entry: &inbox::Entry) -> Step {
+    let page = visit.url_with("/inbox", &Params::of("position", entry.position));
+    Step {
+        at: SystemTime::now(),
+        tone: if entry.error.is_some() { Tone::Warn } else { Tone::Plain },
+        title: html! {
+            "Waits in " a href=(page) { "the inbox" }
+            @if let Some(handler) = &entry.handler { " for " strong { (name(handler)) } } " " (pages::inbox::state_badge(entry.state))
+        },
+        detail: html! {
+            @if let Some(error) = &entry.error { p.reason { (data(visit, error, 2000)) } }
+            @if let Some(due) = entry.due.filter(|_| entry.state != inbox::State::Taken) { (next_attempt(due)) }
+        },
     }
 }
 

@@ -15,7 +15,7 @@ use crate::error::step::Step;
 use crate::history::entry::Action;
 use crate::history::recorder::Recorder;
 use crate::operator::actions::Actions;
-use crate::operator::actions::letters::plan::{LetterAction, repeats_undone};
+use crate::operator::actions::letters::plan::{LetterAction, LetterPlan, repeats_undone};
 use crate::operator::actions::letters::row::{Planned, lock};
 use crate::operator::actions::outcome::{ActionError, Applied, Disposition, Objection, ObjectionKind, changed};
 use crate::protocol::autonomous::Transaction;
@@ -148,7 +148,11 @@ impl<DB: Backend> Actions<DB> {
         let mut tx = Transaction::begin(&self.pool).await?;
         let corrected = correct::<DB>(tx.connection(), plan, payload, &recorder).await;
         tx.end(corrected, Error::at_letters).await??;
+        // The correction is made, so it must not fail for lack of a job.
+        let replay = LetterPlan::of(LetterAction::Replay(None), Vec::new(), true);
+        let job = self.store_job(&replay, &[(&plan.planned, "marked")]).await;
         Ok(Applied {
+            job: job.unwrap_or_default(),
             items: vec![(plan.planned.id, Disposition::Done)],
             is_recorded: recorder.is_active,
         })

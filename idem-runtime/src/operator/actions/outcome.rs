@@ -79,6 +79,9 @@ pub struct Applied {
     pub items: Vec<(i64, Disposition)>,
     /// Whether the changes are in the history.
     pub is_recorded: bool,
+    /// The [job](crate::operator::Job) that follows the letters, if the tables for jobs can be used. If that job was
+    /// stopped or taken over, the letters that were not reached are missing from the items.
+    pub job: Option<i64>,
 }
 
 impl Applied {
@@ -86,10 +89,15 @@ impl Applied {
     pub const NOT_RECORDED: &str = "Nothing was recorded, because the table `idem_history` is missing, or this user may \
         not write to it. `idem migrate --letters` creates it, and `idem schema --history` prints its SQL.";
 
+    /// What to tell an operator whose replay or drop has no job.
+    pub const NO_JOB: &str = "There is no progress to follow and no way to stop, because the table `idem_jobs` is missing, \
+        or this user may not write to it. `idem migrate --letters` creates it, and `idem schema --jobs` prints its SQL.";
+
     pub(super) fn new(is_recorded: bool) -> Self {
         Self {
             items: Vec::new(),
             is_recorded,
+            job: None,
         }
     }
 

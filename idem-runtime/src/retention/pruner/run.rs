@@ -61,6 +61,8 @@ impl<DB: Backend> Pruner<DB> {
         if !pruned.is_busy {
             let records = Box::pin(history::prune::prune(run, self.history_window, pruned)).await;
             records.map_err(PruneError::Database)?;
+            let jobs = Box::pin(dead_letters::jobs::prune(run, pruned)).await;
+            jobs.map_err(PruneError::Database)?;
         }
         let tables = [
             "processed_messages",

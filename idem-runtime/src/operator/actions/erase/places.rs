@@ -178,6 +178,14 @@ impl Search {
                 );
             }
         }
+        if let Some(rows) = wanted.rows_in("idem_errors").await? {
+            let ids = one_of("received_id", wanted.keys.iter().map(|key| DB::SYNTAX.text(key)));
+            let consumer = wanted
+                .consumer
+                .map(|name| format!(" AND consumer = {}", DB::SYNTAX.text(name)));
+            let condition = format!("({rows} OR {ids}{})", consumer.unwrap_or_default());
+            self.add("last error", "idem_errors", condition, None);
+        }
         if let Some(rows) = wanted.rows_in("idem_attempts").await? {
             self.unfinished.push(Unfinished {
                 select: format!(

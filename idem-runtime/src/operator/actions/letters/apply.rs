@@ -11,53 +11,106 @@ use crate::error::step::Step;
 use crate::history::entry::Action;
 use crate::history::recorder::Recorder;
 use crate::operator::actions::Actions;
+use crate::operator::actions::jobs::run::Run;
 use crate::operator::actions::letters::plan::{LetterAction, LetterPlan};
-use crate::operator::actions::letters::row::{Planned, lock};
+use crate::operator::actions::letters::row::{CHUNK, Planned, lock};
 use crate::operator::actions::outcome::{ActionError, Applied, Disposition};
-use crate::protocol::autonomous::Transaction;
+use crate::protocol::autonomous::{self, Transaction};
 use crate::protocol::letter::discard::{Discarded, Then, discard_in};
-
-/// How many letters one transaction marks. MariaDB scans the table for a list of a thousand ids.
-const CHUNK: usize = 500;
 
 /// The consumers and keys of the versions that were discarded so far.
 type Skipped = HashSet<(Option<String>, Option<String>)>;
 
 #[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
 impl<DB: Backend> Actions<DB> {
-    /// Applies the plan in short transactions, and calls `progress` with what each of them has done.
+    /// Applies the plan in short transactions, and calls `progress` with what each of them has done. If the
+    /// [tables for jobs](crate::sql::JOB_TABLES) can be used, this is [`start_job`](Self::start_job) and
+    /// [`run_job`](Self::run_job).
     pub async fn apply_letters(
         &self,
         plan: &LetterPlan,
         mut progress: impl FnMut(&[(i64, Disposition)]),
     ) -> Result<Applied, ActionError> {
+        let started = self.start_job(plan).await?;
+        started.items.chunks(1).for_each(&mut progress);
+        let mut applied = match started.job {
+            Some(job) => self.run_job(job, progress).await?,
+            None => self.apply_steps(plan, None, progress).await?,
+        };
+        applied.items.splice(..0, started.items);
+        Ok(applied)
+    }
+
+    /// Stores the plan as a [job](crate::operator::Job), which changes no letter until it is [run](Self::run_job). The
+    /// result has only the letters that the plan already spares, and no job if the tables for jobs cannot be used.
+    pub async fn start_job(&self, plan: &LetterPlan) -> Result<Applied, ActionError> {
+        let mut started = Applied::new(self.recorder(Step::Letters).await?.is_active);
+        started.items = plan.spared.iter().map(|it| (it.id, spared(plan.action, it))).collect();
+        let mut letters: Vec<_> = plan.letters.iter().map(|it| (it, "pending")).collect();
+        letters.extend(plan.spared.iter().map(|it| (it, spared(plan.action, it).name())));
+        started.job = self.store_job(plan, &letters).await?;
+        Ok(started)
+    }
+
+    /// Applies what is left of a job, until that is done, or someone [stops](Self::stop_job) it. This is also how to
+    /// continue a job whose process has died. If that process is alive after all, it makes no further step.
+    pub async fn run_job(&self, id: i64, progress: impl FnMut(&[(i64, Disposition)])) -> Result<Applied, ActionError> {
+        let (run, plan) = self.take_job(id).await?;
+        let applied = self.apply_steps(&plan, run, progress).await;
+        let ended = match run {
+            Some(run) => autonomous::run_on(&self.pool, &run.end::<DB>(applied.as_ref().err()))
+                .await
+                .map(drop),
+            None => Ok(()),
+        };
+        let job = Some(id);
+        Ok(applied.and_then(|applied| ended.map(|()| Applied { job, ..applied }))?)
+    }
+
+    async fn apply_steps(
+        &self,
+        plan: &LetterPlan,
+        run: Option<Run>,
+        mut progress: impl FnMut(&[(i64, Disposition)]),
+    ) -> Result<Applied, Error> {
         let recorder = self.recorder(Step::Letters).await?;
         let mut applied = Applied::new(recorder.is_active);
-        let mut note = |items: &[(i64, Disposition)]| {
-            progress(items);
-            applied.items.extend(items);
-        };
-        for letter in &plan.spared {
-            note(&[(letter.id, spared(plan.action, letter))]);
-        }
-        if let LetterAction::Replay(rate) = plan.action {
-            let skipped = if plan.names_one {
-                None
-            } else {
-                Some(mark::undone_condition(&self.pool).await?)
-            };
-            for chunk in plan.letters.chunks(CHUNK) {
-                let mut tx = Transaction::begin(&self.pool).await?;
-                let marked = mark_chunk::<DB>(tx.connection(), chunk, rate, skipped.as_deref(), &recorder).await;
-                note(&tx.end(marked, Error::at_letters).await?);
-            }
+        let is_replay = matches!(plan.action, LetterAction::Replay(_));
+        let has_undone = if is_replay && !plan.names_one {
+            Some(mark::undone_condition(&self.pool).await?)
         } else {
-            let mut skipped = Skipped::new();
-            for letter in &plan.letters {
-                let mut tx = Transaction::begin(&self.pool).await?;
-                let discarded = discard::<DB>(tx.connection(), letter, plan.action, &mut skipped, &recorder).await;
-                note(&[(letter.id, tx.end(discarded, Error::at_letters).await?)]);
-            }
+            None
+        };
+        let mut skipped = Skipped::new();
+        for chunk in plan.letters.chunks(if is_replay { CHUNK } else { 1 }) {
+            let mut tx = Transaction::begin(&self.pool).await?;
+            let conn = tx.connection();
+            let step = async {
+                if let Some(run) = run
+                    && !run.hold::<DB>(conn).await?
+                {
+                    return Ok(None);
+                }
+                let mut items = Vec::new();
+                if let LetterAction::Replay(rate) = plan.action {
+                    items = mark_chunk::<DB>(conn, chunk, rate, has_undone.as_deref(), &recorder).await?;
+                } else if let [letter] = chunk {
+                    items.push((
+                        letter.id,
+                        discard::<DB>(conn, letter, plan.action, &mut skipped, &recorder).await?,
+                    ));
+                }
+                if let Some(run) = run {
+                    run.note::<DB>(conn, &items).await?;
+                }
+                Ok(Some(items))
+            };
+            let step = step.await;
+            let Some(items) = tx.end(step, Error::at_letters).await? else {
+                break;
+            };
+            progress(&items);
+            applied.items.extend(items);
         }
         Ok(applied)
     }

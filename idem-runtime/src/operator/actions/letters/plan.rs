@@ -29,6 +29,16 @@ pub enum LetterAction {
 }
 
 impl LetterAction {
+    /// The variant's name in lower case.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Replay(_) => "replay",
+            Self::Drop => "drop",
+            Self::Archive => "archive",
+        }
+    }
+
     /// Checks whether the action applies to letters in this state.
     ///
     /// # Errors
@@ -63,10 +73,26 @@ pub struct LetterPlan {
     pub(super) letters: Vec<Planned>,
     /// The letters that differ from those in an earlier plan.
     pub(super) spared: Vec<Planned>,
-    pub(super) names_one: bool,
+    /// How many of the confirmed letters no longer match the filter.
+    pub(crate) vanished: u64,
+    pub(crate) names_one: bool,
 }
 
 impl LetterPlan {
+    pub(crate) fn of(action: LetterAction, mut letters: Vec<Planned>, names_one: bool) -> Self {
+        letters.sort_unstable_by_key(|letter| (letter.version, letter.id));
+        Self {
+            action,
+            undone: Vec::new(),
+            effects: Vec::new(),
+            unread: None,
+            letters,
+            spared: Vec::new(),
+            vanished: 0,
+            names_one,
+        }
+    }
+
     /// How many letters the plan has.
     #[must_use]
     pub fn selected(&self) -> u64 {
@@ -145,6 +171,7 @@ impl LetterPlan {
         let is_partial = (words.len() as u64) < count;
         let is_confirmed = |letter: &Planned| is_partial && letter.id > last || words.contains(&*letter.word());
         (self.letters, self.spared) = std::mem::take(&mut self.letters).into_iter().partition(is_confirmed);
+        self.vanished = count.saturating_sub(self.selected() + self.spared.len() as u64);
         if self.selected() > count {
             let what = "more letters match than you have confirmed";
             return Err(ObjectionKind::Changed.because(what, "look at them again before you decide"));
@@ -187,16 +214,7 @@ impl<DB: Backend> Actions<DB> {
             }
         }
         let filter = filter.clone().up_to(last_id(&letters));
-        letters.sort_unstable_by_key(|letter| (letter.version, letter.id));
-        let mut plan = LetterPlan {
-            action,
-            undone: Vec::new(),
-            effects: Vec::new(),
-            unread: None,
-            letters,
-            spared: Vec::new(),
-            names_one: filter.names_one,
-        };
+        let mut plan = LetterPlan::of(action, letters, filter.names_one);
         if let LetterAction::Replay(_) = action {
             plan.undone = self.undone_among(&filter).await?;
         } else {

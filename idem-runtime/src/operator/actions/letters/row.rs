@@ -7,12 +7,16 @@ use crate::dead_letters::entry::{Letter, State};
 use crate::history::recorder::Subject;
 use crate::operator::actions::outcome::stamp;
 
+/// How many letters one statement names. MariaDB scans the table for a list of a thousand ids.
+pub(crate) const CHUNK: usize = 500;
+
 /// A letter as it was when the plan was made.
 #[derive(Debug, Clone)]
 pub(crate) struct Planned {
     pub(crate) id: i64,
     pub(crate) version: Option<i64>,
     pub(crate) state: State,
+    pub(crate) last_at: i64,
     /// Changes when the letter fails again, or is corrected. The revision would not do, because it also rises each time
     /// that a replay is put off.
     pub(crate) stamp: String,
@@ -27,6 +31,7 @@ impl Planned {
             id: row.number(0)?,
             version: row.optional_number(1)?,
             state: State::named(&row.text(2)?),
+            last_at: row.number(3)?,
             stamp: stamp(&[&row.number(3)?.to_le_bytes(), &corrected]),
         })
     }

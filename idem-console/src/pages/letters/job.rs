@@ -1,0 +1,229 @@
+//! The progress of a replay or a drop, and the buttons that stop and continue it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use idem::Backend;
+use idem::operator::{Applied, Disposition, Job, JobProgress, JobState, LetterAction};
+use maud::{Markup, html};
+use tokio::time::timeout;
+
+use crate::app::App;
+use crate::params::Params;
+use crate::problem::Problem;
+use crate::reply::{Answer, Reply};
+use crate::summary::START_A_REPLAYER;
+use crate::text::{self, count, number};
+use crate::view::parts::{Tone, banner, data, heading, name, post_button, time};
+use crate::visit::Visit;
+
+/// By default, a replayer looks for marked letters every five seconds.
+const PICKED_UP_WITHIN: Duration = Duration::from_secs(8);
+
+/// How long a visitor waits for a change to many letters.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Leads to the job of an action. Without a job, a notice says what the action has done.
+pub(super) fn redirect(visit: &Visit, action: LetterAction, applied: &Applied) -> Reply {
+    let fields = Params::after(&format!("letters-{}", action.name()), applied);
+    let changed = applied.count(Disposition::Done);
+    if let Some(id) = applied.job {
+        return Reply::Redirect(visit.url_with(format!("/letters/jobs/{id}"), &fields.without("notice")));
+    }
+    let skipped = applied.items.len() as u64 - changed;
+    Reply::Redirect(visit.url_with("/letters", &fields.with("changed", changed).with("skipped", skipped)))
+}
+
+/// Answers with the result of some work, or leaves it running if it takes long.
+pub(super) async fn detached(visit: &Visit, work: impl Future<Output = Answer> + Send + 'static) -> Answer {
+    match timeout(PATIENCE, tokio::spawn(work)).await {
+        Ok(answer) => answer.unwrap_or_else(|_| Err(Problem::timed_out())),
+        Err(_) => Ok(Reply::Redirect(
+            visit.url_with("/letters", &Params::of("notice", "under-way")),
+        )),
+    }
+}
+
+/// What an action has done so far, for the log.
+#[derive(Default)]
+pub(super) struct Tally {
+    tried: Vec<i64>,
+    changed: u64,
+}
+
+impl Tally {
+    pub(super) fn add(&mut self, items: &[(i64, Disposition)]) {
+        self.tried.extend(items.iter().map(|(id, _)| id));
+        self.changed += items.iter().filter(|(_, it)| *it == Disposition::Done).count() as u64;
+    }
+
+    pub(super) fn sentence(&self, action: LetterAction, problem: Option<&Problem>) -> String {
+        let (changed, tried) = (count(self.changed, "dead letter"), text::some_of(&self.tried));
+        let ending = problem.map(|problem| format!(", and stopped: {}", problem.title));
+        format!(
+            "{} {changed} (tried ids: {tried}){}",
+            words(action)[2],
+            ending.unwrap_or_default()
+        )
+    }
+}
+
+/// Runs a job in this process. The database has its progress, so the visitor's next request may go to any other.
+pub(super) async fn run<DB: Backend>(app: Arc<App<DB>>, visit: Visit, id: i64, action: LetterAction) {
+    let mut tally = Tally::default();
+    let applied = app.actions(&visit).run_job(id, |items| tally.add(items)).await;
+    app.changed(
+        &visit,
+        tally.sentence(action, applied.err().map(Problem::from).as_ref()),
+    );
+}
+
+pub(crate) async fn resume<DB: Backend>(app: &Arc<App<DB>>, visit: &Visit, id: i64) -> Answer {
+    let job = app.actions(visit).job(id).await?;
+    if job.state == JobState::Interrupted {
+        app.changed(visit, format!("continued job {id}"));
+        // Most jobs end at once. For the others, the page would show the interruption until the job is taken up.
+        let running = tokio::spawn(run(Arc::clone(app), visit.clone(), id, job.action));
+        drop(timeout(Duration::from_secs(1), running).await);
+    }
+    Ok(Reply::Redirect(visit.url(format!("/letters/jobs/{id}"))))
+}
+
+pub(crate) async fn stop<DB: Backend>(app: &Arc<App<DB>>, visit: &Visit, id: i64) -> Answer {
+    let (app, own) = (Arc::clone(app), visit.clone());
+    let work = async move {
+        let applied = app.actions(&own).stop_job(id).await?;
+        let unmarked = count(applied.count(Disposition::Done), "dead letter");
+        app.changed(&own, format!("stopped job {id}, and unmarked {unmarked}"));
+        Ok(redirect(&own, LetterAction::Replay(None), &applied))
+    };
+    detached(visit, work).await
+}
+
+/// An action as a noun, as a present participle, and as a past one.
+fn words(action: LetterAction) -> [&'static str; 3] {
+    match action {
+        LetterAction::Replay(_) => ["Replay", "Replaying", "marked for replay"],
+        LetterAction::Drop => ["Drop", "Dropping", "dropped"],
+        LetterAction::Archive => ["Archiving", "Archiving", "archived"],
+    }
+}
+
+/// A line for each open job, on the page of the letters.
+pub(super) fn banners(visit: &Visit, jobs: &[Job]) -> Markup {
+    html! {
+        @for job in jobs.iter().take(10) {
+            @let (tone, state) = match job.state {
+                JobState::Interrupted => (Tone::Warn, "was interrupted"),
+                JobState::Stopped => (Tone::Warn, "was stopped, but still has marked letters"),
+                _ => (Tone::Info, "is under way"),
+            };
+            p class={ "banner " (tone.class()) } {
+                a href=(visit.url(format!("/letters/jobs/{}", job.id))) { (words(job.action)[0]) " #" (job.id) } " " (state) ". "
+                span.faint { (name(&job.who)) " started it " (time(job.started_at)) "." }
+            }
+        }
+    }
+}
+
+pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> Answer {
+    let actions = app.actions(visit);
+    let job = actions.job(id).await?;
+    let progress = actions.job_progress(&job).await?;
+    let is_open = progress.marked > 0 || matches!(job.state, JobState::Running | JobState::Interrupted);
+    let lacks_replayer = progress.marked > 0 && !app.letters.has_active_worker().await?;
+    let [noun, doing, _] = words(job.action);
+    let title = match job.state {
+        JobState::Stopped => format!("{noun} stopped"),
+        JobState::Interrupted => format!("{noun} interrupted"),
+        _ if is_open => format!("{doing}…"),
+        _ => format!("{noun} finished"),
+    };
+    let done = progress.done + progress.failed;
+    let total = done + progress.pending + progress.marked + progress.unmarked;
+    let button = |verb, class, label| {
+        let action = visit.url(format!("/letters/jobs/{id}/{verb}"));
+        post_button(&action, &Params::default(), class, label)
+    };
+    let body = html! {
+        div.focus id="live" data-refresh=[is_open.then_some(if total > 50_000 { 5 } else { 1 })] {
+            (heading(Some((visit.url("/letters"), "Dead letters")), &html! { (title) }, &html! {}))
+            (warnings(visit, &job, &progress, lacks_replayer))
+            (undone(visit, &progress.undone))
+            section.card {
+                div.pad.text {
+                    progress max=(total.max(1)) value=(done) aria-label="Progress" {}
+                    p.faint {
+                        (number(done)) " of " (count(total, "letter"))
+                        @if let LetterAction::Replay(Some(rate)) = job.action { ", at up to " (number(rate.into())) " a second" }
+                        ". Started by " (name(&job.who)) " " (time(job.started_at))
+                        @if let Some(who) = &job.stopped_by { ", and stopped by " (name(who)) } "."
+                    }
+                }
+                (figures(&job, &progress))
+                div.foot {
+                    a.button href=(visit.url("/letters")) { "Back to the letters" }
+                    @if is_open && visit.may_change() { (button("stop", "danger", "Stop")) }
+                    @if job.state == JobState::Interrupted && visit.may_change() { (button("continue", "primary", "Continue")) }
+                }
+            }
+        }
+    };
+    Ok(Reply::page(title, body))
+}
+
+fn warnings(visit: &Visit, job: &Job, progress: &JobProgress, lacks_replayer: bool) -> Markup {
+    let is_stuck = lacks_replayer || progress.marked > 0 && progress.done + progress.failed == 0;
+    html! {
+        @if job.state == JobState::Interrupted {
+            p.banner.bad {
+                @if let Some(error) = &job.error { "The database has failed: " (data(visit, error, 500)) ". " }
+                @else { "The process that ran this job has made no step for " (text::duration(job.idle)) ". " }
+                "The figures say what it had done. You can continue it from here, or stop it."
+            }
+        } @else if job.state == JobState::Stopped && progress.marked > 0 {
+            (banner(Tone::Warn, "Some letters are still marked, because their replay was under way. If they stay, stop again."))
+        } @else if is_stuck && job.idle > PICKED_UP_WITHIN {
+            (banner(Tone::Warn, &format!("No replayer is finishing these letters. Check that their consumer is not paused. {START_A_REPLAYER}")))
+        } @else if lacks_replayer {
+            (banner(Tone::Info, "No replayer is at work yet. Waiting for one to pick the letters up…"))
+        }
+        @if progress.out_of_turn > 0 {
+            @let letters = count(progress.out_of_turn, "letter");
+            (banner(Tone::Warn, &format!("Left {letters} out of turn: under `gapless`, the earlier versions have to go first.")))
+        }
+    }
+}
+
+fn undone(visit: &Visit, ids: &[i64]) -> Markup {
+    const MOST: usize = 200;
+    html! {
+        @if !ids.is_empty() {
+            p.banner.warn {
+                "Skipped " (count(ids.len() as u64, "letter")) " whose replay would repeat an effect that was undone:"
+                @for id in ids.iter().take(MOST) { " " a href=(visit.url(format!("/letters/{id}"))) { "#" (id) } }
+                @if ids.len() > MOST { " …" }
+            }
+        }
+    }
+}
+
+fn figures(job: &Job, progress: &JobProgress) -> Markup {
+    let figure = |label: &str, value| html! { div { dt { (label) } dd { (number(value)) } } };
+    let others = [
+        ("Still marked", progress.marked),
+        ("Unmarked", progress.unmarked),
+        ("Not reached", progress.pending),
+        ("Changed, and spared", progress.spared),
+    ];
+    html! {
+        dl.figures {
+            @match job.action {
+                LetterAction::Replay(_) => { (figure("Replayed", progress.done)) (figure("Failed again", progress.failed)) }
+                LetterAction::Drop => { (figure("Dropped", progress.done)) }
+                LetterAction::Archive => { (figure("Archived", progress.done)) }
+            }
+            @for (label, value) in others { @if value > 0 { (figure(label, value)) } }
+        }
+    }
+}

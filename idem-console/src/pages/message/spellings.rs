@@ -1,0 +1,102 @@
+//! Finds the id in what someone has pasted from a log, a ticket, a spreadsheet or an address.
+
+const QUOTES: &str = "\"'`“”‘’„«»";
+
+/// What the text may stand for, the most literal reading first. Keys are exact, so a search stops at the first that it finds.
+pub(super) fn of(pasted: &str) -> Vec<String> {
+    let plain: String = pasted.chars().filter_map(plain).collect();
+    let mut all = vec![pasted.to_owned(), pasted.trim().to_owned(), plain.trim().to_owned()];
+    let decoded: Vec<(String, String)> =
+        serde_urlencoded::from_str(&format!("={}", plain.replace('+', "%2B"))).unwrap_or_default();
+    let decoded = decoded.first().map_or(&plain, |(_, value)| value);
+    let whole = bare(&plain);
+    for id in [whole, bare(decoded), value_of(whole).map_or(whole, bare)] {
+        all.push(id.to_owned());
+        all.extend(uuids(id));
+        all.extend([id.to_lowercase(), id.to_uppercase()]);
+    }
+    let mut spellings = Vec::new();
+    for spelling in all {
+        if !spelling.is_empty() && !spellings.contains(&spelling) {
+            spellings.push(spelling);
+        }
+    }
+    spellings
+}
+
+/// The pasted text without what surrounds the id, for a search in payloads.
+pub(super) fn core(pasted: &str) -> String {
+    let plain: String = pasted.chars().filter_map(plain).collect();
+    let whole = bare(&plain);
+    value_of(whole).map_or(whole, bare).to_owned()
+}
+
+/// Undoes what word processors, web pages and input methods do to a character.
+fn plain(character: char) -> Option<char> {
+    match character {
+        '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}' => None,
+        '\u{2010}'..='\u{2015}' | '\u{2212}' => Some('-'),
+        '\u{ff01}'..='\u{ff5e}' => char::from_u32(u32::from(character) - 0xfee0),
+        other => Some(other),
+    }
+}
+
+/// The text without white space, quotes and brackets around it, and without a sentence's punctuation.
+fn bare(text: &str) -> &str {
+    let surrounds = |c: char| c.is_whitespace() || QUOTES.contains(c) || "\\*()[]{}<>".contains(c);
+    text.trim_start_matches(|c| surrounds(c) || "#=".contains(c))
+        .trim_end_matches(|c| surrounds(c) || ".,;:!?".contains(c))
+}
+
+/// What follows the label in `id=7`, `"id": "7"` or `Message ID: 7`. A bare colon may be part of a key, as in `order:7`.
+fn value_of(text: &str) -> Option<&str> {
+    let separators = ["\":", ": ", "="];
+    separators
+        .iter()
+        .find_map(|separator| Some(text.split_once(separator)?.1))
+}
+
+/// The usual ways to write a UUID, if the text is one.
+fn uuids(text: &str) -> Vec<String> {
+    let digits = text
+        .to_ascii_lowercase()
+        .trim_start_matches("urn:uuid:")
+        .replace('-', "");
+    if digits.len() != 32 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Vec::new();
+    }
+    let hyphenated = [0..8, 8..12, 12..16, 16..20, 20..32]
+        .map(|part| &digits[part])
+        .join("-");
+    vec![hyphenated.clone(), hyphenated.to_uppercase(), digits]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_is_found_in_what_people_paste() {
+        const UUID: &str = "0193b6a2-beef-7000-8000-00000000abcd";
+        for (pasted, id) in [
+            ("\u{feff}order-901\r\n", "order-901"),
+            ("\u{a0}“Order–901”.", "order-901"),
+            ("\"order_id\": \"order-901\",", "order-901"),
+            ("{\\\"id\\\":\\\"order-901\\\"}", "order-901"),
+            ("Message ID: `order-901`", "order-901"),
+            ("id=order-901", "order-901"),
+            ("=\"00901\"", "00901"),
+            ("acme%7Corder+1", "acme|order+1"),
+            ("'YWJj=='", "YWJj=="),
+            ("01arz3ndektsv4rrffq69g5fav", "01ARZ3NDEKTSV4RRFFQ69G5FAV"),
+            ("{0193B6A2-BEEF-7000-8000-00000000ABCD}", UUID),
+            ("0193b6a2beef7000800000000000abcd", UUID),
+            ("urn:uuid:0193b6a2-beef-7000-8000-00000000abcd", UUID),
+        ] {
+            let spellings = of(pasted);
+            assert_eq!(spellings[0], pasted);
+            assert!(spellings.iter().any(|it| it == id), "{pasted:?} gave {spellings:?}");
+        }
+        assert_eq!(of("order:7"), ["order:7", "ORDER:7"]);
+    }
+}

@@ -1,0 +1,70 @@
+//! Defines the optional tables that go with attempts and dead letters. Like the history, they are not part of the format.
+
+use crate::backend::tables::syntax::Type;
+use crate::backend::tables::{OPTIONAL, REQUIRED, SideTable, ZERO};
+
+/// The last error of each message that is being retried. It is optional: without it, only the failures are counted.
+pub const ERRORS_TABLE: SideTable = SideTable {
+    name: "idem_errors",
+    columns: &[
+        // The key of the message's row in `idem_attempts`.
+        ("consumer", Type::Name, REQUIRED),
+        ("message_id", Type::Key, REQUIRED),
+        ("version", Type::Name, REQUIRED),
+        // The message's id, which may differ from the handler's key.
+        ("received_id", Type::Key, OPTIONAL),
+        ("failed_at", Type::Number, REQUIRED),
+        ("due_at", Type::Number, REQUIRED),
+        ("error", Type::Bytes, REQUIRED),
+    ],
+    key: "consumer, message_id, version",
+    indexes: &[("received", "received_id")],
+};
+
+/// The tables that follow replays and drops of dead letters. They are optional: without them, those actions work, but
+/// have no progress and cannot be stopped.
+pub const JOB_TABLES: &[SideTable] = &[JOBS, JOB_LETTERS];
+
+pub(crate) const JOBS: SideTable = SideTable {
+    name: "idem_jobs",
+    columns: &[
+        ("id", Type::Serial, ""),
+        // The version of the row's layout. A release only sees the jobs that it knows.
+        ("version", Type::Number, REQUIRED),
+        ("action", Type::Name, REQUIRED),
+        ("rate", Type::Number, OPTIONAL),
+        // 1 if a single letter was named, which is then replayed even if it has an undone effect.
+        ("names_one", Type::Number, REQUIRED),
+        // How many letters were confirmed, but had left the selection when the job was stored.
+        ("vanished", Type::Number, REQUIRED),
+        ("actor", Type::Text, REQUIRED),
+        // `preparing` until all its letters are listed, and then `running`, `applied` or `stopped`.
+        ("state", Type::Name, REQUIRED),
+        // Rises whenever a process takes the job up, so that the previous one can change nothing more.
+        ("run", Type::Number, ZERO),
+        ("started_at", Type::Number, REQUIRED),
+        // The time of the last step.
+        ("seen_at", Type::Number, REQUIRED),
+        ("stopped_by", Type::Text, OPTIONAL),
+        ("error", Type::Text, OPTIONAL),
+    ],
+    key: "id",
+    indexes: &[],
+};
+
+pub(crate) const JOB_LETTERS: SideTable = SideTable {
+    name: "idem_job_letters",
+    columns: &[
+        ("job", Type::Number, REQUIRED),
+        ("letter", Type::Number, REQUIRED),
+        // The letter as it was confirmed.
+        ("version", Type::Number, OPTIONAL),
+        ("state", Type::Name, REQUIRED),
+        ("last_at", Type::Number, REQUIRED),
+        ("stamp", Type::Name, REQUIRED),
+        // `pending`, a disposition, or for a replay `marked`, and later `unmarked` or `superseded`.
+        ("outcome", Type::Name, REQUIRED),
+    ],
+    key: "job, letter",
+    indexes: &[("letter", "letter")],
+};

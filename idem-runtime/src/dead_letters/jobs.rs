@@ -1,0 +1,48 @@
+//! Removes the replays and drops that nobody follows any more.
+
+use std::time::Duration;
+
+use crate::backend::Backend;
+use crate::backend::prune::report::Pruned;
+use crate::backend::syntax::one_of;
+use crate::backend::tables::SideTable;
+use crate::backend::tables::optional::{JOB_LETTERS, JOBS};
+use crate::dead_letters::queries::read_all;
+use crate::error::Error;
+use crate::protocol::autonomous;
+use crate::protocol::connection::ConnectionGuard;
+use crate::pruning::Context;
+
+/// The layout of the rows that this release writes.
+pub(crate) const VERSION: i64 = 1;
+
+/// How long a job is kept after its last step.
+const KEPT_FOR: Duration = Duration::from_hours(30 * 24);
+
+pub(crate) async fn prune<DB: Backend>(run: &Context<'_, DB>, pruned: &Pruned) -> Result<(), Error> {
+    // Returns the numbers that a statement selects, or `None` if its table cannot be used.
+    let execute = |table: &'static SideTable, statement: String| async move {
+        let mut guard = ConnectionGuard::of_pool(run.pool).await?;
+        let result = autonomous::run_if_possible(&mut guard, table, &statement).await?;
+        result.map(|result| read_all(&result, |row| row.number(0))).transpose()
+    };
+    let (now, kept) = (DB::SYNTAX.now, KEPT_FOR.as_millis());
+    let old = format!("SELECT id FROM idem_jobs WHERE version = {VERSION} AND seen_at < {now} - {kept}");
+    for job in execute(&JOBS, old).await?.unwrap_or_default() {
+        let of_job = format!("FROM idem_job_letters WHERE job = {job}");
+        loop {
+            let letters = execute(&JOB_LETTERS, format!("SELECT letter {of_job} LIMIT 500")).await?;
+            let Some(letters) = letters else { return Ok(()) };
+            if letters.is_empty() {
+                break;
+            }
+            let delete = format!("DELETE {of_job} AND {}", one_of("letter", letters));
+            if execute(&JOB_LETTERS, delete).await?.is_none() {
+                return Ok(());
+            }
+            run.end_chunk(pruned).await;
+        }
+        execute(&JOBS, format!("DELETE FROM idem_jobs WHERE id = {job}")).await?;
+    }
+    Ok(())
+}

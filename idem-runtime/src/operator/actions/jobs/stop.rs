@@ -1,0 +1,107 @@
+//! Stops a job, and unmarks the letters that no replayer has taken.
+
+use std::time::Duration;
+
+use crate::backend::Backend;
+use crate::backend::syntax::one_of;
+use crate::dead_letters::queries::select;
+use crate::error::Error;
+use crate::error::step::Step;
+use crate::history::entry::Action;
+use crate::history::recorder::Recorder;
+use crate::operator::actions::Actions;
+use crate::operator::actions::jobs::entry::{IS_MARKED, JobState};
+use crate::operator::actions::jobs::run::set_outcome;
+use crate::operator::actions::letters::row::{CHUNK, lock};
+use crate::operator::actions::outcome::{ActionError, Applied, Disposition};
+use crate::protocol::autonomous::{self, Transaction};
+use crate::sqlx_internals::sleep;
+
+/// How often a stop looks again for letters whose replay was under way, and how long it waits each time. An outage
+/// leaves such a letter marked.
+const ROUNDS: u32 = 30;
+const BETWEEN_ROUNDS: Duration = Duration::from_millis(100);
+
+#[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
+impl<DB: Backend> Actions<DB> {
+    /// Stops a job, whichever process runs it. What it has dropped stays dropped. The letters that it has marked, and
+    /// that are not replayed yet, are unmarked: these are the items of the result.
+    ///
+    /// A letter whose replay is under way cannot be unmarked, so this waits up to three seconds for that replay. If the
+    /// [progress](Self::job_progress) still has marked letters afterwards, stop the job again.
+    pub async fn stop_job(&self, id: i64) -> Result<Applied, ActionError> {
+        let job = self.job(id).await?;
+        let recorder = self.recorder(Step::Letters).await?;
+        let mut applied = Applied::new(recorder.is_active);
+        applied.job = Some(id);
+        // The replayer goes upwards. If the lowest letters were unmarked first, it would go on to later ones of their keys.
+        let marked = format!("SELECT j.letter {} ORDER BY j.letter DESC", marked_by(id));
+        let marked = || select(&self.pool, &marked, |row| row.number(0));
+        if job.state == JobState::Applied && marked().await?.is_empty() {
+            return Ok(applied);
+        }
+        let stop = format!(
+            "UPDATE idem_jobs SET state = 'stopped', stopped_by = {}, error = NULL WHERE id = {id} AND state <> 'stopped'",
+            DB::SYNTAX.text(&self.who)
+        );
+        autonomous::run_on(&self.pool, &stop).await?;
+        for _ in 0..ROUNDS {
+            let (marked, before) = (marked().await?, applied.items.len());
+            for chunk in marked.chunks(CHUNK) {
+                let mut tx = Transaction::begin(&self.pool).await?;
+                let unmarked = unmark::<DB>(tx.connection(), id, chunk, &recorder).await;
+                let unmarked = tx.end(unmarked, Error::at_letters).await?;
+                applied.items.extend(unmarked.iter().map(|id| (*id, Disposition::Done)));
+            }
+            if applied.items.len() - before == marked.len() {
+                break;
+            }
+            sleep(BETWEEN_ROUNDS).await;
+        }
+        Ok(applied)
+    }
+}
+
+/// The FROM and WHERE for the letters `l` that still have this job's mark.
+fn marked_by(job: i64) -> String {
+    format!(
+        "FROM idem_job_letters AS j JOIN idem_dead_letters AS l ON l.id = j.letter WHERE j.job = {job} AND {IS_MARKED}"
+    )
+}
+
+/// Returns the letters that it has unmarked.
+async fn unmark<DB: Backend>(
+    conn: &mut DB::Connection,
+    job: i64,
+    chunk: &[i64],
+    recorder: &Recorder<'_>,
+) -> sqlx::Result<Vec<i64>> {
+    let locked = lock::<DB>(conn, chunk).await?;
+    // A letter that was waiting waits again, provided that an earlier version is still there to wake it.
+    let idle = format!(
+        "SELECT l.id, CASE WHEN j.state = 'waiting' AND EXISTS (SELECT 1 FROM idem_dead_letters AS e \
+           WHERE e.consumer = l.consumer AND e.message_id = l.message_id AND e.version < l.version \
+           AND e.state <> 'archived' AND (e.state <> 'replay' OR e.crashes = 0)) THEN 'waiting' ELSE 'dead' END \
+         {} AND {} AND l.crashes = 0",
+        marked_by(job),
+        one_of("j.letter", chunk)
+    );
+    let rows = DB::query(conn, idle).await?.rows;
+    let idle: sqlx::Result<Vec<_>> = rows.iter().map(|row| Ok((row.number(0)?, row.text(1)?))).collect();
+    let idle = idle?;
+    for state in ["dead", "waiting"] {
+        let letters = one_of("id", idle.iter().filter(|it| it.1 == state).map(|it| it.0));
+        let unmark = format!("SET state = '{state}', revision = revision + 1, rate = NULL");
+        DB::query(
+            conn,
+            format!("UPDATE idem_dead_letters {unmark} WHERE {letters} AND id > 0"),
+        )
+        .await?;
+    }
+    let ids: Vec<i64> = idle.into_iter().map(|(id, _)| id).collect();
+    DB::query(conn, set_outcome(job, &ids, "unmarked")).await?;
+    let subjects = locked.into_iter().filter(|(letter, _)| ids.contains(&letter.id));
+    let subjects: Vec<_> = subjects.map(|(_, subject)| subject).collect();
+    recorder.write::<DB>(conn, Action::Unmark, &subjects).await?;
+    Ok(ids)
+}
