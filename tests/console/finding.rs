@@ -211,7 +211,7 @@ async fn a_read_only_console_needs_only_the_right_to_read() {
     };
     store.execute(&grant).await;
     let url = match url.split_once("://").zip(url.split_once('@')) {
-        Some(((scheme, _), (_, rest))) => format!("{scheme}://{user}:secret@{rest}"),
+        Some(((driver, _), (_, rest))) => format!("{driver}://{user}:secret@{rest}"),
         None => url.replace("mode=rwc", "mode=ro"),
     };
     let pool = sqlx::Pool::<Db>::connect(&url).await.unwrap();

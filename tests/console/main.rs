@@ -25,31 +25,31 @@ mod stories;
 #[path = "."]
 mod postgres {
     type Db = sqlx::Postgres;
+    mod balanced;
     mod changes;
     mod finding;
     mod jobs;
     mod operations;
-    mod replicas;
 }
 
 #[path = "."]
 mod mysql {
     type Db = sqlx::MySql;
+    mod balanced;
     mod changes;
     mod finding;
     mod jobs;
     mod operations;
-    mod replicas;
 }
 
 #[path = "."]
 mod sqlite {
     type Db = sqlx::Sqlite;
+    mod balanced;
     mod changes;
     mod finding;
     mod jobs;
     mod operations;
-    mod replicas;
 }
 
 /// Waits until the condition holds.
