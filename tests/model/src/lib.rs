@@ -37,6 +37,7 @@ pub mod letters;
 pub mod outbox;
 mod properties;
 mod protocol;
+pub mod replicas;
 mod state;
 
 use stateright::{Model, Property};

@@ -7,6 +7,7 @@ mod groups;
 mod inbox;
 mod letters;
 mod outbox;
+mod replicas;
 
 use std::collections::{HashSet, VecDeque};
 use std::fmt::Debug;
