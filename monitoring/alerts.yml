@@ -156,10 +156,77 @@ groups:
           summary: "Messages wait for {{ $labels.consumer }} of {{ $labels.job }}, and nothing moves"
           description: Its `control().health()` says why, and since when. A restart ends no outage.
 
+      # A loss is often found before the first scrape, so a counter would never be seen to rise.
       - alert: IdemBrokerDroppedMessages
-        expr: sum by (job, consumer) (increase(idem_consumer_losses_total[1h])) > 0
+        expr: time() - max by (job, consumer) (max_over_time(idem_consumer_last_loss_timestamp_seconds[1h])) < 3600
         labels:
           severity: critical
         annotations:
           summary: "The broker has dropped messages that {{ $labels.consumer }} of {{ $labels.job }} never handled"
           description: The event "the broker has dropped messages" names them. Publish them again, and raise the retention.
+
+      - alert: IdemBacklogOld
+        expr: max by (job, consumer) (idem_consumer_oldest_seconds) > 900
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.consumer }} works on a message that was sent {{ $value | humanizeDuration }} ago"
+          description: Run `idem status`. If the consumer is healthy and only busy, run more processes.
+
+      - alert: IdemBacklogLarge
+        expr: max by (job, consumer) (idem_consumer_backlog) > 10000
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} messages wait at the broker for {{ $labels.consumer }}"
+          description: Run `idem status`. A broker drops messages that outlast its retention.
+
+      - alert: IdemInboxBehind
+        expr: max by (job) (idem_inbox_overdue_seconds) > 300
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A message in the inbox of {{ $labels.job }} has been due for {{ $value | humanizeDuration }}"
+          description: Run `idem status` and `idem inbox status`.
+
+      - alert: IdemEffectsUnsettled
+        expr: max by (job, status) (idem_effects_unsettled) > 0
+        for: 15m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} effects of {{ $labels.job }} are {{ $labels.status }}"
+          description: A customer may have been charged for nothing. Run `idem effects list`, and settle them.
+
+      - alert: IdemPaused
+        expr: max by (job, consumer) (idem_consumer_paused) > 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.consumer }} of {{ $labels.job }} is still paused"
+          description: Run `idem status` to see who has paused it and why, and `idem resume` to end that.
+
+      - alert: IdemReplicaProblem
+        expr: max by (job, kind) (idem_replicas_problems) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The replicas on the database of {{ $labels.job }} have a problem: {{ $labels.kind }}"
+          description: Run `idem status`. If a process is gone on purpose, run `idem dismiss`.
+
+      # When the last process has gone, nothing reports that. This alert ends after an hour.
+      - alert: IdemConsumerGone
+        expr: |
+          group by (job, consumer) (max_over_time(idem_consumer_connected[1h]))
+            unless group by (job, consumer) (idem_consumer_connected)
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No process of {{ $labels.job }} runs {{ $labels.consumer }} any more"
+          description: Start the service again, unless you have removed the consumer.

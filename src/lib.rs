@@ -64,6 +64,11 @@ chapter! {
     pub use idem_runtime::outbox::*;
 }
 chapter! {
+    replicas,
+    #[cfg(feature = "outbox")]
+    pub use idem_runtime::replicas::*;
+}
+chapter! {
     retention,
     pub use idem_runtime::retention::*;
     // By name, because the glob loses their feature's badge on docs.rs.
@@ -110,7 +115,7 @@ pub mod guide {
 #[cfg(doc)]
 mod chapters {
     pub(crate) use crate::guide::{self as index, *};
-    pub(crate) use crate::{arguments, clusters, effects, failures, inbox, outbox, retention};
+    pub(crate) use crate::{arguments, clusters, effects, failures, inbox, outbox, replicas, retention};
 }
 
 #[doc(hidden)]

@@ -5,6 +5,7 @@ mod dead;
 mod effects;
 mod inbox;
 mod outbox;
+mod pause;
 mod prune;
 mod time;
 
@@ -21,6 +22,7 @@ pub(crate) use dead::{DeadAction, DiscardArgs, FilterArgs, ReplayArgs, ShowArgs}
 pub(crate) use effects::{EffectsAction, ListArgs, SettleArgs};
 pub(crate) use inbox::{InboxAction, MessageChangeArgs, SendArgs};
 pub(crate) use outbox::{EventChangeArgs, EventFilterArgs, OutboxAction};
+pub(crate) use pause::PauseArgs;
 pub(crate) use prune::{PruneArgs, WindowArgs};
 pub(crate) use time::Moment;
 
@@ -122,6 +124,9 @@ pub(crate) enum Command {
         /// The optional table for the last errors of messages that are being retried
         #[arg(long, conflicts_with_all = ["by_day", "upgrade", "archive", "letters", "outbox", "history", "inbox", "jobs"])]
         errors: bool,
+        /// The optional tables through which a service's replicas know of each other
+        #[arg(long, conflicts_with_all = ["by_day", "upgrade", "archive", "letters", "outbox", "history", "inbox", "jobs", "errors"])]
+        replicas: bool,
     },
 
     /// Create the table of claims, or upgrade it
@@ -151,9 +156,9 @@ pub(crate) enum Command {
     /// Each change is logged on stderr. It runs until it is stopped.
     Console(ConsoleArgs),
 
-    /// Show what needs attention, and how many claims each consumer has
+    /// Show what needs attention, which processes run, and how many claims each consumer has
     ///
-    /// First come dead letters, effects in doubt, a stuck outbox and, unless the tables are large, the errors of
+    /// First come stalls, dead letters, effects in doubt, a stuck outbox and, unless the tables are large, the errors of
     /// `doctor`. They do not change the exit code. Numbers for a large table are estimated and marked with `~`; `?` means
     /// that there is no estimate. Never makes a consumer wait. Duplicates leave no trace, so they are not counted.
     Status {
@@ -163,6 +168,33 @@ pub(crate) enum Command {
         /// Estimate even a small table
         #[arg(long, conflicts_with = "exact")]
         estimate: bool,
+    },
+
+    /// Pause a consumer, or one of its handlers, on every replica
+    ///
+    /// Within five seconds, no delivery and no replay starts any more. The pause lasts until `idem resume`, also across
+    /// restarts. It only stops the processes that `idem status` lists. Without an inbox, a paused handler's messages wait as
+    /// letters that are marked for replay; if they have an order, they hold up the whole consumer instead.
+    #[command(after_help = "Example:\n  idem pause orders --handler mail --why 'wrong template, see the incident'")]
+    Pause {
+        #[command(flatten)]
+        target: PauseArgs,
+        /// The reason, for whoever finds the pause
+        #[arg(long, value_name = "TEXT", default_value = "")]
+        why: String,
+    },
+
+    /// End a pause
+    Resume(PauseArgs),
+
+    /// Forget the processes that have stopped or fallen silent
+    ///
+    /// Use this after you have removed a service or a consumer on purpose, or rolled back a deploy. The other replicas then
+    /// stop keeping messages for the handlers of those processes. What they have kept so far stays.
+    Dismiss {
+        /// Only the processes of this service
+        #[arg(long, value_name = "NAME")]
+        service: Option<String>,
     },
 
     /// Show the claim of a message: when it was processed, and what was stored

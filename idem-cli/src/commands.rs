@@ -15,6 +15,7 @@ mod inbox;
 mod man;
 mod migrate;
 mod outbox;
+mod pause;
 mod prune;
 mod schema;
 mod send;
@@ -46,12 +47,14 @@ pub(crate) async fn run(cli: Cli) -> Result<Report, Failure> {
             inbox,
             jobs,
             errors,
+            replicas,
         } => {
             let chosen = [
                 (jobs, Part::Jobs),
                 (errors, Part::Errors),
                 (history, Part::History),
                 (inbox, Part::Inbox),
+                (replicas, Part::Replicas),
                 (letters, Part::Letters),
                 (outbox, Part::Outbox),
                 (by_day, Part::ByDay),
@@ -110,6 +113,9 @@ async fn dispatch<DB: Backend>(database: &Database<DB>, command: Command, is_jso
         } => migrate::run(database, by_day, [letters, outbox, inbox]).await,
         Command::Console(args) => console::run(database, &args, is_json).await,
         Command::Status { exact, estimate } => status::run(database, exact, estimate).await,
+        Command::Pause { target, why } => pause::pause(database, &target, &why).await,
+        Command::Resume(target) => pause::resume(database, &target).await,
+        Command::Dismiss { service } => pause::dismiss(database, service.as_deref()).await,
         Command::Show(args) => claim::show(database, &args).await,
         Command::Forget { claim, yes } => forget::run(database, &claim, yes).await,
         Command::Erase(args) => erase::run(database, &args).await,

@@ -7,15 +7,16 @@ use idem::doctor::Report;
 use idem::effects::Ledger;
 use idem::failures::{Filter, Letter};
 use idem::operator::{Actions, Operator, Rate};
+use idem::replicas::Replicas;
 use idem::{Backend, DeadLetters, Outbox};
 use sqlx::Pool;
 use tokio::sync::Semaphore;
 
-use crate::cache::{Cache, Pace};
+use crate::cache::{Cache, Latest, Pace};
 use crate::log::Log;
 use crate::loops::Loops;
 use crate::problem::Problem;
-use crate::summary::Concern;
+use crate::summary::Tables;
 use crate::visit::{Mode, Visit};
 
 /// How many pages may query at once. The pool may be a service's, whose deliveries need its connections.
@@ -26,6 +27,14 @@ const CONCERNS: Pace = Pace {
     shortest: Duration::from_secs(4),
     longest: Duration::from_secs(30),
     timeout: Duration::from_secs(20),
+};
+
+/// Each page reads anew, so that it shows a pause that was made through another replica.
+const REPLICAS: Pace = Pace {
+    factor: 0,
+    shortest: Duration::ZERO,
+    longest: Duration::from_secs(1),
+    timeout: Duration::from_secs(10),
 };
 
 const RATES: Pace = Pace {
@@ -51,7 +60,8 @@ pub(crate) struct App<DB: Backend> {
     pub(crate) mode: Mode,
     pub(crate) loops: Option<Arc<dyn Loops>>,
     pub(crate) log: Log,
-    pub(crate) concerns: Cache<Vec<Concern>>,
+    pub(crate) concerns: Cache<Tables>,
+    replicas: Cache<Replicas>,
     pub(crate) rates: Cache<Vec<Rate>>,
     pub(crate) doctor: Cache<Report>,
     pub(crate) turns: Semaphore,
@@ -69,10 +79,16 @@ impl<DB: Backend> App<DB> {
             loops: None,
             log: Log::default(),
             concerns: Cache::new(CONCERNS),
+            replicas: Cache::new(REPLICAS),
             rates: Cache::new(RATES),
             doctor: Cache::new(DOCTOR),
             turns: Semaphore::new(PAGES_AT_ONCE),
         }
+    }
+
+    pub(crate) async fn read_replicas(&self) -> Latest<Replicas> {
+        let pool = self.pool.clone();
+        self.replicas.get(async move { Ok(Replicas::read(&pool).await?) }).await
     }
 
     /// The first letters of a filter that names a message.

@@ -76,7 +76,7 @@ async fn answer<DB: Backend>(app: Arc<App<DB>>, visit: Visit, is_change: bool) -
     // These two wait for no turn, so that they work while the database hangs.
     match (is_change, &path[..]) {
         (false, []) => return overview::show(&app, &visit).await,
-        (true, ["loops"]) => return overview::set_paused(&app, &visit),
+        (true, ["loops"]) => return overview::pause::of_loop(&app, &visit).await,
         _ => {}
     }
     let _turn = timeout(TIMEOUT, app.turns.acquire())
@@ -95,6 +95,7 @@ async fn answer<DB: Backend>(app: Arc<App<DB>>, visit: Visit, is_change: bool) -
 fn read<'a, DB: Backend>(app: &'a App<DB>, visit: &'a Visit, path: &[&str]) -> Option<BoxFuture<'a, Answer>> {
     Some(match *path {
         ["message"] => message::show(app, visit).boxed(),
+        ["pause"] => async { overview::pause::ask(visit) }.boxed(),
         ["message", "erase"] => message::erase::ask(app, visit).boxed(),
         ["letters"] => letters::list::show(app, visit).boxed(),
         ["letters", "replay"] => letters::bulk::ask(app, visit, false).boxed(),
@@ -120,6 +121,9 @@ fn read<'a, DB: Backend>(app: &'a App<DB>, visit: &'a Visit, path: &[&str]) -> O
 
 fn change<'a, DB: Backend>(app: &'a Arc<App<DB>>, visit: &'a Visit, path: &[&str]) -> Option<BoxFuture<'a, Answer>> {
     Some(match *path {
+        ["pause"] => overview::pause::submit(app, visit).boxed(),
+        ["resume"] => overview::pause::resume(app, visit).boxed(),
+        ["dismiss"] => overview::pause::dismiss(app, visit).boxed(),
         ["message", "erase"] => message::erase::submit(app, visit).boxed(),
         ["letters", "replay"] => letters::bulk::start(app, visit, false).boxed(),
         ["letters", "drop"] => letters::bulk::start(app, visit, true).boxed(),

@@ -1,11 +1,14 @@
 //! Finds what needs a person, for the overview and for `idem status`.
 
+pub(crate) mod replicas;
+
 use std::time::Duration;
 
 use idem::doctor::{Report, Severity};
 use idem::effects::{Ledger, Status};
 use idem::failures::Backlog;
 use idem::operator::Operator;
+use idem::replicas::Replicas;
 use idem::{Backend, DeadLetters, Outbox, inbox};
 use sqlx::Pool;
 
@@ -17,7 +20,8 @@ use crate::text::{self, MOST_COUNTED, at_least, count};
 #[non_exhaustive]
 pub struct Concern {
     /// `letters`, `marked_letters`, `no_replayer`, `uncertain_effects`, `too_old_effects`, `stranded_effects`,
-    /// `dead_events`, `refused_events`, `no_relay`, `outbox_lag`, `inbox_outage`, `inbox_lag`, `doctor` or `unreadable`.
+    /// `dead_events`, `refused_events`, `no_relay`, `outbox_lag`, `inbox_outage`, `inbox_lag`, `stalled`,
+    /// `loss`, `no_process`, `silent_process`, `paused`, `unhandled`, `doctor` or `unreadable`.
     pub kind: &'static str,
     /// How many letters, effects, events or messages it is about, if that is known.
     pub count: Option<u64>,
@@ -27,6 +31,8 @@ pub struct Concern {
     pub what: String,
     /// What to do next.
     pub next_step: String,
+    /// The error behind it, if that is known. It may quote a message.
+    pub cause: Option<String>,
     /// The command that shows more.
     pub command: &'static str,
     /// The console's page that shows more, and the label of its link.
@@ -56,6 +62,7 @@ impl Concern {
             may_be_more: false,
             what,
             next_step: next_step.to_owned(),
+            cause: None,
             command: "idem doctor",
             page: None,
         }
@@ -70,34 +77,97 @@ impl Concern {
         }
     }
 
+    fn because(self, cause: Option<String>) -> Self {
+        Self { cause, ..self }
+    }
+
     fn shown_by(self, command: &'static str, page: &'static str, label: &'static str) -> Self {
         let page = Some((page, label));
         Self { command, page, ..self }
     }
 }
 
-/// What needs a person among the effects, the dead letters, the inbox and the outbox. Letters are counted up to 10,000 for each
-/// consumer. The doctor is not asked, since that can take long: see [`Concern::of_report`].
+/// What needs a person among the processes, the effects, the dead letters, the inbox and the outbox. Letters are counted up
+/// to 10,000 for each consumer. The doctor is not asked, since that can take long: see [`Concern::of_report`].
 ///
 /// A feature whose tables do not exist has no concerns. A failure to read is itself a concern.
 pub async fn concerns<DB: Backend>(pool: &Pool<DB>) -> Vec<Concern> {
-    match Operator::new(pool).shape().await {
-        Ok(shape) if shape.missing_columns.is_empty() => {}
-        Ok(shape) => return vec![Concern::of_problem(&Problem::no_claims(&shape.place))],
-        Err(error) => return vec![Concern::of_problem(&error.into())],
+    let tables = Tables::read(pool).await;
+    tables.concerns(&Replicas::read(pool).await.map_err(Problem::from))
+}
+
+/// The part of the overview that takes longer to read the larger the tables are.
+#[derive(Default)]
+pub(crate) struct Tables {
+    concerns: Vec<Concern>,
+    pub(crate) inbox: Vec<inbox::Group>,
+    /// An error of each group that waits for an outage.
+    outages: Vec<Option<String>>,
+    letters: Vec<Backlog>,
+}
+
+impl Tables {
+    pub(crate) async fn read<DB: Backend>(pool: &Pool<DB>) -> Self {
+        let mut tables = Self::default();
+        match Operator::new(pool).shape().await {
+            Ok(shape) if shape.missing_columns.is_empty() => {
+                let effects = Ledger::new(pool).counts().await.map(|counts| of_effects(&counts));
+                let letters = tables.read_letters(&DeadLetters::new(pool)).await;
+                let inbox = tables.read_inbox(pool).await.map(|()| Vec::new());
+                let outbox = Outbox::new(pool).status().await.map(of_outbox);
+                for part in [effects, letters, inbox, outbox] {
+                    match if_used(part) {
+                        Ok(concerns) => tables.concerns.extend(concerns.unwrap_or_default()),
+                        Err(problem) => tables.concerns.push(Concern::of_problem(&problem)),
+                    }
+                }
+            }
+            Ok(shape) => tables.concerns = vec![Concern::of_problem(&Problem::no_claims(&shape.place))],
+            Err(error) => tables.concerns = vec![Concern::of_problem(&error.into())],
+        }
+        tables
     }
-    let effects = Ledger::new(pool).counts().await.map(|counts| of_effects(&counts));
-    let letters = of_letters(&DeadLetters::new(pool)).await;
-    let outbox = Outbox::new(pool).status().await.map(of_outbox);
-    let inbox = inbox::Filter::all().groups(pool).await;
-    let inbox = inbox.map(|groups| groups.iter().filter_map(of_inbox).collect());
-    let each = [effects, letters, inbox, outbox]
-        .into_iter()
-        .flat_map(|part| match if_used(part) {
-            Ok(concerns) => concerns.unwrap_or_default(),
-            Err(problem) => vec![Concern::of_problem(&problem)],
-        });
-    each.collect()
+
+    async fn read_letters<DB: Backend>(&mut self, letters: &DeadLetters<DB>) -> Result<Vec<Concern>, idem::Error> {
+        self.letters = letters.backlog(MOST_COUNTED).await?;
+        of_letters(letters, &self.letters).await
+    }
+
+    async fn read_inbox<DB: Backend>(&mut self, pool: &Pool<DB>) -> Result<(), idem::Error> {
+        for group in inbox::Filter::all().groups(pool).await? {
+            let error = match (&group.handler, group.state) {
+                (Some(handler), inbox::State::Outage) => {
+                    let filter = inbox::Filter::all().queue(&group.queue).handler(handler);
+                    let entries = filter.state(group.state).list(pool, 20).await?;
+                    entries.into_iter().find_map(|entry| entry.error)
+                }
+                _ => None,
+            };
+            self.outages.push(error);
+            self.inbox.push(group);
+        }
+        Ok(())
+    }
+
+    /// These concerns, after those of the processes.
+    pub(crate) fn concerns(&self, replicas: &Result<Replicas, Problem>) -> Vec<Concern> {
+        let none = Replicas::default();
+        let is_unreadable = self.concerns.iter().any(|concern| concern.kind == "unreadable");
+        let problem = replicas.as_ref().err().filter(|_| !is_unreadable);
+        let replicas = replicas.as_ref().unwrap_or(&none);
+        let mut all = Vec::from_iter(problem.map(Concern::of_problem));
+        all.extend(replicas::concerns(replicas));
+        let unhandled = replicas.unhandled(&self.inbox, &self.letters);
+        all.extend(unhandled.iter().map(replicas::of_unhandled));
+        all.extend(self.concerns.iter().cloned());
+        for (group, cause) in self.inbox.iter().zip(&self.outages) {
+            let is_unhandled = unhandled.iter().any(|it| Some(&it.handler) == group.handler.as_ref());
+            if !is_unhandled && !replicas.pauses_group(group) {
+                all.extend(of_inbox(group).map(|concern| concern.because(cause.clone())));
+            }
+        }
+        all
+    }
 }
 
 fn of_effects(counts: &[(Status, u64)]) -> Vec<Concern> {
@@ -140,8 +210,8 @@ fn of_effects(counts: &[(Status, u64)]) -> Vec<Concern> {
     found.collect()
 }
 
-async fn of_letters<DB: Backend>(letters: &DeadLetters<DB>) -> Result<Vec<Concern>, idem::Error> {
-    let (backlogs, mut concerns) = (letters.backlog(MOST_COUNTED).await?, Vec::new());
+async fn of_letters<DB: Backend>(letters: &DeadLetters<DB>, backlogs: &[Backlog]) -> Result<Vec<Concern>, idem::Error> {
+    let mut concerns = Vec::new();
     let total = |of: fn(&Backlog) -> [u64; 2]| {
         let counts = || backlogs.iter().flat_map(of);
         (counts().sum(), counts().any(|count| count == u64::from(MOST_COUNTED)))

@@ -36,6 +36,8 @@ pub(crate) const INBOX: &str = "idem_inbox";
 pub struct Capabilities {
     /// The broker's name as OpenTelemetry's `messaging.system`.
     pub(crate) system: &'static str,
+    /// Tells the consumer's queue from others on the same kind of broker. Replicas have to agree on it, so it has no address.
+    pub(crate) queue: String,
     pub(crate) producer_id: bool,
     pub(crate) position: bool,
     /// Whether the broker's users expect messages with the same key in order.

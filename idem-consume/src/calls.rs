@@ -54,6 +54,8 @@ pub(crate) enum Obstacle {
     Lookup,
     /// It is paused for an outage.
     Pause,
+    /// An operator has paused it.
+    Operator,
 }
 
 /// A dead letter that the loop has to store, because no handler has.

@@ -341,6 +341,8 @@ impl Consumer {
                 long_wait: LONG_WAIT,
                 #[cfg(feature = "service")]
                 waits: std::sync::OnceLock::new(),
+                #[cfg(feature = "service")]
+                peers: std::sync::OnceLock::new(),
             }),
         })
     }

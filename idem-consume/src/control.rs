@@ -22,13 +22,15 @@ pub struct Control(pub(crate) Arc<Status>);
 impl Control {
     /// Finishes the running deliveries, and disconnects. The other messages go back to the broker, where other
     /// processes can get them. The pause is complete once [`Health::is_connected`] is false.
+    ///
+    /// This pauses only this process, and ends with it. The console and `idem pause` pause all replicas of a service.
     pub fn pause(&self) {
-        self.0.paused.send_replace(true);
+        self.0.paused.send_modify(|paused| paused.here = true);
     }
 
-    /// Connects again after a pause.
+    /// Connects again after a [`pause`](Self::pause), unless an operator has paused all replicas.
     pub fn resume(&self) {
-        self.0.paused.send_replace(false);
+        self.0.paused.send_modify(|paused| paused.here = false);
     }
 
     /// How the consumer is doing. The answer needs neither a server nor the loop, so it comes even if these hang.
@@ -60,7 +62,7 @@ impl fmt::Debug for Control {
 pub struct Health {
     /// Whether the consumer has a connection to the broker.
     pub is_connected: bool,
-    /// Whether the consumer has been told to pause.
+    /// Whether the consumer has been told to pause, in this process or on all replicas.
     pub is_paused: bool,
     /// How many messages are running, or waiting for their turn or their next attempt.
     pub unsettled: usize,
@@ -93,13 +95,28 @@ impl Health {
 /// The state that the loop, its sessions and every `Control` share.
 pub(crate) struct Status {
     pub(crate) consumer: String,
-    pub(crate) paused: watch::Sender<bool>,
+    pub(crate) paused: watch::Sender<Paused>,
     pub(crate) meters: Meters,
     pub(crate) progress: Progress,
     pub(crate) deadline: Arc<Deadline>,
     /// Set by a service. A consumer without one leaves the logging of failures to its closure.
     pub(crate) failures: OnceLock<FailureLog>,
     notes: Mutex<Notes>,
+}
+
+/// Who has paused the consumer.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Paused {
+    /// The program, in this process.
+    pub(crate) here: bool,
+    /// An operator, on all replicas.
+    pub(crate) everywhere: bool,
+}
+
+impl Paused {
+    pub(crate) fn is_any(self) -> bool {
+        self.here || self.everywhere
+    }
 }
 
 struct Notes {
@@ -111,12 +128,14 @@ struct Notes {
     last_loss: Option<Condition>,
     last_error: Option<Condition>,
     findings: Vec<Finding>,
+    /// What the broker has last said in this session.
+    backlog: Option<u64>,
 }
 
 impl Status {
     pub(crate) fn new(consumer: String) -> Self {
         Self {
-            paused: watch::Sender::new(false),
+            paused: watch::Sender::default(),
             meters: Meters::new(&consumer),
             progress: Progress::default(),
             deadline: Arc::default(),
@@ -128,6 +147,7 @@ impl Status {
                 last_loss: None,
                 last_error: None,
                 findings: Vec::new(),
+                backlog: None,
             }),
             consumer,
         }
@@ -146,7 +166,7 @@ impl Status {
 
     pub(crate) fn health(&self) -> Health {
         let (notes, meters) = (self.notes(), &self.meters);
-        let (is_connected, is_paused) = (meters.connected.get() == 1, *self.paused.borrow());
+        let (is_connected, is_paused) = (meters.connected.get() == 1, self.paused.borrow().is_any());
         let impairment = notes.impairments.iter().find_map(Weak::upgrade);
         let stall = match (notes.stall_after, impairment) {
             (None, _) => Some(Condition::new("the consumer is not running", notes.changed)),
@@ -191,6 +211,9 @@ impl Status {
         let _running = Running(self);
         loop {
             self.meters.stalled.set(!self.health().is_healthy());
+            self.meters
+                .oldest
+                .set_to(self.progress.oldest().unwrap_or_default().as_secs());
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }
@@ -203,6 +226,17 @@ impl Status {
     pub(crate) fn set_connected(&self, is_connected: bool) {
         self.meters.connected.set(is_connected);
         self.notes().changed = SystemTime::now();
+        self.set_backlog(None);
+    }
+
+    pub(crate) fn set_backlog(&self, backlog: Option<u64>) {
+        self.meters.backlog.set_to(backlog.unwrap_or(0));
+        self.notes().backlog = backlog;
+    }
+
+    #[cfg(feature = "service")]
+    pub(crate) fn backlog(&self) -> Option<u64> {
+        self.notes().backlog
     }
 
     pub(crate) fn lose_acknowledgement(&self) {
@@ -231,6 +265,9 @@ impl Status {
         let loss: String = what.into();
         announce!(ERROR, "the broker has dropped messages", consumer, loss);
         self.meters.losses.increment();
+        self.meters
+            .last_loss
+            .set_to(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
         self.notes().last_loss = Some(Condition::new(loss, SystemTime::now()));
     }
 

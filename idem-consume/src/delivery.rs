@@ -1,14 +1,15 @@
 //! One message, from its arrival until the broker may forget it, or has it back.
 
+mod call;
+#[cfg(feature = "service")]
+mod handover;
 #[cfg(feature = "service")]
 mod waiting;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use futures_util::FutureExt as _;
 use idem::delivery::Workers;
-use idem::error::Marked;
 use idem::failures::{ID_HEADER, Reason};
 use idem::{Backend, Policy, Received, Verdict};
 use tokio::sync::mpsc;
@@ -17,10 +18,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admission::{Call, Gate, KeyPermit, LONGEST_PAUSE, Permits, next_pause};
 use crate::broker::{Incoming, Letter};
-use crate::calls::{HandlerCall, Route, Target, Unstored, combine};
+use crate::calls::{HandlerCall, Obstacle, Route, Unstored};
 use crate::error::{Error, describe};
-use crate::handler::{Aborted, Handler, Judged};
-use crate::message::Message;
+use crate::handler::Judged;
 use crate::origin;
 use crate::place::Place;
 use crate::progress::{Phase, Tracked};
@@ -48,6 +48,9 @@ pub(crate) struct Shared<DB: Backend> {
     /// Set by a service, for a consumer with an inbox.
     #[cfg(feature = "service")]
     pub(crate) waits: std::sync::OnceLock<Arc<crate::waits::Waits<DB>>>,
+    /// Set by a service.
+    #[cfg(feature = "service")]
+    pub(crate) peers: std::sync::OnceLock<Arc<crate::peers::Peers>>,
 }
 
 /// Settles the message, unless it is cancelled first. The message keeps its key's permit until then.
@@ -75,6 +78,10 @@ pub(crate) async fn deliver<DB: Backend>(
             failures,
         },
         tracked,
+        #[cfg(feature = "service")]
+        key: key_permit.as_ref().map(|permit| permit.key.clone()),
+        #[cfg(feature = "service")]
+        paused: Vec::new(),
         key_permit,
         opened: None,
         is_copy: incoming.origin.copy_for.is_some(),
@@ -100,20 +107,18 @@ pub(crate) async fn deliver<DB: Backend>(
     if let Some(key_permit) = delivery.key_permit {
         key_permit.wait().await;
     }
+    #[cfg(feature = "service")]
+    if let Some(handler) = &copy_for
+        && delivery.takes_copy(handler).await.is_none()
+    {
+        return;
+    }
     match routed {
         Ok((id, targets)) => {
             let calls = targets.into_iter().map(HandlerCall::new).collect();
             delivery.attempts(id.into(), calls).await
         }
-        Err(reason) => {
-            delivery.log(None, &reason, DEAD_LETTER);
-            let letter = Unstored {
-                consumer: copy_for,
-                received: delivery.received_for_letter(),
-                reason: reason.clone(),
-            };
-            delivery.dead_letter(&reason, vec![letter]).await
-        }
+        Err(reason) => delivery.refuse(copy_for, reason).await,
     };
 }
 
@@ -148,6 +153,12 @@ struct Delivery<'a, DB: Backend> {
     opened: Option<Arc<Opened>>,
     /// Whether the message comes from the inbox, where it has waited for one handler.
     is_copy: bool,
+    /// The key that orders the message.
+    #[cfg(feature = "service")]
+    key: Option<Vec<u8>>,
+    /// The handlers that are paused, and get the message as a letter.
+    #[cfg(feature = "service")]
+    paused: Vec<&'static str>,
 }
 
 /// The methods return `None` if the message was cancelled, or has gone back to the inbox.
@@ -164,17 +175,20 @@ impl<DB: Backend> Delivery<'_, DB> {
             let (pass, share) = self
                 .unless_cancelled(gate.enter(call, self.count.attempt > 1 || self.is_copy))
                 .await??;
+            #[cfg(feature = "service")]
+            self.until_unpaused().await?;
             self.tracked.enter(Phase::Running);
             let place = Place::new(&gate.limit, pass);
             let judged = self.call_unless_cancelled(&id, &mut calls, &place).await?;
             #[cfg(feature = "service")]
             let judged = self.wait_in_inbox(&id, &mut calls, judged, first_refused).await?;
             let Judged { verdict, error, .. } = judged;
+            let is_paused = calls.iter().any(|call| call.obstacle == Some(Obstacle::Operator));
             match verdict {
                 Verdict::Redeliver {
                     after,
                     reason: Reason::Outage,
-                } => gate.close_for(after, call),
+                } if !is_paused => gate.close_for(after, call),
                 Verdict::Acknowledge { .. } => gate.open(),
                 _ => {}
             }
@@ -186,6 +200,8 @@ impl<DB: Backend> Delivery<'_, DB> {
                     reason: Reason::GivenUp,
                 }
                 | Verdict::DeadLetter { .. } => {
+                    #[cfg(feature = "service")]
+                    self.hand_over().await?;
                     let unstored = calls.into_iter().filter_map(HandlerCall::into_unstored);
                     return self.dead_letter(&error, unstored.collect()).await;
                 }
@@ -216,62 +232,29 @@ impl<DB: Backend> Delivery<'_, DB> {
             self.unless_cancelled(sleep(after)).await?;
             self.received = self.received_anew();
         }
+        #[cfg(feature = "service")]
+        self.hand_over().await?;
         self.acknowledge().await;
         Some(())
     }
 
-    /// Calls the handlers. After a cancellation, one that is at work may finish, but not one that waits for its turn.
-    async fn call_unless_cancelled(
-        &mut self,
-        id: &Arc<str>,
-        calls: &mut [HandlerCall<DB>],
-        place: &Arc<Place>,
-    ) -> Option<Judged> {
-        let cancelled = self.cancelled.clone();
-        tokio::select! {
-            biased;
-            judged = self.call_all(id, calls, place) => Some(judged),
-            () = cancelled.cancelled().then(|()| place.until_queued()) => None,
-        }
-    }
-
-    /// Calls each handler that is due, whatever has become of the others.
-    async fn call_all(&mut self, id: &Arc<str>, calls: &mut [HandlerCall<DB>], place: &Arc<Place>) -> Judged {
-        for call in &mut *calls {
-            if call.is_due() {
-                #[cfg(feature = "service")]
-                if self.is_paused(call) {
-                    continue;
-                }
-                let message = Message {
-                    id: Arc::clone(id),
-                    received: self.received_by(&call.target),
-                    workers: self.shared.workers.clone(),
-                    opened: self.opened.clone(),
-                };
-                let judged = self.call(&call.target.handler, &message, place).await;
-                self.log_failure(&call.target, &judged, &message);
-                #[cfg(feature = "service")]
-                self.note_outage(call, &judged);
-                call.ended(judged, message.received);
+    /// Makes a dead letter of a message that reaches no handler here, unless another version has one for it.
+    async fn refuse(&self, consumer: Option<String>, reason: String) -> Option<()> {
+        #[cfg(feature = "service")]
+        {
+            self.until_unpaused().await?;
+            if self.hand_over().await? {
+                self.acknowledge().await;
+                return Some(());
             }
         }
-        combine(calls)
-    }
-
-    /// Logs a failed call. A wait for another delivery, or for an earlier version, is no failure.
-    fn log_failure(&self, target: &Target<DB>, judged: &Judged, message: &Message<DB>) {
-        let next = match (judged.verdict, judged.verdict.reason()) {
-            (_, Reason::Done | Reason::InFlight | Reason::Early) => return,
-            (_, Reason::Outage) => "waits for the outage to end",
-            (Verdict::Redeliver { .. }, _) => "is tried again",
-            _ => DEAD_LETTER,
+        self.log(None, &reason, DEAD_LETTER);
+        let letter = Unstored {
+            consumer,
+            received: self.received_for_letter(),
+            reason: reason.clone(),
         };
-        self.log(
-            target.consumer(),
-            message.last_failure().as_deref().unwrap_or(&judged.error),
-            next,
-        );
+        self.dead_letter(&reason, vec![letter]).await
     }
 
     fn log(&self, consumer: Option<&str>, error: &str, next: &str) {
@@ -282,16 +265,6 @@ impl<DB: Backend> Delivery<'_, DB> {
         }
     }
 
-    /// A routed handler gets a delivery of its own, whose headers lead the replay of its letter back to it alone.
-    fn received_by(&self, target: &Target<DB>) -> Received {
-        let Some(declared) = target.declared else {
-            return self.received.clone();
-        };
-        self.received_anew()
-            .header(origin::LOOP, self.shared.settlement.status.consumer.as_str())
-            .header(origin::HANDLER, declared.name)
-    }
-
     /// The letter of a copy is only for that copy's handler, because the others have had the message.
     fn received_for_letter(&self) -> Received {
         if !self.is_copy {
@@ -300,77 +273,12 @@ impl<DB: Backend> Delivery<'_, DB> {
         let name = self.shared.settlement.status.consumer.as_str();
         self.received_anew()
             .header(origin::LOOP, name)
-            .header(origin::HANDLER, "-")
+            .header(origin::HANDLER, origin::ANY_FUNCTION)
     }
 
     fn received_anew(&self) -> Received {
         let (payload, headers) = (self.received.payload().to_vec(), self.received.headers().to_vec());
         self.count.received(&self.shared.policy, payload, headers)
-    }
-
-    async fn call(&mut self, handler: &Handler<DB>, message: &Message<DB>, place: &Arc<Place>) -> Judged {
-        match self.call_handler(handler, message, place).await {
-            Ok(judged) => judged,
-            // A handler with `attempts` also finds a panic to be a crash when it is called again.
-            Err(Aborted::Panicked) => {
-                self.count.is_redelivered = true;
-                Judged::failed(message, Marked::panicked())
-            }
-            Err(Aborted::TimedOut(time)) => {
-                let error = format!("the handler was cancelled after its timeout of {time:?}");
-                // The future is boxed. Otherwise every message's task would have its size.
-                Box::pin(self.cancelled(handler, message, place, error)).await
-            }
-            Err(Aborted::Abandoned(why)) => match why.excuse() {
-                Some(error) => Judged::of(message, &Err::<(), _>(error)),
-                None => Box::pin(self.cancelled(handler, message, place, why.to_string())).await,
-            },
-        }
-    }
-
-    /// A call that the loop has cancelled is a failed attempt, unless the database is to blame.
-    async fn cancelled(
-        &self,
-        handler: &Handler<DB>,
-        message: &Message<DB>,
-        place: &Arc<Place>,
-        error: String,
-    ) -> Judged {
-        if message.time_out(&error) {
-            // A handler with `attempts` records the failure in this call, and does not run its body.
-            let unrecorded = Marked::outage(format!("{error}, and the database has not recorded that in time"));
-            let recorded = self.call_handler(handler, message, place).await;
-            return recorded.unwrap_or_else(|_| Judged::failed(message, unrecorded));
-        }
-        let error = match self.shared.settlement.probe_database().await {
-            Ok(()) => Marked::transient(error),
-            Err(cause) => Marked::outage(format!("{error}: {}", describe(&cause))),
-        };
-        Judged::failed(message, error)
-    }
-
-    async fn call_handler(
-        &self,
-        handler: &Handler<DB>,
-        message: &Message<DB>,
-        place: &Arc<Place>,
-    ) -> Result<Judged, Aborted> {
-        message.stop_by(Arc::clone(&self.shared.settlement.status.deadline) as _);
-        let judged = handler(message.clone(), Arc::clone(place));
-        #[cfg(feature = "opentelemetry")]
-        let judged = {
-            let consumer = &self.shared.settlement.status.consumer;
-            let span = crate::otel::span(self.shared.system, consumer, Some(self.count.attempt), message);
-            crate::otel::run(span, judged, crate::otel::error_type)
-        };
-        #[cfg(all(feature = "tracing", not(feature = "opentelemetry")))]
-        let judged = {
-            let (consumer, attempt) = (&self.shared.settlement.status.consumer, self.count.attempt);
-            let redelivered = message.is_redelivered();
-            let span = tracing::info_span!(target: "idem", "consume", consumer, attempt, redelivered);
-            tracing::Instrument::instrument(judged, span)
-        };
-        judged.await
     }
 
     /// Tries to hand the message back to the broker for its wait, and returns whether that has happened. Other messages

@@ -200,6 +200,7 @@ impl Broker for Topic {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             system: "kafka",
+            queue: format!("{}/{}", self.0.topic, self.0.group),
             producer_id: false,
             position: true,
             order: true,

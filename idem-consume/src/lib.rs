@@ -46,6 +46,8 @@ mod origin;
 mod otel;
 #[cfg(feature = "service")]
 mod pattern;
+#[cfg(feature = "service")]
+mod peers;
 mod place;
 mod progress;
 #[cfg(feature = "rabbitmq")]

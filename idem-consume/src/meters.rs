@@ -2,7 +2,7 @@
 
 #[cfg(feature = "metrics")]
 use std::sync::RwLock;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 pub(crate) struct Meters {
     pub(crate) connected: Gauge,
@@ -10,9 +10,16 @@ pub(crate) struct Meters {
     pub(crate) unsettled: Gauge,
     pub(crate) held: Gauge,
     pub(crate) waiting: Gauge,
+    pub(crate) backlog: Gauge,
+    pub(crate) oldest: Gauge,
+    pub(crate) paused: Gauge,
+    pub(crate) last_loss: Gauge,
     pub(crate) lost_acknowledgements: Counter,
     pub(crate) losses: Counter,
     pub(crate) errors: Counter,
+    /// The calls of handlers, for the process's report. The runtime has their metrics.
+    pub(crate) succeeded: AtomicU64,
+    pub(crate) failed: AtomicU64,
 }
 
 impl Meters {
@@ -38,6 +45,24 @@ impl Meters {
                 "idem.consumer.waiting",
                 "Copies that wait in the inbox for the loop's handlers. All processes report the same ones.",
             ),
+            backlog: gauge(
+                "idem.consumer.backlog",
+                "Messages that the broker has yet to deliver, as far as it tells. On Kafka, those of the loop's partitions.",
+            ),
+            oldest: gauge(
+                "idem.consumer.oldest.seconds",
+                "The age of the oldest message in the process, or 0.",
+            ),
+            paused: gauge(
+                "idem.consumer.paused",
+                "1 while an operator has paused the consumer or one of its handlers.",
+            ),
+            last_loss: gauge(
+                "idem.consumer.last_loss.timestamp.seconds",
+                "Unix time at which the broker was last found to have dropped messages, or 0.",
+            ),
+            succeeded: AtomicU64::new(0),
+            failed: AtomicU64::new(0),
             lost_acknowledgements: counter(
                 "idem.consumer.lost_acknowledgements",
                 "Acknowledgements that are known not to have reached the broker.",
@@ -69,6 +94,10 @@ impl Meters {
                 &self.unsettled,
                 &self.held,
                 &self.waiting,
+                &self.backlog,
+                &self.oldest,
+                &self.paused,
+                &self.last_loss,
             ] {
                 metrics::describe_gauge!(metric.name, metrics::Unit::Count, metric.meaning);
                 metric.bind(metrics::gauge!(metric.name, "consumer" => consumer.to_owned()));

@@ -225,6 +225,7 @@ impl Broker for Stream {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             system: "nats",
+            queue: format!("{}/{}", self.topology.stream, self.topology.durable),
             producer_id: true,
             position: true,
             order: false,

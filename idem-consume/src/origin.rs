@@ -16,6 +16,14 @@ pub(crate) const TOPIC: &str = "idem-origin-topic";
 /// In the letter of a routed handler, the names of the loop and of the handler's function.
 pub(crate) const LOOP: &str = "idem-origin-loop";
 pub(crate) const HANDLER: &str = "idem-origin-handler";
+/// The value of [`HANDLER`] that leads a letter to every function with the letter's consumer.
+pub(crate) const ANY_FUNCTION: &str = "-";
+/// Marks a letter that has not failed, and was stored for a handler of another version or a paused one.
+#[cfg(feature = "service")]
+pub(crate) const HANDED_OVER: &str = "idem-origin-handed-over";
+/// In a message that may or may not be for its handler, the way of reading types that can tell.
+#[cfg(feature = "service")]
+pub(crate) const OFFERED_TO: &str = "idem-origin-offered-to";
 /// Seconds since 1970, with nine decimals.
 const TIME: &str = "idem-origin-time";
 

@@ -28,6 +28,7 @@ struct ProgressState {
 struct Entry {
     /// The hash of the key that orders the message.
     lane: Option<u64>,
+    sent: SystemTime,
     phase: Phase,
     /// Since when the message has been the first of its lane.
     leading: Instant,
@@ -60,12 +61,13 @@ struct Postponed {
 
 impl Progress {
     /// Tracks a message that has arrived, until the result is dropped.
-    pub(crate) fn track(&self, lane: Option<u64>) -> Tracked {
+    pub(crate) fn track(&self, lane: Option<u64>, sent: SystemTime) -> Tracked {
         let (mut state, now) = (self.state(), Instant::now());
         state.arrivals += 1;
         let number = state.arrivals;
         let entry = Entry {
             lane,
+            sent,
             phase: Phase::Behind,
             leading: now,
             due: now,
@@ -99,6 +101,12 @@ impl Progress {
 
     pub(crate) fn has_settled_since(&self, time: Instant) -> bool {
         self.state().last_settled.is_some_and(|settled| settled > time)
+    }
+
+    /// The age of the oldest message in the process.
+    pub(crate) fn oldest(&self) -> Option<Duration> {
+        let sent = self.state().messages.values().map(|entry| entry.sent).min()?;
+        Some(sent.elapsed().unwrap_or_default())
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -225,6 +225,7 @@ impl Broker for Queue {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             system: "rabbitmq",
+            queue: self.topology.name.clone(),
             producer_id: true,
             position: false,
             order: false,

@@ -184,6 +184,7 @@ impl Broker for Stream {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             system: "redis",
+            queue: format!("{}/{}", self.group.key, self.group.name),
             producer_id: false,
             position: true,
             order: false,

@@ -99,13 +99,13 @@ impl<DB: Backend> Runner<DB> {
             tokio::select! {
                 biased;
                 _ = &mut stop => return Ok(()),
-                _ = paused.wait_for(|paused| !paused) => {}
+                _ = paused.wait_for(|paused| !paused.is_any()) => {}
             }
             let (mut work, mut open) = (Work::default(), None);
             let (is_stopped, deadline) = tokio::select! {
                 biased;
                 deadline = &mut stop => (true, deadline),
-                _ = paused.wait_for(|paused| *paused) => (false, None),
+                _ = paused.wait_for(|paused| paused.is_any()) => (false, None),
                 error = self.stay_connected(&mut open, &mut work, &mut has_connected) => return Err(error),
             };
             self.close(open, work, deadline).await;
@@ -193,6 +193,8 @@ impl<DB: Backend> Runner<DB> {
         let mut ticks = interval_at(opened + period / 10, period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut probe: Fuse<BoxFuture<'_, Result<Result<u64, Error>, Elapsed>>> = Fuse::terminated();
+        // Operators want the backlog while messages arrive, too. That answer decides nothing.
+        let mut count = Fuse::terminated();
         // Since when the broker has had messages for this session, while the process has had none.
         let (mut withheld, mut is_quiet) = (None, true);
         loop {
@@ -203,7 +205,12 @@ impl<DB: Backend> Runner<DB> {
                 _ = ticks.tick() => {
                     if std::mem::replace(&mut is_quiet, true) && probe.is_terminated() {
                         probe = timeout(deadline / 2, open.session.backlog()).boxed().fuse();
+                    } else if probe.is_terminated() && count.is_terminated() {
+                        count = timeout(deadline / 2, open.session.backlog()).boxed().fuse();
                     }
+                }
+                backlog = &mut count, if !count.is_terminated() => {
+                    self.status().set_backlog(backlog.ok().and_then(Result::ok));
                 }
                 incoming = open.session.next() => {
                     match incoming {
@@ -215,7 +222,10 @@ impl<DB: Backend> Runner<DB> {
                 }
                 backlog = &mut probe, if !probe.is_terminated() => {
                     let has_backlog = match backlog.map_err(Error::cannot(ACTION)).flatten() {
-                        Ok(backlog) => backlog > 0,
+                        Ok(backlog) => {
+                            self.status().set_backlog(Some(backlog));
+                            backlog > 0
+                        }
                         Err(error) => return error,
                     };
                     if has_backlog { progress.suspect_backlog() } else { progress.refute_backlog() }
@@ -260,7 +270,10 @@ impl<DB: Backend> Runner<DB> {
             self.inspect(&incoming, opened.as_deref(), key.as_deref(), &work.sample);
         }
         let lane = (key.as_ref()).map(|key| BuildHasherDefault::<DefaultHasher>::new().hash_one(key));
-        let (tracked, mut key_permit) = (self.status().progress.track(lane), key.map(|key| work.lanes.join(key)));
+        let (tracked, mut key_permit) = (
+            self.status().progress.track(lane, incoming.sent),
+            key.map(|key| work.lanes.join(key)),
+        );
         let (shared, session, failures) = (Arc::clone(&self.shared), session.clone(), failures.clone());
         work.deliveries.spawn(async move {
             let delivery = pin!(async {

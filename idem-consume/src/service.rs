@@ -116,5 +116,4 @@ pub use handler::{Handler, Parameter, Parameters};
 pub use harness::Harness;
 pub use health::{Health, Monitor, Part};
 pub use hook::{Call, Finished};
-pub use replica::Replica;
 pub use router::Router;

@@ -97,7 +97,11 @@ impl Settlement {
         self.in_time("reach the database", probing).await
     }
 
-    async fn in_time<T>(&self, action: &str, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    pub(crate) async fn in_time<T>(
+        &self,
+        action: &str,
+        request: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         timeout(self.deadline, request).await.map_err(Error::cannot(action))?
     }
 }

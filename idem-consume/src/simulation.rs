@@ -150,6 +150,8 @@ fn process(world: &World, status: &Arc<Status>, pool: &SqlitePool, safeguards: S
             long_wait: safeguards.long_wait,
             #[cfg(feature = "service")]
             waits: std::sync::OnceLock::new(),
+            #[cfg(feature = "service")]
+            peers: std::sync::OnceLock::new(),
         }),
     }
 }
@@ -162,7 +164,7 @@ async fn observe(world: &World, status: &Status) -> Result<(), String> {
         let is_paused = world.state().has(Fault::Pause);
         status
             .paused
-            .send_if_modified(|old| std::mem::replace(old, is_paused) != is_paused);
+            .send_if_modified(|old| std::mem::replace(&mut old.here, is_paused) != is_paused);
         let state = world.state();
         state.violation.clone().map_or(Ok(()), Err)?;
         // A new process knows nothing of how long its predecessor was stalled.

@@ -161,6 +161,7 @@ impl Broker for Queue {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             system: "aws_sqs",
+            queue: self.topology.name.clone(),
             producer_id: false,
             position: true,
             order: self.topology.is_fifo(),

@@ -150,6 +150,7 @@ impl Broker for InMemory {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             system: SYSTEM,
+            queue: String::new(),
             producer_id: true,
             position: true,
             order: false,

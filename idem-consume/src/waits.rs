@@ -14,6 +14,7 @@ use crate::admission::LONGEST_PAUSE;
 use crate::batching::Batches;
 use crate::control::{Impairment, Status};
 use crate::doctor::Finding;
+use crate::peers::Peers;
 
 /// How a consumer's messages wait in the inbox: see [`Consumer::wait_in_inbox`](crate::Consumer::wait_in_inbox).
 #[derive(Debug, Clone)]
@@ -72,6 +73,7 @@ pub(crate) struct Waits<DB: Backend> {
     /// Notified when a copy is stored.
     pub(crate) stored: Notify,
     status: Arc<Status>,
+    peers: Arc<Peers>,
     inserts: Arc<Batches<NewRow, ()>>,
     lookups: Arc<Batches<Vec<i64>, Arc<[i64]>>>,
     state: Mutex<WaitsState>,
@@ -91,7 +93,13 @@ struct Outage {
 }
 
 impl<DB: Backend> Waits<DB> {
-    pub(crate) fn new(queue: Queue<DB>, settings: Waiting, handlers: Vec<&'static str>, status: Arc<Status>) -> Self {
+    pub(crate) fn new(
+        queue: Queue<DB>,
+        settings: Waiting,
+        handlers: Vec<&'static str>,
+        status: Arc<Status>,
+        peers: Arc<Peers>,
+    ) -> Self {
         let read = queue.clone();
         let occupied = move |lanes: Vec<Vec<i64>>| -> BoxFuture<'static, _> {
             let queue = read.clone();
@@ -105,6 +113,7 @@ impl<DB: Backend> Waits<DB> {
             handlers,
             stored: Notify::new(),
             status,
+            peers,
             state: Mutex::default(),
         }
     }
@@ -142,7 +151,7 @@ impl<DB: Backend> Waits<DB> {
 
     pub(crate) fn is_paused(&self, handler: &str) -> bool {
         let outages = &self.state().outages;
-        outages.get(handler).is_some_and(|it| it.paused_until > Instant::now())
+        outages.get(handler).is_some_and(|it| it.paused_until > Instant::now()) || self.peers.view().pauses(handler)
     }
 
     /// Whether the handler may be called now. After a pause, one call goes first, because calls to a provider that hangs
@@ -183,9 +192,13 @@ impl<DB: Backend> Waits<DB> {
 
     /// Counts the copies, which other processes store and remove too.
     pub(crate) async fn count(&self) -> Result<(), idem::Error> {
-        let copies = self.queue.copies().await?;
-        let consumer = &self.status.consumer;
-        for (handler, _) in copies.iter().filter(|(name, _)| !self.handlers.contains(&&**name)) {
+        let all = self.queue.copies().await?.into_iter();
+        let (copies, foreign): (Vec<_>, Vec<_>) = all.partition(|(name, _)| self.handlers.contains(&&**name));
+        let (consumer, view) = (&self.status.consumer, self.peers.view());
+        for (handler, _) in foreign
+            .iter()
+            .filter(|(name, _)| !view.others.iter().any(|it| it.has(name)))
+        {
             let what = format!("messages of `{consumer}` wait in the inbox for `{handler}`, which this process lacks");
             let remedy = "run a release that has the handler, or drop them with `idem inbox drop`";
             self.status.warn(Some(Finding::warning("inbox", what, remedy)));

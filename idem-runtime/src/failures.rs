@@ -6,6 +6,8 @@ pub use crate::dead_letters::backlog::Backlog;
 pub use crate::dead_letters::entry::{Contents, Group, Letter, State};
 pub use crate::dead_letters::filter::Filter;
 pub use crate::dead_letters::give_up::Put;
+#[doc(hidden)]
+pub use crate::dead_letters::replayer::Holds;
 pub use crate::dead_letters::replayer::{Replayer, Replaying, Replays};
 pub use crate::error::letter::MAX_LETTER_BYTES;
 pub use crate::protocol::letter::discard::Discarded;

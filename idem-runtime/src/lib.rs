@@ -65,6 +65,8 @@ mod protocol;
 mod pruning;
 mod reach;
 mod registry;
+#[cfg(feature = "outbox")]
+pub mod replicas;
 pub mod retention;
 mod schema;
 #[cfg(feature = "sqlite")]

@@ -238,6 +238,7 @@ async fn create_history<DB: Backend>(conn: &mut DB::Connection, step: Step) -> R
     if matches!(step, Step::MigrateLetters) {
         create::<DB>(conn, JOB_TABLES, &place, step).await?;
         create::<DB>(conn, &[ERRORS_TABLE], &place, step).await?;
+        create::<DB>(conn, sql::REPLICA_TABLES, &place, step).await?;
     }
     Ok(())
 }

@@ -62,7 +62,7 @@ fn the_reference_and_the_dashboard_have_exactly_the_loops_metrics() {
         let suffix = if cells[1] == "Counter" { "_total" } else { "" };
         format!(
             "# HELP idem_consumer_{}{suffix} {}",
-            cells[0].trim_end_matches('`'),
+            cells[0].trim_end_matches('`').replace('.', "_"),
             cells[4]
         )
     });

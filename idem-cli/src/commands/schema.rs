@@ -21,6 +21,7 @@ pub(super) enum Part {
     Inbox,
     Jobs,
     Errors,
+    Replicas,
 }
 
 #[derive(Serialize)]
@@ -44,6 +45,7 @@ pub(super) fn run(kind: Option<Kind>, part: Part, url: Option<&str>) -> Result<R
         Part::Inbox => &[sql::INBOX_TABLE],
         Part::Jobs => sql::JOB_TABLES,
         Part::Errors => &[sql::ERRORS_TABLE],
+        Part::Replicas => sql::REPLICA_TABLES,
         _ => sql::SIDE_TABLES,
     };
     let side_tables = |create: fn(&SideTable) -> String| tables.iter().map(create).collect::<Vec<_>>().join("\n");

@@ -1,6 +1,7 @@
 //! `idem status` shows what needs a person, and each consumer's claims in figures.
 
 mod attention;
+mod replicas;
 
 use std::fmt::Write as _;
 
@@ -16,6 +17,7 @@ use crate::terminal;
 use crate::text::{self, Align};
 
 use attention::Attention;
+use replicas::Reported;
 
 #[derive(Serialize)]
 struct Document {
@@ -24,6 +26,8 @@ struct Document {
     now: String,
     #[serde(flatten)]
     attention: Attention,
+    #[serde(flatten)]
+    reported: Reported,
     #[serde(serialize_with = "tables")]
     tables: Vec<Status>,
 }
@@ -90,6 +94,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, exact: bool, estim
         database: database.target.kind.id(),
         now,
         attention: Attention::read(database, tables.iter().any(|table| table.is_estimate)).await,
+        reported: Reported::read(database).await,
         tables,
     };
     let head = format!(
@@ -103,7 +108,11 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, exact: bool, estim
 
 fn text(head: &str, document: &Document) -> String {
     let mut out = format!("{head}\n");
-    document.attention.write(&mut out).ok();
+    document
+        .attention
+        .write(&mut out, document.reported.has_live_process())
+        .ok();
+    document.reported.write(&mut out).ok();
     for status in &document.tables {
         out.push('\n');
         write_table(&mut out, status, document).ok();

@@ -1,9 +1,13 @@
-//! The overview: what needs a person, each consumer's rate, and the service's loops.
+//! The overview: what needs a person, each handler's rate, and the services' consumers and processes.
+
+pub(crate) mod pause;
+mod replicas;
 
 use idem::Backend;
 use idem::doctor::{Report, Severity};
 use idem::health::Condition;
 use idem::operator::{Operator, Rate};
+use idem::replicas::Replicas;
 use maud::{Markup, html};
 use sqlx::Pool;
 
@@ -13,7 +17,8 @@ use crate::loops::Loop;
 use crate::params::Params;
 use crate::problem::Problem;
 use crate::reply::{Answer, Reply};
-use crate::summary::{Concern, concerns};
+use crate::summary::replicas::PUBLISH_AGAIN;
+use crate::summary::{Concern, Tables};
 use crate::text::{count, number};
 use crate::view::chart;
 use crate::view::parts::{Tone, badge, data, empty, heading, icon, loading, name, post_button, prose, time};
@@ -24,23 +29,48 @@ const MOST_CONSUMERS: usize = 100;
 
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let first = app.pool.clone();
-    let (found, rates, report) = tokio::join!(
-        app.concerns.get(async move { Ok(concerns(&first).await) }),
+    let (found, reported, rates, report) = tokio::join!(
+        app.concerns.get(async move { Ok(Tables::read(&first).await) }),
+        app.read_replicas(),
         app.rates.get(read_rates(app.pool.clone())),
         app.doctor.get(app.examine()),
     );
+    let known = reported.as_ref().and_then(|it| it.result.as_ref().ok());
+    let tables = found.as_ref().and_then(|it| it.result.as_ref().ok());
+    let has_reports = known.is_some_and(|known| known.live().next().is_some());
+    // This process's own loops need no database, so they stand in while the reports are missing.
     let loops = app.loops.as_ref().map(|loops| loops.loops()).unwrap_or_default();
+    let is_reported = |state: &Loop| {
+        let mut parts = known.iter().flat_map(|it| it.live()).flat_map(|it| &it.report.parts);
+        parts.any(|part| part.name == state.name)
+    };
+    let loops = if loops.iter().any(|it| it.is_paused == Some(true)) || !loops.iter().all(is_reported) {
+        loops
+    } else {
+        Vec::new()
+    };
+    let mut all: Vec<Concern> = loops.iter().filter_map(of_loop).collect();
+    match (found.as_ref().map(|it| &it.result), &reported) {
+        (Some(Err(problem)), _) => all.push(Concern::of_problem(problem)),
+        (_, Some(reported)) => all.extend(tables.unwrap_or(&Tables::default()).concerns(&reported.result)),
+        (_, None) => all.extend(tables.iter().flat_map(|it| it.concerns(&Ok(Replicas::default())))),
+    }
+    let seen = (found.is_some() && reported.is_some()).then_some(has_reports || !loops.is_empty());
     let checked = html! { @if let Some(found) = &found { span.faint { "Checked " (time(found.at)) } } };
     let body = html! {
         div id="live" data-refresh="5" {
             (heading(None, &html! { "Overview" }, &checked))
-            (attention(visit, found.as_deref(), report.as_deref(), &loops))
-            div.columns[!loops.is_empty()] {
+            (attention(visit, all, report.as_deref(), seen))
+            @if let Some(known) = known { (replicas::consumers(visit, known, tables)) }
+            div.columns {
                 div { (consumers(rates.as_deref())) (doctor(report.as_deref())) }
-                @if !loops.is_empty() {
-                    section.card id="loops" {
-                        div.head { h2 { "Loops" } span.faint { "in this process" } }
-                        ul.rows { @for state in &loops { (one_loop(visit, state)) } }
+                div {
+                    @if let Some(known) = known { (replicas::processes(visit, known)) }
+                    @if !loops.is_empty() {
+                        section.card id="loops" {
+                            div.head { h2 { "Loops" } span.faint { "in this process" } }
+                            ul.rows { @for state in &loops { (one_loop(visit, state)) } }
+                        }
                     }
                 }
             }
@@ -49,34 +79,17 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     Ok(Reply::page("Overview", body))
 }
 
-pub(crate) fn set_paused<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
-    let (name, is_paused): (String, bool) = (visit.params.required("name")?, visit.params.required("paused")?);
-    if !app
-        .loops
-        .as_ref()
-        .is_some_and(|loops| loops.set_paused(&name, is_paused))
-    {
-        return Err(Problem::not_found(
-            "No such loop can be paused",
-            "Only the consumers of this process can.",
-        ));
-    }
-    let done = if is_paused { "paused" } else { "resumed" };
-    app.changed(visit, format!("{done} {name}"));
-    Ok(Reply::Redirect(visit.url_with("/", &Params::of("notice", done))))
-}
-
 /// Adds up the two tables of claims, since a consumer may be moving from one to the other.
 async fn read_rates<DB: Backend>(pool: Pool<DB>) -> Result<Vec<Rate>, Problem> {
     let (operator, mut all) = (Operator::new(&pool), Vec::<Rate>::new());
     for table in operator.shape().await?.tables() {
         for rate in operator.rates(table, MOST_CONSUMERS, MINUTES).await? {
             match all.iter_mut().find(|known| known.consumer == rate.consumer) {
-                Some(known) => known
-                    .claims
-                    .iter_mut()
-                    .zip(rate.claims)
-                    .for_each(|(sum, more)| *sum += more),
+                Some(known) => {
+                    let sums = known.claims.iter_mut().chain(&mut known.given_up);
+                    sums.zip(rate.claims.iter().chain(&rate.given_up))
+                        .for_each(|(sum, more)| *sum += more);
+                }
                 None => all.push(rate),
             }
         }
@@ -84,18 +97,8 @@ async fn read_rates<DB: Backend>(pool: Pool<DB>) -> Result<Vec<Rate>, Problem> {
     Ok(all)
 }
 
-fn attention(
-    visit: &Visit,
-    found: Option<&Reading<Vec<Concern>>>,
-    report: Option<&Reading<Report>>,
-    loops: &[Loop],
-) -> Markup {
-    let mut all: Vec<Concern> = loops.iter().filter_map(of_loop).collect();
-    match found.map(|found| &found.result) {
-        Some(Ok(concerns)) => all.extend(concerns.iter().cloned()),
-        Some(Err(problem)) => all.push(Concern::of_problem(problem)),
-        None => {}
-    }
+/// `seen` is `None` while a reading is missing, and otherwise says whether any process is known to be running.
+fn attention(visit: &Visit, mut all: Vec<Concern>, report: Option<&Reading<Report>>, seen: Option<bool>) -> Markup {
     match report.map(|report| &report.result) {
         // The doctor would only repeat why nothing can be read.
         _ if all.iter().any(|concern| concern.kind == "unreadable") => {}
@@ -103,16 +106,18 @@ fn attention(
         Some(Err(problem)) => all.push(Concern::of_problem(problem)),
         None => {}
     }
-    let is_complete = found.is_some() && report.is_some();
+    let is_complete = seen.is_some() && report.is_some();
     html! {
         section.card id="attention" {
             @if !all.is_empty() {
                 div.head { h2 { "Needs attention" } (badge(Tone::Bad, &all.len().to_string())) }
                 ul.rows { @for concern in &all { (self::concern(visit, concern)) } }
+            } @else if is_complete && seen == Some(true) {
+                (empty(Tone::Good, "Nothing needs attention", "Every process that reports is healthy, and nothing is stuck."))
             } @else if is_complete {
-                (empty(Tone::Good, "Nothing needs attention", "No dead letters, no effects in doubt, and no stuck events."))
+                (empty(Tone::Info, "Nothing in the tables needs attention", "But no process reports here, so this page cannot tell whether your messages are being processed."))
             }
-            @if found.is_none() { (loading("Looking at the letters, the effects and the outbox…")) }
+            @if seen.is_none() { (loading("Looking at the processes, the letters, the effects and the outbox…")) }
             @else if !is_complete && all.is_empty() { (loading("Nothing so far. The doctor is still looking…")) }
         }
     }
@@ -120,6 +125,7 @@ fn attention(
 
 fn of_loop(state: &Loop) -> Option<Concern> {
     let (kind, what, next_step) = match (&state.stall, state.is_paused) {
+        (None, _) if state.last_loss.is_some() => ("loss", "has lost messages at its broker", PUBLISH_AGAIN),
         (Some(_), _) => ("stalled", "is stalled", "The list of loops below says why."),
         (None, Some(true)) => (
             "paused",
@@ -138,6 +144,7 @@ fn concern(visit: &Visit, concern: &Concern) -> Markup {
         "marked_letters",
         "no_replayer",
         "paused",
+        "silent_process",
     ]
     .contains(&concern.kind);
     html! {
@@ -148,6 +155,7 @@ fn concern(visit: &Visit, concern: &Concern) -> Markup {
                     strong.title { "The doctor has found an error" }
                     p.small { (prose(&concern.what)) }
                 } @else { strong.title { (prose(&concern.what)) } }
+                @if let Some(cause) = &concern.cause { p.small.mono { (data(visit, cause, 500)) } }
                 p.faint { (prose(&concern.next_step)) }
             }
             @if let Some((page, label)) = concern.page { a.button href=(visit.url(page)) { (label) } }
@@ -159,23 +167,27 @@ fn consumers(rates: Option<&Reading<Vec<Rate>>>) -> Markup {
     html! {
         section.card id="rates" {
             div.head {
-                h2 { "Consumers" }
-                span.faint { "claims per minute, last " (MINUTES) " minutes" }
+                h2 { "Handlers" }
+                span.faint { "messages per minute, last " (MINUTES) " minutes" }
                 @if let Some(rates) = rates { span.faint.end { (time(rates.at)) } }
             }
             @match rates.map(|rates| &rates.result) {
                 None => { (loading("Counting claims…")) }
                 Some(Err(problem)) => { p.pad.faint { (problem.title) "." } }
                 Some(Ok(rates)) if rates.is_empty() => {
-                    (empty(Tone::Info, "No claims yet", "A consumer appears here once it has processed a message."))
+                    (empty(Tone::Info, "No claims yet", "A handler appears here once it has processed a message."))
                 }
                 Some(Ok(rates)) => {
                     ul.rows {
                         @for rate in rates {
                             li.rate {
                                 strong { (name(&rate.consumer)) }
-                                (chart::bars(&rate.claims))
-                                span.figure { (number(rate.claims.last().copied().unwrap_or(0))) small { " /min" } }
+                                @let [all, failed] = [&rate.claims, &rate.given_up].map(|it| it.last().copied().unwrap_or(0));
+                                (chart::bars(&rate.claims, &rate.given_up))
+                                span.figure {
+                                    (number(all.saturating_sub(failed))) small { " applied" }
+                                    @if failed > 0 { br; small.failed { (number(failed)) " failed" } }
+                                }
                             }
                         }
                     }

@@ -7,8 +7,8 @@ use crate::text::{count, number};
 const HEIGHT: u64 = 40;
 const STEP: usize = 8;
 
-/// One bar for each minute, the oldest first.
-pub(crate) fn bars(minutes: &[u64]) -> Markup {
+/// One bar for each minute, the oldest first. The share of dead letters has its own colour.
+pub(crate) fn bars(minutes: &[u64], given_up: &[u64]) -> Markup {
     let highest = minutes.iter().copied().max().unwrap_or(0);
     let label = format!(
         "Up to {} a minute in the last {} minutes",
@@ -17,10 +17,15 @@ pub(crate) fn bars(minutes: &[u64]) -> Markup {
     );
     html! {
         svg.chart viewBox={ "0 0 " (minutes.len() * STEP) " " (HEIGHT) } preserveAspectRatio="none" role="img" aria-label=(label) {
-            @for (index, claims) in minutes.iter().enumerate() {
+            @for (index, (claims, failed)) in minutes.iter().zip(given_up).enumerate() {
                 @let height = (claims * HEIGHT / highest.max(1)).max(2);
                 rect.idle[*claims == 0] x=(index * STEP) y=(HEIGHT - height) width=(STEP - 2) height=(height) rx="1" {
-                    title { (count(*claims, "claim")) ", " (minutes.len() - index) " min ago" }
+                    title { (number(claims.saturating_sub(*failed))) " applied, " (minutes.len() - index) " min ago" }
+                }
+                @if *failed > 0 {
+                    rect.failed x=(index * STEP) y=(HEIGHT - height) width=(STEP - 2) height=((failed * HEIGHT / highest.max(1)).max(2)) rx="1" {
+                        title { (count(*failed, "dead letter")) ", " (minutes.len() - index) " min ago" }
+                    }
                 }
             }
         }

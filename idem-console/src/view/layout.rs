@@ -91,6 +91,9 @@ fn notice(visit: &Visit) -> Option<String> {
     let notice = match kind {
         "paused" => "The consumer is paused in this process. Its running deliveries still finish.".to_owned(),
         "resumed" => "The consumer is resumed.".to_owned(),
+        "all-paused" => "Every replica pauses within five seconds. Running deliveries still finish.".to_owned(),
+        "all-resumed" => "Every replica resumes within a few seconds.".to_owned(),
+        "all-dismissed" => "The processes that were gone are forgotten.".to_owned(),
         "settled" => "The effect is settled.".to_owned(),
         "erased" => "The data is erased.".to_owned(),
         "retried" => format!("{changed} will be tried again at once."),

@@ -55,6 +55,7 @@ impl<B: CustomBroker> Broker for B {
         let stated = CustomBroker::capabilities(self);
         broker::Capabilities {
             system: stated.system.unwrap_or("custom"),
+            queue: String::new(),
             producer_id: stated.producer_id,
             position: stated.position,
             order: stated.order,

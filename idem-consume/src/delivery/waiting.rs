@@ -40,7 +40,8 @@ impl<DB: Backend> Delivery<'_, DB> {
                     (Obstacle::Order, "an earlier message of its key waits in the inbox")
                 }
                 Ok(_) => {
-                    call.obstacle.take_if(|it| *it != Obstacle::Pause);
+                    call.obstacle
+                        .take_if(|it| matches!(it, Obstacle::Order | Obstacle::Lookup));
                     continue;
                 }
                 Err(error) => (Obstacle::Lookup, error.as_str()),
@@ -144,6 +145,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         };
         let state = match reason {
             _ if call.obstacle == Some(Obstacle::Order) => State::Behind,
+            _ if call.obstacle == Some(Obstacle::Operator) => State::Ready,
             _ if judged.culprit == Culprit::MissingRow => State::Failed,
             Reason::Outage | Reason::Undecided => State::Outage,
             Reason::Early => State::Early,

@@ -90,6 +90,7 @@ impl<DB: Backend> Broker for Source<DB> {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             system: INBOX,
+            queue: self.queue.name().to_owned(),
             producer_id: true,
             position: true,
             order: true,

@@ -24,6 +24,7 @@ use crate::service::health::Monitor;
 use crate::service::lifecycle::{Ended, Loops, time_for_work};
 use crate::service::log;
 use crate::service::loops::Replays;
+use crate::service::replica::{Reported, Reporter};
 use crate::service::router::Router;
 use crate::service::routes::Routes;
 use crate::service::start::{CheckedLoop, Judge, prepare_database};
@@ -39,6 +40,7 @@ pub(super) struct Assembly<DB: Backend, S> {
     loops: Vec<CheckedLoop<DB>>,
     waiting: Vec<WaitingLoop<DB>>,
     routes: Vec<Arc<Routes<DB, S>>>,
+    reporter: Reporter<DB>,
     #[cfg(feature = "schedule")]
     schedules: Vec<super::schedule::Schedule<DB>>,
 }
@@ -51,12 +53,13 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
     ) -> Result<Self, Error> {
         let connections = share(&settings.pool, settings.reserve);
         let workers = Workers::with_quota(&settings.pool, settings.workers, Some(connections));
-        let (loops, waiting, routes) = build(routers, settings, &workers, &context)?;
+        let (loops, waiting, routes, reported) = build(routers, settings, &workers, &context)?;
         Ok(Self {
             #[cfg(feature = "schedule")]
             schedules: (settings.schedules.iter())
                 .map(|(kind, cron)| super::schedule::Schedule::new(&settings.pool, &routes, kind, cron))
                 .collect::<Result<_, _>>()?,
+            reporter: Reporter::new(settings, reported),
             context,
             workers,
             loops,
@@ -66,6 +69,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
     }
 
     /// Prepares the database, and checks the brokers that answer. Each other broker is checked by its own loop, later.
+    /// Then joins the other replicas.
     pub(super) async fn prepare(&self, settings: &Settings<DB>) -> Result<(), Error> {
         prepare_database(settings, &self.loops).await?;
         self.workers.watchdog().note_server().await;
@@ -75,6 +79,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
                 return Err(error);
             }
         }
+        self.reporter.join().await;
         Ok(())
     }
 
@@ -85,6 +90,8 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
 
     pub(super) fn start(self, settings: &mut Settings<DB>) -> Loops {
         let mut running = Loops::default();
+        let peers = self.loops.iter().filter_map(|it| it.runner.shared.peers.get().cloned());
+        let peers = peers.collect();
         for checked in self.loops {
             running.start(checked, &settings.monitor);
         }
@@ -101,13 +108,27 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
         if let Some(pruner) = settings.pruner.take() {
             running.start(pruner, &settings.monitor);
         }
-        let replays = Replays::new(settings, self.routes, self.context, self.workers.watchdog().clone());
+        let replays = Replays::new(
+            settings,
+            self.routes,
+            peers,
+            self.context,
+            self.workers.watchdog().clone(),
+        );
         running.start(replays, &settings.monitor);
+        running.start(self.reporter, &settings.monitor);
+        #[cfg(feature = "metrics")]
+        running.start_unwatched(super::loops::measure(settings.pool.clone()));
         running
     }
 }
 
-type Built<DB, S> = (Vec<CheckedLoop<DB>>, Vec<WaitingLoop<DB>>, Vec<Arc<Routes<DB, S>>>);
+type Built<DB, S> = (
+    Vec<CheckedLoop<DB>>,
+    Vec<WaitingLoop<DB>>,
+    Vec<Arc<Routes<DB, S>>>,
+    Vec<Reported>,
+);
 
 /// Checks the routes, and builds a loop for each consumer.
 fn build<DB: Backend, S: Send + Sync + 'static>(
@@ -118,7 +139,7 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
 ) -> Result<Built<DB, S>, Error> {
     let alone = Limit::for_connections(share(&settings.pool, settings.reserve));
     let coalesced = alone.with_groups();
-    let (mut loops, mut waiting, mut all): Built<DB, S> = Default::default();
+    let (mut loops, mut waiting, mut all, mut reported): Built<DB, S> = Default::default();
     for Router {
         mut consumer,
         routes,
@@ -158,17 +179,23 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
         };
         let routes = Arc::new(routes);
         let waits = consumer.waiting.clone();
+        let peers = Arc::new(routes.peers(&settings.monitor.health().name, &consumer));
+        let mut statuses = vec![Arc::clone(&consumer.status)];
         let runner = consumer.runner(workers.clone(), routes.for_loop(context), limit)?;
+        runner.shared.peers.get_or_init(|| Arc::clone(&peers));
         if let Some(waits) = waits {
             let handlers: BTreeSet<_> = routes.entries.iter().map(|entry| entry.declared.consumer).collect();
             let handlers = handlers.into_iter().collect();
-            waiting.push(WaitingLoop::beside(&runner, waits, handlers, routes.for_loop(context)));
+            let copies = WaitingLoop::beside(&runner, waits, handlers, routes.for_loop(context), &peers);
+            statuses.push(Arc::clone(copies.status()));
+            waiting.push(copies);
         }
+        reported.push(Reported { peers, statuses });
         let handlers = routes.entries.iter().map(|entry| entry.declared).collect();
         loops.push(CheckedLoop::new(runner, handlers, Judge::new(settings)));
         all.push(routes);
     }
-    Ok((loops, waiting, all))
+    Ok((loops, waiting, all, reported))
 }
 
 /// Warns of each handler whose call to a provider may take longer than a stop waits for it.

@@ -11,8 +11,8 @@ use crate::service::builder::{Service, Settings};
 use crate::service::health::Monitor;
 
 impl<DB: Backend, S> Service<DB, S> {
-    /// Serves this console on the [admin](Self::admin) port, with the health of each loop, and with buttons that pause
-    /// and resume the consumers. Its path is `/console`, or `/console-NAME` for a [tenant](Self::tenant).
+    /// Serves this console on the [admin](Self::admin) port, which also shows this process's loops while the
+    /// database does not answer. Its path is `/console`, or `/console-NAME` for a [tenant](Self::tenant).
     /// [`Monitor::console_link`] has the link.
     ///
     /// If the admin address is not on loopback, the service refuses to start without an [`Access::token`].
@@ -54,7 +54,7 @@ impl Loops for Monitor {
     fn loops(&self) -> Vec<Loop> {
         let loops = self.health().parts.into_iter().map(|part| {
             let mut state = Loop::default();
-            state.is_paused = self.control(&part.name).map(|control| control.health().is_paused);
+            state.is_paused = self.control(&part.name).map(|control| control.0.paused.borrow().here);
             (state.name, state.stall, state.wait, state.last_loss) = (part.name, part.stall, part.wait, part.last_loss);
             state
         });

@@ -42,6 +42,8 @@ struct Watched {
 pub(super) enum Probe {
     Consumer(Control),
     Background(idem::health::Monitor),
+    /// Says why the loop is stalled, if it is.
+    Stall(Box<dyn Fn() -> Option<Condition> + Send + Sync>),
     /// Each of the loop's waits has a deadline, so its supervisor sees every failure.
     #[cfg_attr(not(feature = "schedule"), allow(dead_code, reason = "only schedules need it"))]
     Supervisor,
@@ -53,7 +55,7 @@ pub(super) enum Probe {
 pub struct Health {
     /// The namespace, and after a slash the tenant, if there is one.
     pub name: String,
-    /// The service itself, then each consumer, the relay, the pruner and the replayer.
+    /// The service itself, then each consumer, the relay, the pruner, the replayer and the reporter.
     pub parts: Vec<Part>,
     /// What the doctors found at the start and did not refuse: warnings, past losses, and what was waived. It also
     /// has the warnings about messages and handlers that have come up since.
@@ -64,7 +66,7 @@ pub struct Health {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Part {
-    /// `service`, `consumer NAME`, `relay`, `pruner` or `replayer`.
+    /// `service`, `consumer NAME`, `relay`, `pruner`, `replayer` or `reporter`.
     pub name: String,
     /// Why the part is not healthy, and since when. A consumer's reason may quote a handler's error.
     pub stall: Option<Condition>,
@@ -151,7 +153,7 @@ impl Monitor {
     pub(super) fn control(&self, name: &str) -> Option<Control> {
         match &self.state().parts.iter().find(|part| part.name == name)?.probe {
             Probe::Consumer(control) => Some(control.clone()),
-            Probe::Background(_) | Probe::Supervisor => None,
+            _ => None,
         }
     }
 
@@ -256,7 +258,7 @@ impl Watched {
     fn findings(&self) -> Vec<String> {
         match &self.probe {
             Probe::Consumer(control) => control.health().findings.iter().map(Finding::to_string).collect(),
-            Probe::Background(_) | Probe::Supervisor => Vec::new(),
+            _ => Vec::new(),
         }
     }
 
@@ -270,6 +272,7 @@ impl Watched {
                 let health = monitor.health();
                 (health.stall, health.wait, None)
             }
+            Probe::Stall(stall) => (stall(), None, None),
             Probe::Supervisor => (None, None, None),
         };
         Part {

@@ -115,6 +115,13 @@ impl Loops {
             .spawn(async move { supervise(&work, &reporter, &stop).await });
     }
 
+    /// Starts work that has no health, and is simply dropped at the stop.
+    #[cfg(feature = "metrics")]
+    pub(super) fn start_unwatched(&mut self, work: impl Future<Output = ()> + Send + 'static) {
+        let until_stopped = self.intake.stop.token.clone().run_until_cancelled_owned(work);
+        self.intake.running.spawn(until_stopped.map(|_| Ok(())));
+    }
+
     /// Completes if a broker that was unavailable at the start turns out to have settings that cannot work.
     pub(super) async fn refusal(&mut self) -> Error {
         while let Some(ended) = self.intake.running.join_next().await {

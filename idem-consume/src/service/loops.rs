@@ -7,13 +7,15 @@ use std::sync::{Arc, OnceLock};
 use futures_util::future::BoxFuture;
 use idem::delivery::Watchdog;
 use idem::error::{AsError as _, Marked};
-use idem::failures::{Replayer, Replaying};
+use idem::failures::{Holds, Replayer, Replaying};
 use idem::{Backend, DeadLetters, Pruner};
 use tokio::time::timeout_at;
 
 use crate::control::Control;
 use crate::error::describe;
 use crate::log::FailureLog;
+use crate::origin;
+use crate::peers::{Peers, Turn};
 use crate::service::builder::{AnyRelay, Settings};
 use crate::service::context::Context;
 use crate::service::handler::HandlerError;
@@ -93,13 +95,15 @@ impl<DB: Backend> Replays<DB> {
     pub(super) fn new<S: Send + Sync + 'static>(
         settings: &Settings<DB>,
         routes: Vec<Arc<Routes<DB, S>>>,
+        peers: Vec<Arc<Peers>>,
         context: Arc<Context<S>>,
         watchdog: Watchdog,
     ) -> Self {
         let consumers: BTreeSet<&str> = routes.iter().flat_map(|routes| routes.consumers()).collect();
         let consumers = consumers.into_iter().map(str::to_owned).collect();
+        let holds = Holding(routes.iter().cloned().zip(peers).collect());
         let shared = Arc::new((routes.clone(), context, watchdog, FailureLog::default()));
-        let of_consumer = move |letter: &Replaying<DB>| match Routes::of_letter(&routes, letter) {
+        let of_consumer = move |letter: &Replaying<DB>| match Routes::of_letter(routes.iter(), letter) {
             Some(routes) => (Some(routes.policy.clone()), routes.lane(letter)),
             None => (None, None),
         };
@@ -123,11 +127,69 @@ impl<DB: Backend> Replays<DB> {
                 })
             }
         };
-        let replayer = DeadLetters::worker(&settings.pool).every(settings.replay_every);
+        let replayer = DeadLetters::worker(&settings.pool)
+            .every(settings.replay_every)
+            .holding(holds);
         Self {
             replayer: replayer.on_all(consumers, of_consumer, replay),
             stop,
         }
+    }
+}
+
+/// Keeps the letters marked that are paused, or that another version has to replay.
+struct Holding<DB: Backend, S>(Vec<(Arc<Routes<DB, S>>, Arc<Peers>)>);
+
+impl<DB: Backend, S> Holds<DB> for Holding<DB, S> {
+    fn holds_all(&self, consumer: &str) -> bool {
+        let mut owners = self
+            .0
+            .iter()
+            .filter(|(routes, _)| routes.consumers().any(|it| it == consumer));
+        owners.all(|(_, peers)| peers.view().pauses(consumer))
+    }
+
+    fn holds(&self, letter: &Replaying<DB>) -> Option<String> {
+        const THEIRS: &str = "another version of the service has to replay it";
+        let consumer = letter.letter().consumer.as_str();
+        let Some(routes) = Routes::of_letter(self.0.iter().map(|(routes, _)| routes), letter) else {
+            let name = origin::text(letter, origin::LOOP).unwrap_or(consumer);
+            let is_theirs = self.0.iter().any(|(_, peers)| peers.view().knows_of(name));
+            return is_theirs.then(|| THEIRS.to_owned());
+        };
+        let (_, peers) = self.0.iter().find(|(own, _)| own.name == routes.name)?;
+        let view = peers.view();
+        let handler = origin::text(letter, origin::HANDLER).map(|_| consumer);
+        let is_called = |paused: &String| match handler {
+            Some(handler) => handler == paused,
+            None => peers.leads_to(letter, Some(paused)) == Some(true),
+        };
+        let why = if !view.is_current() {
+            "the process cannot tell whether it is paused"
+        } else if view.is_paused || view.paused_handlers.iter().any(is_called) {
+            "it is paused"
+        } else if peers.turn(&view, letter, handler, origin::text(letter, origin::OFFERED_TO)) == Turn::Theirs {
+            THEIRS
+        } else {
+            return None;
+        };
+        Some(why.to_owned())
+    }
+}
+
+/// Keeps the gauges that come from the tables up to date. It reads less often the longer that takes.
+#[cfg(feature = "metrics")]
+pub(super) async fn measure<DB: Backend>(pool: sqlx::Pool<DB>) {
+    use std::time::Duration;
+    use tokio::time::{Instant, sleep, timeout};
+    const MINUTE: Duration = Duration::from_mins(1);
+    // The stop drops this loop, which a short run need not risk for a gauge.
+    sleep(Duration::from_secs(3)).await;
+    loop {
+        let began = Instant::now();
+        // The other loops report a database that fails.
+        timeout(MINUTE, Box::pin(idem::replicas::measure(&pool))).await.ok();
+        sleep((began.elapsed() * 200).clamp(MINUTE, 10 * MINUTE)).await;
     }
 }
 
@@ -137,7 +199,8 @@ async fn replay<DB: Backend, S: Send + Sync + 'static>(
     context: &Context<S>,
     watchdog: &Watchdog,
 ) -> Result<(), HandlerError> {
-    let routes = Routes::of_letter(routes, letter).ok_or_else(|| HandlerError::new(Marked::permanent(UNROUTED)))?;
+    let routes =
+        Routes::of_letter(routes.iter(), letter).ok_or_else(|| HandlerError::new(Marked::permanent(UNROUTED)))?;
     let replayed = watchdog.watch(Box::pin(routes.replay(letter, context))).await;
     replayed.unwrap_or_else(|why| match why.excuse() {
         Some(error) => Err(HandlerError::new(error)),

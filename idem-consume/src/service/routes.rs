@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use idem::error::Marked;
 use idem::failures::Replaying;
-use idem::retention::Handler as Declared;
-use idem::{Backend, Policy, Received};
+use idem::retention::{Handler as Declared, Retain};
+use idem::{Backend, Policy, Received, replicas};
 
+use crate::broker::Capabilities;
 use crate::calls::{Route, Target};
 use crate::consumer::Consumer;
 use crate::error::Error;
@@ -16,6 +17,7 @@ use crate::hazards::{self, Sample};
 use crate::message::Message;
 use crate::origin;
 use crate::pattern::Pattern;
+use crate::peers::Peers;
 use crate::reader::{Opened, Reader};
 use crate::service::content::{Content, RouteBy};
 use crate::service::context::Context;
@@ -23,6 +25,9 @@ use crate::service::envelope::Envelope;
 use crate::service::handler::{Erased, HandlerError};
 
 pub(super) const UNROUTED: &str = "no route leads this letter to its handler; add one, or drop the letter";
+
+const FORGOTTEN: &str = "the message has waited for its handler for longer than that handler's claims are kept, so it may \
+    be a duplicate that would take effect twice; replay it if it is none, or drop it";
 
 /// The routes of one consumer.
 pub(super) struct Routes<DB: Backend, S> {
@@ -136,6 +141,17 @@ impl<DB: Backend, S> Routes<DB, S> {
         std::iter::once(self.name.as_str()).chain(of_handlers)
     }
 
+    /// Stands for the way in which the consumer finds types. Closures cannot be compared, so one counts as changed whenever
+    /// the routes have.
+    fn reading(&self) -> String {
+        let mut reading = format!("{:?} {:?}", self.envelope, self.by);
+        if matches!(self.by, RouteBy::With(_)) {
+            let patterns = self.entries.iter().flat_map(|entry| &entry.patterns);
+            reading.extend(patterns.flat_map(|pattern| [" ", &pattern.text]));
+        }
+        reading
+    }
+
     /// What a letter shares with those that it must not overtake.
     pub(super) fn lane(&self, letter: &Received) -> Option<Vec<u8>> {
         let lane = self.reader.lane_of_letter(letter.payload(), letter.headers())?;
@@ -143,7 +159,10 @@ impl<DB: Backend, S> Routes<DB, S> {
     }
 
     /// The routes through which a letter came. One from before the service names only its consumer.
-    pub(super) fn of_letter<'a>(all: &'a [Arc<Self>], letter: &Replaying<DB>) -> Option<&'a Self> {
+    pub(super) fn of_letter<'a>(
+        mut all: impl Iterator<Item = &'a Arc<Self>> + Clone,
+        letter: &Replaying<DB>,
+    ) -> Option<&'a Self> {
         let consumer = letter.letter().consumer.as_str();
         let name = origin::text(letter, origin::LOOP).unwrap_or(consumer);
         let leads_to_it = |routes: &&Arc<Self>| {
@@ -153,8 +172,8 @@ impl<DB: Backend, S> Routes<DB, S> {
                 .unwrap_or_default();
             routes.select(&found).any(|entry| entry.declared.consumer == consumer)
         };
-        let named = all.iter().find(|routes| routes.name == name);
-        named.or_else(|| all.iter().find(leads_to_it)).map(Arc::as_ref)
+        let named = all.clone().find(|routes| routes.name == name);
+        named.or_else(|| all.find(leads_to_it)).map(Arc::as_ref)
     }
 }
 
@@ -192,6 +211,30 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
         })
     }
 
+    /// Describes the routes to the other replicas.
+    pub(super) fn peers(self: &Arc<Self>, service: &str, consumer: &Consumer) -> Peers {
+        let handler = |entry: &Entry<DB, S>| {
+            let mut handler = replicas::Handler::default();
+            entry.declared.consumer.clone_into(&mut handler.consumer);
+            handler.function = format!("{}::{}", entry.declared.module, entry.declared.name);
+            handler.patterns = entry.patterns.iter().map(|pattern| pattern.text.clone()).collect();
+            handler
+        };
+        let Capabilities { system, queue, .. } = consumer.broker.capabilities();
+        let mut own = replicas::Consumer::default();
+        own.name.clone_from(&self.name);
+        own.queue = format!("{system} {queue}").trim_end().to_owned();
+        own.has_inbox = consumer.waiting.is_some();
+        own.reading = self.reading();
+        own.handlers = self.entries.iter().map(handler).collect();
+        let routes = Arc::clone(self);
+        let types = move |message: &Received| {
+            let opened = routes.reader.open(message.payload(), message.headers()).ok()?;
+            routes.by.types(message, opened.as_deref()).ok()
+        };
+        Peers::new(service, own, Box::new(types))
+    }
+
     /// Replays a handler's letter to that handler alone, and any other letter to all handlers of its type. Returns the
     /// first error, after every handler has had its turn.
     pub(super) async fn replay(&self, letter: &Replaying<DB>, context: &Context<S>) -> Result<(), HandlerError> {
@@ -200,9 +243,15 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
         let read_id = || self.reader.id(letter.payload(), letter.headers(), &opening);
         let mut message = Message::of_letter_or(letter, read_id).map_err(HandlerError::new)?;
         message.opened = opening.map_err(permanent)?;
+        let consumer = &letter.letter().consumer;
+        if origin::text(letter, origin::OFFERED_TO) == Some(&self.reading())
+            && let Ok(types) = self.by.types(letter, message.opened.as_deref())
+            && !(self.select(&self.matching(&types))).any(|entry| entry.declared.consumer == consumer)
+        {
+            return Ok(());
+        }
         let found = self.find(letter, message.opened.as_deref()).map_err(permanent)?;
         let mut entries: Vec<_> = self.select(&found).collect();
-        let consumer = &letter.letter().consumer;
         // A letter lets other handlers run only after the one that gave it up.
         entries.sort_by_key(|entry| entry.declared.consumer != consumer);
         if let Some(name) = origin::text(letter, origin::HANDLER) {
@@ -215,6 +264,9 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
         // An ignored type fails too: only a person may decide that a letter is not needed.
         if entries.is_empty() {
             return Err(permanent(UNROUTED.to_owned()));
+        }
+        if entries.iter().any(|entry| may_be_forgotten(letter, entry.declared)) {
+            return Err(permanent(FORGOTTEN.to_owned()));
         }
         let mut result = Ok(());
         for entry in entries {
@@ -255,6 +307,17 @@ impl<DB: Backend> Routes<DB, ()> {
             allows_shared_consumers: self.allows_shared_consumers,
         }
     }
+}
+
+/// Whether a letter that nobody has asked to replay may be the duplicate of a message whose claim has been pruned.
+fn may_be_forgotten<DB: Backend>(letter: &Replaying<DB>, handler: &Declared) -> bool {
+    let Some(Retain::For(retain)) = handler.retain else {
+        return false;
+    };
+    let age = letter.letter().first_at.elapsed().unwrap_or_default();
+    origin::text(letter, origin::HANDED_OVER).is_some()
+        && letter.letter().attempts <= 1
+        && age > retain.saturating_sub(handler.redelivery.unwrap_or_default())
 }
 
 fn any_match(patterns: &[Pattern], types: &[String]) -> bool {

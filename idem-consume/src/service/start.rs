@@ -178,7 +178,7 @@ async fn prepare_inbox<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoo
         if settings.migrates {
             waits.queue.migrate().await.map_err(Error::Database)?;
         }
-        waits.count().await.map_err(Error::Database)?;
+        waits.queue.copies().await.map_err(Error::Database)?;
     }
     Ok(())
 }

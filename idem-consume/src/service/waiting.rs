@@ -9,9 +9,10 @@ use idem::{Backend, DeadLetters};
 
 use crate::budget::Budget;
 use crate::calls::Route;
-use crate::control::Control;
+use crate::control::{Control, Status};
 use crate::delivery::Shared;
 use crate::inbox::session::Source;
+use crate::peers::Peers;
 use crate::run::Runner;
 use crate::service::health::Probe;
 use crate::service::lifecycle::{Ended, Loop, Stop};
@@ -23,12 +24,18 @@ pub(super) struct WaitingLoop<DB: Backend>(Runner<DB>);
 
 impl<DB: Backend> WaitingLoop<DB> {
     /// Makes `first` store copies for the handlers with these consumers, and returns the loop that reads them.
-    pub(super) fn beside(first: &Runner<DB>, settings: Waiting, handlers: Vec<&'static str>, route: Route<DB>) -> Self {
+    pub(super) fn beside(
+        first: &Runner<DB>,
+        settings: Waiting,
+        handlers: Vec<&'static str>,
+        route: Route<DB>,
+        peers: &Arc<Peers>,
+    ) -> Self {
         let shared = &first.shared;
         let pool = shared.workers.pool();
         let status = &shared.settlement.status;
         let queue = Queue::new(pool, &status.consumer);
-        let waits = Waits::new(queue.clone(), settings, handlers, Arc::clone(status));
+        let waits = Waits::new(queue.clone(), settings, handlers, Arc::clone(status), Arc::clone(peers));
         let waits = shared.waits.get_or_init(|| Arc::new(waits));
         Self(Runner {
             broker: Box::new(Source::new(queue, Some(Arc::clone(waits)))),
@@ -45,20 +52,25 @@ impl<DB: Backend> WaitingLoop<DB> {
                     deadline: shared.settlement.deadline,
                 },
                 waits: shared.waits.clone(),
+                peers: shared.peers.clone(),
                 ..**shared
             }),
             ..*first
         })
     }
+
+    pub(super) fn status(&self) -> &Arc<Status> {
+        &self.0.shared.settlement.status
+    }
 }
 
 impl<DB: Backend> Loop for WaitingLoop<DB> {
     fn name(&self) -> String {
-        format!("inbox of {}", self.0.shared.settlement.status.consumer)
+        format!("inbox of {}", self.status().consumer)
     }
 
     fn probe(&self) -> Probe {
-        Probe::Consumer(Control(Arc::clone(&self.0.shared.settlement.status)))
+        Probe::Consumer(Control(Arc::clone(self.status())))
     }
 
     fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>> {

@@ -33,6 +33,7 @@ impl Broker for World {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             system: "simulation",
+            queue: String::new(),
             producer_id: false,
             position: true,
             order: false,

@@ -1,6 +1,7 @@
 //! Defines the tables beside those of claims, for `migrate`, `doctor` and the command line.
 
 pub(crate) mod optional;
+pub(crate) mod replicas;
 pub(crate) mod syntax;
 
 use crate::backend::syntax::Syntax;

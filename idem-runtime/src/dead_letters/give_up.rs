@@ -50,6 +50,8 @@ pub(crate) enum Why {
     /// The message has a letter with another payload, and the history cannot keep this one.
     Copy,
     Put,
+    /// The message has not failed, and only waits for a process that can run its handler.
+    HandedOver,
 }
 
 /// How many letters may wait behind the first of a key. Each takes room in the key's row, so the broker keeps the rest.
@@ -289,7 +291,11 @@ impl<'a> GiveUp<'a> {
              VALUES ({consumer}, {key}, {business_key}, {}, {}, '{}', {}, coalesce({}, {now}), {now}, '{group}') {}",
             or_null(message.identity().version),
             u8::from(message.version.is_some_and(|version| version.gapless_from.is_some())),
-            if self.why == Why::Waits { "waiting" } else { "dead" },
+            match self.why {
+                Why::Waits => "waiting",
+                Why::HandedOver => "replay",
+                _ => "dead",
+            },
             self.attempts,
             or_null(self.first_at),
             (sql.returning)("id, attempts, first_at", "idem_dead_letters", "id = LAST_INSERT_ID()"),
@@ -309,6 +315,7 @@ impl<'a> GiveUp<'a> {
             Why::Crashed => "crashed",
             Why::Waits | Why::Follows | Why::Copy => "waiting",
             Why::Put => "put",
+            Why::HandedOver => return,
         };
         telemetry::given_up(self.message, &letter, reason, attempts);
         if is_first {

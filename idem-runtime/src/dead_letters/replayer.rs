@@ -57,7 +57,17 @@ pub struct Replayer<'h, DB: Backend> {
     every: Duration,
     lease: Duration,
     on_error: Box<dyn Fn(&Error) + Send + Sync + 'h>,
+    holds: Option<Box<dyn Holds<DB> + 'h>>,
     supervisor: Supervisor,
+}
+
+/// For a service: keeps letters marked that this process must not replay now.
+pub trait Holds<DB: Backend>: Send + Sync {
+    /// Whether all letters of this consumer have to wait, so that they need not be read.
+    fn holds_all(&self, consumer: &str) -> bool;
+
+    /// Why this letter has to wait, if it has to.
+    fn holds(&self, letter: &Replaying<DB>) -> Option<String>;
 }
 
 struct Handler<'h, DB: Backend> {
@@ -95,6 +105,7 @@ impl<'h, DB: Backend> Replayer<'h, DB> {
             every: Duration::from_secs(5),
             lease: Duration::from_secs(30),
             on_error: Box::new(|_| {}),
+            holds: None,
             supervisor: Supervisor::new("replayer"),
         }
     }
@@ -143,6 +154,13 @@ impl<'h, DB: Backend> Replayer<'h, DB> {
             interrupted: Mutex::default(),
         };
         self.handlers.insert(name, handler);
+        self
+    }
+
+    /// For a service: asks before each replay whether its letter has to wait.
+    #[doc(hidden)]
+    pub fn holding(mut self, holds: impl Holds<DB> + 'h) -> Self {
+        self.holds = Some(Box::new(holds));
         self
     }
 

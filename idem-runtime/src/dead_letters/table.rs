@@ -241,6 +241,15 @@ impl<DB: Backend> DeadLetters<DB> {
         self.store(&message, received, &reason).await
     }
 
+    /// For a service: stores a letter without a key, which is marked for replay and has used no attempt.
+    #[doc(hidden)]
+    pub async fn hand_over(&self, consumer: &str, received: &Received, reason: &str) -> Result<(), Error> {
+        let message = MessageRequest::new(consumer, None)?;
+        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let give_up = GiveUp::new(&message, received, Why::HandedOver, reason);
+        give_up.run(&mut guard).await.map(drop)
+    }
+
     async fn store(&self, message: &MessageRequest<'_>, received: &Received, error: &str) -> Result<Put, Error> {
         let mut give_up = GiveUp::new(message, received, Why::Put, error);
         give_up.attempts = received.delivery_count();

@@ -77,6 +77,11 @@ impl Error {
         Error::database(Step::Outbox)(error)
     }
 
+    #[cfg(feature = "outbox")]
+    pub(crate) fn at_replicas(error: sqlx::Error) -> Error {
+        Error::database(Step::Replicas)(error)
+    }
+
     pub(crate) fn at_inbox(error: sqlx::Error) -> Error {
         Error::database(Step::Inbox)(error)
     }

@@ -34,6 +34,8 @@ pub enum Step {
     Doctor,
     /// Creating, reading or changing the table of the inbox.
     Inbox,
+    /// Creating, reading or changing the tables of processes and pauses.
+    Replicas,
 }
 
 impl std::fmt::Display for Step {
@@ -51,6 +53,9 @@ impl std::fmt::Display for Step {
             Step::Letters => "could not read or write attempts, dead letters or effects",
             Step::Outbox => "could not use the tables of the outbox, which `Outbox::migrate` creates",
             Step::Inbox => "could not use the table `idem_inbox`, which `idem migrate --inbox` creates",
+            Step::Replicas => {
+                "could not use the tables of processes and pauses, which `idem migrate --letters` creates"
+            }
             Step::Prune => "could not remove old claims",
             Step::Days => "could not manage the partitions of the table `processed_messages_by_day`",
             Step::Doctor => "could not inspect the tables of claims",

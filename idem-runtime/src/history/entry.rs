@@ -68,6 +68,7 @@ impl Record {
     pub fn summary(&self) -> String {
         let letter = self.letter.unwrap_or_default();
         let effect = self.effect.as_deref().unwrap_or_default();
+        let consumer = self.consumer.as_deref().unwrap_or_default();
         match self.action {
             Action::Replay => format!("marked letter {letter} for replay"),
             Action::Unmark => format!("stopped the replay of letter {letter}"),
@@ -83,6 +84,9 @@ impl Record {
             Action::ResendEvent => "resent the event".to_owned(),
             Action::RunMessage => "ended the message's wait in the inbox".to_owned(),
             Action::DropMessage => "dropped the message from the inbox".to_owned(),
+            Action::Pause => format!("paused `{consumer}`"),
+            Action::Resume => format!("resumed `{consumer}`"),
+            Action::Dismiss => "dismissed the processes that were gone".to_owned(),
             Action::Forget => "removed the claim".to_owned(),
             Action::Erase => "erased the message's data".to_owned(),
             Action::Other => "made a change that only a newer release knows".to_owned(),
@@ -128,10 +132,16 @@ pub enum Action {
     Unmark,
     /// An action that this release does not know.
     Other,
+    /// A consumer or a handler was paused. The record's `replacement` is the reason.
+    Pause,
+    /// A consumer or a handler was resumed.
+    Resume,
+    /// Processes that had stopped or were silent were forgotten.
+    Dismiss,
 }
 
 impl Action {
-    const ALL: [Self; 16] = [
+    const ALL: [Self; 19] = [
         Self::Replay,
         Self::Unmark,
         Self::Correct,
@@ -148,6 +158,9 @@ impl Action {
         Self::DropMessage,
         Self::Forget,
         Self::Erase,
+        Self::Pause,
+        Self::Resume,
+        Self::Dismiss,
     ];
 
     /// The variant's name in snake case, as it is stored.
@@ -170,6 +183,9 @@ impl Action {
             Self::DropMessage => "drop_message",
             Self::Forget => "forget",
             Self::Erase => "erase",
+            Self::Pause => "pause",
+            Self::Resume => "resume",
+            Self::Dismiss => "dismiss",
             Self::Other => "other",
         }
     }

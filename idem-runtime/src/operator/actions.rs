@@ -8,6 +8,7 @@ pub(super) mod inbox;
 pub(super) mod jobs;
 pub(super) mod letters;
 pub(super) mod outcome;
+mod replicas;
 pub(super) mod search;
 pub(super) mod settle;
 

@@ -14,6 +14,8 @@ pub struct Rate {
     pub consumer: String,
     /// A count for each minute, the oldest first. The last minute ends now.
     pub claims: Vec<u64>,
+    /// How many of each minute's claims stand for dead letters, and not for messages that have taken effect.
+    pub given_up: Vec<u64>,
 }
 
 pub(super) async fn read<DB: Backend>(
@@ -29,7 +31,8 @@ pub(super) async fn read<DB: Backend>(
         Table::ByDay => "AND day >= current_date - 1",
     };
     let select = format!(
-        "SELECT consumer, age - age % 60, count(*) FROM (SELECT consumer, {} AS age FROM {} \
+        "SELECT consumer, age - age % 60, count(*), count(CASE WHEN result LIKE '!%' THEN 1 END) \
+         FROM (SELECT consumer, result, {} AS age FROM {} \
            WHERE {} AND processed_at > {} {days}) AS recent GROUP BY 1, 2",
         (sql.age)("processed_at"),
         table.name(),
@@ -39,14 +42,17 @@ pub(super) async fn read<DB: Backend>(
     let idle = |consumer| Rate {
         consumer,
         claims: vec![0; minutes.into()],
+        given_up: vec![0; minutes.into()],
     };
     let mut rates: Vec<Rate> = consumers.into_iter().map(idle).collect();
     let mut conn = pool.acquire().await?;
     for row in DB::query(&mut conn, DB::SYNTAX.read(&select)).await?.rows {
         let (consumer, minutes_ago) = (row.text(0)?, row.count(1)? / 60);
         let rate = rates.iter_mut().find(|rate| rate.consumer == consumer);
-        if let Some(claims) = rate.and_then(|rate| rate.claims.iter_mut().nth_back(minutes_ago as usize)) {
-            *claims += row.number(2)?.unsigned_abs();
+        for (column, counts) in (2..).zip(rate.into_iter().flat_map(|it| [&mut it.claims, &mut it.given_up])) {
+            if let Some(count) = counts.iter_mut().nth_back(minutes_ago as usize) {
+                *count += row.number(column)?.unsigned_abs();
+            }
         }
     }
     Ok(rates)

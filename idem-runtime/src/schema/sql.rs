@@ -49,6 +49,7 @@
 //! subscribers first, without its row.
 
 pub use crate::backend::tables::optional::{ERRORS_TABLE, JOB_TABLES};
+pub use crate::backend::tables::replicas::REPLICA_TABLES;
 pub use crate::backend::tables::{HISTORY_TABLE, INBOX_TABLE, OUTBOX_TABLES, SIDE_TABLES, SideTable};
 pub use crate::format::FORMAT;
 

@@ -58,6 +58,14 @@ catalog! {
         "Replays of dead letters that have ended.";
     EFFECT_DURATION = Histogram("idem.effect.duration", Seconds, ["consumer", "operation", "outcome"])
         "Duration of an effect's `call` or `find`.";
+    EFFECTS_UNSETTLED = Gauge("idem.effects.unsettled", Count, ["status"])
+        "Effects that need a person. A service measures this and the next three about once a minute.";
+    INBOX_MESSAGES = Gauge("idem.inbox.messages", Count, ["state"])
+        "Messages and waiting copies in all inboxes.";
+    INBOX_OVERDUE = Gauge("idem.inbox.overdue", Seconds, [])
+        "How long the most overdue of those has been due, unless it is paused.";
+    REPLICA_PROBLEMS = Gauge("idem.replicas.problems", Count, ["kind"])
+        "Messages without a live handler, consumers without a process, and processes that have fallen silent.";
 
     OUTBOX_SENDS = Counter("idem.outbox.sends", Count, ["outcome"])
         "Tries to hand an event to its broker that have ended.";

@@ -341,8 +341,8 @@ pub(crate) fn hash(message: impl Hash) -> u64 {
 }
 
 /// A moment by two clocks: the monotonic one stops while the machine sleeps, and the other can be set back.
-#[derive(Clone, Copy)]
-pub(crate) struct Moment(Instant, SystemTime);
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Moment(pub(crate) Instant, SystemTime);
 
 impl Moment {
     pub(crate) fn now() -> Self {

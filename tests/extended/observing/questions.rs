@@ -25,6 +25,7 @@ async fn prometheus_answers_the_reference_the_dashboard_and_the_alerts() {
     let _replayer = workload::stall_a_loop(&pool, is_stalled).await;
     for number in 0..5 {
         rounds.push(Box::pin(workload::round(&pool, number)).await);
+        idem::replicas::measure(&pool).await.unwrap();
         pages.push(watch.exporter.render() + &of_a_loop(number));
     }
     let now = UNIX_EPOCH.elapsed().unwrap().as_secs() + 1;
@@ -35,7 +36,7 @@ async fn prometheus_answers_the_reference_the_dashboard_and_the_alerts() {
 }
 
 /// The workload has no consumer's loop, so these stand in for the series that the alerts use. The suite `consumers`
-/// compares the names with those of the real loop.
+/// compares the names with those of the real loop, and the suite `shop` tries the newer alerts on a real service.
 fn of_a_loop(losses: u64) -> String {
     let series = [("stalled", 1, 0), ("losses_total", losses, 0)].map(|(name, billing, shipping)| {
         let name = format!("idem_consumer_{name}");
@@ -250,12 +251,11 @@ fn check_alerts(prometheus: &Prometheus, now: u64) {
         ("IdemBackgroundStopped", ["shop pruner"; 3]),
         ("IdemBackgroundStalled", ["shop replayer"; 3]),
         ("IdemConsumerStalled", ["billing shop"; 3]),
-        ("IdemBrokerDroppedMessages", ["", "billing shop", ""]),
     ];
     // The server answers only once it has loaded its rules.
     let loaded = prometheus.get("rules");
     let rules = loaded["groups"][0]["rules"].as_array().unwrap();
-    assert_eq!(rules.len(), expected.len());
+    assert_eq!(rules[expected.len()]["name"], "IdemBrokerDroppedMessages");
     for (rule, (name, expected)) in rules.iter().zip(expected) {
         assert_eq!(rule["name"], name);
         // The first of these times sees only the first page.

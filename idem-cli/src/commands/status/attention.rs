@@ -23,6 +23,7 @@ struct OfConcern {
     may_be_more: bool,
     what: String,
     next_step: String,
+    cause: Option<String>,
     command: &'static str,
 }
 
@@ -41,6 +42,7 @@ impl Attention {
             may_be_more: concern.may_be_more,
             what: concern.what,
             next_step: concern.next_step,
+            cause: concern.cause,
             command: concern.command,
         });
         Self {
@@ -49,11 +51,11 @@ impl Attention {
         }
     }
 
-    pub(super) fn write(&self, out: &mut String) -> fmt::Result {
-        let title = if self.attention.is_empty() {
-            terminal::paint(terminal::GREEN, "nothing needs attention")
-        } else {
-            terminal::paint(terminal::YELLOW, "needs attention")
+    pub(super) fn write(&self, out: &mut String, has_live_process: bool) -> fmt::Result {
+        let title = match (self.attention.is_empty(), has_live_process) {
+            (true, true) => terminal::paint(terminal::GREEN, "nothing needs attention"),
+            (true, false) => "nothing in the tables needs attention".to_owned(),
+            (false, _) => terminal::paint(terminal::YELLOW, "needs attention"),
         };
         let without = if self.has_doctor {
             ""
@@ -63,7 +65,11 @@ impl Attention {
         writeln!(out, "\n{title}{without}")?;
         for concern in &self.attention {
             let (what, next_step) = (text::shown(&concern.what), text::shown(&concern.next_step));
-            writeln!(out, "  {what}: `{}`\n    -> {next_step}", concern.command)?;
+            writeln!(out, "  {what}: `{}`", concern.command)?;
+            if let Some(cause) = &concern.cause {
+                writeln!(out, "    {}", text::shown(cause))?;
+            }
+            writeln!(out, "    -> {next_step}")?;
         }
         Ok(())
     }

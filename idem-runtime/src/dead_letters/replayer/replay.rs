@@ -58,6 +58,9 @@ impl<DB: Backend> Replayer<'_, DB> {
         lease: &Lease<'_, DB>,
         pass: &mut Pass,
     ) -> Result<Option<(String, End)>, Error> {
+        if let Some(held) = self.held(id, handler, pass).await? {
+            return Ok(Some(held));
+        }
         let began = Instant::now();
         let Some(started) = self.start(id, lease).await? else {
             return Ok(None);
@@ -127,6 +130,20 @@ impl<DB: Backend> Replayer<'_, DB> {
         }
         self.keep_rate(rate, began).await;
         Ok(is_ours.then_some((consumer, end)))
+    }
+
+    /// The end of a letter that has to wait. Nothing is written, because another version of the program may be replaying it.
+    async fn held(&self, id: i64, handler: &Handler<'_, DB>, pass: &mut Pass) -> Result<Option<(String, End)>, Error> {
+        let Some(holds) = &self.holds else { return Ok(None) };
+        let select = format!("SELECT {} FROM idem_dead_letters WHERE id = {id}", Contents::columns());
+        let Some(contents) = read_all(&self.query(&select).await?, Contents::read)?.pop() else {
+            return Ok(None);
+        };
+        let (replaying, lane) = self.replaying(contents, 0, handler);
+        Ok(holds.holds(&replaying).map(|why| {
+            pass.held_lanes.extend(lane);
+            (replaying.letter.consumer, End::Postponed(why))
+        }))
     }
 
     async fn keep_rate(&self, per_second: u32, began: Instant) {

@@ -235,13 +235,15 @@ impl<DB: Backend> Replayer<'_, DB> {
     /// A page of marked letters, by id. Each consumer has its own subquery, which the index answers without sorting.
     async fn marked(&self, handler: &Handler<'_, DB>, after: i64) -> Result<Vec<i64>, Error> {
         const PAGE: &str = "ORDER BY id LIMIT 200";
+        let is_open = |consumer: &&String| !self.holds.as_ref().is_some_and(|holds| holds.holds_all(consumer));
+        let consumers: Vec<&String> = handler.consumers.iter().filter(is_open).collect();
         let of_consumer = |consumer: &String| {
             let consumer = DB::SYNTAX.text(consumer);
             format!(
                 "SELECT id FROM idem_dead_letters WHERE consumer = {consumer} AND state = 'replay' AND id > {after} {PAGE}"
             )
         };
-        let select = match &handler.consumers[..] {
+        let select = match &consumers[..] {
             [] => return Ok(Vec::new()),
             [consumer] => of_consumer(consumer),
             all => {

@@ -1,0 +1,18 @@
+//! The arguments of `idem pause` and `idem resume`.
+
+use clap::Args;
+
+#[derive(Debug, Args)]
+pub(crate) struct PauseArgs {
+    /// The consumer's name, as `idem status` shows it
+    pub(crate) consumer: String,
+    /// Only this handler, by the `consumer` of its attribute
+    #[arg(long, value_name = "NAME")]
+    pub(crate) handler: Option<String>,
+    /// The service, if several have a consumer with this name
+    #[arg(long, value_name = "NAME")]
+    pub(crate) service: Option<String>,
+    /// The queue, if consumers with this name read different ones
+    #[arg(long, value_name = "NAME")]
+    pub(crate) queue: Option<String>,
+}

@@ -1,0 +1,99 @@
+//! `idem pause` and `idem resume` act on all replicas, and `idem dismiss` forgets those that are gone.
+
+use std::collections::BTreeSet;
+
+use idem::Backend;
+use idem::operator::{Applied, Disposition};
+use idem::replicas::{Address, Replicas};
+use serde_json::json;
+
+use super::action::{actions, explain, unrecorded};
+use crate::args::PauseArgs;
+use crate::database::Database;
+use crate::failure::{Code, Failure};
+use crate::report::Report;
+use crate::text;
+
+const RIGHTS: &str = "SELECT, INSERT, UPDATE and DELETE on idem_pauses, and SELECT and DELETE on idem_processes";
+
+pub(super) async fn pause<DB: Backend>(
+    database: &Database<DB>,
+    args: &PauseArgs,
+    why: &str,
+) -> Result<Report, Failure> {
+    let address = find(database, args).await?;
+    let applied = actions(database).pause(&address, args.handler.as_deref(), why).await;
+    let applied = applied.map_err(explain(database.explain(RIGHTS), &[]))?;
+    report(args, "paused; every replica obeys within five seconds", &applied)
+}
+
+pub(super) async fn resume<DB: Backend>(database: &Database<DB>, args: &PauseArgs) -> Result<Report, Failure> {
+    let address = find(database, args).await?;
+    let applied = actions(database).resume(&address, args.handler.as_deref()).await;
+    let applied = applied.map_err(explain(database.explain(RIGHTS), &[]))?;
+    let is_done = applied.count(Disposition::Done) > 0;
+    let result = if is_done {
+        "resumed"
+    } else {
+        "was not paused; `idem status` lists the pauses"
+    };
+    Ok(report(args, result, &applied)?.yes_if(is_done))
+}
+
+pub(super) async fn dismiss<DB: Backend>(database: &Database<DB>, service: Option<&str>) -> Result<Report, Failure> {
+    let applied = actions(database).dismiss_processes(service).await;
+    let applied = applied.map_err(explain(database.explain(RIGHTS), &[]))?;
+    let processes = applied.count(Disposition::Done);
+    let text = format!(
+        "{}: dismissed{}",
+        text::count(processes, "process", "processes"),
+        unrecorded(&applied)
+    );
+    Report::new(
+        text,
+        &json!({ "processes": processes, "recorded": applied.is_recorded }),
+    )
+}
+
+fn report(args: &PauseArgs, result: &str, applied: &Applied) -> Result<Report, Failure> {
+    let name = text::shown(args.handler.as_ref().unwrap_or(&args.consumer));
+    let document = json!({
+        "consumer": args.consumer,
+        "handler": args.handler,
+        "changed": applied.count(Disposition::Done) > 0,
+        "recorded": applied.is_recorded,
+    });
+    Report::new(format!("`{name}`: {result}{}", unrecorded(applied)), &document)
+}
+
+/// The one consumer that the arguments mean.
+async fn find<DB: Backend>(database: &Database<DB>, args: &PauseArgs) -> Result<Address, Failure> {
+    let replicas = Replicas::read(&database.pool).await.map_err(database.explain(RIGHTS))?;
+    let reported = replicas.consumers(&[]).into_iter().map(|summary| summary.address);
+    let known: BTreeSet<Address> = reported
+        .chain(replicas.pauses.into_iter().map(|it| it.address))
+        .collect();
+    let fits = |wanted: &Option<String>, actual: &String| wanted.as_ref().is_none_or(|wanted| wanted == actual);
+    let is_meant = |it: &&Address| {
+        it.consumer == args.consumer && fits(&args.service, &it.service) && fits(&args.queue, &it.queue)
+    };
+    let meant: Vec<&Address> = known.iter().filter(is_meant).collect();
+    let (what, choices) = match meant[..] {
+        [address] => return Ok(address.clone()),
+        [] => ("no process has reported such a consumer", Vec::from_iter(&known)),
+        _ => ("several consumers have this name", meant),
+    };
+    let choice = |it: &&Address| {
+        text::shown(&format!(
+            "`{} --service '{}' --queue '{}'`",
+            it.consumer, it.service, it.queue
+        ))
+    };
+    let remedy = match &choices.iter().map(choice).collect::<Vec<_>>()[..] {
+        [] => {
+            "start the service first; only a service that has the tables of `idem migrate --letters` reports".to_owned()
+        }
+        choices => format!("choose from {}", text::list(choices)),
+    };
+    Err(Failure::new(Code::No, format!("{what}; nothing was changed")).remedy(remedy))
+}

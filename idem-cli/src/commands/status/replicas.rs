@@ -1,0 +1,162 @@
+//! The part of `idem status` that shows the processes, and each consumer's backlog.
+
+use std::fmt::{self, Write as _};
+
+use idem::Backend;
+use idem::inbox::Filter;
+use idem::replicas::{Note, Pause, Process, Replicas, Summary};
+use serde::{Serialize, Serializer};
+use serde_json::{Value, json};
+
+use crate::database::Database;
+use crate::text::{self, Align};
+
+pub(super) struct Reported {
+    replicas: Replicas,
+    consumers: Vec<Summary>,
+}
+
+impl Reported {
+    /// A failure to read is among the concerns.
+    pub(super) async fn read<DB: Backend>(database: &Database<DB>) -> Self {
+        let replicas = Replicas::read(&database.pool).await.unwrap_or_default();
+        let mut consumers = Vec::new();
+        if !replicas.processes.is_empty() {
+            let inbox = Filter::all().groups(&database.pool).await;
+            consumers = replicas.consumers(inbox.as_deref().unwrap_or_default());
+            for consumer in consumers.iter_mut().filter(|_| inbox.is_err()) {
+                consumer.backlog = None;
+            }
+        }
+        Self { replicas, consumers }
+    }
+
+    pub(super) fn has_live_process(&self) -> bool {
+        self.replicas.live().next().is_some()
+    }
+
+    pub(super) fn write(&self, out: &mut String) -> fmt::Result {
+        if !self.has_live_process() {
+            writeln!(out, "no process reports here, so their health and backlogs are unknown")?;
+        }
+        if !self.consumers.is_empty() {
+            write!(out, "\n{}", self.consumers_table())?;
+        }
+        let shown = self.replicas.processes.iter();
+        let shown: Vec<&Process> = shown.filter(|it| it.presence.is_live() || it.is_missed()).collect();
+        if !shown.is_empty() {
+            write!(out, "\n{}", processes_table(&shown))?;
+        }
+        Ok(())
+    }
+
+    fn consumers_table(&self) -> text::Table {
+        let mut table = text::Table::new(&[
+            ("service", Align::Left),
+            ("consumer", Align::Left),
+            ("processes", Align::Right),
+            ("waiting", Align::Right),
+            ("oldest", Align::Right),
+            ("succeeded", Align::Right),
+            ("failed", Align::Right),
+            ("handlers", Align::Left),
+        ]);
+        for consumer in &self.consumers {
+            let handlers: Vec<String> = consumer.handlers.keys().map(|name| text::shown(name)).collect();
+            let age = |age: std::time::Duration| text::age(age.as_secs().cast_signed());
+            table.row([
+                text::shown(&consumer.address.service),
+                text::shown(&consumer.address.consumer),
+                consumer.processes.to_string(),
+                consumer.backlog.map_or_else(|| "?".to_owned(), text::number),
+                consumer.oldest.map(age).unwrap_or_default(),
+                text::number(consumer.succeeded),
+                text::number(consumer.failed),
+                handlers.join(", "),
+            ]);
+        }
+        table.clip_last_column();
+        table
+    }
+}
+
+fn processes_table(processes: &[&Process]) -> text::Table {
+    let mut table = text::Table::new(&[
+        ("service", Align::Left),
+        ("host", Align::Left),
+        ("pid", Align::Right),
+        ("version", Align::Left),
+        ("state", Align::Left),
+    ]);
+    for process in processes {
+        let report = &process.report;
+        let mut stalls = report
+            .parts
+            .iter()
+            .filter_map(|part| Some((&part.name, part.stall.as_ref()?)));
+        let state = match stalls.next() {
+            Some((part, stall)) if process.presence.is_live() => format!("stalled: {part}: {}", stall.reason),
+            _ => process.presence.name().to_owned(),
+        };
+        let [service, host, version, state] =
+            [&process.service, &report.host, &report.version, &state].map(|it| text::shown(it));
+        table.row([service, host, report.pid.to_string(), version, state]);
+    }
+    table.clip_last_column();
+    table
+}
+
+impl Serialize for Reported {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map([
+            ("processes", Vec::from_iter(self.replicas.processes.iter().map(process))),
+            ("consumers", self.consumers.iter().map(consumer).collect()),
+            ("pauses", self.replicas.pauses.iter().map(pause).collect()),
+        ])
+    }
+}
+
+fn process(process: &Process) -> Value {
+    let note = |note: &Option<Note>| {
+        let note = note.as_ref()?;
+        Some(json!({ "reason": note.reason, "seconds": process.age(note).as_secs() }))
+    };
+    let parts = (process.report.parts.iter())
+        .map(|it| json!({ "name": it.name, "stall": note(&it.stall), "wait": note(&it.wait), "loss": note(&it.loss) }));
+    json!({
+        "service": process.service,
+        "host": process.report.host,
+        "pid": process.report.pid,
+        "version": process.report.version,
+        "state": process.presence.name(),
+        "started": text::rfc3339(process.started),
+        "silent_seconds": process.silence.as_secs(),
+        "parts": parts.collect::<Vec<_>>(),
+    })
+}
+
+fn consumer(consumer: &Summary) -> Value {
+    json!({
+        "service": consumer.address.service,
+        "consumer": consumer.address.consumer,
+        "queue": consumer.address.queue,
+        "processes": consumer.processes,
+        "handlers": consumer.handlers.keys().collect::<Vec<_>>(),
+        "backlog": consumer.backlog,
+        "oldest_seconds": consumer.oldest.map(|age| age.as_secs()),
+        "succeeded": consumer.succeeded,
+        "failed": consumer.failed,
+    })
+}
+
+fn pause(pause: &Pause) -> Value {
+    json!({
+        "service": pause.address.service,
+        "consumer": pause.address.consumer,
+        "queue": pause.address.queue,
+        "handler": pause.handler,
+        "since": text::rfc3339(pause.since),
+        "who": pause.who,
+        "why": pause.why,
+    })
+}

@@ -1,0 +1,134 @@
+//! Pauses and resumes a consumer or a handler on all replicas, and dismisses the processes that are gone.
+
+use std::sync::Arc;
+
+use idem::Backend;
+use idem::operator::Applied;
+use idem::replicas::{Address, Replicas};
+use maud::html;
+
+use crate::app::App;
+use crate::loops::Loops;
+use crate::params::Params;
+use crate::problem::Problem;
+use crate::reply::{Answer, Reply};
+use crate::view::parts::{heading, hidden_fields, name};
+use crate::visit::Visit;
+
+pub(super) fn fields(address: &Address, handler: Option<&str>) -> Params {
+    let fields = Params::of("service", &address.service).with("consumer", &address.consumer);
+    fields
+        .with("queue", &address.queue)
+        .with("handler", handler.unwrap_or_default())
+}
+
+fn target(visit: &Visit) -> Result<(Address, Option<&str>), Problem> {
+    let field = |name| visit.params.get(name).unwrap_or_default();
+    let consumer: String = visit.params.required("consumer")?;
+    let address = Address::new(field("service"), &consumer, field("queue"));
+    Ok((address, visit.params.get("handler")))
+}
+
+pub(crate) fn ask(visit: &Visit) -> Answer {
+    visit.require_changes()?;
+    let (address, handler) = target(visit)?;
+    let title = html! { "Pause " (name(handler.unwrap_or(&address.consumer))) "?" };
+    let body = html! {
+        div.focus {
+            (heading(Some((visit.url("/"), "Overview")), &title, &html! {}))
+            form.card method="post" action=(visit.url("/pause")) {
+                (hidden_fields(&fields(&address, handler)))
+                div.pad.text {
+                    p { strong { "Within five seconds, no replica starts a delivery or a replay for it. Running ones finish." } }
+                    p { "The pause outlasts restarts and deploys. Processes that do not report here are not paused." }
+                    @if handler.is_some() {
+                        p {
+                            "The consumer's other handlers go on. Without an inbox, this handler's messages wait as marked "
+                            "letters; if they have an order, they hold up the consumer instead."
+                        }
+                    } @else {
+                        p { "Messages stay at the broker, which drops them if the pause outlasts its retention." }
+                    }
+                    label.field { "Why?" input type="text" name="why" maxlength="120" required autofocus; }
+                }
+                div.foot { a.button href=(visit.url("/")) { "Cancel" } button.primary { "Pause" } }
+            }
+        }
+    };
+    Ok(Reply::page("Pause", body))
+}
+
+pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
+    let (address, handler) = target(visit)?;
+    let why = visit.params.get("why").unwrap_or_default();
+    let applied = app.actions(visit).pause(&address, handler, why).await?;
+    Ok(done(
+        app,
+        visit,
+        ["paused", handler.unwrap_or(&address.consumer)],
+        &applied,
+    ))
+}
+
+pub(crate) async fn resume<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
+    let (address, handler) = target(visit)?;
+    let applied = app.actions(visit).resume(&address, handler).await?;
+    Ok(done(
+        app,
+        visit,
+        ["resumed", handler.unwrap_or(&address.consumer)],
+        &applied,
+    ))
+}
+
+/// Pauses or resumes a loop of this process. A pause holds for all replicas if the process is known to report.
+pub(crate) async fn of_loop<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
+    let (name, is_paused): (String, bool) = (visit.params.required("name")?, visit.params.required("paused")?);
+    let can_pause = |loops: &&Arc<dyn Loops>| loops.loops().iter().any(|it| it.name == name && it.is_paused.is_some());
+    let missing = || Problem::not_found("No such loop can be paused", "Only the consumers of this process can.");
+    let loops = app.loops.as_ref().filter(can_pause).ok_or_else(missing)?;
+    let reading = app.read_replicas().await;
+    let replicas = reading.as_ref().and_then(|it| it.result.as_ref().ok());
+    let addresses = replicas.map(|it| addresses_of(it, &name)).unwrap_or_default();
+    let verb = if is_paused { "paused" } else { "resumed" };
+    if !is_paused || addresses.len() != 1 {
+        loops.set_paused(&name, is_paused);
+    }
+    let applied = match &addresses[..] {
+        [address] if is_paused => app.actions(visit).pause(address, None, "").await?,
+        [address] => app.actions(visit).resume(address, None).await?,
+        _ => {
+            app.changed(visit, format!("{verb} {name}"));
+            return Ok(Reply::Redirect(visit.url_with("/", &Params::of("notice", verb))));
+        }
+    };
+    Ok(done(app, visit, [verb, &name], &applied))
+}
+
+/// The addresses under which this process may have reported the loop with this name.
+fn addresses_of(replicas: &Replicas, name: &str) -> Vec<Address> {
+    let own = replicas
+        .live()
+        .filter(|process| process.report.pid == std::process::id());
+    let mut addresses: Vec<Address> = own
+        .flat_map(|it| it.consumers.iter().map(|own| it.address(own)))
+        .collect();
+    addresses.retain(|address| name.ends_with(&format!(" {}", address.consumer)));
+    addresses.dedup();
+    addresses
+}
+
+pub(crate) async fn dismiss<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
+    let applied = app.actions(visit).dismiss_processes(None).await?;
+    Ok(done(
+        app,
+        visit,
+        ["dismissed", "the processes that were gone"],
+        &applied,
+    ))
+}
+
+fn done<DB: Backend>(app: &App<DB>, visit: &Visit, [verb, object]: [&str; 2], applied: &Applied) -> Reply {
+    app.changed(visit, format!("{verb} {object}"));
+    Reply::Redirect(visit.url_with("/", &Params::after(&format!("all-{verb}"), applied)))
+}

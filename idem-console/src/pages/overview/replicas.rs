@@ -1,0 +1,149 @@
+//! The overview's cards of consumers and processes, from the processes' reports.
+
+use idem::replicas::{Address, Note, Presence, Process, Replicas, Summary};
+use maud::{Markup, html};
+
+use crate::pages::overview::pause::fields;
+use crate::params::Params;
+use crate::summary::Tables;
+use crate::text::{count, duration, number, visible};
+use crate::view::parts::{Tone, badge, data, name, post_button};
+use crate::visit::Visit;
+
+/// How many processes without a condition are listed before the rest is folded away.
+const UNFOLDED: usize = 8;
+
+pub(super) fn consumers(visit: &Visit, replicas: &Replicas, tables: Option<&Tables>) -> Markup {
+    let summaries = replicas.consumers(tables.map(|it| &it.inbox[..]).unwrap_or_default());
+    // A pause outlasts the processes that it was made for, and has to stay within reach.
+    let orphans = replicas.pauses.iter().filter(|pause| {
+        let summary = summaries.iter().find(|it| it.address == pause.address);
+        summary.is_none_or(|it| {
+            pause
+                .handler
+                .as_ref()
+                .is_some_and(|name| !it.handlers.contains_key(name))
+        })
+    });
+    html! {
+        @if !summaries.is_empty() || !replicas.pauses.is_empty() {
+            section.card id="consumers" {
+                div.head { h2 { "Consumers" } span.faint { "on all replicas" } }
+                ul.rows {
+                    @for summary in &summaries { (consumer(visit, replicas, summary, tables.is_some())) }
+                    @for pause in orphans {
+                        li {
+                            div.main { strong.title { (name(pause.handler.as_ref().unwrap_or(&pause.address.consumer))) } }
+                            (switch(visit, replicas, &pause.address, pause.handler.as_deref()))
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn consumer(visit: &Visit, replicas: &Replicas, summary: &Summary, has_inbox_counts: bool) -> Markup {
+    let address = &summary.address;
+    html! {
+        li {
+            div.main {
+                strong.title { (name(&address.consumer)) " " span.faint.small { (name(&address.service)) " · " (name(&address.queue)) } }
+                p.faint {
+                    @if summary.processes == 0 { (badge(Tone::Bad, "no process")) }
+                    @else { (summary.processes) @if summary.processes == 1 { " process" } @else { " processes" } }
+                    " · "
+                    @match summary.backlog.filter(|_| has_inbox_counts) {
+                        Some(backlog) => { (count(backlog, "message")) " waiting" }
+                        None => { "backlog unknown" }
+                    }
+                    @if let Some(oldest) = summary.oldest { ", the oldest for " (duration(oldest)) }
+                    " · " (number(summary.succeeded)) " calls succeeded and " (number(summary.failed)) " failed"
+                }
+            }
+            (switch(visit, replicas, address, None))
+        }
+        @for (handler, processes) in &summary.handlers {
+            li.handler {
+                div.main {
+                    (name(handler))
+                    @if *processes < summary.processes { " " (badge(Tone::Info, &format!("on {processes} of {}", summary.processes))) }
+                }
+                (switch(visit, replicas, address, Some(handler)))
+            }
+        }
+    }
+}
+
+fn switch(visit: &Visit, replicas: &Replicas, address: &Address, handler: Option<&str>) -> Markup {
+    let is_paused = (replicas.pauses.iter()).any(|it| it.address == *address && it.handler.as_deref() == handler);
+    let fields = fields(address, handler);
+    html! {
+        @if is_paused { (badge(Tone::Warn, "paused")) }
+        @if visit.may_change() {
+            @if is_paused { (post_button(&visit.url("/resume"), &fields, "small", "Resume")) }
+            @else { a.button.small href=(visit.url_with("/pause", &fields)) { "Pause" } }
+        }
+    }
+}
+
+pub(super) fn processes(visit: &Visit, replicas: &Replicas) -> Markup {
+    let has_condition = |process: &&Process| {
+        let mut parts = process.report.parts.iter();
+        process.is_missed() || process.presence.is_live() && parts.any(|part| part.stall.is_some())
+    };
+    let (mut first, mut rest): (Vec<_>, Vec<_>) = replicas.processes.iter().partition(has_condition);
+    rest.sort_by_key(|process| !process.presence.is_live());
+    let live = rest.iter().filter(|process| process.presence.is_live()).count();
+    first.extend(rest.drain(..live.min(UNFOLDED)));
+    let has_gone = replicas.processes.iter().any(|process| !process.presence.is_live());
+    html! {
+        section.card id="processes" {
+            div.head {
+                h2 { "Processes" }
+                span.faint { (replicas.live().count()) " running" }
+                @if has_gone && visit.may_change() {
+                    span.end { (post_button(&visit.url("/dismiss"), &Params::default(), "small", "Dismiss those gone")) }
+                }
+            }
+            @if !first.is_empty() { ul.rows { @for process in first { (self::process(visit, process)) } } }
+            @if !rest.is_empty() {
+                details id="more-processes" {
+                    summary.pad.faint { (rest.len()) " more" }
+                    ul.rows { @for process in rest { (self::process(visit, process)) } }
+                }
+            }
+            p.pad.faint.small { "Only a service reports here. Earlier releases of idem, and loops that you run yourself, do not." }
+        }
+    }
+}
+
+fn process(visit: &Visit, process: &Process) -> Markup {
+    let report = &process.report;
+    let (tone, label) = match process.presence {
+        Presence::Running if report.parts.iter().any(|part| part.stall.is_some()) => (Tone::Bad, "stalled"),
+        Presence::Running if report.loads.iter().any(|load| load.is_paused) => (Tone::Warn, "paused by its program"),
+        Presence::Running => (Tone::Good, "healthy"),
+        Presence::Silent => (Tone::Warn, "silent"),
+        other => (Tone::Plain, other.name()),
+    };
+    let loops: Vec<&str> = report.parts.iter().map(|part| part.name.as_str()).collect();
+    // A reason may quote a handler's error.
+    let note = |part: &str, note: &Note| {
+        html! { p.faint.small { (name(part)) ": " (data(visit, &note.reason, 300)) " · " (duration(process.age(note))) } }
+    };
+    html! {
+        li title=(visible(&loops.join(", "))) {
+            div.main {
+                strong.title { (name(&report.host)) " " (badge(tone, label)) }
+                p.faint.small {
+                    (name(&process.service)) " · " (name(&report.version)) " · pid " (report.pid)
+                    @if !process.presence.is_live() { " · last seen " (duration(process.silence)) " ago" }
+                }
+                @for part in report.parts.iter().filter(|_| process.presence.is_live()) {
+                    @for condition in [&part.stall, &part.wait].into_iter().flatten() { (note(&part.name, condition)) }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Finds what needs a person in the processes' reports.
+
+use std::collections::BTreeMap;
+
+use idem::replicas::{Note, Pause, Process, Replicas, Unhandled};
+
+use crate::summary::Concern;
+use crate::text::{count, duration};
+
+pub(super) fn concerns(replicas: &Replicas) -> Vec<Concern> {
+    let mut all = absences(replicas);
+    all.extend(stalls(replicas));
+    all.extend(losses(replicas));
+    let silent = replicas.processes.iter().filter(|process| process.is_missed());
+    if let Some(last) = silent.clone().min_by_key(|process| process.silence) {
+        let silent = silent.count() as u64;
+        let what = format!(
+            "{} stopped reporting, the last on `{}` {} ago",
+            processes(silent),
+            last.report.host,
+            duration(last.silence)
+        );
+        let next_step = "A silent process has crashed, is frozen, or cannot reach the database. If it is gone for good, \
+            dismiss it.";
+        all.push(Concern::new("silent_process", what, next_step).counting(silent, false));
+    }
+    all.extend(replicas.pauses.iter().map(of_pause));
+    let shown = |concern| Concern {
+        command: "idem status",
+        ..concern
+    };
+    all.into_iter().map(shown).collect()
+}
+
+fn processes(number: u64) -> String {
+    format!("{number} {}", if number == 1 { "process" } else { "processes" })
+}
+
+fn absences(replicas: &Replicas) -> Vec<Concern> {
+    const NEXT_STEP: &str = "Start it again. If it is gone on purpose, dismiss its processes.";
+    let services = replicas.absent_services();
+    let consumers = replicas.consumers(&[]).into_iter().filter(|it| it.processes == 0);
+    let consumers = consumers.filter(|it| services.iter().all(|(service, _)| *service != it.address.service));
+    let consumers = consumers.map(|it| (format!("the consumer `{}`", it.address.consumer), it.silence));
+    let services = services.iter().map(|(name, silence)| (format!("`{name}`"), *silence));
+    let concern = |(name, silence)| {
+        let what = format!(
+            "No process runs {name}; the last one reported {} ago",
+            duration(silence)
+        );
+        Concern::new("no_process", what, NEXT_STEP)
+    };
+    services.chain(consumers).map(concern).collect()
+}
+
+/// One concern for each loop, however many processes share its stall.
+fn stalls(replicas: &Replicas) -> Vec<Concern> {
+    let mut stalls: BTreeMap<(&str, &str), Vec<&Note>> = BTreeMap::new();
+    for process in replicas.live() {
+        for part in &process.report.parts {
+            let notes = stalls.entry((&process.service, &part.name)).or_default();
+            notes.extend(&part.stall);
+        }
+    }
+    let concern = |((service, part), notes): ((&str, &str), Vec<&Note>)| {
+        let oldest = notes.iter().max_by_key(|note| note.seconds)?;
+        let what = format!(
+            "`{part}` of `{service}` has been stalled for {} in {}",
+            duration(std::time::Duration::from_secs(oldest.seconds)),
+            processes(notes.len() as u64)
+        );
+        let concern = Concern::new(
+            "stalled",
+            what,
+            "It goes on by itself once the cause is gone. A restart rarely helps.",
+        );
+        Some(
+            concern
+                .counting(notes.len() as u64, false)
+                .because(Some(oldest.reason.clone())),
+        )
+    };
+    stalls.into_iter().filter_map(concern).collect()
+}
+
+fn losses(replicas: &Replicas) -> Vec<Concern> {
+    let mut losses: BTreeMap<(&str, &str), (&Process, &Note)> = BTreeMap::new();
+    for process in &replicas.processes {
+        for (part, loss) in process.losses() {
+            let latest = losses.entry((&process.service, part)).or_insert((process, loss));
+            if process.age(loss) < latest.0.age(latest.1) {
+                *latest = (process, loss);
+            }
+        }
+    }
+    let concern = |((_, part), (process, loss)): ((&str, &str), (&Process, &Note))| {
+        let what = format!(
+            "The broker dropped messages of `{part}` {} ago",
+            duration(process.age(loss))
+        );
+        Concern::new("loss", what, PUBLISH_AGAIN).because(Some(loss.reason.clone()))
+    };
+    losses.into_iter().map(concern).collect()
+}
+
+pub(crate) const PUBLISH_AGAIN: &str =
+    "No handler has seen them. Publish them again, and raise the broker's retention.";
+
+fn of_pause(pause: &Pause) -> Concern {
+    let consumer = &pause.address.consumer;
+    let what = match &pause.handler {
+        Some(handler) => format!("The handler `{handler}` of `{consumer}` is paused, by {}", pause.who),
+        None => format!("The consumer `{consumer}` is paused, by {}", pause.who),
+    };
+    let reason = if pause.why.is_empty() {
+        String::new()
+    } else {
+        format!("Their reason: {}. ", pause.why.trim_end_matches('.'))
+    };
+    Concern::new(
+        "paused",
+        what,
+        &format!("{reason}Its messages and replays wait until you resume it."),
+    )
+}
+
+pub(super) fn of_unhandled(unhandled: &Unhandled) -> Concern {
+    let what = format!(
+        "No running process has the handler `{}`, which has {} waiting",
+        unhandled.handler,
+        count(unhandled.messages, "message")
+    );
+    let next_step = "They are delivered once a version with that handler runs. If it is gone for good, drop them.";
+    let concern = Concern::new("unhandled", what, next_step).counting(unhandled.messages, false);
+    if unhandled.is_in_inbox {
+        concern.shown_by("idem inbox status", "/inbox", "See the inbox")
+    } else {
+        concern.shown_by(
+            "idem dead groups --state replay",
+            "/letters?state=replay",
+            "See letters",
+        )
+    }
+}

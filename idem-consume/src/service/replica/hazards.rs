@@ -1,0 +1,62 @@
+//! Warns of what a process cannot promise, because of its tables or of the versions beside it.
+
+use idem::replicas::Knowledge;
+
+use crate::doctor::Finding;
+use crate::peers::{Peers, Table, View};
+
+const CHECK: &str = "replicas";
+
+pub(super) fn without_tables() -> Finding {
+    Finding::warning(
+        CHECK,
+        "this process cannot use the tables `idem_processes` and `idem_pauses`, so it does not know its replicas: during \
+         a deploy it acknowledges messages that a new handler should get, no shared pause stops it, and the console does \
+         not see it",
+        "create them with `idem migrate --letters` or `idem schema --replicas`, and grant SELECT, INSERT, UPDATE and DELETE",
+    )
+}
+
+pub(super) fn of_replicas(peers: &Peers, view: &View, knowledge: &Knowledge) -> Vec<Finding> {
+    let own = &peers.own.consumer;
+    let mut findings: Vec<Finding> = view.others.iter().flat_map(|other| of_version(peers, other)).collect();
+    let live = knowledge.others.iter().filter(|process| process.presence.is_live());
+    let mut consumers = live.flat_map(|process| &process.consumers);
+    if let Some(other) = consumers.find(|other| other.name == own.name && other.queue != own.queue) {
+        let what = format!(
+            "another process also has a consumer `{}`, but reads `{}`; they are no replicas, and their dead letters cannot \
+             be told apart",
+            own.name, other.queue
+        );
+        findings.push(Finding::warning(CHECK, what, "give each consumer its own name"));
+    }
+    findings
+}
+
+fn of_version(peers: &Peers, other: &Table) -> Vec<Finding> {
+    let (own, name) = (&peers.own, &peers.own.consumer.name);
+    let mut findings = Vec::new();
+    if other.consumer.has_inbox && !own.consumer.has_inbox {
+        let what =
+            format!("a replica lets the messages of `{name}` wait in the inbox, and this process may overtake them");
+        findings.push(Finding::warning(CHECK, what, "call `wait_in_inbox` on every replica"));
+    }
+    for mine in own.consumer.handlers.iter().filter(|it| !other.has(&it.consumer)) {
+        for theirs in other.consumer.handlers.iter().filter(|it| !own.has(&it.consumer)) {
+            let result = if peers.is_renamed(mine, (other, theirs)) {
+                "a message that is delivered to both versions takes effect twice"
+            } else if mine.patterns.iter().any(|pattern| theirs.patterns.contains(pattern)) {
+                "while both versions run, EACH MESSAGE GOES TO BOTH"
+            } else {
+                continue;
+            };
+            let what = format!(
+                "this process has the handler `{}` where a replica has `{}`; {result}",
+                mine.consumer, theirs.consumer
+            );
+            let remedy = "if one replaces the other, give it the `consumer` and the key of the one that it replaces";
+            findings.push(Finding::warning(CHECK, what, remedy));
+        }
+    }
+    findings
+}

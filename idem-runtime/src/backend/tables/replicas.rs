@@ -1,0 +1,45 @@
+//! Defines the tables through which the processes of a service know of each other.
+
+use crate::backend::tables::syntax::Type;
+use crate::backend::tables::{REQUIRED, SideTable};
+
+/// The tables of processes' reports and of shared pauses. They are optional: without them, each process of a service only
+/// knows itself, and warns.
+pub const REPLICA_TABLES: &[SideTable] = &[PROCESSES, PAUSES];
+
+const PROCESSES: SideTable = SideTable {
+    name: "idem_processes",
+    columns: &[
+        ("id", Type::Number, REQUIRED),
+        // The version of the row's layout. A release only reads the rows that it knows.
+        ("version", Type::Number, REQUIRED),
+        ("service", Type::Name, REQUIRED),
+        ("state", Type::Name, REQUIRED),
+        ("started_at", Type::Number, REQUIRED),
+        ("seen_at", Type::Number, REQUIRED),
+        // Lets a process skip the rows whose routes are its own.
+        ("routes_hash", Type::Number, REQUIRED),
+        // Both are JSON.
+        ("routes", Type::Text, REQUIRED),
+        ("report", Type::Text, REQUIRED),
+    ],
+    key: "id",
+    indexes: &[],
+};
+
+const PAUSES: SideTable = SideTable {
+    name: "idem_pauses",
+    columns: &[
+        ("service", Type::Name, REQUIRED),
+        ("consumer", Type::Name, REQUIRED),
+        ("queue", Type::Name, REQUIRED),
+        // The `consumer` of one handler. Empty for all handlers.
+        ("handler", Type::Name, REQUIRED),
+        ("version", Type::Number, REQUIRED),
+        ("paused_at", Type::Number, REQUIRED),
+        ("actor", Type::Text, REQUIRED),
+        ("reason", Type::Text, REQUIRED),
+    ],
+    key: "service, consumer, queue, handler",
+    indexes: &[],
+};

@@ -1,0 +1,119 @@
+//! Pauses and resumes a consumer or a handler on all replicas, and dismisses processes that are gone.
+
+use crate::backend::Backend;
+use crate::backend::syntax::one_of;
+use crate::error::Error;
+use crate::error::step::Step;
+use crate::history::entry::Action;
+use crate::history::recorder::Subject;
+use crate::operator::actions::Actions;
+use crate::operator::actions::outcome::{ActionError, Applied, Disposition, ObjectionKind};
+use crate::protocol::autonomous::Transaction;
+use crate::replicas::statements::{VERSION, name};
+use crate::replicas::{Address, Replicas};
+
+/// The longest reason for a pause.
+const MOST_BYTES: usize = 500;
+
+/// These actions change no message and can be taken back, so they have no plan.
+#[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
+impl<DB: Backend> Actions<DB> {
+    /// Pauses a consumer on every replica, or only its handler with this `consumer`, until it is [resumed](Self::resume).
+    /// Within five seconds, no delivery and no replay starts any more. A second pause replaces the first one's reason.
+    ///
+    /// It objects if no process has reported such a consumer or handler, or if the reason has more than 500 bytes.
+    pub async fn pause(&self, address: &Address, handler: Option<&str>, why: &str) -> Result<Applied, ActionError> {
+        if why.len() > MOST_BYTES {
+            let what = format!("the reason has more than {MOST_BYTES} bytes");
+            return Err(ObjectionKind::Invalid.because(what, "shorten it").into());
+        }
+        if !is_reported(&Replicas::read(&self.pool).await?, address, handler) {
+            let handler = handler
+                .map(|name| format!(" with the handler `{name}`"))
+                .unwrap_or_default();
+            let what = format!("no process has reported a consumer `{}`{handler}", address.consumer);
+            let remedy = "a handler's name is the `consumer` of its attribute; `idem status` lists them";
+            return Err(ObjectionKind::Missing.because(what, remedy).into());
+        }
+        let sql = DB::SYNTAX;
+        let [who, reason] = [&self.who, why].map(|text| sql.text(text));
+        let upsert = format!(
+            "INSERT INTO idem_pauses (service, consumer, queue, handler, version, paused_at, actor, reason) \
+             VALUES ({}, {VERSION}, {}, {who}, {reason}) {} actor = {who}, reason = {reason}",
+            key::<DB>(address, handler).join(", "),
+            sql.now,
+            (sql.or_update)("service, consumer, queue, handler"),
+        );
+        self.change_replicas(upsert, Action::Pause, handler.or(Some(&address.consumer)), why)
+            .await
+    }
+
+    /// Ends a [pause](Self::pause). Resuming a consumer leaves the pauses of its single handlers in place. The one item
+    /// of the result is [`Disposition::Already`] if there was no such pause.
+    pub async fn resume(&self, address: &Address, handler: Option<&str>) -> Result<Applied, ActionError> {
+        let [service, consumer, queue, name] = key::<DB>(address, handler);
+        let delete = format!(
+            "DELETE FROM idem_pauses WHERE service = {service} AND consumer = {consumer} AND queue = {queue} \
+             AND handler = {name}"
+        );
+        self.change_replicas(delete, Action::Resume, handler.or(Some(&address.consumer)), "")
+            .await
+    }
+
+    /// Forgets every process that has stopped or is silent, of one service or of all. The other replicas then stop keeping
+    /// messages for its handlers, and nobody is told any more that it is gone. A process that is alive comes back with its
+    /// next report.
+    pub async fn dismiss_processes(&self, service: Option<&str>) -> Result<Applied, ActionError> {
+        let mut gone = Replicas::read(&self.pool).await?.processes;
+        gone.retain(|it| !it.presence.is_live() && service.is_none_or(|service| it.service == service));
+        if gone.is_empty() {
+            return Ok(Applied::new(true));
+        }
+        let ids: Vec<i64> = gone.iter().map(|process| process.id).collect();
+        let delete = format!("DELETE FROM idem_processes WHERE {}", one_of("id", &ids));
+        let mut applied = self.change_replicas(delete, Action::Dismiss, None, "").await?;
+        applied.items = ids.into_iter().map(|id| (id, Disposition::Done)).collect();
+        Ok(applied)
+    }
+
+    async fn change_replicas(
+        &self,
+        statement: String,
+        action: Action,
+        consumer: Option<&str>,
+        why: &str,
+    ) -> Result<Applied, ActionError> {
+        let recorder = self.recorder(Step::Replicas).await?;
+        let subject = Subject {
+            consumer: consumer.map(name),
+            ..Subject::default()
+        };
+        let mut tx = Transaction::begin(&self.pool).await?;
+        let changed = async {
+            if DB::query(tx.connection(), statement).await?.changed == 0 {
+                return Ok(Disposition::Already);
+            }
+            let data = [&[], why.as_bytes()];
+            recorder
+                .write_with::<DB>(tx.connection(), action, &subject, data)
+                .await?;
+            Ok(Disposition::Done)
+        };
+        let changed = changed.await;
+        let mut applied = Applied::new(recorder.is_active);
+        applied.items.push((0, tx.end(changed, Error::at_replicas).await?));
+        Ok(applied)
+    }
+}
+
+fn is_reported(replicas: &Replicas, address: &Address, handler: Option<&str>) -> bool {
+    let mut consumers = (replicas.processes.iter())
+        .flat_map(|process| process.consumers.iter().filter(|it| process.address(it) == *address));
+    consumers.any(|it| handler.is_none_or(|name| it.handlers.iter().any(|it| it.consumer == name)))
+}
+
+/// The primary key of a pause, as constants.
+fn key<DB: Backend>(address: &Address, handler: Option<&str>) -> [String; 4] {
+    let handler = name(handler.unwrap_or_default());
+    [&address.service, &address.consumer, &address.queue, &handler].map(|text| DB::SYNTAX.text(text))
+}

@@ -1,0 +1,20 @@
+//! What the processes of a service report to the database, and the pauses that they share.
+//!
+//! [`Replicas`] reads both, as the console and `idem status` do. `operator::Actions` pauses and resumes.
+
+#[cfg(all(feature = "metrics", feature = "effects"))]
+mod gauges;
+mod member;
+pub(crate) mod pause;
+mod report;
+pub(crate) mod statements;
+mod survey;
+
+#[cfg(all(feature = "metrics", feature = "effects"))]
+#[doc(hidden)]
+pub use crate::replicas::gauges::measure;
+#[doc(hidden)]
+pub use crate::replicas::member::{Knowledge, LEASE, Member};
+pub use crate::replicas::pause::{Address, Pause};
+pub use crate::replicas::report::{Consumer, Handler, Load, Note, Part, Presence, Process, Report};
+pub use crate::replicas::survey::{Replicas, Summary, Unhandled};

@@ -1,0 +1,50 @@
+//! Sets the gauges of what needs attention, and is known only to the tables.
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::dead_letters::table::DeadLetters;
+use crate::effects::{Ledger, Status};
+use crate::error::Error;
+use crate::inbox::{Filter, Group, State};
+use crate::replicas::survey::Replicas;
+use crate::telemetry::catalog::{EFFECTS_UNSETTLED, INBOX_MESSAGES, INBOX_OVERDUE, REPLICA_PROBLEMS};
+
+/// Reads the tables, and sets every series, also those that are zero.
+///
+/// # Errors
+///
+/// If the database fails.
+pub async fn measure<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
+    let value = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
+    let effects = Ledger::new(pool).counts().await?;
+    for (status, name) in [
+        (Status::Uncertain, "uncertain"),
+        (Status::TooOld, "too_old"),
+        (Status::Stranded, "stranded"),
+    ] {
+        let count = effects.iter().filter(|it| it.0 == status).map(|it| it.1).sum();
+        EFFECTS_UNSETTLED.series(&[name]).gauge().set(value(count));
+    }
+    let inbox = Filter::all().groups(pool).await?;
+    for state in State::ALL {
+        let count = inbox.iter().filter(|it| it.state == *state).map(|it| it.messages).sum();
+        INBOX_MESSAGES.series(&[state.name()]).gauge().set(value(count));
+    }
+    let replicas = Replicas::read(pool).await?;
+    let is_due = |group: &&Group| matches!(group.state, State::Ready | State::Outage) && !replicas.pauses_group(group);
+    let overdue = inbox.iter().filter(is_due).map(|group| group.overdue).max();
+    INBOX_OVERDUE.series(&[]).gauge().set(overdue.unwrap_or_default());
+    let letters = DeadLetters::new(pool).backlog(10_000).await?;
+    let unhandled = replicas.unhandled(&inbox, &letters);
+    let absent = replicas.consumers(&[]).into_iter().filter(|it| it.processes == 0);
+    let silent = replicas.processes.iter().filter(|process| process.is_missed());
+    for (kind, count) in [
+        ("unhandled", unhandled.iter().map(|it| it.messages).sum()),
+        ("no_process", absent.count() as u64),
+        ("silent_process", silent.count() as u64),
+    ] {
+        REPLICA_PROBLEMS.series(&[kind]).gauge().set(value(count));
+    }
+    Ok(())
+}

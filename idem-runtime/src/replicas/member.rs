@@ -1,0 +1,191 @@
+//! Writes one process's report, and reads the others' routes and the pauses.
+//!
+//! What a process reads is *leased*: it may act on it until [`LEASE`] after it has sent the report. A report commits its
+//! row before it reads. So a newcomer that finds no live row knows that every later report will find its own, and one that
+//! finds such a row only has to wait for one lease. `tests/model/src/replicas.rs` checks this protocol.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::backend::syntax::one_of;
+use crate::backend::transactions::random_number;
+use crate::codes::{self, ErrorClass};
+use crate::error::Error;
+use crate::event::id::key_hash;
+use crate::protocol::connection::ConnectionGuard;
+use crate::replicas::pause::{Address, Pause};
+use crate::replicas::report::{Consumer, LINGER, Presence, Process, Report, SILENT_AFTER};
+use crate::replicas::statements::{VERSION, exist, name, read, run};
+use crate::sqlx_internals::timeout;
+use crate::verdict::received::Moment;
+
+/// For how long a process may act on what it has read. It is also the time in which a pause takes effect.
+pub const LEASE: Duration = Duration::from_secs(5);
+
+/// One process's row.
+#[derive(Debug)]
+pub struct Member<DB: Backend> {
+    pool: Pool<DB>,
+    id: i64,
+    service: String,
+    consumers: Vec<Consumer>,
+    routes: String,
+    has_tables: AtomicBool,
+}
+
+/// What one report has read.
+#[derive(Debug)]
+pub struct Knowledge {
+    asked: Moment,
+    /// The processes of the service whose routes differ from this one's, and whose handlers are owed their messages.
+    /// They come without their reports.
+    pub others: Vec<Process>,
+    /// The service's pauses.
+    pub pauses: Vec<Pause>,
+}
+
+impl Knowledge {
+    /// How long ago the report was sent, including any time for which the machine was suspended.
+    #[must_use]
+    pub fn age(&self) -> Duration {
+        self.asked.elapsed()
+    }
+
+    /// Whether its report was sent before that of the other.
+    #[must_use]
+    pub fn is_older_than(&self, other: &Self) -> bool {
+        self.asked.0 < other.asked.0
+    }
+}
+
+#[allow(clippy::missing_errors_doc, reason = "each method fails if the database does")]
+impl<DB: Backend> Member<DB> {
+    /// A process of this service, which has not reported yet.
+    #[must_use]
+    pub fn new(pool: &Pool<DB>, service: &str, consumers: Vec<Consumer>) -> Self {
+        Self {
+            pool: pool.clone(),
+            id: random_number(),
+            service: name(service),
+            routes: serde_json::to_string(&consumers).unwrap_or_default(),
+            consumers,
+            has_tables: AtomicBool::new(false),
+        }
+    }
+
+    /// A number that stands for the process's routes.
+    #[must_use]
+    pub fn routes_hash(&self) -> i64 {
+        key_hash(&self.routes)
+    }
+
+    /// Writes the process's row, and reads what it has to know. Returns `None` if the tables are missing, or forbidden.
+    pub async fn report(&self, presence: Presence, report: &Report) -> Result<Option<Knowledge>, Error> {
+        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let exchange = self.exchange(&mut guard, presence, report);
+        // A late answer is of no use. But closing a connection to a database in memory would lose the database.
+        let exchanged = if DB::SYNTAX.is_embedded {
+            exchange.await
+        } else {
+            let late = |_| Error::at_replicas(sqlx::Error::Io(std::io::ErrorKind::TimedOut.into()));
+            timeout(LEASE, exchange).await.map_err(late)?
+        };
+        match exchanged {
+            Err(Error::Database { source, .. }) if is_unusable(&source) => {
+                self.has_tables.store(false, Relaxed);
+                Ok(None)
+            }
+            exchanged => exchanged,
+        }
+    }
+
+    async fn exchange(
+        &self,
+        guard: &mut ConnectionGuard<'_, DB>,
+        presence: Presence,
+        report: &Report,
+    ) -> Result<Option<Knowledge>, Error> {
+        if !self.has_tables.load(Relaxed) && !exist(guard).await? {
+            return Ok(None);
+        }
+        self.has_tables.store(true, Relaxed);
+        let sql = DB::SYNTAX;
+        let service = sql.text(&self.service);
+        let statements = [
+            self.upsert(presence, report),
+            Process::select(sql, "NULL", &self.others()),
+            format!("{} WHERE service = {service}", Pause::SELECT),
+        ];
+        let asked = Moment::now();
+        let result = run(guard, &statements).await?;
+        Ok(Some(Knowledge {
+            asked,
+            others: read(&result, Process::TAG, Process::read)?,
+            pauses: read(&result, Pause::TAG, Pause::read)?,
+        }))
+    }
+
+    /// The row is written whole each time, because an operator or a failover may have removed it.
+    fn upsert(&self, presence: Presence, report: &Report) -> String {
+        let sql = DB::SYNTAX;
+        let now = sql.now;
+        let state = presence.name();
+        let report = sql.text(&serde_json::to_string(report).unwrap_or_default());
+        format!(
+            "INSERT INTO idem_processes (id, version, service, state, started_at, seen_at, routes_hash, routes, report) \
+             VALUES ({}, {VERSION}, {}, '{state}', {now}, {now}, {}, {}, {report}) \
+             {} state = '{state}', seen_at = {now}, report = {report}",
+            self.id,
+            sql.text(&self.service),
+            self.routes_hash(),
+            sql.text(&self.routes),
+            (sql.or_update)("id"),
+        )
+    }
+
+    /// The condition for [`Knowledge::others`]. A process that is gone may be restarting, so its routes linger. They do not
+    /// if it was never ready, or if it has stopped in order and this process is younger, and so has replaced it.
+    fn others(&self) -> String {
+        let sql = DB::SYNTAX;
+        format!(
+            "service = {} AND routes_hash <> {} \
+             AND seen_at > {} - CASE WHEN state = 'starting' THEN {} ELSE {} END \
+             AND (state <> 'stopped' OR started_at > (SELECT own.started_at FROM idem_processes AS own WHERE own.id = {}))",
+            sql.text(&self.service),
+            self.routes_hash(),
+            sql.now,
+            SILENT_AFTER.as_millis(),
+            LINGER.as_millis(),
+            self.id,
+        )
+    }
+
+    /// Removes the rows of the processes that have long been gone, and whose consumers this one runs. The others stay, to
+    /// show that no process is running where one was.
+    pub async fn remove_predecessors(&self) -> Result<(), Error> {
+        let sql = DB::SYNTAX;
+        let is_gone = format!("seen_at < {} - {}", sql.now, LINGER.as_millis());
+        let condition = format!("service = {} AND {is_gone}", sql.text(&self.service));
+        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let result = run(&mut guard, &[Process::select(sql, "report", &condition)]).await?;
+        let address = |consumer: &Consumer| Address::new(&self.service, &consumer.name, &consumer.queue);
+        let is_own = |other| self.consumers.iter().any(|own| address(own) == address(other));
+        let gone = read(&result, Process::TAG, Process::read)?;
+        let replaced = gone
+            .iter()
+            .filter(|it| it.consumers.iter().all(is_own) && it.losses().next().is_none());
+        let ids: Vec<i64> = replaced.map(|process| process.id).collect();
+        if !ids.is_empty() {
+            let delete = format!("DELETE FROM idem_processes WHERE {} AND {is_gone}", one_of("id", ids));
+            run(&mut guard, &[delete]).await?;
+        }
+        Ok(())
+    }
+}
+
+fn is_unusable(error: &sqlx::Error) -> bool {
+    codes::is_denied(error) || matches!(codes::of(error), ErrorClass::NoTable | ErrorClass::NoTableOrTransaction)
+}

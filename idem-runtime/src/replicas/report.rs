@@ -1,0 +1,233 @@
+//! One process's row. Routes and reports are stored as JSON, so rename no field, and give each new one a default.
+
+use std::time::{Duration, SystemTime};
+
+use serde::{Deserialize, Serialize};
+
+use crate::backend::letters::span;
+use crate::backend::query::Row;
+use crate::backend::syntax::Syntax;
+use crate::message::tombstone::time_of;
+use crate::replicas::pause::Address;
+use crate::replicas::statements::VERSION;
+
+/// A process that has not reported for this long is silent.
+pub(super) const SILENT_AFTER: Duration = Duration::from_secs(15);
+
+/// For how long the others keep messages for the handlers of a process that is gone, since it may be restarting.
+pub(super) const LINGER: Duration = Duration::from_mins(10);
+
+/// For how long a broker's loss needs attention.
+const LOSS_SHOWN: Duration = Duration::from_hours(24);
+
+/// A process of a service, as it has last reported.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Process {
+    /// A random number, which the process has drawn at its start.
+    pub id: i64,
+    /// As in [`Address`].
+    pub service: String,
+    /// Whether it is running.
+    pub presence: Presence,
+    /// When it has first reported, by the database's clock.
+    pub started: SystemTime,
+    /// How long ago it has last reported.
+    pub silence: Duration,
+    /// Its consumers, with their routes.
+    pub consumers: Vec<Consumer>,
+    /// What it has said about itself.
+    pub report: Report,
+}
+
+/// Whether a process is running.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Presence {
+    /// It waits until the other replicas know its routes.
+    Starting,
+    /// It has started, and goes on reporting.
+    Running,
+    /// It has not reported for 15 seconds. It may be dead, frozen, or cut off from the database.
+    Silent,
+    /// It has stopped in order.
+    Stopped,
+}
+
+impl Presence {
+    /// The variant's name in lower case.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Starting => "starting",
+            Self::Running => "running",
+            Self::Silent => "silent",
+            Self::Stopped => "stopped",
+        }
+    }
+
+    /// Whether the process is starting or running.
+    #[must_use]
+    pub fn is_live(self) -> bool {
+        matches!(self, Self::Starting | Self::Running)
+    }
+
+    pub(super) fn of(state: &str, silence: Duration) -> Self {
+        match state {
+            "stopped" => Self::Stopped,
+            _ if silence >= SILENT_AFTER => Self::Silent,
+            "starting" => Self::Starting,
+            _ => Self::Running,
+        }
+    }
+}
+
+/// A consumer of one process.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Consumer {
+    /// As in [`Address`].
+    pub name: String,
+    /// As in [`Address`].
+    pub queue: String,
+    /// Whether its messages may wait in the inbox.
+    pub has_inbox: bool,
+    /// Stands for the way in which it finds a message's type. Processes with the same text find the same types.
+    pub reading: String,
+    /// Its handlers.
+    pub handlers: Vec<Handler>,
+}
+
+/// A handler, and the routes that lead to it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Handler {
+    /// The `consumer` of its attribute.
+    pub consumer: String,
+    /// The function's path.
+    pub function: String,
+    /// The patterns of the types that it gets.
+    pub patterns: Vec<String>,
+}
+
+/// What a process says about itself. It has durations instead of times, because the process's clock may be wrong.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Report {
+    /// The name of its machine or pod.
+    pub host: String,
+    /// Its number on that host.
+    pub pid: u32,
+    /// The version of its program.
+    pub version: String,
+    /// The health of each of its loops.
+    pub parts: Vec<Part>,
+    /// The figures of each of its consumers.
+    pub loads: Vec<Load>,
+}
+
+/// The health of one loop.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Part {
+    /// The loop's name, such as `relay`.
+    pub name: String,
+    /// Why the loop is not healthy.
+    pub stall: Option<Note>,
+    /// Work that takes or waits long.
+    pub wait: Option<Note>,
+    /// The last time that its broker was found to have dropped messages.
+    pub loss: Option<Note>,
+}
+
+/// A condition of a loop.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Note {
+    /// What the condition is. It may quote a handler's error.
+    pub reason: String,
+    /// How long before the report it has begun.
+    pub seconds: u64,
+}
+
+/// The figures of one process's consumer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Load {
+    /// The consumer's name.
+    pub consumer: String,
+    /// Whether the program itself has paused the consumer in this process.
+    pub is_paused: bool,
+    /// How many messages its broker has yet to deliver, if the broker has said so recently.
+    pub backlog: Option<u64>,
+    /// Whether the backlog only covers this process's partitions.
+    pub is_partial: bool,
+    /// How many messages the process holds.
+    pub unsettled: u64,
+    /// The age of the oldest of those.
+    pub oldest_seconds: Option<u64>,
+    /// How many calls of handlers have succeeded since the start, including duplicates.
+    pub succeeded: u64,
+    /// How many have failed.
+    pub failed: u64,
+}
+
+impl Process {
+    /// The first column of [`select`](Self::select).
+    pub(super) const TAG: i64 = 2;
+
+    /// The address of one of its consumers.
+    #[must_use]
+    pub fn address(&self, consumer: &Consumer) -> Address {
+        Address::new(&self.service, &consumer.name, &consumer.queue)
+    }
+
+    /// The parts whose broker has dropped messages in the last day.
+    pub fn losses(&self) -> impl Iterator<Item = (&str, &Note)> {
+        let losses = self.report.parts.iter();
+        let losses = losses.filter_map(|part| Some((part.name.as_str(), part.loss.as_ref()?)));
+        losses.filter(|(_, loss)| self.age(loss) < LOSS_SHOWN)
+    }
+
+    /// How long ago one of its conditions has begun.
+    #[must_use]
+    pub fn age(&self, note: &Note) -> Duration {
+        self.silence.saturating_add(Duration::from_secs(note.seconds))
+    }
+
+    /// Whether it has fallen silent in the last ten minutes, so that it may yet come back.
+    #[must_use]
+    pub fn is_missed(&self) -> bool {
+        self.presence == Presence::Silent && self.silence < LINGER
+    }
+
+    /// Selects the rows that meet this condition, the latest first. `report` is an expression for that column.
+    pub(super) fn select(sql: &Syntax, report: &str, condition: &str) -> String {
+        format!(
+            "SELECT {}, id, service, state, started_at, {} - seen_at, routes, {report} FROM idem_processes \
+             WHERE version <= {VERSION} AND {condition} ORDER BY seen_at DESC LIMIT 2000",
+            Self::TAG,
+            sql.now
+        )
+    }
+
+    /// One row that somebody has damaged must not stop every process, so it counts as having no routes.
+    pub(super) fn read(row: &dyn Row) -> sqlx::Result<Self> {
+        let silence = span(row.number(5)?);
+        Ok(Self {
+            id: row.number(1)?,
+            service: row.text(2)?,
+            presence: Presence::of(&row.text(3)?, silence),
+            started: time_of(row.number(4)?),
+            silence,
+            consumers: serde_json::from_str(&row.text(6)?).unwrap_or_default(),
+            report: serde_json::from_str(&row.text(7)?).unwrap_or_default(),
+        })
+    }
+}

@@ -1,0 +1,43 @@
+//! Sends statements to the tables of processes and pauses, which may be missing.
+
+use crate::backend::Backend;
+use crate::backend::query::{QueryResult, Row};
+use crate::backend::tables::replicas::REPLICA_TABLES;
+use crate::error::Error;
+use crate::protocol::autonomous;
+use crate::protocol::connection::ConnectionGuard;
+
+/// The layout of the rows that this release writes and reads.
+pub(crate) const VERSION: u32 = 1;
+
+/// Runs the statements in one round trip. Each commits before the next begins.
+pub(crate) async fn run<DB: Backend>(
+    guard: &mut ConnectionGuard<'_, DB>,
+    statements: &[String],
+) -> Result<QueryResult, Error> {
+    let statements: Vec<String> = statements.iter().map(|it| (DB::SYNTAX.committed)(it)).collect();
+    autonomous::send_or(guard, statements.join("; "), Error::at_replicas).await
+}
+
+/// Whether the tables exist. Asking first keeps errors out of the server's log.
+pub(crate) async fn exist<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> Result<bool, Error> {
+    let finds: Vec<String> = REPLICA_TABLES.iter().map(|table| table.find(DB::SYNTAX)).collect();
+    Ok(run(guard, &finds).await?.rows.len() == finds.len())
+}
+
+/// Reads those rows of several queries whose first column has this number.
+pub(super) fn read<T>(
+    result: &QueryResult,
+    tag: i64,
+    read: impl Fn(&dyn Row) -> sqlx::Result<T>,
+) -> Result<Vec<T>, Error> {
+    let tagged = result.rows.iter().filter(|row| row.number(0).ok() == Some(tag));
+    let read: sqlx::Result<_> = tagged.map(|row| read(&**row)).collect();
+    read.map_err(Error::at_replicas)
+}
+
+/// As much of a name as its column takes.
+pub(crate) fn name(text: &str) -> String {
+    let text = text.replace('\0', "\u{fffd}");
+    text[..text.floor_char_boundary(255)].to_owned()
+}

@@ -1,0 +1,200 @@
+//! Reads all reports, and adds them up for each consumer.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::dead_letters::backlog::Backlog;
+use crate::error::Error;
+use crate::inbox::{Group, State};
+use crate::protocol::connection::ConnectionGuard;
+use crate::replicas::pause::{Address, Pause};
+use crate::replicas::report::{Load, Process};
+use crate::replicas::statements::{exist, read, run};
+
+/// The processes of all services on one database, and their pauses.
+///
+/// Only a `Service` of this release or a later one reports, and only if it has the [tables](crate::sql::REPLICA_TABLES).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Replicas {
+    /// The 2,000 processes that have reported last, by service and in the order of their starts.
+    pub processes: Vec<Process>,
+    /// The pauses that hold.
+    pub pauses: Vec<Pause>,
+}
+
+/// One consumer, across its replicas.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Summary {
+    /// The consumer.
+    pub address: Address,
+    /// How many live processes run it.
+    pub processes: usize,
+    /// How long ago any process that has run it has last reported.
+    pub silence: Duration,
+    /// The `consumer` of each handler, and how many live processes have that handler.
+    pub handlers: BTreeMap<String, usize>,
+    /// At least this many messages wait at the broker, in the processes and in the inbox. `None` if no process knows how
+    /// many the broker has, as during a pause.
+    pub backlog: Option<u64>,
+    /// The age of the oldest message in a process or in the inbox. Brokers do not tell the age of theirs.
+    pub oldest: Option<Duration>,
+    /// How many calls of handlers have succeeded since the live processes have started, including duplicates.
+    pub succeeded: u64,
+    /// How many have failed.
+    pub failed: u64,
+}
+
+/// Messages that wait for a handler which no live process has.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Unhandled {
+    /// The handler's `consumer`.
+    pub handler: String,
+    /// How many messages there are.
+    pub messages: u64,
+    /// Whether they are in the inbox. Otherwise they are dead letters that are marked for replay.
+    pub is_in_inbox: bool,
+}
+
+impl Replicas {
+    /// Reads the reports and the pauses. There are none without their tables.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`]
+    pub async fn read<DB: Backend>(pool: &Pool<DB>) -> Result<Self, Error> {
+        let mut guard = ConnectionGuard::of_pool(pool).await?;
+        if !exist(&mut guard).await? {
+            return Ok(Self::default());
+        }
+        let selects = [Process::select(DB::SYNTAX, "report", "1 = 1"), Pause::SELECT.to_owned()];
+        let result = run(&mut guard, &selects).await?;
+        let mut processes = read(&result, Process::TAG, Process::read)?;
+        processes.sort_by_cached_key(|process| (process.service.clone(), process.started, process.id));
+        let pauses = read(&result, Pause::TAG, Pause::read)?;
+        Ok(Self { processes, pauses })
+    }
+
+    /// The processes that are starting or running.
+    pub fn live(&self) -> impl Iterator<Item = &Process> {
+        self.processes.iter().filter(|process| process.presence.is_live())
+    }
+
+    /// Each consumer that a process runs, or has run. `inbox` is what [`Filter::groups`](crate::inbox::Filter::groups) returns.
+    #[must_use]
+    pub fn consumers(&self, inbox: &[Group]) -> Vec<Summary> {
+        let mut replicas: BTreeMap<Address, Vec<&Process>> = BTreeMap::new();
+        for process in &self.processes {
+            for consumer in &process.consumers {
+                replicas.entry(process.address(consumer)).or_default().push(process);
+            }
+        }
+        let summary = |(address, processes): (_, Vec<_>)| Summary::of(address, &processes, inbox);
+        replicas.into_iter().map(summary).collect()
+    }
+
+    /// The services that have reported, and have no live process now, each with the time since its last report.
+    #[must_use]
+    pub fn absent_services(&self) -> Vec<(&str, Duration)> {
+        let services = self.processes.chunk_by(|one, other| one.service == other.service);
+        let absent = services.filter(|processes| !processes.iter().any(|it| it.presence.is_live()));
+        let last = absent.filter_map(|processes| processes.iter().min_by_key(|it| it.silence));
+        last.map(|process| (process.service.as_str(), process.silence))
+            .collect()
+    }
+
+    /// The waiting copies and the marked letters that no live process has a handler for. If no process is live, nothing
+    /// is known about handlers, and this is empty.
+    #[must_use]
+    pub fn unhandled(&self, inbox: &[Group], letters: &[Backlog]) -> Vec<Unhandled> {
+        if self.live().next().is_none() {
+            return Vec::new();
+        }
+        let consumers = || self.live().flat_map(|process| &process.consumers);
+        let mut found: BTreeMap<(&String, bool), u64> = BTreeMap::new();
+        for group in inbox {
+            let mut handlers = consumers()
+                .filter(|it| it.name == group.queue)
+                .flat_map(|it| &it.handlers);
+            if let Some(name) = group
+                .handler
+                .as_ref()
+                .filter(|name| !handlers.any(|it| it.consumer == **name))
+            {
+                *found.entry((name, true)).or_default() += group.messages;
+            }
+        }
+        for Backlog { consumer, marked, .. } in letters.iter().filter(|backlog| backlog.marked > 0) {
+            if !consumers().any(|it| it.name == *consumer || it.handlers.iter().any(|it| it.consumer == *consumer)) {
+                found.insert((consumer, false), *marked);
+            }
+        }
+        let unhandled = found.into_iter().map(|((handler, is_in_inbox), messages)| Unhandled {
+            handler: handler.clone(),
+            messages,
+            is_in_inbox,
+        });
+        unhandled.collect()
+    }
+
+    /// Whether a pause explains why these rows of the inbox wait.
+    #[must_use]
+    pub fn pauses_group(&self, group: &Group) -> bool {
+        let covers = |pause: &Pause| pause.handler.is_none() || pause.handler == group.handler;
+        (self.pauses.iter()).any(|pause| pause.address.consumer == group.queue && covers(pause))
+    }
+}
+
+impl Summary {
+    fn of(address: Address, processes: &[&Process], inbox: &[Group]) -> Self {
+        let live = || processes.iter().filter(|process| process.presence.is_live());
+        let mut handlers = BTreeMap::new();
+        for process in live() {
+            let consumer = process.consumers.iter().find(|it| process.address(it) == address);
+            let mut names = Vec::from_iter(consumer.iter().flat_map(|it| &it.handlers).map(|it| &it.consumer));
+            names.sort();
+            names.dedup();
+            for name in names {
+                *handlers.entry(name.clone()).or_default() += 1;
+            }
+        }
+        let loads = live().flat_map(|process| &process.report.loads);
+        let loads: Vec<&Load> = loads.filter(|load| load.consumer == address.consumer).collect();
+        let sum = |of: fn(&Load) -> u64| loads.iter().map(|load| of(load)).fold(0, u64::saturating_add);
+        let is_inbox = address.queue.starts_with("idem_inbox ");
+        let is_own = |group: &&Group| match &group.handler {
+            Some(handler) => handlers.is_empty() || handlers.contains_key(handler),
+            None => is_inbox && group.state != State::Delayed,
+        };
+        let groups = inbox.iter().filter(|group| group.queue == address.consumer);
+        let groups: Vec<&Group> = groups.filter(is_own).collect();
+        let at_broker = loads.iter().filter_map(|load| load.backlog);
+        let outside = if is_inbox {
+            Some(0)
+        } else if loads.iter().any(|load| load.is_partial) {
+            at_broker.reduce(u64::saturating_add)
+        } else {
+            at_broker.max()
+        };
+        let held = if is_inbox { 0 } else { sum(|load| load.unsettled) };
+        let stored: u64 = groups.iter().map(|group| group.messages).sum();
+        let ages = loads
+            .iter()
+            .filter_map(|load| load.oldest_seconds.map(Duration::from_secs));
+        Self {
+            processes: live().count(),
+            silence: processes.iter().map(|it| it.silence).min().unwrap_or_default(),
+            backlog: outside.map(|outside| outside.saturating_add(held).saturating_add(stored)),
+            oldest: ages.chain(groups.iter().map(|group| group.oldest)).max(),
+            succeeded: sum(|load| load.succeeded),
+            failed: sum(|load| load.failed),
+            handlers,
+            address,
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! What the processes' reports tell an operator.
+
+use idem::replicas::Presence;
+use idem_tests::consuming::until;
+
+use super::world::{World, stop};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p20_an_outage_shows_with_its_cause_and_its_backlog() {
+    for waits in [true, false] {
+        let world = World::new(waits).await;
+        let _all = [(); 3].map(|()| world.start("paid:mail"));
+        world.send("paid", 0..50).await;
+        until("the stall, in a report", async || {
+            let replicas = world.replicas().await;
+            let parts = replicas.live().flat_map(|process| &process.report.parts);
+            let mut stalls = parts.filter_map(|part| part.stall.as_ref());
+            let consumer = replicas.consumers(&world.inbox().await).remove(0);
+            stalls.any(|stall| stall.reason.contains("the mail provider is down"))
+                && (consumer.processes, consumer.backlog, consumer.succeeded) == (3, Some(50), 0)
+                && consumer.failed > 0
+                && consumer.oldest.is_some()
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p20_processes_that_are_gone_are_missed_until_others_replace_them() {
+    let world = World::new(false).await;
+    let [first, mut second, third] = [(); 3].map(|()| world.start("paid:first"));
+    assert_eq!(world.replicas().await.absent_services(), []);
+    stop(first);
+    second.kill();
+    stop(third);
+    world
+        .execute("UPDATE idem_processes SET seen_at = seen_at - 15000")
+        .await;
+    let replicas = world.replicas().await;
+    let presences: Vec<_> = replicas
+        .processes
+        .iter()
+        .map(|it| (it.presence, it.is_missed()))
+        .collect();
+    let stopped = (Presence::Stopped, false);
+    assert_eq!(presences, [stopped, (Presence::Silent, true), stopped]);
+    assert_eq!(replicas.absent_services()[0].0, "test");
+    assert_eq!(replicas.processes[0].report.version, "paid:first");
+
+    world
+        .execute("UPDATE idem_processes SET seen_at = seen_at - 600000")
+        .await;
+    let _new = world.start("paid:first");
+    assert_eq!(world.replicas().await.processes.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p17_without_its_tables_a_service_works_and_warns_until_they_appear() {
+    let mut world = World::new(false).await;
+    world.execute("DROP TABLE idem_processes; DROP TABLE idem_pauses").await;
+    world.settings.push(("MIGRATES", "false".to_owned()));
+    let (_process, findings) = world.start_with_findings("paid:first");
+    assert!(findings.contains("does not know its replicas"), "{findings}");
+    world.send("paid", 0..10).await;
+    world.ends_with("first", 0..10).await;
+    idem::DeadLetters::new(&world.pool).migrate().await.unwrap();
+    until("a report", async || world.replicas().await.live().count() == 1).await;
+}

@@ -1,0 +1,145 @@
+//! A database, and the replicas that run on it.
+
+use std::ops::Range;
+use std::process::Command;
+
+use idem::failures::{Filter, Letter};
+use idem::inbox::Queue;
+use idem::operator::Actions;
+use idem::replicas::{Address, Replicas, Unhandled};
+use idem::{DeadLetters, Event};
+use idem_tests::Fixture;
+use idem_tests::consuming::until;
+use idem_tests::examples::Process;
+use sqlx::{AssertSqlSafe, Pool, Row as _};
+use tokio::task::block_in_place;
+
+use super::{Db, SERIAL};
+
+pub(super) struct World {
+    pub(super) pool: Pool<Db>,
+    /// The environment of the next process, besides its routes.
+    pub(super) settings: Vec<(&'static str, String)>,
+    _fixture: Fixture<Db>,
+}
+
+impl World {
+    /// `waits` says whether the consumer has an inbox.
+    pub(super) async fn new(waits: bool) -> Self {
+        let fixture = Fixture::<Db>::new().await;
+        let pool = fixture.pool(2).await;
+        if fixture.url.starts_with("sqlite") {
+            sqlx::raw_sql("PRAGMA journal_mode = WAL").execute(&pool).await.unwrap();
+        }
+        let world = Self {
+            pool,
+            settings: vec![
+                ("DATABASE_URL", fixture.url.clone()),
+                ("WAITS", waits.to_string()),
+                ("QUEUE", "orders".to_owned()),
+            ],
+            _fixture: fixture,
+        };
+        DeadLetters::new(&world.pool).migrate().await.unwrap();
+        Queue::new(&world.pool, "orders").migrate().await.unwrap();
+        let effects = format!("CREATE TABLE effects (number {SERIAL}, handler varchar(20), id varchar(20))");
+        world.execute(&effects).await;
+        world
+    }
+
+    /// Starts a process, and returns it with its findings once it is ready.
+    pub(super) fn start_with_findings(&self, routes: &str) -> (Process, String) {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_replica"));
+        let mut process = Process::start(command.envs(self.settings.clone()).env("ROUTES", routes), routes);
+        let ready = block_in_place(|| {
+            process
+                .wait_for("the start", |line| line.starts_with("ready"))
+                .to_owned()
+        });
+        (process, ready)
+    }
+
+    pub(super) fn start(&self, routes: &str) -> Process {
+        self.start_with_findings(routes).0
+    }
+
+    pub(super) async fn execute(&self, sql: &str) {
+        sqlx::raw_sql(AssertSqlSafe(sql)).execute(&self.pool).await.unwrap();
+    }
+
+    /// Sends messages of this type, whose ids are their numbers, on three keys.
+    pub(super) async fn send(&self, kind: &str, numbers: Range<u32>) {
+        let queue = Queue::new(&self.pool, "orders");
+        let mut tx = idem::begin(&self.pool).await.unwrap();
+        for number in numbers {
+            let payload = serde_json::json!({ "kind": if number % 2 == 0 { "even" } else { "odd" } });
+            let event = Event::new(kind, &payload).key(number % 3);
+            queue.send(&mut tx, &number.to_string(), event).await.unwrap();
+        }
+        tx.commit().await.unwrap();
+    }
+
+    /// The messages that a handler has applied, in that order.
+    pub(super) async fn applied(&self, handler: &str) -> Vec<u32> {
+        let select = format!("SELECT id FROM effects WHERE handler = '{handler}' ORDER BY number");
+        let rows = sqlx::query(AssertSqlSafe(select)).fetch_all(&self.pool).await.unwrap();
+        rows.iter()
+            .map(|row| row.get::<String, _>(0).parse().unwrap())
+            .collect()
+    }
+
+    /// Waits until nothing is left to do, and checks that the handler has applied exactly these messages.
+    pub(super) async fn ends_with(&self, handler: &str, expected: impl IntoIterator<Item = u32>) {
+        let marked = Filter::all().state(idem::failures::State::Replay);
+        until("an empty inbox, and the last replay", async || {
+            self.inbox().await.is_empty() && DeadLetters::new(&self.pool).count(&marked).await.unwrap() == 0
+        })
+        .await;
+        let mut applied = self.applied(handler).await;
+        applied.sort_unstable();
+        assert_eq!(applied, Vec::from_iter(expected), "{handler}");
+    }
+
+    /// Waits until the broker has no message left. Copies and letters may remain.
+    pub(super) async fn until_acknowledged(&self) {
+        until("the acknowledgements", async || {
+            self.inbox().await.iter().all(|group| group.handler.is_some())
+        })
+        .await;
+    }
+
+    pub(super) async fn inbox(&self) -> Vec<idem::inbox::Group> {
+        idem::inbox::Filter::all().groups(&self.pool).await.unwrap()
+    }
+
+    pub(super) async fn letters(&self) -> Vec<Letter> {
+        DeadLetters::new(&self.pool).list(&Filter::all(), 1000).await.unwrap()
+    }
+
+    pub(super) async fn replicas(&self) -> Replicas {
+        Replicas::read(&self.pool).await.unwrap()
+    }
+
+    pub(super) async fn unhandled(&self) -> Vec<Unhandled> {
+        let letters = DeadLetters::new(&self.pool).backlog(1000).await.unwrap();
+        self.replicas().await.unhandled(&self.inbox().await, &letters)
+    }
+
+    pub(super) fn actions(&self) -> Actions<Db> {
+        Actions::new(&self.pool, "a test")
+    }
+}
+
+pub(super) fn orders() -> Address {
+    Address::new("test", "orders", "idem_inbox orders")
+}
+
+pub(super) fn stop(mut process: Process) {
+    process.signal("TERM");
+    block_in_place(|| process.wait());
+}
+
+/// Whether each key's messages are in order.
+pub(super) fn is_in_order(applied: &[u32]) -> bool {
+    (0..3).all(|key| applied.iter().filter(|number| *number % 3 == key).is_sorted())
+}
