@@ -82,6 +82,8 @@ pub(crate) struct Waits<DB: Backend> {
 #[derive(Default)]
 struct WaitsState {
     outages: BTreeMap<&'static str, Outage>,
+    /// Until when each of these handlers' copies are left to another version.
+    left_until: BTreeMap<String, Instant>,
     copies: u64,
     full: Option<Impairment>,
 }
@@ -149,9 +151,19 @@ impl<DB: Backend> Waits<DB> {
         Err(reason)
     }
 
+    /// Whether none of the handler's copies should be taken now.
     pub(crate) fn is_paused(&self, handler: &str) -> bool {
-        let outages = &self.state().outages;
-        outages.get(handler).is_some_and(|it| it.paused_until > Instant::now()) || self.peers.view().pauses(handler)
+        let state = self.state();
+        let outage = state.outages.get(handler).map(|it| it.paused_until);
+        let until = outage.max(state.left_until.get(handler).copied());
+        until.is_some_and(|until| until > Instant::now()) || self.peers.view().pauses(handler)
+    }
+
+    /// Takes none of the handler's copies for a while. Otherwise this process could keep taking one from the version that
+    /// has to deliver it.
+    pub(crate) fn leave_to_others(&self, handler: &str) {
+        let until = Instant::now() + Duration::from_secs(5);
+        self.state().left_until.insert(handler.to_owned(), until);
     }
 
     /// Whether the handler may be called now. After a pause, one call goes first, because calls to a provider that hangs

@@ -60,3 +60,10 @@ impl Retries {
         sleep(delay).await;
     }
 }
+
+/// The pause between two searches for what other processes have written, after this long without work. An idle service
+/// should cost its database next to nothing.
+#[must_use]
+pub fn poll_interval(idle: Duration) -> Duration {
+    Duration::from_millis(if idle < Duration::from_secs(10) { 250 } else { 1000 })
+}

@@ -205,6 +205,7 @@ async fn p17_the_outbox_has_every_released_field() {
     script.run(0, "outbox resend --all --yes");
     script.run(0, "migrate --inbox");
     script.run(0, "send billing paid 1 --id a --delay 1d");
+    script.run(0, "dismiss");
     script.run(0, "inbox status");
     script.run(0, "inbox list");
     script.run(0, "inbox run 1 --yes");

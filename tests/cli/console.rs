@@ -43,7 +43,10 @@ async fn the_console_is_served_at_the_link_that_it_prints(db: Db) {
 
 async fn status_says_what_needs_attention(db: Db) {
     let db = db.with_letters();
-    has(&db.line("status").done(), &["nothing needs attention"]);
+    has(
+        &db.line("status").done(),
+        &["nothing in the tables needs attention", "no process reports here"],
+    );
     db.three_letters().await;
     db.charge("evt-9", None).await;
     let parts = [

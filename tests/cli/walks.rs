@@ -9,6 +9,7 @@ mod inbox;
 mod letters;
 mod operator;
 mod outbox;
+mod replicas;
 mod server;
 mod tables;
 
@@ -49,6 +50,7 @@ async fn every_error_has_a_remedy_that_works() {
     effects::walk(&mut operator).await;
     outbox::walk(&mut operator).await;
     inbox::walk(&mut operator).await;
+    replicas::walk(&mut operator).await;
     archives::walk(&mut operator).await;
     connections::urls(&mut operator).await;
     connections::addresses(&mut operator).await;

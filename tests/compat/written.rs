@@ -48,6 +48,8 @@ async fn describe<DB: Inspect>(pool: &Pool<DB>, folder: &Path) -> Vec<String> {
             "idem_errors",
             "idem_jobs",
             "idem_job_letters",
+            "idem_processes",
+            "idem_pauses",
         ]
         .contains(&table.as_str())
     }) {

@@ -12,6 +12,7 @@ mod browser;
 mod fronts;
 mod guard;
 mod http;
+mod replicas;
 #[path = "../cli/run.rs"]
 #[allow(dead_code, reason = "the suite `cli` uses the rest")]
 mod run;

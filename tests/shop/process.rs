@@ -51,6 +51,9 @@ async fn main() -> anyhow::Result<()> {
                 .filter_map(|part| Some((part.name, part.stall?.reason)));
             let stalls: Vec<_> = stalls.collect();
             if last.as_ref() != Some(&stalls) {
+                if let (true, Some(address)) = (stalls.is_empty(), monitor.admin_address()) {
+                    println!("admin: {address}");
+                }
                 println!("stalled: {stalls:?}");
                 last = Some(stalls);
             }
@@ -73,10 +76,34 @@ fn with_short_leases(
         .relay(publisher.clone())
         .lease(LEASE)
         .timeout(LEASE);
-    shop(pool, orders, publisher)
-        .relay(relay)
-        .replay_every(LEASE / 8)
-        .waive("durability")
+    let service = if setting("AUDITS", "") == "true" {
+        audited_shop(pool, orders)
+    } else {
+        shop(pool, orders, publisher)
+    };
+    service.relay(relay).replay_every(LEASE / 8).waive("durability")
+}
+
+#[idempotent(key = "order.id", consumer = "audit", attempts = 5, retain = "forever")]
+async fn audit(tx: &mut Tx<'_, Db>, Json(order): Json<Purchase>) -> anyhow::Result<()> {
+    let insert = sqlx::query("INSERT INTO audit (number) VALUES ($1)");
+    insert.bind(order.cents).execute(&mut **tx).await?;
+    Ok(())
+}
+
+/// The shop's next version, which has one more handler.
+fn audited_shop(pool: &Pool<Db>, orders: Consumer) -> Service<Db, Payments> {
+    let orders = orders
+        .order(Order::EventKey)
+        .on("orders.placed", placed)
+        .on("orders.paid", paid)
+        .on("orders.paid", ship)
+        .on("orders.paid", audit)
+        .on("orders.cancelled", cancelled)
+        .on("orders.cancelled", audit)
+        .on("orders.shipped", project);
+    let service = Service::new(pool, "shop-example").state(Payments::default());
+    service.consume(orders)
 }
 
 fn setting(name: &str, default: &str) -> String {

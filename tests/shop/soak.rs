@@ -46,3 +46,39 @@ async fn p19_on_the_inbox_behind_nats() {
     let broker = Broker::Inbox(Some(MessageServer::nats()));
     soak(World::start(broker, Program::current()).await, &FAULTS).await;
 }
+
+/// Rolls from the shop to a version with one more handler, and back.
+async fn roll_forward_and_back(broker: Broker) {
+    let old = &Program::current();
+    let new = &Program {
+        audits: true,
+        ..Program::current()
+    };
+    let steps = [
+        Fault::Deploy(0, new),
+        Fault::Freeze,
+        Fault::Kill,
+        Fault::Deploy(1, new),
+        Fault::CrashDatabase,
+        Fault::Deploy(2, new),
+        Fault::Deploy(0, old),
+        Fault::RestartBroker,
+        Fault::Deploy(1, old),
+        Fault::Kill,
+        Fault::ProviderOutage,
+        Fault::AwaitAudit,
+        Fault::Deploy(2, old),
+        Fault::Stop,
+    ];
+    soak(World::start(broker, old.clone()).await, &steps).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p20_through_a_deploy_and_a_rollback_on_nats() {
+    roll_forward_and_back(Broker::Nats(MessageServer::nats())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p20_through_a_deploy_and_a_rollback_on_the_inbox() {
+    roll_forward_and_back(Broker::Inbox(None)).await;
+}

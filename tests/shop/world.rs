@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use idem::failures::{Filter, State};
+use idem::failures::Filter;
 use idem::{DeadLetters, Event, Outbox};
 use idem_tests::Fixture;
 use idem_tests::consuming::{setting, until};
@@ -17,7 +17,8 @@ use tokio::time::sleep;
 
 /// The shop's tables, and triggers that log each shipment and each projection under the order's number. An order that is
 /// shipped before it is placed changes no row, so it is missing from the log.
-const TABLES: &str = "
+pub(crate) const TABLES: &str = "
+    CREATE TABLE audit (number bigint, at bigserial);
     CREATE TABLE orders (id text PRIMARY KEY, cents bigint NOT NULL, state text NOT NULL);
     CREATE TABLE receipts (order_id text NOT NULL, charge text NOT NULL);
     CREATE TABLE revenue AS SELECT 0::bigint AS orders, 0::bigint AS cents;
@@ -27,7 +28,7 @@ const TABLES: &str = "
     CREATE TRIGGER state AFTER UPDATE ON orders FOR EACH ROW EXECUTE FUNCTION public.state();
     CREATE TRIGGER sum AFTER UPDATE ON revenue FOR EACH ROW EXECUTE FUNCTION public.sum()";
 
-const PROVIDER: &str = "CREATE TABLE charges (key text PRIMARY KEY, number bigint NOT NULL);
+pub(crate) const PROVIDER: &str = "CREATE TABLE charges (key text PRIMARY KEY, number bigint NOT NULL);
     CREATE TABLE provider AS SELECT true AS is_up, true AS declines";
 
 /// A build of the shop, and the database user that it runs as.
@@ -35,6 +36,8 @@ const PROVIDER: &str = "CREATE TABLE charges (key text PRIMARY KEY, number bigin
 pub(crate) struct Program {
     pub(crate) path: PathBuf,
     pub(crate) user: &'static str,
+    /// Whether it has the handler `audit`.
+    pub(crate) audits: bool,
 }
 
 impl Program {
@@ -42,6 +45,7 @@ impl Program {
         Self {
             path: env!("CARGO_BIN_EXE_shop-process").into(),
             user: "postgres",
+            audits: false,
         }
     }
 }
@@ -57,6 +61,8 @@ pub(crate) enum Fault<'a> {
     Replay,
     /// Stops the process of this number, and starts that program in its place.
     Deploy(usize, &'a Program),
+    /// Waits until `audit` has had every order that was sent since its first process was ready.
+    AwaitAudit,
 }
 
 pub(crate) enum Broker {
@@ -74,6 +80,9 @@ pub(crate) struct World {
     pub(crate) pool: PgPool,
     provider: (Fixture<sqlx::Postgres>, PgPool),
     random: fastrand::Rng,
+    /// The number of the last order that was sent, and what that was when `audit` was first ready.
+    sent: i64,
+    sent_before_audit: Option<i64>,
 }
 
 /// Sends the orders in slices. Each slice has one poison message, and meets a fault while the shop works on it.
@@ -86,7 +95,8 @@ pub(crate) async fn soak(mut world: World, faults: &[Fault<'_>]) {
         .step_by(usize::try_from(slice).unwrap())
         .zip(faults.iter().cycle())
     {
-        world.send(first, orders.min(first + slice - 1)).await;
+        world.sent = orders.min(first + slice - 1);
+        world.send(first, world.sent).await;
         world
             .until_reaches("SELECT count(*) FROM orders", orders.min(first + slice / 4))
             .await;
@@ -131,8 +141,10 @@ pub(crate) async fn soak(mut world: World, faults: &[Fault<'_>]) {
         world.keys()
     );
     assert_eq!(world.number(&overtaken).await, 0);
+    let twice = "SELECT count(*) - count(DISTINCT number) FROM audit";
+    assert_eq!(world.number(twice).await, 0);
     // Each poison message has a letter, or two if its acknowledgement was lost.
-    let poison = "SELECT count(DISTINCT payload) FROM idem_dead_letters";
+    let poison = "SELECT count(DISTINCT payload) FROM idem_dead_letters WHERE consumer <> 'audit'";
     assert_eq!(world.number(poison).await, slices);
     println!("{orders} orders, {slices} faults, {:.0?}", start.elapsed());
 }
@@ -157,6 +169,8 @@ impl World {
             pool,
             provider: (provider, books),
             random: fastrand::Rng::with_seed(setting("IDEM_SEED", 1)),
+            sent: 0,
+            sent_before_audit: None,
         };
         // All three migrate and declare at once.
         world.processes = (0..3).map(|number| world.process(number)).collect();
@@ -176,7 +190,7 @@ impl World {
     }
 
     fn process(&self, number: usize) -> Process {
-        let Program { path, user } = &self.programs[number];
+        let Program { path, user, audits } = &self.programs[number];
         let broker = match &self.broker {
             Broker::Nats(nats) | Broker::Inbox(Some(nats)) => nats.url().to_owned(),
             Broker::Inbox(None) => String::new(),
@@ -184,6 +198,7 @@ impl World {
         };
         let mut command = Command::new(path);
         command.env("INBOX", self.has_inbox().to_string());
+        command.env("AUDITS", audits.to_string());
         command.env("BROKER_URL", broker).env("ADMIN", "127.0.0.1:0");
         command.env(
             "DATABASE_URL",
@@ -228,6 +243,14 @@ impl World {
             Fault::Deploy(number, program) => {
                 self.programs[number] = program.clone();
                 self.restart(number, fault);
+                if program.audits {
+                    self.sent_before_audit.get_or_insert(self.sent);
+                }
+            }
+            Fault::AwaitAudit => {
+                let before = self.sent_before_audit.unwrap();
+                let audited = format!("SELECT count(DISTINCT number) FROM audit WHERE number > {before}");
+                self.until_reaches(&audited, self.sent - before).await;
             }
             Fault::Freeze => {
                 let victims = [&self.processes[victim], &self.processes[(victim + 1) % 3]];
@@ -282,14 +305,15 @@ impl World {
         self.until_reaches("SELECT count(*) FROM orders", orders).await;
         self.until_reaches(BILLED, paid).await;
         self.provider("declines = false").await;
-        let (letters, marked) = (DeadLetters::new(&self.pool), Filter::all().state(State::Replay));
-        until("earlier replays", async || letters.count(&marked).await.unwrap() == 0).await;
-        letters.replay(&Filter::all()).await.unwrap();
+        // After a rollback, no process has the handler `audit`.
+        let marked = "SELECT count(*) FROM idem_dead_letters WHERE state = 'replay' AND consumer <> 'audit'";
+        until("earlier replays", async || self.number(marked).await == 0).await;
+        DeadLetters::new(&self.pool).replay(&Filter::all()).await.unwrap();
         self.until_reaches("SELECT count(*) FROM receipts", paid).await;
         self.until_reaches("SELECT count(*) FROM log", orders + paid).await;
         let stored = "SELECT count(DISTINCT payload) FROM idem_dead_letters WHERE consumer = 'orders'";
         self.until_reaches(stored, poison).await;
-        until("the last replays", async || letters.count(&marked).await.unwrap() == 0).await;
+        until("the last replays", async || self.number(marked).await == 0).await;
         let outbox = Outbox::new(&self.pool);
         until("an empty outbox", async || {
             outbox.status().await.unwrap().oldest.is_none()

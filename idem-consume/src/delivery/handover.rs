@@ -88,6 +88,7 @@ impl<DB: Backend> Delivery<'_, DB> {
             Turn::Ours => return Some(()),
             Turn::Nobodys => self.acknowledge().await,
             Turn::Theirs => {
+                self.shared.waits.get()?.leave_to_others(handler);
                 self.tracked.settled();
                 self.upstream.handle.wait_again(handed_over(SOON, self.count.attempt));
             }

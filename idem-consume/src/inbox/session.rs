@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use idem::backoff::poll_interval;
 use idem::decode::exact_header;
 use idem::inbox::{Queue, Settled, State, Subscription, Taken, Wait, listen};
 use idem::{Backend, Received};
@@ -18,11 +19,8 @@ use crate::doctor::RedeliveryInfo;
 use crate::error::Error;
 use crate::waits::Waits;
 
-/// The pauses between two searches. They double while nothing happens.
+/// The shortest pause between two searches. It doubles while nothing happens.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(2);
-const LONGEST_PAUSE: Duration = Duration::from_millis(250);
-/// The longest pause for waiting copies, which are in no hurry.
-const LONGEST_PAUSE_FOR_COPIES: Duration = Duration::from_secs(1);
 /// How long a settled message waits for others, unless half of those that are held are settled.
 const LINGER: Duration = Duration::from_millis(20);
 const COUNT_EVERY: Duration = Duration::from_secs(5);
@@ -157,8 +155,9 @@ impl<DB: Backend> Pump<DB> {
             return Ok(());
         };
         let waits = self.waits.clone();
-        let longest = waits.as_ref().map_or(LONGEST_PAUSE, |_| LONGEST_PAUSE_FOR_COPIES);
-        let longest = longest.min(self.options.lease / 6);
+        // Waiting copies are in no hurry.
+        let slowness = if waits.is_some() { 4 } else { 1 };
+        let mut moved = Instant::now();
         let mut settled = Vec::new();
         let mut pause = SHORTEST_PAUSE;
         loop {
@@ -170,9 +169,11 @@ impl<DB: Backend> Pump<DB> {
             let has_taken = round.map_err(Error::cannot(READ))?.map_err(Error::cannot(READ))?;
             let has_moved = has_taken || !settled.is_empty();
             pause = if has_moved {
+                moved = Instant::now();
                 SHORTEST_PAUSE
             } else {
-                longest.min(pause * 2)
+                let longest = poll_interval(moved.elapsed()) * slowness;
+                longest.min(self.options.lease / 6).min(pause * 2)
             };
             settled.clear();
             let has_room = self.room(subscription) > 0;

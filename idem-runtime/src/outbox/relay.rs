@@ -272,9 +272,10 @@ impl<DB: Backend, P: Publisher> Relay<DB, P> {
         self
     }
 
-    /// How often the relay looks for events if nothing wakes it, but at least once a second. Default: 250 milliseconds.
+    /// How often the relay looks for events if nothing wakes it, but at least once a second. Default: 250 milliseconds,
+    /// and a second once it has been idle for ten.
     pub fn every(mut self, interval: Duration) -> Self {
-        self.settings.every = interval;
+        self.settings.every = Some(interval);
         self
     }
 

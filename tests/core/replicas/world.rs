@@ -92,6 +92,7 @@ impl World {
     pub(super) async fn ends_with(&self, handler: &str, expected: impl IntoIterator<Item = u32>) {
         let marked = Filter::all().state(idem::failures::State::Replay);
         until("an empty inbox, and the last replay", async || {
+            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
             self.inbox().await.is_empty() && DeadLetters::new(&self.pool).count(&marked).await.unwrap() == 0
         })
         .await;

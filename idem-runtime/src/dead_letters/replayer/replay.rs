@@ -133,7 +133,12 @@ impl<DB: Backend> Replayer<'_, DB> {
     }
 
     /// The end of a letter that has to wait. Nothing is written, because another version of the program may be replaying it.
-    async fn held(&self, id: i64, handler: &Handler<'_, DB>, pass: &mut Pass) -> Result<Option<(String, End)>, Error> {
+    pub(super) async fn held(
+        &self,
+        id: i64,
+        handler: &Handler<'_, DB>,
+        pass: &mut Pass,
+    ) -> Result<Option<(String, End)>, Error> {
         let Some(holds) = &self.holds else { return Ok(None) };
         let select = format!("SELECT {} FROM idem_dead_letters WHERE id = {id}", Contents::columns());
         let Some(contents) = read_all(&self.query(&select).await?, Contents::read)?.pop() else {

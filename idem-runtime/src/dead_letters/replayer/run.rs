@@ -151,7 +151,7 @@ impl<DB: Backend> Replayer<'_, DB> {
         run: &mut Run,
         shutdown: &Shutdown,
     ) -> Result<(), Error> {
-        if !self.marked(handler, 0).await?.is_empty() {
+        if self.has_work(handler, run).await? {
             self.bounded(format::check(&self.pool, Step::Letters)).await?;
             let name = format!("replay {name}");
             let taken = self.bounded(Lease::take(&self.pool, &name, self.lease, Error::at_letters));
@@ -169,6 +169,23 @@ impl<DB: Backend> Replayer<'_, DB> {
             self.bounded(telemetry::measure(&self.pool, consumer)).await?;
         }
         Ok(())
+    }
+
+    /// Whether any marked letter need not wait. This takes no lease, which would keep out the process that can replay the others.
+    async fn has_work(&self, handler: &Handler<'_, DB>, run: &mut Run) -> Result<bool, Error> {
+        let mut after = 0;
+        loop {
+            let ids = self.marked(handler, after).await?;
+            let Some(&last) = ids.last() else { return Ok(false) };
+            for id in ids {
+                match self.held(id, handler, &mut Pass::default()).await? {
+                    Some((consumer, end)) if run.waiting.is_empty() => run.note(&consumer, id, &end),
+                    Some(_) => self.supervisor.moved(),
+                    None => return Ok(true),
+                }
+            }
+            after = last;
+        }
     }
 
     /// Goes through the letters again for as long as that gets any done, since one may have waited for another.

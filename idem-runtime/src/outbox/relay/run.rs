@@ -79,6 +79,7 @@ impl<'r, DB: Backend> Run<'r, DB> {
         let mut schedule = Schedule::start("relay", self.session.pool, Duration::from_secs(1));
         let (tolerance, mut failure) = (self.settings.stall_after, None);
         let mut progress = Progress::new(self.session, monitor, tolerance);
+        let mut busy = Instant::now();
         while stop.clone().now_or_never().is_none() {
             let (woken, started) = (select(wakeup::listen(), notified.listen()), Instant::now());
             let reason = failure.take();
@@ -97,9 +98,13 @@ impl<'r, DB: Backend> Run<'r, DB> {
                 Ok(has_more) => {
                     monitor.clear(DATABASE);
                     self.step_aside_in_an_outage();
+                    if has_more || !self.lanes.is_empty() || !self.reader.lagging.is_empty() {
+                        busy = Instant::now();
+                    }
                     if !has_more {
+                        let every = self.settings.poll_interval(busy.elapsed());
                         // A slow read that finds nothing is not repeated at once.
-                        let poll = pin!(sleep(self.settings.every.max(took * 10).min(self.ranges.interval())));
+                        let poll = pin!(sleep(every.max(took * 10).min(self.ranges.interval())));
                         self.lanes.during(sleep(GATHER)).await;
                         self.wait(select(stop.clone(), select(woken, poll))).await;
                     }

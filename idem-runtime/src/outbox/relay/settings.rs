@@ -5,7 +5,7 @@ use std::error::Error;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::backoff::Backoff;
+use crate::backoff::{Backoff, poll_interval};
 use crate::outbox::publisher::PublishError;
 use crate::outbox::session::DEADLINE;
 use crate::outbox::telemetry;
@@ -36,7 +36,7 @@ pub(super) struct Settings {
     pub(super) database_timeout: Duration,
     pub(super) grace: Duration,
     pub(super) stall_after: Duration,
-    pub(super) every: Duration,
+    pub(super) every: Option<Duration>,
     pub(super) notifications: bool,
     pub(super) lease: Duration,
     pub(super) complain: Complain,
@@ -58,12 +58,17 @@ impl Settings {
             database_timeout: DEADLINE,
             grace: Duration::from_secs(10),
             stall_after: Duration::from_secs(30),
-            every: Duration::from_millis(250),
+            every: None,
             notifications: true,
             lease: Duration::from_secs(15),
             complain: Box::new(|_| {}),
             outage_reported: Mutex::new(None),
         }
+    }
+
+    /// The pause between two searches of a relay that has found nothing for this long.
+    pub(super) fn poll_interval(&self, idle: Duration) -> Duration {
+        self.every.unwrap_or_else(|| poll_interval(idle))
     }
 
     /// How long a topic may fail before its events give way to others.

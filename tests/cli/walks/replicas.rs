@@ -1,0 +1,31 @@
+//! The mistakes that can be made with `idem pause` and `idem resume`.
+
+use idem::replicas::{Consumer, Member, Presence, Report};
+
+use super::operator::Operator;
+use crate::db::Db;
+
+pub(super) async fn walk(operator: &mut Operator) {
+    let db = Db::sqlite().await;
+    operator.on(&db.url).succeeds("migrate --letters");
+    operator.fails("pause orders", 1, "no process has reported", "start the service first");
+    let pool = sqlx::SqlitePool::connect(&db.url).await.unwrap();
+    for service in ["shop", "crm"] {
+        let mut consumer = Consumer::default();
+        consumer.name = "orders".to_owned();
+        let member = Member::new(&pool, service, vec![consumer]);
+        member.report(Presence::Stopped, &Report::default()).await.unwrap();
+    }
+    operator.fails("pause orders", 1, "several consumers", "orders --service 'crm'");
+    operator.fails(
+        "pause orders --service crm --handler x",
+        1,
+        "handler `x`",
+        "`idem status`",
+    );
+    operator.succeeds("pause orders --service crm --why testing");
+    assert!(operator.succeeds("status").contains("Their reason: testing"));
+    assert!(operator.succeeds("dismiss").contains("2 processes"));
+    operator.succeeds("resume orders");
+    assert!(!operator.succeeds("status").contains("orders"));
+}

@@ -1,0 +1,100 @@
+//! What the overview and `idem status` make of the processes' reports. The suite `replicas` tests the reports themselves.
+
+use std::time::Instant;
+
+use idem::DeadLetters;
+use idem::replicas::{Consumer, Handler, Load, Member, Note, Part, Presence, Report};
+use idem_console::Console;
+use idem_tests::Fixture;
+use sqlx::{PgPool, Postgres};
+
+use crate::fronts::has;
+use crate::http::Site;
+use crate::run::{Answer, command};
+
+fn member(pool: &PgPool) -> Member<Postgres> {
+    let handler = |number| {
+        let mut handler = Handler::default();
+        handler.consumer = format!("handler-{number}");
+        handler.patterns = vec![format!("orders.{number}")];
+        handler
+    };
+    let mut consumer = Consumer::default();
+    consumer.name = "orders".to_owned();
+    consumer.handlers = (0..10).map(handler).collect();
+    Member::new(pool, "shop", vec![consumer])
+}
+
+fn report(change: fn(&mut Part, Note)) -> Report {
+    let mut note = Note::default();
+    note.reason = "<b>the cause</b>".to_owned();
+    note.seconds = 720;
+    let mut part = Part::default();
+    part.name = "consumer orders".to_owned();
+    change(&mut part, note);
+    let mut load = Load::default();
+    load.consumer = "orders".to_owned();
+    load.backlog = Some(500);
+    let mut report = Report::default();
+    report.parts = vec![part];
+    report.loads = vec![load];
+    report
+}
+
+#[tokio::test]
+async fn p20_green_means_seen() {
+    let fixture = Fixture::<Postgres>::new().await;
+    let pool = fixture.pool(3).await;
+    DeadLetters::new(&pool).migrate().await.unwrap();
+    let site = Site::of(Console::new(&pool)).await;
+    let both_say = async |words: &[&str]| {
+        for word in words {
+            site.wait_for("/", word).await;
+        }
+        let status = command(&["status", "--url", &fixture.url]).output().unwrap();
+        has(&Answer::from(status).done(), words);
+    };
+    both_say(&["Nothing in the tables needs attention", "no process reports here"]).await;
+
+    let member = member(&pool);
+    let stall = report(|part, note| part.stall = Some(note));
+    member.report(Presence::Running, &stall).await.unwrap();
+    site.wait_for("/", "&lt;b&gt;the cause")
+        .await
+        .has(200, &["500 messages waiting"]);
+    let hidden = Site::of(Console::new(&pool).hide_data()).await;
+    assert!(!hidden.wait_for("/", "stalled for").await.body.contains("the cause&lt;"));
+    member.report(Presence::Running, &stall).await.unwrap();
+    both_say(&["stalled for 12 min in 1 process", "the cause", "500"]).await;
+
+    let loss = report(|part, note| part.loss = Some(note));
+    member.report(Presence::Stopped, &loss).await.unwrap();
+    both_say(&["The broker dropped messages", "No process runs"]).await;
+    site.post("/dismiss", "").await.has(303, &[]);
+    both_say(&["Nothing in the tables needs attention"]).await;
+}
+
+/// ```text
+/// ./test.sh cargo test --workspace --all-features --test console -- --ignored --nocapture a_hundred
+/// ```
+#[tokio::test]
+#[ignore = "a measurement"]
+async fn a_hundred_processes() {
+    let fixture = Fixture::<Postgres>::new().await;
+    let pool = fixture.pool(5).await;
+    DeadLetters::new(&pool).migrate().await.unwrap();
+    let members: Vec<_> = (0..100).map(|_| member(&pool)).collect();
+    let site = Site::of(Console::new(&pool)).await;
+    let mut times = Vec::new();
+    for _ in 0..9 {
+        for member in &members {
+            let stall = report(|part, note| part.stall = Some(note));
+            member.report(Presence::Running, &stall).await.unwrap();
+        }
+        let began = Instant::now();
+        site.get("/").await.has(200, &["100 running"]);
+        times.push(began.elapsed());
+    }
+    times.sort_unstable();
+    println!("the overview takes {:.0?}, and at most {:.0?}", times[4], times[8]);
+}
