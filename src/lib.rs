@@ -83,6 +83,7 @@ pub mod limits {}
 #[cfg_attr(all(doc, not(doctest)), doc = idem_macros::__page!(index))]
 #[cfg_attr(any(not(doc), doctest), doc = "The guide.")]
 pub mod guide {
+    chapter!(application);
     chapter!(brokers);
     chapter!(comparison);
     chapter!(console);

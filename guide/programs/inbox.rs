@@ -43,11 +43,7 @@ async fn without_a_broker(pool: PgPool, secret: String) -> anyhow::Result<()> {
 
     let stripe = Webhook::stripe(&secret)?.key("/data/object/customer")?;
     let app = axum::Router::new().route("/stripe", inbox.webhook(stripe));
-    let listener = tokio::net::TcpListener::bind("0.0.0.0:8080").await?;
-    tokio::select! {
-        ended = service.run() => ended?,
-        ended = axum::serve(listener, app) => ended?,
-    }
+    service.serve("0.0.0.0:8080", app).run().await?;
     Ok(())
 }
 

@@ -5,6 +5,8 @@
 #![allow(clippy::unused_async, reason = "fakes stand in for clients that wait")]
 
 #[rustfmt::skip]
+mod application;
+#[rustfmt::skip]
 mod arguments;
 #[rustfmt::skip]
 mod brokers;

@@ -8,6 +8,7 @@
 
 mod adapters;
 mod batch;
+mod billing;
 mod first_steps;
 mod mqtt;
 mod payment;

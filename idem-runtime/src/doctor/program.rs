@@ -12,10 +12,12 @@ fn handlers_that_share<'h>(handlers: impl Iterator<Item = &'h Handler>, findings
         of_consumers.entry(handler.consumer).or_default().push(handler);
     }
     for (consumer, mut handlers) in of_consumers {
+        handlers.sort_by_key(|handler| (handler.file, handler.line, handler.name));
+        // A file that is compiled once for each database lists its handlers each time.
+        handlers.dedup_by_key(|handler| (handler.file, handler.line, handler.name));
         if handlers.len() < 2 {
             continue;
         }
-        handlers.sort_by_key(|handler| (handler.file, handler.line));
         let place = |it: &&Handler| format!("`{}` ({}:{}, key `{}`)", it.name, it.file, it.line, it.key);
         let places: Vec<String> = handlers.iter().map(place).collect();
         findings.push(Finding::warning(

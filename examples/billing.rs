@@ -1,0 +1,102 @@
+//! A whole application without a broker. Its API issues invoices and charges cards, signed webhooks report bank
+//! transfers, a reminder goes out after three days unless the invoice is paid, and a report runs every night.
+//!
+//! ```text
+//! cargo run --example billing     # on a temporary SQLite file
+//! cargo test --example billing    # waits for no real time
+//! DATABASE_URL=postgres://… API_TOKEN=… WEBHOOK_SECRET=… cargo run --example billing    # any number of replicas
+//! ```
+//!
+//! Without a `DATABASE_URL`, the token and the secret are `demo`. Send each of these requests twice:
+//!
+//! ```text
+//! api() { curl -i -X POST -H 'Authorization: Bearer demo' -H 'Idempotency-Key: k1' "127.0.0.1:8080/$@"; }
+//! api invoices --json '{"id": "in-1", "email": "ann@example.org", "cents": 500}'
+//!
+//! body='{"id": "evt-1", "type": "transfer.received", "invoice": "in-1", "cents": 200}' time=$(date +%s)
+//! signature=$(printf %s "$time.$body" | openssl dgst -sha256 -hmac demo -r | cut -c -64)
+//! curl -i 127.0.0.1:8080/webhooks -H "Stripe-Signature: t=$time,v1=$signature" --json "$body"
+//!
+//! api invoices/in-1/payments    # charges the other 300 cents
+//! ```
+//!
+//! You would write `api.rs`, `handlers.rs`, `service.rs` and `tests.rs` in `billing`. `world.rs` has the tables, and plays
+//! the providers. `LISTEN` is the address of the API, and `ADMIN` that of `/readyz` and `/metrics`. If your PostgreSQL does
+//! not flush its commits to disk, set `WAIVE=durability`.
+#![allow(clippy::duplicate_mod, reason = "the application is compiled for two databases")]
+
+use std::env;
+
+use anyhow::Context as _;
+use idem_consume::Service;
+use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions};
+use sqlx::{PgPool, SqlitePool};
+
+// Your application has one database, and needs neither of these two modules.
+#[path = "billing"]
+mod on_postgres {
+    type Db = sqlx::Postgres;
+    mod api;
+    mod handlers;
+    pub(crate) mod service;
+    pub(crate) mod world;
+}
+
+#[path = "billing"]
+mod on_sqlite {
+    type Db = sqlx::Sqlite;
+    mod api;
+    mod handlers;
+    pub(crate) mod service;
+    #[cfg(test)]
+    mod tests;
+    pub(crate) mod world;
+
+    #[cfg(test)]
+    use super::temporary_database as database;
+}
+
+struct Config {
+    listen: String,
+    admin: String,
+    api_token: String,
+    webhook_secret: String,
+}
+
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt().with_ansi(false).init();
+    let url = env::var("DATABASE_URL").ok();
+    let secret = |name: &str| {
+        let value = env::var(name).ok().filter(|value| !value.is_empty());
+        let demo = url.is_none().then(|| "demo".to_owned());
+        value.or(demo).with_context(|| format!("set {name}"))
+    };
+    let config = Config {
+        listen: env::var("LISTEN").unwrap_or_else(|_| "127.0.0.1:8080".to_owned()),
+        admin: env::var("ADMIN").unwrap_or_else(|_| "127.0.0.1:9090".to_owned()),
+        api_token: secret("API_TOKEN")?,
+        webhook_secret: secret("WEBHOOK_SECRET")?,
+    };
+    if let Some(url) = url {
+        let pool = PgPool::connect(&url).await.context("cannot connect to DATABASE_URL")?;
+        on_postgres::world::create_tables(&pool).await?;
+        run(on_postgres::service::billing(&pool, &config)?).await
+    } else {
+        let (_directory, pool) = temporary_database().await?;
+        on_sqlite::world::create_tables(&pool).await?;
+        run(on_sqlite::service::billing(&pool, &config)?).await
+    }
+}
+
+async fn run<DB: idem::Backend>(service: Service<DB, impl Send + Sync + 'static>) -> anyhow::Result<()> {
+    Ok(service.waive(env::var("WAIVE").unwrap_or_default()).run().await?)
+}
+
+async fn temporary_database() -> anyhow::Result<(tempfile::TempDir, SqlitePool)> {
+    let directory = tempfile::tempdir()?;
+    let options = SqliteConnectOptions::new().filename(directory.path().join("billing.db"));
+    let options = options.create_if_missing(true).journal_mode(SqliteJournalMode::Wal);
+    let pool = SqlitePoolOptions::new().max_connections(1).connect_with(options);
+    Ok((directory, pool.await?))
+}
