@@ -1,10 +1,10 @@
 //! Finds what needs a person, for the overview and for `idem status`.
 
+mod concern;
 pub(crate) mod replicas;
 
 use std::time::Duration;
 
-use idem::doctor::{Report, Severity};
 use idem::effects::{Ledger, Status};
 use idem::failures::Backlog;
 use idem::operator::Operator;
@@ -13,79 +13,8 @@ use idem::{Backend, DeadLetters, Outbox, inbox};
 use sqlx::Pool;
 
 use crate::problem::{Problem, if_used};
+pub use crate::summary::concern::Concern;
 use crate::text::{self, MOST_COUNTED, at_least, count};
-
-/// Something that needs a person. Backticks in its texts mark code.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Concern {
-    /// `letters`, `marked_letters`, `no_replayer`, `uncertain_effects`, `too_old_effects`, `stranded_effects`,
-    /// `dead_events`, `refused_events`, `no_relay`, `outbox_lag`, `inbox_outage`, `inbox_lag`, `stalled`,
-    /// `loss`, `no_process`, `silent_process`, `paused`, `unhandled`, `doctor` or `unreadable`.
-    pub kind: &'static str,
-    /// How many letters, effects, events or messages it is about, if that is known.
-    pub count: Option<u64>,
-    /// Whether counting stopped early, so that there may be more.
-    pub may_be_more: bool,
-    /// What is wrong.
-    pub what: String,
-    /// What to do next.
-    pub next_step: String,
-    /// The error behind it, if that is known. It may quote a message.
-    pub cause: Option<String>,
-    /// The command that shows more.
-    pub command: &'static str,
-    /// The console's page that shows more, and the label of its link.
-    pub(crate) page: Option<(&'static str, &'static str)>,
-}
-
-impl Concern {
-    /// The errors among the doctor's findings.
-    #[must_use]
-    pub fn of_report(report: &Report) -> Vec<Self> {
-        let errors = report.findings.iter().filter(|it| it.severity == Severity::Error);
-        errors
-            .map(|it| Self::new("doctor", it.what.clone(), &it.remedy))
-            .collect()
-    }
-
-    pub(crate) fn of_problem(problem: &Problem) -> Self {
-        let cause = problem.cause.as_ref().map(|cause| format!(" ({cause})"));
-        let next_step = format!("{}{}", problem.remedy, cause.unwrap_or_default());
-        Self::new("unreadable", problem.title.clone(), &next_step)
-    }
-
-    pub(crate) fn new(kind: &'static str, what: String, next_step: &str) -> Self {
-        Self {
-            kind,
-            count: None,
-            may_be_more: false,
-            what,
-            next_step: next_step.to_owned(),
-            cause: None,
-            command: "idem doctor",
-            page: None,
-        }
-    }
-
-    fn counting(self, count: u64, may_be_more: bool) -> Self {
-        let count = Some(count);
-        Self {
-            count,
-            may_be_more,
-            ..self
-        }
-    }
-
-    fn because(self, cause: Option<String>) -> Self {
-        Self { cause, ..self }
-    }
-
-    fn shown_by(self, command: &'static str, page: &'static str, label: &'static str) -> Self {
-        let page = Some((page, label));
-        Self { command, page, ..self }
-    }
-}
 
 /// What needs a person among the processes, the effects, the dead letters, the inbox and the outbox. Letters are counted up
 /// to 10,000 for each consumer. The doctor is not asked, since that can take long: see [`Concern::of_report`].

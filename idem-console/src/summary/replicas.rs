@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use idem::replicas::{Note, Pause, Process, Replicas, Unhandled};
 
-use crate::summary::Concern;
+use crate::summary::concern::Concern;
 use crate::text::{count, duration};
 
 pub(super) fn concerns(replicas: &Replicas) -> Vec<Concern> {

@@ -13,7 +13,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::service::health::Monitor;
 use crate::service::hook::{Call, Finished, Hook};
-use crate::service::replica::Replica;
 use crate::service::router::Router;
 #[cfg(feature = "serve")]
 use crate::service::server::Listen;
@@ -43,7 +42,7 @@ pub(super) struct Settings<DB: Backend> {
     pub(super) grace: Duration,
     pub(super) replay_every: Duration,
     pub(super) monitor: Monitor,
-    pub(super) replica: Replica,
+    pub(super) version: Option<String>,
     pub(super) hooks: Vec<Hook>,
     #[cfg(feature = "serve")]
     pub(super) server: Option<(Listen, axum::Router)>,
@@ -72,7 +71,7 @@ impl<DB: Backend> Service<DB> {
             pool: pool.clone(),
             monitor: Monitor::new(&namespace),
             namespace,
-            replica: Replica::default(),
+            version: None,
             tenant: None,
             events: Events::Nobody,
             pruner: Some(Pruner::new(pool)),

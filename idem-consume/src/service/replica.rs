@@ -34,17 +34,11 @@ const STALL_AFTER: Duration = Duration::from_mins(1);
 /// How long a stop waits for each of its last two reports.
 const FAREWELL: Duration = Duration::from_secs(1);
 
-/// What the program says about its process.
-#[derive(Default)]
-pub(super) struct Replica {
-    version: Option<String>,
-}
-
 impl<DB: Backend, S> Service<DB, S> {
     /// The version that the console and `idem status` show for this process, such as `env!("CARGO_PKG_VERSION")` or a
     /// commit. It decides nothing. Default: a hash of the routes.
     pub fn version(mut self, version: impl Into<String>) -> Self {
-        self.settings.replica.version = Some(version.into());
+        self.settings.version = Some(version.into());
         self
     }
 }
@@ -78,7 +72,7 @@ impl<DB: Backend> Reporter<DB> {
         identity.host = host();
         identity.pid = std::process::id();
         let hash = || format!("routes {:06x}", member.routes_hash() & 0xff_ffff);
-        identity.version = clipped(&settings.replica.version.clone().unwrap_or_else(hash));
+        identity.version = clipped(&settings.version.clone().unwrap_or_else(hash));
         let contact = Contact {
             at: SystemTime::now(),
             error: "the database has not answered".to_owned(),
