@@ -4,6 +4,9 @@
 pub(crate) mod batch;
 pub(crate) mod builder;
 pub(crate) mod claim;
+#[cfg(feature = "sea-orm")]
+#[doc(hidden)]
+pub mod detached;
 pub(crate) mod fallback;
 pub(crate) mod once;
 pub(crate) mod outcome;
@@ -22,9 +25,6 @@ pub use crate::delivery::once::AsyncFunc;
 pub use crate::delivery::outer::{Outer, begin_with};
 #[cfg(feature = "outbox")]
 pub use crate::delivery::publish::OpenTransaction;
-#[cfg(feature = "sea-orm")]
-#[doc(hidden)]
-pub use crate::delivery::savepoint::DetachedSavepoint;
 pub use crate::delivery::workers::Workers;
 #[doc(hidden)]
 pub use crate::message::fingerprint::CompareStored;

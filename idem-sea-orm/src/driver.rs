@@ -1,6 +1,7 @@
 //! What differs between the databases: how a statement of SeaORM runs on sqlx, and where SeaORM keeps the pool.
 
 use futures_util::future::BoxFuture;
+use idem_runtime::delivery::detached::Lent;
 use sea_orm::{DatabaseConnection, DbBackend, DbErr, ExecResult, QueryResult, RuntimeErr, Statement};
 use sqlx::Pool;
 
@@ -24,7 +25,7 @@ pub fn pool<DB: Driver>(db: &DatabaseConnection) -> Result<&Pool<DB>, DbErr> {
     message = "SeaORM cannot join a delivery on `{Self}`",
     note = "enable the feature `postgres`, `mysql` or `sqlite` of the crate `idem-sea-orm`"
 )]
-pub trait Driver: idem::Backend {
+pub trait Driver: idem::Backend<Connection: Joinable<Database = Self>> {
     #[doc(hidden)]
     const BACKEND: DbBackend;
 
@@ -44,6 +45,59 @@ pub trait Driver: idem::Backend {
     fn orm_all(conn: &mut Self::Connection, statement: Statement) -> Pending<'_, Vec<QueryResult>>;
 }
 
+/// What [`Orm::new`](crate::Orm::new) takes: each type that a handler can declare for its transaction, and the
+/// transactions of `idem::claim` and `idem::begin`.
+#[diagnostic::on_unimplemented(
+    message = "SeaORM cannot join a delivery through `{Self}`",
+    label = "expected the handler's transaction",
+    note = "write `Orm::new(tx)`, and enable the feature `postgres`, `mysql` or `sqlite` of the crate `idem-sea-orm`"
+)]
+pub trait Joinable {
+    /// The transaction's database.
+    type Database: idem::Backend;
+
+    #[doc(hidden)]
+    fn lend(&mut self) -> Lent<'_, Self::Database>;
+}
+
+#[diagnostic::do_not_recommend]
+impl<DB: idem::Backend> Joinable for idem::Tx<'_, DB> {
+    type Database = DB;
+
+    fn lend(&mut self) -> Lent<'_, DB> {
+        Lent::of_tx(self)
+    }
+}
+
+#[diagnostic::do_not_recommend]
+impl<T: Joinable> Joinable for &mut T {
+    type Database = T::Database;
+
+    fn lend(&mut self) -> Lent<'_, T::Database> {
+        T::lend(self)
+    }
+}
+
+macro_rules! connections {
+    ($($type:ty $(where $parameter:ident)? => $database:ty;)*) => {$(
+        #[diagnostic::do_not_recommend]
+        impl$(<$parameter: idem::Backend>)? Joinable for $type {
+            type Database = $database;
+
+            fn lend(&mut self) -> Lent<'_, $database> {
+                Lent::<$database>::of_connection(self)
+            }
+        }
+    )*};
+}
+
+connections! {
+    sqlx::Transaction<'_, DB> where DB => DB;
+    sqlx::pool::PoolConnection<DB> where DB => DB;
+    idem::delivery::Claim<'_, DB> where DB => DB;
+    idem::delivery::Outer<'_, DB> where DB => DB;
+}
+
 type Pending<'a, T> = BoxFuture<'a, sqlx::Result<T>>;
 
 #[cfg(any(feature = "postgres", feature = "mysql", feature = "sqlite"))]
@@ -56,7 +110,10 @@ where
 }
 
 macro_rules! drivers {
-    ($($feature:literal $database:ident $variant:ident $pool:ident)*) => {$(
+    ($($feature:literal $database:ident $connection:ident $variant:ident $pool:ident)*) => {$(
+        #[cfg(feature = $feature)]
+        connections! { sqlx::$connection => sqlx::$database; }
+
         #[cfg(feature = $feature)]
         impl Driver for sqlx::$database {
             const BACKEND: DbBackend = DbBackend::$database;
@@ -89,7 +146,7 @@ macro_rules! drivers {
 }
 
 drivers! {
-    "postgres" Postgres SqlxPostgresPoolConnection get_postgres_connection_pool
-    "mysql" MySql SqlxMySqlPoolConnection get_mysql_connection_pool
-    "sqlite" Sqlite SqlxSqlitePoolConnection get_sqlite_connection_pool
+    "postgres" Postgres PgConnection SqlxPostgresPoolConnection get_postgres_connection_pool
+    "mysql" MySql MySqlConnection SqlxMySqlPoolConnection get_mysql_connection_pool
+    "sqlite" Sqlite SqliteConnection SqlxSqlitePoolConnection get_sqlite_connection_pool
 }

@@ -4,5 +4,5 @@ mod driver;
 mod orm;
 mod savepoints;
 
-pub use crate::driver::{Driver, pool};
+pub use crate::driver::{Driver, Joinable, pool};
 pub use crate::orm::Orm;

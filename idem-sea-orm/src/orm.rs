@@ -1,41 +1,65 @@
 //! `Orm`: a delivery's transaction as SeaORM's connection and transaction.
 
 use std::fmt::{self, Debug, Display};
+use std::io;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
-use futures_util::lock::{Mutex, MutexGuard};
+use futures_util::lock::{Mutex, MutexGuard, OwnedMutexGuard};
+use idem::error::Marked;
+use idem_runtime::delivery::detached::within;
 use sea_orm::{
     AccessMode, ConnectionTrait, DbBackend, DbErr, ExecResult, IsolationLevel, QueryResult, Statement,
     TransactionError, TransactionOptions, TransactionSession, TransactionTrait,
 };
 
-use crate::driver::Driver;
-use crate::savepoints::{Savepoints, Token};
+use crate::driver::{Driver, Joinable};
+use crate::savepoints::{STILL_OPEN, Savepoints, Token, for_orm};
+
+/// How long an open transaction may do nothing while the one around it waits. It is then likely to be waiting itself.
+const IDLE: Duration = Duration::from_secs(3);
 
 /// A delivery's transaction for SeaORM: pass `&orm` wherever it takes a `ConnectionTrait` or a `TransactionTrait`.
 ///
 /// A transaction that is begun on it is a savepoint, and another `Orm`. Its `commit` keeps its writes for the
-/// delivery's commit, and dropping it rolls them back. Only the innermost open transaction can be used; the others
-/// return an error meanwhile.
+/// delivery's commit, and dropping it rolls them back.
+///
+/// A delivery has one connection, so transactions that overlap, as in `try_join!`, take turns: an `Orm` waits while one
+/// that was begun on it is open. If that one does nothing for three seconds, the wait ends with a transient error. This
+/// is what happens to code that uses the outer `Orm` by mistake.
 pub struct Orm<'c, DB: Driver> {
     savepoints: Arc<Mutex<Savepoints<'c, DB>>>,
     /// `None` for the delivery's own transaction.
     token: Option<Token>,
+    /// Held by each statement on this transaction, and by the transaction that is open inside it.
+    turn: Arc<Mutex<()>>,
+    /// The turn of the transaction around this one. It is dropped after the token, so its next holder sees this one end.
+    _outer_turn: Option<OwnedMutexGuard<()>>,
 }
 
 impl<'c, DB: Driver> Orm<'c, DB> {
-    /// Borrows a handler's transaction until this value is dropped. For a `Tx`, pass `&mut **tx`.
-    pub fn new<C>(tx: &'c mut C) -> Self
-    where
-        C: sqlx::Connection<Database = DB>,
-        DB: sqlx::Database<Connection = C>,
-    {
+    /// Borrows a handler's transaction until this value is dropped.
+    pub fn new<C: Joinable<Database = DB>>(tx: &'c mut C) -> Self {
         Self {
-            savepoints: Arc::new(Mutex::new(Savepoints::new(tx))),
+            savepoints: Arc::new(Mutex::new(Savepoints::new(tx.lend()))),
             token: None,
+            turn: Arc::default(),
+            _outer_turn: None,
         }
+    }
+
+    /// Like [`Tx::publish`](idem::Tx::publish), for an `Orm` that has borrowed a `Tx`. The event is rolled back with the
+    /// transaction on which it is published.
+    ///
+    /// # Errors
+    ///
+    /// Those of `Tx::publish`, inside a `DbErr`. Also fails if the `Orm` was made from anything but a `Tx`.
+    #[cfg(feature = "outbox")]
+    pub async fn publish(&self, event: idem::Event) -> Result<idem::outbox::EventId, DbErr> {
+        Ok(self.enter().await?.lent.publish(event)?)
     }
 
     /// Runs the closure in a savepoint, and rolls its writes back if it fails.
@@ -55,6 +79,22 @@ impl<'c, DB: Driver> Orm<'c, DB> {
         self.run(TransactionOptions::default(), body).await?
     }
 
+    /// Like [`transaction`](Self::transaction), with an async closure.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`transaction`](Self::transaction).
+    pub async fn transaction_async<F, T, E>(&self, body: F) -> Result<T, E>
+    where
+        F: AsyncFnOnce(&Self) -> Result<T, E>,
+        E: From<DbErr>,
+    {
+        let inner = self.begin().await?;
+        let value = body(&inner).await?;
+        inner.commit().await?;
+        Ok(value)
+    }
+
     async fn run<F, T, E>(&self, options: TransactionOptions, body: F) -> Result<Result<T, E>, DbErr>
     where
         F: for<'t> FnOnce(&'t Self) -> BoxFuture<'t, Result<T, E>> + Send,
@@ -70,7 +110,33 @@ impl<'c, DB: Driver> Orm<'c, DB> {
         Ok(result)
     }
 
+    /// Waits until no transaction is open inside this one.
+    async fn take_turn(&self) -> Result<OwnedMutexGuard<()>, DbErr> {
+        // `None` while a statement runs.
+        let uses = || self.savepoints.try_lock().map(|savepoints| savepoints.uses);
+        if let Some(turn) = self.turn.try_lock_owned() {
+            return Ok(turn);
+        }
+        let mut turn = pin!(Arc::clone(&self.turn).lock_owned());
+        loop {
+            let before = uses();
+            if let Some(turn) = within(IDLE, &mut turn).await {
+                return Ok(turn);
+            } else if before.is_some() && before == uses() {
+                return Err(DbErr::Exec(for_orm(
+                    io::Error::other(Marked::transient(STILL_OPEN)).into(),
+                )));
+            }
+        }
+    }
+
+    /// The connection, for one statement. The turn can end here, because its next holder has to wait for the connection.
     async fn enter(&self) -> Result<MutexGuard<'_, Savepoints<'c, DB>>, DbErr> {
+        let _turn = self.take_turn().await?;
+        self.enter_now().await
+    }
+
+    async fn enter_now(&self) -> Result<MutexGuard<'_, Savepoints<'c, DB>>, DbErr> {
         let mut savepoints = self.savepoints.lock().await;
         savepoints.enter(self.token.as_ref()).await?;
         Ok(savepoints)
@@ -81,7 +147,7 @@ impl<'c, DB: Driver> Orm<'c, DB> {
             let text = "idem ends the delivery's transaction; return `Ok` to commit it, or an error to roll it back";
             return Err(DbErr::Custom(text.to_owned()));
         }
-        self.enter().await
+        self.enter_now().await
     }
 }
 
@@ -93,25 +159,25 @@ impl<DB: Driver> ConnectionTrait for Orm<'_, DB> {
 
     async fn execute_raw(&self, statement: Statement) -> Result<ExecResult, DbErr> {
         let mut entered = self.enter().await?;
-        let result = DB::orm_execute(entered.conn, statement).await;
+        let result = DB::orm_execute(entered.lent.conn, statement).await;
         result.map_err(|error| DbErr::Exec(entered.failed(error)))
     }
 
     async fn execute_unprepared(&self, sql: &str) -> Result<ExecResult, DbErr> {
         let mut entered = self.enter().await?;
-        let result = DB::orm_unprepared(entered.conn, sql).await;
+        let result = DB::orm_unprepared(entered.lent.conn, sql).await;
         result.map_err(|error| DbErr::Exec(entered.failed(error)))
     }
 
     async fn query_one_raw(&self, statement: Statement) -> Result<Option<QueryResult>, DbErr> {
         let mut entered = self.enter().await?;
-        let result = DB::orm_one(entered.conn, statement).await;
+        let result = DB::orm_one(entered.lent.conn, statement).await;
         result.map_err(|error| DbErr::Query(entered.failed(error)))
     }
 
     async fn query_all_raw(&self, statement: Statement) -> Result<Vec<QueryResult>, DbErr> {
         let mut entered = self.enter().await?;
-        let result = DB::orm_all(entered.conn, statement).await;
+        let result = DB::orm_all(entered.lent.conn, statement).await;
         result.map_err(|error| DbErr::Query(entered.failed(error)))
     }
 }
@@ -121,9 +187,14 @@ impl<DB: Driver> TransactionTrait for Orm<'_, DB> {
     type Transaction = Self;
 
     async fn begin(&self) -> Result<Self, DbErr> {
-        let token = Some(self.enter().await?.set().await?);
-        let savepoints = Arc::clone(&self.savepoints);
-        Ok(Self { savepoints, token })
+        let outer_turn = self.take_turn().await?;
+        let token = self.enter_now().await?.set().await?;
+        Ok(Self {
+            savepoints: Arc::clone(&self.savepoints),
+            token: Some(token),
+            turn: Arc::default(),
+            _outer_turn: Some(outer_turn),
+        })
     }
 
     async fn begin_with_config(&self, level: Option<IsolationLevel>, mode: Option<AccessMode>) -> Result<Self, DbErr> {

@@ -2,23 +2,31 @@
 
 use std::sync::{Arc, Weak};
 
-use idem_runtime::delivery::DetachedSavepoint;
+use idem_runtime::delivery::detached::{DetachedSavepoint, Lent};
 use sea_orm::{DbBackend, DbErr, RuntimeErr};
 
 use crate::driver::Driver;
+
+pub(crate) const STILL_OPEN: &str = "a transaction that was begun on this one is still open, and a delivery has only one connection; use that transaction, or end it first";
 
 /// Identifies a transaction of SeaORM, which is its only owner. The savepoint is abandoned once the token is dropped.
 pub(crate) type Token = Arc<()>;
 
 pub(crate) struct Savepoints<'c, DB: Driver> {
-    pub(crate) conn: &'c mut DB::Connection,
+    pub(crate) lent: Lent<'c, DB>,
+    /// How often any of the transactions was used, which shows one that waits whether another makes progress.
+    pub(crate) uses: u64,
     /// The outermost comes first.
     open: Vec<(Weak<()>, DetachedSavepoint<DB>)>,
 }
 
 impl<'c, DB: Driver> Savepoints<'c, DB> {
-    pub(crate) fn new(conn: &'c mut DB::Connection) -> Self {
-        Self { conn, open: Vec::new() }
+    pub(crate) fn new(lent: Lent<'c, DB>) -> Self {
+        Self {
+            lent,
+            uses: 0,
+            open: Vec::new(),
+        }
     }
 
     /// Rolls back the transactions that were dropped, and checks that the token's is the innermost that remains.
@@ -26,6 +34,7 @@ impl<'c, DB: Driver> Savepoints<'c, DB> {
     ///
     /// A statement of an outer transaction would run inside the inner one's savepoint, and be lost with its rollback.
     pub(crate) async fn enter(&mut self, token: Option<&Token>) -> Result<(), DbErr> {
+        self.uses += 1;
         while self.open.iter().any(|(owner, _)| owner.strong_count() == 0) {
             self.roll_back().await;
         }
@@ -39,7 +48,7 @@ impl<'c, DB: Driver> Savepoints<'c, DB> {
         match depth {
             Some(depth) if depth == self.open.len() => Ok(()),
             Some(_) => Err(DbErr::Custom(
-                "a transaction that was begun on this connection is still open, and a delivery has only one connection; use that transaction or end it first, and run nested saves one after the other".to_owned(),
+                STILL_OPEN.to_owned()
             )),
             None => Err(DbErr::Custom(
                 "this transaction was rolled back with the one around it; end an inner transaction first, and return a deadlock's error with `?`".to_owned(),
@@ -48,7 +57,7 @@ impl<'c, DB: Driver> Savepoints<'c, DB> {
     }
 
     pub(crate) async fn set(&mut self) -> Result<Token, DbErr> {
-        let savepoint = DetachedSavepoint::set(self.conn).await.map_err(of_savepoint)?;
+        let savepoint = DetachedSavepoint::set(&mut self.lent).await.map_err(of_savepoint)?;
         let token = Token::default();
         self.open.push((Arc::downgrade(&token), savepoint));
         Ok(token)
@@ -68,7 +77,7 @@ impl<'c, DB: Driver> Savepoints<'c, DB> {
     /// Keeps the writes of the innermost savepoint.
     pub(crate) async fn release(&mut self) -> Result<(), DbErr> {
         if let Some((_, savepoint)) = self.open.pop() {
-            savepoint.release(self.conn).await.map_err(of_savepoint)?;
+            savepoint.release(&mut self.lent).await.map_err(of_savepoint)?;
         }
         Ok(())
     }
@@ -76,13 +85,13 @@ impl<'c, DB: Driver> Savepoints<'c, DB> {
     /// Undoes the writes of the innermost savepoint.
     pub(crate) async fn roll_back(&mut self) {
         if let Some((_, savepoint)) = self.open.pop() {
-            savepoint.roll_back(self.conn).await;
+            savepoint.roll_back(&mut self.lent).await;
         }
     }
 }
 
 /// The application may put the error into a `TransactionError`, which hides it, so the runtime has to see it first.
-fn for_orm(error: sqlx::Error) -> RuntimeErr {
+pub(crate) fn for_orm(error: sqlx::Error) -> RuntimeErr {
     idem_runtime::error::remember_if_transient(&error);
     RuntimeErr::SqlxError(error.into())
 }
@@ -95,7 +104,7 @@ fn of_savepoint(error: idem::Error) -> DbErr {
 impl<DB: Driver> Drop for Savepoints<'_, DB> {
     fn drop(&mut self) {
         while let Some((_, savepoint)) = self.open.pop() {
-            savepoint.start_rollback(self.conn);
+            savepoint.start_rollback(&mut self.lent);
         }
     }
 }

@@ -74,16 +74,16 @@ impl<DB: Backend<Connection = C>, C: Connection> Nest<DB> for C {
 /// An open savepoint, which rolls back when it is dropped.
 pub(super) struct Savepoint<'a, DB: Backend, C: Nest<DB>> {
     pub(super) nest: &'a mut C,
-    database: PhantomData<fn() -> DB>,
+    pub(super) database: PhantomData<fn() -> DB>,
     /// sqlx's depth outside.
-    outer: usize,
+    pub(super) outer: usize,
     /// Whether there is nothing to roll back.
-    is_over: bool,
+    pub(super) is_over: bool,
     /// How many events were published before the savepoint.
     #[cfg(feature = "outbox")]
-    events: usize,
+    pub(super) events: usize,
     /// Whether the part is kept, or `None` during its RELEASE.
-    is_kept: Option<bool>,
+    pub(super) is_kept: Option<bool>,
 }
 
 impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
@@ -123,7 +123,7 @@ impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
         result
     }
 
-    async fn release(&mut self) -> Result<(), Error> {
+    pub(super) async fn release(&mut self) -> Result<(), Error> {
         DB::settle(self.nest.connection()).await.map_err(Error::at_seal)?;
         // A savepoint that the closure nested and forgot would be released in place of this one.
         let released = if nesting::depth::<DB>(self.nest.connection()) == self.outer + 1 {
@@ -145,7 +145,7 @@ impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
     }
 
     /// Rolls the part back. If that fails, makes sure that the transaction cannot be committed with the part in it.
-    async fn roll_back(&mut self) {
+    pub(super) async fn roll_back(&mut self) {
         // An error here is ignored, because the rollback then fails too.
         DB::settle(self.nest.connection()).await.ok();
         // If the closure's own nested `begin()` was cancelled, sqlx has already lowered its depth by our level, but the
@@ -184,56 +184,6 @@ impl<DB: Backend, C: Nest<DB>> Drop for Savepoint<'_, DB, C> {
                 Some(false) => events.truncate(self.events),
                 None => events.is_in_doubt |= events.rows.len() > self.events,
             }
-        }
-    }
-}
-
-/// An open savepoint that does not borrow its connection, for `idem-sea-orm`, whose transactions share one. Its owner
-/// has to end it, innermost first. Otherwise sqlx's depth stays raised, and the delivery's seal fails.
-#[cfg(feature = "sea-orm")]
-#[derive(Debug)]
-pub struct DetachedSavepoint<DB> {
-    database: PhantomData<fn() -> DB>,
-    outer: usize,
-}
-
-#[cfg(feature = "sea-orm")]
-#[allow(clippy::missing_errors_doc, reason = "the errors are those of `savepoint`")]
-impl<C: Connection, DB: Backend<Connection = C>> DetachedSavepoint<DB> {
-    /// Opens a savepoint.
-    pub async fn set(conn: &mut C) -> Result<Self, Error> {
-        let mut savepoint = Savepoint::<DB, C>::set(conn).await?;
-        savepoint.is_over = true;
-        Ok(Self {
-            database: PhantomData,
-            outer: savepoint.outer,
-        })
-    }
-
-    /// Keeps the writes, or rolls them back if that fails.
-    pub async fn release(self, conn: &mut C) -> Result<(), Error> {
-        self.attach(conn).release().await
-    }
-
-    /// Undoes the writes.
-    pub async fn roll_back(self, conn: &mut C) {
-        self.attach(conn).roll_back().await;
-    }
-
-    /// Queues the rollback, for the connection's next use.
-    pub fn start_rollback(self, conn: &mut C) {
-        drop(self.attach(conn));
-    }
-
-    fn attach(self, nest: &mut C) -> Savepoint<'_, DB, C> {
-        Savepoint {
-            nest,
-            database: PhantomData,
-            outer: self.outer,
-            is_over: false,
-            #[cfg(feature = "outbox")]
-            events: 0,
-            is_kept: Some(false),
         }
     }
 }

@@ -1,8 +1,10 @@
 //! SeaORM's own transactions and nested saves inside a delivery.
 
-use idem::Outcome;
-use sea_orm::{AccessMode, DbErr, EntityTrait, IsolationLevel, PaginatorTrait, TransactionSession, TransactionTrait};
+use idem::{Event, Outcome, Tx, idempotent};
+use idem_sea_orm::Orm;
+use sea_orm::{AccessMode, ConnectionTrait, DbErr, EntityTrait, IsolationLevel, PaginatorTrait, TransactionSession, TransactionTrait};
 
+use super::Db;
 use super::world::{World, add};
 use crate::entities::{invoice, line};
 
@@ -72,8 +74,10 @@ async fn a_write_beside_an_open_transaction_is_refused_rather_than_lost() {
     let world = World::new(1).await;
     let result = world.deliver(async |db| {
         let outer = db.begin().await?;
-        assert_refused(add(&db, "beside").await, "is still open");
-        assert_refused(db.begin().await, "is still open");
+        let (beside, second) = tokio::join!(add(&db, "beside"), db.begin());
+        assert!(beside.as_ref().is_err_and(|error| idem::is_transient(error)));
+        assert_refused(beside, "is still open");
+        assert_refused(second, "is still open");
         let orphan = outer.begin().await?;
         add(&orphan, "inside").await?;
         assert_refused(outer.commit().await, "is still open");
@@ -139,4 +143,72 @@ async fn a_closure_is_committed_only_if_it_succeeds() {
     });
     assert_eq!(result.await, PROCESSED);
     assert_eq!(world.names().await, ["generic", "own"]);
+}
+
+#[tokio::test]
+async fn transactions_that_overlap_take_turns() {
+    let world = World::new(1).await;
+    let result = world.deliver(async |db| {
+        let part = async |name: &str, is_kept: bool| {
+            let inner = db.begin().await?;
+            add(&inner, name).await?;
+            tokio::task::yield_now().await;
+            add(&inner, &name.repeat(2)).await?;
+            if is_kept { inner.commit().await } else { Ok(()) }
+        };
+        tokio::try_join!(part("a", true), part("b", false), add(&db, "c"), part("d", true)).map(drop)
+    });
+    assert_eq!(result.await, PROCESSED);
+    let mut names = world.names().await;
+    names.sort();
+    assert_eq!(names, ["a", "aa", "c", "d", "dd"]);
+}
+
+#[tokio::test]
+async fn p14_events_are_kept_or_undone_with_their_transaction() {
+    #[idempotent(key = "id", consumer = "publishes")]
+    async fn publishes(tx: &mut Tx<'_, Db>, id: &str) -> Result<(), DbErr> {
+        let event = |name| Event::new(name, &id);
+        let db = Orm::new(tx);
+        db.publish(event("before")).await?;
+        for (name, result) in [("undone", Err(DbErr::RecordNotUpdated)), ("kept", Ok(()))] {
+            let ended = db.transaction_async(async |inner| {
+                add(inner, name).await?;
+                inner.publish(event(name)).await?;
+                result.clone()
+            });
+            assert_eq!(ended.await, result);
+        }
+        db.begin().await?.publish(event("dropped")).await?;
+        db.publish(event("after")).await?;
+        db.begin().await?.publish(event("dropped last")).await?;
+        drop(db);
+        tx.publish(event("on the tx"))?;
+        Ok(())
+    }
+    let world = World::new(1).await;
+    idem::Outbox::new(world.pool()).migrate().await.unwrap();
+    let pool = world.pool().clone();
+    let delivery = tokio::spawn(async move { publishes(&pool, "m1").await });
+    assert_eq!((delivery.await.unwrap(), world.names().await), (PROCESSED, vec!["kept".to_owned()]));
+    for (condition, expected) in [("1 = 1", 4), ("type IN ('before', 'kept', 'after', 'on the tx')", 4)] {
+        let select = format!("SELECT 1 FROM outbox WHERE {condition}");
+        let rows = world.db.query_all_raw(sea_orm::Statement::from_string(world.db.get_database_backend(), select));
+        assert_eq!(rows.await.unwrap().len(), expected);
+    }
+}
+
+#[tokio::test]
+async fn an_orm_without_a_tx_says_how_to_publish() {
+    let world = World::new(1).await;
+    let result = world.deliver(async |db| db.publish(Event::new("lost", &1)).await.map(drop));
+    assert_refused(result.await, "declare `tx: &mut idem::Tx");
+}
+
+/// These forms compiled before `Orm::new` took a `Tx`.
+#[expect(dead_code, reason = "it only has to compile")]
+fn earlier_forms<D: idem_sea_orm::Driver>(conn: &mut D::Connection, mut transaction: sqlx::Transaction<'_, Db>) {
+    drop(Orm::<D>::new(conn));
+    drop(Orm::<Db>::new(&mut transaction));
+    drop(Orm::new::<super::Connection>(&mut transaction));
 }
