@@ -1,5 +1,5 @@
 //! The chapter on effects. It is only compiled; the suite `effects` runs such handlers.
-#![expect(dead_code, reason = "nothing delivers to this handler")]
+#![allow(dead_code, reason = "nothing delivers to this handler")]
 
 use std::time::Duration;
 

@@ -81,50 +81,100 @@ const FINISH_WITHIN: Duration = Duration::from_mins(10);
 ///
 /// If the client hangs up, the handler continues in a task of its own for up to ten minutes, so that no call to a
 /// provider is cut off. `Service::serve` waits for that task when it stops.
-pub fn endpoint<DB: Backend, F: EndpointFn<DB, P, Kind>, P, Kind>(pool: &Pool<DB>, handler: F) -> Endpoint<DB, F> {
-    let pool = pool.clone();
-    Endpoint { pool, handler }
+pub fn endpoint<DB, F, P, Kind, S, Via>(pool: &Pool<DB>, handler: F) -> Endpoint<S>
+where
+    DB: Backend,
+    F: EndpointFn<DB, P, Kind>,
+    P: Extractors<S, Via>,
+    S: Send + Sync + 'static,
+{
+    let shared = Arc::new((pool.clone(), handler));
+    Endpoint(Arc::new(move |request, state| {
+        let shared = Arc::clone(&shared);
+        Box::pin(async move {
+            let deadline = request.extensions().get::<Arc<dyn Deadline>>().cloned();
+            let (pool, handler) = &*shared;
+            let answer = match P::take(request, &state).await {
+                Ok(parameters) => handler.answer(HttpSource::new(pool.clone(), deadline), parameters),
+                Err(rejection) => return rejection,
+            };
+            let answer = AssertUnwindSafe(answer).catch_unwind();
+            let answer = answer.map(|answer| answer.map_err(|_| Problem::Handler { is_transient: false }));
+            let answer = detach::on_drop(FINISH_WITHIN, Box::pin(answer)).await;
+            answer.unwrap_or_else(|problem| problem.respond(None))
+        })
+    }))
 }
 
-/// The axum handler that [`endpoint`] returns.
-pub struct Endpoint<DB: Backend, F> {
-    pool: Pool<DB>,
-    handler: F,
-}
+/// The axum handler that [`endpoint`] returns. `S` is the router's state.
+// It has no parameter for the function's type, or rustc would report each mistake in that function twice.
+pub struct Endpoint<S>(Arc<dyn Fn(Request, S) -> BoxFuture<'static, Response> + Send + Sync>);
 
 /// A function that [`endpoint`] accepts. `P` is the tuple of its extractors.
 #[diagnostic::on_unimplemented(
     message = "this function cannot be an endpoint",
     label = "expected an `#[idempotent]` function, with the transaction first and at most eight extractors",
-    note = "its `Ok` value has to implement `IntoResponse`, as `idem_axum::Reply(status, value)` does",
-    note = "its future has to be `Send`, and it can have none of `attempts`, `pool` and `each`"
+    note = "it can have none of `attempts`, `pool` and `each`"
 )]
-pub trait EndpointFn<DB: Backend, P, Kind>: Clone + Send + Sync + 'static {
+pub trait EndpointFn<DB: Backend, P, Kind>: Send + Sync + 'static {
     /// Runs one delivery.
     #[doc(hidden)]
     fn answer(&self, source: HttpSource<DB>, parameters: P) -> BoxFuture<'static, Response>;
 }
 
+/// The function's shape, its future and its result have separate bounds, so that rustc reports the one that does not fit.
+impl<DB, F, P, Kind> EndpointFn<DB, P, Kind> for F
+where
+    DB: Backend,
+    F: Function<DB, P, Future: Send + 'static + Future<Output: Answer<Kind>>> + Send + Sync + 'static,
+{
+    fn answer(&self, source: HttpSource<DB>, parameters: P) -> BoxFuture<'static, Response> {
+        let delivery = self.start(source, parameters);
+        Box::pin(async { delivery.await.respond() })
+    }
+}
+
+/// The shape of an [`EndpointFn`].
+pub trait Function<DB: Backend, P> {
+    type Future: Future;
+
+    fn start(&self, source: HttpSource<DB>, parameters: P) -> Self::Future;
+}
+
+/// The result of an [`EndpointFn`].
+#[diagnostic::on_unimplemented(
+    message = "an endpoint cannot answer with this handler's result, a `{Self}`",
+    label = "its `Ok` value has to implement `IntoResponse`, and its error has to expose its sources",
+    note = "return `anyhow::Result<idem_axum::Reply<T>>`, as in `Ok(Reply(StatusCode::CREATED, value))`"
+)]
+pub trait Answer<Kind> {
+    fn respond(self) -> Response;
+}
+
+#[diagnostic::do_not_recommend]
+impl<T: IntoResponse, E: AsError<Kind>, Kind> Answer<Kind> for Result<Outcome<T>, E> {
+    fn respond(self) -> Response {
+        match self {
+            Ok(outcome) => of_outcome(outcome.map(IntoResponse::into_response)),
+            Err(error) => of_error(error.as_error()),
+        }
+    }
+}
+
 macro_rules! arities {
     ($(($($parameter:ident)*))*) => {$(
         #[diagnostic::do_not_recommend]
-        impl<DB, Func, Fut, Value, Err, Kind, $($parameter),*> EndpointFn<DB, ($($parameter,)*), Kind> for Func
+        impl<DB, Func, Fut, $($parameter),*> Function<DB, ($($parameter,)*)> for Func
         where
             DB: Backend,
-            Func: Fn(HttpSource<DB>, $($parameter),*) -> Fut + Clone + Send + Sync + 'static,
-            Fut: Future<Output = Result<Outcome<Value>, Err>> + Send + 'static,
-            Value: IntoResponse,
-            Err: AsError<Kind>,
+            Func: Fn(HttpSource<DB>, $($parameter),*) -> Fut,
+            Fut: Future,
         {
+            type Future = Fut;
+
             #[allow(non_snake_case, reason = "each value has the name of its type")]
-            fn answer(&self, source: HttpSource<DB>, ($($parameter,)*): ($($parameter,)*)) -> BoxFuture<'static, Response> {
-                let delivery = self(source, $($parameter),*);
-                Box::pin(async {
-                    match delivery.await {
-                        Ok(outcome) => of_outcome(outcome.map(IntoResponse::into_response)),
-                        Err(error) => of_error(error.as_error()),
-                    }
-                })
+            fn start(&self, source: HttpSource<DB>, ($($parameter,)*): ($($parameter,)*)) -> Fut {
+                self(source, $($parameter),*)
             }
         }
     )*};
@@ -132,28 +182,28 @@ macro_rules! arities {
 
 arities! { (A) (A B) (A B C) (A B C D) (A B C D E) (A B C D E F) (A B C D E F G) (A B C D E F G H) }
 
+/// The extractors of an endpoint, as a tuple.
+#[diagnostic::on_unimplemented(
+    message = "the parameters `{Self}` of this endpoint cannot be taken from a request",
+    label = "each has to be one of axum's extractors, and only the last can read the body",
+    note = "write `axum::Json<T>` last, and add `#[derive(serde::Deserialize)]` to the `T` of a `Json`, `Path` or `Query`"
+)]
+pub trait Extractors<S, Via>: Sized {
+    fn take(request: Request, state: &S) -> BoxFuture<'_, Result<Self, Response>>;
+}
+
 #[diagnostic::do_not_recommend]
-impl<DB, F, P, Kind, Via, S> axum::handler::Handler<(P, Kind, Via), S> for Endpoint<DB, F>
-where
-    DB: Backend,
-    F: EndpointFn<DB, P, Kind>,
-    P: FromRequest<S, Via>,
-    S: Send + Sync + 'static,
-{
+impl<P: FromRequest<S, Via> + 'static, S: Sync, Via: 'static> Extractors<S, Via> for P {
+    fn take(request: Request, state: &S) -> BoxFuture<'_, Result<Self, Response>> {
+        Box::pin(P::from_request(request, state).map(|taken| taken.map_err(IntoResponse::into_response)))
+    }
+}
+
+impl<S: 'static> axum::handler::Handler<(), S> for Endpoint<S> {
     type Future = BoxFuture<'static, Response>;
 
     fn call(self, request: Request, state: S) -> Self::Future {
-        Box::pin(async move {
-            let deadline = request.extensions().get::<Arc<dyn Deadline>>().cloned();
-            let answer = match P::from_request(request, &state).await {
-                Ok(parameters) => (self.handler).answer(HttpSource::new(self.pool, deadline), parameters),
-                Err(rejection) => return rejection.into_response(),
-            };
-            let answer = AssertUnwindSafe(answer).catch_unwind();
-            let answer = answer.map(|answer| answer.map_err(|_| Problem::Handler { is_transient: false }));
-            let answer = detach::on_drop(FINISH_WITHIN, Box::pin(answer)).await;
-            answer.unwrap_or_else(|problem| problem.respond(None))
-        })
+        (self.0)(request, state)
     }
 }
 
@@ -188,16 +238,13 @@ fn of_error(error: &(dyn StdError + 'static)) -> Response {
     problem.respond(None)
 }
 
-impl<DB: Backend, F: Clone> Clone for Endpoint<DB, F> {
+impl<S> Clone for Endpoint<S> {
     fn clone(&self) -> Self {
-        Self {
-            pool: self.pool.clone(),
-            handler: self.handler.clone(),
-        }
+        Self(Arc::clone(&self.0))
     }
 }
 
-impl<DB: Backend, F> fmt::Debug for Endpoint<DB, F> {
+impl<S> fmt::Debug for Endpoint<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Endpoint").finish_non_exhaustive()
     }

@@ -110,10 +110,10 @@ mod waiting;
 pub use builder::Service;
 pub use content::{Content, RouteBy};
 pub use envelope::Envelope;
-pub use extract::{Bytes, FromMessage, Headers, Json, Key, MessageId, State};
+pub use extract::{Bytes, FromMessage, FromRef, Headers, Json, Key, MessageId, Payload, State};
 pub use handler::{Handler, Parameter, Parameters};
 #[cfg(feature = "testing")]
 pub use harness::Harness;
 pub use health::{Health, Monitor, Part};
 pub use hook::{Call, Finished};
-pub use router::Router;
+pub use router::{IntoRouter, Router};

@@ -86,7 +86,7 @@ mod types;
 /// | the item is gated behind the `postgres` (`mysql`, `sqlite`) feature | Enable that feature of `idem-sqlx`. This is the first error; the others follow from it. |
 /// | no function named `json_lines` (or `json_lines_gz`) found for `Archive` | They need the feature `archive`. |
 /// | `replay` (a fingerprint) needs the feature … | Enable it: `idem-sqlx = { path = "../idem", features = ["replay", "fingerprint"] }`. |
-/// | use of moved value, in previous iteration of loop (`retries`, `coalesce`) | The body may run again, so it cannot consume a parameter or a field of one. Take it by reference, or clone it in the body. |
+/// | this code may run again; or: use of moved value, in previous iteration of loop (`retries`, `coalesce`) | The body may run again, so it cannot consume a parameter or a field of one. Take it by reference, or clone it in the body. |
 /// | implementation of `Deserialize` is not general enough (`replay`) | The value borrows, and cannot be returned later. Return its owned form: `String` for `&str`. |
 /// | nothing says how long the broker may redeliver | `retain` also needs `redelivery`: your broker's limit. |
 /// | claims are gone after …, but the broker may redeliver for … | A message that comes in between would run a second time: choose a longer `retain`. |
@@ -97,7 +97,7 @@ mod types;
 /// | a handler with `attempts` needs the message's payload | Pass `received.on(&pool)` instead of `&pool`. |
 /// | no method named `json` found for `Received` | It needs the feature `json`. |
 /// | the effect's parameter is declared as …, but its `call` succeeds with … | Declare the type inside the call's `Ok`. If the call fails, the body does not run. |
-/// | … cannot be the error of an effect's `call` or `find` | Return an error that is `Send + Sync`, such as `Failed` or `anyhow::Error`. |
+/// | … cannot be the error of an effect's `read`, `call` or `find` | Return an error that is `Send + Sync`, such as `Failed` or `anyhow::Error`. |
 /// | cannot find attribute `effect` (or `tx`) in this scope | It goes on a parameter, of a function under `#[idempotent]`. Ignore the suggestion of `#[expect]`. |
 /// | unused `Outcome` that must be used | Match it, or write `let _ =` if you only acknowledge. |
 ///

@@ -3,11 +3,11 @@
 use proc_macro2::{Delimiter, Group, Span, TokenStream};
 use quote::{ToTokens, quote, quote_spanned};
 use syn::spanned::Spanned;
-use syn::{AttrStyle, ItemFn, ReturnType, Type};
+use syn::{AttrStyle, ItemFn, ReturnType, Type, parse_quote};
 
 use crate::args::Args;
 use crate::check::batch::Batch;
-use crate::handler::{Effect, Handler, Transaction};
+use crate::handler::{Handler, Transaction};
 use crate::types;
 
 mod body;
@@ -29,7 +29,7 @@ struct Delivery<'a> {
     result: &'a Type,
     args: &'a Args,
     batch: Option<&'a Batch>,
-    effects: &'a [Effect],
+    handler: &'a Handler,
     runtime: RuntimePath,
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
         result,
         args,
         batch,
-        effects: &handler.effects,
+        handler,
         runtime: RuntimePath::new(args.root.clone()),
     };
     let runtime = &delivery.runtime;
@@ -145,7 +145,7 @@ impl Delivery<'_> {
     }
 
     fn is_in_steps(&self) -> bool {
-        self.args.has("retries") || self.args.has("coalesce") || !self.effects.is_empty()
+        self.args.has("retries") || self.args.has("coalesce") || !self.handler.effects.is_empty()
     }
 
     /// The code that begins a delivery, runs the body, and finishes the delivery.
@@ -171,18 +171,22 @@ impl Delivery<'_> {
             let (name, number) = (own("retries"), &retries.number);
             new_retries = Some(quote!(let mut #name = #private::Retries::new(#number, #conflicts);));
         }
+        let all = &self.handler.effects;
         if let Some(spans) = self.runs_again() {
             steps = self.again(&steps, spans);
+            // In a batch, the body gets the fresh messages under their parameter's name.
+            let probes = pools::reusable(self.handler, all, &self.item.block, &self.runtime);
+            if let Some(probes) = probes.filter(|_| self.batch.is_none()) {
+                steps = quote!({ #probes #steps });
+            }
         }
-        for effect in self.effects.iter().rev() {
-            steps = effects::before(
-                &steps,
-                effect,
-                self.effects,
-                self.transaction,
-                &self.codec(),
-                &self.runtime,
-            );
+        for effect in all.iter().rev() {
+            steps = effects::before(&steps, effect, all, self.transaction, &self.codec(), &self.runtime);
+            if let Some(read) = &effect.args.read {
+                let (earlier, read) = (all.split_at(effect.place).0, parse_quote!({ #read }));
+                let probes = pools::reusable(self.handler, earlier, &read, &self.runtime);
+                steps = quote!({ #probes #steps });
+            }
         }
         quote! {
             #new_retries

@@ -86,7 +86,7 @@ impl<'c, DB: Driver> Orm<'c, DB> {
     /// Those of [`transaction`](Self::transaction).
     pub async fn transaction_async<F, T, E>(&self, body: F) -> Result<T, E>
     where
-        F: AsyncFnOnce(&Self) -> Result<T, E>,
+        F: AsyncFnOnce(&Orm<'_, DB>) -> Result<T, E>,
         E: From<DbErr>,
     {
         let inner = self.begin().await?;

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use idem::doctor::Report;
 use idem::outbox::{Publisher, Relay};
@@ -12,10 +13,10 @@ use sqlx::Pool;
 use tokio_util::sync::CancellationToken;
 
 use crate::service::health::Monitor;
-use crate::service::hook::{Call, Finished, Hook};
-use crate::service::router::Router;
+use crate::service::hook::{Call, Hook, HookResult};
+use crate::service::router::{IntoRouter, Router};
 #[cfg(feature = "serve")]
-use crate::service::server::Listen;
+use crate::service::server::{Listen, Served};
 
 /// Consumers with their routes, and the relay, the pruner and the replayer that they need. Any number of processes may
 /// run the same service. `S` is the [state](Self::state).
@@ -112,8 +113,8 @@ impl<DB: Backend> Service<DB> {
 impl<DB: Backend, S> Service<DB, S> {
     /// Adds a consumer with its routes. Consumers without a [`limit`](crate::Consumer::limit) share one: the pool's
     /// size less its [reserve](Self::reserve).
-    pub fn consume(mut self, router: Router<DB, S>) -> Self {
-        self.routers.push(router);
+    pub fn consume(mut self, router: impl IntoRouter<DB, S>) -> Self {
+        self.routers.push(router.into_router());
         self
     }
 
@@ -221,9 +222,11 @@ impl<DB: Backend, S> Service<DB, S> {
     /// handler, and so no hook. If you add several hooks, the first is the outermost.
     pub fn around<F>(mut self, hook: impl Fn(Call) -> F + Send + Sync + 'static) -> Self
     where
-        F: Future<Output = Finished> + Send + 'static,
+        F: Future<Output: HookResult> + Send + 'static,
     {
-        self.settings.hooks.push(Arc::new(move |call| Box::pin(hook(call))));
+        self.settings
+            .hooks
+            .push(Arc::new(move |call| Box::pin(hook(call).map(HookResult::finished))));
         self
     }
 
@@ -238,15 +241,15 @@ impl<DB: Backend, S> Service<DB, S> {
     ///   and the relay sends the events of both. Requests get a head start of a tenth of the [grace](Self::grace). Slower
     ///   ones continue beside the last deliveries, and are cancelled when the grace ends.
     #[cfg(feature = "serve")]
-    pub fn serve(mut self, address: impl Into<String>, router: axum::Router) -> Self {
-        self.settings.server = Some((Listen::At(address.into()), router));
+    pub fn serve(mut self, address: impl Into<String>, router: impl Served) -> Self {
+        self.settings.server = Some((Listen::At(address.into()), router.router()));
         self
     }
 
     /// Like [`serve`](Self::serve), on a listener that you have bound yourself.
     #[cfg(feature = "serve")]
-    pub fn serve_on(mut self, listener: tokio::net::TcpListener, router: axum::Router) -> Self {
-        self.settings.server = Some((Listen::On(listener), router));
+    pub fn serve_on(mut self, listener: tokio::net::TcpListener, router: impl Served) -> Self {
+        self.settings.server = Some((Listen::On(listener), router.router()));
         self
     }
 

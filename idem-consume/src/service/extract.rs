@@ -21,6 +21,12 @@ type Extracted<T> = Result<T, Box<dyn StdError + Send + Sync>>;
 ///     }
 /// }
 /// ```
+#[diagnostic::on_unimplemented(
+    message = "a handler's parameter of the type `{Self}` cannot be taken from a message",
+    label = "expected `MessageId`, `Json<T>`, `Bytes`, `Headers`, `Key` or `State<T>`",
+    note = "write the parameter as in `Json(order): Json<Order>`, or implement `FromMessage` for its type",
+    note = "import these from `idem_consume::service`; axum's types of the same names do not work here"
+)]
 pub trait FromMessage<S>: Sized {
     /// Takes the value, without blocking.
     ///
@@ -44,9 +50,27 @@ impl<S> FromMessage<S> for MessageId {
 #[derive(Debug, Clone)]
 pub struct Json<T>(pub T);
 
-impl<S, T: DeserializeOwned> FromMessage<S> for Json<T> {
+impl<S, T: Payload> FromMessage<S> for Json<T> {
     fn from_message(message: &Content, _: &S) -> Extracted<Self> {
-        Ok(Self(message.json()?))
+        T::decode(message).map(Self)
+    }
+}
+
+/// What [`Json`] can hold: every type that is [`DeserializeOwned`].
+#[diagnostic::on_unimplemented(
+    message = "the payload `{Self}` cannot be decoded, because it does not implement `Deserialize`",
+    label = "this handler takes a `Json<{Self}>`",
+    note = "add `#[derive(serde::Deserialize)]` to the payload's type"
+)]
+pub trait Payload: Sized {
+    #[doc(hidden)]
+    fn decode(message: &Content) -> Extracted<Self>;
+}
+
+#[diagnostic::do_not_recommend]
+impl<T: DeserializeOwned> Payload for T {
+    fn decode(message: &Content) -> Extracted<Self> {
+        Ok(message.json()?)
     }
 }
 
@@ -88,12 +112,57 @@ impl<S> FromMessage<S> for Key {
     }
 }
 
-/// A clone of the service's [state](crate::Service::state).
+/// A clone of the service's [state](crate::Service::state), or a [part](FromRef) of it.
 #[derive(Debug, Clone)]
 pub struct State<S>(pub S);
 
-impl<S: Clone> FromMessage<S> for State<S> {
+impl<S, T: FromRef<S>> FromMessage<S> for State<T> {
     fn from_message(_: &Content, state: &S) -> Extracted<Self> {
-        Ok(Self(state.clone()))
+        Ok(Self(T::from_ref(state)))
+    }
+}
+
+impl<S: Clone> State<S> {
+    /// Lets `State::from_message(message, state)` infer the whole state, as it did before there were parts.
+    #[doc(hidden)]
+    pub fn from_message(message: &Content, state: &S) -> Extracted<Self> {
+        FromMessage::from_message(message, state)
+    }
+}
+
+/// A part of the service's state `S`, which a handler can take as a [`State`]. It works like axum's trait of this name.
+///
+/// ```
+/// use idem_consume::service::FromRef;
+///
+/// #[derive(Clone)]
+/// struct Mailer;
+///
+/// struct App {
+///     mailer: Mailer,
+/// }
+///
+/// // A handler of a service with `.state(App { .. })` can now take `State(mailer): State<Mailer>`.
+/// impl FromRef<App> for Mailer {
+///     fn from_ref(app: &App) -> Self {
+///         app.mailer.clone()
+///     }
+/// }
+/// ```
+#[diagnostic::on_unimplemented(
+    message = "`State<{Self}>` is neither a `Clone` of the service's state nor a part of it",
+    label = "this handler takes a `State<{Self}>`",
+    note = "if `{Self}` is the state, pass it to `Service::state` before `consume`, and add `#[derive(Clone)]` to it or put it into an `Arc`",
+    note = "if it is a part of the state, implement `idem_consume::service::FromRef<YourState>` for it"
+)]
+pub trait FromRef<S> {
+    /// Takes the part, for each call of a handler.
+    fn from_ref(state: &S) -> Self;
+}
+
+#[diagnostic::do_not_recommend]
+impl<S: Clone> FromRef<S> for S {
+    fn from_ref(state: &S) -> Self {
+        state.clone()
     }
 }

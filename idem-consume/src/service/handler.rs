@@ -1,6 +1,7 @@
 //! Turns an `#[idempotent]` function into something that a router can store and call.
 //!
-//! The function's shape and its parameters have separate bounds, so that rustc names the parameter that does not fit.
+//! The function's shape, its future, its result and each parameter have separate bounds, so that rustc reports the one
+//! that does not fit.
 
 use std::any::type_name;
 use std::error::Error as StdError;
@@ -20,9 +21,9 @@ use crate::service::extract::FromMessage;
 /// A function that a [`Router`](super::Router) can call: one under `#[idempotent]` whose first parameter is the
 /// transaction, and which has up to eight more. `P` is the tuple of their types.
 #[diagnostic::on_unimplemented(
-    message = "this function cannot be routed to",
+    message = "this is not a handler that a router can call",
     label = "expected an `#[idempotent]` function, with the transaction first and at most eight more parameters",
-    note = "its future and its error have to be `Send`, and it can have neither `pool` nor `each`"
+    note = "pass the function's name, without calling it; it can have neither `pool` nor `each`"
 )]
 pub trait Handler<DB: Backend, P, Kind>: Send + Sync + 'static {
     /// Runs one delivery.
@@ -30,19 +31,48 @@ pub trait Handler<DB: Backend, P, Kind>: Send + Sync + 'static {
     fn call(&self, source: On<Workers<DB>>, parameters: P) -> BoxFuture<'static, Result<Ran, HandlerError>>;
 }
 
-/// The parameter of a handler at position `N`. Implement [`FromMessage`] instead.
+impl<DB, H, P, Kind> Handler<DB, P, Kind> for H
+where
+    DB: Backend,
+    H: Function<DB, P, Future: Send + 'static + Future<Output: Returned<Kind>>> + Send + Sync + 'static,
+{
+    fn call(&self, source: On<Workers<DB>>, parameters: P) -> BoxFuture<'static, Result<Ran, HandlerError>> {
+        let delivery = self.start(source, parameters);
+        Box::pin(async { delivery.await.erase() })
+    }
+}
+
+/// The shape of a [`Handler`].
+pub trait Function<DB: Backend, P> {
+    type Future: Future;
+
+    fn start(&self, source: On<Workers<DB>>, parameters: P) -> Self::Future;
+}
+
+/// The result of a [`Handler`].
 #[diagnostic::on_unimplemented(
-    message = "parameter {N} of this handler, a `{Self}`, cannot be taken from a message",
-    label = "expected `MessageId`, `Json<T>`, `Bytes`, `Headers`, `Key`, or `State` with the service's state",
-    note = "write the parameter as in `Json(order): Json<Order>`, or implement `FromMessage` for its type"
+    message = "a router cannot use this handler's result, a `{Self}`",
+    label = "its error has to be `Send`, and to expose its text and its sources",
+    note = "return `anyhow::Result`, `sqlx::Result`, or a `Result` with `Box<dyn Error + Send + Sync>` or with your own type that implements `std::error::Error`"
 )]
+pub trait Returned<Kind> {
+    fn erase(self) -> Result<Ran, HandlerError>;
+}
+
+#[diagnostic::do_not_recommend]
+impl<T: Handled, E: AsError<Kind> + Send + 'static, Kind: 'static> Returned<Kind> for Result<T, E> {
+    fn erase(self) -> Result<Ran, HandlerError> {
+        self.map(|value| Ran(value.has_run())).map_err(HandlerError::new)
+    }
+}
+
+/// The parameter of a handler at position `N`. Implement [`FromMessage`] instead.
 pub trait Parameter<S, const N: usize>: Sized {
     /// See [`FromMessage::from_message`].
     #[doc(hidden)]
     fn take(message: &Content, state: &S) -> Result<Self, Marked>;
 }
 
-#[diagnostic::do_not_recommend]
 impl<S, T: FromMessage<S>, const N: usize> Parameter<S, N> for T {
     fn take(message: &Content, state: &S) -> Result<Self, Marked> {
         T::from_message(message, state).map_err(Marked::permanent)
@@ -66,19 +96,17 @@ macro_rules! arities {
         }
 
         #[diagnostic::do_not_recommend]
-        impl<DB, Func, Fut, Value, Err, Kind, $($parameter),*> Handler<DB, ($($parameter,)*), Kind> for Func
+        impl<DB, Func, Fut, $($parameter),*> Function<DB, ($($parameter,)*)> for Func
         where
             DB: Backend,
-            Func: Fn(On<Workers<DB>>, $($parameter),*) -> Fut + Send + Sync + 'static,
-            Fut: Future<Output = Result<Value, Err>> + Send + 'static,
-            Value: Handled,
-            Err: AsError<Kind> + Send + 'static,
-            Kind: 'static,
+            Func: Fn(On<Workers<DB>>, $($parameter),*) -> Fut,
+            Fut: Future,
         {
+            type Future = Fut;
+
             #[allow(non_snake_case, reason = "each value has the name of its type")]
-            fn call(&self, source: On<Workers<DB>>, ($($parameter,)*): ($($parameter,)*)) -> BoxFuture<'static, Result<Ran, HandlerError>> {
-                let delivery = self(source, $($parameter),*);
-                Box::pin(async { delivery.await.map(|value| Ran(value.has_run())).map_err(HandlerError::new) })
+            fn start(&self, source: On<Workers<DB>>, ($($parameter,)*): ($($parameter,)*)) -> Fut {
+                self(source, $($parameter),*)
             }
         }
     )*};

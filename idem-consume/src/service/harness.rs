@@ -14,6 +14,7 @@ use std::time::{Duration, SystemTime};
 use axum::body::{Body, Bytes};
 use axum::extract::ConnectInfo;
 use axum::http::{Request, Response};
+use futures_util::future::BoxFuture;
 use idem::failures::{self, Letter, On};
 use idem::inbox::{NewRow, Queue};
 use idem::outbox::{self, Outgoing, Publisher};
@@ -117,7 +118,12 @@ impl<DB: Backend> Harness<DB> {
 
 impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
     /// Prepares the database, and checks that the service starts. The closure is called again for each run.
-    pub async fn new(service: impl Fn() -> Service<DB, S> + Send + Sync + 'static) -> Self {
+    pub fn new(service: impl Fn() -> Service<DB, S> + Send + Sync + 'static) -> BoxFuture<'static, Self> {
+        // For an `async fn`, rustc would report a wrong argument three times.
+        Box::pin(Self::prepare(service))
+    }
+
+    async fn prepare(service: impl Fn() -> Service<DB, S> + Send + Sync + 'static) -> Self {
         let Service {
             state,
             routers,

@@ -93,6 +93,23 @@ impl Finished {
     }
 }
 
+/// What a hook has to return: a [`Finished`].
+#[diagnostic::on_unimplemented(
+    message = "a hook has to return the result of its call, not `{Self}`",
+    label = "expected a future of `Finished`",
+    note = "write `let finished = call.run().await;`, and end the hook with `finished`"
+)]
+pub trait HookResult {
+    fn finished(self) -> Finished;
+}
+
+#[diagnostic::do_not_recommend]
+impl HookResult for Finished {
+    fn finished(self) -> Self {
+        self
+    }
+}
+
 /// Runs a delivery within the hooks.
 pub(super) async fn run(
     hooks: &[Hook],

@@ -24,6 +24,25 @@ pub struct Router<DB: Backend, S = ()> {
     pub(super) fault: Option<String>,
 }
 
+/// What [`Service::consume`](crate::Service::consume) takes: a [`Router`] for the service's database and state.
+#[diagnostic::on_unimplemented(
+    message = "a service on `{DB}` with the state `{S}` cannot consume a `{Self}`",
+    label = "expected a `Router<{DB}, {S}>`",
+    note = "if a handler takes `State<T>`, call `.state(value)` before `.consume(..)`, with a `T` or with a state for which `T` implements `FromRef`",
+    note = "a consumer becomes a router with its first route, as in `consumer.on(\"orders.paid\", paid)`, and its handlers have to use the service's database"
+)]
+pub trait IntoRouter<DB: Backend, S> {
+    #[doc(hidden)]
+    fn into_router(self) -> Router<DB, S>;
+}
+
+#[diagnostic::do_not_recommend]
+impl<DB: Backend, S> IntoRouter<DB, S> for Router<DB, S> {
+    fn into_router(self) -> Self {
+        self
+    }
+}
+
 impl Consumer {
     /// Starts the consumer's routes: see [`Router::on`]. Make its other settings first.
     pub fn on<DB: Backend, S, H, P, Kind>(self, pattern: &str, handler: H) -> Router<DB, S>

@@ -24,6 +24,23 @@ use crate::stop::Deadline;
 /// The server's name in the health.
 pub(super) const PART: &str = "server";
 
+/// What a service can serve: an [`axum::Router`] that has its state.
+#[diagnostic::on_unimplemented(
+    message = "a service cannot serve a `{Self}`",
+    label = "expected an `axum::Router` that has its state",
+    note = "end the routes with `.with_state(state)`; the service's own `state` is only for the handlers of messages"
+)]
+pub trait Served {
+    fn router(self) -> axum::Router;
+}
+
+#[diagnostic::do_not_recommend]
+impl Served for axum::Router {
+    fn router(self) -> Self {
+        self
+    }
+}
+
 pub(super) enum Listen {
     At(String),
     On(TcpListener),

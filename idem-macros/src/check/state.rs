@@ -1,4 +1,5 @@
-//! Finds where a body may reach a pool through its state. Released programs do that, so it is only a warning.
+//! Finds where a body may reach a pool through its state, and where it consumes a parameter. Released programs reach
+//! pools, so that is only a warning.
 //!
 //! The expansion repeats each suspect outside the body. That must never fail to compile, so a name is left alone
 //! wherever the body may have given it another meaning, and so is code under an attribute such as `cfg`.
@@ -10,9 +11,11 @@ use quote::ToTokens;
 use syn::punctuated::Punctuated;
 use syn::spanned::Spanned as _;
 use syn::visit::{self, Visit};
-use syn::{Attribute, Expr, ExprAwait, ExprMethodCall, FnArg, Item, Local, Macro, Member, PatIdent, Stmt, Token};
+use syn::{
+    Attribute, Block, Expr, ExprAwait, ExprMethodCall, FnArg, Item, Local, Macro, Member, Pat, PatIdent, Stmt, Token,
+};
 
-use crate::handler::Handler;
+use crate::handler::{Effect, Handler};
 use crate::types::{bindings, is_orm_pool};
 
 /// The methods of sqlx's queries that take an executor.
@@ -32,8 +35,22 @@ pub(crate) enum Suspect {
 }
 
 pub(crate) fn suspects(handler: &Handler) -> Vec<Suspect> {
+    let mut finder = finder(handler.parameters());
+    finder.visit_block(&handler.item.block);
+    finder.found
+}
+
+/// The parameters, the results of effects, and their fields that this code evidently passes on by value.
+pub(crate) fn consumed(handler: &Handler, effects: &[Effect], code: &Block) -> Vec<Expr> {
+    let effects: Vec<FnArg> = effects.iter().map(|it| FnArg::Typed(it.parameter.clone())).collect();
+    let mut finder = finder(handler.parameters().chain(&effects));
+    finder.visit_block(code);
+    finder.consumed
+}
+
+fn finder<'a>(parameters: impl Iterator<Item = &'a FnArg>) -> Finder {
     let mut finder = Finder::default();
-    for input in handler.parameters() {
+    for input in parameters {
         match input {
             FnArg::Receiver(_) => drop(finder.names.insert("self".to_owned(), false)),
             FnArg::Typed(input) => {
@@ -47,8 +64,7 @@ pub(crate) fn suspects(handler: &Handler) -> Vec<Suspect> {
             }
         }
     }
-    finder.visit_block(&handler.item.block);
-    finder.found
+    finder
 }
 
 #[derive(Default)]
@@ -57,12 +73,21 @@ struct Finder {
     names: HashMap<String, bool>,
     is_under_attribute: bool,
     found: Vec<Suspect>,
+    consumed: Vec<Expr>,
 }
 
 impl Finder {
     fn report(&mut self, suspect: Suspect) {
         if !self.is_under_attribute {
             self.found.push(suspect);
+        }
+    }
+
+    fn consume<'a>(&mut self, values: impl IntoIterator<Item = &'a Expr>) {
+        for value in values {
+            if self.place(value).is_some() && !self.is_under_attribute {
+                self.consumed.push(value.clone());
+            }
         }
     }
 
@@ -129,7 +154,7 @@ fn is_query(expression: &Expr) -> bool {
 impl Visit<'_> for Finder {
     fn visit_expr(&mut self, expression: &Expr) {
         let Some(is_evident) = self.place(expression) else {
-            return match expression {
+            match expression {
                 // A place in here may be the field of a union.
                 Expr::Unsafe(_) => {}
                 // What these bind is not visible after them.
@@ -144,6 +169,14 @@ impl Visit<'_> for Finder {
                     self.names = outside;
                 }
                 _ => visit::visit_expr(self, expression),
+            }
+            return match expression {
+                Expr::Call(it) => self.consume(&it.args),
+                Expr::MethodCall(it) => self.consume(&it.args),
+                Expr::Struct(it) => self.consume(it.fields.iter().map(|field| &field.expr)),
+                Expr::Tuple(it) => self.consume(&it.elems),
+                Expr::ForLoop(it) => self.consume([&*it.expr]),
+                _ => {}
             };
         };
         let span = match expression {
@@ -192,6 +225,9 @@ impl Visit<'_> for Finder {
         self.is_under_attribute |= !local.attrs.is_empty();
         if let Some(init) = &local.init {
             self.visit_local_init(init);
+            if matches!(&local.pat, Pat::Ident(name) if name.by_ref.is_none() && name.subpat.is_none()) {
+                self.consume([&*init.expr]);
+            }
         }
         self.visit_pat(&local.pat);
     }

@@ -95,19 +95,16 @@ fn read(expression: &Expr, transaction: &Transaction, runtime: &RuntimePath) -> 
         runtime.at(span),
         signature::database(&transaction.ty, transaction.ty.span(), runtime),
     );
-    let [inferred, present, connection, future, reading] = ["request", "present", "connection", "future", "reading"]
+    let [inferred, present, connection, future] = ["request", "present", "connection", "future"]
         .map(|name| Ident::new(name, Span::mixed_site().located_at(span)));
     let name = bindings(&transaction.pattern).pop().map(|name| &name.ident);
     let name = name.filter(|name| uses(expression, &name.to_string())).into_iter();
     let answer = quote_spanned!(span=> #private::answers::returned(&#private::answers::answer(), #future.await).read());
     let block = quote!(async { #(let #name = { #connection };)* let #inferred = match #expression { #future => #answer }; #inferred });
     let boxed = quote_spanned!(span=> #private::answers::boxed(#block));
-    let stored = quote_spanned!(span=> #reading.stored::<#database>());
-    let statements = quote! {
-        let #reading = #private::answers::reading::<#database, _, _>(|#connection, _| #boxed);
-        let (#present, #reads) = #stored;
-    };
-    (present, statements)
+    let closure = quote_spanned!(span=> #private::answers::reading::<#database, _, _>(|#connection, _| #boxed));
+    let stored = quote_spanned!(span=> #closure.stored::<#database>());
+    (present.clone(), quote!(let (#present, #reads) = #stored;))
 }
 
 /// `|call| async { let key = &call.key; expression.await }`, which owns the call and borrows the parameters.

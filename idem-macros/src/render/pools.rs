@@ -1,11 +1,13 @@
-//! Prints the code that makes rustc warn about a pool in the handler's state.
+//! Prints the code that makes rustc warn about a pool in the handler's state, and refuse a consumed parameter.
 
 use proc_macro2::{Ident, TokenStream};
-use quote::quote;
+use quote::{quote, quote_spanned};
+use syn::Block;
+use syn::spanned::Spanned as _;
 
 use crate::args::Args;
-use crate::check::state::{Suspect, suspects};
-use crate::handler::Handler;
+use crate::check::state::{Suspect, consumed, suspects};
+use crate::handler::{Effect, Handler};
 use crate::render::runtime_path::RuntimePath;
 
 /// The block never runs. It ends in `return`, so that its pointers do not keep the parameters in the handler's future.
@@ -25,4 +27,20 @@ pub(super) fn warnings(handler: &Handler, args: &Args, runtime: &RuntimePath) ->
         quote!(#private::pools::#probe.#used();)
     });
     (!suspects.is_empty()).then(|| quote!(if false { #(#probes)* return #private::returns(); }))
+}
+
+/// Like [`warnings`], for code that may run again, after these effects. rustc's own error would speak of a loop or a
+/// closure that the user cannot see.
+pub(super) fn reusable(
+    handler: &Handler,
+    effects: &[Effect],
+    code: &Block,
+    runtime: &RuntimePath,
+) -> Option<TokenStream> {
+    let (private, places) = (runtime.path(), consumed(handler, effects, code));
+    let probes = places.iter().map(|place| {
+        let (span, private) = (place.span(), runtime.at(place.span()));
+        quote_spanned!(span=> #private::reusable(&raw const #place);)
+    });
+    (!places.is_empty()).then(|| quote!(if false { #(#probes)* return #private::returns(); }))
 }

@@ -226,9 +226,9 @@ impl<V> FoundBy<Self> for Found<V> {
     }
 }
 
-/// The error of `call` or `find`.
+/// The error of `read`, `call` or `find`.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` cannot be the error of an effect's `call` or `find`",
+    message = "`{Self}` cannot be the error of an effect's `read`, `call` or `find`",
     label = "needs `Error + Send + Sync + 'static`",
     note = "return `idem::effects::Failed`, `anyhow::Error`, `Box<dyn Error + Send + Sync>`, or your own type that implements `std::error::Error` and holds no `Rc` or `Cell`"
 )]

@@ -92,6 +92,29 @@ impl<E> Retries<E> {
     }
 }
 
+/// Code that may run again can pass a `T` on by value. With `T` as `Self`, rustc would replace the advice with a fix that
+/// is wrong in a quoted expression.
+#[diagnostic::on_unimplemented(
+    message = "this code may run again, so it cannot consume a `{T}` from outside",
+    label = "borrow it with `&`, or add `.clone()`",
+    note = "`retries` and `coalesce` may repeat the body, and an effect may repeat its `read`"
+)]
+pub trait Reusable<T: ?Sized, Kind> {}
+
+#[diagnostic::do_not_recommend]
+impl<T: Copy> Reusable<T, ()> for () {}
+
+/// It is borrowed anew, not moved.
+#[diagnostic::do_not_recommend]
+impl<T: ?Sized> Reusable<&mut T, bool> for () {}
+
+/// Takes a pointer, because a field of a packed struct cannot be borrowed.
+pub fn reusable<T: ?Sized, Kind>(_: *const T)
+where
+    (): Reusable<T, Kind>,
+{
+}
+
 /// The value of a handler with `keep_type`.
 #[diagnostic::on_unimplemented(
     message = "a duplicate does not run the body, so it has no `{Self}` to return",

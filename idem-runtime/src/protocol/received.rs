@@ -104,7 +104,8 @@ pub trait PoolSource<'c>: Source<'c> {
 #[diagnostic::on_unimplemented(
     message = "a handler with `attempts` needs the message's payload for its dead letter, and `{Self}` does not carry it",
     label = "expected `received.on(&pool)`",
-    note = "describe what came from the broker, and pass it along: `let received = idem::Received::new(payload).redelivered(flag);`, then `received.on(&pool)`"
+    note = "describe what came from the broker, and pass it along: `let received = idem::Received::new(payload).redelivered(flag);`, then `received.on(&pool)`",
+    note = "for an HTTP endpoint, leave `attempts` out, because it is the client that retries"
 )]
 pub trait ReceivedSource<'c>: Source<'c> {
     /// What was received, and the pool.

@@ -13,6 +13,7 @@ mod identities;
 mod life;
 mod logs;
 mod routes;
+mod state;
 mod stopping;
 mod traces;
 

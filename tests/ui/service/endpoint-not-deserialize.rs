@@ -1,0 +1,15 @@
+#![allow(unused)]
+use idem_axum::{IdempotencyKey, Reply, endpoint};
+
+struct Payment;
+
+#[idem::idempotent(key = "request.of(1)", consumer = "payments")]
+async fn pay(tx: &mut sqlx::PgConnection, request: IdempotencyKey, payment: axum::Json<Payment>) -> anyhow::Result<Reply<u32>> {
+    todo!()
+}
+
+fn routes(pool: &sqlx::PgPool) -> axum::Router {
+    axum::Router::new().route("/payments", axum::routing::post(endpoint(pool, pay)))
+}
+
+fn main() {}
