@@ -17,6 +17,8 @@ pub(crate) mod prune;
 #[cfg(feature = "effects")]
 pub(crate) mod queries;
 #[cfg(feature = "effects")]
+pub(crate) mod read;
+#[cfg(feature = "effects")]
 pub(crate) mod record;
 #[cfg(feature = "effects")]
 pub(crate) mod resolve;

@@ -4,7 +4,7 @@ mod call;
 mod changes;
 mod deadline;
 mod next;
-pub(crate) mod read;
+mod skip;
 
 use std::time::{Duration, Instant};
 
@@ -19,10 +19,10 @@ use crate::effects::key::{EffectKey, namespace};
 use crate::effects::provider::Provider;
 use crate::effects::queries::Statements;
 use crate::effects::queries::run::{Change, Seen};
+use crate::effects::read::{Fence, Reads};
 use crate::effects::record::{Other, Record, State, digest};
 use crate::effects::resolve::deadline::{Deadline, TimedCall};
 use crate::effects::resolve::next::{Next, next, pause};
-use crate::effects::resolve::read::{Fence, Reads};
 use crate::effects::{names, telemetry};
 use crate::error::Error;
 use crate::error::mark::Marked;

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 
 use crate::backend::Backend;
 use crate::effects::effect::{Call, Effect, Failed, Found, Json, unfit};
-use crate::effects::resolve::read::Reads;
+use crate::effects::read::Reads;
 use crate::expansion::effects::Storable;
 use crate::message::replay::Codec;
 
@@ -32,7 +32,7 @@ pub fn calling<'a, R, F: FnOnce(Call<R>) -> Fut, Fut>(
 type Present<'a, R> = (Codec<R>, Option<&'a R>);
 
 /// The closure of a `read`. Its second argument only tells rustc that what the closure borrows outlives its future.
-pub struct Reading<'a, F, R>(F, PhantomData<fn(&'a ()) -> (&'a (), R)>);
+pub struct Reading<'a, F, R>(F, PhantomData<fn(&'a ()) -> &'a R>);
 
 type Read<'t, R> = BoxFuture<'t, Result<Option<R>, Failed>>;
 
@@ -78,6 +78,7 @@ pub fn parameter<P, V>(_: &Answer<V>) -> Parameter<P, V> {
 }
 
 type Receive<'a, P, V> = fn(Effect<'a, V>) -> Effect<'a, P>;
+type ReceiveOption<P, V> = fn(Option<V>) -> P;
 
 impl<P, V> Parameter<P, V> {
     /// Requires that the parameter has the type of the call's value, and that this value can be stored.
@@ -91,7 +92,7 @@ impl<P, V> Parameter<P, V> {
 
     /// Like [`stored`](Self::stored), for an effect that `read` may skip.
     #[allow(clippy::unused_self, reason = "the receiver carries the types")]
-    pub fn optional(self) -> (Codec<V>, fn(Option<V>) -> P)
+    pub fn optional(self) -> (Codec<V>, ReceiveOption<P, V>)
     where
         (): ReceivesOption<P, V>,
     {

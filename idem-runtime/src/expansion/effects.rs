@@ -14,7 +14,7 @@ use crate::delivery::outcome::Outcome;
 use crate::effects::effect::{Calls, Json, unfit};
 use crate::effects::key::EffectKey;
 use crate::effects::names;
-use crate::effects::resolve::read::{Fence, Reads};
+use crate::effects::read::{Fence, Reads};
 use crate::effects::resolve::{Resolved, resolve, try_claim};
 use crate::error::Error;
 use crate::expansion::ended::{Ended, Failed};

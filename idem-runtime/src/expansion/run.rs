@@ -19,7 +19,7 @@ use crate::coalescing::seat::Work;
 use crate::delivery::outcome::Outcome;
 use crate::delivery::tx::Tx;
 #[cfg(feature = "effects")]
-use crate::effects::resolve::read::Fence;
+use crate::effects::read::Fence;
 use crate::error::Error;
 use crate::error::transient::BodyError;
 use crate::expansion::coalesce::{Confirmed, Joined, Member, Turn, Watch};

@@ -1,0 +1,64 @@
+//! Lets an effect's `read` decide what to send, and records a skip.
+//!
+//! A skip is a declined row under a key that is never sent. It binds nobody until the handler's transaction has passed
+//! its [`Fence`], so a rival that reads something else may still call, and the skip then fails.
+
+use std::error::Error as StdError;
+
+use crate::backend::Backend;
+use crate::effects::effect::{Failed, NO_REQUEST};
+use crate::effects::queries;
+use crate::effects::read::{Fence, read_only};
+use crate::effects::record::Record;
+use crate::effects::resolve::{Resolved, Resolver};
+use crate::error::Error;
+use crate::protocol::failpoints;
+
+#[derive(Debug, thiserror::Error)]
+#[error("its `read` has failed: {0}")]
+struct ReadFailed(#[source] Box<dyn StdError + Send + Sync>);
+
+impl<DB: Backend> Resolver<'_, '_, DB> {
+    /// Runs `read`, if there is one, now that no call can have acted. `seen` is the row that shows this. Returns `None`
+    /// if there is a request to send.
+    pub(super) async fn read_or_skip(&mut self, seen: Option<&Record>) -> Result<Option<Resolved>, Error> {
+        let Some(read) = self.read else {
+            return Ok(None);
+        };
+        let guard = self.slot.outside_transaction().await?;
+        let failed = match failpoints::spared(read_only(guard, read)).await? {
+            Ok(None) => return self.skip(seen).await.map(Some),
+            Ok(Some(Ok(request))) => {
+                self.request = request;
+                return Ok(None);
+            }
+            Ok(Some(Err(why))) => Failed::rejected(format!("its request {why}")),
+            Err(failed) => Failed::rejected(ReadFailed(failed.source)),
+        };
+        Err(failed.into_error(self.name))
+    }
+
+    /// Records the skip. An earlier key is replaced, so that a late success under it is reported as stranded.
+    async fn skip(&mut self, seen: Option<&Record>) -> Result<Resolved, Error> {
+        NO_REQUEST.clone_into(&mut self.request);
+        self.statements.skip_instead();
+        let token = if let Some(record) = seen.filter(|record| record.is_skipped()) {
+            record.token
+        } else {
+            let change = match seen.map(|record| (record, record.generation + 1)) {
+                Some((record, next)) => self.statements.take(record, Some(&(next, self.first_call(next)))),
+                None => self.statements.start(&self.first_call(0)),
+            };
+            match self.change(&change).await? {
+                Some(record) if record.is_skipped() => record.token,
+                other => return self.overtaken(other).await,
+            }
+        };
+        if let Some((rival, error)) = self.rival() {
+            self.change(&queries::reopen(rival)).await?;
+            return Err(error);
+        }
+        let (effect, statement) = (self.name.to_owned(), self.statements.fence(token));
+        Ok(Resolved::Skipped(Fence { effect, statement }))
+    }
+}
