@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use idem::effects::{Ledger, Status};
 use idem::failures::Backlog;
-use idem::operator::Operator;
+use idem::operator::{Actions, Job, JobState, Operator};
 use idem::replicas::Replicas;
 use idem::{Backend, DeadLetters, Outbox, inbox};
 use sqlx::Pool;
@@ -42,9 +42,11 @@ impl Tables {
             Ok(shape) if shape.missing_columns.is_empty() => {
                 let effects = Ledger::new(pool).counts().await.map(|counts| of_effects(&counts));
                 let letters = tables.read_letters(&DeadLetters::new(pool)).await;
+                let jobs = Actions::new(pool, "").open_jobs().await;
+                let jobs = jobs.map(|jobs| jobs.iter().filter_map(of_job).collect());
                 let inbox = tables.read_inbox(pool).await.map(|()| Vec::new());
                 let outbox = Outbox::new(pool).status().await.map(of_outbox);
-                for part in [effects, letters, inbox, outbox] {
+                for part in [effects, letters, jobs, inbox, outbox] {
                     match if_used(part) {
                         Ok(concerns) => tables.concerns.extend(concerns.unwrap_or_default()),
                         Err(problem) => tables.concerns.push(Concern::of_problem(&problem)),
@@ -178,6 +180,16 @@ async fn of_letters<DB: Backend>(letters: &DeadLetters<DB>, backlogs: &[Backlog]
         ));
     }
     Ok(concerns)
+}
+
+fn of_job(job: &Job) -> Option<Concern> {
+    let what = format!(
+        "Job {} was interrupted before it could {} all its letters",
+        job.id,
+        job.action.name()
+    );
+    let concern = Concern::new("interrupted_job", what, "Continue it, or stop it.").because(job.error.clone());
+    (job.state == JobState::Interrupted).then(|| concern.shown_by("idem dead jobs", "/letters", "See the job"))
 }
 
 pub(crate) const START_A_REPLAYER: &str = "A replayer picks up marked letters within seconds. If these stay, start your \

@@ -21,7 +21,7 @@ const ARGUMENTS: [&str; 8] = [
     "--remote-debugging-pipe",
     "--no-proxy-server",
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
-    "--window-size=1200,900",
+    "--window-size=1200,1300",
 ];
 
 pub(crate) struct Browser {
@@ -91,6 +91,14 @@ impl Browser {
     pub(crate) async fn press(&self, keys: &str) {
         let focused = self.client.active_element().await.unwrap();
         focused.send_keys(keys).await.unwrap();
+    }
+
+    /// Saves what the window shows, if `IDEM_SCREENSHOTS` names a directory.
+    pub(crate) async fn photograph(&self, name: &str) {
+        if let Some(directory) = std::env::var_os("IDEM_SCREENSHOTS") {
+            let file = std::path::Path::new(&directory).join(format!("{name}.png"));
+            std::fs::write(file, self.client.screenshot().await.unwrap()).unwrap();
+        }
     }
 
     pub(crate) async fn close(self) {

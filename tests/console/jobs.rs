@@ -64,6 +64,7 @@ async fn a_job_whose_process_has_died_is_shown_and_continued() {
     site.get("/letters/jobs/1")
         .await
         .has(200, &["Drop interrupted", "1 of 4 letters", ">Continue<"]);
+    site.wait_for("/", "Job 1 was interrupted").await;
     has(&store.idem("dead jobs").done(), &["idem dead continue 1"]);
 
     store.letters.replay_corrected(3, b"[]").await.unwrap();

@@ -12,6 +12,7 @@ mod browser;
 mod fronts;
 mod guard;
 mod http;
+mod outage;
 mod replicas;
 #[path = "../cli/run.rs"]
 #[allow(dead_code, reason = "the suite `cli` uses the rest")]
@@ -26,7 +27,7 @@ mod stories;
 #[path = "."]
 mod postgres {
     type Db = sqlx::Postgres;
-    mod balanced;
+    pub(crate) mod balanced;
     mod changes;
     mod finding;
     mod jobs;

@@ -16,6 +16,9 @@ function switchTheme() {
   localStorage.setItem("idem-theme", root.dataset.theme);
 }
 
+/** How many refreshes in a row were still loading, and were not shown. */
+let unfinished = 0;
+
 /**
  * Replaces the live part of the page, and keeps the focus and the open sections.
  * @param {HTMLElement} live
@@ -26,6 +29,9 @@ async function refresh(live) {
   if (response.status === 401) return location.reload();
   const fresh = new DOMParser().parseFromString(await response.text(), "text/html").getElementById("live");
   if (!fresh) throw new Error(`the console answered ${response.status}`);
+  // Behind a load balancer, another replica may not have its readings yet. The page waits a few seconds for those.
+  if (fresh.querySelector("[data-loading]") && !live.querySelector("[data-loading]") && ++unfinished <= 6) return;
+  unfinished = 0;
   // Replacing the page under the visitor's hand would lose their selection or their click.
   if (live.matches(":active") || getSelection()?.toString()) return;
   for (const open of live.querySelectorAll("details[open]")) fresh.querySelector(`#${open.id}`)?.setAttribute("open", "");
@@ -48,7 +54,7 @@ function identity(control) {
 /** @returns {Promise<void>} */
 async function keepFresh() {
   for (let live; (live = document.getElementById("live"))?.dataset.refresh; ) {
-    const seconds = live.querySelector("[data-loading]") ? 1 : Number(live.dataset.refresh);
+    const seconds = unfinished > 0 || live.querySelector("[data-loading]") ? 1 : Number(live.dataset.refresh);
     await new Promise((resolve) => setTimeout(resolve, seconds * 1000));
     // A tab that nobody looks at puts no load on the database.
     if (document.hidden) await new Promise((resolve) => addEventListener("visibilitychange", resolve, { once: true }));

@@ -11,7 +11,7 @@ use crate::problem::Problem;
 use crate::reply::{Answer, Reply};
 use crate::text::{self, count, number};
 use crate::view::parts::{
-    Tone, badge, banner, consequences, data, empty, heading, hidden_fields, message_link, name, time,
+    Tone, badge, banner, consequences, data, empty, heading, hidden_fields, message_link, name, split_page, time,
 };
 use crate::visit::Visit;
 
@@ -34,16 +34,25 @@ fn filter(params: &Params) -> Result<Filter, Problem> {
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let filter = filter(&visit.params)?;
     let groups = Filter::all().groups(&app.pool).await?;
-    let entries = filter.list(&app.pool, visit.params.limit()? as usize).await?;
+    let limit = visit.params.limit()?;
+    let mut entries = filter.list(&app.pool, limit as usize + 1).await?;
+    let has_more = split_page(&mut entries, limit).is_some();
+    let is_filtered = !visit.params.only(&FIELDS).fields().is_empty();
+    let total: u64 = groups.iter().map(|group| group.messages).sum();
     let body = html! {
-        (heading(None, &html! { "Inbox" }, &html! {}))
+        (heading(None, &html! { "Inbox " @if total > 0 { span.faint { (number(total)) } } }, &html! {}))
         @if groups.is_empty() {
             section.card { (empty(Tone::Good, "No message waits", "Messages show here while they wait in an `Inbox`, or under `wait_in_inbox`.")) }
         } @else {
-            section.card id="groups" { ul.rows { @for it in &groups { (group(visit, it)) } } }
+            section.card id="groups" { h2 { "By handler and state" } ul.rows { @for it in &groups { (group(visit, it)) } } }
             section.card id="messages" {
-                div.head { h2 { "The oldest " (count(entries.len() as u64, "message")) } }
-                ul.rows { @for it in &entries { (entry(visit, it)) } }
+                div.head {
+                    h2 { @if is_filtered { "Selected messages" } @else { "Messages" } }
+                    @if has_more { span.faint { "the oldest " (limit) } }
+                    @if is_filtered { a.end href=(visit.url("/inbox")) { "Show all" } }
+                }
+                @if entries.is_empty() { (empty(Tone::Info, "No message matches", "Your service may have taken them by now.")) }
+                @else { ul.rows { @for it in &entries { (entry(visit, it)) } } }
             }
         }
     };
@@ -88,8 +97,8 @@ fn group(visit: &Visit, group: &Group) -> Markup {
         li.concern {
             div.main {
                 a.title href=(visit.url_with("/inbox", &fields)) {
-                    (count(group.messages, "message")) " of " (name(&group.queue))
-                    @if let Some(handler) = &group.handler { " for " (name(handler)) }
+                    (count(group.messages, "message")) " in " code { (name(&group.queue)) }
+                    @if let Some(handler) = &group.handler { " for " code { (name(handler)) } }
                 }
                 div.meta {
                     (state_badge(group.state))
@@ -109,7 +118,7 @@ pub(super) fn entry(visit: &Visit, entry: &Entry) -> Markup {
                 @if let Some(error) = &entry.error { p.reason { (data(visit, error, 300)) } }
                 div.meta {
                     (state_badge(entry.state))
-                    span { (data(visit, &entry.topic, 200)) }
+                    span { "type " (data(visit, &entry.topic, 200)) }
                     @if let Some(handler) = &entry.handler { span { "for " (name(handler)) ", attempt " (entry.attempt) } }
                     @if let Some(due) = entry.due.filter(|_| entry.state != State::Taken) { span { "due " (time(due)) } }
                 }

@@ -19,9 +19,9 @@ use crate::problem::Problem;
 use crate::reply::{Answer, Reply};
 use crate::summary::replicas::PUBLISH_AGAIN;
 use crate::summary::{Concern, Tables};
-use crate::text::{count, number};
+use crate::text::{clipped, count, number};
 use crate::view::chart;
-use crate::view::parts::{Tone, badge, data, empty, heading, icon, loading, name, post_button, prose, time};
+use crate::view::parts::{Tone, badge, data, empty, heading, hidden, icon, loading, name, post_button, prose, time};
 use crate::visit::Visit;
 
 const MINUTES: u16 = 30;
@@ -155,7 +155,7 @@ fn concern(visit: &Visit, concern: &Concern) -> Markup {
                     strong.title { "The doctor has found an error" }
                     p.small { (prose(&concern.what)) }
                 } @else { strong.title { (prose(&concern.what)) } }
-                @if let Some(cause) = &concern.cause { p.small.mono { (data(visit, cause, 500)) } }
+                @if let Some(cause) = &concern.cause { p.reason { @if visit.shows_data() { (prose(&clipped(cause, 500))) } @else { (hidden()) } } }
                 p.faint { (prose(&concern.next_step)) }
             }
             @if let Some((page, label)) = concern.page { a.button href=(visit.url(page)) { (label) } }

@@ -56,7 +56,7 @@ fn header(visit: &Visit) -> Markup {
                     @if !visit.shows_data() { (badge(Tone::Info, "data hidden")) }
                 }
                 form.search action=(visit.url("/message")) role="search" {
-                    input id="search" type="search" name="id" placeholder="Find an id, a key or an order" required
+                    input id="search" type="search" name="id" placeholder="Search ids, keys and payloads" required
                         aria-label="Find a message by its id, its key or its payload" aria-keyshortcuts="/" autocomplete="off" spellcheck="false";
                     kbd aria-hidden="true" { "/" }
                 }

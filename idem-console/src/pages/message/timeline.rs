@@ -1,6 +1,6 @@
 //! Puts the parts of a message's story in the order of their times.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use idem::failures::{Attempts, Letter};
 use idem::operator::{Claim, Record, State};
@@ -15,7 +15,8 @@ use crate::view::parts::{Tone, data, icon, message_link, name, time};
 use crate::visit::Visit;
 
 struct Step {
-    at: SystemTime,
+    /// `None` for what is still going on, which comes last.
+    at: Option<SystemTime>,
     tone: Tone,
     title: Markup,
     detail: Markup,
@@ -42,7 +43,7 @@ pub(super) fn render(visit: &Visit, story: &Story) -> Markup {
     steps.extend(story.events.iter().map(|entry| event(visit, entry, &story.received)));
     steps.extend(story.records.iter().rev().map(|it| record(visit, it)));
     steps.extend(story.waiting.iter().map(|it| waiting(visit, it)));
-    steps.sort_by_key(|step| step.at);
+    steps.sort_by_key(|step| (step.at.is_none(), step.at));
     html! {
         ol.timeline {
             @for step in steps {
@@ -51,7 +52,7 @@ pub(super) fn render(visit: &Visit, story: &Story) -> Markup {
                     div.main {
                         p.title { (step.title) }
                         div.detail { (step.detail) }
-                        div.meta { span { (text::utc(step.at)) " UTC" } (time(step.at)) }
+                        @if let Some(at) = step.at { div.meta { span { (text::utc(at)) " UTC" } (time(at)) } }
                     }
                 }
             }
@@ -61,7 +62,7 @@ pub(super) fn render(visit: &Visit, story: &Story) -> Markup {
 
 fn origin(visit: &Visit, entry: &outbox::Entry) -> Step {
     Step {
-        at: entry.event.published_at(),
+        at: Some(entry.event.published_at()),
         tone: Tone::Plain,
         title: html! {
             "Began as the event " a href=(rows::event_url(visit, entry)) { (name(entry.event.name())) }
@@ -74,7 +75,7 @@ fn origin(visit: &Visit, entry: &outbox::Entry) -> Step {
 fn effect(visit: &Visit, entry: &effects::Entry) -> Step {
     let status = rows::effect_status(entry.status);
     Step {
-        at: entry.first_at,
+        at: Some(entry.first_at),
         tone: status.0,
         title: html! {
             strong { (name(&entry.consumer)) } " called "
@@ -101,10 +102,12 @@ fn attempts(visit: &Visit, attempts: &Attempts, story: &Story) -> Step {
         .iter()
         .any(|it| it.handler.as_ref() == Some(consumer) && it.error.is_some());
     Step {
-        at: attempts
-            .retry
-            .as_ref()
-            .map_or(attempts.last_at, |retry| retry.failed_at),
+        at: Some(
+            attempts
+                .retry
+                .as_ref()
+                .map_or(attempts.last_at, |retry| retry.failed_at),
+        ),
         tone: Tone::Warn,
         title: html! {
             strong { (name(consumer)) }
@@ -123,14 +126,13 @@ fn attempts(visit: &Visit, attempts: &Attempts, story: &Story) -> Step {
 }
 
 fn next_attempt(due: SystemTime) -> Markup {
-    html! { p { "Next attempt: " @if due.elapsed().is_ok() { "was due " } (time(due)) } }
+    html! { p { "Next attempt: " @if due > SystemTime::now() + Duration::from_secs(1) { (time(due)) } @else { "due now" } } }
 }
 
-/// The step has the present time, since the message is still waiting.
 fn waiting(visit: &Visit, entry: &inbox::Entry) -> Step {
     let page = visit.url_with("/inbox", &Params::of("position", entry.position));
     Step {
-        at: SystemTime::now(),
+        at: None,
         tone: if entry.error.is_some() { Tone::Warn } else { Tone::Plain },
         title: html! {
             "Waits in " a href=(page) { "the inbox" }
@@ -150,7 +152,7 @@ fn claim(visit: &Visit, claim: &Claim) -> Step {
         _ => (Tone::Bad, " gave it up"),
     };
     Step {
-        at: text::of_rfc3339(&claim.processed_at.rfc3339),
+        at: Some(text::of_rfc3339(&claim.processed_at.rfc3339)),
         tone,
         title: html! { strong { (name(&claim.consumer)) } (what) },
         detail: html! {
@@ -164,7 +166,7 @@ fn claim(visit: &Visit, claim: &Claim) -> Step {
 fn letter(visit: &Visit, letter: &Letter) -> Step {
     let state = rows::letter_state(letter.state);
     Step {
-        at: letter.last_at,
+        at: Some(letter.last_at),
         tone: state.0,
         title: html! {
             strong { (name(&letter.consumer)) } " gave it up after " (count(letter.attempts.into(), "attempt")) ": "
@@ -177,7 +179,7 @@ fn letter(visit: &Visit, letter: &Letter) -> Step {
 fn record(visit: &Visit, record: &Record) -> Step {
     let shown = |bytes: &[u8]| data(visit, &String::from_utf8_lossy(bytes), 500);
     Step {
-        at: record.at,
+        at: Some(record.at),
         tone: Tone::Info,
         title: html! { strong { (name(&record.who)) } " " (name(&record.summary())) },
         detail: html! {
@@ -192,7 +194,7 @@ fn event(visit: &Visit, entry: &outbox::Entry, received: &[Claim]) -> Step {
     let claims = received.iter().filter(|claim| claim.key == id);
     let consumers: Vec<&str> = claims.map(|claim| claim.consumer.as_str()).collect();
     Step {
-        at: entry.event.published_at(),
+        at: Some(entry.event.published_at()),
         tone: if entry.error.is_some() { state.0 } else { Tone::Plain },
         title: html! {
             "Published " a href=(rows::event_url(visit, entry)) { (name(entry.event.name())) } " " (rows::state(state))

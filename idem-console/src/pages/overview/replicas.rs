@@ -49,7 +49,7 @@ fn consumer(visit: &Visit, replicas: &Replicas, summary: &Summary, has_inbox_cou
         li {
             div.main {
                 strong.title { (name(&address.consumer)) " " span.faint.small { (name(&address.service)) " · " (name(&address.queue)) } }
-                p.faint {
+                p.faint.small {
                     @if summary.processes == 0 { (badge(Tone::Bad, "no process")) }
                     @else { (summary.processes) @if summary.processes == 1 { " process" } @else { " processes" } }
                     " · "
@@ -63,13 +63,13 @@ fn consumer(visit: &Visit, replicas: &Replicas, summary: &Summary, has_inbox_cou
             }
             (switch(visit, replicas, address, None))
         }
-        @for (handler, processes) in &summary.handlers {
-            li.handler {
-                div.main {
+        li.handlers {
+            @for (handler, processes) in &summary.handlers {
+                div.handler {
                     (name(handler))
-                    @if *processes < summary.processes { " " (badge(Tone::Info, &format!("on {processes} of {}", summary.processes))) }
+                    @if *processes < summary.processes { (badge(Tone::Info, &format!("on {processes} of {}", summary.processes))) }
+                    (switch(visit, replicas, address, Some(handler)))
                 }
-                (switch(visit, replicas, address, Some(handler)))
             }
         }
     }
