@@ -74,6 +74,25 @@ async fn p20_green_means_seen() {
     both_say(&["Nothing in the tables needs attention"]).await;
 }
 
+#[tokio::test]
+async fn dead_letters_do_not_count_as_applied() {
+    let fixture = Fixture::<Postgres>::new().await;
+    let pool = fixture.pool(3).await;
+    let letters = DeadLetters::new(&pool);
+    letters.migrate().await.unwrap();
+    for number in 0..23 {
+        let delivery = idem::Delivery::of("billing", &number);
+        letters.put(delivery, &idem::Received::new("{}"), "no").await.unwrap();
+    }
+    // All claims have to fall into the same minute.
+    let claims = "INSERT INTO processed_messages (consumer, message_id) VALUES ('billing', 'a'), ('billing', 'b'); \
+        UPDATE processed_messages SET processed_at = now()";
+    sqlx::raw_sql(claims).execute(&pool).await.unwrap();
+    let site = Site::of(Console::new(&pool)).await;
+    let page = site.wait_for("/", "class=\"rate\"").await;
+    page.has(200, &["2 applied, ", "23 dead letters, "]);
+}
+
 /// ```text
 /// ./test.sh cargo test --workspace --all-features --test console -- --ignored --nocapture a_hundred
 /// ```
