@@ -20,20 +20,20 @@ fn member(pool: &PgPool) -> Member<Postgres> {
         handler
     };
     let mut consumer = Consumer::default();
-    consumer.name = "orders".to_owned();
+    consumer.name = "orders".into();
     consumer.handlers = (0..10).map(handler).collect();
     Member::new(pool, "shop", vec![consumer])
 }
 
 fn report(change: fn(&mut Part, Note)) -> Report {
     let mut note = Note::default();
-    note.reason = "<b>the cause</b>".to_owned();
+    note.reason = "<b>the cause</b>".into();
     note.seconds = 720;
     let mut part = Part::default();
-    part.name = "consumer orders".to_owned();
+    part.name = "consumer orders".into();
     change(&mut part, note);
     let mut load = Load::default();
-    load.consumer = "orders".to_owned();
+    load.consumer = "orders".into();
     load.backlog = Some(500);
     let mut report = Report::default();
     report.parts = vec![part];
@@ -81,7 +81,7 @@ async fn dead_letters_do_not_count_as_applied() {
     let letters = DeadLetters::new(&pool);
     letters.migrate().await.unwrap();
     for number in 0..23 {
-        let delivery = idem::Delivery::of("billing", &number);
+        let delivery = idem::Delivery::of("billing", number);
         letters.put(delivery, &idem::Received::new("{}"), "no").await.unwrap();
     }
     // All claims have to fall into the same minute.

@@ -53,18 +53,18 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
     ) -> Result<Self, Error> {
         let connections = share(&settings.pool, settings.reserve);
         let workers = Workers::with_quota(&settings.pool, settings.workers, Some(connections));
-        let (loops, waiting, routes, reported) = build(routers, settings, &workers, &context)?;
+        let (loops, waiting, all, reported) = build(routers, settings, &workers, &context)?;
         Ok(Self {
             #[cfg(feature = "schedule")]
             schedules: (settings.schedules.iter())
-                .map(|(kind, cron)| super::schedule::Schedule::new(&settings.pool, &routes, kind, cron))
+                .map(|(kind, cron)| super::schedule::Schedule::new(&settings.pool, &all, kind, cron))
                 .collect::<Result<_, _>>()?,
             reporter: Reporter::new(settings, reported),
             context,
             workers,
             loops,
             waiting,
-            routes,
+            routes: all,
         })
     }
 

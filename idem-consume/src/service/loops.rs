@@ -138,7 +138,9 @@ impl<DB: Backend> Replays<DB> {
 }
 
 /// Keeps the letters marked that are paused, or that another version has to replay.
-struct Holding<DB: Backend, S>(Vec<(Arc<Routes<DB, S>>, Arc<Peers>)>);
+struct Holding<DB: Backend, S>(Vec<Routed<DB, S>>);
+
+type Routed<DB, S> = (Arc<Routes<DB, S>>, Arc<Peers>);
 
 impl<DB: Backend, S> Holds<DB> for Holding<DB, S> {
     fn holds_all(&self, consumer: &str) -> bool {

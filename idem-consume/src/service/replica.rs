@@ -132,8 +132,9 @@ impl<DB: Backend> Reporter<DB> {
                 Err(error) => consumer.peers.view().unrefreshed(Some(error.clone())),
             };
             if let Ok(Some(knowledge)) = &answer {
-                let findings = hazards::of_replicas(&consumer.peers, &view, knowledge);
-                findings.iter().for_each(|finding| self.monitor.warn(finding));
+                for finding in hazards::of_replicas(&consumer.peers, &view, knowledge) {
+                    self.monitor.warn(&finding);
+                }
             }
             consumer.adopt(view);
         }

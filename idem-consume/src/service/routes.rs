@@ -223,7 +223,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
         let Capabilities { system, queue, .. } = consumer.broker.capabilities();
         let mut own = replicas::Consumer::default();
         own.name.clone_from(&self.name);
-        own.queue = format!("{system} {queue}").trim_end().to_owned();
+        format!("{system} {queue}").trim_end().clone_into(&mut own.queue);
         own.has_inbox = consumer.waiting.is_some();
         own.reading = self.reading();
         own.handlers = self.entries.iter().map(handler).collect();

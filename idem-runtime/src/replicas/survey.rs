@@ -1,6 +1,6 @@
 //! Reads all reports, and adds them up for each consumer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use sqlx::Pool;
@@ -156,9 +156,8 @@ impl Summary {
         let mut handlers = BTreeMap::new();
         for process in live() {
             let consumer = process.consumers.iter().find(|it| process.address(it) == address);
-            let mut names = Vec::from_iter(consumer.iter().flat_map(|it| &it.handlers).map(|it| &it.consumer));
-            names.sort();
-            names.dedup();
+            let own = consumer.iter().flat_map(|it| &it.handlers);
+            let names: BTreeSet<&String> = own.map(|it| &it.consumer).collect();
             for name in names {
                 *handlers.entry(name.clone()).or_default() += 1;
             }

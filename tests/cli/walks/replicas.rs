@@ -12,7 +12,7 @@ pub(super) async fn walk(operator: &mut Operator) {
     let pool = sqlx::SqlitePool::connect(&db.url).await.unwrap();
     for service in ["shop", "crm"] {
         let mut consumer = Consumer::default();
-        consumer.name = "orders".to_owned();
+        consumer.name = "orders".into();
         let member = Member::new(&pool, service, vec![consumer]);
         member.report(Presence::Stopped, &Report::default()).await.unwrap();
     }

@@ -71,7 +71,9 @@ async fn p20_a_frozen_replica_does_not_acknowledge_on_what_it_knew() {
     let old = [world.start("paid:first"), world.start("paid:first")];
     // On SQLite, a process that is frozen in a write would lock the others out.
     let lock = idem::begin(&world.pool).await.unwrap();
-    old.iter().for_each(|process| process.signal("STOP"));
+    for process in &old {
+        process.signal("STOP");
+    }
     drop(lock);
     stop(world.start("paid:first paid:second"));
     world.send("paid", 0..30).await;
@@ -81,7 +83,9 @@ async fn p20_a_frozen_replica_does_not_acknowledge_on_what_it_knew() {
         .execute(&mut *blocker)
         .await
         .unwrap();
-    old.iter().for_each(|process| process.signal("CONT"));
+    for process in &old {
+        process.signal("CONT");
+    }
     tokio::time::sleep(LEASE / 2).await;
     blocker.commit().await.unwrap();
     world.until_acknowledged().await;

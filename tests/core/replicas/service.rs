@@ -44,14 +44,14 @@ pub(crate) async fn run() -> anyhow::Result<()> {
     if setting("WAITS") == "true" {
         consumer = consumer.wait_in_inbox(Waiting::new().lease(Duration::from_secs(4)));
     }
-    let routes = setting("ROUTES");
-    let order = if routes.contains("ordered") {
+    let words = setting("ROUTES");
+    let order = if words.contains("ordered") {
         Order::Key
     } else {
         Order::Any
     };
     let mut router = consumer.order(order).on("unused", first);
-    for word in routes.split(' ') {
+    for word in words.split(' ') {
         router = match word.split_once(':') {
             Some((kind, "first")) => router.on(kind, first),
             Some((kind, "second")) => router.on(kind, second),
@@ -61,10 +61,7 @@ pub(crate) async fn run() -> anyhow::Result<()> {
             None => router,
         };
     }
-    let service = Service::new(&pool, "test")
-        .version(&routes)
-        .consume(router)
-        .pruner(None);
+    let service = Service::new(&pool, "test").version(&words).consume(router).pruner(None);
     let mut service = service.waive("durability").replay_every(Duration::from_millis(300));
     if setting("MIGRATES") == "false" {
         service = service.without_migrations();

@@ -109,7 +109,10 @@ fn processes_table(processes: &[&Process]) -> text::Table {
 impl Serialize for Reported {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map([
-            ("processes", Vec::from_iter(self.replicas.processes.iter().map(process))),
+            (
+                "processes",
+                self.replicas.processes.iter().map(process).collect::<Vec<_>>(),
+            ),
             ("consumers", self.consumers.iter().map(consumer).collect()),
             ("pauses", self.replicas.pauses.iter().map(pause).collect()),
         ])
