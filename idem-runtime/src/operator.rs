@@ -19,6 +19,8 @@
 #[cfg(all(feature = "effects", feature = "outbox"))]
 mod actions;
 mod entry;
+#[cfg(all(feature = "metrics", feature = "effects", feature = "outbox"))]
+mod gauges;
 mod rates;
 
 use std::time::Duration;
@@ -35,6 +37,9 @@ use crate::backend::syntax::one_of;
 pub use crate::codes::refusal::Refusal;
 pub use crate::history::entry::{Action, Record};
 pub use crate::operator::entry::{Claim, Effort, Shape, State, Status, Unprocessed};
+#[cfg(all(feature = "metrics", feature = "effects", feature = "outbox"))]
+#[doc(hidden)]
+pub use crate::operator::gauges::measure;
 pub use crate::operator::rates::Rate;
 #[cfg(all(feature = "effects", feature = "outbox"))]
 pub use crate::{

@@ -2,17 +2,12 @@
 //!
 //! [`Replicas`] reads both, as the console and `idem status` do. `operator::Actions` pauses and resumes.
 
-#[cfg(all(feature = "metrics", feature = "effects"))]
-mod gauges;
 mod member;
 pub(crate) mod pause;
 mod report;
 pub(crate) mod statements;
 mod survey;
 
-#[cfg(all(feature = "metrics", feature = "effects"))]
-#[doc(hidden)]
-pub use crate::replicas::gauges::measure;
 #[doc(hidden)]
 pub use crate::replicas::member::{Knowledge, LEASE, Member};
 pub use crate::replicas::pause::{Address, Pause};

@@ -190,7 +190,7 @@ pub(super) async fn measure<DB: Backend>(pool: sqlx::Pool<DB>) {
     loop {
         let began = Instant::now();
         // The other loops report a database that fails.
-        timeout(MINUTE, Box::pin(idem::replicas::measure(&pool))).await.ok();
+        timeout(MINUTE, Box::pin(idem::operator::measure(&pool))).await.ok();
         sleep((began.elapsed() * 200).clamp(MINUTE, 10 * MINUTE)).await;
     }
 }

@@ -65,7 +65,7 @@ catalog! {
     INBOX_OVERDUE = Gauge("idem.inbox.overdue", Seconds, [])
         "How long the most overdue of those has been due, unless it is paused.";
     REPLICA_PROBLEMS = Gauge("idem.replicas.problems", Count, ["kind"])
-        "Messages without a live handler, consumers without a process, and processes that have fallen silent.";
+        "Messages without a live handler, consumers without a process, silent processes, and interrupted replays or drops.";
 
     OUTBOX_SENDS = Counter("idem.outbox.sends", Count, ["outcome"])
         "Tries to hand an event to its broker that have ended.";

@@ -25,7 +25,7 @@ async fn prometheus_answers_the_reference_the_dashboard_and_the_alerts() {
     let _replayer = workload::stall_a_loop(&pool, is_stalled).await;
     for number in 0..5 {
         rounds.push(Box::pin(workload::round(&pool, number)).await);
-        idem::replicas::measure(&pool).await.unwrap();
+        idem::operator::measure(&pool).await.unwrap();
         pages.push(watch.exporter.render() + &of_a_loop(number));
     }
     let now = UNIX_EPOCH.elapsed().unwrap().as_secs() + 1;

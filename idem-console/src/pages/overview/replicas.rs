@@ -28,7 +28,7 @@ pub(super) fn consumers(visit: &Visit, replicas: &Replicas, tables: Option<&Tabl
     html! {
         @if !summaries.is_empty() || !replicas.pauses.is_empty() {
             section.card id="consumers" {
-                div.head { h2 { "Consumers" } span.faint { "on all replicas" } }
+                div.head { h2 { "Consumers" } span.faint { "on all replicas; a backlog may be larger than its broker tells" } }
                 ul.rows {
                     @for summary in &summaries { (consumer(visit, replicas, summary, tables.is_some())) }
                     @for pause in orphans {

@@ -7,7 +7,9 @@ use crate::dead_letters::table::DeadLetters;
 use crate::effects::{Ledger, Status};
 use crate::error::Error;
 use crate::inbox::{Filter, Group, State};
-use crate::replicas::survey::Replicas;
+use crate::operator::actions::Actions;
+use crate::operator::actions::jobs::entry::JobState;
+use crate::replicas::Replicas;
 use crate::telemetry::catalog::{EFFECTS_UNSETTLED, INBOX_MESSAGES, INBOX_OVERDUE, REPLICA_PROBLEMS};
 
 /// Reads the tables, and sets every series, also those that are zero.
@@ -36,11 +38,14 @@ pub async fn measure<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
     let overdue = inbox.iter().filter(is_due).map(|group| group.overdue).max();
     INBOX_OVERDUE.series(&[]).gauge().set(overdue.unwrap_or_default());
     let letters = DeadLetters::new(pool).backlog(10_000).await?;
+    let jobs = Actions::new(pool, "").open_jobs().await?;
+    let interrupted = jobs.iter().filter(|job| job.state == JobState::Interrupted);
     let unhandled = replicas.unhandled(&inbox, &letters);
     let absent = replicas.consumers(&[]).into_iter().filter(|it| it.processes == 0);
     let silent = replicas.processes.iter().filter(|process| process.is_missed());
     for (kind, count) in [
         ("unhandled", unhandled.iter().map(|it| it.messages).sum()),
+        ("interrupted_job", interrupted.count() as u64),
         ("no_process", absent.count() as u64),
         ("silent_process", silent.count() as u64),
     ] {
