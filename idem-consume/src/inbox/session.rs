@@ -173,7 +173,9 @@ impl<DB: Backend> Pump<DB> {
                 SHORTEST_PAUSE
             } else {
                 let longest = poll_interval(moved.elapsed()) * slowness;
-                longest.min(self.options.lease / 6).min(pause * 2)
+                // Leases have to be extended in time.
+                let share = if subscription.held() > 0 { 6 } else { 3 };
+                longest.min(self.options.lease / share).min(pause * 2)
             };
             settled.clear();
             let has_room = self.room(subscription) > 0;

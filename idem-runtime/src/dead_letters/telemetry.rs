@@ -55,16 +55,28 @@ pub(crate) fn replayer_failed(error: &Error) {
     }
 }
 
-/// Counts a consumer's letters by state.
+/// Counts each consumer's letters by state, in one round trip.
 #[cfg(feature = "metrics")]
-pub(crate) async fn measure<DB: crate::backend::Backend>(pool: &sqlx::Pool<DB>, consumer: &str) -> Result<(), Error> {
+pub(crate) async fn measure<DB: crate::backend::Backend>(
+    pool: &sqlx::Pool<DB>,
+    consumers: &[String],
+) -> Result<(), Error> {
     const STATES: [&str; 3] = ["dead", "waiting", "replay"];
     let counts = STATES
         .map(|state| format!("count(CASE WHEN state = '{state}' THEN 1 END)"))
         .join(", ");
-    let name = DB::SYNTAX.text(consumer);
-    let select = format!("SELECT {counts} FROM idem_dead_letters WHERE consumer = {name}");
-    for row in crate::protocol::autonomous::run_on(pool, &select).await?.rows {
+    let select = |consumer: &String| {
+        let name = DB::SYNTAX.text(consumer);
+        format!("SELECT {counts} FROM idem_dead_letters WHERE consumer = {name}")
+    };
+    let selects: Vec<String> = consumers.iter().map(select).collect();
+    if selects.is_empty() {
+        return Ok(());
+    }
+    let rows = crate::protocol::autonomous::run_on(pool, &selects.join("; "))
+        .await?
+        .rows;
+    for (row, consumer) in rows.iter().zip(consumers) {
         for (column, state) in STATES.into_iter().enumerate() {
             let letters = row.count(column).map_err(Error::at_letters)?;
             LETTERS_KEPT.series(&[label(consumer), state]).gauge().set(letters);

@@ -165,9 +165,7 @@ impl<DB: Backend> Replayer<'_, DB> {
             }
         }
         #[cfg(feature = "metrics")]
-        for consumer in &handler.consumers {
-            self.bounded(telemetry::measure(&self.pool, consumer)).await?;
-        }
+        self.bounded(telemetry::measure(&self.pool, &handler.consumers)).await?;
         Ok(())
     }
 
