@@ -81,7 +81,7 @@ pub(crate) async fn run(scratch: &Scratch) -> Result<()> {
     .await?;
     let accounts = format!("INSERT INTO accounts SELECT generate_series(0, {ACCOUNTS}), 0 ON CONFLICT DO NOTHING");
     execute(admin, &accounts).await?;
-    let messages = setting("IDEM_BENCH_MESSAGES", 15_000)?;
+    let messages = setting("IDEM_BENCH_MESSAGES", 5000)?;
     let mut rates: [Vec<f64>; LOADS.len() + 1] = Default::default();
     for _ in 0..setting("IDEM_BENCH_ROUNDS", 7)? {
         let mut turns: Vec<usize> = (0..rates.len()).collect();
