@@ -74,7 +74,10 @@ async fn p20_an_outage_is_seen_a_handler_is_paused_and_a_replay_is_stopped() {
     until("two replays", async || counts(&store).await[2] >= 32).await;
     browser.sees("Still marked").await;
     browser.photograph("replaying").await;
-    browser.click("Stop").await;
+    // This page replaces its button every second, so finding it and pressing it have to be one step.
+    browser
+        .evaluate("document.querySelector('form[action$=stop] button').click()")
+        .await;
     browser.sees("Replay stopped").await;
     browser.photograph("stopped").await;
     let [dead, marked, paid] = counts(&store).await;
