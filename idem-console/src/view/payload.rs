@@ -306,7 +306,7 @@ mod tests {
 
     #[test]
     fn a_payload_survives_the_editor() {
-        let gzip = Encoding::named("text.gz").encode("a\nb").unwrap();
+        let gzip = Encoding::named("text.gz").encode("a\nb").unwrap_or_default();
         for (payload, name) in [
             (&b"a\n\tb"[..], "text"),
             (b"a\r\nb\r\n", "crlf"),
@@ -319,14 +319,16 @@ mod tests {
         ] {
             let (encoding, text) = Encoding::of(payload);
             assert_eq!(encoding.name(), name, "{payload:?}");
-            assert_eq!(Encoding::named(name).encode(&text).unwrap(), payload);
+            assert_eq!(Encoding::named(name).encode(&text).unwrap_or_default(), payload);
         }
     }
 
     #[test]
     fn inflating_stops_at_what_a_page_shows() {
-        let bomb = Encoding::named("text.gz").encode(&"é".repeat(MOST_FORMATTED)).unwrap();
-        let inflated = inflated(&bomb).unwrap();
+        let bomb = Encoding::named("text.gz")
+            .encode(&"é".repeat(MOST_FORMATTED))
+            .unwrap_or_default();
+        let inflated = inflated(&bomb).unwrap_or_default();
         assert_eq!((inflated.len(), Form::of(&inflated)), (MOST_FORMATTED + 1, Form::Text));
         assert_eq!(Encoding::of(&bomb).0.name(), "hex");
     }
