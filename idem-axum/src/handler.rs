@@ -58,9 +58,9 @@ const FINISH_WITHIN: Duration = Duration::from_mins(10);
 ///
 /// | Argument | Why |
 /// |---|---|
-/// | `key` | Usually [`IdempotencyKey::of`] the client. Extractors also run for a repeated request, so one can authenticate it. |
+/// | `key` | Usually [`IdempotencyKey::of`](crate::IdempotencyKey::of) the client. Extractors also run for a repeated request, so one can authenticate it. |
 /// | `fingerprint` | Required: everything in the request that decides the result. Without it, each request gets a 500. |
-/// | `replay` | Stores the `Ok` value, such as a [`Reply`], of up to 64 KiB. Without it, a repeated request gets a 500. |
+/// | `replay` | Stores the `Ok` value, such as a [`Reply`](crate::Reply), of up to 64 KiB. Without it, a repeated request gets a 500. |
 /// | `redelivery`, `retain` | How long clients may retry, and when the pruner removes the claim. |
 ///
 /// The handler has its pool's [`Tenant`](idem::Tenant). It cannot have `attempts`, because it is the client that retries.
