@@ -15,17 +15,21 @@ use tokio::task::block_in_place;
 
 use crate::world::{PROVIDER, Program, TABLES};
 
-/// Starts the shop, and once that is healthy, a Prometheus that scrapes it.
-fn start(database: &str, nats: &MessageServer) -> (Process, Prometheus) {
+fn replica(database: &str, nats: &MessageServer) -> Process {
     let mut command = Command::new(Program::current().path);
     command.env("DATABASE_URL", database).env("PROVIDER_URL", database);
-    let mut shop = Process::start(
+    Process::start(
         command.env("BROKER_URL", nats.url()).env("ADMIN", "127.0.0.1:0"),
         "shop",
-    );
+    )
+}
+
+/// Starts the shop, and once that is healthy, a Prometheus that scrapes it.
+fn start(database: &str, nats: &MessageServer) -> (Process, Prometheus) {
+    let mut shop = replica(database, nats);
     let address = shop.wait_for("the address", |line| line.starts_with("admin: "))[7..].parse();
-    let prometheus = Prometheus::start(address.unwrap(), include_str!("../../monitoring/alerts.yml"));
-    (shop, prometheus)
+    let rules = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../monitoring/alerts.yml"));
+    (shop, Prometheus::start(address.unwrap(), &rules.unwrap()))
 }
 
 /// Waits until the conditions of exactly these alerts hold.
@@ -116,10 +120,11 @@ async fn p20_what_has_happened_before_the_first_scrape_raises_its_alert() {
         "IdemReplicaProblem",
     ];
     until_active(&prometheus, &expected).await;
+    let _others = [(); 2].map(|()| replica(&database.url, &nats));
     until("the loss, in a report", async || {
         let replicas = Replicas::read(&pool).await.unwrap();
         let mut losses = replicas.live().flat_map(idem::replicas::Process::losses);
-        losses.any(|(_, loss)| loss.reason.contains("45"))
+        replicas.live().count() == 3 && losses.any(|(_, loss)| loss.reason.contains("45"))
     })
     .await;
 }
