@@ -107,7 +107,7 @@ where
 }
 
 /// The axum handler that [`endpoint`] returns. `S` is the router's state.
-// It has no parameter for the function's type, or rustc would report each mistake in that function twice.
+// `Endpoint` is not generic over the function. Otherwise rustc would report each mistake in that function twice.
 pub struct Endpoint<S>(Arc<dyn Fn(Request, S) -> BoxFuture<'static, Response> + Send + Sync>);
 
 /// A function that [`endpoint`] accepts. `P` is the tuple of its extractors.
