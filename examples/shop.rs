@@ -17,7 +17,7 @@ mod trouble;
 #[path = "shop/world.rs"]
 mod world;
 
-use idem_console::{Access, Console};
+use idem_consume::service::{Access, Console};
 use idem_consume::{Inbox, Service};
 use sqlx::Pool;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions};

@@ -7,6 +7,7 @@ mod inbox;
 mod outbox;
 mod pause;
 mod prune;
+mod schema;
 mod time;
 
 use std::path::PathBuf;
@@ -24,6 +25,7 @@ pub(crate) use inbox::{InboxAction, MessageChangeArgs, SendArgs};
 pub(crate) use outbox::{EventChangeArgs, EventFilterArgs, OutboxAction};
 pub(crate) use pause::PauseArgs;
 pub(crate) use prune::{PruneArgs, WindowArgs};
+pub(crate) use schema::SchemaArgs;
 pub(crate) use time::Moment;
 
 const EXAMPLES: &str = "\
@@ -90,43 +92,16 @@ pub(crate) struct Global {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Print the SQL for the claims table, for your own migrations
+    /// Print the SQL for idem's tables, for your own migrations
     ///
-    /// Needs no connection. Without --database, the scheme of --url or `DATABASE_URL` selects the database.
+    /// Prints the claims table, unless an option selects others. Needs no connection. Without --database, the scheme of
+    /// --url or `DATABASE_URL` selects the database.
     Schema {
         /// The database that the SQL is for
         #[arg(long, value_enum)]
         database: Option<Kind>,
-        /// The claims table that is partitioned by day (PostgreSQL)
-        #[arg(long)]
-        by_day: bool,
-        /// The statements that upgrade an older table
-        #[arg(long, conflicts_with_all = ["by_day", "archive"])]
-        upgrade: bool,
-        /// The table that `prune --archive-table` moves claims to
-        #[arg(long, conflicts_with = "by_day")]
-        archive: bool,
-        /// The tables for attempts, dead letters and effects
-        #[arg(long, conflicts_with_all = ["by_day", "upgrade", "archive"])]
-        letters: bool,
-        /// The outbox tables
-        #[arg(long, conflicts_with_all = ["by_day", "upgrade", "archive", "letters"])]
-        outbox: bool,
-        /// The optional table that records operators' actions
-        #[arg(long, conflicts_with_all = ["by_day", "upgrade", "archive", "letters", "outbox"])]
-        history: bool,
-        /// The inbox table
-        #[arg(long, conflicts_with_all = ["by_day", "upgrade", "archive", "letters", "outbox", "history"])]
-        inbox: bool,
-        /// The optional tables that track the progress of replays and drops
-        #[arg(long, conflicts_with_all = ["by_day", "upgrade", "archive", "letters", "outbox", "history", "inbox"])]
-        jobs: bool,
-        /// The optional table for the last errors of messages that are being retried
-        #[arg(long, conflicts_with_all = ["by_day", "upgrade", "archive", "letters", "outbox", "history", "inbox", "jobs"])]
-        errors: bool,
-        /// The optional tables that a service's replicas use to discover each other
-        #[arg(long, conflicts_with_all = ["by_day", "upgrade", "archive", "letters", "outbox", "history", "inbox", "jobs", "errors"])]
-        replicas: bool,
+        #[command(flatten)]
+        part: SchemaArgs,
     },
 
     /// Create the claims table, or upgrade it

@@ -31,42 +31,10 @@ use crate::failure::Failure;
 use crate::report::Report;
 use crate::url::{self, Options};
 
-use schema::Part;
-
 pub(crate) async fn run(cli: Cli) -> Result<Report, Failure> {
     // Commands and checks that need no database come first.
     match &cli.command {
-        Command::Schema {
-            database,
-            by_day,
-            upgrade,
-            archive,
-            letters,
-            outbox,
-            history,
-            inbox,
-            jobs,
-            errors,
-            replicas,
-        } => {
-            let chosen = [
-                (jobs, Part::Jobs),
-                (errors, Part::Errors),
-                (history, Part::History),
-                (inbox, Part::Inbox),
-                (replicas, Part::Replicas),
-                (letters, Part::Letters),
-                (outbox, Part::Outbox),
-                (by_day, Part::ByDay),
-                (upgrade, Part::Upgrade),
-                (archive, Part::Archive),
-            ];
-            let part = chosen
-                .iter()
-                .find(|(is_set, _)| **is_set)
-                .map_or(Part::Table, |(_, part)| *part);
-            return schema::run(*database, part, cli.global.url.as_deref());
-        }
+        Command::Schema { database, part } => return schema::run(*database, part, cli.global.url.as_deref()),
         Command::Completions { shell } => return completions::run(*shell),
         Command::Man { directory } => return man::run(directory.as_deref()),
         Command::Console(args) => drop(console::access(args)?),

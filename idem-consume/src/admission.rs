@@ -220,3 +220,29 @@ pub(crate) fn next_pause(earlier: &mut u32) -> Duration {
         BACKOFF.jittered(earlier)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    /// How many messages that have failed before can run at once.
+    fn places(gate: &Gate, call: Call) -> usize {
+        let running: Vec<_> = std::iter::from_fn(|| gate.enter(call, true).now_or_never()?).collect();
+        running.len()
+    }
+
+    #[test]
+    fn redeliveries_get_the_whole_limit_only_while_they_succeed() {
+        let gate = Gate::new(Limit::new(4), None);
+        for _ in 0..4 {
+            gate.called(false, true);
+            assert_eq!(places(&gate, Call::First), 2);
+            gate.called(true, true);
+        }
+        assert_eq!([Call::First, Call::Retry].map(|call| places(&gate, call)), [4, 2]);
+        gate.called(false, false);
+        assert_eq!(places(&gate, Call::First), 2);
+    }
+}

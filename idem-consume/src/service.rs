@@ -118,4 +118,6 @@ pub use handler::{Handler, Parameter, Parameters};
 pub use harness::Harness;
 pub use health::{Health, Monitor, Part};
 pub use hook::{Call, Finished};
+#[cfg(feature = "console")]
+pub use idem_console::{Access, Console};
 pub use router::{IntoRouter, Router};

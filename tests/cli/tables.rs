@@ -7,6 +7,7 @@ use crate::run::run;
 
 on_each_database! {
     migrate_creates_upgrades_and_leaves_alone
+    the_schema_for_a_service_leaves_no_table_to_migrate
     without_a_table_it_says_to_migrate
     with_an_older_table_it_says_to_migrate
     status_tells_each_consumer
@@ -38,6 +39,23 @@ async fn migrate_creates_upgrades_and_leaves_alone(db: Db) {
         json,
         json!({"table": "unchanged", "columns_added": [], "index_added": false})
     );
+}
+
+async fn the_schema_for_a_service_leaves_no_table_to_migrate(db: Db) {
+    let tables = match db.kind {
+        Kind::Postgres => "SELECT count(*) FROM pg_tables WHERE schemaname = current_schema() AND tablename",
+        Kind::MySql => "SELECT count(*) FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name",
+        Kind::Sqlite => "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name",
+    };
+    // Only `migrate` records the format.
+    let tables = format!("{tables} <> 'idem_format'");
+    let schema = db.line("schema --service").done();
+    assert_eq!(schema.matches("CREATE TABLE IF NOT EXISTS idem_leases").count(), 1);
+    db.sql(&schema).await;
+    let created = db.number(&tables).await;
+    let migrated = db.line("migrate --letters --outbox --inbox --json").json();
+    assert_eq!(migrated["table"], "unchanged");
+    assert_eq!(db.number(&tables).await, created);
 }
 
 /// If the table cannot be created, the hints do not send the user round in circles.

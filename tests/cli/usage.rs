@@ -126,6 +126,7 @@ fn a_wrong_command_line_is_told() {
             &["1025 bytes long, over the limit of 1024"],
         ),
         (&["schema"], &["which database the SQL is for", "--database postgres"]),
+        (&["schema", "--service", "--upgrade"], &["cannot be used with"]),
         (&["schema", "--database", "oracle"], &["postgres, mysql, sqlite"]),
         (&["schema", "--database", "sqlite", "--by-day"], &["require PostgreSQL"]),
         (&["status", "--connect-timeout", "5"], &["has no unit", "write `5s`"]),

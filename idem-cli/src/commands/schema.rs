@@ -1,28 +1,14 @@
 //! `idem schema` prints the library's statements that create its tables.
 
+use std::collections::HashSet;
+
 use idem::sql::{self, SideTable};
 use serde::Serialize;
 
-use crate::args::Kind;
+use crate::args::{Kind, SchemaArgs};
 use crate::failure::Failure;
 use crate::report::Report;
 use crate::url;
-
-/// Which statements to print.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Part {
-    Table,
-    ByDay,
-    Upgrade,
-    Archive,
-    Letters,
-    Outbox,
-    History,
-    Inbox,
-    Jobs,
-    Errors,
-    Replicas,
-}
 
 #[derive(Serialize)]
 struct Document<'s> {
@@ -30,7 +16,7 @@ struct Document<'s> {
     sql: &'s str,
 }
 
-pub(super) fn run(kind: Option<Kind>, part: Part, url: Option<&str>) -> Result<Report, Failure> {
+pub(super) fn run(kind: Option<Kind>, part: &SchemaArgs, url: Option<&str>) -> Result<Report, Failure> {
     let kind = match kind {
         Some(kind) => kind,
         None if url.is_none_or(|url| url.trim().is_empty()) => {
@@ -39,34 +25,30 @@ pub(super) fn run(kind: Option<Kind>, part: Part, url: Option<&str>) -> Result<R
         }
         None => url::kind(url)?,
     };
-    let tables = match part {
-        Part::Outbox => sql::OUTBOX_TABLES,
-        Part::History => &[sql::HISTORY_TABLE],
-        Part::Inbox => &[sql::INBOX_TABLE],
-        Part::Jobs => sql::JOB_TABLES,
-        Part::Errors => &[sql::ERRORS_TABLE],
-        Part::Replicas => sql::REPLICA_TABLES,
-        _ => sql::SIDE_TABLES,
+    let (claims, upgrade, archive, create): (_, _, _, fn(&SideTable) -> String) = match kind {
+        Kind::Postgres => (
+            sql::POSTGRES,
+            sql::POSTGRES_UPGRADE,
+            sql::POSTGRES_ARCHIVE,
+            SideTable::postgres,
+        ),
+        Kind::MySql => (sql::MYSQL, sql::MYSQL_UPGRADE, sql::MYSQL_ARCHIVE, SideTable::mysql),
+        Kind::Sqlite => (sql::SQLITE, sql::SQLITE_UPGRADE, sql::SQLITE_ARCHIVE, SideTable::sqlite),
     };
-    let side_tables = |create: fn(&SideTable) -> String| tables.iter().map(create).collect::<Vec<_>>().join("\n");
-    let sql: &str = match (kind, part) {
-        (Kind::Postgres, Part::Table) => sql::POSTGRES,
-        (Kind::Postgres, Part::ByDay) => sql::POSTGRES_BY_DAY,
-        (Kind::Postgres, Part::Upgrade) => sql::POSTGRES_UPGRADE,
-        (Kind::Postgres, Part::Archive) => sql::POSTGRES_ARCHIVE,
-        (Kind::MySql, Part::Table) => sql::MYSQL,
-        (Kind::MySql, Part::Upgrade) => sql::MYSQL_UPGRADE,
-        (Kind::MySql, Part::Archive) => sql::MYSQL_ARCHIVE,
-        (Kind::Sqlite, Part::Table) => sql::SQLITE,
-        (Kind::Sqlite, Part::Upgrade) => sql::SQLITE_UPGRADE,
-        (Kind::Sqlite, Part::Archive) => sql::SQLITE_ARCHIVE,
-        (Kind::MySql | Kind::Sqlite, Part::ByDay) => {
+    let mut statements: Vec<String> = side_tables(part).into_iter().map(create).collect();
+    if part.by_day {
+        if kind != Kind::Postgres {
             return Err(super::days::only_postgres(kind));
         }
-        (Kind::Postgres, _) => &side_tables(SideTable::postgres),
-        (Kind::MySql, _) => &side_tables(SideTable::mysql),
-        (Kind::Sqlite, _) => &side_tables(SideTable::sqlite),
-    };
+        statements.push(sql::POSTGRES_BY_DAY.to_owned());
+    } else if part.upgrade {
+        statements.push(upgrade.to_owned());
+    } else if part.archive {
+        statements.push(archive.to_owned());
+    } else if part.service || statements.is_empty() {
+        statements.insert(0, claims.to_owned());
+    }
+    let sql = &statements.join("\n");
     Report::verbatim(
         sql,
         &Document {
@@ -74,4 +56,21 @@ pub(super) fn run(kind: Option<Kind>, part: Part, url: Option<&str>) -> Result<R
             sql,
         },
     )
+}
+
+/// The selected side tables. Two features may share a table, which is then listed once.
+fn side_tables(part: &SchemaArgs) -> Vec<&'static SideTable> {
+    let features: [(bool, &[SideTable]); 7] = [
+        (part.letters, sql::SIDE_TABLES),
+        (part.outbox, sql::OUTBOX_TABLES),
+        (part.inbox, &[sql::INBOX_TABLE]),
+        (part.replicas, sql::REPLICA_TABLES),
+        (part.history, &[sql::HISTORY_TABLE]),
+        (part.jobs, sql::JOB_TABLES),
+        (part.errors, &[sql::ERRORS_TABLE]),
+    ];
+    let selected = features.into_iter().filter(|(is_set, _)| *is_set || part.service);
+    let mut names = HashSet::new();
+    let tables = selected.flat_map(|(_, tables)| tables);
+    tables.filter(|table| names.insert(table.name)).collect()
 }

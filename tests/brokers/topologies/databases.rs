@@ -1,6 +1,7 @@
 //! The service on databases that fail over, and beside other users of its pool.
 
-use idem_consume::{Service, nats};
+use idem_consume::service::Router;
+use idem_consume::{Consumer, Service, nats};
 use idem_tests::consuming::until;
 use idem_tests::own::{self, MessageServer, Settings};
 use sqlx::pool::PoolOptions;
@@ -9,10 +10,19 @@ use sqlx::{MySql, Pool, Postgres};
 use crate::switch::Switch;
 use crate::trial::{Store, Trial};
 
+/// Gives the trial's consumer its handler.
+pub(crate) type Route<DB> = fn(Consumer) -> Router<DB, ()>;
+
 /// The trial's service on this pool, with one NATS server.
-pub(crate) fn service<DB: Store>(trial: &Trial<DB>, pool: &Pool<DB>, nats: &MessageServer) -> Service<DB> {
+pub(crate) fn service<DB: Store>(
+    trial: &Trial<DB>,
+    pool: &Pool<DB>,
+    nats: &MessageServer,
+    route: Route<DB>,
+) -> Service<DB> {
     let stream = nats::Stream::new(nats.url(), "trial", "trial").declare(["trial"]);
-    trial.service(pool, stream, idem_outbox::Nats::new(nats.url()))
+    let routes = route(Trial::<DB>::consumer(stream));
+    trial.service_with(pool, routes, idem_outbox::Nats::new(nats.url()))
 }
 
 /// A primary and its replica.
@@ -145,6 +155,10 @@ struct Deployment<P: Pair> {
 
 impl<P: Pair> Deployment<P> {
     async fn start(connections: u32) -> Self {
+        Self::start_with(connections, P::DB::route).await
+    }
+
+    async fn start_with(connections: u32, route: Route<P::DB>) -> Self {
         let (pair, nats) = (P::start().await, MessageServer::nats());
         let [primary, _] = pair.ports();
         let switch = Switch::to(primary).await;
@@ -153,7 +167,7 @@ impl<P: Pair> Deployment<P> {
             .min_connections(connections)
             .max_connections(connections);
         let pool = options.connect(&P::url(switch.port)).await.unwrap();
-        trial.run(service(&trial, &pool, &nats)).await;
+        trial.run(service(&trial, &pool, &nats, route)).await;
         let locker = PoolOptions::new().max_connections(1).connect_lazy(&P::url(primary));
         Self {
             trial,
@@ -208,6 +222,23 @@ async fn silent_connections<P: Pair>() {
     deployment.recovers_on_the_replica("silent connections").await;
 }
 
+/// The connections go silent while batches are in their bodies, and later messages of their keys are queued behind them.
+async fn batches<P: Pair>() {
+    let deployment = Deployment::<P>::start_with(5, P::DB::route_batches).await;
+    deployment.hold_handlers(1).await;
+    deployment.trial.builds_a_backlog().await;
+    deployment.release_handlers().await;
+    deployment.trial.recovers("a backlog").await;
+    deployment.trial.assert_batches_were_shared().await;
+
+    deployment.hold_handlers(1).await;
+    deployment.trial.builds_a_backlog().await;
+    deployment.switch.silence();
+    deployment.release_handlers().await;
+    deployment.fail_over().await;
+    deployment.recovers_on_the_replica("silent batches").await;
+}
+
 /// Of five connections, deliveries get three.
 async fn slow_handlers<P: Pair>() {
     let deployment = Deployment::<P>::start(5).await;
@@ -240,6 +271,11 @@ macro_rules! on {
             #[tokio::test(flavor = "multi_thread")]
             async fn p16_deliveries_on_silent_connections_are_abandoned_after_a_failover() {
                 Box::pin(silent_connections::<$pair>()).await;
+            }
+
+            #[tokio::test(flavor = "multi_thread")]
+            async fn p16_batches_keep_their_order_through_a_failover() {
+                Box::pin(batches::<$pair>()).await;
             }
 
             #[tokio::test(flavor = "multi_thread")]

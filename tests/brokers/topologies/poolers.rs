@@ -9,7 +9,7 @@ use idem_tests::own::{MessageServer, PgBouncer, Postgres, Settings};
 use sqlx::PgPool;
 
 use crate::databases::service;
-use crate::trial::{Store as _, Trial};
+use crate::trial::{Store, Trial};
 
 fn sessions() -> Settings {
     let settings = Settings::default().set("default_pool_size", 4);
@@ -31,7 +31,7 @@ async fn p16_a_service_refuses_a_pooler_that_loses_prepared_statements() {
     ] {
         let pooler = PgBouncer::start(&server, &settings);
         let pool = PgPool::connect(&pooler.url("postgres")).await.unwrap();
-        let service = service(&trial, &pool, &nats).waive("pooler");
+        let service = service(&trial, &pool, &nats, Store::route).waive("pooler");
         let monitor = service.monitor();
         let started = until("the start", async || monitor.health().is_healthy());
         let refusal = service.run_until(started).await.unwrap_err().to_string();
@@ -55,13 +55,31 @@ async fn p16_a_service_works_behind_a_pooler_that_tracks_prepared_statements() {
     Box::pin(works(&server, pooler, "")).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn p16_three_replicas_with_batches_survive_a_restart_of_the_pooler() {
+    let (server, nats) = (Postgres::start(Settings::default()), MessageServer::nats());
+    let mut pooler = PgBouncer::start(&server, &sessions());
+    let mut trial = trial(&server).await;
+    let url = pooler.url("postgres") + "&statement-cache-capacity=0";
+    for _ in 0..3 {
+        let pool = PgPool::connect(&url).await.unwrap();
+        trial.run(service(&trial, &pool, &nats, Store::route_batches)).await;
+    }
+    pooler.kill();
+    trial.builds_a_backlog().await;
+    pooler.run();
+    trial.recovers("a restart of the pooler").await;
+    trial.assert_batches_were_shared().await;
+    trial.finish().await;
+}
+
 /// Three replicas, maintenance beside them, and a restart of the pooler.
 async fn works(server: &Postgres, mut pooler: PgBouncer, options: &str) {
     let (nats, mut trial) = (MessageServer::nats(), trial(server).await);
     let url = pooler.url("postgres") + options;
     for _ in 0..3 {
         let pool = PgPool::connect(&url).await.unwrap();
-        trial.run(service(&trial, &pool, &nats)).await;
+        trial.run(service(&trial, &pool, &nats, Store::route)).await;
     }
     let pool = PgPool::connect(&url).await.unwrap();
     for round in 0..5 {

@@ -33,8 +33,13 @@ pub(crate) trait Store: Backend {
 
     fn route(consumer: Consumer) -> Router<Self, ()>;
 
+    /// Like [`route`](Self::route), with a batch handler.
+    fn route_batches(consumer: Consumer) -> Router<Self, ()>;
+
     /// The messages' numbers, in the order in which they were applied.
     async fn applied(pool: &Pool<Self>) -> sqlx::Result<Vec<i64>>;
+
+    async fn largest_batch(pool: &Pool<Self>) -> i64;
 
     async fn execute(pool: &Pool<Self>, sql: &str);
 
@@ -42,14 +47,40 @@ pub(crate) trait Store: Backend {
 }
 
 macro_rules! store {
-    ($database:ty, $handler:ident, $table:literal, $insert:literal) => {
+    ($database:ty, $handler:ident, $batch_handler:ident, $table:literal, $insert:literal) => {
         #[idempotent(key = "id", consumer = "trial", attempts = 5, retain = "forever")]
         async fn $handler(
             tx: &mut Tx<'_, $database>,
             MessageId(id): MessageId,
             Json(number): Json<i64>,
         ) -> anyhow::Result<()> {
-            sqlx::query($insert).bind(number).execute(&mut **tx).await?;
+            sqlx::query($insert)
+                .bind(number)
+                .bind(1_i64)
+                .execute(&mut **tx)
+                .await?;
+            Ok(())
+        }
+
+        #[idempotent(
+            each = "(id, _) in messages",
+            key = "id.0",
+            consumer = "trial-batches",
+            attempts = 5,
+            retain = "forever"
+        )]
+        async fn $batch_handler(
+            tx: &mut Tx<'_, $database>,
+            messages: Vec<(MessageId, Json<i64>)>,
+        ) -> anyhow::Result<()> {
+            let size = i64::try_from(messages.len())?;
+            for (_, Json(number)) in messages {
+                sqlx::query($insert)
+                    .bind(number)
+                    .bind(size)
+                    .execute(&mut **tx)
+                    .await?;
+            }
             Ok(())
         }
 
@@ -58,6 +89,15 @@ macro_rules! store {
 
             fn route(consumer: Consumer) -> Router<Self, ()> {
                 consumer.on("#", $handler)
+            }
+
+            fn route_batches(consumer: Consumer) -> Router<Self, ()> {
+                consumer.on("#", $batch_handler)
+            }
+
+            async fn largest_batch(pool: &Pool<Self>) -> i64 {
+                let largest = sqlx::query_scalar("SELECT max(batch_size) FROM applied");
+                largest.fetch_one(pool).await.unwrap()
             }
 
             async fn applied(pool: &Pool<Self>) -> sqlx::Result<Vec<i64>> {
@@ -81,14 +121,16 @@ macro_rules! store {
 store!(
     Postgres,
     on_postgres,
-    "CREATE TABLE applied (place bigserial PRIMARY KEY, number bigint NOT NULL)",
-    "INSERT INTO applied (number) VALUES ($1)"
+    batches_on_postgres,
+    "CREATE TABLE applied (place bigserial PRIMARY KEY, number bigint NOT NULL, batch_size bigint)",
+    "INSERT INTO applied (number, batch_size) VALUES ($1, $2)"
 );
 store!(
     MySql,
     on_mysql,
-    "CREATE TABLE applied (place bigint AUTO_INCREMENT PRIMARY KEY, number bigint NOT NULL)",
-    "INSERT INTO applied (number) VALUES (?)"
+    batches_on_mysql,
+    "CREATE TABLE applied (place bigint AUTO_INCREMENT PRIMARY KEY, number bigint NOT NULL, batch_size bigint)",
+    "INSERT INTO applied (number, batch_size) VALUES (?, ?)"
 );
 
 /// One run through a topology.
@@ -188,6 +230,17 @@ impl<DB: Store> Trial<DB> {
         let direct = change().await;
         self.tenant.assign(&direct).unwrap();
         *self.shared.direct.lock().unwrap() = direct;
+    }
+
+    /// Waits until the producer has written several more events for each key.
+    pub(crate) async fn builds_a_backlog(&self) {
+        let sent = || self.shared.sent.load(Ordering::SeqCst);
+        let due = sent() + 5 * KEYS;
+        until("a backlog", async || sent() >= due).await;
+    }
+
+    pub(crate) async fn assert_batches_were_shared(&self) {
+        assert!(DB::largest_batch(&self.shared.direct()).await > 1);
     }
 
     /// Waits until a service says that it is unhealthy, and returns its health as text.

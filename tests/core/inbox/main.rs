@@ -11,6 +11,7 @@
 mod postgres {
     type Db = sqlx::Postgres;
     const SERIAL: &str = "bigserial PRIMARY KEY";
+    mod batches;
     mod contract;
     mod queue;
     mod waits;
@@ -22,6 +23,7 @@ mod postgres {
 mod mysql {
     type Db = sqlx::MySql;
     const SERIAL: &str = "bigint AUTO_INCREMENT PRIMARY KEY";
+    mod batches;
     mod contract;
     mod queue;
     mod waits;
@@ -33,6 +35,7 @@ mod mysql {
 mod sqlite {
     type Db = sqlx::Sqlite;
     const SERIAL: &str = "integer PRIMARY KEY";
+    mod batches;
     mod contract;
     mod queue;
     mod waits;

@@ -45,6 +45,15 @@ impl Script {
         self.faults.lock().unwrap().clear();
     }
 
+    pub(super) fn fix_only(&self, calls: &str) {
+        self.faults.lock().unwrap().retain(|it| it.0 != calls);
+    }
+
+    /// Records this text for [`count`](Self::count).
+    pub(super) fn note(&self, text: &str) {
+        self.calls.lock().unwrap().push(text.to_owned());
+    }
+
     pub(super) fn count(&self, start: &str) -> usize {
         let calls = self.calls.lock().unwrap();
         calls.iter().filter(|call| call.starts_with(start)).count()
@@ -56,7 +65,7 @@ impl Script {
     }
 
     pub(super) async fn perform(&self, tx: &mut Tx<'_, Db>, call: String) -> anyhow::Result<()> {
-        self.calls.lock().unwrap().push(call.clone());
+        self.note(&call);
         while let Some(Fault::Hang) = self.fault(&call) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }

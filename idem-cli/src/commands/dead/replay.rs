@@ -31,7 +31,7 @@ struct Document<'g> {
     outcome: Outcome,
 }
 
-const WORKER: &str = "Nothing is replayed unless your program runs a `Service` or `idem::DeadLetters::worker`.\n`idem \
+const WORKER: &str = "Your program's `Service` or `idem::DeadLetters::worker` replays marked dead letters.\n`idem \
     dead groups --state replay` shows what is still pending.";
 
 const NAME_A_FILE: &str = "name a file with the corrected payload, or `-` for stdin";

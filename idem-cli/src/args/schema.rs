@@ -1,0 +1,43 @@
+//! The arguments of `idem schema`.
+
+use clap::Args;
+
+/// Which SQL to print instead of that for the claims table.
+#[derive(Debug, Args)]
+#[group(multiple = false)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a flag")]
+pub(crate) struct SchemaArgs {
+    /// Every table that a `Service` can use, including the claims table
+    #[arg(long)]
+    pub(crate) service: bool,
+    /// The claims table that is partitioned by day (PostgreSQL)
+    #[arg(long)]
+    pub(crate) by_day: bool,
+    /// The statements that upgrade an older table
+    #[arg(long)]
+    pub(crate) upgrade: bool,
+    /// The table that `prune --archive-table` moves claims to
+    #[arg(long)]
+    pub(crate) archive: bool,
+    /// The tables for attempts, dead letters and effects
+    #[arg(long)]
+    pub(crate) letters: bool,
+    /// The outbox tables
+    #[arg(long)]
+    pub(crate) outbox: bool,
+    /// The optional table that records operators' actions
+    #[arg(long)]
+    pub(crate) history: bool,
+    /// The inbox table
+    #[arg(long)]
+    pub(crate) inbox: bool,
+    /// The optional tables that track the progress of replays and drops
+    #[arg(long)]
+    pub(crate) jobs: bool,
+    /// The optional table for the last errors of messages that are being retried
+    #[arg(long)]
+    pub(crate) errors: bool,
+    /// The optional tables that a service's replicas use to discover each other
+    #[arg(long)]
+    pub(crate) replicas: bool,
+}
