@@ -125,7 +125,7 @@ impl Progress {
         }
         if let Some((entry, followers)) = state.blocker(stall_after) {
             let reason = format!(
-                "{followers} with the same key are waiting behind a message that {}",
+                "a backlog of {followers} with the same key is waiting behind a message that {}",
                 entry.describe()
             );
             return Some(condition(reason, entry.leading));

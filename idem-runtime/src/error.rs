@@ -35,10 +35,10 @@ use crate::message::time::day::{Day, InvalidTime};
 use crate::message::value::InvalidValue;
 use crate::message::version::InvalidVersion;
 
-/// The error returned when a delivery has no [`Outcome`](crate::Outcome). Nothing was applied, so do not acknowledge the
-/// message. There are two cases in which something may have been applied. After [`CommitUnknown`](Error::CommitUnknown),
-/// the commit may have succeeded, and the next delivery finds out. After [`TransactionLost`](Error::TransactionLost), the
-/// handler itself may have committed something.
+/// The error returned when a delivery has no [`Outcome`](crate::Outcome). This delivery applied nothing, so do not
+/// acknowledge the message. There are two cases in which it may have applied something. After
+/// [`CommitUnknown`](Error::CommitUnknown), the commit may have succeeded, and the next delivery finds out. After
+/// [`TransactionLost`](Error::TransactionLost), the handler itself may have committed something.
 ///
 /// [`is_transient`](Error::is_transient) says whether to let the broker redeliver the message or to send it to the dead
 /// letters.
@@ -97,7 +97,7 @@ pub enum Error {
     GivenUp {
         /// How many attempts were counted before the message was dead-lettered.
         attempts: u32,
-        /// When the first attempt was made, by the database's clock.
+        /// When the first of those attempts was counted, by the database's clock.
         first_at: std::time::SystemTime,
         /// Whether its dead letter has been dropped or archived.
         is_discarded: bool,

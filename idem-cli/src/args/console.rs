@@ -8,8 +8,8 @@ use clap::Args;
 pub(crate) struct ConsoleArgs {
     /// The address and port to listen on; port 0 lets the system choose
     ///
-    /// A non-loopback address requires --token. The console speaks plain HTTP, so put a proxy with TLS in front of it, or
-    /// reach it through a tunnel.
+    /// A non-loopback address requires a token of your own, from --token or its environment variable. The console
+    /// speaks plain HTTP, so put a proxy with TLS in front of it, or reach it through a tunnel.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:4336")]
     pub(crate) listen: SocketAddr,
 

@@ -95,7 +95,7 @@ pub(crate) enum EffectStatus {
     Unanswered,
     /// The effect may have happened, and cannot safely be retried
     Uncertain,
-    /// The effect may have happened, and cannot be retried because the provider may have forgotten the key
+    /// The effect may have happened, and cannot safely be retried because the provider may have forgotten the key
     TooOld,
     /// The effect happened, but its message has not been processed
     Stranded,

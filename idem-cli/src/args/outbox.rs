@@ -43,7 +43,7 @@ pub(crate) enum OutboxAction {
         payload: bool,
     },
 
-    /// Retry refused and dead-lettered events, and reset their attempts
+    /// Have a relay retry refused and dead-lettered events, and reset their attempts
     ///
     /// This also resets the age of these events and of the events queued behind them. If an event was too old and has been
     /// sent before, a receiver that has pruned its claim applies it again.

@@ -94,8 +94,8 @@ async fn find<DB: Backend>(database: &Database<DB>, args: &PauseArgs) -> Result<
         ))
     };
     let remedy = match &choices.iter().map(choice).collect::<Vec<_>>()[..] {
-        [] => "start the service first; a service only reports its consumers if `idem migrate --letters` has created \
-             its tables"
+        [] => "start the service first; a service only reports its consumers if it has the tables that \
+             `idem migrate --letters` creates"
             .to_owned(),
         choices => format!("choose from {}", text::list(choices)),
     };

@@ -49,8 +49,8 @@ pub(super) fn check(args: &PruneArgs) -> Result<(), Failure> {
 
 const RIGHTS: &str = "SELECT and DELETE on processed_messages, and UPDATE to lock the rows that it removes; with \
     --archive-table, also SELECT and INSERT on processed_messages_archive (or permission to create it); with daily \
-    partitions, also its ownership; with side tables, also SELECT, UPDATE and DELETE on idem_attempts, \
-    idem_dead_letters and idem_effects";
+    partitions, also ownership of processed_messages_by_day; with side tables, also SELECT, UPDATE and DELETE on \
+    idem_attempts, idem_dead_letters and idem_effects";
 
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &PruneArgs) -> Result<Report, Failure> {
     let shape = database.require_claims().await?;

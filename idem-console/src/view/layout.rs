@@ -93,7 +93,7 @@ fn notice(visit: &Visit) -> Option<String> {
         "resumed" => "The consumer is resumed.".to_owned(),
         "all-paused" => "Every replica pauses within five seconds. Running deliveries still finish.".to_owned(),
         "all-resumed" => "Every replica resumes within a few seconds.".to_owned(),
-        "all-dismissed" => "The stopped processes were dismissed.".to_owned(),
+        "all-dismissed" => "The stopped and silent processes were dismissed.".to_owned(),
         "settled" => "The effect is settled.".to_owned(),
         "erased" => "The data is erased.".to_owned(),
         "retried" => format!("{changed} will be retried immediately."),

@@ -4,7 +4,7 @@
 pub trait SideQueries {
     /// The expressions on a letter's headers. Statements reach them through the database's `Syntax`.
     const HEADERS: HeaderSql;
-    /// A query that has a row if the claims table by day exists. `None` if the database cannot have that table.
+    /// A query that has a row if the partitioned claims table exists. `None` if the database cannot have that table.
     const FIND_CLAIMS_BY_DAY: Option<&str>;
     /// A condition that the ledger exists and may be read. `None` if finding the table is enough.
     const MAY_READ_LEDGER: Option<&str>;

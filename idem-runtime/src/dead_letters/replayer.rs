@@ -47,7 +47,7 @@ use crate::verdict::received::Received;
 /// | a handler before the letter's own is not known to be done | That handler is refused with `LetterError::OtherMessage`, because the payload or the closure may be the wrong one. Replay with a closure that calls the letter's own handler first. |
 /// | the letter is older than a later handler's `retain` less its `redelivery` | That handler is refused with `LetterError::Forgotten`, because another delivery may have run it. Declare `retain` on the handler: a window that only the pruner is given cannot be checked. |
 /// | the closure went on after `GivenUp`, or ran handlers at once | A later handler may well have run. If it has no claim and declares no `retain`, it is refused once the letter is an hour old. |
-/// | two handlers have both dead-lettered it | Each has a letter. The first fails with `GivenUp` until the second is replayed; mark it again then. |
+/// | two handlers have both dead-lettered the message | Each has a letter. The first fails with `GivenUp` until the second is replayed; mark it again then. |
 /// | the letter is dropped, or expires | No handler that has yet to run takes effect. |
 #[must_use = "a worker does nothing until it is run"]
 pub struct Replayer<'h, DB: Backend> {

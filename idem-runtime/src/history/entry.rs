@@ -86,7 +86,7 @@ impl Record {
             Action::DropMessage => "dropped the message from the inbox".to_owned(),
             Action::Pause => format!("paused `{consumer}`"),
             Action::Resume => format!("resumed `{consumer}`"),
-            Action::Dismiss => "dismissed the stopped processes".to_owned(),
+            Action::Dismiss => "dismissed the stopped and silent processes".to_owned(),
             Action::Forget => "removed the claim".to_owned(),
             Action::Erase => "erased the message's data".to_owned(),
             Action::Other => "made a change that only a newer release knows".to_owned(),

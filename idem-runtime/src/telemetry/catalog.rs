@@ -43,7 +43,7 @@ catalog! {
         "Deliveries under `coalesce` that ran alone because a group could have changed their results.";
 
     VERDICTS = Counter("idem.verdicts", Count, ["consumer", "verdict", "reason"])
-        "Verdicts on deliveries, by kind.";
+        "Verdicts that were requested for deliveries.";
     ATTEMPTS = Counter("idem.attempts", Count, ["consumer", "kind"])
         "Attempts that failed, were given back, ran alone after a crash, or could not be recorded.";
     BREAKER_OPEN = Gauge("idem.breaker.open", Count, ["consumer"])

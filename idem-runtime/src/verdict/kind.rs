@@ -47,8 +47,8 @@ pub enum Reason {
     GivenUp,
     /// The message failed, and has attempts left.
     Failed,
-    /// Another delivery of the message is in progress, or has stored a fingerprint that only a newer release can compare.
-    /// This does not count as an attempt.
+    /// The delivery conflicts with another one, which may be of a different message, as in a deadlock. Or another
+    /// delivery has stored a fingerprint that only a newer release can compare. This does not count as an attempt.
     InFlight,
     /// Earlier versions are still to come (`gapless`). This does not count as an attempt.
     Early,

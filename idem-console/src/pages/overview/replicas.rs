@@ -103,7 +103,7 @@ pub(super) fn processes(visit: &Visit, replicas: &Replicas) -> Markup {
                 h2 { "Processes" }
                 span.faint { (replicas.live().count()) " running" }
                 @if has_gone && visit.may_change() {
-                    span.end { (post_button(&visit.url("/dismiss"), &Params::default(), "small", "Dismiss stopped processes")) }
+                    span.end { (post_button(&visit.url("/dismiss"), &Params::default(), "small", "Dismiss stopped and silent processes")) }
                 }
             }
             @if !first.is_empty() { ul.rows { @for process in first { (self::process(visit, process)) } } }
