@@ -170,7 +170,7 @@ async fn of_letters<DB: Backend>(letters: &DeadLetters<DB>, backlogs: &[Backlog]
         let (kind, what) = if letters.has_active_worker().await? {
             ("marked_letters", what)
         } else {
-            ("no_replayer", format!("{what}, but no replayer is running"))
+            ("no_replayer", format!("{what}, but no replayer has started on any yet"))
         };
         let concern = Concern::new(kind, what, START_A_REPLAYER).counting(marked, more_are_marked);
         concerns.push(concern.shown_by(

@@ -108,7 +108,7 @@ impl Consumer {
         }
     }
 
-    /// Which messages run one after the other. Default: [`Order::Key`] on Kafka and on a FIFO queue of SQS,
+    /// Which messages run one after the other. Default: by key on Kafka, on a FIFO queue of SQS and in the inbox,
     /// otherwise [`Order::Any`].
     pub fn order(mut self, order: Order) -> Self {
         self.reader.order = order;

@@ -77,7 +77,9 @@ async fn a_replay_shows_its_progress_and_says_if_no_replayer_runs() {
     site.wait_for(job, "No replayer")
         .await
         .has(200, &["0 of 3 dead letters", "500 a second"]);
-    site.get("/letters").await.has(200, &["no replayer is running"]);
+    site.get("/letters")
+        .await
+        .has(200, &["no replayer has started on any yet"]);
     site.wait_for("/", "3 dead letters marked for replay, but no replayer")
         .await;
 

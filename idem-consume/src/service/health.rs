@@ -79,8 +79,8 @@ pub struct Part {
 }
 
 impl Health {
-    /// Whether the service has started, is not stopping, and has no stalled part. Use this for readiness and alerts, not
-    /// for liveness: a restart ends no outage.
+    /// Whether the service has started, is not stopping, and has no stalled part. Use this for alerts, and for the
+    /// readiness of a process that answers no requests. Do not use it for liveness: a restart ends no outage.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
         self.parts.iter().all(|part| part.stall.is_none())

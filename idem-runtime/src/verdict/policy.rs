@@ -184,6 +184,8 @@ impl Policy {
     }
 
     /// The first delay, which doubles with each attempt up to `longest`. Default: 1 second and 5 minutes.
+    ///
+    /// This replaces the whole schedule of [`patient`](Self::patient), whose delays grow eightfold.
     pub fn backoff(mut self, first: Duration, longest: Duration) -> Self {
         self.first_delay = first;
         self.longest_delay = longest;

@@ -188,7 +188,7 @@ fn warnings(visit: &Visit, job: &Job, progress: &JobProgress, lacks_replayer: bo
             (banner(Tone::Warn, &format!("No replayer is finishing these dead letters. Check that their consumer is \
                 not paused. {START_A_REPLAYER}")))
         } @else if lacks_replayer {
-            (banner(Tone::Info, "No replayer is running yet. Waiting for one to pick up the dead letters…"))
+            (banner(Tone::Info, "No replayer has started on these dead letters yet. Waiting…"))
         }
         @if progress.out_of_turn > 0 {
             @let letters = count(progress.out_of_turn, "dead letter");

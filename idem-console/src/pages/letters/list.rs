@@ -46,7 +46,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let body = html! {
         (heading(None, &title, &html! { @if total > 0 { (all_that_match(visit, &fields)) } }))
         @if lacks_replayer {
-            (banner(Tone::Warn, &format!("Dead letters are marked for replay, but no replayer is running. {START_A_REPLAYER}")))
+            (banner(Tone::Warn, &format!("Dead letters are marked for replay, but no replayer has started on any yet. {START_A_REPLAYER}")))
         }
         (job::banners(visit, &jobs))
         (filters(visit, &fields, &consumers))

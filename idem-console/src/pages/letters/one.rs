@@ -44,7 +44,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
     let title = html! { "Dead letter #" (id) " " (rows::state(rows::letter_state(letter.state))) };
     let body = html! {
         (heading(Some((visit.url("/letters"), "Dead letters")), &title, &buttons(visit, letter, &replay)))
-        @if lacks_replayer { (banner(Tone::Warn, &format!("No replayer is running. {START_A_REPLAYER}"))) }
+        @if lacks_replayer { (banner(Tone::Warn, &format!("No replayer has started on it yet. {START_A_REPLAYER}"))) }
         div.columns {
             div {
                 (error_card(visit, &letter.error))
