@@ -222,7 +222,7 @@ async fn silent_connections<P: Pair>() {
     deployment.recovers_on_the_replica("silent connections").await;
 }
 
-/// The connections go silent while batches are in their bodies, and later messages of their keys are queued behind them.
+/// The connections go silent while a batch handler is in its body, and a backlog waits to form the next batches.
 async fn batches<P: Pair>() {
     let deployment = Deployment::<P>::start_with(5, P::DB::route_batches).await;
     deployment.hold_handlers(1).await;
