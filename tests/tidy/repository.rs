@@ -99,12 +99,10 @@ fn versions_agree() {
         let pinned = format!("{ours} = {{ version = \"={version}\"");
         assert!(read("Cargo.toml").contains(&pinned), "{pinned}");
     }
-    // Until the first release, the changelog names no version.
     let changelog = read("CHANGELOG.md");
     let headings = changelog.lines().filter_map(|line| line.strip_prefix("## ["));
     let mut names = headings.filter_map(|heading| heading.split(']').next());
-    assert_eq!(names.next(), Some("Unreleased"));
-    assert_eq!(names.next().unwrap_or("0.1.0"), version);
+    assert_eq!(names.next(), Some(version), "the changelog starts with this version");
 }
 
 /// Cargo builds one version of each compatible range, so a cap makes it refuse programs that need a newer one.
