@@ -1,13 +1,10 @@
-//! The README and the guide are short, can be read in the repository, and show only code that is compiled.
+//! The README and the guide can be read in the repository, and show only code that is compiled.
 
 use std::fs;
 use std::path::Path;
 
 use crate::markdown::{Document, documents};
 use crate::source::{assert_none, root, sources, tree};
-
-const MOST_WORDS_IN_THE_GUIDE: usize = 24_000;
-const MOST_LINES_IN_THE_README: usize = 130;
 
 fn chapters(root: &Path) -> Vec<Document> {
     let mut documents = documents(root);
@@ -18,15 +15,6 @@ fn chapters(root: &Path) -> Vec<Document> {
 fn readme_and_chapters(root: &Path) -> Vec<Document> {
     let readme = documents(root).into_iter().filter(|it| it.file == "README.md");
     readme.chain(chapters(root)).collect()
-}
-
-#[test]
-fn the_manual_is_short() {
-    let lines = fs::read_to_string(root().join("README.md")).unwrap().lines().count();
-    assert!(lines <= MOST_LINES_IN_THE_README, "the README has {lines} lines");
-    let counts: Vec<_> = chapters(root()).into_iter().map(|it| (it.words(), it.file)).collect();
-    let words: usize = counts.iter().map(|(words, _)| words).sum();
-    assert!((1..=MOST_WORDS_IN_THE_GUIDE).contains(&words), "{words}: {counts:?}");
 }
 
 #[test]

@@ -66,10 +66,4 @@ impl Document {
         };
         headings.map(anchor).collect()
     }
-
-    /// The number of words outside the blocks of code, tables included.
-    pub(crate) fn words(&self) -> usize {
-        let words = self.prose.split_whitespace();
-        words.filter(|word| word.contains(char::is_alphanumeric)).count()
-    }
 }

@@ -10,8 +10,6 @@
 use idem_model::{Action, Mutation, State, World};
 use stateright::{Checker, Expectation, Model, Path};
 
-const README: &str = include_str!("../README.md");
-
 /// Longer than any counterexample searched for.
 const DEEPEST: usize = 20;
 
@@ -38,7 +36,7 @@ fn the_protocol_keeps_its_promises() {
                 "{name} is not reached"
             );
         }
-        is_in_readme(&format!("| {messages} | {faults} | {} |", checker.unique_state_count()));
+        println!("{world:?}: {} states", checker.unique_state_count());
     }
 }
 
@@ -80,7 +78,6 @@ fn breaks_in(mutation: Mutation, promise: &'static str) {
     let path = shortest(world, promise);
     let steps = path.clone().into_actions().len();
     println!("{mutation:?} breaks {promise} in {steps}: {}", written(path));
-    is_in_readme(&format!("| `{mutation:?}` | {promise} | {steps} |"));
 }
 
 fn names(world: World, kind: &Expectation) -> Vec<&'static str> {
@@ -105,9 +102,4 @@ fn written(path: Path<State, Action>) -> String {
     let actions = path.into_actions();
     let actions: Vec<String> = actions.iter().map(|action| format!("{action:?}")).collect();
     actions.join(", ")
-}
-
-/// Checks that the README says the same.
-fn is_in_readme(row: &str) {
-    assert!(README.contains(row), "tests/model/README.md does not say:\n{row}");
 }

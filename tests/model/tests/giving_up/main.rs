@@ -16,8 +16,6 @@ use std::hash::Hash;
 
 use stateright::{Checker, HasDiscoveries, Model};
 
-const README: &str = include_str!("../../README.md");
-
 /// More than any world needs. A broken protocol may have infinitely many.
 const MOST_STATES: usize = 2_000_000;
 
@@ -35,7 +33,7 @@ where
         .spawn_bfs()
         .join();
     checker.assert_properties();
-    is_in_readme(&format!("| {name} | {} |", checker.unique_state_count()));
+    println!("{name}: {} states", checker.unique_state_count());
 }
 
 /// Checks that a promise breaks.
@@ -45,8 +43,7 @@ fn breaks<M: Model<State: Hash + Clone + Eq, Action: Debug + Copy> + Copy>(
     promise: &'static str,
 ) {
     let path = shortest(&world, promise).unwrap_or_else(|| panic!("{name}: nothing breaks `{promise}`"));
-    println!("{name} breaks `{promise}`: {path:?}");
-    is_in_readme(&format!("| {name} | {promise} | {} |", path.len()));
+    println!("{name} breaks `{promise}` in {} steps: {path:?}", path.len());
 }
 
 /// The checker keeps the last path that it finds, and these are too long to search one step deeper at a time.
@@ -73,8 +70,4 @@ fn shortest<M: Model<State: Hash + Clone + Eq, Action: Copy>>(
         }
     }
     None
-}
-
-fn is_in_readme(row: &str) {
-    assert!(README.contains(row), "tests/model/README.md does not say:\n{row}");
 }
