@@ -1,5 +1,13 @@
 //! The public builder of a consumer, which checks its settings and starts the loop.
 
+pub(crate) mod control;
+pub(crate) mod doctor;
+pub(crate) mod hazards;
+pub(crate) mod meters;
+pub(crate) mod progress;
+pub(crate) mod run;
+pub(crate) mod stop;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,23 +21,22 @@ use idem::{Backend, BatchOutcome, DeadLetters, Policy};
 use sqlx::Pool;
 use tokio::task::JoinSet;
 
-use crate::admission::{Gate, Limit};
-use crate::broker::Broker;
-use crate::budget::Budget;
-use crate::calls::{Route, always};
-use crate::control::{Control, Status};
+use crate::brokers::Broker;
+use crate::brokers::budget::Budget;
+use crate::consumer::control::{Control, Status};
+use crate::consumer::doctor::{Finding, RedeliveryInfo};
+use crate::consumer::run::Runner;
+use crate::delivery::admission::{Gate, Limit};
+use crate::delivery::calls::{Route, always};
+use crate::delivery::handler::{self, Handler};
+use crate::delivery::settlement::{DEADLINE, Settlement};
 use crate::delivery::{LONG_WAIT, Shared};
-use crate::doctor::{self, Finding, RedeliveryInfo};
 use crate::error::Error;
-use crate::handler::{self, Handler};
-use crate::hazards;
-use crate::id::{Id, Order};
-use crate::message::Message;
-use crate::reader::Reader;
-use crate::run::Runner;
-use crate::settlement::{DEADLINE, Settlement};
 #[cfg(feature = "service")]
-use crate::waits::Waiting;
+use crate::inbox::waits::Waiting;
+use crate::message::Message;
+use crate::message::id::{Id, Order};
+use crate::message::reader::Reader;
 
 /// The loop that takes messages from a broker to a handler, and each verdict back.
 ///

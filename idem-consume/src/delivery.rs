@@ -1,8 +1,16 @@
 //! One message, from its arrival until the broker may forget it, or has it back.
 
+pub(crate) mod admission;
 mod call;
+pub(crate) mod calls;
+pub(crate) mod handler;
 #[cfg(feature = "service")]
 mod handover;
+pub(crate) mod lanes;
+#[cfg(feature = "opentelemetry")]
+pub(crate) mod otel;
+pub(crate) mod place;
+pub(crate) mod settlement;
 #[cfg(feature = "service")]
 mod waiting;
 
@@ -16,16 +24,16 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::admission::{Call, Gate, LONGEST_PAUSE, Permits, next_pause};
-use crate::broker::{Incoming, Letter};
-use crate::calls::{HandlerCall, Obstacle, Route, Unstored};
+use crate::brokers::{Incoming, Letter};
+use crate::consumer::progress::{Phase, Tracked};
+use crate::delivery::admission::{Call, Gate, LONGEST_PAUSE, Permits, next_pause};
+use crate::delivery::calls::{HandlerCall, Obstacle, Route, Unstored};
+use crate::delivery::handler::Judged;
+use crate::delivery::lanes::KeyPermit;
+use crate::delivery::settlement::{Settlement, Upstream};
 use crate::error::{Error, describe};
-use crate::handler::Judged;
-use crate::lanes::KeyPermit;
-use crate::origin;
-use crate::progress::{Phase, Tracked};
-use crate::reader::Opened;
-use crate::settlement::{Settlement, Upstream};
+use crate::message::origin;
+use crate::message::reader::Opened;
 
 /// From this length on, a message spends its wait at the broker, although the broker counts that as a delivery.
 pub(crate) const LONG_WAIT: Duration = Duration::from_secs(10);
@@ -47,10 +55,10 @@ pub(crate) struct Shared<DB: Backend> {
     pub(crate) long_wait: Duration,
     /// Set by a service, for a consumer with an inbox.
     #[cfg(feature = "service")]
-    pub(crate) waits: std::sync::OnceLock<Arc<crate::waits::Waits<DB>>>,
+    pub(crate) waits: std::sync::OnceLock<Arc<crate::inbox::waits::Waits<DB>>>,
     /// Set by a service.
     #[cfg(feature = "service")]
-    pub(crate) peers: std::sync::OnceLock<Arc<crate::peers::Peers>>,
+    pub(crate) peers: std::sync::OnceLock<Arc<crate::replicas::Peers>>,
 }
 
 /// Settles the message, unless it is cancelled first. The message keeps its key's permit until then.

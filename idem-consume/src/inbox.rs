@@ -25,7 +25,9 @@
 //! }
 //! ```
 
+pub(crate) mod batching;
 pub(crate) mod session;
+pub(crate) mod waits;
 #[cfg(feature = "webhooks")]
 mod webhook;
 
@@ -38,15 +40,15 @@ use idem::inbox::{NewRow, Queue};
 use idem::outbox::{Outgoing, PublishError, Publisher};
 use sqlx::Pool;
 
-use crate::batching::Batches;
 use crate::consumer::{Consumer, address};
-use crate::id::Id;
+use crate::inbox::batching::Batches;
 #[doc(hidden)]
 pub use crate::inbox::session::Source;
+pub use crate::inbox::waits::Waiting;
 #[cfg(feature = "webhooks")]
 pub use crate::inbox::webhook::{Rejection, Verified, Webhook};
-use crate::pattern::Pattern;
-pub use crate::waits::Waiting;
+use crate::message::id::Id;
+use crate::message::pattern::Pattern;
 
 /// A named queue in the table `idem_inbox`. Any number of processes share it, and each key's messages keep their order.
 ///

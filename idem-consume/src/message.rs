@@ -1,5 +1,11 @@
 //! The message that the consumer's closure gets, from the broker or from a dead letter.
 
+pub(crate) mod id;
+pub(crate) mod origin;
+#[cfg(feature = "service")]
+pub(crate) mod pattern;
+pub(crate) mod reader;
+
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -10,9 +16,8 @@ use idem::failures::{ID_HEADER, On, ReceivedSource as _, Replaying};
 use idem::{Backend, Received};
 use sqlx::Pool;
 
-use crate::id::Id;
-use crate::origin;
-use crate::reader::Opened;
+use crate::message::id::Id;
+use crate::message::reader::Opened;
 
 /// One delivery of a message. It derefs to its [`Received`], which has the payload, `json()`, the headers, the number
 /// of the attempt, and whether this is a redelivery.

@@ -33,6 +33,9 @@
 //! # }
 //! ```
 
+#[cfg(test)]
+mod simulation;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -41,8 +44,8 @@ use std::time::SystemTime;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use crate::broker::{Broker, Capabilities, Incoming, Letter, Origin, Session, SessionOptions, Settle};
-use crate::doctor::RedeliveryInfo;
+use crate::brokers::{Broker, Capabilities, Incoming, Letter, Origin, Session, SessionOptions, Settle};
+use crate::consumer::doctor::RedeliveryInfo;
 use crate::error::Error;
 
 pub(crate) const SYSTEM: &str = "in_memory";

@@ -74,7 +74,9 @@ fn address(link: &str, folder: &str, read_file: ReadFile<'_>) -> io::Result<Opti
         ["guide", "src", name] => Some(format!("mod@crate::chapters::{}{anchor}", name.trim_end_matches(".md"))),
         ["README.md"] => Some(format!("mod@crate{anchor}")),
         ["src", "limits.md"] => Some(format!("mod@crate::limits{anchor}")),
-        ["idem-consume", "src", name] => Some(format!("{CONSUMERS}/{}/index.html", name.trim_end_matches(".rs"))),
+        ["idem-consume", "src", "brokers", name] => {
+            Some(format!("{CONSUMERS}/{}/index.html", name.trim_end_matches(".rs")))
+        }
         ["examples", ..] => Some(format!("{EXAMPLES}/{}", parts[1..].join("/"))),
         ["guide", "programs", ..] | ["monitoring", ..] | ["CHANGELOG.md"] => Some(format!("{LIBRARY}/{file}")),
         _ => None,

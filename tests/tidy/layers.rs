@@ -2,12 +2,13 @@
 //! code does not import a database's module.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
-use crate::imports::{Crate, Import};
+use crate::imports::{Crate, Import, Location};
 use crate::source::{assert_none, root, tree};
 
-/// The top-level modules of each crate, lowest first. A module imports only from the entries before its own, so modules
-/// that share an entry do not import each other.
+/// The modules of each crate, lowest first. A module imports only from the entries before its own, so modules that share
+/// an entry do not import each other. A submodule belongs to its parent, unless it is listed itself.
 #[rustfmt::skip]
 const LAYERS: [(&str, &[&str]); 9] = [
     ("idem-runtime", &[
@@ -57,26 +58,23 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "kafka nats rabbitmq redis",
     ]),
     ("idem-consume", &[
-        "error log meters pattern progress stop budget",
-        "batching",
-        "admission lanes",
-        "doctor",
-        "control place",
-        "peers",
-        "broker waits",
-        "origin",
-        "id",
-        "reader",
-        "hazards message",
-        "handler",
-        "calls otel",
-        "settlement",
+        "error log consumer/meters message/pattern consumer/progress consumer/stop brokers/budget",
+        "inbox/batching",
+        "delivery/admission delivery/lanes",
+        "consumer/doctor",
+        "consumer/control delivery/place",
+        "replicas",
+        "brokers inbox/waits",
+        "message/origin",
+        "message/id",
+        "message/reader",
+        "consumer/hazards message",
         "delivery",
-        "run",
+        "consumer/run",
         "consumer",
-        "ack_deadline",
-        "custom inbox kafka nats rabbitmq redis sqs testing simulation",
-        "contract service",
+        "brokers/ack_deadline",
+        "brokers/custom brokers/kafka brokers/nats brokers/rabbitmq brokers/redis brokers/sqs inbox testing",
+        "brokers/contract service",
     ]),
     ("idem-outbox", &[
         "headers reconnecting",
@@ -213,10 +211,18 @@ fn a_cycle_is_found_however_it_is_written() {
     }
 }
 
+/// The innermost listed module that contains the file, or else its top-level module.
+fn unit<'a>(file: &'a Location, layers: &[&'a str]) -> &'a str {
+    let path = Path::new(file.file.trim_end_matches(".rs"));
+    let listed = layers.iter().flat_map(|layer| layer.split(' '));
+    let containing = listed.filter(|module| path.starts_with(module));
+    containing.max_by_key(|module| module.len()).unwrap_or(&file.top)
+}
+
 /// The imports that do not point to a lower layer, and the differences between the list and the crate's modules.
 fn against_the_layers(krate: &Crate, layers: &[&str]) -> Vec<String> {
     let (mut ranks, mut found) = (BTreeMap::new(), Vec::new());
-    let modules: BTreeSet<&str> = krate.files().map(|file| file.top.as_str()).collect();
+    let modules: BTreeSet<&str> = krate.files().map(|file| unit(file, layers)).collect();
     for (rank, layer) in layers.iter().enumerate() {
         for module in layer.split(' ') {
             if ranks.insert(module, rank).is_some() {
@@ -229,7 +235,7 @@ fn against_the_layers(krate: &Crate, layers: &[&str]) -> Vec<String> {
     let unlisted = modules.iter().filter(|it| !it.is_empty() && !ranks.contains_key(*it));
     found.extend(unlisted.map(|module| format!("`{module}` is not listed")));
     for import in governed(krate) {
-        let (from, to) = (import.from.top.as_str(), import.to.top.as_str());
+        let (from, to) = (unit(&import.from, layers), unit(&import.to, layers));
         if from != to && ranks.get(from).is_some_and(|own| ranks.get(to) >= Some(own)) {
             found.push(import.to_string());
         }
@@ -260,6 +266,8 @@ fn every_violation_of_the_layers_is_named() {
     assert_eq!(check(&["high", "low"]), [""; 0]);
     assert_eq!(check(&["low", "high"]), [upward]);
     assert_eq!(check(&["high low"]), [upward]);
+    assert_eq!(check(&["low", "high", "low/part"]), [""; 0]);
+    assert_eq!(check(&["low/part", "high", "low"]), [upward]);
     assert_eq!(
         check(&["gone", "low", "low"]),
         [

@@ -131,10 +131,10 @@ fn the_guide_shows_the_table_that_migrate_creates() {
 fn every_example_is_run_and_named() {
     let packages = packages();
     let targets = package(&packages, "idem-examples")["targets"].as_array().unwrap();
-    let suite = sources(&root().join("tests/examples"))
+    let suite = sources(&root().join("tests/docs/examples"))
         .into_iter()
         .map(|source| source.text);
-    let tests: String = suite.chain([read("tests/brokers/examples.rs")]).collect();
+    let tests: String = suite.chain([read("tests/integrations/brokers/examples.rs")]).collect();
     let documents = read("examples/README.md");
     let examples: Vec<&str> = targets.iter().map(|target| target["name"].as_str().unwrap()).collect();
     assert!(examples.len() >= 4, "{examples:?}");

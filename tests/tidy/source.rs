@@ -37,7 +37,7 @@ pub(crate) fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_string_lossy();
-        if path.is_dir() && name != "target" && !name.starts_with('.') {
+        if path.is_dir() && name != "target" && (name == ".github" || !name.starts_with('.')) {
             found.extend(files(&path, extension));
         } else if path.extension().is_some_and(|own| own == extension) {
             found.push(path);

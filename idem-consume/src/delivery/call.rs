@@ -10,15 +10,15 @@ use idem::failures::Reason;
 use idem::{Backend, Received, Verdict};
 use tokio::sync::SemaphorePermit;
 
-use crate::admission::Call;
-use crate::calls::{HandlerCall, Target, combine, queue_of};
+use crate::consumer::progress::Phase;
+use crate::delivery::admission::Call;
+use crate::delivery::calls::{HandlerCall, Target, combine, queue_of};
+use crate::delivery::handler::{Aborted, Handler, Judged};
+use crate::delivery::place::Place;
 use crate::delivery::{DEAD_LETTER, Delivery};
 use crate::error::describe;
-use crate::handler::{Aborted, Handler, Judged};
 use crate::message::Message;
-use crate::origin;
-use crate::place::Place;
-use crate::progress::Phase;
+use crate::message::origin;
 
 /// Each failure of a key withdraws all of its followers. After this many, a message waits for its turn, so that a key whose
 /// messages all fail does not cost a number of calls that grows with their square.
@@ -199,8 +199,8 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
         #[cfg(feature = "opentelemetry")]
         let judged = {
             let consumer = &self.shared.settlement.status.consumer;
-            let span = crate::otel::span(self.shared.system, consumer, Some(self.count.attempt), message);
-            crate::otel::run(span, judged, crate::otel::error_type)
+            let span = crate::delivery::otel::span(self.shared.system, consumer, Some(self.count.attempt), message);
+            crate::delivery::otel::run(span, judged, crate::delivery::otel::error_type)
         };
         #[cfg(all(feature = "tracing", not(feature = "opentelemetry")))]
         let judged = {

@@ -8,14 +8,14 @@ use idem::inbox::{NewRow, Queue, State, Wait, lane};
 use idem::{Backend, DeadLetters, Received};
 use tokio::time::{sleep, timeout};
 
-use crate::admission::next_pause;
-use crate::broker::INBOX;
-use crate::calls::{HandlerCall, Obstacle};
+use crate::brokers::INBOX;
+use crate::consumer::progress::Phase;
 use crate::delivery::Delivery;
+use crate::delivery::admission::next_pause;
+use crate::delivery::calls::{HandlerCall, Obstacle};
 use crate::error::{Error, describe};
-use crate::origin;
-use crate::peers::{Owed, Turn, View};
-use crate::progress::Phase;
+use crate::message::origin;
+use crate::replicas::{Owed, Turn, View};
 
 /// A delivery that waits this long for its process's report makes the health false.
 const PATIENCE: Duration = Duration::from_secs(3);

@@ -7,12 +7,12 @@ use idem::inbox::{NewRow, State, Wait, lane};
 use idem::{Backend, Verdict};
 use tokio::time::Instant;
 
-use crate::broker::INBOX;
-use crate::calls::{HandlerCall, Obstacle, combine};
+use crate::brokers::INBOX;
+use crate::delivery::calls::{HandlerCall, Obstacle, combine};
+use crate::delivery::handler::Judged;
 use crate::delivery::{Delivery, LONG_WAIT};
-use crate::handler::Judged;
-use crate::origin;
-use crate::waits::Waits;
+use crate::inbox::waits::Waits;
+use crate::message::origin;
 
 /// A message that waits for less than this in all stays in the process. It is also the time between two tries to store one.
 const SHORT: Duration = Duration::from_secs(1);

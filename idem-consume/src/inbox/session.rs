@@ -14,10 +14,10 @@ use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::broker::{Broker, Capabilities, INBOX, Incoming, Letter, Origin, Session, SessionOptions, Settle};
-use crate::doctor::RedeliveryInfo;
+use crate::brokers::{Broker, Capabilities, INBOX, Incoming, Letter, Origin, Session, SessionOptions, Settle};
+use crate::consumer::doctor::RedeliveryInfo;
 use crate::error::Error;
-use crate::waits::Waits;
+use crate::inbox::waits::Waits;
 
 /// The shortest pause between two searches. It doubles while nothing happens.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(2);

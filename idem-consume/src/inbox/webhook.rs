@@ -17,11 +17,11 @@ use idem::inbox::NewRow;
 use idem::{Backend, Event};
 
 use crate::error::Error;
-use crate::id::{Id, check_pointer};
 use crate::inbox::Inbox;
 use crate::inbox::webhook::senders::Sender;
 pub use crate::inbox::webhook::verified::{Rejection, Verified};
 use crate::log::announce;
+use crate::message::id::{Id, check_pointer};
 
 /// The most that a message holds, less room for its id, type and key.
 const MOST_BYTES: usize = 990_000;

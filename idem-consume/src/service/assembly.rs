@@ -10,13 +10,13 @@ use idem::delivery::Workers;
 use idem::duration::write;
 use tokio::time::timeout;
 
-use crate::admission::Limit;
+use crate::consumer::doctor::Finding;
+use crate::consumer::hazards;
 use crate::consumer::{address, share};
-use crate::doctor::Finding;
+use crate::delivery::admission::Limit;
 use crate::error::Error;
-use crate::hazards;
-use crate::id::Id;
 use crate::log::FailureLog;
+use crate::message::id::Id;
 use crate::service::builder::{Events, Settings};
 use crate::service::context::Context;
 use crate::service::envelope::Envelope;

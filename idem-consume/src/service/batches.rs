@@ -12,7 +12,7 @@ use idem::error::AsError as _;
 use idem::{Backend, Received};
 use tokio::time::{sleep, timeout};
 
-use crate::handler::guarded;
+use crate::delivery::handler::guarded;
 use crate::service::content::Content;
 use crate::service::handler::{Delivering, HandlerError, Messages, Ran, Refused};
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use idem::Backend;
 use idem::error::{AsError as _, Marked};
 
-use crate::hazards;
+use crate::consumer::hazards;
 use crate::message::Message;
-use crate::reader::Reader;
+use crate::message::reader::Reader;
 use crate::service::batches::Batcher;
 use crate::service::content::{Content, inner};
 use crate::service::handler::{Erased, HandlerError, Ran};

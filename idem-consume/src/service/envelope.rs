@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
-use crate::reader::{Opened, Opener};
+use crate::message::reader::{Opened, Opener};
 use crate::service::envelope::json::{Object, entries, identifier, member, parse, seconds};
 
 /// A wrapper around the message that handlers want. A message that is not in it becomes a dead letter.

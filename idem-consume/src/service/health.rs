@@ -6,8 +6,8 @@ use std::time::SystemTime;
 
 use idem::health::Condition;
 
-use crate::control::Control;
-use crate::doctor::Finding;
+use crate::consumer::control::Control;
+use crate::consumer::doctor::Finding;
 use crate::log::announce;
 
 pub(super) const NOT_RUNNING: &str = "the service is not running";

@@ -10,10 +10,10 @@ use idem::operator::{Claim, Operator, Table};
 use idem::{Backend, Claimed, Delivery};
 use sqlx::Pool;
 
-use crate::doctor::Finding;
+use crate::consumer::doctor::Finding;
 use crate::error::Error;
-use crate::id::Id;
-use crate::reader::Reader;
+use crate::message::id::Id;
+use crate::message::reader::Reader;
 
 const NEVER: i64 = i64::MAX;
 

@@ -14,11 +14,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::admission::next_pause;
+use crate::consumer::progress::later;
+use crate::consumer::stop::Deadline;
+use crate::delivery::admission::next_pause;
 use crate::error::{Error, describe};
-use crate::progress::later;
 use crate::service::health::{Monitor, Probe, Reporter};
-use crate::stop::Deadline;
 
 /// A loop that has failed stays unhealthy until it has run for this long, so one that keeps failing never looks healthy.
 const PROBATION: Duration = Duration::from_secs(2);
@@ -183,7 +183,7 @@ mod tests {
     use std::sync::Mutex;
 
     use super::*;
-    use crate::control::{Control, Status};
+    use crate::consumer::control::{Control, Status};
 
     /// Each loop's name, when it was told to stop, and its deadline, in seconds since the start.
     type Stops = Arc<Mutex<Vec<(&'static str, u64, u64)>>>;

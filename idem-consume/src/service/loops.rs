@@ -11,11 +11,11 @@ use idem::failures::{Holds, Replayer, Replaying};
 use idem::{Backend, DeadLetters, Pruner};
 use tokio::time::timeout_at;
 
-use crate::control::Control;
+use crate::consumer::control::Control;
 use crate::error::describe;
 use crate::log::FailureLog;
-use crate::origin;
-use crate::peers::{Peers, Turn};
+use crate::message::origin;
+use crate::replicas::{Peers, Turn};
 use crate::service::builder::{AnyRelay, Settings};
 use crate::service::context::Context;
 use crate::service::handler::HandlerError;

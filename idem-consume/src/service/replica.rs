@@ -14,10 +14,10 @@ use idem::health::Condition;
 use idem::replicas::{Knowledge, LEASE, Load, Member, Note, Part, Presence, Report};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use crate::admission::next_pause;
-use crate::control::Status;
+use crate::consumer::control::Status;
+use crate::delivery::admission::next_pause;
 use crate::error::describe;
-use crate::peers::{Peers, View};
+use crate::replicas::{Peers, View};
 use crate::service::builder::{Service, Settings};
 use crate::service::health::{Monitor, Probe};
 use crate::service::lifecycle::{Ended, Loop, Stage, Stop};

@@ -5,9 +5,9 @@ use std::fmt;
 use idem::Backend;
 
 use crate::consumer::Consumer;
-use crate::id::Id;
-use crate::pattern::Pattern;
-use crate::reader::Switch;
+use crate::message::id::Id;
+use crate::message::pattern::Pattern;
+use crate::message::reader::Switch;
 use crate::service::content::RouteBy;
 use crate::service::envelope::Envelope;
 use crate::service::envelope::json::seconds;

@@ -11,17 +11,17 @@ use idem::failures::Replaying;
 use idem::retention::{Handler as Declared, Retain};
 use idem::{Backend, Policy, Received, replicas};
 
-use crate::broker::Capabilities;
-use crate::calls::{Route, Target};
+use crate::brokers::Capabilities;
 use crate::consumer::Consumer;
+use crate::consumer::hazards::{self, Sample};
+use crate::delivery::calls::{Route, Target};
+use crate::delivery::handler::{Judged, single};
 use crate::error::Error;
-use crate::handler::{Judged, single};
-use crate::hazards::{self, Sample};
 use crate::message::Message;
-use crate::origin;
-use crate::pattern::Pattern;
-use crate::peers::Peers;
-use crate::reader::{Opened, Reader};
+use crate::message::origin;
+use crate::message::pattern::Pattern;
+use crate::message::reader::{Opened, Reader};
+use crate::replicas::Peers;
 use crate::service::batches::Batcher;
 use crate::service::content::RouteBy;
 use crate::service::context::Context;
@@ -314,8 +314,8 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
             let called = context.call(entry.declared.name, (&entry.call, None), &self.reader, &message);
             #[cfg(feature = "opentelemetry")]
             let called = {
-                let span = crate::otel::span(self.reader.system, &self.name, None, &message);
-                crate::otel::run(span, called, |result| result.is_err().then(|| "failed".to_owned()))
+                let span = crate::delivery::otel::span(self.reader.system, &self.name, None, &message);
+                crate::delivery::otel::run(span, called, |result| result.is_err().then(|| "failed".to_owned()))
             };
             result = result.and(called.await.map(drop));
         }

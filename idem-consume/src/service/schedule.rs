@@ -12,13 +12,13 @@ use jiff::{Timestamp, ZonedDateTime};
 use sqlx::Pool;
 use tokio::time::{sleep, timeout};
 
-use crate::broker::INBOX;
+use crate::brokers::INBOX;
+use crate::delivery::settlement::DEADLINE;
 use crate::error::{BoxedError, Error, describe};
 use crate::service::builder::Service;
 use crate::service::health::Probe;
 use crate::service::lifecycle::{Ended, Loop, Stop};
 use crate::service::routes::Routes;
-use crate::settlement::DEADLINE;
 
 /// The longest time for which the database's clock is not read. A suspended machine's timers are late.
 const LONGEST_SLEEP: Duration = Duration::from_mins(1);

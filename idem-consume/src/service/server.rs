@@ -14,12 +14,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::consumer::progress::later;
+use crate::consumer::stop::Deadline;
 use crate::error::Error;
 use crate::log::announce;
-use crate::progress::later;
 use crate::service::health::{Monitor, Probe};
 use crate::service::lifecycle::{Ended, Loop, Stop, time_for_work};
-use crate::stop::Deadline;
 
 /// The server's name in the health.
 pub(super) const PART: &str = "server";

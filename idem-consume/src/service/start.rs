@@ -11,12 +11,12 @@ use idem::{Backend, DeadLetters, Outbox};
 use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
 
-use crate::admission::next_pause;
+use crate::consumer::doctor;
 use crate::consumer::examine;
-use crate::doctor;
+use crate::consumer::run::Runner;
+use crate::delivery::admission::next_pause;
 use crate::error::{Error, describe};
 use crate::log::announce;
-use crate::run::Runner;
 use crate::service::builder::{Events, Settings};
 use crate::service::health::{Monitor, NO_RELAY};
 use crate::service::id_change::IdChange;

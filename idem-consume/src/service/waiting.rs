@@ -7,17 +7,17 @@ use futures_util::future::BoxFuture;
 use idem::inbox::Queue;
 use idem::{Backend, DeadLetters};
 
-use crate::budget::Budget;
-use crate::calls::Route;
-use crate::control::{Control, Status};
+use crate::brokers::budget::Budget;
+use crate::consumer::control::{Control, Status};
+use crate::consumer::run::Runner;
 use crate::delivery::Shared;
+use crate::delivery::calls::Route;
+use crate::delivery::settlement::Settlement;
 use crate::inbox::session::Source;
-use crate::peers::Peers;
-use crate::run::Runner;
+use crate::inbox::waits::{Waiting, Waits};
+use crate::replicas::Peers;
 use crate::service::health::Probe;
 use crate::service::lifecycle::{Ended, Loop, Stop};
-use crate::settlement::Settlement;
-use crate::waits::{Waiting, Waits};
 
 /// It has its own prefetch, so that copies never keep new messages out. It shares the consumer's limit, rate and pause.
 pub(super) struct WaitingLoop<DB: Backend>(Runner<DB>);

@@ -1,7 +1,7 @@
 //! One group's transaction: the claims of all members, each member's turn, the checks, and the commit.
 //!
 //! A task of its own runs it, so that no member has to be polled for the others to go on. Members learn their outcomes
-//! only at the end. After any failure nothing is committed, and each runs alone. `tests/model` has the protocol.
+//! only at the end. After any failure nothing is committed, and each runs alone. `tests/stress/model` has the protocol.
 
 use std::pin::pin;
 use std::sync::Arc;

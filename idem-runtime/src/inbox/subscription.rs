@@ -3,7 +3,7 @@
 //! Only the first row of a lane is taken. One that is found behind it is put to *sleep*: it loses its due time, so that
 //! no later search reads it. Whoever removes a row, or puts one to sleep, commits that and then looks whether the lane's
 //! first row sleeps. Of two that race, at least one sees the other's change, so no lock is needed. A periodic search
-//! wakes what a crash or an operator has left asleep. `tests/model/src/inbox.rs` checks this protocol.
+//! wakes what a crash or an operator has left asleep. `tests/stress/model/src/inbox.rs` checks this protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

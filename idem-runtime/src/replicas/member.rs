@@ -2,7 +2,7 @@
 //!
 //! What a process reads is *leased*: it may act on it until [`LEASE`] after it has sent the report. A report commits its
 //! row before it reads. So a newcomer that finds no live row knows that every later report will find its own, and one that
-//! finds such a row only has to wait for one lease. `tests/model/src/replicas.rs` checks this protocol.
+//! finds such a row only has to wait for one lease. `tests/stress/model/src/replicas.rs` checks this protocol.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;

@@ -8,8 +8,8 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 
-use crate::id::Id;
 use crate::inbox::webhook::verified::{Rejection, Verified};
+use crate::message::id::Id;
 
 #[derive(Clone, Copy)]
 pub(super) enum Sender {

@@ -7,8 +7,8 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use idem::decode::header;
 
-use crate::id::{CLOUD_EVENTS_PREFIXES, Headers};
-use crate::reader::Opened;
+use crate::message::id::{CLOUD_EVENTS_PREFIXES, Headers};
+use crate::message::reader::Opened;
 use crate::service::envelope::json::{Object, entries, member, parse, seconds, text};
 
 /// An event's attributes, without a binding's prefix and encoding.

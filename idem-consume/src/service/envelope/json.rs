@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
-use crate::id::{Arrival, Headers};
-use crate::reader::Opened;
+use crate::message::id::{Arrival, Headers};
+use crate::message::reader::Opened;
 
 /// The members of a JSON object, unparsed, so that numbers keep their digits.
 pub(super) type Object<'a> = BTreeMap<String, &'a RawValue>;

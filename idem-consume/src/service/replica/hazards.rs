@@ -2,8 +2,8 @@
 
 use idem::replicas::Knowledge;
 
-use crate::doctor::Finding;
-use crate::peers::{Peers, Table, View};
+use crate::consumer::doctor::Finding;
+use crate::replicas::{Peers, Table, View};
 
 const CHECK: &str = "replicas";
 

@@ -1,4 +1,4 @@
-//! The user's names do not collide with the macro's own. `tests/extended/expansion/shadowed.rs` tests that in rustc; these tests
+//! The user's names do not collide with the macro's own. `tests/features/expansion/shadowed.rs` tests that in rustc; these tests
 //! look at the generated code.
 
 use super::*;

@@ -1,4 +1,4 @@
-//! `tests/serde_json` also runs these with each feature of `serde_json`: no digest may depend on them.
+//! `tests/integrations/serde_json` also runs these with each feature of `serde_json`: no digest may depend on them.
 
 pub(crate) mod golden;
 

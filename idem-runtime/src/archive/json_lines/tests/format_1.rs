@@ -1,4 +1,4 @@
-//! Files whose members have no length. `tests/compat` has some that the release itself wrote.
+//! Files whose members have no length. `tests/compat/stored` has some that the release itself wrote.
 
 use super::*;
 

@@ -1,0 +1,170 @@
+//! The session that SQS, NATS and Redis share. These brokers deliver a message again when its ack deadline (visibility
+//! timeout, `AckWait`, idle time) has passed, whatever has become of the connection.
+//!
+//! Such a broker implements [`Source`] and [`Acker`], and [`open`] makes the session from them: one task fetches while
+//! there is room, and another, the heartbeat, acknowledges and extends the deadlines. A failed request ends the session.
+
+#[cfg(test)]
+mod tests;
+mod unacked;
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::mpsc;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio_util::sync::DropGuard;
+
+#[cfg(feature = "redis")]
+pub(crate) use self::unacked::REQUEST_TIMEOUT;
+pub(crate) use self::unacked::{Acker, Intake};
+use self::unacked::{Unacked, with_timeout};
+use crate::brokers::{Incoming, Session, SessionOptions};
+use crate::error::Error;
+
+/// Asks a broker for messages.
+pub(crate) trait Source: Send + 'static {
+    type Acker: Acker;
+
+    /// Returns up to `room` messages, or none after a few seconds. A closing session waits for this call, since the
+    /// broker would otherwise deliver messages to a request that nobody listens to. `room` assumes messages as large as
+    /// the recent ones, so a broker that can also limit the bytes takes them from `Budget::fetch_bytes`.
+    fn fetch(
+        &mut self,
+        room: usize,
+        intake: &Intake<Self::Acker>,
+    ) -> impl Future<Output = Result<Vec<Incoming>, Error>> + Send;
+
+    /// Whether the broker may still answer an earlier request. Then `fetch` makes no new one.
+    fn is_asking(&self) -> bool {
+        false
+    }
+}
+
+pub(crate) fn open<S: Source>(
+    source: S,
+    acker: S::Acker,
+    prefetch: Option<u16>,
+    options: SessionOptions,
+) -> Box<dyn Session> {
+    let ((intake, acknowledged), (sender, incoming)) =
+        (Intake::new(acker, prefetch, options), mpsc::unbounded_channel());
+    let unacked = Arc::clone(&intake.unacked);
+    let outlet = || Outlet {
+        unacked: Arc::clone(&unacked),
+        sender: sender.clone(),
+    };
+    let (of_heartbeat, of_fetcher) = (outlet(), outlet());
+    let heartbeat = tokio::spawn(async move {
+        of_heartbeat
+            .unacked
+            .heartbeat(acknowledged, |error| of_heartbeat.fail(error))
+            .await;
+    });
+    let mut fetcher = JoinSet::new();
+    fetcher.spawn(async move {
+        let ended = fetch(source, &intake, &of_fetcher).await;
+        ended.unwrap_or_else(|error| of_fetcher.fail(error));
+    });
+    Box::new(Subscription {
+        abandon: unacked.abandoned.clone().drop_guard(),
+        unacked,
+        incoming,
+        fetcher,
+        heartbeat,
+    })
+}
+
+async fn fetch<S: Source>(mut source: S, intake: &Intake<S::Acker>, outlet: &Outlet<S::Acker>) -> Result<(), Error> {
+    let (unacked, cancelled) = (&intake.unacked, &intake.options().cancelled);
+    loop {
+        let room = if source.is_asking() {
+            0
+        } else {
+            match cancelled.run_until_cancelled(unacked.room()).await {
+                Some(room) if !cancelled.is_cancelled() => room,
+                _ => return Ok(()),
+            }
+        };
+        let messages = with_timeout("receive messages", source.fetch(room, intake)).await?;
+        if room > 0 && !messages.is_empty() {
+            unacked.options.budget.grow_fetches();
+        }
+        for incoming in messages {
+            outlet.sender.send(Ok(incoming)).ok();
+        }
+    }
+}
+
+/// How the two tasks hand messages and errors to the loop.
+struct Outlet<A: Acker> {
+    unacked: Arc<Unacked<A>>,
+    sender: mpsc::UnboundedSender<Result<Incoming, Error>>,
+}
+
+impl<A: Acker> Outlet<A> {
+    /// Ends the session, and makes fetches smaller: any request may have failed because a large fetch was ahead of it
+    /// on the connection.
+    fn fail(&self, error: Error) {
+        if !self.unacked.abandoned.is_cancelled() {
+            self.unacked.options.budget.shrink_fetches();
+        }
+        self.unacked.abandoned.cancel();
+        if let Err(mpsc::error::SendError(Err(error))) = self.sender.send(Err(error)) {
+            self.unacked.options.status.report(&error);
+        }
+    }
+}
+
+struct Subscription<A: Acker> {
+    unacked: Arc<Unacked<A>>,
+    /// The prefetch bounds this channel.
+    incoming: mpsc::UnboundedReceiver<Result<Incoming, Error>>,
+    /// The set ends its task when it is dropped.
+    fetcher: JoinSet<()>,
+    heartbeat: JoinHandle<()>,
+    abandon: DropGuard,
+}
+
+impl<A: Acker> Session for Subscription<A> {
+    fn next(&mut self) -> BoxFuture<'_, Result<Incoming, Error>> {
+        Box::pin(async {
+            tokio::select! {
+                biased;
+                Some(next) = self.incoming.recv() => return next,
+                _ = self.fetcher.join_next() => {}
+                _ = &mut self.heartbeat => {}
+            }
+            // A task that has ended without leaving an error has panicked.
+            let left = std::iter::from_fn(|| self.incoming.try_recv().ok()).find_map(Result::err);
+            Err(left.unwrap_or_else(|| Error::cannot("receive messages")("the client has stopped")))
+        })
+    }
+
+    fn backlog(&self) -> BoxFuture<'static, Result<u64, Error>> {
+        let unacked = Arc::clone(&self.unacked);
+        Box::pin(async move {
+            unacked
+                .backlog()
+                .await
+                .inspect_err(|_| unacked.options.budget.shrink_fetches())
+        })
+    }
+
+    /// The messages go back to the broker last. Otherwise the session's own open request would get them again.
+    fn close(mut self: Box<Self>) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(async move {
+            self.incoming.close();
+            while let Some(unread) = self.incoming.recv().await {
+                if let Err(error) = unread {
+                    self.unacked.options.status.report(&error);
+                }
+            }
+            self.fetcher.join_next().await;
+            (&mut self.heartbeat).await.ok();
+            let given = self.unacked.nack().await;
+            drop(self.abandon);
+            given
+        })
+    }
+}

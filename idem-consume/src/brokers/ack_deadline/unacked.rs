@@ -1,0 +1,246 @@
+//! The unacknowledged messages of a session, and the heartbeat that extends their ack deadlines until they are settled.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use idem::Received;
+use tokio::sync::{Notify, RwLock, mpsc};
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::brokers::{Letter, SessionOptions, Settle};
+use crate::error::Error;
+
+/// How long any request may take.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long an acknowledgement waits for others to share its request.
+const LINGER: Duration = Duration::from_millis(50);
+
+/// The requests that settle a broker's messages, or keep them in the process.
+pub(crate) trait Acker: Send + Sync + 'static {
+    /// What identifies a delivery to the broker.
+    type Receipt: Send + Sync + 'static;
+
+    /// How long the broker waits for an acknowledgement before it delivers a message again.
+    fn ack_deadline(&self) -> Duration;
+
+    fn acknowledge(&self, receipts: &[Arc<Self::Receipt>]) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Starts the ack deadlines of these messages again, without counting a delivery.
+    fn extend(&self, receipts: &[Arc<Self::Receipt>]) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Whether the broker would deliver the message again after this delay.
+    fn can_postpone(&self, receipt: &Self::Receipt, after: Duration) -> bool;
+
+    /// Has these messages delivered again after a delay. Returns `false` if the broker has refused one.
+    fn nack(
+        &self,
+        receipts: &[Arc<Self::Receipt>],
+        after: Duration,
+    ) -> impl Future<Output = Result<bool, Error>> + Send;
+
+    /// As [`Session::backlog`](crate::brokers::Session::backlog).
+    fn backlog(&self) -> impl Future<Output = Result<u64, Error>> + Send;
+
+    /// As [`Settle::forward`].
+    fn forward(&self, receipt: &Self::Receipt, letter: Letter<'_>) -> impl Future<Output = Result<(), Error>> + Send;
+}
+
+/// Where a source registers the messages that it has fetched. The heartbeat ends once the source and every `AckHandle`
+/// have dropped theirs.
+pub(crate) struct Intake<A: Acker> {
+    pub(super) unacked: Arc<Unacked<A>>,
+    acknowledged: mpsc::UnboundedSender<u64>,
+}
+
+/// The messages that the broker has delivered to a session, and that are not settled yet.
+pub(super) struct Unacked<A: Acker> {
+    acker: A,
+    pub(super) options: SessionOptions,
+    prefetch: usize,
+    /// The receipts, by the order of their arrival.
+    receipts: Mutex<BTreeMap<u64, Arc<A::Receipt>>>,
+    arrivals: AtomicU64,
+    freed: Notify,
+    /// Keeps extensions and postponements apart. An extension that overtook a postponement would replace its delay.
+    extending: RwLock<()>,
+    /// Cancelled when the session has failed or is gone. Its ack deadlines are then left to run out.
+    pub(super) abandoned: CancellationToken,
+}
+
+impl<A: Acker> Intake<A> {
+    /// Also returns the channel of acknowledgements, for the heartbeat.
+    pub(super) fn new(
+        acker: A,
+        prefetch: Option<u16>,
+        options: SessionOptions,
+    ) -> (Self, mpsc::UnboundedReceiver<u64>) {
+        let (acknowledged, numbers) = mpsc::unbounded_channel();
+        let unacked = Arc::new(Unacked {
+            acker,
+            prefetch: options.prefetch(prefetch).into(),
+            options,
+            receipts: Mutex::default(),
+            arrivals: AtomicU64::new(0),
+            freed: Notify::new(),
+            extending: RwLock::new(()),
+            abandoned: CancellationToken::new(),
+        });
+        (Self { unacked, acknowledged }, numbers)
+    }
+
+    pub(crate) fn options(&self) -> &SessionOptions {
+        &self.unacked.options
+    }
+
+    /// Keeps the message alive from now on, also while it only waits to run.
+    pub(crate) fn track(&self, receipt: A::Receipt) -> Box<dyn Settle> {
+        let (number, receipt) = (self.unacked.arrivals.fetch_add(1, Relaxed), Arc::new(receipt));
+        self.unacked.receipts().insert(number, Arc::clone(&receipt));
+        let intake = Self {
+            unacked: Arc::clone(&self.unacked),
+            acknowledged: self.acknowledged.clone(),
+        };
+        Box::new(AckHandle {
+            intake,
+            number,
+            receipt,
+        })
+    }
+}
+
+impl<A: Acker> Unacked<A> {
+    pub(super) async fn backlog(&self) -> Result<u64, Error> {
+        with_timeout("ask for the backlog", self.acker.backlog()).await
+    }
+
+    /// Waits until both the prefetch and the budget have room, and tells how many messages to ask for.
+    pub(super) async fn room(&self) -> usize {
+        loop {
+            self.options.budget.wait_for_room().await;
+            let room = self.prefetch.saturating_sub(self.receipts().len());
+            if room > 0 {
+                return room.min(self.options.budget.fetch_messages(self.prefetch));
+            }
+            self.freed.notified().await;
+        }
+    }
+
+    /// Extends the ack deadlines, and sends acknowledgements in batches. An abandoned session still tries to
+    /// acknowledge, since that can save duplicates.
+    pub(super) async fn heartbeat(&self, mut acknowledged: mpsc::UnboundedReceiver<u64>, fail: impl Fn(Error)) {
+        let period = self.acker.ack_deadline() / 3;
+        let mut due = std::pin::pin!(sleep_until(Instant::now() + period));
+        loop {
+            let result = tokio::select! {
+                biased;
+                // A closed channel means that the remaining messages are about to be released. An extension would only
+                // use up the time that a shutdown has for the release.
+                () = &mut due, if !acknowledged.is_closed() => {
+                    let extended = self.extend().await;
+                    due.as_mut().reset(Instant::now() + period);
+                    extended
+                }
+                first = acknowledged.recv() => match first {
+                    Some(first) => self.acknowledge(first, &mut acknowledged).await,
+                    None => return,
+                },
+            };
+            result.unwrap_or_else(&fail);
+        }
+    }
+
+    async fn extend(&self) -> Result<(), Error> {
+        let _extending = self.extending.write().await;
+        let receipts = self.all();
+        if receipts.is_empty() || self.abandoned.is_cancelled() {
+            return Ok(());
+        }
+        with_timeout("keep messages alive", self.acker.extend(&receipts)).await
+    }
+
+    async fn acknowledge(&self, first: u64, more: &mut mpsc::UnboundedReceiver<u64>) -> Result<(), Error> {
+        let (mut numbers, enough) = (vec![first], self.receipts().len().min(self.prefetch / 4));
+        let gather = async { while numbers.len() < enough && more.recv_many(&mut numbers, enough).await > 0 {} };
+        timeout(LINGER, gather).await.ok();
+        numbers.extend(std::iter::from_fn(|| more.try_recv().ok()));
+        let receipt_of = |number| self.receipts().get(number).cloned();
+        let receipts: Vec<_> = numbers.iter().filter_map(receipt_of).collect();
+        let result = with_timeout("acknowledge messages", self.acker.acknowledge(&receipts)).await;
+        if result.is_ok() {
+            self.close(&numbers);
+        } else {
+            // These messages go on counting towards the prefetch. Otherwise the failing session would fetch more, which
+            // nobody handles.
+            for _ in &receipts {
+                self.options.status.lose_acknowledgement();
+            }
+        }
+        result
+    }
+
+    /// Gives the remaining messages back in the order of their arrival, so that nobody has to wait for their ack
+    /// deadlines.
+    pub(super) async fn nack(&self) -> Result<(), Error> {
+        self.acker.nack(&self.all(), Duration::ZERO).await.map(drop)
+    }
+
+    fn close(&self, numbers: &[u64]) {
+        let mut receipts = self.receipts();
+        for number in numbers {
+            receipts.remove(number);
+        }
+        self.freed.notify_one();
+    }
+
+    fn all(&self) -> Vec<Arc<A::Receipt>> {
+        self.receipts().values().cloned().collect()
+    }
+
+    fn receipts(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<A::Receipt>>> {
+        self.receipts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+struct AckHandle<A: Acker> {
+    intake: Intake<A>,
+    number: u64,
+    receipt: Arc<A::Receipt>,
+}
+
+impl<A: Acker> Settle for AckHandle<A> {
+    fn acknowledge(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { self.intake.acknowledged.send(self.number).is_ok() })
+    }
+
+    /// A consumer with an order never postpones, not even a version that is too early: the session would lose track of
+    /// what is pending.
+    fn postpone<'a>(&'a self, _: &'a Received, _: u32, after: Duration) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            let unacked = &self.intake.unacked;
+            if unacked.options.is_ordered || !unacked.acker.can_postpone(&self.receipt, after) {
+                return Ok(false);
+            }
+            let _not_extending = unacked.extending.read().await;
+            let giving = unacked.acker.nack(std::slice::from_ref(&self.receipt), after);
+            let is_back = with_timeout("postpone a message", giving).await?;
+            if is_back {
+                unacked.close(&[self.number]);
+            }
+            Ok(is_back)
+        })
+    }
+
+    fn forward<'a>(&'a self, letter: Letter<'a>) -> BoxFuture<'a, Result<(), Error>> {
+        let forwarding = self.intake.unacked.acker.forward(&self.receipt, letter);
+        Box::pin(with_timeout("forward a dead letter", forwarding))
+    }
+}
+
+pub(super) async fn with_timeout<T>(action: &str, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let answer = timeout(REQUEST_TIMEOUT, Box::pin(request)).await;
+    answer.map_err(Error::cannot(action))?
+}

@@ -1,0 +1,218 @@
+//! Makes a `Broker` of each `CustomBroker`: bounds its messages, and ends its sessions.
+
+use std::convert::Infallible;
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, SystemTime};
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use idem::Received;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::task::JoinSet;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::data::Options;
+use super::traits::{CustomBroker, Session};
+use crate::brokers::{self, Broker, Incoming, Letter, Origin, SessionOptions, Settle};
+use crate::consumer::doctor::RedeliveryInfo;
+use crate::error::Error;
+
+const RECEIVE: &str = "receive messages";
+
+impl<B: CustomBroker> Broker for B {
+    fn connect(&self, options: SessionOptions) -> BoxFuture<'_, Result<Box<dyn brokers::Session>, Error>> {
+        Box::pin(async move {
+            let wanted = Options {
+                prefetch: options.prefetch(None),
+                is_ordered: options.is_ordered,
+            };
+            let session = CustomBroker::connect(self, wanted).await;
+            let session = session.map_err(Error::cannot("connect to the broker"))?;
+            Ok(Box::new(Adapted::start(session, options)) as Box<dyn brokers::Session>)
+        })
+    }
+
+    fn examine(&self) -> BoxFuture<'_, Result<RedeliveryInfo, Error>> {
+        Box::pin(async {
+            let stated = self.redelivery().await;
+            let Some(stated) = stated.map_err(Error::cannot("ask the broker for its settings"))? else {
+                let what = "the broker does not report its redelivery window, so claims may be pruned too early";
+                let remedy = "implement `CustomBroker::redelivery`";
+                return Ok(RedeliveryInfo::unknown(what.to_owned(), remedy));
+            };
+            Ok(RedeliveryInfo {
+                redelivery: stated.within,
+                expiry: stated.expiry,
+                delivery_limit: stated.limit,
+                because: stated.because,
+                ..RedeliveryInfo::default()
+            })
+        })
+    }
+
+    fn capabilities(&self) -> brokers::Capabilities {
+        let stated = CustomBroker::capabilities(self);
+        brokers::Capabilities {
+            system: stated.system.unwrap_or("custom"),
+            queue: String::new(),
+            producer_id: stated.producer_id,
+            position: stated.position,
+            order: stated.order,
+        }
+    }
+}
+
+/// The user's session, and the task that receives from it. With a task, the user's `next` need not be safe to cancel.
+struct Adapted<S> {
+    session: Arc<S>,
+    arrivals: mpsc::UnboundedReceiver<Result<Incoming, Error>>,
+    task: JoinSet<()>,
+    _ended: DropGuard,
+}
+
+/// How a delivery reaches its session, without keeping it open: the broker only takes the messages back once it is gone.
+struct SessionRef<S> {
+    session: Weak<S>,
+    ended: CancellationToken,
+    /// An error sent here ends the session.
+    arrivals: mpsc::UnboundedSender<Result<Incoming, Error>>,
+}
+
+impl<S: Session> Adapted<S> {
+    fn start(session: S, options: SessionOptions) -> Self {
+        let (session, ended) = (Arc::new(session), CancellationToken::new());
+        let (sender, arrivals) = mpsc::unbounded_channel();
+        let session_ref = Arc::new(SessionRef {
+            session: Arc::downgrade(&session),
+            ended: ended.clone(),
+            arrivals: sender,
+        });
+        let (mut task, source) = (JoinSet::new(), Arc::clone(&session));
+        task.spawn(async move {
+            let receiving = AssertUnwindSafe(receive(&*source, &session_ref, &options)).catch_unwind();
+            let error = match options.cancelled.run_until_cancelled(receiving).await {
+                None => return,
+                Some(Ok(Err(error))) => error,
+                Some(Err(_)) => Error::cannot(RECEIVE)("`Session::next` has panicked"),
+            };
+            session_ref.arrivals.send(Err(error)).ok();
+        });
+        Self {
+            session,
+            arrivals,
+            task,
+            _ended: ended.drop_guard(),
+        }
+    }
+}
+
+/// Takes messages from the session while there is room for them, in number and in bytes.
+async fn receive<S: Session>(
+    session: &S,
+    session_ref: &Arc<SessionRef<S>>,
+    options: &SessionOptions,
+) -> Result<Infallible, Error> {
+    let permits = Arc::new(Semaphore::new(options.prefetch(None).into()));
+    loop {
+        let permit = Arc::clone(&permits).acquire_owned().await;
+        let permit = permit.map_err(Error::cannot(RECEIVE))?;
+        options.budget.wait_for_room().await;
+        let (message, receipt) = session.next().await.map_err(Error::cannot(RECEIVE))?;
+        let incoming = Incoming {
+            reservation: options.budget.reserve(&message.payload, &message.headers),
+            payload: message.payload,
+            headers: message.headers,
+            producer_id: message.producer_id,
+            position: message.position,
+            key: message.key,
+            origin: Origin::new(message.topic, message.time),
+            attempt: message.attempt,
+            is_redelivered: message.is_redelivered,
+            sent: message.time.unwrap_or_else(SystemTime::now),
+            cancelled: options.cancelled.clone(),
+            handle: Box::new(Handle {
+                session_ref: Arc::clone(session_ref),
+                receipt,
+                _permit: permit,
+            }),
+        };
+        session_ref.arrivals.send(Ok(incoming)).ok();
+    }
+}
+
+impl<S: Session> brokers::Session for Adapted<S> {
+    fn next(&mut self) -> BoxFuture<'_, Result<Incoming, Error>> {
+        Box::pin(async {
+            let arrived = self.arrivals.recv().await;
+            arrived.unwrap_or_else(|| Err(Error::cannot(RECEIVE)("the session has ended")))
+        })
+    }
+
+    fn backlog(&self) -> BoxFuture<'static, Result<u64, Error>> {
+        let session = Arc::clone(&self.session);
+        Box::pin(async move { (session.backlog().await).map_err(Error::cannot("ask the broker for its backlog")) })
+    }
+
+    fn close(mut self: Box<Self>) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(async move {
+            self.task.shutdown().await;
+            (self.session.close().await).map_err(Error::cannot("close the connection"))
+        })
+    }
+}
+
+struct Handle<S: Session> {
+    session_ref: Arc<SessionRef<S>>,
+    receipt: S::Receipt,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl<S> SessionRef<S> {
+    /// Makes a call, unless the session ends first.
+    async fn call<F: Future>(&self, call: impl FnOnce(Arc<S>) -> F) -> Option<F::Output> {
+        self.ended.run_until_cancelled(call(self.session.upgrade()?)).await
+    }
+}
+
+impl<S: Session> Settle for Handle<S> {
+    fn acknowledge(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let call = |session: Arc<S>| async move { session.acknowledge(&self.receipt).await };
+            match self.session_ref.call(call).await {
+                Some(Ok(())) => true,
+                // Only a new session gets the message again. Until then, it would take up room at the broker.
+                Some(Err(error)) => {
+                    let error = Error::cannot("acknowledge a message")(error);
+                    self.session_ref.arrivals.send(Err(error)).ok();
+                    false
+                }
+                None => false,
+            }
+        })
+    }
+
+    fn postpone<'a>(&'a self, _: &'a Received, attempt: u32, after: Duration) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            let call = |session: Arc<S>| async move { session.postpone(&self.receipt, attempt, after).await };
+            let postponed = self.session_ref.call(call).await.unwrap_or(Ok(false));
+            postponed.map_err(Error::cannot("postpone a message"))
+        })
+    }
+
+    fn forward<'a>(&'a self, letter: Letter<'a>) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            if letter.is_stored {
+                return Ok(());
+            }
+            let (received, reason) = (letter.received, letter.reason);
+            let call = |session: Arc<S>| async move { session.forward(&self.receipt, received, reason).await };
+            let forwarded = self.session_ref.call(call).await;
+            let forwarded = forwarded.unwrap_or_else(|| Err("the session has ended".into()));
+            if forwarded.map_err(Error::cannot("forward a dead letter"))? {
+                return Ok(());
+            }
+            letter.require_stored("a dead letter is too large for the table, and is held; implement `Session::forward`")
+        })
+    }
+}

@@ -1,0 +1,219 @@
+//! Kafka, through [`rdkafka`]. Start with [the guide](idem::guide::brokers); this page has the details.
+//!
+//! # Connecting
+//!
+//! TLS, SCRAM and [OAuth](Topic::oauth) need rdkafka's feature `ssl` or `ssl-vendored`. Add rdkafka in the version that
+//! this crate uses, and then [`set`](Topic::set) `security.protocol`. A private CA's file goes into `ssl.ca.location`,
+//! and a client's certificate and key into `ssl.certificate.location` and `ssl.key.location`. The properties also apply
+//! to `declare`, the doctor and the copies of dead letters. All of Kafka's compression codecs are built in.
+//!
+//! # Offsets
+//!
+//! A commit says that everything before an offset is done, while records finish in any order. So the loop commits only
+//! up to the first record that is not done:
+//!
+//! ```text
+//! offset     40    41    44    45    46    47    48
+//!            done  done  done  RUNS  done  done  waits
+//!                              ^
+//!                              commit 45; after a crash, 45 runs again, and 46 and 47 are duplicates
+//! ```
+//!
+//! Compaction and the markers of transactions leave holes, such as 42 and 43. So the loop counts the records that it
+//! has received instead of waiting for the next number, and also commits past a marker at the end.
+//!
+//! The loop commits all partitions in one request, once a second and sooner under load. It overrides
+//! `enable.auto.commit`, with which librdkafka would commit records that it has only handed out.
+//!
+//! Kafka has no flag for a redelivery, and without one, a record that kills its process would never be dead-lettered. Only
+//! the first [`ahead`](Topic::ahead) records after an assignment can have started before, so these get the flag. Under
+//! `attempts`, each of them costs two more round trips. Raise `ahead` if handlers are fast and the broker is far away, and
+//! keep it above twice the size of your batches.
+//!
+//! # Memory
+//!
+//! The consumer's `max_bytes` covers all partitions. A partition is paused when it has used up its share, or when 4 MiB
+//! of it wait beyond `ahead`.
+//!
+//! | Part of `max_bytes` | Goes to |
+//! |---|---|
+//! | 3/8 | the partitions in equal shares, so that a stuck one cannot starve the others |
+//! | 3/8 | whichever partitions need it first |
+//! | 1/4 | librdkafka's queue and a fetch, unless you set `queued.max.messages.kbytes` or `fetch.max.bytes` |
+//!
+//! A share always admits one more record, so keep `max_bytes` above three times the largest record for each partition.
+//! Each further broker adds a fetch of up to 1/8, and librdkafka inflates a compressed fetch as a whole.
+//!
+//! # Failures
+//!
+//! A record that fails waits in the process. There are no retry topics, because they would break the order. Under
+//! `gapless`, all versions of an aggregate must be in one partition, and nearly in order: a missing version cannot
+//! start if it is more than `ahead` records, or the partition's share of `max_bytes`, behind the one that waits for it.
+//!
+//! A thread of the loop keeps polling, so no slow handler, delay or outage exceeds `max.poll.interval.ms`. Kafka
+//! therefore does not notice a handler that hangs. The health does, and the consumer's `timeout` ends it.
+//!
+//! If the broker finds the copy of a dead letter too large, the loop reports that, and leaves the copy out if the table
+//! has the letter.
+//!
+//! # Rebalances
+//!
+//! When a partition is revoked, the loop starts no more of its records, commits what is done, and lets it go. Running
+//! deliveries finish, but commit no offset, even if the partition comes back. If the new owner meets such a record, the
+//! claim makes it wait for the result. A partition that is lost with an expired session gets no last commit.
+//!
+//! A consumer that is paused leaves the group, so its partitions go to the other members.
+//!
+//! # Health
+//!
+//! Every three seconds, the consumer asks the brokers for its topic and for the ends of its partitions. That needs no
+//! right beyond those for reading. A member without partitions is healthy.
+//!
+//! | Fault | The health is false |
+//! |---|---|
+//! | All brokers are unavailable | at once |
+//! | The group or the topic is forbidden, or a batch cannot be decoded | at once, and for 10 s after the last refusal |
+//! | A broker is silent, a partition has no leader, or commits fail | after 10 to 15 s |
+//! | The topic is deleted | after 6 to 9 s; `declare` creates it again |
+//! | The member does not get to join its group | after `session.timeout.ms` and 15 s |
+//! | Its partitions have records, and none arrives | as the consumer's `stall_after` says |
+//!
+//! `Health::last_loss` reports that the broker no longer has the offset to be read next, that a topic was deleted, or
+//! that its offsets went back. The consumer then goes on where `auto.offset.reset` says. Kafka deletes a group's
+//! offsets with their topic, so a topic that is created again **while no consumer runs** leaves nothing to report.
+//!
+//! # What is not tested
+//!
+//! The tests run on Tansu and on librdkafka's mock cluster, where most faults are injected error codes. Apache Kafka,
+//! compaction, TLS and Amazon MSK are untested. For OAuth, a proxy answers in the broker's place.
+//!
+//! Of cooperative rebalancing and the group protocol of Kafka 4, only joining and committing are tested. To avoid
+//! faults of Tansu, the tests produce one record per batch, let members expire instead of leaving their group, and
+//! delete no topic under a consumer.
+
+mod acks;
+mod commits;
+mod connection;
+mod consume;
+mod faults;
+mod inspect;
+mod member;
+mod offsets;
+mod partition;
+mod probe;
+mod state;
+mod topology;
+
+use std::fmt;
+use std::time::SystemTime;
+
+use futures_util::future::BoxFuture;
+use idem_connect::kafka::TokenSource;
+use rdkafka::ClientConfig;
+
+use self::connection::Settings;
+use crate::brokers::{Broker, Capabilities, Session, SessionOptions};
+use crate::consumer::doctor::RedeliveryInfo;
+use crate::error::Error;
+
+/// A Kafka topic as a consumer group reads it, for [`Consumer::new`](crate::Consumer::new).
+#[derive(Clone)]
+#[must_use]
+pub struct Topic(Settings);
+
+impl Topic {
+    /// The topic with this name on these bootstrap servers, such as `a:9092,b:9092`. It has to exist, unless you
+    /// [`declare`](Self::declare) it.
+    pub fn new(servers: impl Into<String>, name: impl Into<String>, group: impl Into<String>) -> Self {
+        let mut client = ClientConfig::new();
+        client.set("bootstrap.servers", servers);
+        Self(Settings {
+            client,
+            oauth: None,
+            topic: name.into(),
+            group: group.into(),
+            ahead: 256,
+            dead_letters: None,
+            declared: None,
+        })
+    }
+
+    /// Sets one of librdkafka's properties. `auto.offset.reset` defaults to `earliest`. The loop commits for itself, so
+    /// it overrides `enable.auto.commit`, `enable.auto.offset.store`, and also `enable.partition.eof`.
+    pub fn set(mut self, property: impl Into<String>, value: impl Into<String>) -> Self {
+        self.0.client.set(property, value);
+        self
+    }
+
+    /// Authenticates with SASL/OAUTHBEARER, as Amazon MSK's IAM needs. `fetch` returns a token and the time when it
+    /// expires, within ten seconds. Each client calls it when it connects, and again before its token expires.
+    ///
+    /// This needs rdkafka's feature `ssl`, and `security.protocol` defaults to `SASL_SSL`.
+    ///
+    /// rdkafka cannot give such a token to its admin client. So [`declare`](Self::declare) cannot create a missing
+    /// topic, and the doctor warns that it cannot read the topic's retention.
+    pub fn oauth<F, E>(mut self, fetch: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<(String, SystemTime), E>> + Send + 'static,
+        E: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
+        self.0.oauth = Some(TokenSource::new(&mut self.0.client, fetch));
+        self
+    }
+
+    /// Creates the topic, and the topic for dead letters, unless they exist. The doctor warns if the topic exists with
+    /// other numbers. Partitions are never added, since that would move keys and break their order.
+    pub fn declare(mut self, partitions: u16, replicas: u8) -> Self {
+        self.0.declared = Some((partitions.into(), replicas.into()));
+        self
+    }
+
+    /// How many records of a partition may start beyond its committed offset, at least one. Default: 256.
+    ///
+    /// That many records may come again after a crash, so that many count as redelivered after each assignment. The
+    /// number is also how far a partition gets past a record that is slow, or waits for its next attempt.
+    pub fn ahead(mut self, records: usize) -> Self {
+        self.0.ahead = records.max(1);
+        self
+    }
+
+    /// Also produces each dead letter to this topic, once the table has it, with its key, its headers, and the header
+    /// `idem-reason`. Without such a topic, a letter that is too large for the table stops its partition.
+    pub fn copy_dead_letters(mut self, topic: impl Into<String>) -> Self {
+        self.0.dead_letters = Some(topic.into());
+        self
+    }
+}
+
+impl Broker for Topic {
+    fn connect(&self, options: SessionOptions) -> BoxFuture<'_, Result<Box<dyn Session>, Error>> {
+        Box::pin(async move {
+            topology::prepare(&self.0).await?;
+            consume::open(&self.0, &options)
+        })
+    }
+
+    fn examine(&self) -> BoxFuture<'_, Result<RedeliveryInfo, Error>> {
+        Box::pin(inspect::examine(&self.0))
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        Capabilities {
+            system: "kafka",
+            queue: format!("{}/{}", self.0.topic, self.0.group),
+            producer_id: false,
+            position: true,
+            order: true,
+        }
+    }
+}
+
+/// Leaves out the properties, which may have a password.
+impl fmt::Debug for Topic {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Topic")
+            .field("name", &self.0.topic)
+            .field("group", &self.0.group)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,117 @@
+//! How a record is settled: it is marked as done in its partition's window, or copied to the topic for dead letters.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::thread::Thread;
+
+use futures_util::future::BoxFuture;
+use idem_connect::kafka::Tokens;
+use rdkafka::error::RDKafkaErrorCode;
+use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::producer::{FutureProducer, FutureRecord};
+
+use super::connection::REQUEST_TIMEOUT;
+use super::offsets::Window;
+use crate::brokers::budget::Budget;
+use crate::brokers::{Letter, Settle};
+use crate::consumer::control::Status;
+use crate::error::Error;
+
+/// What all partitions of a session share.
+pub(super) struct Common {
+    pub(super) ahead: usize,
+    pub(super) budget: Budget,
+    pub(super) status: Arc<Status>,
+    pub(super) dead_letters: Option<(FutureProducer<Tokens>, String)>,
+    pub(super) poller: OnceLock<Thread>,
+    pub(super) committer: OnceLock<Thread>,
+}
+
+impl Common {
+    pub(super) fn wake_poller(&self) {
+        self.poller.get().into_iter().for_each(Thread::unpark);
+    }
+}
+
+/// The part of a partition that its deliveries see.
+pub(super) struct Assignment {
+    pub(super) common: Arc<Common>,
+    pub(super) window: Mutex<Window>,
+    pub(super) is_revoked: AtomicBool,
+    pub(super) is_paused: AtomicBool,
+    pub(super) started_bytes: AtomicUsize,
+}
+
+impl Assignment {
+    pub(super) fn window(&self) -> MutexGuard<'_, Window> {
+        self.window.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether to commit early. With half of the window done, the other half keeps the handlers busy during the commit.
+    pub(super) fn is_worth_a_commit(&self, records: usize) -> bool {
+        records >= self.common.ahead.div_ceil(2)
+    }
+}
+
+/// Marks one record as done in its window.
+pub(super) struct AckHandle {
+    pub(super) assignment: Arc<Assignment>,
+    pub(super) number: u64,
+    pub(super) size: usize,
+    pub(super) key: Option<Vec<u8>>,
+}
+
+impl Drop for AckHandle {
+    fn drop(&mut self) {
+        self.assignment.started_bytes.fetch_sub(self.size, Relaxed);
+        if self.assignment.is_paused.load(Relaxed) {
+            self.assignment.common.wake_poller();
+        }
+    }
+}
+
+impl Settle for AckHandle {
+    fn acknowledge(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async {
+            let prefix = self.assignment.window().finish(self.number);
+            if self.assignment.is_worth_a_commit(prefix)
+                && let Some(committer) = self.assignment.common.committer.get()
+            {
+                committer.unpark();
+            }
+            !self.assignment.is_revoked.load(Relaxed)
+        })
+    }
+
+    fn forward<'a>(&'a self, letter: Letter<'a>) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(produce(&self.assignment.common, self.key.as_deref(), letter))
+    }
+}
+
+/// Copies a dead letter to its topic. `Ok` means that the record's offset may be committed.
+async fn produce(common: &Common, key: Option<&[u8]>, letter: Letter<'_>) -> Result<(), Error> {
+    let Some((producer, topic)) = &common.dead_letters else {
+        let error = "a dead letter is too large for the table, and stops its partition; \
+                     name a topic for it with `copy_dead_letters`";
+        return letter.require_stored(error);
+    };
+    let own = letter.received.headers().iter();
+    let own = own.map(|(name, value)| (name.as_str(), value.as_slice()));
+    let mut headers = OwnedHeaders::new();
+    for (key, value) in own.chain([(Letter::REASON, letter.reason.as_bytes())]) {
+        let value = Some(value);
+        headers = headers.insert(Header { key, value });
+    }
+    let mut record = FutureRecord::to(topic).payload(letter.received.payload());
+    (record.headers, record.key) = (Some(headers), key);
+    let sent = producer.send(record, REQUEST_TIMEOUT).await.map_err(|(error, _)| error);
+    let Err(error) = sent else { return Ok(()) };
+    let is_too_large = error.rdkafka_error_code() == Some(RDKafkaErrorCode::MessageSizeTooLarge);
+    let error = Error::cannot(format!("produce to the topic `{topic}`"))(error);
+    if !(is_too_large && letter.is_stored) {
+        return Err(error);
+    }
+    // A copy that will never fit must not stop the partition.
+    common.status.report(&error);
+    Ok(())
+}

@@ -1,0 +1,108 @@
+//! The bridge between the loop and the member's threads.
+
+use std::sync::{Arc, OnceLock};
+use std::thread;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+use super::acks::Common;
+use super::connection::{Settings, cannot_create};
+use super::member::Member;
+use super::partition::Partition;
+use super::state::MemberState;
+use crate::brokers::{Incoming, Session, SessionOptions};
+use crate::error::Error;
+
+/// How long closing waits for the member while no broker answers.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+
+pub(super) fn open(settings: &Settings, options: &SessionOptions) -> Result<Box<dyn Session>, Error> {
+    let with_producer = |topic| settings.create(settings.tokens()).map(|producer| (producer, topic));
+    let dead_letters = settings.dead_letters.clone().map(with_producer);
+    let config = settings.consumer(options.budget.limit());
+    let common = Common {
+        ahead: settings.ahead,
+        budget: options.budget.clone(),
+        status: Arc::clone(&options.status),
+        dead_letters: dead_letters.transpose()?,
+        poller: OnceLock::new(),
+        committer: OnceLock::new(),
+    };
+    let state = Arc::new(MemberState::new(settings.topic.clone(), common));
+    let member = Member::new(settings.clone(), Arc::clone(&state), options);
+    let mut client: BaseConsumer<_> = config.create_with_context(member).map_err(cannot_create)?;
+    let ((sender, incoming), (end, ended)) = (mpsc::unbounded_channel(), oneshot::channel());
+    let polling = thread::Builder::new().name("idem-kafka".to_owned()).spawn(move || {
+        let poller = thread::current();
+        client.set_nonempty_callback(move || poller.unpark());
+        let result = client.context().run(&client, sender);
+        // Dropping the client leaves the group, which blocks.
+        drop(client);
+        end.send(result).ok();
+    });
+    let poller = polling.map_err(Error::cannot("start a thread"))?.thread().clone();
+    state.common.poller.set(poller).ok();
+    Ok(Box::new(Subscription { incoming, ended, state }))
+}
+
+struct Subscription {
+    /// The windows of the partitions bound this channel.
+    incoming: mpsc::UnboundedReceiver<Result<Incoming, Error>>,
+    ended: oneshot::Receiver<Result<(), Error>>,
+    state: Arc<MemberState>,
+}
+
+impl Subscription {
+    fn stop(&self) {
+        self.state.stop.cancel();
+        self.state.common.wake_poller();
+    }
+
+    async fn end(&mut self) -> Result<(), Error> {
+        if self.ended.is_terminated() {
+            return Ok(());
+        }
+        (&mut self.ended).await.map_err(Error::cannot("poll Kafka"))?
+    }
+}
+
+impl Session for Subscription {
+    fn next(&mut self) -> BoxFuture<'_, Result<Incoming, Error>> {
+        Box::pin(async {
+            if let Some(incoming) = self.incoming.recv().await {
+                return incoming;
+            }
+            self.end().await?;
+            Err(Error::cannot("poll Kafka")("the client has stopped"))
+        })
+    }
+
+    /// Uses the probe's last answer, and never fails: the probe reports the brokers' faults itself, since a new session
+    /// would not fix them.
+    fn backlog(&self) -> BoxFuture<'static, Result<u64, Error>> {
+        let partitions = self.state.partitions();
+        let backlog = partitions.values().map(Partition::backlog).fold(0, u64::saturating_add);
+        Box::pin(async move { Ok(backlog) })
+    }
+
+    fn close(mut self: Box<Self>) -> BoxFuture<'static, Result<(), Error>> {
+        self.stop();
+        Box::pin(async move {
+            if self.state.faults.is_down() {
+                return timeout(CLOSE_TIMEOUT, self.end()).await.unwrap_or(Ok(()));
+            }
+            self.end().await
+        })
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.state.faults.end();
+        self.stop();
+    }
+}

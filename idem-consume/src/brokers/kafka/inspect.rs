@@ -1,0 +1,86 @@
+//! What a topic's configuration means for the doctor.
+
+use std::time::Duration;
+
+use rdkafka::admin::ResourceSpecifier;
+use rdkafka::metadata::Metadata;
+
+use super::connection::Settings;
+use super::topology::{Admin, missing, on_a_thread, options};
+use crate::consumer::doctor::{Finding, RedeliveryInfo};
+use crate::error::Error;
+
+pub(super) async fn examine(settings: &Settings) -> Result<RedeliveryInfo, Error> {
+    on_a_thread(settings, describe).await
+}
+
+async fn describe(admin: &Admin) -> Result<RedeliveryInfo, Error> {
+    let topic = &admin.settings.topic;
+    let Some(metadata) = admin.find(topic)? else {
+        admin.settings.declared.ok_or_else(|| missing(topic))?;
+        let what =
+            format!("the topic `{topic}` does not exist yet, and will be created with the broker's own retention");
+        let unknown = RedeliveryInfo::unknown(what, "check again once the consumer has started");
+        return Ok(RedeliveryInfo {
+            is_undeclared: true,
+            ..unknown
+        });
+    };
+    let mut info = retention(admin).await?;
+    info.losses.extend(difference(&admin.settings, &metadata));
+    Ok(info)
+}
+
+/// Compares the topic with what `declare` asks for.
+fn difference(settings: &Settings, metadata: &Metadata) -> Option<Finding> {
+    let (partitions, replicas) = settings.declared?;
+    let existing = metadata.topics().first()?.partitions();
+    let fewest = existing.iter().map(|partition| partition.replicas().len()).min()?;
+    let found = (existing.len().try_into().ok()?, fewest.try_into().ok()?);
+    (found != (partitions, replicas)).then(|| {
+        let what = format!(
+            "`declare` asks for {partitions} partitions with {replicas} replicas, but the topic `{}` exists and has {} \
+             with {}",
+            settings.topic, found.0, found.1
+        );
+        let remedy = "give `declare` the topic's numbers; or change the topic, and let its consumers catch up before \
+                      you add partitions, since keys then move";
+        Finding::warning("broker", what, remedy)
+    })
+}
+
+async fn retention(admin: &Admin) -> Result<RedeliveryInfo, Error> {
+    let topic = &admin.settings.topic;
+    let Some(client) = admin.client()? else {
+        return Ok(RedeliveryInfo::unknown(
+            format!("with `oauth`, the client cannot read the retention of the topic `{topic}`"),
+            "check yourself that handlers keep their claims for longer than `retention.ms` plus `segment.ms`",
+        ));
+    };
+    let resource = ResourceSpecifier::Topic(topic);
+    let described = client.describe_configs([&resource], &options()).await;
+    let described = described.map_err(Error::cannot(format!("describe the topic `{topic}`")))?;
+    let value = |name| described.last()?.as_ref().ok()?.get(name)?.value.as_deref();
+    let millis = |name| value(name)?.parse::<i64>().ok();
+    let known = |redelivery, because: String| RedeliveryInfo {
+        redelivery,
+        because,
+        ..RedeliveryInfo::default()
+    };
+    // A segment is deleted when its newest record has expired.
+    let segment = millis("segment.ms").unwrap_or(7 * 24 * 3_600_000);
+    Ok(match millis("retention.ms") {
+        _ if value("cleanup.policy").is_some_and(|policy| !policy.contains("delete")) => {
+            known(None, "the topic is compacted".to_owned())
+        }
+        Some(..0) => known(None, "`retention.ms` has no limit".to_owned()),
+        Some(retention) => known(
+            Some(Duration::from_millis(retention.saturating_add(segment).unsigned_abs())),
+            format!("`retention.ms` = {retention}, plus `segment.ms` = {segment}"),
+        ),
+        None => RedeliveryInfo::unknown(
+            format!("the broker does not report `retention.ms` of the topic `{topic}`"),
+            "set it on the topic, and allow this client to describe the topic's configuration",
+        ),
+    })
+}

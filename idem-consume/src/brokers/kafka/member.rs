@@ -1,0 +1,324 @@
+//! The group's member. One thread polls and handles rebalances. That thread never waits for a handler, so a slow one
+//! cannot exceed `max.poll.interval.ms`, and it waits for a broker only when it gives up partitions.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread;
+use std::time::Duration;
+
+use idem_connect::kafka::Tokens;
+use rdkafka::client::{DefaultClientContext, OAuthToken};
+use rdkafka::config::RDKafkaLogLevel;
+use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext, Rebalance};
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use rdkafka::topic_partition_list::TopicPartitionListElem;
+use rdkafka::{ClientContext, Message as _, Offset, TopicPartitionList};
+use tokio::sync::mpsc::UnboundedSender;
+use tokio_util::sync::CancellationToken;
+
+use super::connection::Settings;
+use super::faults::Step;
+use super::partition::Partition;
+use super::state::MemberState;
+use super::{commits, probe};
+use crate::brokers::{Incoming, SessionOptions};
+use crate::error::{Error, describe};
+
+/// How long the thread sleeps if nothing wakes it.
+const TICK: Duration = Duration::from_millis(100);
+
+const RECEIVE: &str = "receive from Kafka";
+const NOT_JOINED: &str = "this consumer has not joined its group";
+
+pub(super) struct Member {
+    settings: Settings,
+    tokens: Tokens,
+    state: Arc<MemberState>,
+    cancelled: CancellationToken,
+    stall_after: Duration,
+    /// A poll returns nothing if the queue is empty, but also after an event that has gone to a callback.
+    was_called: AtomicBool,
+}
+
+type Client = BaseConsumer<Member>;
+
+/// What a round of polls has found, other than records.
+#[derive(Default)]
+struct Round {
+    is_idle: bool,
+    is_forbidden: bool,
+    /// The partitions that the client has read to their end.
+    ended: Vec<i32>,
+}
+
+impl Member {
+    pub(super) fn new(settings: Settings, state: Arc<MemberState>, options: &SessionOptions) -> Self {
+        Self {
+            tokens: settings.tokens(),
+            settings,
+            state,
+            cancelled: options.cancelled.clone(),
+            stall_after: options.stall_after,
+            was_called: AtomicBool::new(false),
+        }
+    }
+
+    /// Runs until the member is stopped, and then commits what is done. Fails if the client has failed permanently, or the
+    /// topic is gone.
+    pub(super) fn run(&self, client: &Client, incoming: UnboundedSender<Result<Incoming, Error>>) -> Result<(), Error> {
+        let state = &*self.state;
+        client
+            .subscribe(&[&state.topic])
+            .map_err(Error::cannot("subscribe to the topic"))?;
+        self.start_joining();
+        thread::scope(|scope| {
+            // The scope waits for the other threads, also after an early return or a panic.
+            let _stop = state.stop.clone().drop_guard();
+            let named = |name: &str| thread::Builder::new().name(name.to_owned());
+            let committer = named("idem-commit").spawn_scoped(scope, || commits::run(client, state));
+            let committer = committer.map_err(Error::cannot("start a thread"))?;
+            state.common.committer.set(committer.thread().clone()).ok();
+            let prober = named("idem-probe").spawn_scoped(scope, || probe::run(client, state, &self.settings));
+            let prober = prober.map_err(Error::cannot("start a thread"))?;
+
+            let mut served = Ok(());
+            while served.is_ok() && !(state.stop.is_cancelled() || prober.is_finished() || committer.is_finished()) {
+                let was_down = state.faults.is_down();
+                served = self.serve(client, &incoming);
+                if state.faults.is_down() && !was_down {
+                    prober.thread().unpark();
+                }
+            }
+            let is_stopped = state.stop.is_cancelled();
+            state.stop.cancel();
+            committer.thread().unpark();
+            prober.thread().unpark();
+            if prober.is_finished() {
+                served = served.and(prober.join().unwrap_or(Ok(())));
+            }
+            // The loop hears of a failure at once, since the other threads may be waiting for a silent broker.
+            if let Err(error) = served {
+                incoming.send(Err(error)).ok();
+            }
+            drop(incoming);
+            let _commits = state.lock_commits();
+            let result = commits::commit(client, state, |_| is_stopped && !state.faults.is_down());
+            state.partitions().clear();
+            result
+        })
+    }
+
+    fn serve(&self, client: &Client, incoming: &UnboundedSender<Result<Incoming, Error>>) -> Result<(), Error> {
+        let round = self.poll(client)?;
+        if !round.ended.is_empty() {
+            self.note_ends(client, &round.ended)?;
+        }
+        let mut partitions = self.state.partitions();
+        let (shares, mut pausing, mut resuming) = (self.state.shares(&partitions), Vec::new(), Vec::new());
+        for (&number, partition) in &mut *partitions {
+            while let Some(record) = partition.start() {
+                incoming.send(Ok(record)).ok();
+            }
+            match (partition.is_paused(), partition.decide_pause(shares)) {
+                (false, true) => pausing.push(number),
+                (true, false) => resuming.push(number),
+                // The client reports a forbidden topic only once, unless the partition is paused in between.
+                (false, false) if round.is_forbidden => {
+                    pausing.push(number);
+                    resuming.push(number);
+                }
+                _ => {}
+            }
+        }
+        match partitions.iter().find(|(_, it)| it.is_blocked(self.stall_after)) {
+            Some((number, _)) => {
+                let reason = format!("partition {number} waits behind a record that is not settled");
+                self.state.faults.set_deadline(Step::Advance, Duration::ZERO, &reason);
+            }
+            None => self.state.faults.clear(Step::Advance),
+        }
+        drop(partitions);
+        self.pause(client, &pausing, true)?;
+        self.pause(client, &resuming, false)?;
+        self.state.faults.review();
+        if round.is_idle {
+            thread::park_timeout(TICK);
+        }
+        Ok(())
+    }
+
+    /// Takes some of what the client has fetched, and stops at the record that fills a partition's share.
+    fn poll(&self, client: &Client) -> Result<Round, Error> {
+        let (state, mut round) = (&self.state, Round::default());
+        let mut shares = state.shares(&state.partitions());
+        for _ in 0..256 {
+            match client.poll(Duration::ZERO) {
+                None => {
+                    round.is_idle = !self.was_called.swap(false, Relaxed);
+                    break;
+                }
+                Some(Ok(message)) => {
+                    let (mut partitions, number) = (state.partitions(), message.partition());
+                    let Some(partition) = partitions.get_mut(&number) else {
+                        continue;
+                    };
+                    if let Some(next) = partition.next().filter(|next| message.offset() < *next) {
+                        state.report_rewind(number, next, message.offset());
+                        partition.forget_offsets();
+                    }
+                    shares.used += partition.push(&message);
+                    round.ended.retain(|ended| *ended != number);
+                    if !shares.admit(partition.held()) {
+                        break;
+                    }
+                }
+                Some(Err(KafkaError::PartitionEOF(number))) => round.ended.push(number),
+                Some(Err(error @ KafkaError::MessageConsumptionFatal(_))) => return Err(Error::cannot(RECEIVE)(error)),
+                Some(Err(error)) => {
+                    round.is_forbidden |= error.rdkafka_error_code() == Some(Code::TopicAuthorizationFailed);
+                    note_error(state, &self.tokens, error);
+                }
+            }
+        }
+        Ok(round)
+    }
+
+    /// Notes the partitions that are read to their end. The client's position also moves past the markers of
+    /// transactions, which it does not hand out.
+    fn note_ends(&self, client: &Client, ended: &[i32]) -> Result<(), Error> {
+        let positions = client.position().map_err(Error::cannot(RECEIVE))?;
+        let mut partitions = self.state.partitions();
+        for position in positions.elements().iter().filter(|it| ended.contains(&it.partition())) {
+            if let Some(partition) = partitions.get_mut(&position.partition()) {
+                if let Offset::Offset(offset) = position.offset() {
+                    partition.pass_to(offset);
+                }
+                partition.lag.note_meeting_end();
+            }
+        }
+        Ok(())
+    }
+
+    fn pause(&self, client: &Client, partitions: &[i32], pauses: bool) -> Result<(), Error> {
+        if partitions.is_empty() {
+            return Ok(());
+        }
+        let change = if pauses { Client::pause } else { Client::resume };
+        let list = self.state.list(partitions.iter().map(|&it| (it, Offset::Invalid)));
+        let changed = list.and_then(|list| change(client, &list));
+        changed.map_err(Error::cannot("pause or resume a partition"))
+    }
+
+    fn revoke(&self, client: &Client, revoked: &TopicPartitionList) {
+        let (state, revoked) = (&self.state, revoked.elements());
+        let revoked: Vec<_> = revoked.iter().map(TopicPartitionListElem::partition).collect();
+        let mut paused = Vec::new();
+        for (&number, partition) in state.partitions().iter().filter(|(it, _)| revoked.contains(it)) {
+            partition.cancel();
+            paused.extend(partition.is_paused().then_some(number));
+        }
+        let _commits = state.lock_commits();
+        let committed = commits::commit(client, state, |number| revoked.contains(&number));
+        state.partitions().retain(|number, _| !revoked.contains(number));
+        // The client would remember the pause in the next assignment.
+        let resumed = self.pause(client, &paused, false);
+        for error in [committed, resumed].into_iter().filter_map(Result::err) {
+            state.common.status.report(&error);
+        }
+    }
+
+    /// In the classic protocol, each join ends with an assignment, which is empty for a standby.
+    fn start_joining(&self) {
+        if let Some(time) = self.settings.join_time() {
+            self.state.faults.set_deadline(Step::Join, time, NOT_JOINED);
+        }
+    }
+}
+
+impl ClientContext for Member {
+    const ENABLE_REFRESH_OAUTH_TOKEN: bool = true;
+
+    fn generate_oauth_token(&self, config: Option<&str>) -> Result<OAuthToken, Box<dyn std::error::Error>> {
+        self.was_called.store(true, Relaxed);
+        self.tokens.generate_oauth_token(config)
+    }
+
+    fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
+        self.was_called.store(true, Relaxed);
+        if matches!(level, RDKafkaLogLevel::Warning) {
+            note_warning(&self.state, facility, message);
+        }
+        DefaultClientContext.log(level, facility, message);
+    }
+
+    fn stats_raw(&self, statistics: &[u8]) {
+        self.was_called.store(true, Relaxed);
+        DefaultClientContext.stats_raw(statistics);
+    }
+
+    fn error(&self, error: KafkaError, reason: &str) {
+        if error.rdkafka_error_code() != Some(Code::PartitionEOF) {
+            DefaultClientContext.error(error, reason);
+        }
+    }
+}
+
+impl ConsumerContext for Member {
+    fn pre_rebalance(&self, client: &Client, rebalance: &Rebalance<'_>) {
+        self.was_called.store(true, Relaxed);
+        let state = &self.state;
+        match rebalance {
+            Rebalance::Assign(assigned) => {
+                state.faults.clear(Step::Join);
+                for assigned in assigned.elements() {
+                    let partition = Partition::new(&state.common, self.cancelled.child_token());
+                    state.partitions().insert(assigned.partition(), partition);
+                }
+            }
+            Rebalance::Revoke(revoked) => {
+                self.start_joining();
+                self.revoke(client, revoked);
+            }
+            Rebalance::Error(error) => {
+                let error = Error::cannot("rebalance")(error.clone());
+                state.common.status.report(&error);
+            }
+        }
+    }
+}
+
+/// Reports an error that the client retries by itself. Those that need an operator make the health false.
+fn note_error(state: &MemberState, tokens: &Tokens, error: KafkaError) {
+    let (faults, code) = (&state.faults, error.rdkafka_error_code());
+    let error = Error::cannot(RECEIVE)(tokens.explain(error));
+    state.common.status.report(&error);
+    let error = describe(&error);
+    faults.explain(Step::Join, format!("{NOT_JOINED}: {error}"));
+    let remedy = match code {
+        Some(Code::AllBrokersDown) => return faults.set_down(true),
+        Some(Code::GroupAuthorizationFailed) => "allow this client to read the group",
+        Some(Code::TopicAuthorizationFailed) => "allow this client to read the topic",
+        Some(Code::Authentication) => "check its credentials",
+        Some(Code::NotImplemented | Code::UnsupportedCompressionType) => {
+            "link a librdkafka that has the records' compression codec"
+        }
+        Some(Code::BadCompression | Code::BadMessage | Code::InvalidMessage) => {
+            "a batch of records is corrupt; move the group's offset past it"
+        }
+        _ => return,
+    };
+    let reason = format!("{error}; {remedy}");
+    faults.set_deadline(Step::Receive, Duration::ZERO, &reason);
+    faults.explain(Step::Receive, reason);
+}
+
+/// Reports lost records. The client only logs a warning when the broker no longer has the offset that was to be read
+/// next. A gap between offsets would prove nothing, since compaction and the markers of transactions leave gaps too.
+fn note_warning(state: &MemberState, facility: &str, message: &str) {
+    if facility == "OFFSET" && message.contains("offset reset") {
+        state.common.status.report_loss(format!(
+            "records were deleted before they were read, by retention or with their topic ({message}); have the \
+             producers send them again, and keep records for longer than this consumer may lag"
+        ));
+    }
+}

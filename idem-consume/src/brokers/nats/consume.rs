@@ -1,0 +1,294 @@
+//! Receives one connection's deliveries. With an order, the session ends as soon as another process gets a delivery.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use async_nats::header::NATS_MESSAGE_ID;
+use async_nats::jetstream::{self, consumer::Info};
+use async_nats::{Message, Subscriber};
+use futures_util::{FutureExt as _, StreamExt as _};
+use serde_json::Value;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::acks::{Acks, Receipt};
+use super::gaps::Frontier;
+use super::pull::{Answer, EXPIRES, Pull, Size};
+use super::takeover::{Collection, Standby, TakeoverStep, out_of_order};
+use super::topology::{Topology, max_deliver};
+use super::watch::{History, Watch};
+use crate::brokers::ack_deadline::{self, Intake, Source};
+use crate::brokers::{Incoming, Origin, Session, SessionOptions};
+use crate::error::Error;
+
+/// The header that has the subject.
+const SUBJECT: &str = "idem-subject";
+/// How many requests in a row may stay without an answer. A cluster loses one request when it elects a leader.
+const SILENCES: u32 = 3;
+
+pub(super) async fn open(
+    topology: &Topology,
+    prefetch: Option<u16>,
+    history: &Arc<Mutex<History>>,
+    options: SessionOptions,
+) -> Result<Box<dyn Session>, Error> {
+    let (client, context) = topology.connect().await?;
+    topology.declare(&client, &context, &options.status).await?;
+    topology.check_dead_letters(&context).await?;
+    let durable = topology.durable(&context).await?;
+    let config = &durable.info.config;
+    let watch = Arc::new(Watch {
+        topology: topology.clone(),
+        client: client.clone(),
+        context,
+        status: Arc::clone(&options.status),
+        history: Arc::clone(history),
+        patience: options.stall_after / 2,
+        dropped: Notify::new(),
+    });
+    // The first delivery moves the consumer past the messages that have expired, so the check for losses has to come
+    // before it.
+    let stream = watch.look_for_losses().await.ok().flatten();
+    watch.take_back(&durable, options.is_ordered).await?;
+    let (mut watching, watcher, is_answered) = (JoinSet::new(), Arc::clone(&watch), stream.is_some());
+    watching.spawn(async move { watcher.run(is_answered).await });
+
+    let (name, consumer) = (&topology.stream, &topology.durable);
+    let exhausted = format!("$JS.EVENT.ADVISORY.CONSUMER.MAX_DELIVERIES.{name}.{consumer}");
+    let exhausted = client.subscribe(exhausted).await;
+    // `BackOff` replaces `AckWait` with a time for each delivery.
+    let waits = || config.backoff.iter().copied();
+    // With a `MaxAckPending` of 1, the server keeps the order.
+    let guards_order = options.is_ordered && config.max_ack_pending != 1;
+    let is_standby = Arc::new(AtomicBool::new(guards_order));
+    let reader = Reader {
+        pull: Pull::new(&client, topology, config).await?,
+        exhausted: exhausted.map_err(Error::cannot("subscribe to advisories"))?,
+        mode: if guards_order {
+            Mode::Standby(Standby::default())
+        } else {
+            Mode::Running
+        },
+        is_standby: Arc::clone(&is_standby),
+        longest_ack_wait: waits().fold(config.ack_wait, Duration::max) + EXPIRES,
+        delivery: None,
+        announced: 0,
+        frontier: Frontier::new(stream.as_ref(), &durable),
+        has_max_deliver: max_deliver(config).is_some(),
+        silences: 0,
+        cancelled: options.cancelled.clone(),
+        watch: Arc::clone(&watch),
+        _watching: watching,
+    };
+    let acks = Acks {
+        watch,
+        ack_wait: waits().fold(config.ack_wait, Duration::min),
+        max_deliver: max_deliver(config),
+        created: durable.info.created.into(),
+        opened: Instant::now(),
+        has_heartbeat: guards_order,
+        is_standby,
+        extended: Mutex::new(Instant::now()),
+        active: Mutex::default(),
+    };
+    Ok(ack_deadline::open(reader, acks, prefetch, options))
+}
+
+struct Reader {
+    pull: Pull,
+    exhausted: Subscriber,
+    mode: Mode,
+    is_standby: Arc<AtomicBool>,
+    /// How long the messages of a process that has died stay away.
+    longest_ack_wait: Duration,
+    /// With an order, the number of the last delivery. The server numbers those of all processes in one sequence.
+    delivery: Option<u64>,
+    /// How many deliveries the server had made when it was last asked after a request without an answer.
+    announced: u64,
+    frontier: Option<Frontier>,
+    has_max_deliver: bool,
+    silences: u32,
+    cancelled: CancellationToken,
+    watch: Arc<Watch>,
+    /// The set ends its task when it is dropped.
+    _watching: JoinSet<()>,
+}
+
+enum Mode {
+    Standby(Standby),
+    Collecting(Collection),
+    Running,
+}
+
+impl Source for Reader {
+    type Acker = Acks;
+
+    async fn fetch(&mut self, room: usize, intake: &Intake<Acks>) -> Result<Vec<Incoming>, Error> {
+        while let Some(Some(advisory)) = self.exhausted.next().now_or_never() {
+            let advisory: Value = serde_json::from_slice(&advisory.payload).unwrap_or_default();
+            let action = format!("get message {} of the stream again", advisory["stream_seq"]);
+            let why = "it has exceeded `MaxDeliver` and has no dead letter; publish it again, and remove that limit";
+            intake.options().status.report_loss(format!("cannot {action}: {why}"));
+            intake.options().status.report(&Error::cannot(action)(why));
+            self.watch.history().ledger.forget(advisory["stream_seq"].as_u64());
+        }
+        if !matches!(self.mode, Mode::Running) {
+            return self.take_over(intake).await;
+        }
+        let size = Size {
+            messages: room,
+            bytes: intake.options().budget.fetch_bytes(),
+            spares_redeliveries: self.has_max_deliver,
+        };
+        let mut messages = self.receive(size, intake).await?;
+        messages.sort_by_key(|(sequence, _)| *sequence);
+        Ok(messages.into_iter().map(|(_, incoming)| incoming).collect())
+    }
+
+    /// A takeover needs all pending messages, whether or not the prefetch and the budget have room for them.
+    fn is_asking(&self) -> bool {
+        self.pull.is_open() || (matches!(self.mode, Mode::Collecting(_)) && !self.cancelled.is_cancelled())
+    }
+}
+
+impl Reader {
+    async fn info(&self) -> Result<Info, Error> {
+        Ok(self.watch.topology.durable(&self.watch.context).await?.info)
+    }
+
+    /// Returns the messages that have arrived, each with its sequence in the stream.
+    async fn receive(&mut self, size: Size, intake: &Intake<Acks>) -> Result<Vec<(u64, Incoming)>, Error> {
+        match self.pull.next(size).await? {
+            // Without a further message, nothing else would show that deliveries were lost.
+            Answer::Messages(messages)
+                if messages.is_empty() && self.delivery.is_some_and(|it| it < self.announced) =>
+            {
+                return Err(out_of_order());
+            }
+            Answer::Messages(messages) => {
+                self.watch.history().ledger.listen();
+                if !messages.is_empty() || !self.pull.is_open() {
+                    self.silences = 0;
+                }
+                return messages.into_iter().map(|message| self.read(message, intake)).collect();
+            }
+            // The server cuts a connection that has too much to be sent, and the client cuts one it cannot parse.
+            Answer::Reconnected => {
+                intake.options().budget.shrink_fetches();
+                self.watch.dropped.notify_one();
+            }
+            Answer::Silence => self.silences += 1,
+        }
+        // Silence is also the answer of a consumer that was deleted, and of a connection that is dead.
+        self.announced = self.info().await?.delivered.consumer_sequence;
+        if self.silences >= SILENCES {
+            let why = "the server is not responding; allow the user to publish to `$JS.API.CONSUMER.MSG.NEXT.>`";
+            return Err(Error::cannot("receive from NATS")(why));
+        }
+        Ok(Vec::new())
+    }
+
+    /// Returns nothing while another process shows signs of life, and then all pending messages at once.
+    async fn take_over(&mut self, intake: &Intake<Acks>) -> Result<Vec<Incoming>, Error> {
+        let step = if self.pull.is_open() {
+            TakeoverStep::Ask(0)
+        } else {
+            self.next_step().await?
+        };
+        let mut ready = Vec::new();
+        match step {
+            TakeoverStep::Wait => sleep(EXPIRES / 2).await,
+            TakeoverStep::Ask(messages) => {
+                let size = Size {
+                    messages,
+                    bytes: intake.options().budget.largest_fetch(),
+                    spares_redeliveries: true,
+                };
+                let messages = self.receive(size, intake).await?;
+                if let Mode::Collecting(collection) = &mut self.mode {
+                    collection.hold(messages);
+                }
+            }
+            TakeoverStep::Start => {
+                if let Mode::Collecting(collection) = &mut self.mode {
+                    ready = collection.finish();
+                }
+                self.mode = Mode::Running;
+                self.is_standby.store(false, Relaxed);
+                self.watch.note_takeover(false);
+            }
+        }
+        Ok(ready)
+    }
+
+    async fn next_step(&mut self) -> Result<TakeoverStep, Error> {
+        let info = self.info().await?;
+        // No message may overtake one that cannot be received.
+        if let Mode::Standby(standby) = &mut self.mode
+            && let Some(since) = standby.is_alone_since(&info)
+            && !self.watch.knows_unreadable()
+        {
+            self.delivery = Some(info.delivered.consumer_sequence);
+            self.mode = Mode::Collecting(Collection::new(&info, since + self.longest_ack_wait));
+        }
+        match &mut self.mode {
+            Mode::Collecting(collection) => {
+                self.watch.note_takeover(true);
+                return collection.step(&info);
+            }
+            Mode::Standby(standby) if standby.has_company => self.watch.note_takeover(false),
+            Mode::Standby(_) | Mode::Running => {}
+        }
+        Ok(TakeoverStep::Wait)
+    }
+
+    fn read(&mut self, message: Message, intake: &Intake<Acks>) -> Result<(u64, Incoming), Error> {
+        const ACTION: &str = "read a message's place in its stream";
+        let context = self.watch.context.clone();
+        let message = jetstream::Message { message, context };
+        let info = message.info().map_err(Error::cannot(ACTION))?;
+        if let Some(last) = &mut self.delivery {
+            *last += 1;
+            if info.consumer_sequence != *last {
+                return Err(out_of_order());
+            }
+        }
+        self.watch.note_arrival(&info);
+        if let Some(gap) = self.frontier.as_mut().and_then(|frontier| frontier.advance(&info)) {
+            self.watch.report(&gap);
+        }
+        let sent = SystemTime::from(info.published);
+        let deliveries = u32::try_from(info.delivered).unwrap_or(u32::MAX);
+        let headers = message.headers.iter().flat_map(|headers| headers.iter());
+        let headers = headers.flat_map(|(name, values)| values.iter().map(move |value| (name, value.as_str())));
+        let headers = headers.map(|(name, value)| (name.to_string(), value.into()));
+        let id = message.headers.as_ref().and_then(|all| all.get(NATS_MESSAGE_ID));
+        let (subject, reply) = (message.subject.as_bytes(), message.reply.clone());
+        // A stream that is created again starts at 1, and only the time tells its messages from the old ones.
+        let nanos = sent.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+        let headers: Vec<_> = headers.chain([(SUBJECT.to_owned(), subject.to_vec())]).collect();
+        let incoming = Incoming {
+            reservation: intake.options().budget.reserve(&message.payload, &headers),
+            payload: message.payload.to_vec(),
+            headers,
+            producer_id: id.map(|id| id.as_str().into()),
+            position: Some(format!("{}/{}/{nanos}", info.stream, info.stream_sequence)),
+            key: Some(subject.to_vec()),
+            origin: Origin::new(subject, Some(sent)),
+            attempt: deliveries,
+            is_redelivered: deliveries > 1,
+            sent,
+            cancelled: intake.options().cancelled.clone(),
+            handle: intake.track(Receipt {
+                reply: reply.ok_or_else(|| Error::cannot(ACTION)("it has no subject to reply to"))?,
+                sequence: info.stream_sequence,
+                deliveries,
+                is_dead: AtomicBool::new(false),
+            }),
+        };
+        Ok((info.stream_sequence, incoming))
+    }
+}

@@ -1,0 +1,86 @@
+//! What the settings and the state of a stream and its consumer mean for the doctor.
+
+use async_nats::jetstream::consumer;
+use async_nats::jetstream::stream::{self, DiscardPolicy, RetentionPolicy, StorageType};
+use idem::doctor::Severity;
+use idem::duration::write;
+
+use super::gaps::{self, Gap};
+use super::topology::{Topology, max_deliver};
+use crate::consumer::doctor::{Finding, RedeliveryInfo};
+use crate::error::Error;
+
+/// What is missing but declared is judged by the settings that it will get.
+pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error> {
+    let (client, context) = topology.connect().await?;
+    let stream = topology.stream(&context).await?;
+    let durable = if topology.subjects.is_some() {
+        topology.find_durable(&context).await?
+    } else {
+        Some(topology.durable(&context).await?)
+    };
+    let gap = stream.as_ref().zip(durable.as_ref());
+    let gap = gap.and_then(|(stream, durable)| Gap::ahead(stream, durable));
+    let is_missing = durable.is_none();
+    let config = stream.map(|stream| stream.config);
+    let config = config.or_else(|| topology.declared_stream(&client)).unwrap_or_default();
+    let consumer = durable.map_or_else(|| topology.declared_consumer(), |durable| durable.info.config);
+
+    let mut losses = of_settings(&config, &consumer, is_missing);
+    losses.extend(topology.too_few_replicas(&client, &config));
+    losses.extend(gap.map(|gap| {
+        let severity = gap.count.map_or(Severity::Warning, |_| Severity::Error);
+        Finding::past_loss(severity, gap.to_string(), gaps::REMEDY)
+    }));
+    let max_age = Some(config.max_age).filter(|age| !age.is_zero());
+    Ok(RedeliveryInfo {
+        holds_early_versions: true,
+        redelivery: max_age,
+        expiry: max_age,
+        because: max_age.map_or_else(
+            || "the stream has no `MaxAge`".to_owned(),
+            |age| format!("a `MaxAge` of {}", write(age)),
+        ),
+        delivery_limit: max_deliver(&consumer).map(|deliveries| deliveries - 1),
+        losses,
+        ..RedeliveryInfo::default()
+    })
+}
+
+fn of_settings(stream: &stream::Config, consumer: &consumer::Config, is_missing: bool) -> Vec<Finding> {
+    let is_limited = stream.max_messages > 0 || stream.max_bytes > 0;
+    let discards = (is_limited && stream.discard == DiscardPolicy::Old)
+        || (stream.max_messages_per_subject > 0 && !stream.discard_new_per_subject);
+    let needs_interest = stream.retention == RetentionPolicy::Interest;
+    let checks = [
+        (
+            discards,
+            "at its limit of messages or bytes, the stream drops the oldest ones, even if they are unacknowledged",
+            "set `Discard` to new, and `DiscardNewPerSubject` for a limit per subject; or limit only `MaxAge`",
+        ),
+        (
+            stream.storage == StorageType::Memory,
+            "the stream is in memory, so its messages are lost when its servers stop",
+            "create it with file storage",
+        ),
+        (
+            max_deliver(consumer).is_some(),
+            "crashes and restarts count towards `MaxDeliver`, and a message that exceeds it gets no dead letter",
+            "set `MaxDeliver` to -1, and give the handler `attempts`",
+        ),
+        (
+            needs_interest && is_missing,
+            "the stream's retention is Interest, so it keeps no message for this consumer until the consumer exists",
+            "create the consumer before the producers start",
+        ),
+        (
+            needs_interest && !consumer.inactive_threshold.is_zero(),
+            "after its `InactiveThreshold`, the consumer is deleted, and this Interest stream then drops its messages",
+            "remove the consumer's `InactiveThreshold`",
+        ),
+    ];
+    let found = checks.into_iter().filter(|(is_found, ..)| *is_found);
+    found
+        .map(|(_, what, remedy)| Finding::loss(Severity::Warning, what, remedy))
+        .collect()
+}

@@ -1,0 +1,243 @@
+//! RabbitMQ, through [`lapin`]. Start with [the guide](idem::guide::brokers); this page has the details.
+//!
+//! # Queues
+//!
+//! Without [`declare`](Queue::declare), the loop only checks that the queue exists. It may be a classic queue, but not
+//! a stream. The check for that leaves a refused `x-stream-offset` in the broker's log. If the queues beside it are
+//! missing, the loop holds their messages in the process, and reports that.
+//!
+//! If you create a waiting queue yourself, **give it a dead-letter route to `NAME`**, with the strategy
+//! `at-least-once`. Otherwise the broker drops its messages, and the loop cannot tell.
+//!
+//! If `NAME` is deleted under a running consumer, the health reports a loss, and `declare` creates the queue again.
+//! Without [`bind`](Queue::bind), the new queue has no bindings, so the consumer is unhealthy until a message arrives.
+//!
+//! # Delayed attempts
+//!
+//! RabbitMQ cannot redeliver later, and a message that waits in the process takes up prefetch. So the loop publishes a
+//! copy to a waiting queue, and acknowledges the original once the broker has confirmed the copy. A crash in between
+//! leaves two messages, and the claim lets only one take effect. `NAME.wait.short` takes delays of up to 4 seconds,
+//! `.medium` of up to 40, and `.long` the rest. Messages only expire at the head of a queue, so a message may wait
+//! longer than it asked for.
+//!
+//! To the broker, the copy is a new message. It loses its `user_id` and its own `expiration`, and the queue's TTL
+//! starts again. Its history travels in the headers `idem-attempt`, `idem-first-seen` and `idem-routing-key`.
+//!
+//! With an order, a failed message waits in the process, because its successors would overtake a copy. Many failures
+//! can then fill the prefetch. An order needs [`single_active_consumer`](Queue::single_active_consumer) even with one
+//! process, because the broker may not yet have noticed that an earlier connection is lost.
+//!
+//! # The delivery limit
+//!
+//! The loop never sends `basic.reject` or `basic.nack`. But a quorum queue counts a delivery whenever a channel closes
+//! with the message unacknowledged: at each crash, restart, pause or lost connection, for every prefetched message. The
+//! broker also closes a channel that holds a message for longer than its `consumer_timeout`, so by default a long
+//! outage costs one delivery every 30 minutes. RabbitMQ 4 gives up after 20, and deletes the message unless the queue
+//! has a dead-letter route.
+//!
+//! | Queue | What protects its messages |
+//! |---|---|
+//! | Made by `declare` | A limit of 10,000, after which they go to `NAME.dead`. |
+//! | Your own, without an order | After 10 redeliveries, or half of a lower [`delivery_limit`](Queue::delivery_limit), the loop moves the message to the end of the queue. The user needs write access to `amq.default`. |
+//! | Your own, with an order | **Nothing**, because a copy would be overtaken. Raise the queue's limit, and state it with `delivery_limit`. Until then, the doctor reports an error. |
+//! | `NAME.dead` | A limit that is never reached. A queue from an earlier release has the broker's default, so **21 looks at a letter delete it**. Give it a policy with a high `delivery-limit`, or delete it while it is empty. |
+//!
+//! If a channel closes while a delivery runs, the delivery goes on, and its message returns as a duplicate.
+//!
+//! During a memory or disk alarm, the broker stops reading from publishers. The loop goes on consuming, keeps the
+//! messages that need a copy in the process, and is unhealthy until the alarm ends.
+//!
+//! # Large messages
+//!
+//! A prefetch counts messages, so the loop also stops reading from its socket while its messages fill `max_bytes`. If
+//! that lasts for five seconds, the loop subscribes again with a prefetch that fits, and once more when messages have
+//! become small again. Deliveries that are running then return as duplicates.
+//!
+//! With an order, the prefetch never changes, because a quorum queue could then invert returned messages. Choose a
+//! [`prefetch`](Queue::prefetch) that fits: the broker closes a connection that is not read for 30 seconds.
+//!
+//! # Producers
+//!
+//! A property that is not UTF-8, such as a binary `correlation_id`, reaches the handler as its bytes. In a copy, it
+//! travels in a header such as `idem-raw-correlation-id`. In a header's name, each such byte becomes `?`. With
+//! `Id::Producer`, a `message_id` that is not UTF-8 makes a dead letter.
+//!
+//! The loop trusts the headers `idem-attempt`, `idem-first-seen` and `idem-raw-…`, so remove them from a message that
+//! you pass on. It trusts `idem-routing-key` from any producer that may write to the default exchange.
+//!
+//! # What the doctor sees
+//!
+//! AMQP cannot read a queue's arguments, but the broker refuses a declaration that differs from them, and logs that. So
+//! the doctor has the broker confirm the [`ttl`](Queue::ttl) and the `delivery_limit` that you state. Before the queue
+//! is declared, it takes them as stated. For a queue with other arguments, it can only warn that it does not know.
+//! **It cannot see policies**, which may lower the delivery limit.
+//!
+//! For the redelivery window, it adds up one TTL for each attempt and the longest delay between them. A version that
+//! is too early under `gapless` waits without using up attempts, so its window has no bound.
+
+mod acks;
+mod consume;
+mod headers;
+mod inbox;
+mod inspect;
+mod properties;
+mod publisher;
+mod topology;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use idem_connect::rabbitmq::Servers;
+
+use self::consume::History;
+use self::topology::Topology;
+use crate::brokers::{Broker, Capabilities, Session, SessionOptions};
+use crate::consumer::doctor::RedeliveryInfo;
+use crate::error::Error;
+
+/// A RabbitMQ queue, for [`Consumer::new`](crate::Consumer::new).
+#[must_use]
+pub struct Queue {
+    topology: Topology,
+    prefetch: Option<u16>,
+    history: Arc<History>,
+}
+
+/// A clone is for another consumer, so it shares no history.
+impl Clone for Queue {
+    fn clone(&self) -> Self {
+        Self {
+            topology: self.topology.clone(),
+            prefetch: self.prefetch,
+            history: Arc::default(),
+        }
+    }
+}
+
+impl Queue {
+    /// The queue with this name on the broker at this URL, such as `amqp://guest:guest@localhost:5672/%2f`. The queue
+    /// has to exist, unless you [`declare`](Self::declare) it. For `amqps`, enable one of lapin's TLS features.
+    pub fn new(url: impl Into<String>, name: impl Into<String>) -> Self {
+        let topology = Topology {
+            servers: Servers::new(url.into()),
+            name: name.into(),
+            declares: false,
+            copies_letters: false,
+            is_single: false,
+            ttl: None,
+            stated_limit: None,
+            bindings: Vec::new(),
+        };
+        Self {
+            topology,
+            prefetch: None,
+            history: Arc::default(),
+        }
+    }
+
+    /// Another node of the same cluster. The servers are tried in turn, starting with the last one that worked.
+    pub fn or_server(mut self, url: impl Into<String>) -> Self {
+        self.topology.servers.add(url.into());
+        self
+    }
+
+    /// Also trusts these certificates, in PEM, such as that of a private CA. Every URL then has to be `amqps`.
+    pub fn root_certificates(mut self, pem: impl AsRef<[u8]>) -> Self {
+        self.topology.servers.trust(pem.as_ref());
+        self
+    }
+
+    /// Shows the broker this chain of certificates, with an unencrypted PKCS #8 key, both in PEM. Every URL then has to
+    /// be `amqps`.
+    pub fn client_certificate(mut self, chain: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Self {
+        self.topology.servers.identify(chain.as_ref(), key.as_ref());
+        self
+    }
+
+    /// Creates what is missing of five quorum queues: this one, `NAME.dead` for its dead letters, and
+    /// `NAME.wait.short`, `.medium` and `.long`, in which failed messages wait.
+    pub fn declare(mut self) -> Self {
+        self.topology.declares = true;
+        self
+    }
+
+    /// Binds the queue to an exchange, which has to exist. The loop restores the binding if the queue or the exchange
+    /// is deleted and created again. Call this once for each binding.
+    pub fn bind(mut self, exchange: impl Into<String>, routing_key: impl Into<String>) -> Self {
+        self.topology.bindings.push((exchange.into(), routing_key.into()));
+        self
+    }
+
+    /// The queue's `x-message-ttl`, after which a message goes to `NAME.dead`. Default: none. Like the next two, this
+    /// is what [`declare`](Self::declare) asks for, and what [`doctor`](crate::Consumer::doctor) has the broker
+    /// confirm.
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.topology.ttl = Some(ttl);
+        self
+    }
+
+    /// The queue's `x-delivery-limit`. The broker counts every crash, restart and lost connection that a message is
+    /// prefetched for, so keep the limit high. Default: 10,000.
+    pub fn delivery_limit(mut self, redeliveries: u32) -> Self {
+        self.topology.stated_limit = Some(redeliveries);
+        self
+    }
+
+    /// The queue's `x-single-active-consumer`: only one process gets messages at a time. An [`Order`](crate::Order)
+    /// needs this to hold across processes.
+    pub fn single_active_consumer(mut self) -> Self {
+        self.topology.is_single = true;
+        self
+    }
+
+    /// Also publishes each dead letter to `NAME.dead`, once the table has it. By default, that queue only gets the
+    /// messages that are too large for the table.
+    ///
+    /// The copy has the headers `idem-reason` and `idem-routing-key`, if they fit into a frame beside its own. If even
+    /// those do not fit, the loop reports that, and leaves out the copy of a letter that the table has.
+    pub fn copy_dead_letters(mut self) -> Self {
+        self.topology.copies_letters = true;
+        self
+    }
+
+    /// How many unacknowledged messages the broker sends, at least one. Default: eight times the consumer's limit, but
+    /// at most 2,000. Without an order, the loop lowers it while that many messages would exceed
+    /// [`max_bytes`](crate::Consumer::max_bytes).
+    pub fn prefetch(mut self, messages: u16) -> Self {
+        self.prefetch = Some(messages);
+        self
+    }
+}
+
+impl Broker for Queue {
+    fn connect(&self, options: SessionOptions) -> BoxFuture<'_, Result<Box<dyn Session>, Error>> {
+        let prefetch = options.prefetch(self.prefetch);
+        let (topology, history) = (Arc::new(self.topology.clone()), Arc::clone(&self.history));
+        Box::pin(consume::open(topology, history, prefetch, options))
+    }
+
+    fn examine(&self) -> BoxFuture<'_, Result<RedeliveryInfo, Error>> {
+        Box::pin(inspect::examine(&self.topology))
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        Capabilities {
+            system: "rabbitmq",
+            queue: self.topology.name.clone(),
+            producer_id: true,
+            position: false,
+            order: false,
+        }
+    }
+}
+
+/// Leaves out the URL, which has the password.
+impl fmt::Debug for Queue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Queue")
+            .field("name", &self.topology.name)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,273 @@
+//! Subscribes to a queue, and receives the deliveries of one connection.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use idem_connect::rabbitmq::Connection;
+use lapin::message::Delivery;
+use lapin::options::BasicConsumeOptions;
+use lapin::types::FieldTable;
+use lapin::{Channel, Consumer};
+use tokio::time::timeout;
+
+use super::acks::RawDelivery;
+use super::inbox::Inbox;
+use super::publisher::Publisher;
+use super::topology::{BROKERS_LIMIT, Topology, channel, find, is_missing, limit};
+use crate::brokers::{Incoming, Session, SessionOptions};
+use crate::consumer::control::Impairment;
+use crate::error::{Error, Resubscribe};
+
+const RECEIVE: &str = "receive from RabbitMQ";
+
+/// How long reading may stop for lack of room before the prefetch counts as too large. After 30 seconds, the broker
+/// would close the connection.
+const LONGEST_FULL: Duration = Duration::from_secs(5);
+/// How long closing waits for messages that are being published again.
+const LAST_RENEWALS: Duration = Duration::from_secs(3);
+
+/// What a consumer's sessions pass on to the next.
+#[derive(Default)]
+pub(super) struct History {
+    has_seen_queue: AtomicBool,
+    /// Whether the broker has cancelled the last subscription, as it does when the queue is deleted.
+    was_cancelled: AtomicBool,
+    has_received: AtomicBool,
+    /// Set while nothing shows that messages still reach a queue that was created again.
+    unbound: Mutex<Option<Impairment>>,
+}
+
+impl History {
+    fn set_unbound(&self, impairment: Option<Impairment>) {
+        *self.unbound.lock().unwrap_or_else(PoisonError::into_inner) = impairment;
+    }
+}
+
+pub(super) async fn open(
+    topology: Arc<Topology>,
+    history: Arc<History>,
+    wanted: u16,
+    options: SessionOptions,
+) -> Result<Box<dyn Session>, Error> {
+    let inbox = Inbox::new(options.budget.limit());
+    let filtering = Arc::clone(&inbox);
+    let connection = topology
+        .servers
+        .connect(move |socket| filtering.filter(socket), |_: &str| ());
+    let connection = connection.await.map_err(Error::cannot("connect to RabbitMQ"))?;
+    prepare(&topology, &history, &connection, &options).await?;
+    // With an order, the prefetch never changes. A quorum queue puts returned messages behind those that were returned
+    // earlier, so a smaller prefetch and another lost connection would invert them.
+    let adapts = !options.is_ordered && history.has_received.load(Relaxed);
+    let prefetch = if adapts { wanted.min(fitting(&options)) } else { wanted };
+    let channel = channel(&connection).await?;
+    topology.bind(&channel).await?;
+    limit(&channel, prefetch).await?;
+    // Deliveries could fill the inbox ahead of any later reply, so all other requests come before the subscription.
+    if !topology.declares && find(&channel, topology.queue("")?).await?.consumer_count() == 0 {
+        // A stream never reports consumers.
+        topology.refuse_stream(&connection).await?;
+    }
+    let (queue, flags) = (topology.queue("")?, BasicConsumeOptions::default());
+    let deliveries = channel
+        .basic_consume(queue, "".into(), flags, FieldTable::default())
+        .await;
+    let frame_max = connection.configuration().frame_max();
+    let publisher = Publisher::new(Arc::clone(&topology), Arc::clone(&options.status), frame_max);
+    Ok(Box::new(Subscription {
+        deliveries: deliveries.map_err(Error::cannot("subscribe to the queue"))?,
+        channel,
+        connection,
+        inbox,
+        publisher: Arc::new(publisher),
+        renewals: FuturesUnordered::new(),
+        topology,
+        history,
+        options,
+        prefetch,
+        wanted,
+        has_received: false,
+        has_warned: false,
+    }))
+}
+
+/// Declares or finds the queues, and reports a queue that has disappeared since the last session.
+async fn prepare(
+    topology: &Topology,
+    history: &History,
+    connection: &Connection,
+    options: &SessionOptions,
+) -> Result<(), Error> {
+    let (name, channel) = (&topology.name, channel(connection).await?);
+    if topology.declares {
+        // Declare this queue first: a deletion between the main queue's lookup and its declaration goes unnoticed.
+        topology.declare_dead(connection).await?;
+    }
+    let found = find(&channel, topology.queue("")?).await;
+    // The broker cancels a queue's consumers before it has finished deleting the queue, and another process may have
+    // declared it again since. In both cases, the queue is found.
+    let was_cancelled = history.was_cancelled.swap(false, Relaxed) && topology.declares;
+    if (was_cancelled || is_missing(&found)) && history.has_seen_queue.swap(false, Relaxed) {
+        options.status.report_loss(format!(
+            "the queue `{name}` was deleted or is on a node that is down; have the messages sent again that it held, \
+             or that were published without it"
+        ));
+        if topology.declares && topology.bindings.is_empty() {
+            history.set_unbound(Some(options.status.impair(format!(
+                "the queue `{name}` was deleted with its bindings, and no message has reached the new one; bind it \
+                 again, or call `bind(…)`"
+            ))));
+        }
+    }
+    if !(topology.declares && is_missing(&found)) {
+        found?;
+    }
+    if topology.declares {
+        // Declare the queue even if it exists, since the broker then refuses a queue with other arguments.
+        topology.declare_main(connection).await?;
+        topology.declare_waits(connection).await?;
+    } else if topology.copies_letters {
+        find(&channel, topology.dead()?).await?;
+    }
+    history.has_seen_queue.store(true, Relaxed);
+    Ok(())
+}
+
+/// The prefetch that fits into the budget, with a margin for what the protocol adds to each message.
+fn fitting(options: &SessionOptions) -> u16 {
+    let bytes = options.budget.limit();
+    u16::try_from(options.budget.messages_in(bytes - bytes / 16)).unwrap_or(u16::MAX)
+}
+
+struct Subscription {
+    deliveries: Consumer,
+    channel: Channel,
+    connection: Connection,
+    inbox: Arc<Inbox>,
+    publisher: Arc<Publisher>,
+    /// Messages that are being published again. Each comes back, with the error, if that fails.
+    renewals: FuturesUnordered<BoxFuture<'static, Option<(RawDelivery, Error)>>>,
+    topology: Arc<Topology>,
+    history: Arc<History>,
+    options: SessionOptions,
+    prefetch: u16,
+    /// The prefetch for small messages.
+    wanted: u16,
+    has_received: bool,
+    has_warned: bool,
+}
+
+impl Session for Subscription {
+    fn next(&mut self) -> BoxFuture<'_, Result<Incoming, Error>> {
+        Box::pin(async {
+            loop {
+                // RabbitMQ fixes the prefetch for a subscription, so only a new session can change it.
+                if self.prefetch < self.wanted && fitting(&self.options) / 4 >= self.prefetch {
+                    return Err(Error::cannot("change the prefetch")(Resubscribe));
+                }
+                tokio::select! {
+                    biased;
+                    Some(renewed) = self.renewals.next() => if let Some((raw, error)) = renewed {
+                        self.options.status.report(&error);
+                        return Ok(raw.incoming(&self.options));
+                    },
+                    delivery = self.deliveries.next() => if let Some(raw) = self.arrive(delivery)? {
+                        return Ok(raw.incoming(&self.options));
+                    },
+                    () = self.inbox.full_for(LONGEST_FULL), if !self.has_warned => self.overflow()?,
+                }
+            }
+        })
+    }
+
+    fn backlog(&self) -> BoxFuture<'static, Result<u64, Error>> {
+        let (topology, history) = (Arc::clone(&self.topology), Arc::clone(&self.history));
+        // The broker does not tell a consumer that it is a standby, and a queue that others declared may have standbys.
+        let may_stand_by = (topology.is_single || !topology.declares) && !self.has_received;
+        let (channel, is_full) = (self.channel.clone(), self.inbox.is_full());
+        Box::pin(async move {
+            // A delivery waits in the socket, and an answer would wait behind it.
+            if is_full {
+                return Ok(1);
+            }
+            let ready = find(&channel, topology.queue("")?).await?.message_count();
+            // An exchange that is deleted takes its bindings along, and the broker tells nobody.
+            topology.bind(&channel).await?;
+            if ready > 0 {
+                history.set_unbound(None);
+            }
+            Ok(if may_stand_by { 0 } else { ready.into() })
+        })
+    }
+
+    fn close(mut self: Box<Self>) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(async move {
+            self.inbox.close();
+            timeout(LAST_RENEWALS, self.renewals.by_ref().count()).await.ok();
+            // The broker confirms the closing of the channel only after the acknowledgements before it.
+            let closed = self.channel.close(200, "stopped".into()).await;
+            let disconnected = self.connection.close(200, "stopped".into()).await;
+            closed.and(disconnected).map_err(Error::cannot("close the connection"))
+        })
+    }
+}
+
+impl Subscription {
+    /// Returns `None` if the message is published again instead, to reset the broker's count of its deliveries.
+    fn arrive(&mut self, delivery: Option<lapin::Result<Delivery>>) -> Result<Option<RawDelivery>, Error> {
+        let Some(delivery) = delivery else {
+            // The deliveries also end with their channel.
+            self.history
+                .was_cancelled
+                .store(self.channel.status().connected(), Relaxed);
+            return Err(Error::cannot(RECEIVE)("the broker has ended the subscription"));
+        };
+        let delivery = delivery.map_err(Error::cannot(RECEIVE))?;
+        let envelope = self.inbox.take(delivery.delivery_tag);
+        let envelope = envelope.ok_or_else(|| Error::cannot(RECEIVE)("a delivery has come without its properties"))?;
+        if !std::mem::replace(&mut self.has_received, true) {
+            self.history.has_received.store(true, Relaxed);
+            self.history.set_unbound(None);
+        }
+        let raw = RawDelivery::new(delivery, envelope, Arc::clone(&self.publisher));
+        // A queue that `declare()` has made keeps what exceeds its limit. Any other may drop it, and may have any
+        // limit. Half of the limit leaves room for sessions that end before they have published the copy.
+        let halfway = (self.topology.delivery_limit().min(BROKERS_LIMIT) / 2).max(1);
+        if self.topology.declares || self.options.is_ordered || raw.returns() < halfway {
+            return Ok(Some(raw));
+        }
+        let renewal = async move { raw.renew().await.err().map(|error| (raw, error)) };
+        self.renewals.push(Box::pin(renewal));
+        Ok(None)
+    }
+
+    /// Handles a prefetch that exceeds the budget. The broker counts a delivery for each message that waits in the
+    /// socket whenever the connection ends, although no handler has seen it.
+    fn overflow(&mut self) -> Result<(), Error> {
+        if !self.options.is_ordered && fitting(&self.options) < self.prefetch {
+            return Err(Error::cannot("change the prefetch")(Resubscribe));
+        }
+        self.has_warned = true;
+        self.options.status.report(&Error::Settings(format!(
+            "a prefetch of {} messages exceeds `max_bytes`, so reading has stopped, and the broker may close the \
+             connection; lower `prefetch` to {}, or raise `max_bytes`",
+            self.prefetch,
+            fitting(&self.options)
+        )));
+        Ok(())
+    }
+}
+
+/// Cuts the connection, because the broker has to take this session's messages back before it gives later ones to the
+/// next session.
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        if self.connection.status().connected() {
+            self.connection.cut();
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! What the doctor can find out. AMQP cannot read a queue's arguments, but the broker refuses a declaration that
+//! differs from them. Only queues that exist are declared here, so nothing changes.
+
+use std::convert::identity;
+
+use idem::doctor::Severity;
+use idem::duration::write;
+use lapin::Connection;
+
+use super::topology::{BROKERS_LIMIT, Topology, channel, find, is_missing};
+use crate::consumer::doctor::{Finding, RedeliveryInfo};
+use crate::error::{Error, describe};
+
+pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error> {
+    let connection = topology.servers.connect(identity, |_: &str| ()).await;
+    let connection = connection.map_err(Error::cannot("connect to RabbitMQ"))?;
+    let found = find(&channel(&connection).await?, topology.queue("")?).await;
+    let mut info = if topology.declares && is_missing(&found) {
+        stated(topology)
+    } else {
+        found?;
+        match topology.declare_main(&connection).await {
+            Ok(()) => stated(topology),
+            Err(error) => unconfirmed(topology, &connection, &error).await?,
+        }
+    };
+    let has_dead = find(&channel(&connection).await?, topology.dead()?).await.is_ok();
+    if has_dead && matches!(topology.declare_dead(&connection).await, Ok(false)) {
+        let what = format!(
+            "`{}.dead` has no `x-delivery-limit`, so unless a policy sets one, RabbitMQ 4 deletes a dead letter that \
+             is fetched and requeued more than {BROKERS_LIMIT} times",
+            topology.name
+        );
+        let remedy = "give the queue a policy with a high `delivery-limit`; or delete it while it is empty, and let \
+                      `declare()` create it again";
+        info.losses.push(Finding::loss(Severity::Warning, what, remedy));
+    }
+    Ok(info)
+}
+
+fn stated(topology: &Topology) -> RedeliveryInfo {
+    let what = "the queue has no single active consumer, so later messages overtake those of another process, and \
+                those of a lost connection that the broker has not noticed yet";
+    let remedy = "use a queue with `single_active_consumer()`";
+    let overtaking = (!topology.is_single).then(|| Finding::new(Severity::Warning, "order", what, remedy));
+    RedeliveryInfo {
+        redelivery: topology.ttl,
+        restarts: true,
+        because: topology.ttl.map_or_else(
+            || "the queue has no TTL".to_owned(),
+            |ttl| format!("a TTL of {}, which starts again after each delayed attempt", write(ttl)),
+        ),
+        delivery_limit: Some(topology.delivery_limit()),
+        with_order: overtaking.into_iter().collect(),
+        ..RedeliveryInfo::default()
+    }
+}
+
+async fn unconfirmed(topology: &Topology, connection: &Connection, error: &Error) -> Result<RedeliveryInfo, Error> {
+    topology.refuse_stream(connection).await?;
+    let what = format!("the broker does not confirm the queue's arguments: {}", describe(error));
+    let remedy = "state them with `ttl`, `delivery_limit` and `single_active_consumer`; \
+                  or compare the queue's TTL and delivery limit with the handler yourself";
+    let mut info = RedeliveryInfo::unknown(what, remedy);
+    if topology.stated_limit.is_none_or(|limit| limit <= BROKERS_LIMIT) && !topology.is_classic(connection).await? {
+        let what = format!(
+            "a quorum queue of RabbitMQ 4 drops a message after {BROKERS_LIMIT} redeliveries by default, and counts \
+             each restart, pause and consumer timeout during an outage; with an order, the loop cannot prevent that by \
+             publishing the message again"
+        );
+        let remedy = "raise the queue's `delivery-limit` by a policy, and state it with `delivery_limit(…)`";
+        info.with_order.push(Finding::loss(Severity::Error, what, remedy));
+    }
+    Ok(info)
+}

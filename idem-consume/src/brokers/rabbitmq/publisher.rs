@@ -1,0 +1,132 @@
+//! Publishes a copy of a message, and makes sure that a queue has it.
+
+use std::convert::identity;
+use std::sync::Arc;
+use std::time::Duration;
+
+use idem_connect::rabbitmq::Connection;
+use lapin::options::{BasicPublishOptions, ConfirmSelectOptions};
+use lapin::protocol::basic::gen_properties;
+use lapin::types::ShortString;
+use lapin::{BasicProperties, Channel, Confirmation};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+
+use super::topology::{Topology, channel};
+use crate::consumer::control::Status;
+use crate::error::{Error, describe};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The publisher has a connection of its own: a broker that is short of memory stops reading from publishers, and would
+/// not see the acknowledgements that relieve it.
+pub(super) struct Publisher {
+    pub(super) topology: Arc<Topology>,
+    pub(super) status: Arc<Status>,
+    frame_max: u32,
+    state: Mutex<PublisherState>,
+}
+
+#[derive(Default)]
+struct PublisherState {
+    connection: Option<Connection>,
+    /// The channel is taken out while a copy is unanswered, and only used again after a confirm. The return of an
+    /// unroutable message does not say which confirmation it belongs to, and after a nack, a channel of RabbitMQ 3 may
+    /// never look for the queue's new leader.
+    channel: Option<Channel>,
+    /// When and why a copy last got no answer.
+    failure: Option<(Instant, String)>,
+}
+
+impl Publisher {
+    pub(super) fn new(topology: Arc<Topology>, status: Arc<Status>, frame_max: u32) -> Self {
+        Self {
+            topology,
+            status,
+            frame_max,
+            state: Mutex::default(),
+        }
+    }
+
+    /// Fails unless the properties fit into a frame. A message that has just fitted may not with the headers of a copy.
+    pub(super) fn check_size(&self, properties: &BasicProperties) -> Result<(), Error> {
+        /// The frame's own fields, the class, and the size of the body.
+        const OVERHEAD: u64 = 20;
+        let written = gen_properties(properties)(Vec::new().into());
+        if written.is_ok_and(|written| written.position + OVERHEAD <= self.frame_max.into()) {
+            return Ok(());
+        }
+        Err(Error::cannot("copy a message")(format!(
+            "its headers do not fit into a frame of {} bytes; have its producer move their content to the payload",
+            self.frame_max
+        )))
+    }
+
+    /// Publishes one copy at a time. Copies that wait behind one that gets no answer share its failure, and do not each
+    /// wait as long.
+    pub(super) async fn publish(
+        &self,
+        queue: ShortString,
+        payload: &[u8],
+        properties: BasicProperties,
+    ) -> Result<(), Error> {
+        self.check_size(&properties)?;
+        let (cannot, asked) = (format!("publish to the queue `{queue}`"), Instant::now());
+        let mut state = self.state.lock().await;
+        let shared = state.failure.clone().filter(|(time, _)| *time > asked);
+        let alarm = state.connection.as_ref().and_then(Connection::alarm);
+        if let Some(why) = alarm.or(shared.map(|(_, why)| why)) {
+            return Err(Error::cannot(cannot)(why));
+        }
+        let sent = timeout(REQUEST_TIMEOUT, self.send(&mut state, queue, payload, properties)).await;
+        let why = match sent.map_err(Error::cannot("get an answer")).flatten() {
+            Ok(Confirmation::Ack(None)) => return Ok(()),
+            Ok(Confirmation::Ack(Some(_))) => "it does not exist".to_owned(),
+            Ok(_) => "it is full or has no leader".to_owned(),
+            Err(error) => state.failure.insert((Instant::now(), describe(&error))).1.clone(),
+        };
+        Err(Error::cannot(cannot)(why))
+    }
+
+    async fn send(
+        &self,
+        state: &mut PublisherState,
+        queue: ShortString,
+        payload: &[u8],
+        properties: BasicProperties,
+    ) -> Result<Confirmation, Error> {
+        let idle = state.channel.take().filter(|channel| channel.status().connected());
+        let (connection, channel) = match state.connection.take().zip(idle) {
+            Some(open) => open,
+            None => self.connect().await?,
+        };
+        let connection = state.connection.insert(connection);
+        let options = BasicPublishOptions {
+            mandatory: true,
+            ..BasicPublishOptions::default()
+        };
+        let confirmed = async {
+            channel
+                .basic_publish("".into(), queue, options, payload, properties)
+                .await?
+                .await
+        };
+        let confirmation = tokio::select! {
+            confirmed = confirmed => confirmed.map_err(Error::cannot("get an answer"))?,
+            alarm = connection.lasting_alarm() => return Err(Error::cannot("get an answer")(alarm)),
+        };
+        state.channel = confirmation.is_ack().then_some(channel);
+        Ok(confirmation)
+    }
+
+    async fn connect(&self) -> Result<(Connection, Channel), Error> {
+        let status = Arc::clone(&self.status);
+        let on_alarm = move |alarm: &str| status.impair(alarm);
+        let connection = self.topology.servers.connect(identity, on_alarm).await;
+        let connection = connection.map_err(Error::cannot("connect to RabbitMQ"))?;
+        let channel = channel(&connection).await?;
+        let selected = channel.confirm_select(ConfirmSelectOptions::default()).await;
+        selected.map_err(Error::cannot("ask for confirmations"))?;
+        Ok((connection, channel))
+    }
+}

@@ -1,0 +1,37 @@
+//! What a queue's attributes mean for the doctor.
+
+use idem::duration::write;
+
+use super::topology::{RETENTION, Topology};
+use crate::consumer::doctor::{Finding, RedeliveryInfo};
+use crate::error::Error;
+
+/// A queue that is yet to be declared is judged by the attributes that it will get.
+pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error> {
+    let declared = topology.max_receive_count;
+    let (retention, receives) = if topology.declares && topology.look_up(&topology.name, None).await?.is_none() {
+        (RETENTION, Some(declared))
+    } else {
+        let info = topology.info(&topology.find().await?).await?;
+        (info.retention, info.redrive.map(|redrive| redrive.receives))
+    };
+    let difference = (topology.declares && receives != Some(declared)).then(|| {
+        let found = receives.map_or_else(|| "no redrive policy".to_owned(), |receives| receives.to_string());
+        let what = format!(
+            "`declare` asks for a `maxReceiveCount` of {declared}, but the queue `{}` exists and has {found}",
+            topology.name
+        );
+        let remedy =
+            "change the queue's redrive policy; or state its count with `max_receive_count`, or remove `declare`";
+        Finding::warning("broker", what, remedy)
+    });
+    Ok(RedeliveryInfo {
+        holds_early_versions: true,
+        redelivery: Some(retention),
+        expiry: Some(retention),
+        because: format!("a `MessageRetentionPeriod` of {}", write(retention)),
+        delivery_limit: receives.map(|receives| receives.saturating_sub(1)),
+        losses: difference.into_iter().collect(),
+        ..RedeliveryInfo::default()
+    })
+}

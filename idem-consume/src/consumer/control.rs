@@ -1,0 +1,303 @@
+//! The health that a running consumer reports, and the handle that pauses and resumes it.
+
+use std::convert::Infallible;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::{Duration, SystemTime};
+
+use idem::health::Condition;
+use tokio::sync::watch;
+
+use crate::consumer::doctor::Finding;
+use crate::consumer::meters::{Counted, Meters};
+use crate::consumer::progress::Progress;
+use crate::consumer::stop::Deadline;
+use crate::error::{Error, describe};
+use crate::log::{FailureLog, announce};
+
+/// Pauses and resumes a consumer, and reports its health. Get one from [`Consumer::control`](crate::Consumer::control).
+#[derive(Clone)]
+pub struct Control(pub(crate) Arc<Status>);
+
+impl Control {
+    /// Finishes the running deliveries, and disconnects. The other messages go back to the broker, where other
+    /// processes can get them. The pause is complete once [`Health::is_connected`] is false.
+    ///
+    /// This pauses only this process, and the pause ends when the process exits. The console and `idem pause` pause all
+    /// replicas of a service.
+    pub fn pause(&self) {
+        self.0.paused.send_modify(|paused| paused.here = true);
+    }
+
+    /// Connects again after a [`pause`](Self::pause), unless an operator has paused all replicas.
+    pub fn resume(&self) {
+        self.0.paused.send_modify(|paused| paused.here = false);
+    }
+
+    /// Returns the consumer's current health. This does not wait for a server or the loop, so it works even if they hang.
+    #[must_use]
+    pub fn health(&self) -> Health {
+        self.0.health()
+    }
+}
+
+impl fmt::Debug for Control {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Control").field(&self.health()).finish()
+    }
+}
+
+/// A consumer's state at one moment.
+///
+/// | There is a stall at once if | There is one after `stall_after` if |
+/// |---|---|
+/// | the loop is not running, or not connected | messages wait in the process, and none is settled |
+/// | an outage holds a message, or a dead letter cannot be stored | messages wait behind one that does not move, in its key or at the broker |
+/// | three connections in a row have soon failed, and settled nothing | messages fail in a suspected outage, and none succeeds |
+/// | the broker reports a fault, such as a forbidden group | the broker has messages, but delivers none (after half that time, the loop reconnects) |
+///
+/// While nothing arrives, the loop asks the broker for its backlog every ten seconds, which also finds a silent
+/// connection. Each of the loop's own requests has a deadline, of 40 seconds at most.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Health {
+    /// Whether the consumer has a connection to the broker.
+    pub is_connected: bool,
+    /// Whether the consumer has been told to pause, in this process or on all replicas.
+    pub is_paused: bool,
+    /// How many messages are running, or waiting for their turn or their next attempt.
+    pub unsettled: usize,
+    /// How many of the unsettled messages wait for an outage to end, or for their dead letter to be stored.
+    pub held: usize,
+    /// How many acknowledgements are known not to have reached the broker. Their messages return as duplicates.
+    pub lost_acknowledgements: usize,
+    /// Why the consumer is not healthy, and since when. The reason may quote a handler's error.
+    pub stall: Option<Condition>,
+    /// A message that has been running or waiting for a long time. This alone does not make the consumer unhealthy.
+    pub wait: Option<Condition>,
+    /// The last time that the broker was found to have dropped messages before they were handled.
+    pub last_loss: Option<Condition>,
+    /// The loop's last error, from which it may have recovered since.
+    pub last_error: Option<String>,
+    /// Warnings about the consumer's id, order and messages. They do not make it unhealthy. Each is also logged once, or
+    /// written to stderr if no `tracing` subscriber would show it.
+    pub findings: Vec<Finding>,
+}
+
+impl Health {
+    /// Whether there is no [`stall`](Self::stall). Use this for readiness and alerts, not for liveness: restarting the
+    /// process does not end an outage.
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        self.stall.is_none()
+    }
+}
+
+/// The state that the loop, its sessions and every `Control` share.
+pub(crate) struct Status {
+    pub(crate) consumer: String,
+    pub(crate) paused: watch::Sender<Paused>,
+    pub(crate) meters: Meters,
+    pub(crate) progress: Progress,
+    pub(crate) deadline: Arc<Deadline>,
+    /// Set by a service. A consumer without one leaves the logging of failures to its closure.
+    pub(crate) failures: OnceLock<FailureLog>,
+    notes: Mutex<Notes>,
+}
+
+/// Who has paused the consumer.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Paused {
+    /// The program, in this process.
+    pub(crate) here: bool,
+    /// An operator, on all replicas.
+    pub(crate) everywhere: bool,
+}
+
+impl Paused {
+    pub(crate) fn is_any(self) -> bool {
+        self.here || self.everywhere
+    }
+}
+
+struct Notes {
+    /// While the loop runs, for how long messages may wait without moving.
+    stall_after: Option<Duration>,
+    /// When the loop last started, ended, connected or disconnected.
+    changed: SystemTime,
+    impairments: Vec<Weak<Condition>>,
+    last_loss: Option<Condition>,
+    last_error: Option<Condition>,
+    findings: Vec<Finding>,
+    /// What the broker has last said in this session.
+    backlog: Option<u64>,
+}
+
+impl Status {
+    pub(crate) fn new(consumer: String) -> Self {
+        Self {
+            paused: watch::Sender::default(),
+            meters: Meters::new(&consumer),
+            progress: Progress::default(),
+            deadline: Arc::default(),
+            failures: OnceLock::new(),
+            notes: Mutex::new(Notes {
+                stall_after: None,
+                changed: SystemTime::now(),
+                impairments: Vec::new(),
+                last_loss: None,
+                last_error: None,
+                findings: Vec::new(),
+                backlog: None,
+            }),
+            consumer,
+        }
+    }
+
+    /// The status of the loop that delivers this consumer's waiting copies. It has its own metrics, and the same pause.
+    pub(crate) fn for_copies(&self) -> Self {
+        let status = Self {
+            paused: self.paused.clone(),
+            consumer: self.consumer.clone(),
+            ..Self::new(format!("{}/inbox", self.consumer))
+        };
+        status.failures.get_or_init(FailureLog::default);
+        status
+    }
+
+    pub(crate) fn health(&self) -> Health {
+        let (notes, meters) = (self.notes(), &self.meters);
+        let (is_connected, is_paused) = (meters.connected.get() == 1, self.paused.borrow().is_any());
+        let impairment = notes.impairments.iter().find_map(Weak::upgrade);
+        let stall = match (notes.stall_after, impairment) {
+            (None, _) => Some(Condition::new("the consumer is not running", notes.changed)),
+            _ if is_paused && meters.held.get() == 0 => None,
+            (_, Some(impairment)) if is_connected => Some(Condition::clone(&impairment)),
+            (Some(stall_after), None) if is_connected => self.progress.stall(stall_after),
+            _ => {
+                let cause = notes.last_error.as_ref().filter(|error| error.since >= notes.changed);
+                let cause = cause.map(|error| format!(": {}", error.reason)).unwrap_or_default();
+                Some(Condition::new(
+                    format!("not connected to the broker{cause}"),
+                    notes.changed,
+                ))
+            }
+        };
+        Health {
+            is_connected,
+            is_paused,
+            unsettled: meters.unsettled.get(),
+            held: meters.held.get(),
+            lost_acknowledgements: meters.lost_acknowledgements.get(),
+            stall,
+            wait: notes
+                .stall_after
+                .and_then(|stall_after| self.progress.wait(stall_after)),
+            last_loss: notes.last_loss.clone(),
+            last_error: notes.last_error.as_ref().map(|error| error.reason.clone()),
+            findings: notes.findings.clone(),
+        }
+    }
+
+    /// Counts the loop as running, and keeps the metric of its health current, until the future is dropped.
+    pub(crate) async fn watch(&self, stall_after: Duration) -> Infallible {
+        struct Running<'a>(&'a Status);
+        impl Drop for Running<'_> {
+            fn drop(&mut self) {
+                self.0.set_stall_after(None);
+                self.0.meters.stalled.set(true);
+            }
+        }
+        self.set_stall_after(Some(stall_after));
+        let _running = Running(self);
+        loop {
+            self.meters.stalled.set(!self.health().is_healthy());
+            self.meters
+                .oldest
+                .set_to(self.progress.oldest().unwrap_or_default().as_secs());
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    fn set_stall_after(&self, stall_after: Option<Duration>) {
+        let mut notes = self.notes();
+        (notes.stall_after, notes.changed) = (stall_after, SystemTime::now());
+    }
+
+    pub(crate) fn set_connected(&self, is_connected: bool) {
+        self.meters.connected.set(is_connected);
+        self.notes().changed = SystemTime::now();
+        self.set_backlog(None);
+    }
+
+    pub(crate) fn set_backlog(&self, backlog: Option<u64>) {
+        self.meters.backlog.set_to(backlog.unwrap_or(0));
+        self.notes().backlog = backlog;
+    }
+
+    #[cfg(feature = "service")]
+    pub(crate) fn backlog(&self) -> Option<u64> {
+        self.notes().backlog
+    }
+
+    pub(crate) fn lose_acknowledgement(&self) {
+        self.meters.lost_acknowledgements.increment();
+    }
+
+    /// Makes the health false at once, for this reason, until the result is dropped. The result may outlive a session.
+    pub(crate) fn impair(&self, reason: impl Into<String>) -> Impairment {
+        let condition = Arc::new(Condition::new(reason, SystemTime::now()));
+        let impairments = &mut self.notes().impairments;
+        impairments.retain(|it| it.strong_count() > 0);
+        impairments.push(Arc::downgrade(&condition));
+        Impairment { _condition: condition }
+    }
+
+    /// Counts a message as held by this error, until the result is dropped.
+    pub(crate) fn hold(&self, error: &str) -> (Counted<'_>, Impairment) {
+        let reason = format!("a message is held: {}", &error[..error.floor_char_boundary(500)]);
+        let impairment = self.impair(reason);
+        (self.meters.held.count(), impairment)
+    }
+
+    /// Reports that the broker has dropped messages that no handler has seen. `what` names them, and the remedy.
+    pub(crate) fn report_loss(&self, what: impl Into<String>) {
+        let consumer = &self.consumer;
+        let loss: String = what.into();
+        announce!(ERROR, "the broker has dropped messages", consumer, loss);
+        self.meters.losses.increment();
+        self.meters
+            .last_loss
+            .set_to(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+        self.notes().last_loss = Some(Condition::new(loss, SystemTime::now()));
+    }
+
+    /// Announces a finding once, and keeps it for the health. Its text must not vary from message to message.
+    pub(crate) fn warn(&self, finding: Option<Finding>) {
+        let Some(finding) = finding else { return };
+        let mut notes = self.notes();
+        if !notes.findings.contains(&finding) {
+            notes.findings.push(finding.clone());
+            drop(notes);
+            finding.announce();
+        }
+    }
+
+    pub(crate) fn report(&self, error: &Error) {
+        let error = describe(error);
+        self.meters.errors.increment();
+        #[cfg(feature = "tracing")]
+        tracing::warn!(target: "idem", consumer = self.consumer, error, "the consumer's loop met an error");
+        self.notes().last_error = Some(Condition::new(error, SystemTime::now()));
+    }
+
+    fn notes(&self) -> MutexGuard<'_, Notes> {
+        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Makes the health false until the value is dropped.
+#[must_use]
+pub(crate) struct Impairment {
+    _condition: Arc<Condition>,
+}

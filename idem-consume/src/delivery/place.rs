@@ -1,0 +1,124 @@
+//! A running message's place in the limit, and the clock of its timeout.
+//!
+//! Every message starts within the limit. A delivery with `coalesce` then reports when it waits for a group. Meanwhile its
+//! place is free for the next message, and its clock stands still.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use idem::Received;
+use idem::coalescing::{Admission, Link, Position, Stage};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::delivery::admission::{Limit, Pass};
+use crate::delivery::lanes::Invitation;
+
+pub(crate) struct Place {
+    limit: Limit,
+    stage: watch::Sender<Stage>,
+    state: Mutex<State>,
+}
+
+struct State {
+    pass: Pass,
+    may_step_aside: bool,
+    /// How many of the call's deliveries have not stepped aside. One of them may be calling an effect.
+    ungrouped: usize,
+    position: Option<Position>,
+    invitation: Option<Invitation>,
+}
+
+impl Place {
+    /// `order` is for a call that may follow its predecessor, and be followed.
+    pub(crate) fn new(limit: &Limit, pass: Pass, order: Option<(Position, Option<Invitation>)>) -> Arc<Self> {
+        let (position, invitation) = order.unzip();
+        Arc::new(Self {
+            limit: limit.clone(),
+            stage: watch::Sender::new(Stage::Running),
+            state: Mutex::new(State {
+                pass,
+                may_step_aside: false,
+                ungrouped: 0,
+                position,
+                invitation: invitation.flatten(),
+            }),
+        })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs one call. The place is freed only between polls, when all deliveries that the call has joined have started.
+    pub(crate) async fn run<F: Future>(self: &Arc<Self>, received: &Received, call: F) -> F::Output {
+        self.state().ungrouped = 0;
+        received.report_to(Arc::<Self>::downgrade(self));
+        let mut call = pin!(call);
+        poll_fn(|context| {
+            let polled = call.as_mut().poll(context);
+            let mut state = self.state();
+            if std::mem::take(&mut state.may_step_aside) && state.ungrouped == 0 {
+                state.pass.step_aside();
+            }
+            polled
+        })
+        .await
+    }
+
+    /// Completes once the call has been at work for this long since it last waited for other deliveries.
+    pub(crate) async fn has_run_for(&self, time: Duration) {
+        let mut stage = self.stage.subscribe();
+        loop {
+            stage.wait_for(|stage| *stage == Stage::Running).await.ok();
+            if timeout(time, stage.changed()).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Completes once the call is at this stage.
+    pub(crate) async fn until(&self, wanted: Stage) {
+        self.stage.subscribe().wait_for(|stage| *stage == wanted).await.ok();
+    }
+}
+
+impl Admission for Place {
+    fn delivery_starts(&self) {
+        self.state().ungrouped += 1;
+    }
+
+    fn step_aside(&self) {
+        let mut state = self.state();
+        state.ungrouped = state.ungrouped.saturating_sub(1);
+        state.may_step_aside = true;
+    }
+
+    fn come_back(&self) -> BoxFuture<'_, ()> {
+        self.state().may_step_aside = false;
+        Box::pin(async {
+            if self.state().pass.permit.is_none() {
+                let permit = self.limit.enter().await;
+                self.state().pass.permit = permit;
+            }
+        })
+    }
+
+    fn reach(&self, stage: Stage) {
+        self.stage
+            .send_if_modified(|now| std::mem::replace(now, stage) != stage);
+    }
+
+    fn take_position(&self) -> Option<Position> {
+        self.state().position.take()
+    }
+
+    fn let_follow(&self, link: Arc<Link>) {
+        if let Some(invitation) = self.state().invitation.take() {
+            invitation.send(link);
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! The last steps of a delivery: what it tells the table of dead letters and the broker, each with a deadline.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use idem::error::LetterError;
+use idem::{Backend, DeadLetters, Received};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use crate::brokers::{Letter, Settle};
+use crate::consumer::control::Status;
+use crate::delivery::calls::Unstored;
+use crate::error::Error;
+
+/// How long a server may take to answer. The brokers' own deadlines are shorter, and give better errors.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(40);
+
+/// What all deliveries of a consumer settle with.
+pub(crate) struct Settlement {
+    pub(crate) status: Arc<Status>,
+    pub(crate) letters: Box<dyn Letters>,
+    pub(crate) deadline: Duration,
+}
+
+/// How a delivery reaches the broker and its session.
+pub(crate) struct Upstream {
+    pub(crate) handle: Box<dyn Settle>,
+    /// An error sent here ends the session, so that the broker delivers its messages again.
+    pub(crate) failures: mpsc::UnboundedSender<Error>,
+}
+
+impl Settlement {
+    /// Acknowledges the message, and returns whether that may have reached the broker.
+    pub(crate) async fn acknowledge(&self, upstream: &Upstream) -> bool {
+        let sent = timeout(self.deadline, upstream.handle.acknowledge()).await;
+        let is_sent = sent.unwrap_or_else(|late| {
+            upstream
+                .failures
+                .send(Error::cannot("acknowledge a message")(late))
+                .ok();
+            false
+        });
+        if !is_sent {
+            self.status.lose_acknowledgement();
+        }
+        is_sent
+    }
+
+    /// The delay after which the broker will deliver the message again, if it has taken the message back. If the broker
+    /// cannot wait as long as is wanted, a shorter delay is tried, down to the least.
+    pub(crate) async fn postpone(
+        &self,
+        upstream: &Upstream,
+        (received, attempt): (&Received, u32),
+        least: Duration,
+        mut wanted: Duration,
+    ) -> Option<Duration> {
+        loop {
+            wanted = wanted.max(least);
+            let postponing = upstream.handle.postpone(received, attempt, wanted);
+            match self.in_time("postpone a message", postponing).await {
+                Ok(true) => return Some(wanted),
+                Ok(false) if wanted > least => wanted /= 2,
+                Ok(false) => return None,
+                Err(error) => {
+                    self.status.report(&error);
+                    return None;
+                }
+            }
+        }
+    }
+
+    /// Stores a dead letter. Returns `false` if the letter is too large for the table.
+    pub(crate) async fn store(&self, letter: &Unstored) -> Result<bool, Error> {
+        let consumer = letter.consumer.as_ref().unwrap_or(&self.status.consumer);
+        let storing = async {
+            match self.letters.put(consumer, &letter.received, &letter.reason).await {
+                Ok(()) => Ok(true),
+                Err(idem::Error::Letter(LetterError::TooLarge { .. })) => Ok(false),
+                Err(error) => Err(Error::Letters(error)),
+            }
+        };
+        self.in_time("store a dead letter", storing).await
+    }
+
+    pub(crate) async fn forward(&self, upstream: &Upstream, mut letter: Letter<'_>) -> Result<(), Error> {
+        // The reason becomes a header, and headers have to fit into a frame.
+        letter.reason = &letter.reason[..letter.reason.floor_char_boundary(1000)];
+        let forwarding = upstream.handle.forward(letter);
+        self.in_time("forward a dead letter", forwarding).await
+    }
+
+    pub(crate) async fn probe_database(&self) -> Result<(), Error> {
+        let probing = async { self.letters.probe().await.map_err(Error::Letters) };
+        self.in_time("reach the database", probing).await
+    }
+
+    pub(crate) async fn in_time<T>(
+        &self,
+        action: &str,
+        request: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        timeout(self.deadline, request).await.map_err(Error::cannot(action))?
+    }
+}
+
+/// What the loop needs from the table of dead letters. The simulation has its own, since its clock does not wait for a
+/// server.
+pub(crate) trait Letters: Send + Sync {
+    fn put<'a>(
+        &'a self,
+        consumer: &'a str,
+        received: &'a Received,
+        reason: &'a str,
+    ) -> BoxFuture<'a, Result<(), idem::Error>>;
+
+    /// Whether the table can be read.
+    fn probe(&self) -> BoxFuture<'_, Result<(), idem::Error>>;
+}
+
+impl<DB: Backend> Letters for DeadLetters<DB> {
+    /// Stores no key: only the handler knows its key, which need not be the id, and a claim under the wrong one could
+    /// block another message.
+    fn put<'a>(
+        &'a self,
+        consumer: &'a str,
+        received: &'a Received,
+        reason: &'a str,
+    ) -> BoxFuture<'a, Result<(), idem::Error>> {
+        Box::pin(async move { self.put_without_key(consumer, received, reason).await.map(drop) })
+    }
+
+    fn probe(&self) -> BoxFuture<'_, Result<(), idem::Error>> {
+        Box::pin(async { self.show(0).await.map(drop) })
+    }
+}

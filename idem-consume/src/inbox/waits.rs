@@ -1,0 +1,238 @@
+//! The copies of one consumer's messages that wait in the inbox, and the outages of its handlers.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use idem::Backend;
+use idem::inbox::{NewRow, Queue};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::consumer::control::{Impairment, Status};
+use crate::consumer::doctor::Finding;
+use crate::delivery::admission::LONGEST_PAUSE;
+use crate::inbox::batching::Batches;
+use crate::replicas::Peers;
+
+/// How a consumer's messages wait in the inbox: see [`Consumer::wait_in_inbox`](crate::Consumer::wait_in_inbox).
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct Waiting {
+    pub(crate) max_messages: u64,
+    pub(crate) lease: Duration,
+    pub(crate) overtakes_missing_rows: bool,
+}
+
+impl Waiting {
+    /// The defaults that each method names.
+    pub fn new() -> Self {
+        Self {
+            max_messages: 100_000,
+            lease: Duration::from_secs(15),
+            overtakes_missing_rows: false,
+        }
+    }
+
+    /// How many copies may wait for this consumer's handlers. Beyond that, it holds messages as it would without an
+    /// inbox, soon takes no more, and is unhealthy. Processes count every five seconds, so several can exceed the limit
+    /// together. Default: 100,000, and no limit for messages that come from an inbox.
+    pub fn max_messages(mut self, messages: u64) -> Self {
+        self.max_messages = messages;
+        self
+    }
+
+    /// After how long the messages that a dead or frozen process has taken go to another, from a second to an hour. A
+    /// process that is alive extends its leases, so a handler may take longer. Default: 15 seconds.
+    pub fn lease(mut self, time: Duration) -> Self {
+        self.lease = time.clamp(Duration::from_secs(1), Duration::from_hours(1));
+        self
+    }
+
+    /// Lets the later messages of a key overtake one that has failed with `sqlx::Error::RowNotFound`. Choose this if one
+    /// of them may be the message that writes the row.
+    pub fn overtake_missing_rows(mut self) -> Self {
+        self.overtakes_missing_rows = true;
+        self
+    }
+}
+
+impl Default for Waiting {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// What a consumer's two loops share: the one that reads its broker, and the one that reads the waiting copies.
+pub(crate) struct Waits<DB: Backend> {
+    pub(crate) queue: Queue<DB>,
+    pub(crate) settings: Waiting,
+    /// The consumers of the handlers.
+    pub(crate) handlers: Vec<&'static str>,
+    /// Notified when a copy is stored.
+    pub(crate) stored: Notify,
+    status: Arc<Status>,
+    peers: Arc<Peers>,
+    inserts: Arc<Batches<NewRow, ()>>,
+    lookups: Arc<Batches<Vec<i64>, Arc<[i64]>>>,
+    state: Mutex<WaitsState>,
+}
+
+#[derive(Default)]
+struct WaitsState {
+    outages: BTreeMap<&'static str, Outage>,
+    /// Until when each of these handlers' copies are left to another version.
+    left_until: BTreeMap<String, Instant>,
+    copies: u64,
+    full: Option<Impairment>,
+}
+
+/// One handler's outage. It makes the health false until the handler gets through, or nothing waits for it.
+struct Outage {
+    paused_until: Instant,
+    _impairment: Impairment,
+}
+
+impl<DB: Backend> Waits<DB> {
+    pub(crate) fn new(
+        queue: Queue<DB>,
+        settings: Waiting,
+        handlers: Vec<&'static str>,
+        status: Arc<Status>,
+        peers: Arc<Peers>,
+    ) -> Self {
+        let read = queue.clone();
+        let occupied = move |lanes: Vec<Vec<i64>>| -> BoxFuture<'static, _> {
+            let queue = read.clone();
+            Box::pin(async move { Ok(queue.occupied(&lanes.concat()).await?.into()) })
+        };
+        Self {
+            inserts: Batches::inserting(queue.clone()),
+            lookups: Batches::new(|_| 0, Box::new(occupied)),
+            queue,
+            settings,
+            handlers,
+            stored: Notify::new(),
+            status,
+            peers,
+            state: Mutex::default(),
+        }
+    }
+
+    /// Finds those of the lanes that have copies, among others. The table is asked each time, because the key's former
+    /// owner may have stored a copy a moment ago.
+    pub(crate) async fn occupied(&self, lanes: Vec<i64>) -> Result<Arc<[i64]>, String> {
+        self.lookups.submit(lanes).await
+    }
+
+    pub(crate) async fn store(&self, row: NewRow) -> Result<(), String> {
+        if row.bytes() > NewRow::MAX_BYTES {
+            return Err("the message is too large to wait in the inbox".to_owned());
+        }
+        self.reserve()?;
+        let stored = self.inserts.submit(row).await;
+        self.stored.notify_one();
+        stored
+    }
+
+    fn reserve(&self) -> Result<(), String> {
+        let mut state = self.state();
+        let most = self.settings.max_messages;
+        if state.copies < most {
+            state.copies += 1;
+            return Ok(());
+        }
+        let reason = format!("the inbox is full: {most} messages wait, which is the consumer's `max_messages`");
+        state.full.get_or_insert_with(|| self.status.impair(&reason));
+        // The health's reason is usually the outage that has filled the inbox.
+        let remedy = "end the outage, or raise `Waiting::max_messages`; meanwhile messages stay at the broker";
+        self.status.warn(Some(Finding::warning("inbox", &reason, remedy)));
+        Err(reason)
+    }
+
+    /// Whether none of the handler's copies should be taken now.
+    pub(crate) fn is_paused(&self, handler: &str) -> bool {
+        let state = self.state();
+        let outage = state.outages.get(handler).map(|it| it.paused_until);
+        let until = outage.max(state.left_until.get(handler).copied());
+        until.is_some_and(|until| until > Instant::now()) || self.peers.view().pauses(handler)
+    }
+
+    /// Takes none of the handler's copies for a while. Otherwise this process could keep taking one from the version that
+    /// has to deliver it.
+    pub(crate) fn leave_to_others(&self, handler: &str) {
+        let until = Instant::now() + Duration::from_secs(5);
+        self.state().left_until.insert(handler.to_owned(), until);
+    }
+
+    /// Whether the handler may be called now. After a pause, one call goes first, because calls to a provider that hangs
+    /// would otherwise take all the places of the other handlers.
+    pub(crate) fn admit(&self, handler: &str) -> bool {
+        let now = Instant::now();
+        match self.state().outages.get_mut(handler) {
+            Some(outage) if outage.paused_until > now => return false,
+            Some(outage) => outage.paused_until = now + LONGEST_PAUSE,
+            None => {}
+        }
+        true
+    }
+
+    /// Pauses the handler. One message's `Retry-After` must not stop all others for long.
+    pub(crate) fn met_outage(&self, handler: &'static str, pause: Duration, error: &str) {
+        let paused_until = Instant::now() + pause.min(LONGEST_PAUSE);
+        let error = &error[..error.floor_char_boundary(500)];
+        let begin = || Outage {
+            paused_until,
+            _impairment: self
+                .status
+                .impair(format!("`{handler}` waits for an outage to end: {error}")),
+        };
+        self.state().outages.entry(handler).or_insert_with(begin).paused_until = paused_until;
+    }
+
+    /// Lets another call try after this time, because the last one has not shown whether the handler's outage is over.
+    pub(crate) fn try_again(&self, handler: &str, pause: Duration) {
+        if let Some(outage) = self.state().outages.get_mut(handler) {
+            outage.paused_until = outage.paused_until.min(Instant::now() + pause);
+        }
+    }
+
+    pub(crate) fn has_outage(&self, handler: &str) -> bool {
+        self.state().outages.contains_key(handler)
+    }
+
+    pub(crate) fn end_outage(&self, handler: &str) {
+        self.state().outages.remove(handler);
+    }
+
+    /// Counts the copies, which other processes store and remove too.
+    pub(crate) async fn count(&self) -> Result<(), idem::Error> {
+        let all = self.queue.copies().await?.into_iter();
+        let (copies, foreign): (Vec<_>, Vec<_>) = all.partition(|(name, _)| self.handlers.contains(&&**name));
+        let (consumer, view) = (&self.status.consumer, self.peers.view());
+        for (handler, _) in foreign
+            .iter()
+            .filter(|(name, _)| !view.others.iter().any(|it| it.has(name)))
+        {
+            let what = format!("messages of `{consumer}` wait in the inbox for `{handler}`, which this process lacks");
+            let remedy = "run a release that has the handler, or drop them with `idem inbox drop`";
+            self.status.warn(Some(Finding::warning("inbox", what, remedy)));
+        }
+        let mut state = self.state();
+        state.copies = copies.iter().map(|(_, count)| count).sum();
+        self.status.meters.waiting.set_to(state.copies);
+        if state.copies < self.settings.max_messages {
+            state.full = None;
+        }
+        let has_copies = |handler: &str| copies.iter().any(|(name, _)| name == handler);
+        state
+            .outages
+            .retain(|handler, outage| outage.paused_until > Instant::now() || has_copies(handler));
+        Ok(())
+    }
+
+    fn state(&self) -> MutexGuard<'_, WaitsState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,331 @@
+//! What identifies a message, and what orders it.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::ops::Deref;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use idem::Received;
+use idem::decode::{self, exact_header};
+use serde_json::Value;
+
+use crate::brokers::Capabilities;
+use crate::error::{Error, describe};
+use crate::message::origin::{self, POSITION, PRODUCER_ID};
+
+pub(crate) type Headers = [(String, Vec<u8>)];
+
+const EVENT_KEY: &str = "event-key";
+
+/// What precedes the name of a CloudEvent's attribute in the bindings for NATS and HTTP, Kafka, and AMQP.
+pub(crate) const CLOUD_EVENTS_PREFIXES: [&str; 4] = ["ce-", "ce_", "cloudEvents_", "cloudEvents:"];
+
+pub(crate) const NEEDS_ENVELOPE: &str = "needs an envelope; call `envelope(…)` on the consumer's routes, in a service";
+
+/// Where a message's id comes from. The id must be the same in every delivery, and differ between messages.
+///
+/// A message without an id becomes a dead letter. idem never generates an id for it.
+///
+/// If a service's routes have an `Envelope`, an id that is not found on the outer message is looked up inside the envelope.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Id {
+    /// The id that the broker's protocol lets the producer set: RabbitMQ's `message_id`, or `Nats-Msg-Id`. The other
+    /// brokers have none.
+    Producer,
+    /// The id of an event from idem's outbox, on any broker: the header `message-id`.
+    Event,
+    /// The last header with this name, which must be UTF-8. Without an exact match, a name that differs only in case is
+    /// accepted, unless several such spellings have different values.
+    Header(&'static str),
+    /// A string or an integer in a JSON payload, by its [pointer](Value::pointer), such as `"/order/id"`. The payload
+    /// is read as by `Received::json`, and its other fields only have to be well-formed.
+    Field(&'static str),
+    /// The message's position in the broker: `topic/partition/offset` on Kafka, `stream/sequence/time` on NATS,
+    /// `stream/entry` on Redis, and the `MessageId` on SQS. RabbitMQ has none.
+    ///
+    /// A message that its producer sends twice has two positions, and takes effect twice. In a Kafka topic that is
+    /// created again, new messages get the positions of old ones, and count as duplicates.
+    Position,
+    /// The id that a closure returns. Create one with [`Id::with`].
+    With(IdFn),
+    /// The id that the routes' `Envelope` gives the message: `source` and `id` of a CloudEvent, the `MessageId` of SNS,
+    /// or the `messageId` of MassTransit. A consumer that has processed messages adopts it with `Router::switch_id`.
+    Envelope,
+    /// An id that is only looked for inside the routes' `Envelope`. Create one with [`Id::inside`].
+    Inside(Box<Id>),
+}
+
+/// Selects the messages that run sequentially, in the order in which they arrived. A message that fails blocks those behind
+/// it, until it succeeds or is dead-lettered.
+///
+/// Messages that lack the value count as having the same one. With `Header` and `Field`, the first such message
+/// causes a warning. If a service's routes have an `Envelope`, the value is also looked for inside it.
+///
+/// A dead letter that is replayed comes out of order. So can a message that was dead-lettered without `attempts`: it has no
+/// claim, and may succeed if a crash brings it back. If that matters, give the handler a `version`.
+///
+/// Under `gapless`, a version that arrives before its predecessor waits without blocking the other messages of its key.
+/// On SQS, NATS and Redis, an order makes it wait in the process, so **if such versions fill the prefetch, the missing
+/// one is never fetched**. `gapless` needs no order. Without one, each wait counts as a delivery at the broker, so keep
+/// the broker's limit off or high.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Order {
+    /// No ordering: any message may overtake any other.
+    Any,
+    /// Messages with the same record key on Kafka, routing key on RabbitMQ, subject on NATS, field `key` on Redis, or
+    /// `MessageGroupId` on SQS. Kafka's records without a key have no order.
+    Key,
+    /// Events from idem's outbox with the same key, on any broker: the header `event-key`. Events without a key have no
+    /// order.
+    EventKey,
+    /// Messages with the same value in this header, which is found as for [`Id::Header`].
+    Header(&'static str),
+    /// Messages with the same value at this [pointer](Value::pointer) in a JSON payload.
+    Field(&'static str),
+}
+
+impl Id {
+    /// The id that this closure returns, for one that is binary, has several parts, or is inside Protobuf.
+    ///
+    /// The closure must depend on nothing but the message, and must not block. If it fails, panics or returns an empty
+    /// id, the message becomes a dead letter.
+    ///
+    /// ```
+    /// let id = idem_consume::Id::with(|message| {
+    ///     let guid = message.header("id").ok_or("the header `id` is missing")?;
+    ///     Ok(format!("{:032x}", u128::from_be_bytes(guid.try_into()?)))
+    /// });
+    /// ```
+    pub fn with<F>(read: F) -> Self
+    where
+        F: Fn(&Arrival) -> Result<String, Box<dyn std::error::Error + Send + Sync>> + Send + Sync + 'static,
+    {
+        Self::With(IdFn::new(Arc::new(read)))
+    }
+
+    /// What this `Id` finds inside the envelope, even if the envelope has a field of the same name. For example,
+    /// `Id::inside(Id::Field("/id"))` is the `id` in a CloudEvent's data, and not the event's own.
+    #[must_use]
+    pub fn inside(id: Self) -> Self {
+        if id.needs_envelope() {
+            id
+        } else {
+            Self::Inside(Box::new(id))
+        }
+    }
+
+    pub(crate) fn needs_envelope(&self) -> bool {
+        matches!(self, Self::Envelope | Self::Inside(_))
+    }
+
+    /// Whether this reads the attribute `id` of a CloudEvent from a header.
+    pub(crate) fn is_cloud_events_header(&self) -> bool {
+        match self {
+            Self::Header(name) => CLOUD_EVENTS_PREFIXES
+                .iter()
+                .any(|prefix| name.eq_ignore_ascii_case(&format!("{prefix}id"))),
+            Self::Inside(id) => id.is_cloud_events_header(),
+            _ => false,
+        }
+    }
+
+    /// The name under which a service records that it uses this `Id`. It must never change.
+    pub(crate) fn stored_name(&self) -> String {
+        match self {
+            Self::Producer => "producer".to_owned(),
+            Self::Event => "event".to_owned(),
+            Self::Header(name) => format!("header:{name}"),
+            Self::Field(pointer) => format!("field:{pointer}"),
+            Self::Position => "position".to_owned(),
+            Self::With(_) => "closure".to_owned(),
+            Self::Envelope => "envelope".to_owned(),
+            Self::Inside(id) => format!("inside:{}", id.stored_name()),
+        }
+    }
+
+    pub(crate) fn check(&self, capabilities: &Capabilities) -> Result<(), Error> {
+        let lacks = match self {
+            Self::Producer => !capabilities.producer_id,
+            Self::Position => !capabilities.position,
+            Self::Event | Self::Header(_) | Self::With(_) | Self::Envelope => false,
+            Self::Inside(id) => return id.check(capabilities),
+            Self::Field(pointer) => return check_pointer(pointer),
+        };
+        if lacks {
+            return Err(Error::Settings(format!(
+                "this broker has nothing for `Id::{self:?}`, so every message would become a dead letter; \
+                 write `Id::Header(…)` or `Id::Field(…)`, or `Id::Event` for events from idem's outbox"
+            )));
+        }
+        Ok(())
+    }
+
+    /// The id of a message or a dead letter whose headers have its origin, or why it has none.
+    pub(crate) fn read(&self, payload: &[u8], headers: &Headers) -> Result<String, String> {
+        self.value(payload, headers).map_err(|fault| self.missing(&fault))
+    }
+
+    /// The reason for the dead letter of a message without an id.
+    pub(crate) fn missing(&self, fault: &str) -> String {
+        format!("the message has no id: `Id::{self:?}` {fault}")
+    }
+
+    /// The text in this place of a message, or the end of a sentence that says why there is none.
+    pub(crate) fn value(&self, payload: &[u8], headers: &Headers) -> Result<String, String> {
+        let by_name = |name| match decode::header(headers, name) {
+            Some(value) => Ok(value.to_vec()),
+            None => Err(missing_header(payload, headers, name)),
+        };
+        let of_origin = |name| Ok(exact_header(headers, name).unwrap_or_default().to_vec());
+        let bytes = match self {
+            Self::Producer => of_origin(PRODUCER_ID),
+            Self::Event => by_name("message-id"),
+            Self::Header(name) => by_name(name),
+            Self::Field(pointer) => field(payload, headers, pointer),
+            Self::Position => of_origin(POSITION),
+            Self::With(read) => read.call(payload, headers).map(String::into_bytes),
+            Self::Envelope | Self::Inside(_) => Err(NEEDS_ENVELOPE.to_owned()),
+        };
+        // Replacing the invalid bytes would merge different ids.
+        let fault = match bytes.map(String::from_utf8) {
+            Ok(Ok(id)) if !id.is_empty() => return Ok(id),
+            Ok(Ok(_)) => "is missing or empty".to_owned(),
+            Ok(Err(_)) => "is not UTF-8; turn a binary id into text with `Id::with(…)`".to_owned(),
+            Err(fault) => fault,
+        };
+        Err(fault)
+    }
+}
+
+impl Order {
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        match self {
+            Self::Field(pointer) => check_pointer(pointer),
+            _ => Ok(()),
+        }
+    }
+
+    /// The lane of a message or a dead letter, given the broker's key. `None` if it has no order.
+    pub(crate) fn of(&self, payload: &[u8], headers: &Headers, key: Option<&[u8]>) -> Option<Vec<u8>> {
+        let header = |name| decode::header(headers, name).unwrap_or_default().to_vec();
+        match self {
+            Self::Any => None,
+            Self::Key => key.map(<[u8]>::to_vec),
+            Self::EventKey => {
+                // No event has an empty key. Debezium sends the header without a value if there is none.
+                let mut keys = headers.iter().filter(|(name, _)| name.eq_ignore_ascii_case(EVENT_KEY));
+                let has_key = keys.any(|(_, value)| !value.is_empty());
+                has_key.then(|| header(EVENT_KEY))
+            }
+            Self::Header(name) => Some(header(name)),
+            Self::Field(pointer) => Some(field(payload, headers, pointer).unwrap_or_default()),
+        }
+    }
+}
+
+pub(crate) fn check_pointer(pointer: &str) -> Result<(), Error> {
+    if pointer.starts_with('/') {
+        return Ok(());
+    }
+    Err(Error::Settings(format!(
+        "`{pointer}` is not a JSON pointer, so no message has this field; write `Field(\"/{}\")`",
+        pointer.replace('.', "/")
+    )))
+}
+
+/// Names the headers that differ from the wanted one in case, in punctuation or by an `x-`.
+fn missing_header(payload: &[u8], headers: &Headers, wanted: &str) -> String {
+    let plain = |name: &str| {
+        let name = name.to_ascii_lowercase();
+        name.trim_start_matches("x-").replace(['-', '_', '.', ':', ' '], "")
+    };
+    let (names, wanted) = (headers.iter().map(|(name, _)| name.as_str()), plain(wanted));
+    let similar: BTreeSet<_> = names.filter(|name| plain(name) == wanted).collect();
+    if !similar.is_empty() {
+        let similar = Vec::from_iter(similar).join("` and `");
+        format!("is missing, but the message has `{similar}`; write the exact name in `Id::Header(…)`")
+    } else if let Some(envelope) = decode::envelope(payload) {
+        format!("is missing, and may be in the payload: {envelope}")
+    } else {
+        "is missing or empty".to_owned()
+    }
+}
+
+/// The value at this JSON pointer. Empty if the field is missing or null.
+fn field(payload: &[u8], headers: &Headers, pointer: &str) -> Result<Vec<u8>, String> {
+    match decode::field(payload, headers, pointer) {
+        Ok(None | Some(Value::Null)) => Ok(Vec::new()),
+        Ok(Some(Value::String(text))) => Ok(text.into_bytes()),
+        // Any other number has been rounded, and may equal its neighbour.
+        Ok(Some(Value::Number(number))) if number.is_i64() || number.is_u64() => Ok(number.to_string().into_bytes()),
+        Ok(Some(_)) => Err("is neither a string nor a 64-bit integer; read it with `Id::with(…)`".to_owned()),
+        Err(cause) => Err(format!("is in a payload that cannot be decoded: {cause}")),
+    }
+}
+
+/// A message that has no id yet, as the closure of [`Id::with`] gets it. An `Arrival` derefs to a [`Received`], for
+/// `payload()`, `json()` and `headers()`. That `Received` counts no attempts, since an id must not depend on them.
+#[derive(Debug)]
+pub struct Arrival(pub(crate) Received);
+
+impl Arrival {
+    pub(crate) fn new(payload: &[u8], headers: &Headers) -> Self {
+        let add = |received: Received, (name, value)| received.header(name, value);
+        Self(headers.iter().cloned().fold(Received::new(payload), add))
+    }
+
+    origin::getters!();
+}
+
+impl Deref for Arrival {
+    type Target = Received;
+
+    fn deref(&self) -> &Received {
+        &self.0
+    }
+}
+
+type Read = dyn Fn(&Arrival) -> Result<String, Box<dyn std::error::Error + Send + Sync>> + Send + Sync;
+
+/// The closure in an [`Id::With`]. Only its clones are equal to it.
+pub struct IdFn(AssertUnwindSafe<Arc<Read>>);
+
+impl IdFn {
+    pub(crate) fn new(read: Arc<Read>) -> Self {
+        Self(AssertUnwindSafe(read))
+    }
+
+    /// Calls the closure. A panic counts as an error, since the message would cause it again in each redelivery.
+    pub(crate) fn call(&self, payload: &[u8], headers: &[(String, Vec<u8>)]) -> Result<String, String> {
+        let arrival = Arrival::new(payload, headers);
+        let read = || (self.0.0)(&arrival).map_err(|error| format!("has failed: {}", describe(&*error)));
+        catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|panic| {
+            let text = panic.downcast_ref::<String>().map(String::as_str);
+            let text = text.or_else(|| panic.downcast_ref().copied()).unwrap_or("no message");
+            Err(format!("has panicked: {text}"))
+        })
+    }
+}
+
+impl Clone for IdFn {
+    fn clone(&self) -> Self {
+        Self::new(Arc::clone(&self.0))
+    }
+}
+
+impl PartialEq for IdFn {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for IdFn {}
+
+impl fmt::Debug for IdFn {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("…")
+    }
+}

@@ -1,0 +1,266 @@
+//! What one consumer knows of its replicas: the pauses that they share, and the handlers that only they have.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use idem::Received;
+use idem::replicas::{Address, Consumer, Handler, Knowledge, LEASE};
+use tokio::sync::watch;
+
+use crate::message::pattern::Pattern;
+
+/// Finds a message's types as this process reads them, unless it cannot be read.
+pub(crate) type Types = Box<dyn Fn(&Received) -> Option<Vec<String>> + Send + Sync>;
+
+/// The service's reporter keeps this up to date.
+pub(crate) struct Peers {
+    pub(crate) address: Address,
+    pub(crate) own: Table,
+    types: Types,
+    pub(crate) view: watch::Sender<Arc<View>>,
+}
+
+/// The routes of one version of the consumer.
+pub(crate) struct Table {
+    pub(crate) consumer: Consumer,
+    /// The patterns of each handler.
+    patterns: Vec<Vec<Pattern>>,
+}
+
+/// What the last report has said about the consumer.
+#[derive(Default)]
+pub(crate) struct View {
+    /// `None` for a service without the tables, which needs no lease.
+    knowledge: Option<Arc<Knowledge>>,
+    /// The versions whose routes differ from this one's.
+    pub(crate) others: Vec<Arc<Table>>,
+    pub(crate) is_paused: bool,
+    /// The consumers of the handlers that are paused.
+    pub(crate) paused_handlers: BTreeSet<String>,
+    /// Why the last report has failed.
+    pub(crate) error: Option<String>,
+}
+
+/// A handler that has to get a message, and will not get it from this process.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Owed {
+    /// The handler's `consumer`.
+    pub(crate) handler: String,
+    /// The other version's way of reading types, if it is not this one's. Only that version can then tell whether the
+    /// message is for the handler.
+    pub(crate) offered_to: Option<String>,
+    pub(crate) has_inbox: bool,
+}
+
+/// Who should deliver a waiting copy or a dead letter.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Turn {
+    Ours,
+    Theirs,
+    /// The message was only offered, and turns out not to be for the handler.
+    Nobodys,
+}
+
+impl Table {
+    pub(crate) fn new(consumer: Consumer) -> Self {
+        let patterns = |handler: &Handler| handler.patterns.iter().map(|text| Pattern::new(text)).collect();
+        Self {
+            patterns: consumer.handlers.iter().map(patterns).collect(),
+            consumer,
+        }
+    }
+
+    fn matching<'t>(&'t self, types: &'t [String]) -> impl Iterator<Item = &'t Handler> {
+        let matches = |patterns: &[Pattern]| patterns.iter().any(|it| types.iter().any(|kind| it.matches(kind)));
+        let handlers = self.consumer.handlers.iter().zip(&self.patterns);
+        handlers.filter_map(move |(handler, patterns)| matches(patterns).then_some(handler))
+    }
+
+    pub(crate) fn has(&self, consumer: &str) -> bool {
+        self.consumer.handlers.iter().any(|it| it.consumer == consumer)
+    }
+}
+
+impl View {
+    /// Whether the process may act on this view.
+    pub(crate) fn is_current(&self) -> bool {
+        self.knowledge.as_ref().is_none_or(|it| it.age() < LEASE)
+    }
+
+    pub(crate) fn is_older_than(&self, other: &Self) -> bool {
+        let both = self.knowledge.as_ref().zip(other.knowledge.as_ref());
+        both.is_some_and(|(own, other)| own.is_older_than(other))
+    }
+
+    pub(crate) fn pauses(&self, handler: &str) -> bool {
+        self.is_paused || self.paused_handlers.contains(handler)
+    }
+
+    /// Whether another process has a consumer with this name.
+    pub(crate) fn knows_of(&self, consumer: &str) -> bool {
+        let processes = self.knowledge.iter().flat_map(|it| &it.others);
+        processes.flat_map(|it| &it.consumers).any(|it| it.name == consumer)
+    }
+
+    /// The same view, after a report that has read nothing. Without an error, the tables are gone.
+    pub(crate) fn unrefreshed(&self, error: Option<String>) -> Self {
+        Self {
+            knowledge: error.as_ref().and(self.knowledge.clone()),
+            others: error.as_ref().map(|_| self.others.clone()).unwrap_or_default(),
+            paused_handlers: self.paused_handlers.clone(),
+            error,
+            ..*self
+        }
+    }
+}
+
+impl Peers {
+    pub(crate) fn new(service: &str, own: Consumer, types: Types) -> Self {
+        Self {
+            address: Address::new(service, &own.name, &own.queue),
+            own: Table::new(own),
+            types,
+            view: watch::Sender::default(),
+        }
+    }
+
+    pub(crate) fn view(&self) -> Arc<View> {
+        Arc::clone(&self.view.borrow())
+    }
+
+    /// Whether a process with other routes runs this consumer, and so may act on what it has read before.
+    pub(crate) fn has_live_replica(&self, knowledge: &Knowledge) -> bool {
+        let mut live = knowledge.others.iter().filter(|process| process.presence.is_live());
+        live.any(|process| process.consumers.iter().any(|it| process.address(it) == self.address))
+    }
+
+    pub(crate) fn view_of(&self, knowledge: &Arc<Knowledge>) -> View {
+        let mut others: Vec<Arc<Table>> = Vec::new();
+        for process in &knowledge.others {
+            for consumer in process
+                .consumers
+                .iter()
+                .filter(|it| process.address(it) == self.address)
+            {
+                if *consumer != self.own.consumer && others.iter().all(|known| known.consumer != *consumer) {
+                    others.push(Arc::new(Table::new(consumer.clone())));
+                }
+            }
+        }
+        let pauses = || knowledge.pauses.iter().filter(|pause| pause.address == self.address);
+        View {
+            knowledge: Some(Arc::clone(knowledge)),
+            others,
+            is_paused: pauses().any(|pause| pause.handler.is_none()),
+            paused_handlers: pauses().filter_map(|pause| pause.handler.clone()).collect(),
+            error: None,
+        }
+    }
+
+    /// Whether the two are one function whose `consumer` has changed. Giving a message to both would apply it twice.
+    pub(crate) fn is_renamed(&self, own: &Handler, (other, theirs): (&Table, &Handler)) -> bool {
+        own.function == theirs.function && !other.has(&own.consumer) && !self.own.has(&theirs.consumer)
+    }
+
+    /// The handlers to which another version would lead this message, and this one does not.
+    pub(crate) fn owed(&self, view: &View, message: &Received) -> Vec<Owed> {
+        if view.others.is_empty() {
+            return Vec::new();
+        }
+        let types = (self.types)(message).unwrap_or_default();
+        let mut owed = BTreeSet::new();
+        for other in &view.others {
+            let reading = &other.consumer.reading;
+            let is_alike = *reading == self.own.consumer.reading;
+            for theirs in &other.consumer.handlers {
+                let is_same = |own: &&Handler| own.consumer == theirs.consumer;
+                let here = self.own.matching(&types);
+                let here = here.filter(|own| is_same(own) || self.is_renamed(own, (other, theirs)));
+                // Several functions may share one `consumer`, so they are counted.
+                let there = other.matching(&types).filter(is_same);
+                if here.count() < if is_alike { there.count() } else { 1 } {
+                    owed.insert(Owed {
+                        handler: theirs.consumer.clone(),
+                        offered_to: (!is_alike).then(|| reading.clone()),
+                        has_inbox: other.consumer.has_inbox,
+                    });
+                }
+            }
+        }
+        let mut owed = Vec::from_iter(owed);
+        // Of two versions that differ only in their inbox, both replay letters.
+        owed.dedup_by(|later, first| (&later.handler, &later.offered_to) == (&first.handler, &first.offered_to));
+        owed
+    }
+
+    /// Whether a route of this process leads the message to this handler, or to any. `None` if it cannot be read.
+    pub(crate) fn leads_to(&self, message: &Received, handler: Option<&str>) -> Option<bool> {
+        let types = (self.types)(message)?;
+        let mut matching = self.own.matching(&types);
+        Some(matching.any(|own| handler.is_none_or(|name| own.consumer == name)))
+    }
+
+    /// Decides about a message that was stored for this handler, or for all of its type.
+    pub(crate) fn turn(
+        &self,
+        view: &View,
+        message: &Received,
+        handler: Option<&str>,
+        offered_to: Option<&str>,
+    ) -> Turn {
+        let is_wanted = |owed: &Owed| handler.is_none_or(|name| owed.handler == name);
+        if offered_to == Some(&self.own.consumer.reading) && self.leads_to(message, handler) == Some(false) {
+            Turn::Nobodys
+        } else if self.owed(view, message).iter().any(is_wanted) {
+            Turn::Theirs
+        } else {
+            Turn::Ours
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each word is a handler: its `consumer`, its function and its pattern.
+    fn version(handlers: &str) -> Consumer {
+        let mut version = Consumer::default();
+        for word in handlers.split(' ') {
+            let mut parts = word.split(':').map(str::to_owned);
+            let mut handler = Handler::default();
+            handler.consumer = parts.next().unwrap_or_default();
+            handler.function = parts.next().unwrap_or_default();
+            handler.patterns = parts.collect();
+            version.handlers.push(handler);
+        }
+        version
+    }
+
+    #[test]
+    fn a_message_is_owed_to_the_handlers_that_it_does_not_reach_here() {
+        for (other, expected) in [
+            ("bill:bill:paid mail:mail:*", "mail"),
+            ("bill:bill:paid mail:mail:sent", ""),
+            // A renamed function, and then a renamed consumer, which would apply the message twice.
+            ("bill:book:paid", ""),
+            ("book:bill:paid", ""),
+            // The old consumer lives on in another function, so the new one is really new.
+            ("book:bill:paid bill:old:paid", "book"),
+            ("bill:bill:paid bill:audit:paid", "bill"),
+        ] {
+            let peers = Peers::new(
+                "",
+                version("bill:bill:paid"),
+                Box::new(|_| Some(vec!["paid".to_owned()])),
+            );
+            let view = View {
+                others: vec![Arc::new(Table::new(version(other)))],
+                ..View::default()
+            };
+            let owed = peers.owed(&view, &Received::new(""));
+            let names: Vec<String> = owed.into_iter().map(|owed| owed.handler).collect();
+            assert_eq!(names.join(" "), expected, "{other}");
+        }
+    }
+}

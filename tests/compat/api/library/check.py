@@ -1,0 +1,132 @@
+"""Compares the libraries with their releases. The suite `api` runs it; it needs that suite's build.
+
+python3 tests/compat/api/library/check.py list                 prints what today's libraries promise
+python3 tests/compat/api/library/check.py compare              fails if a promise of a release is not kept
+python3 tests/compat/api/library/check.py examples COMMIT      compiles the examples of that commit
+"""
+
+import io
+import re
+import sys
+import tarfile
+import tempfile
+import tomllib
+from pathlib import Path
+
+from compiler import CARGO, ROOT, Build, Json, run
+from listing import Listing
+
+API = ROOT / "tests/compat/api"
+
+# The published libraries, with their directories. An item is named by its path in the first that has it.
+LIBRARIES = {"idem": "."} | {
+    directory.replace("-", "_"): directory
+    for directory in ["idem-runtime", "idem-consume", "idem-outbox", "idem-axum", "idem-sea-orm", "idem-console"]
+}
+
+OWN_PATH = re.compile(rf"\b(?:{'|'.join(LIBRARIES)})(?:::\w+)+")
+
+
+def documents() -> dict[str, Json]:
+    build = Build.find()
+    return {crate: build.document(crate, ROOT / directory / "src/lib.rs") for crate, directory in LIBRARIES.items()}
+
+
+def features(root: Path) -> set[str]:
+    """Each feature, and the others of its package that it turns on."""
+    lines = set()
+    for crate, directory in LIBRARIES.items():
+        for name, parts in tomllib.loads((root / directory / "Cargo.toml").read_text()).get("features", {}).items():
+            lines.add(f"feature {crate} {name}")
+            lines.update(f"feature {crate} {name} enables {part}" for part in parts if part.isidentifier())
+    return lines
+
+
+def arguments(root: Path) -> set[str]:
+    """The attribute's arguments, from the first column of their table."""
+    table = (root / "idem-macros/src/args.rs").read_text().split("const ARGUMENTS")[1].split("\n];")[0]
+    return {f"argument {name}" for name in re.findall(r'\(\s*"(\w+)",\s*"\1', table)}
+
+
+def promises(listing: Listing, root: Path = ROOT) -> set[str]:
+    return listing.lines() | features(root) | arguments(root)
+
+
+def in_todays_names(line: str, canonical: dict[str, str]) -> str:
+    """Rewrites the paths in a release's line, whose items may have moved since and kept their old paths as aliases."""
+
+    def rewrite(match: re.Match[str]) -> str:
+        parts = match[0].split("::")
+        for length in range(len(parts), 1, -1):
+            if (path := "::".join(parts[:length])) in canonical:
+                return "::".join([canonical[path], *parts[length:]])
+        return match[0]
+
+    return OWN_PATH.sub(rewrite, line)
+
+
+def accepted() -> dict[str, str | None]:
+    """The accepted differences: each line of a release, with the line that has to stand in its place, if any."""
+    differences: dict[str, str | None] = {}
+    for paragraph in (API / "accepted.txt").read_text().split("\n\n"):
+        if not paragraph.startswith("# "):
+            sys.exit(f"accepted.txt gives no reason for:\n{paragraph}")
+        for old, new in re.findall(r"^- (.*)(?:\n\+ (.*))?", paragraph, re.MULTILINE):
+            differences[old] = new or None
+    return differences
+
+
+def compare() -> None:
+    listing = Listing(documents(), with_hidden=True)
+    canonical = listing.canonical()
+    today = {in_todays_names(line, canonical) for line in promises(listing)}
+    # A path that was the second name of an item may be its first name now.
+    today |= {f"use {name} = {name}" for name in canonical.values()}
+    differences, unused, faults = accepted(), set(accepted()), []
+    for file in sorted(API.glob("releases/*/library.txt")):
+        print(file.parent.name)
+        for line in file.read_text().splitlines():
+            if in_todays_names(line, canonical) in today:
+                continue
+            unused.discard(line)
+            replacement = differences.get(line, line)
+            if replacement is not None and in_todays_names(replacement, canonical) not in today:
+                faults.append(f"{file.parent.name} has, and today lacks: {replacement}")
+    faults += [f"accepted.txt has a line that is no difference: {line}" for line in sorted(unused)]
+    if faults:
+        advice = "Bring it back, deprecated if need be. If no program can notice, say why in tests/compat/api/accepted.txt."
+        sys.exit("\n".join([*faults, advice]))
+
+
+def examples(commit: str) -> None:
+    """Checks each example of the commit against today's libraries, without generating code."""
+    if not run(["git", "rev-list", "--ignore-missing", "--max-count=1", commit]):
+        sys.exit(f"this clone lacks the release {commit}: run `git fetch --unshallow`")
+    build = Build.find()
+    with tempfile.TemporaryDirectory() as directory:
+        with tarfile.open(fileobj=io.BytesIO(run(["git", "archive", commit, "examples"]))) as archive:
+            archive.extraction_filter = getattr(tarfile, "data_filter", None)
+            archive.extractall(directory)
+        package = Path(directory, "examples")
+        manifest = tomllib.loads((package / "Cargo.toml").read_text())
+        names = ["idem" if name == "idem-sqlx" else name.replace("-", "_") for name in manifest["dependencies"]]
+        options = ["--edition=2024", "--emit=metadata", f"--out-dir={directory}", "--allow=deprecated"]
+        options += [f"--extern={name}={build.library(name)}" for name in names] + build.search_paths("idem")
+        # The macros of sqlx read the queries that the commit has stored. They also ask Cargo about their package.
+        variables = {"SQLX_OFFLINE": "true", "SQLX_OFFLINE_DIR": str(package / ".sqlx")}
+        variables |= {"CARGO": CARGO, "CARGO_MANIFEST_DIR": str(ROOT / "examples")}
+        for example in manifest["example"]:
+            run(["rustc", str(package / example["path"]), *options], **variables)
+            print(example["name"])
+
+
+if __name__ == "__main__":
+    match sys.argv[1:]:
+        case ["list"]:
+            print("\n".join(sorted(promises(Listing(documents(), with_hidden=False)))))
+        case ["compare"]:
+            compare()
+        case ["examples", str(release)]:
+            examples(release)
+        case _:
+            sys.exit(__doc__)

@@ -1,0 +1,235 @@
+//! Runs `examples/billing.rs` without a server, and as three replicas on PostgreSQL that are stopped and killed.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant, SystemTime};
+
+use hmac::{Hmac, KeyInit as _, Mac as _};
+use idem_tests::Fixture;
+use idem_tests::consuming::until;
+use idem_tests::examples::{PATIENCE, Process, build, outside_cargo, text};
+use serde_json::json;
+use sqlx::{PgPool, Postgres};
+
+fn start(program: &Path, url: Option<&str>, name: &str) -> (Process, SocketAddr) {
+    let mut command = Command::new(program);
+    command.env("LISTEN", "127.0.0.1:0").env("ADMIN", "127.0.0.1:0");
+    for name in ["DATABASE_URL", "API_TOKEN", "WEBHOOK_SECRET", "WAIVE"] {
+        command.env_remove(name);
+    }
+    if let Some(url) = url {
+        command.env("DATABASE_URL", url).env("WAIVE", "durability");
+        command.env("API_TOKEN", "demo").env("WEBHOOK_SECRET", "demo");
+    }
+    let mut process = Process::start(&mut command, name);
+    let line = process.wait_for("the address", |line| line.contains("the service listens"));
+    let address = line.split_once("address=").unwrap().1.parse().unwrap();
+    process.wait_for("the start", |line| line.contains("the service has started"));
+    (process, address)
+}
+
+/// The answer's status, or `None` if the connection has failed.
+fn send(address: SocketAddr, request: &str) -> Option<u16> {
+    let mut stream = TcpStream::connect(address).ok()?;
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.write_all(request.as_bytes()).ok()?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).ok()?;
+    answer.get(9..12)?.parse().ok()
+}
+
+fn post(path: &str, headers: &str, body: &str) -> String {
+    let length = body.len();
+    format!(
+        "POST {path} HTTP/1.0\r\n{headers}\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}"
+    )
+}
+
+fn api(path: &str, key: &str, body: &str) -> String {
+    post(
+        path,
+        &format!("authorization: Bearer demo\r\nidempotency-key: {key}"),
+        body,
+    )
+}
+
+fn issue(id: &str) -> String {
+    let invoice = json!({"id": id, "email": "ann@example.org", "cents": 500});
+    api("/invoices", id, &invoice.to_string())
+}
+
+fn pay(id: &str) -> String {
+    api(&format!("/invoices/{id}/payments"), id, "")
+}
+
+fn transfer(id: &str, invoice: &str) -> String {
+    let body = json!({"id": id, "type": "transfer.received", "invoice": invoice, "cents": 1}).to_string();
+    let time = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let mac = Hmac::<sha2::Sha256>::new_from_slice(b"demo").unwrap();
+    let mut header = format!("stripe-signature: t={time},v1=");
+    for byte in mac.chain_update(format!("{time}.{body}")).finalize().into_bytes() {
+        write!(header, "{byte:02x}").unwrap();
+    }
+    post("/webhooks", &header, &body)
+}
+
+#[test]
+fn it_needs_no_server_and_stops_at_sigterm() {
+    let (mut billing, address) = start(&build("billing"), None, "billing");
+    let requests = [issue("a"), issue("a"), pay("a"), pay("a"), transfer("t", "a")];
+    let statuses = requests.map(|request| send(address, &request).unwrap());
+    assert_eq!(statuses, [201, 201, 201, 201, 204]);
+    assert_eq!(send(address, &pay("a").replace("demo", "guess")), Some(401));
+    billing.signal("TERM");
+    let lines = billing.wait();
+    assert_eq!(lines.iter().filter(|line| line.contains("made a charge")).count(), 1);
+    assert!(!lines.iter().any(|line| line.contains("WARN")), "{lines:?}");
+}
+
+#[test]
+fn its_wiring_has_at_most_thirty_lines() {
+    let source = include_str!("../../../examples/billing/service.rs");
+    let lines = source.lines().filter(|line| !line.is_empty()).count();
+    assert!(lines <= 30, "{lines}");
+}
+
+#[test]
+fn its_own_tests_pass() {
+    let mut cargo = Command::new(env!("CARGO"));
+    let cargo = outside_cargo(&mut cargo).args(["test", "--locked", "--workspace", "--all-features"]);
+    let output = cargo.args(["--example", "billing"]).output().unwrap();
+    let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
+    assert!(output.status.success(), "{stdout}{stderr}");
+    assert!(stdout.contains("gets_a_reminder_after_three_days ... ok"), "{stdout}");
+}
+
+/// A load balancer, and what its clients were told.
+#[derive(Default)]
+struct Traffic {
+    replicas: Mutex<[Option<SocketAddr>; 3]>,
+    turn: AtomicUsize,
+    is_over: AtomicBool,
+    paid: Mutex<BTreeSet<String>>,
+    accepted: Mutex<BTreeSet<String>>,
+}
+
+impl Traffic {
+    fn send(&self, request: &str) -> Option<u16> {
+        let replica = self.replicas.lock().unwrap()[self.turn.fetch_add(1, SeqCst) % 3];
+        let status = send(replica?, request);
+        assert!(
+            matches!(status, None | Some(201 | 204 | 409 | 503)),
+            "{status:?}: {request}"
+        );
+        status
+    }
+
+    fn repeat_until_created(&self, request: &str) {
+        let start = Instant::now();
+        while self.send(request) != Some(201) {
+            assert!(start.elapsed() < 2 * PATIENCE, "{request}");
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+
+    fn buy(&self, client: usize) {
+        for number in (0..).take_while(|_| !self.is_over.load(SeqCst)) {
+            let id = format!("in-{client}-{number}");
+            for request in [issue(&id), pay(&id), pay(&id)] {
+                self.repeat_until_created(&request);
+            }
+            self.paid.lock().unwrap().insert(id);
+        }
+    }
+
+    /// Sends every other webhook twice, whatever the answers are.
+    fn notify(&self, client: usize) {
+        for number in (0..).take_while(|_| !self.is_over.load(SeqCst)) {
+            let id = format!("evt-{client}-{}", number * 2 / 3);
+            if self.send(&transfer(&id, "account")) == Some(204) {
+                self.accepted.lock().unwrap().insert(id);
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+}
+
+async fn column(pool: &PgPool, select: &'static str) -> Vec<String> {
+    let mut column: Vec<String> = sqlx::query_scalar(select).fetch_all(pool).await.unwrap();
+    column.sort();
+    column
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p19_replicas_that_are_stopped_and_killed_book_each_webhook_and_charge_each_card_once() {
+    let (program, fixture) = (build("billing"), Fixture::<Postgres>::new().await);
+    let (pool, traffic) = (fixture.pool(1).await, Arc::new(Traffic::default()));
+    let launch = |index: usize| {
+        let (process, address) = start(&program, Some(&fixture.url), &format!("replica {index}"));
+        traffic.replicas.lock().unwrap()[index] = Some(address);
+        process
+    };
+    let mut replicas = [0, 1, 2].map(launch);
+    traffic.repeat_until_created(&issue("account"));
+    let clients = [0, 1, 2, 3, 4, 5, 6, 7].map(|client| {
+        let (traffic, work) = (
+            Arc::clone(&traffic),
+            if client < 2 { Traffic::notify } else { Traffic::buy },
+        );
+        std::thread::spawn(move || work(&traffic, client))
+    });
+
+    // The faults go on until a kill has fallen between a charge and its answer, so that the call was repeated.
+    let repeated = "SELECT key FROM provider_actions WHERE calls > 1";
+    for round in 0.. {
+        assert!(round < 100, "no kill has cut a call off");
+        if round >= 6 && !column(&pool, repeated).await.is_empty() {
+            break;
+        }
+        let progress = || {
+            (
+                traffic.paid.lock().unwrap().len(),
+                traffic.accepted.lock().unwrap().len(),
+            )
+        };
+        let before = progress();
+        until("traffic", async || {
+            progress().0 > before.0 + 5 && progress().1 > before.1 + 5
+        })
+        .await;
+        let index = round % 3;
+        traffic.replicas.lock().unwrap()[index] = None;
+        if round % 2 == 0 {
+            replicas[index].kill();
+        } else {
+            replicas[index].signal("TERM");
+            let lines = replicas[index].wait();
+            assert!(lines.last().unwrap().contains("the service has stopped"));
+        }
+        replicas[index] = launch(index);
+    }
+    traffic.is_over.store(true, SeqCst);
+    for client in clients {
+        client.join().unwrap();
+    }
+    let waiting = "SELECT message_id FROM idem_inbox";
+    until("an empty inbox", async || column(&pool, waiting).await.is_empty()).await;
+
+    let paid = Vec::from_iter(traffic.paid.lock().unwrap().clone());
+    assert_eq!(column(&pool, "SELECT invoice FROM provider_actions").await, paid);
+    let by_card = "SELECT invoice FROM payments WHERE source LIKE 'ch-%'";
+    assert_eq!(column(&pool, by_card).await, paid);
+    let booked = column(&pool, "SELECT source FROM payments WHERE invoice = 'account'").await;
+    assert!(booked.is_sorted_by(|a, b| a < b), "a webhook was booked twice");
+    let accepted = traffic.accepted.lock().unwrap().clone();
+    let lost: Vec<_> = accepted.iter().filter(|id| !booked.contains(id)).collect();
+    assert!(lost.is_empty(), "{lost:?}");
+    assert_eq!(column(&pool, "SELECT consumer FROM idem_dead_letters").await, [""; 0]);
+    println!("{} cards, {} webhooks", paid.len(), accepted.len());
+}

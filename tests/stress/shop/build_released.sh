@@ -1,0 +1,18 @@
+#!/usr/bin/env bash
+# Builds the shop of the last release from the git history, and prints the program's path.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
+
+target=${CARGO_TARGET_DIR:-$PWD/target}
+releases=(tests/compat/api/releases/*)
+last=$(git rev-list --topo-order --max-count=1 "${releases[@]##*/}" --)
+tree=$target/released/$last
+mkdir -p "$tree"
+git archive "$last" | tar -x -C "$tree"
+cd "$tree"
+
+# The build reuses today's compiled dependencies. The release gets another version number, so that its own crates do not
+# replace today's. With an example among the targets, the dependencies get the features that they have for the tests.
+sed -i -E 's/^(version = "|idem-[a-z-]+ = \{ version = "=)[^"]+/\10.0.0/' Cargo.toml
+CARGO_BUILD_BUILD_DIR=$target cargo build --target-dir target --workspace --all-features --bin shop-process --example quickstart
+echo "$tree/target/debug/shop-process"
