@@ -18,6 +18,7 @@ mod gateway;
 pub mod own;
 mod proxy;
 mod publisher;
+pub mod release;
 mod shared_servers;
 mod shuffle;
 pub mod sites;

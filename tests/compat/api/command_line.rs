@@ -13,10 +13,10 @@ use idem::{DeadLetters, Delivery, Event, Outbox, Received};
 use idem_tests::examples::{cargo_build, text};
 use idem_tests::{Fixture, Picky};
 use serde_json::Value;
-use sqlx::{Postgres, Sqlite, SqlitePool};
+use sqlx::{AssertSqlSafe, Postgres, Sqlite, SqlitePool};
 
 use crate::json::note;
-use crate::releases::{Promises, assert_kept};
+use crate::releases::{Promises, assert_kept, root};
 
 /// The program, without the settings of whoever runs the tests.
 pub(crate) fn idem() -> Command {
@@ -211,4 +211,33 @@ async fn p17_the_outbox_has_every_released_field() {
     script.run(0, "inbox run 1 --yes");
     script.run(0, "inbox drop --all --yes");
     assert_kept("outbox.txt", &script.seen);
+}
+
+#[tokio::test]
+async fn p17_replicas_pauses_and_jobs_have_every_released_field() {
+    const STORE: &str = "tests/compat/service/data/763310c/sqlite.sql";
+    // What these commands print must not depend on how long ago the store was recorded.
+    const TIMES: &str = "UPDATE idem_processes SET state = 'running', seen_at = 1000 * unixepoch('now', '+1 day'); \
+        UPDATE idem_jobs SET seen_at = 0; \
+        UPDATE idem_inbox SET due_at = 1000 * unixepoch('now', '+1 day') WHERE message_id = 'failed'; \
+        UPDATE processed_messages SET processed_at = datetime('now')";
+    let database = Fixture::<Sqlite>::new().await;
+    let (pool, mut script) = (database.pool(1).await, Script::new(&database.url));
+    let dump = AssertSqlSafe(std::fs::read_to_string(root().join(STORE)).unwrap());
+    sqlx::raw_sql(dump).execute(&pool).await.unwrap();
+    execute(&pool, TIMES).await;
+    script.run(0, "status");
+    script.run(0, "inbox status");
+    script.run(0, "inbox list");
+    script.run(1, "show mails failed");
+    script.run(0, "resume billing --handler mails");
+    script.run(0, "pause billing --why maintenance");
+    script.run(1, "pause unknown");
+    script.run(0, "dead jobs");
+    script.run(0, "dead continue 2");
+    script.run(0, "dead stop 2");
+    script.run(0, "history");
+    execute(&pool, "UPDATE idem_processes SET seen_at = 0").await;
+    script.run(0, "dismiss");
+    assert_kept("service.txt", &script.seen);
 }

@@ -1,11 +1,7 @@
 //! P17: a program that was written against a release keeps working.
 //!
 //! `api/releases` has a directory for each release, named by its commit, with what that release promises. Today's code
-//! may promise more, but nothing less. To add a release, check its commit out, and run:
-//!
-//! ```sh
-//! IDEM_RECORD=1 ./test.sh cargo test --workspace --all-features --test api
-//! ```
+//! may promise more, but nothing less. `RELEASING.md` says how to add a release.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -22,3 +18,4 @@ mod library;
 mod metrics;
 mod pools;
 mod releases;
+mod tables;

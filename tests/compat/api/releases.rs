@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use idem_tests::examples::succeeded;
+use idem_tests::release::{git, to_record};
 
 /// Facts that programs may rely on, one in each line.
 pub(crate) type Promises = BTreeSet<String>;
@@ -27,14 +26,12 @@ pub(crate) fn releases() -> Vec<String> {
     releases
 }
 
-/// With `IDEM_RECORD`, writes the snapshot of the commit that is checked out. An existing snapshot is never replaced.
+/// Writes a snapshot of the release that `IDEM_RECORD` names, if any. An existing snapshot is never replaced.
 pub(crate) fn record(file: &str, promises: impl FnOnce() -> Promises) {
-    if std::env::var_os("IDEM_RECORD").is_none() {
+    let Some(commit) = to_record() else {
         return;
-    }
-    let mut git = Command::new("git");
-    let head = git.current_dir(root()).args(["rev-parse", "--short=7", "HEAD"]);
-    let release = directory().join(succeeded(&head.output().unwrap()).trim());
+    };
+    let release = directory().join(commit);
     let file = release.join(file);
     assert!(!file.exists(), "{} is already recorded", file.display());
     let lines: Vec<String> = promises().into_iter().collect();
@@ -54,4 +51,27 @@ pub(crate) fn assert_kept(file: &str, today: &Promises) {
         broken.extend(lacking.map(|line| format!("{release} has, and today lacks: {line}")));
     }
     assert!(broken.is_empty(), "{}", broken.join("\n"));
+}
+
+/// Once a release is recorded, the workspace has to go on to the next version.
+#[test]
+fn p17_each_release_raises_the_patch_version() {
+    let patch = |version: &str| -> u32 {
+        let patch = version.strip_prefix("0.1.");
+        patch.expect("a version that `0.1.0` accepts").parse().unwrap()
+    };
+    let mut patches = Vec::new();
+    for release in releases() {
+        let manifest = git(&["show", &format!("{release}:Cargo.toml")]);
+        let version = manifest.lines().find_map(|line| line.strip_prefix("version = "));
+        patches.push(patch(version.unwrap().trim_matches('"')));
+    }
+    // The first four releases all have the version 0.1.0.
+    patches.sort_unstable();
+    patches.drain(..3);
+    patches.push(patch(env!("CARGO_PKG_VERSION")));
+    assert!(
+        patches.is_sorted_by(|earlier, later| earlier < later),
+        "raise the version, as RELEASING.md says: {patches:?}"
+    );
 }
