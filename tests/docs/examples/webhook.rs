@@ -330,7 +330,8 @@ async fn what_cannot_be_believed_is_refused() {
             ..signed()
         },
         Request::signed_at(time - 310, "pay-1", ALICE),
-        Request::signed_at(now() + 310, "pay-1", ALICE),
+        // Far enough ahead that it is still in the future, however long the other cases take.
+        Request::signed_at(time + 24 * 60 * 60, "pay-1", ALICE),
     ];
     for request in cases {
         let headers = format!("{:?}", request.headers);

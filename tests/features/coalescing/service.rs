@@ -1,7 +1,7 @@
 //! The service feeds groups, and runs other handlers on workers.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use idem::delivery::Workers;
@@ -26,12 +26,30 @@ async fn grouped(tx: &mut Tx<'_, Postgres>, MessageId(id): MessageId) -> sqlx::R
     note(tx, "txid_current()").await
 }
 
+/// A provider that needs a connection of the deliveries' pool, and a log of its calls and of the bodies.
+struct Bank {
+    pool: PgPool,
+    steps: Mutex<Vec<(u32, &'static str)>>,
+}
+
+impl Bank {
+    async fn charge(&self, id: u32) -> std::io::Result<()> {
+        let claims = sqlx::query_scalar("SELECT count(*) FROM processed_messages WHERE message_id = $1");
+        let claims: i64 = claims.bind(id.to_string()).fetch_one(&self.pool).await.unwrap();
+        assert_eq!(claims, 0, "{id} was claimed before its effect");
+        self.steps.lock().unwrap().push((id, "effect"));
+        Ok(())
+    }
+}
+
 #[idempotent(key = "id", consumer = "charged", retain = "forever", coalesce)]
 async fn charged(
     tx: &mut PgConnection,
     id: u32,
-    #[effect(via = "Provider::once()", call = "std::future::ready(Ok::<_, std::io::Error>(id))")] _charge: u32,
+    bank: &Bank,
+    #[effect(via = "Provider::once()", call = "bank.charge(id)")] _charge: (),
 ) -> sqlx::Result<()> {
+    bank.steps.lock().unwrap().push((id, "body"));
     note(tx, "txid_current()").await
 }
 
@@ -163,19 +181,25 @@ async fn p16_a_stale_prepared_statement_is_no_attempt() {
 async fn p13_effects_come_first_and_a_lent_worker_is_given_up_for_them() {
     idem::effects::set_namespace("coalescing");
     let (fixture, _) = database().await;
-    let pool = fixture.pool(2).await;
+    // The provider only gets the one connection if no delivery and no idle worker keeps it during a call.
+    let pool = fixture.pool(1).await;
     idem::coalescing::set_turn_limit(&pool, Duration::from_mins(1));
     let workers = Workers::new(&pool, 1);
-    let results = futures_util::future::join_all((0..20).map(|id| charged(workers.clone(), id))).await;
-    assert!(
-        results
-            .iter()
-            .all(|it| it.as_ref().is_ok_and(idem::Outcome::is_processed)),
-        "{results:?}"
-    );
+    let bank = Bank {
+        pool: pool.clone(),
+        steps: Mutex::default(),
+    };
+    let calls = (0..20).map(|id| charged(workers.clone(), id, &bank));
+    for result in futures_util::future::join_all(calls).await {
+        assert!(result.unwrap().is_processed());
+    }
     assert_eq!(effects(&pool).await.len(), 20);
-    // An idle worker does not keep its connection from the pool's other users.
-    let _both = (pool.acquire().await.unwrap(), pool.acquire().await.unwrap());
+    let steps = bank.steps.lock().unwrap();
+    for id in 0..20 {
+        let own = steps.iter().filter(|(message, _)| *message == id);
+        let own: Vec<&str> = own.map(|(_, step)| *step).collect();
+        assert_eq!(own, ["effect", "body"], "{id}");
+    }
 }
 
 #[tokio::test]
