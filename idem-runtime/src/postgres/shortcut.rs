@@ -14,7 +14,7 @@ use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _};
 use crate::backend::options::{InFlight, Isolation};
 use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{PipelinedBegin, Transactions as _, Wait, next_nonce};
-use crate::postgres::query::{Packet, Template, check, code, desynced, is_disagreement, query, quote};
+use crate::postgres::query::{Packet, Template, check, code, desynced, is_disagreement, quote};
 use crate::postgres::tx_state::{SEAL, TxState};
 use crate::postgres::wait;
 use crate::sqlx_internals::timeout;
@@ -29,9 +29,14 @@ const DEADLINE: Duration = Duration::from_secs(10);
 /// The seal under a name of its own, since a worker expects that a connection from the pool has none of its statements.
 static POOLED_SEAL: LazyLock<Template> = LazyLock::new(|| Template::new(format!("{} /* on a pool */", SEAL.sql)));
 
+static POOLED_CLAIM: LazyLock<Template> = LazyLock::new(|| claim_template(&has_seal()));
+
+/// A worker keeps its own list of what it has prepared.
+static WORKERS_CLAIM: LazyLock<Template> = LazyLock::new(|| claim_template("false"));
+
 /// Selects the nonce and a [`Report`]. The server's time grows with each column and each function, so the report is one
 /// text, and the client judges it.
-static CLAIM: LazyLock<Template> = LazyLock::new(|| {
+fn claim_template(has_seal: &str) -> Template {
     Template::new(format!(
         "WITH claimed AS (\
            INSERT INTO processed_messages (consumer, message_id, processed_at) SELECT $2::text, $3::text, clock_timestamp() \
@@ -39,20 +44,36 @@ static CLAIM: LazyLock<Template> = LazyLock::new(|| {
              CASE WHEN set_config('idem.waits', current_setting('lock_timeout'), true) IS NOT NULL THEN '20ms' END, true) IS NOT NULL \
            ON CONFLICT (consumer, message_id) DO NOTHING RETURNING 1) \
          SELECT $1::int8, concat_ws(E'\\n', count(*), coalesce(txid_current_if_assigned(), '0'), \
-           getdatabaseencoding(), current_setting('client_encoding'), coalesce(current_setting('idem.seal', true), ''), \
+           getdatabaseencoding(), current_setting('client_encoding'), {has_seal}, \
            current_setting('session_authorization'), current_setting('role'), current_setting('search_path'), \
            concat(set_config('lock_timeout', current_setting('idem.waits'), true), {probes})) FROM claimed",
         probes = wait::PROBES,
     ))
-});
+}
+
+/// An expression of the claim: whether it is fresh, and this session has prepared [`POOLED_SEAL`].
+///
+/// Listing the prepared statements is slow, so the setting `idem.seal` remembers that the seal was found. DEALLOCATE ALL
+/// leaves that setting behind. But it also removes the claim, so the setting counts only for a claim that was parsed at the
+/// same time, which the constant `'now'` keeps:
+/// <https://www.postgresql.org/docs/current/functions-datetime.html#FUNCTIONS-DATETIME-CURRENT>
+///
+/// A transaction stays in one session, so all of this also holds behind a pooler.
+fn has_seal() -> String {
+    let name = POOLED_SEAL.name();
+    let found = format!("concat('{name} ', 'now'::timestamptz)");
+    format!(
+        "CASE WHEN count(*) = 0 THEN false WHEN current_setting('idem.seal', true) = {found} THEN true \
+         ELSE (SELECT set_config('idem.seal', {found}, false) FROM pg_catalog.pg_prepared_statements WHERE name = '{name}') \
+           IS NOT NULL END"
+    )
+}
 
 /// What the claim says about itself and its session.
 struct Report<'r> {
     is_fresh: bool,
     xid: Option<i64>,
-    /// The setting `idem.seal`, which remembers the name of a prepared seal, since listing the prepared statements is slow.
-    /// A transaction stays in one session, so that also holds behind a pooler.
-    seal: &'r str,
+    has_seal: bool,
     /// The user, the role and the `search_path`.
     session: [&'r str; 3],
 }
@@ -69,7 +90,7 @@ impl<'r> Report<'r> {
         (xid.is_some() || !is_fresh).then_some(Self {
             is_fresh,
             xid,
-            seal,
+            has_seal: seal == "t",
             session: [user, role, path],
         })
     }
@@ -100,13 +121,12 @@ pub(crate) async fn claim(
     let Some((shortcut, isolation)) = tx_state.shortcut.take() else {
         return Ok(None);
     };
-    // DEALLOCATE ALL leaves the setting behind, but a program that sends it has to empty sqlx's cache, too.
-    let (nonce, may_be_reset) = (next_nonce(), conn.cached_statements_size() == 0);
+    let nonce = next_nonce();
     let claiming = async {
         if let Some(pipelined) = &tx_state.pipelined {
             return begin_and_claim(conn, pipelined, nonce, consumer, key).await;
         }
-        let claim = sqlx::query(CLAIM.sql.as_str()).bind(nonce).bind(consumer);
+        let claim = sqlx::query(POOLED_CLAIM.sql.as_str()).bind(nonce).bind(consumer);
         claim.bind(key).fetch_optional(&mut *conn).await
     };
     let Ok(claimed) = timeout(DEADLINE, claiming).await else {
@@ -126,21 +146,9 @@ pub(crate) async fn claim(
     };
     tx_state.set_alone(nonce, report.xid, report.session);
     if tx_state.pipelined.is_none() && !tx_state.holds_nothing() && conn.cached_statements_size() > 0 {
-        let is_remembered = report.seal == POOLED_SEAL.name() && !may_be_reset;
-        let has_seal = is_remembered || Box::pin(look_for_seal(conn)).await?;
-        tx_state.sealing = Some((shortcut, has_seal));
+        tx_state.sealing = Some((shortcut, report.has_seal));
     }
     Ok(Some(report.is_fresh))
-}
-
-/// Whether the session has prepared the seal. If so, the session remembers that from this transaction's commit on.
-async fn look_for_seal(conn: &mut PgConnection) -> sqlx::Result<bool> {
-    let (nonce, name) = (next_nonce(), POOLED_SEAL.name());
-    let text = format!(
-        "SELECT {nonce}::pg_catalog.int8; \
-         SELECT set_config('idem.seal', name, false) FROM pg_catalog.pg_prepared_statements WHERE name = '{name}'"
-    );
-    Ok(query(conn, text).await.whole(nonce)?.rows.len() > 1)
 }
 
 /// Adds the seal to a packet on a pooled connection, after preparing it if the session lacks it.
@@ -148,7 +156,6 @@ pub(crate) fn seal(packet: &mut Packet<'_>, has_seal: bool, constants: &[String]
     let (name, sql) = (POOLED_SEAL.name(), &POOLED_SEAL.sql);
     if !has_seal {
         packet.push(format_args!("PREPARE {name} AS {sql}"));
-        packet.push(format_args!("SET idem.seal = '{name}'"));
     }
     packet.push(format_args!("EXECUTE {name}({})", constants.join(", ")));
 }
@@ -166,7 +173,7 @@ async fn begin_and_claim(
     // A server that has the claim has the seal too, so a pooler is noticed before the body runs.
     packet.prepare(&SEAL);
     let constants = [format!("'{nonce}'"), quote(consumer), quote(key)];
-    packet.execute(&CLAIM, &constants);
+    packet.execute(&WORKERS_CLAIM, &constants);
     let result = packet.send(conn).await;
     result.error.map_or(Ok(result.rows.into_iter().next()), Err)
 }

@@ -185,6 +185,41 @@ async fn a_session_may_be_reset_between_deliveries() {
     process(&test.pool, "last").await;
 }
 
+#[tokio::test]
+async fn p11_no_delivery_fails_if_the_hooks_of_the_pool_deallocate_and_prepare_statements() {
+    let test = Test::new(1).await;
+    let options = test.fixture.options(1).after_release(|conn, _| {
+        Box::pin(async {
+            conn.clear_cached_statements().await?;
+            run(conn, "DEALLOCATE ALL").await.map(|()| true)
+        })
+    });
+    let options = options.before_acquire(|conn, _| Box::pin(sqlx::query_scalar("SELECT true").fetch_one(conn)));
+    let pool = options.connect(&test.fixture.url).await.unwrap();
+    for number in 0..33 {
+        process(&pool, &format!("on the pool {number}")).await;
+    }
+    let mut worker = Worker::new(&pool);
+    for number in 0..3 {
+        process(&mut worker, &format!("on a worker {number}")).await;
+    }
+}
+
+#[tokio::test]
+async fn p11_a_duplicate_after_a_reset_does_not_hide_that_the_seal_is_gone() {
+    let (test, _proxy) = watched("SELECT").await;
+    for message in ["evt-1", "evt-2"] {
+        process(&test.pool, message).await;
+    }
+    let mut conn = test.pool.acquire().await.unwrap();
+    conn.clear_cached_statements().await.unwrap();
+    run(&mut conn, "DEALLOCATE ALL").await.unwrap();
+    drop(conn);
+    let again = on_connection(&test.pool, "evt-1", Body::Succeeds).await;
+    assert_eq!(again.unwrap(), Outcome::Duplicate);
+    process(&test.pool, "evt-3").await;
+}
+
 #[idempotent(key = "message", consumer = "billing")]
 async fn deallocates(#[tx] tx: &mut Conn, message: &str) -> Result<(), Fail> {
     effect(tx, message).await?;
