@@ -56,6 +56,7 @@ use crate::{dead_letters, effects, engines, format};
 /// | `references` | no foreign key of another table keeps claims from being pruned |
 /// | `triggers`, `row-security` | the table of claims has no triggers, rules or policies, and no policy hides rows of the side tables or the outbox |
 /// | `isolation`, `clock`, `pooler` | the session's settings; whether there is a pooler in between, and prepared statements survive it |
+/// | `pooler-unchecked` | on PostgreSQL, the check for a pooler could not run; it needs two connections beside the pool's |
 /// | `web-roles` | on PostgreSQL, the tables are not granted to the roles of a web API, such as Supabase's `anon` |
 /// | `primaries` | on MySQL, the server is not one of several primaries of a group |
 /// | `server` | the server is no unsupported engine that only speaks the protocol of PostgreSQL or MySQL |
@@ -219,7 +220,7 @@ async fn examine_features<DB: Backend>(
     Ok(())
 }
 
-/// For a consumer's loop: the check `pooler`, if prepared statements do not survive.
+/// For a consumer's loop: the check `pooler`, if prepared statements do not survive, or if that check could not run.
 #[doc(hidden)]
 pub async fn unsafe_pooler<DB: Backend>(pool: &Pool<DB>) -> Option<Finding> {
     let finding = DB::find_pooler(&pool.connect_options()).await;

@@ -106,14 +106,17 @@ pub(super) async fn prepare_database<DB: Backend>(
     let (mut pauses, mut limit) = (0, FIRST_TIMEOUT);
     loop {
         let prepared = async {
-            try_database(settings).await?;
+            if let Some(unchecked) = try_database(settings).await? {
+                return Ok(Some(unchecked));
+            }
             prepare_inbox(settings, loops).await?;
             check_memory(settings, loops).await?;
-            check_ids(settings, loops).await
+            check_ids(settings, loops).await.map(|()| None)
         };
         let reason = match timeout(limit, Box::pin(prepared)).await {
             Ok(Err(Error::Database(error))) if is_away(&error) => describe(&error),
-            Ok(prepared) => return prepared,
+            Ok(Ok(Some(unchecked))) => unchecked,
+            Ok(prepared) => return prepared.map(drop),
             Err(_) => {
                 limit = limit.saturating_mul(2);
                 "the database did not respond in time".to_owned()
@@ -126,7 +129,8 @@ pub(super) async fn prepare_database<DB: Backend>(
     }
 }
 
-async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<(), Error> {
+/// Returns the reason if a check could not run, and has to be repeated.
+async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<Option<String>, Error> {
     let (pool, judge) = (&settings.pool, Judge::new(settings));
     let (letters, outbox) = (DeadLetters::new(pool), Outbox::new(pool));
     let publishes = !matches!(settings.events, Events::Nobody);
@@ -155,6 +159,14 @@ async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<(), Error>
     {
         return Err(Error::Settings(format!("the service failed to start:\n{pooler}")));
     }
+    let unchecked = findings.iter().find(|finding| finding.check == "pooler-unchecked");
+    if let Some(unchecked) = unchecked
+        && !judge.waives(unchecked.check)
+    {
+        return Ok(Some(format!(
+            "{unchecked}\n  to start anyway: `waive(\"pooler-unchecked\")`"
+        )));
+    }
     let severity = |it: &idem::doctor::Finding| match it.check {
         // The remedy is the replayer, which the service is about to start.
         "letter-replay" => Severity::Note,
@@ -168,7 +180,7 @@ async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<(), Error>
             "events are waiting in the outbox, but {NO_RELAY}"
         ))),
         (Err(error), true) => Err(Error::Database(error)),
-        _ => Ok(()),
+        _ => Ok(None),
     }
 }
 

@@ -91,7 +91,8 @@ fn without_relay(schemas: &[String], due_for: u32) -> String {
 async fn listen(pool: &PgPool, wakeup: &Event, deadline: Duration) -> Option<Infallible> {
     let options = (*pool.connect_options()).clone();
     // Behind a pooler, the notifications would go to whichever client has the session.
-    if pooler::is_present(&options).await {
+    // If the test could not run, the caller repeats it.
+    if pooler::is_present(&options).await.ok()? {
         return std::future::pending().await;
     }
     let own = PgPoolOptions::new().max_lifetime(None).idle_timeout(None);

@@ -4,12 +4,14 @@
 //! statement of the same name, without an error if their parameters fit.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::time::Duration;
 
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 
 use crate::backend::transactions::random_number;
+use crate::codes::{self, ErrorClass};
 use crate::finding::Finding;
 use crate::postgres::query::{run, scalar};
 use crate::sqlx_internals::timeout;
@@ -25,8 +27,8 @@ const TURNS: [usize; 8] = [0, 1, 1, 0, 0, 0, 1, 0];
 struct Seen {
     /// Each client with each session that it has had.
     sessions: BTreeSet<(usize, i32)>,
-    /// Whether every statement has returned its own result.
-    works: bool,
+    /// Whether a statement has failed, or has returned another's result.
+    has_failed: bool,
 }
 
 impl Seen {
@@ -36,54 +38,74 @@ impl Seen {
     }
 }
 
-pub(super) async fn is_present(options: &PgConnectOptions) -> bool {
-    observe(options, false).await.is_pooled()
+/// Fails if the test could not be run to its end.
+pub(super) async fn is_present(options: &PgConnectOptions) -> sqlx::Result<bool> {
+    Ok(observe(options, false).await?.is_pooled())
 }
 
 pub(super) async fn examine(options: &PgConnectOptions) -> Option<Finding> {
-    let seen = observe(options, true).await;
-    seen.is_pooled().then(|| {
-        if seen.works {
-            return Finding::note(
-                "pooler",
-                "each transaction may get another session from a pooler; this pool's statements work through it",
-                "use `SET LOCAL` and locks that end with their transaction; outside a transaction, avoid queries that are not kept prepared",
-            );
-        }
-        Finding::warning(
+    match observe(options, true).await {
+        Err(error) => Some(Finding::warning(
+            "pooler-unchecked",
+            format!("the check for a pooler could not run, so prepared statements may not be safe: {error}"),
+            "leave room for two connections beside the pool's own, which the check opens for a moment",
+        )),
+        Ok(seen) if !seen.is_pooled() => None,
+        Ok(seen) if seen.has_failed => Some(Finding::warning(
             "pooler",
             "there is a pooler in transaction mode between this program and the server, and prepared statements have \
              failed a test through it: handlers may run each other's statements, which loses and duplicates messages",
             "set pgbouncer's `max_prepared_statements` (1.21 or later); or run unprepared, with `statement-cache-capacity=0` in the URL (sqlx 0.9.1 or later); or connect to the server directly",
-        )
-    })
+        )),
+        Ok(_) => Some(Finding::note(
+            "pooler",
+            "each transaction may get another session from a pooler; this pool's statements work through it",
+            "use `SET LOCAL` and locks that end with their transaction; outside a transaction, avoid queries that are not kept prepared",
+        )),
+    }
 }
 
 /// Runs the transactions on two new connections. With `prepares`, each client runs a statement of its own in them.
-async fn observe(options: &PgConnectOptions, prepares: bool) -> Seen {
+async fn observe(options: &PgConnectOptions, prepares: bool) -> sqlx::Result<Seen> {
     let mut seen = Seen::default();
-    let turns = async {
-        let connect = async || Ok::<_, sqlx::Error>((PgConnection::connect_with(options).await?, random_number()));
-        let (mut one, mut other) = (connect().await?, connect().await?);
-        let mut works = true;
-        for client in TURNS {
-            let (conn, number) = if client == 0 { &mut one } else { &mut other };
-            let session = scalar(conn, "BEGIN; SELECT pg_backend_pid()", &[]).await?;
-            seen.sessions.insert((client, session));
-            if prepares && works {
-                let select = sqlx::query_scalar(AssertSqlSafe(format!("SELECT {number}::int8")));
-                works = select.fetch_one(&mut *conn).await.is_ok_and(|it: i64| it == *number);
-            }
-            run(conn, "ROLLBACK".to_owned()).await?;
+    let ended = timeout(LIMIT, Box::pin(take_turns(options, prepares, &mut seen))).await;
+    let ended = ended.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
+    // The remaining turns could not have changed this result.
+    let is_settled = seen.is_pooled() && (seen.has_failed || !prepares);
+    if !is_settled {
+        ended?;
+    }
+    Ok(seen)
+}
+
+async fn take_turns(options: &PgConnectOptions, prepares: bool, seen: &mut Seen) -> sqlx::Result<()> {
+    let connect = async || Ok::<_, sqlx::Error>((PgConnection::connect_with(options).await?, random_number()));
+    let mut clients = [connect().await?, connect().await?];
+    for client in TURNS {
+        let (conn, number) = &mut clients[client];
+        let session = scalar(conn, "BEGIN; SELECT pg_backend_pid()", &[]).await?;
+        seen.sessions.insert((client, session));
+        if prepares && !seen.has_failed {
+            seen.has_failed = !returns_its_own_result(conn, *number).await?;
         }
-        seen.works = works;
-        for (mut conn, _) in [one, other] {
-            // A pooler that does not track the statement would leave it in its session.
-            conn.clear_cached_statements().await.ok();
-            conn.close().await.ok();
-        }
-        Ok::<_, sqlx::Error>(())
-    };
-    timeout(LIMIT, Box::pin(turns)).await.ok();
-    seen
+        run(conn, "ROLLBACK".to_owned()).await?;
+    }
+    for (mut conn, _) in clients {
+        // A pooler that does not track the statement would leave it in its session.
+        conn.clear_cached_statements().await.ok();
+        conn.close().await.ok();
+    }
+    Ok(())
+}
+
+/// Runs a prepared statement. Fails if it was interrupted, which says nothing about the pooler.
+async fn returns_its_own_result(conn: &mut PgConnection, number: i64) -> sqlx::Result<bool> {
+    let select = sqlx::query_scalar::<_, i64>(AssertSqlSafe(format!("SELECT {number}::int8")));
+    match select.fetch_one(conn).await {
+        Ok(result) => Ok(result == number),
+        Err(error) => match codes::of(&error) {
+            ErrorClass::Disconnected | ErrorClass::StatementTimeout => Err(error),
+            _ => Ok(false),
+        },
+    }
 }

@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use idem::doctor::Finding;
+use idem_tests::consuming::until;
 use idem_tests::findings::{Place, steps};
 use idem_tests::own::{MariaDb, PgBouncer, Postgres, Settings};
+use sqlx::postgres::PgPoolOptions;
 use sqlx::{AssertSqlSafe, MySqlPool, PgPool, Pool};
 use tokio::net::{TcpListener, TcpSocket};
 
@@ -21,6 +23,7 @@ pub(crate) async fn walk_postgres() -> Walked {
     let url = server.url("postgres");
     let pool = PgPool::connect(&url).await.unwrap();
     let mut walked = Walked::from(walk_pooler(&server, &pool).await);
+    walked.insert(walk_unchecked_pooler(&server).await);
     walked.extend([walk_encoding(&server, &pool).await, walk_web_roles(&pool).await]);
     // Neon's servers have this setting, and their storage makes commits durable.
     let neon = PgPool::connect(&format!("{url}&options[neon.timeline_id]=0f3a")).await;
@@ -65,6 +68,19 @@ async fn walk_pooler(server: &Postgres, direct: &PgPool) -> [Place; 2] {
     let unprepared = PgPool::connect(&format!("{url}&statement-cache-capacity=0")).await;
     let note = find(&unprepared.unwrap(), "statements work through it").await;
     [finding.place(), note.unwrap().place()]
+}
+
+/// The pooler has room for only one of the check's two connections, until another client leaves.
+async fn walk_unchecked_pooler(server: &Postgres) -> Place {
+    const UNCHECKED: &str = "the check for a pooler could not run";
+    let pooler = PgBouncer::start(server, &Settings::default().set("max_client_conn", 3));
+    let url = format!("{}&statement-cache-capacity=0", pooler.url("postgres"));
+    let pool = PgPoolOptions::new().max_connections(1).connect(&url).await.unwrap();
+    let other = PgPool::connect(&url).await.unwrap();
+    let finding = find(&pool, UNCHECKED).await.unwrap();
+    other.close().await;
+    until("the check to run", async || find(&pool, UNCHECKED).await.is_none()).await;
+    finding.place()
 }
 
 /// With Supabase's default privileges.

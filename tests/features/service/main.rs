@@ -15,6 +15,7 @@ mod hazards;
 mod identities;
 mod life;
 mod logs;
+mod pooler;
 mod routes;
 mod state;
 mod stopping;

@@ -98,7 +98,8 @@ pub(crate) async fn drop_past<S: Sink>(
     if !is_found(conn, TABLE).await? {
         return Ok(Ok(()));
     }
-    let own_timeout: Option<String> = if pooler::is_present(options).await {
+    // If the test could not run, there may be one.
+    let own_timeout: Option<String> = if pooler::is_present(options).await.unwrap_or(true) {
         None
     } else {
         Some(scalar(conn, LIMIT, &[]).await?)
