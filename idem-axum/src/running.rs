@@ -3,8 +3,7 @@
 //! The database alone decides whether a request runs. This list only protects the pool's connections: from a burst of
 //! identical requests that would all wait for one lock, and from endpoints that would all wait for a second connection.
 
-use std::any::Any;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use sqlx::{Database, Pool};
@@ -19,8 +18,6 @@ type Gate = Arc<tokio::sync::Mutex<Weak<()>>>;
 pub(crate) struct Running {
     gates: Mutex<HashMap<FullKey, (Gate, usize)>>,
     transactions: Arc<Semaphore>,
-    /// Keeps another pool from getting this one's address.
-    _pool: Box<dyn Any + Send + Sync>,
 }
 
 /// Whether the database runs one writing transaction at a time.
@@ -30,30 +27,20 @@ pub(crate) fn has_one_writer<DB: Database>() -> bool {
 
 impl Running {
     pub(crate) fn on<DB: Database>(pool: &Pool<DB>) -> Arc<Self> {
-        /// By the address of a pool's options, which all its clones share.
-        static POOLS: Mutex<BTreeMap<usize, Weak<Running>>> = Mutex::new(BTreeMap::new());
-        let mut pools = POOLS.lock().unwrap_or_else(PoisonError::into_inner);
-        pools.retain(|_, running| running.strong_count() > 0);
-        let known = pools.entry(std::ptr::from_ref(pool.options()).addr()).or_default();
-        let running = known.upgrade().unwrap_or_else(|| {
-            let size = pool.options().get_max_connections() as usize;
-            let transactions = if has_one_writer::<DB>() {
-                1
-            } else {
-                size - size.div_ceil(4)
-            };
-            Self::new(transactions, Box::new(pool.clone()))
-        });
-        *known = Arc::downgrade(&running);
-        running
+        let size = pool.options().get_max_connections() as usize;
+        let transactions = if has_one_writer::<DB>() {
+            1
+        } else {
+            size - size.div_ceil(4)
+        };
+        idem::delivery::shared_by_pool(pool, || Self::new(transactions))
     }
 
-    fn new(transactions: usize, pool: Box<dyn Any + Send + Sync>) -> Arc<Self> {
-        Arc::new(Self {
+    fn new(transactions: usize) -> Self {
+        Self {
             gates: Mutex::default(),
             transactions: Arc::new(Semaphore::new(transactions.clamp(1, Semaphore::MAX_PERMITS))),
-            _pool: pool,
-        })
+        }
     }
 
     /// Waits until the pool has room for one more transaction.
@@ -115,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_key_leaves_the_list_with_its_last_request() {
-        let running = Running::new(1, Box::new(()));
+        let running = Arc::new(Running::new(1));
         let [first, second] = [(); 2].map(|()| running.enter(("api", "ann".to_owned(), "k1".to_owned())));
         drop(first);
         assert_eq!(running.gates.lock().unwrap_or_else(PoisonError::into_inner).len(), 1);

@@ -10,7 +10,8 @@
 //! The metrics `idem.group.size` and `idem.group.fallbacks` show that; the reason is `claim`, `body`, `slow`, `cancelled`,
 //! `check` or `commit`, or `batch` for a service's handler with `each`. When a group is rolled back, only a member's run
 //! alone counts as an attempt. A lost COMMIT is `Error::CommitUnknown` for every member. If a body's future is no longer
-//! polled, the server ends its session after two seconds; SQLite keeps its lock.
+//! polled, the server ends its session after two seconds; SQLite keeps its lock. If a group has to give up its connection,
+//! its members wait until the server has rolled it back, and only then does their `in_flight` apply.
 //!
 //! Calls with the same value of `coalesce` take turns on one connection, in their order. They stop doing so if one of them
 //! holds up the others for two seconds, or if no groups form and each call takes longer than about a twentieth of the turn
@@ -71,6 +72,7 @@
 //! idem then removes the claims of the members that have not run, but a crash, an outage or a concurrent redelivery at
 //! that moment loses their messages.
 
+pub(crate) mod abandoned;
 #[doc(hidden)]
 pub mod batches;
 pub(crate) mod group;

@@ -19,6 +19,8 @@ pub(crate) mod tx;
 pub(crate) mod worker;
 pub(crate) mod workers;
 
+#[doc(hidden)]
+pub use crate::backend::pool::shared_by_pool;
 pub use crate::delivery::batch::{BatchMessage, ClaimedBatch};
 pub use crate::delivery::claim::{Claim, StoredValue};
 pub use crate::delivery::once::AsyncFunc;

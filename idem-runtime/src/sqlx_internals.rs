@@ -10,6 +10,20 @@ pub(crate) fn return_to_pool<DB: sqlx::Database>(
     Box::pin(connection.return_to_pool())
 }
 
+/// Tells whether a pool is closed or gone, without keeping it alive. sqlx documents its event only for `Pool::close`, but
+/// also fires it when the last clone is dropped, before the pool's memory is freed.
+pub(crate) struct PoolEnd(sqlx::pool::CloseEvent);
+
+impl PoolEnd {
+    pub(crate) fn new<DB: sqlx::Database>(pool: &sqlx::Pool<DB>) -> Self {
+        Self(pool.close_event())
+    }
+
+    pub(crate) fn has_come(&mut self) -> bool {
+        futures_util::FutureExt::now_or_never(&mut self.0).is_some()
+    }
+}
+
 /// sqlx names a savepoint with this prefix and the depth from which the savepoint was set.
 pub(crate) const SQLX_SAVEPOINT: &str = "_sqlx_savepoint_";
 

@@ -41,14 +41,15 @@ impl<DB: Backend> Entry<DB> {
     /// for its caller, with other tables.
     pub(super) fn new(guard: &ConnectionGuard<'_, DB>) -> Self {
         let is_shared = guard.lender.is_some() && guard.route.tenant.is_none();
-        Self(guard.route.pool.as_ref().filter(|_| is_shared).and_then(|pool| {
-            let shared = pool.journal.get_or_init(|| Box::new(Shared::<DB>::default()));
-            let mut shared = lock(shared.downcast_ref::<Shared<DB>>()?);
-            let journal = shared.upgrade().unwrap_or_else(Journal::new);
-            *shared = Arc::downgrade(&journal);
-            lock(&journal.state).entries += 1;
-            Some(journal)
-        }))
+        let (Some(pool), true) = (&guard.route.pool, is_shared) else {
+            return Self(None);
+        };
+        let shared = pool.shared(Shared::<DB>::default);
+        let mut shared = lock(&shared);
+        let journal = shared.upgrade().unwrap_or_else(Journal::new);
+        *shared = Arc::downgrade(&journal);
+        lock(&journal.state).entries += 1;
+        Self(Some(journal))
     }
 
     /// Records the start together with those that are waiting. The start stays unrecorded if there are none.

@@ -99,6 +99,10 @@ impl Survey {
         *self.finished.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
+    pub(crate) fn make_due(&self) {
+        *self.finished.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
     /// The names of the custom settings that bodies may depend on.
     pub(crate) fn settings(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.settings.lock().unwrap_or_else(PoisonError::into_inner)

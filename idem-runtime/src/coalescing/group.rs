@@ -15,6 +15,7 @@ use crate::backend::Backend;
 use crate::backend::claims::ClaimKey;
 use crate::backend::group::{Kind, Objection, Opening};
 use crate::backend::options::{GroupOptions, InFlight};
+use crate::coalescing::abandoned;
 use crate::coalescing::members::Members;
 use crate::coalescing::queue::{Call, Seat};
 use crate::coalescing::seat::{Report, Work};
@@ -44,6 +45,8 @@ struct Group<DB: Backend> {
     #[cfg(feature = "outbox")]
     events: Option<Box<Pending>>,
     end: End,
+    /// Set from the claim on, until the server has confirmed the end of the transaction.
+    may_hold_claims: bool,
     measured: Measured,
 }
 
@@ -89,6 +92,7 @@ pub(crate) fn start<DB: Backend>(guard: ConnectionGuard<'static, DB>, pool: Pool
         #[cfg(feature = "outbox")]
         events: None,
         end: End::RolledBack(Fallback::Cancelled),
+        may_hold_claims: false,
         measured: Measured::default(),
     };
     let watchdog = Watchdog::current();
@@ -114,6 +118,7 @@ impl<DB: Backend> Group<DB> {
             self.end = End::RolledBack(Fallback::Objection);
             return;
         }
+        self.may_hold_claims = true;
         let claimed = self.claim(&mut guard).await;
         let mut guard = Some(guard);
         match claimed {
@@ -121,6 +126,7 @@ impl<DB: Backend> Group<DB> {
             Ok(_) => self.end = End::Committed,
             Err(_) => self.end = End::RolledBack(Fallback::Claim),
         }
+        self.may_hold_claims = !guard.as_ref().is_some_and(|guard| guard.is_usable());
         match &mut guard {
             Some(guard) if matches!(self.end, End::Committed) => starts::finish(guard, &self.starts()).await,
             // The session may still have the group's limits, and whatever a void run has left that no rollback undoes.
@@ -354,6 +360,12 @@ impl<DB: Backend> Group<DB> {
 
 impl<DB: Backend> Drop for Group<DB> {
     fn drop(&mut self) {
+        if self.may_hold_claims {
+            let deadline = Instant::now() + self.members.permit.queue.options.backstop() + abandoned::PATIENCE;
+            for seat in &self.members.seats {
+                seat.message.held_until.get_or_init(|| deadline);
+            }
+        }
         let measured = Measured {
             is_committed: matches!(self.end, End::Committed),
             has_objection: matches!(self.end, End::RolledBack(Fallback::Objection)),

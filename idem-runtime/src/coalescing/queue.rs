@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 use std::collections::hash_map::{Entry, HashMap};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -32,6 +32,8 @@ pub(crate) struct Queue<DB: Backend, M = Claim<DB>> {
     /// Set once the server has turned out to be unable to share a group among lanes.
     pub(super) needs_one_lane: AtomicBool,
     pub(super) survey: Survey,
+    /// The pool's generation when the survey was last made due.
+    generation: AtomicU64,
     state: Mutex<State<DB, M>>,
 }
 
@@ -83,12 +85,21 @@ impl<DB: Backend, M> Queue<DB, M> {
             needs_checks: AtomicBool::new(false),
             needs_one_lane: AtomicBool::new(false),
             survey: Survey::default(),
+            generation: AtomicU64::new(0),
             state: Mutex::new(state),
         }
     }
 
     fn state(&self) -> MutexGuard<'_, State<DB, M>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Has the next group read the catalog again if the pool has new connection options, which may lead to another server.
+    /// All else that the queue has learned only makes it more careful, so that stays.
+    pub(super) fn meet_server(&self, generation: u64) {
+        if self.generation.fetch_max(generation, Relaxed) < generation {
+            self.survey.make_due();
+        }
     }
 
     /// Returns the delivery's first call if it need not wait. Otherwise it queues the seat.

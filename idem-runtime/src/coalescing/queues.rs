@@ -28,10 +28,8 @@ struct Queues {
     sweep_at: usize,
 }
 
-fn queues(pool: &PoolState) -> Option<&RwLock<Queues>> {
-    pool.queues
-        .get_or_init(|| Box::new(RwLock::<Queues>::default()))
-        .downcast_ref()
+fn queues(pool: &PoolState) -> Arc<RwLock<Queues>> {
+    pool.shared(RwLock::default)
 }
 
 pub(super) fn turn_limit(pool: &PoolState) -> Duration {
@@ -74,9 +72,8 @@ impl<DB: Backend> AnyQueue for Queue<DB> {
 pub fn set_turn_limit<DB: Backend>(pool: &Pool<DB>, limit: Duration) {
     let state = PoolState::to_set(pool);
     *lock(&state.settings.turn_limit) = Some(limit.clamp(Duration::from_millis(1), Duration::from_mins(1)));
-    if let Some(queues) = queues(&state) {
-        queues.write().unwrap_or_else(PoisonError::into_inner).by_name.clear();
-    }
+    let queues = queues(&state);
+    queues.write().unwrap_or_else(PoisonError::into_inner).by_name.clear();
 }
 
 /// With `nests`, each member needs a savepoint.
@@ -94,8 +91,12 @@ pub(crate) fn of<DB: Backend>(
         persistent: sharing.persistent,
         nests,
     };
-    let typed = |queue: &Arc<dyn AnyQueue>| (Arc::clone(queue) as Arc<dyn Any + Send + Sync>).downcast().ok();
-    let queues = queues(pool)?;
+    let typed = |queue: &Arc<dyn AnyQueue>| {
+        let queue: Arc<Queue<DB>> = (Arc::clone(queue) as Arc<dyn Any + Send + Sync>).downcast().ok()?;
+        queue.meet_server(pool.generation());
+        Some(queue)
+    };
+    let queues = queues(pool);
     if let Some(queue) = queues.read().unwrap_or_else(PoisonError::into_inner).by_name.get(&name) {
         return typed(queue);
     }
@@ -123,17 +124,11 @@ pub(crate) fn of<DB: Backend>(
 /// For the doctor: a pool's turn limit, and the consumers whose groups are ruled out on it at present.
 pub(crate) fn status<DB: Backend>(pool: &Pool<DB>) -> (Duration, Vec<(&'static str, Hazard)>) {
     let state = PoolState::of(pool);
-    let mut refusals = Vec::new();
-    if let Some(queues) = queues(&state) {
-        let queues = queues.read().unwrap_or_else(PoisonError::into_inner);
-        refusals.extend(
-            queues
-                .by_name
-                .iter()
-                .filter_map(|(name, queue)| Some((name.consumer, queue.refusal()?))),
-        );
-    }
-    (turn_limit(&state), refusals)
+    let queues = queues(&state);
+    let queues = queues.read().unwrap_or_else(PoisonError::into_inner);
+    let by_name = queues.by_name.iter();
+    let refusals = by_name.filter_map(|(name, queue)| Some((name.consumer, queue.refusal()?)));
+    (turn_limit(&state), refusals.collect())
 }
 
 #[cfg(all(test, feature = "postgres"))]

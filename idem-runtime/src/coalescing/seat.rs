@@ -1,7 +1,7 @@
 //! What a waiting delivery shares with its queue and its group, and the messages between them.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::Context;
 use std::time::Instant;
 
@@ -17,7 +17,7 @@ use crate::verdict::admission::{Admission, Link, Position, Stage};
 
 /// `M` is what the leader needs to know about the message, and `P` is the permit of the queue.
 pub(crate) struct Seat<DB: Backend, M, P> {
-    pub(super) message: M,
+    pub(crate) message: M,
     pub(super) lane: Option<u64>,
     pub(super) arrived: Instant,
     /// Under an order, the message's position, and the link for its follower.
@@ -43,6 +43,8 @@ pub(crate) struct Claim<DB: Backend> {
     pub(crate) has_letters: bool,
     /// Set for a redelivery under `attempts`.
     pub(crate) start: Option<Arc<Start<DB>>>,
+    /// Set if the group has ended without a rollback: until when the member waits for the server to release its claim.
+    pub(crate) held_until: OnceLock<Instant>,
 }
 
 /// What a waiting delivery is told.

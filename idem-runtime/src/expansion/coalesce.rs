@@ -7,7 +7,7 @@ use std::io;
 use std::mem::ManuallyDrop;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
 use futures_util::future::BoxFuture;
@@ -19,7 +19,7 @@ use crate::coalescing::members::Members;
 use crate::coalescing::queue::{Call, Permit, Seat};
 use crate::coalescing::seat::{Claim, Report, Work};
 use crate::coalescing::ticket::{Ticket, keep_order};
-use crate::coalescing::{group, queues};
+use crate::coalescing::{abandoned, group, queues};
 use crate::error::Error;
 use crate::protocol::connection::{ConnectionGuard, Held};
 use crate::protocol::decide::{Decision, Earlier};
@@ -140,6 +140,7 @@ impl<'c, DB: Backend> Member<'c, DB> {
             replays: message.replays,
             has_letters: message.has_letters,
             start: attempt.as_mut().and_then(|attempt| attempt.redelivery(message)),
+            held_until: OnceLock::new(),
         };
         let ticket = Ticket::new(&queue, claim, self.lane, admission(sharing));
         let ticket = self.ticket.insert(ticket);
@@ -190,6 +191,9 @@ impl<'c, DB: Backend> Member<'c, DB> {
                 (None, None) => ticket.come_back().await,
             }
             ticket.connect(&sharing.pool, connect(driver, source)).await?;
+        }
+        if let Some(deadline) = ticket.seat.message.held_until.get() {
+            Box::pin(abandoned::wait_for_release(&mut driver.slot, message, *deadline)).await?;
         }
         ticket.reach(Stage::Running);
         if let Some(attempt) = attempt {

@@ -8,7 +8,7 @@ use crate::backend::Backend;
 use crate::backend::pool::{PoolState, Purpose, lock};
 use crate::sqlx_internals::AsyncSemaphore;
 
-/// A number of places. Its holder has to keep a clone of the pool, so that no other pool can get the same address.
+/// A number of places.
 pub(crate) struct Quota(Arc<AsyncSemaphore>);
 
 /// One of those places, until it is dropped.
@@ -18,7 +18,7 @@ impl Quota {
     /// All quotas with the same pool, purpose and size share their places.
     pub(crate) fn new<DB: Backend>(pool: &Pool<DB>, purpose: Purpose, size: u32) -> Self {
         let state = PoolState::of(pool);
-        let mut quotas = lock(&state.settings.quotas);
+        let mut quotas = lock(&state.quotas);
         let known = quotas.entry((purpose, size)).or_default();
         let places = known.upgrade();
         let places = places.unwrap_or_else(|| Arc::new(AsyncSemaphore::new(true, size as usize)));

@@ -382,3 +382,48 @@ async fn p1_groups_commit_and_fall_back_on_a_lent_worker() {
         world.assert_done(&ids[..done], last).await;
     }
 }
+
+#[tokio::test]
+async fn p18_the_claims_of_an_abandoned_group_are_not_reported_as_in_flight() {
+    #[idempotent(key = "id", consumer = "billing", coalesce = "id % 3", in_flight = "fail")]
+    async fn impatient(#[tx] tx: &mut Conn, world: &World, id: usize) -> anyhow::Result<i64> {
+        let act = if id == 0 { Act::Sql(SLOW_QUERY) } else { Act::Pay };
+        world.body(tx, &id.to_string(), act).await
+    }
+    // SQLite has one writer, so with or without `coalesce`, calls on several connections find each other in flight.
+    let world = World::new(if WIRE.is_some() { 3 } else { 1 }).await;
+    // The slow query outlasts its turn, and the server goes on with it after the group has given up its connection.
+    set_turn_limit(&world.pool, idem::coalescing::DEFAULT_TURN_LIMIT);
+    let results = world
+        .at_once((0..40).map(|id| impatient(&world.pool, &world, id)))
+        .await;
+    let failed: Vec<_> = results.iter().filter(|result| !is_processed(result)).collect();
+    assert!(failed.is_empty(), "{} failed: {:?}", failed.len(), failed[0]);
+    assert_eq!(world.effects().await.len(), 40);
+}
+
+#[tokio::test]
+async fn p18_calls_of_one_lane_keep_their_order_when_the_password_is_rotated() {
+    #[idempotent(key = "id", consumer = "billing", coalesce = "id / 1000")]
+    async fn append(#[tx] tx: &mut Conn, id: usize, order: &Mutex<Vec<usize>>) -> anyhow::Result<()> {
+        {
+            // Only a body's last run takes effect.
+            let mut order = order.lock().unwrap();
+            order.retain(|earlier| *earlier != id);
+            order.push(id);
+        }
+        Ok(run(tx, "SELECT 1").await?)
+    }
+    let world = World::new(3).await;
+    let order = Mutex::default();
+    let call = async |id| {
+        if id == 100 {
+            world.pool.set_connect_options((*world.pool.connect_options()).clone());
+        }
+        append(&world.pool, id, &order).await
+    };
+    for result in world.at_once((0..200).map(call)).await {
+        assert!(result.unwrap().is_processed());
+    }
+    assert_eq!(*order.lock().unwrap(), (0..200).collect::<Vec<_>>());
+}

@@ -31,6 +31,7 @@ mod postgres {
         "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL SERIALIZABLE",
     ];
     const DEFERRED: &str = "DEFERRABLE INITIALLY DEFERRED";
+    const SLOW_QUERY: &str = "SELECT pg_sleep(1)";
     const LIMITS: &str = "SELECT concat(current_setting('lock_timeout'), current_setting('statement_timeout'))";
     include!("world.rs");
     include!("cases.rs");
@@ -181,6 +182,7 @@ mod mysql {
         "SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE",
     ];
     const DEFERRED: &str = "";
+    const SLOW_QUERY: &str = "DO SLEEP(1)";
     const LIMITS: &str = "SELECT CAST(CONCAT(@@wait_timeout, @@innodb_lock_wait_timeout, @@autocommit) AS CHAR)";
     include!("world.rs");
     include!("cases.rs");
@@ -255,6 +257,8 @@ mod sqlite {
     const OWN_MISDEEDS: &[&str] = &["INSERT OR ROLLBACK INTO effects VALUES (NULL)"];
     const LEVELS: &[&str] = &["SELECT 1"];
     const DEFERRED: &str = "DEFERRABLE INITIALLY DEFERRED";
+    const SLOW_QUERY: &str =
+        "WITH RECURSIVE up (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM up WHERE n < 1000000) SELECT count(*) FROM up";
     const LIMITS: &str = "SELECT CAST(timeout AS text) FROM pragma_busy_timeout";
     include!("world.rs");
     include!("cases.rs");

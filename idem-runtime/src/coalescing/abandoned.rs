@@ -1,0 +1,66 @@
+//! Waits until the server has let go of a claim that an abandoned group still holds.
+//!
+//! A group that gives up its connection cannot roll back. The server only does that when the running statement has ended,
+//! and until then, each member would find its own message in flight.
+
+use std::time::{Duration, Instant};
+
+use crate::backend::Backend;
+use crate::backend::options::InFlight;
+use crate::error::Error;
+use crate::protocol::connection::ConnectionGuard;
+use crate::protocol::driver::begin;
+use crate::protocol::request::{BatchEntry, BatchRequest, MessageRequest, Request};
+use crate::protocol::session::Session;
+use crate::protocol::slot::ConnectionSlot;
+use crate::sqlx_internals::sleep;
+
+/// For how long after a group's backstop its members wait. MySQL does not limit statements that write, and a claim that
+/// is held for longer may be another worker's by now.
+pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// Returns once the message is no longer in flight, or at the deadline. The slot then has a connection, on which the
+/// delivery runs with its own `in_flight`.
+///
+/// This polls instead of waiting in the server. On MySQL, a claim that has waited for one that is rolled back locks the gap
+/// around it, and other messages would then be reported as in flight.
+pub(crate) async fn wait_for_release<DB: Backend>(
+    slot: &mut ConnectionSlot<'_, DB>,
+    message: &MessageRequest<'_>,
+    deadline: Instant,
+) -> Result<(), Error> {
+    let claim = BatchRequest {
+        consumer: message.consumer,
+        messages: BatchEntry::of(message).into_iter().collect(),
+        has_letters: false,
+        from_plain: false,
+        in_flight: InFlight::Fail,
+        isolation: message.isolation,
+    };
+    while Instant::now() < deadline {
+        let guard = slot.guard().await?;
+        let claimed = try_claim(guard, Request::Batch(&claim)).await;
+        if !guard.is_usable() {
+            // Dropping the guard restores the connection or closes it.
+            slot.guard = None;
+        }
+        match claimed {
+            Err(Error::InFlight(_)) => sleep(PAUSE).await,
+            // The delivery's own claim will meet any other error again, and report it.
+            Ok(()) | Err(_) => break,
+        }
+    }
+    slot.guard().await.map(drop)
+}
+
+/// Claims, and rolls back at once.
+async fn try_claim<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, claim: Request<'_>) -> Result<(), Error> {
+    let level = begin(guard, claim).await?;
+    let mut session = Session::on(guard, level);
+    if session.claim(claim).await?.is_fresh() {
+        session.roll_back().await;
+    }
+    Ok(())
+}
