@@ -112,7 +112,7 @@ else
         start_mariadb
     fi
 fi
-if [[ $tier != short ]]; then
+if [[ $tier != short && $tier != ci ]]; then
     if [[ $rabbitmq ]] || ! amqp_answers; then start_amqp; fi
     [[ ${IDEM_TEST_TANSU-} ]] || install_tansu
     [[ ${IDEM_TEST_MOTO-} ]] || install_moto

@@ -1,38 +1,106 @@
-#!/usr/bin/env python3
+#!/usr/bin/env -S python3 -B
 """Runs slices of `tests/tiers.toml`: the checks that are too slow for every change.
 
-Without arguments, it runs the slices that are due: the one that `.ci/next-slice` names, and as many after it as fit into
-a few minutes. That file is committed, so a commit always gets the same slices, and a failure repeats.
+Without arguments, it runs the slices that `selection.py` chooses for the files that differ from the commit in `.ci/base`,
+and for the turn in `.ci/next-slice`. Both files are committed, so a commit always gets the same slices.
 """
 
 import argparse
 import os
+import re
 import subprocess
 import sys
 import time
 import tomllib
 from concurrent.futures import ThreadPoolExecutor
-from itertools import accumulate
 from pathlib import Path
 from typing import Any
 
+from selection import BUDGET, Choice, Slice, choose, stale_paths
+
 ROOT = Path(__file__).resolve().parent.parent
+BASE = ROOT / ".ci/base"
 NEXT = ROOT / ".ci/next-slice"
 TIERS: dict[str, Any] = tomllib.loads((ROOT / "tests/tiers.toml").read_text())
 SLICES: dict[str, Any] = TIERS["slices"]
-MINUTES_PER_RUN = 6
 
 
-def due() -> tuple[list[str], str]:
-    """The slices that are due, and the one after them."""
+def git(*arguments: str) -> list[str] | None:
+    """The lines that git prints, or `None` if it fails."""
+    command = ["git", "-c", "core.quotePath=false", *arguments]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, encoding="utf-8", check=False)
+    return done.stdout.splitlines() if done.returncode == 0 else None
+
+
+def list_files(*options: str) -> frozenset[str]:
+    files = git("ls-files", "--exclude-standard", *options)
+    if files is None:
+        sys.exit("git cannot list the repository's files: run this in a clone")
+    return frozenset(files)
+
+
+def repository_files() -> frozenset[str]:
+    return list_files("--cached", "--others") - list_files("--deleted")
+
+
+def changed_since(base: str) -> frozenset[str]:
+    """The files that differ from this commit, also if that is not committed yet. A moved file counts in both places."""
+    changed = git("diff", "--name-only", "--no-renames", base, "--") if re.fullmatch("[0-9a-f]{7,}", base) else None
+    if changed is None:
+        sys.exit(
+            f".ci/base names `{base}`, which is not a commit of this clone: run `git fetch --unshallow` if the clone is "
+            "shallow, or else `.ci/slices.py --start COMMIT` with the commit that your change is based on"
+        )
+    return frozenset(changed) | list_files("--others")
+
+
+def declared_slices() -> list[Slice]:
+    return [Slice(name, table["minutes"], tuple(table.get("paths", []))) for name, table in SLICES.items()]
+
+
+def recorded(file: Path) -> str:
+    return file.read_text().strip() if file.exists() else ""
+
+
+def due() -> str:
+    """The slice whose turn it is."""
+    name = recorded(NEXT)
+    if name not in SLICES:
+        sys.exit(f".ci/next-slice names `{name}`, which is not a slice: write one of {', '.join(SLICES)}")
+    return name
+
+
+def plan() -> Choice:
+    slices, files = declared_slices(), repository_files()
+    if errors := stale_paths(slices, files):
+        sys.exit("\n".join(f"tests/tiers.toml: {error}" for error in errors))
+    return choose(slices, files, changed_since(recorded(BASE)), due())
+
+
+def describe(choice: Choice) -> str:
+    def listed(names: list[str]) -> str:
+        return ", ".join(names) or "none"
+
+    minutes = sum(SLICES[name]["minutes"] for name in choice.slices())
+    others = [name for name in SLICES if name not in choice.slices() + choice.left]
+    return (
+        f"== slices for the changes since {recorded(BASE)[:7]}: {minutes} of {BUDGET} minutes\n"
+        f"touched: {listed(choice.touched)}\n"
+        f"by turn: {choice.rotating or 'none'}\n"
+        f"left for .ci/release, although touched: {listed(choice.left)}\n"
+        f"left for .ci/release, and not touched: {listed(others)}"
+    )
+
+
+def start(commit: str) -> None:
+    """Records where a new change branches off the commit, and gives the next slice its turn."""
+    base = git("merge-base", "HEAD", commit)
+    if not base:
+        sys.exit(f"`{commit}` is not a commit that shares history with this checkout")
     names = list(SLICES)
-    first = NEXT.read_text().strip()
-    if first not in names:
-        sys.exit(f".ci/next-slice names `{first}`, which is not a slice: write one of {', '.join(names)}")
-    names = names[names.index(first) :] + names[: names.index(first)]
-    totals = accumulate(SLICES[name]["minutes"] for name in names)
-    count = max(1, sum(total <= MINUTES_PER_RUN for total in totals))
-    return names[:count], names[count % len(names)]
+    NEXT.write_text(f"{names[(names.index(due()) + 1) % len(names)]}\n")
+    BASE.write_text(f"{base[0]}\n")
+    print(f"the base is now {base[0][:7]}; commit .ci/base and .ci/next-slice with your change")
 
 
 def commands_of(names: list[str]) -> list[tuple[str, str]]:
@@ -72,20 +140,30 @@ def main() -> int:
     choice = parser.add_mutually_exclusive_group()
     choice.add_argument("names", nargs="*", default=[], help=f"run these: {', '.join(SLICES)}")
     choice.add_argument("--all", action="store_true", help="run every slice")
-    choice.add_argument("--advance", action="store_true", help="make the following slices due, and run nothing")
+    choice.add_argument("--plan", action="store_true", help="print which slices would run, and run nothing")
+    choice.add_argument("--tiers", action="store_true", help="print which tiers the change needs, and run nothing")
+    choice.add_argument(
+        "--start", nargs="?", const="main", metavar="COMMIT", help="begin a change that is based on `main`, or on COMMIT"
+    )
     arguments = parser.parse_args()
 
     if unknown := [name for name in arguments.names if name not in SLICES]:
         parser.error(f"`{unknown[0]}` is not a slice: choose from {', '.join(SLICES)}")
-    if arguments.advance:
-        NEXT.write_text(f"{due()[1]}\n")
-        print(f"now due: {', '.join(due()[0])}; commit .ci/next-slice with your change")
+    if arguments.start:
+        start(arguments.start)
         return 0
     if arguments.all or arguments.names:
         return 0 if run(arguments.names or list(SLICES)) else 1
-    if not run(due()[0]):
+    chosen = plan()
+    if arguments.tiers:
+        print(",".join(chosen.tiers))
+        return 0
+    print(describe(chosen), flush=True)
+    if arguments.plan:
+        return 0
+    if not run(chosen.slices()):
         return 1
-    print("Start your next change with `.ci/slices.py --advance`, so that the other slices get their turn.")
+    print("Begin your next change with `.ci/slices.py --start`, so that it gets the slices that it touches.")
     return 0
 
 

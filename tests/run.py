@@ -46,7 +46,7 @@ class Suite:
 
 def suites_of(names: list[str]) -> list[Suite]:
     """The suites of these tiers and slices. `ci` includes `short`, and `full` includes everything."""
-    tables = {**TIERS["slices"], "ci": TIERS["ci"], "short": TIERS["short"]}
+    tables = {**TIERS["slices"], "contracts": TIERS["contracts"], "ci": TIERS["ci"], "short": TIERS["short"]}
     wanted = set(tables) if "full" in names else {*names, "short"} if "ci" in names else set(names)
     entries = (entry for name, table in tables.items() if name in wanted for entry in table.get("suites", {}).items())
     return [Suite(name, **fields) for name, fields in entries]
@@ -150,9 +150,10 @@ def report(runs: list[Run]) -> bool:
 
 
 def main() -> int:
+    tiers = ["short", "ci", "contracts", "full"]
     slices = [name for name, table in TIERS["slices"].items() if "suites" in table]
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("names", nargs="+", choices=["short", "ci", "full", *slices], help="tiers or slices")
+    parser.add_argument("names", nargs="+", choices=tiers + slices, help="tiers or slices")
     parser.add_argument("--build", action="store_true", help="only build their suites")
     arguments = parser.parse_args()
 

@@ -10,7 +10,6 @@ It builds `writer.rs` against the commit, runs it on PostgreSQL, MariaDB and SQL
 
 import argparse
 import os
-import re
 import shutil
 import subprocess
 import tempfile
@@ -74,35 +73,12 @@ def build(version: int, commit: str) -> Path:
     return target / "debug" / "writer"
 
 
-def mariadb(program: str, *arguments: str) -> str:
-    """Runs one of MariaDB's clients on the tests' server."""
+def mariadb(*arguments: str) -> str:
+    """Runs MariaDB's client on the tests' server."""
     login = [f"--host={MYSQL.hostname}", f"--port={MYSQL.port or 3306}", f"--user={unquote(MYSQL.username or '')}"]
     if MYSQL.password:
         login.append(f"--password={unquote(MYSQL.password)}")
-    return run(program, *login, *arguments)
-
-
-def dump_postgres(schema: str) -> str:
-    """The schema's tables and rows, as statements that load into any schema."""
-    dump = run("pg_dump", f"--schema={schema}", "--no-owner", "--no-privileges", "--inserts", POSTGRES)
-    noise = ("--", "SET ", "\\", "CREATE SCHEMA", "SELECT pg_catalog.set_config")
-    lines = [line for line in dump.splitlines() if line and not line.startswith(noise)]
-    return "\n".join(lines).replace(f"{schema}.", "") + "\n"
-
-
-def readable(constant: re.Match[str]) -> str:
-    """A hexadecimal constant as a string, if all of its bytes are printable ASCII."""
-    text = bytes.fromhex(constant[1]).decode("latin-1")
-    if not (text.isascii() and text.isprintable()):
-        return constant[0]
-    return "'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
-
-
-def dump_mariadb(database: str) -> str:
-    """The database's tables and rows, as statements that MySQL loads too."""
-    dump = mariadb("mariadb-dump", "--compact", "--hex-blob", "--skip-extended-insert", database)
-    lines = [line for line in dump.splitlines() if line and not line.startswith("/*")]
-    return re.sub(r"(?<=[(,])0x([0-9A-F]+)(?=[,)])", readable, "\n".join(lines)) + "\n"
+    return run("mariadb", *login, *arguments)
 
 
 def write(writer: Path, folder: Path, origin: str) -> None:
@@ -111,18 +87,15 @@ def write(writer: Path, folder: Path, origin: str) -> None:
     postgres = f"{POSTGRES}{'&' if '?' in POSTGRES else '?'}options[search_path]={name}"
     try:
         run("psql", POSTGRES, "-c", f"CREATE SCHEMA {name}")
-        mariadb("mariadb", "-e", f"CREATE DATABASE {name}")
+        mariadb("-e", f"CREATE DATABASE {name}")
         with tempfile.TemporaryDirectory() as directory:
             file = Path(directory) / "data.db"
             run(writer, folder, postgres, MYSQL._replace(path=f"/{name}").geturl(), f"sqlite://{file}?mode=rwc")
-            dumps = {
-                "postgres": dump_postgres(name),
-                "mysql": dump_mariadb(name),
-                "sqlite": run("sqlite3", file, ".dump"),
-            }
+            stores = {"postgres": name, "mysql": name, "sqlite": str(file)}
+            dumps = {database: run(HERE.parent / "dump.py", database, store) for database, store in stores.items()}
     finally:
         run("psql", POSTGRES, "-qc", f"SET client_min_messages = warning; DROP SCHEMA IF EXISTS {name} CASCADE")
-        mariadb("mariadb", "-e", f"DROP DATABASE IF EXISTS {name}")
+        mariadb("-e", f"DROP DATABASE IF EXISTS {name}")
     for database, dump in dumps.items():
         (folder / f"{database}.sql").write_text(f"-- {origin}\n{dump}", encoding="utf-8")
 

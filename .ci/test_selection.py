@@ -1,0 +1,93 @@
+"""Tests the choice of slices, on small examples and on the repository's own slices and files."""
+
+import unittest
+from collections.abc import Iterable
+
+from selection import BUDGET, Choice, Slice, choose, stale_paths
+from slices import SLICES, TIERS, changed_since, declared_slices, repository_files
+
+FILES = frozenset({"cli/args.rs", "cli/main.rs", "core/a.rs", "core/b.rs", "core/c.rs", "guide/a.md", "LICENSE"})
+EXAMPLES = [
+    Slice("everything", 4, ("cli/", "core/")),
+    Slice("core", 3, ("core/",)),
+    Slice("cli", 2, ("cli/",)),
+    Slice("licenses", 1, ("LICENSE*",)),
+]
+
+
+def example(*changed: str, due: str) -> Choice:
+    return choose(EXAMPLES, FILES, frozenset(changed), due)
+
+
+class Examples(unittest.TestCase):
+    def test_the_most_specific_slice_comes_first_and_one_more_rotates(self) -> None:
+        choice = example("cli/args.rs", due="licenses")
+        self.assertEqual(choice, Choice(["ci", "contracts"], ["cli", "everything"], "licenses", []))
+
+    def test_what_does_not_fit_is_left(self) -> None:
+        choice = example("cli/args.rs", "core/a.rs", "core/b.rs", due="licenses")
+        self.assertEqual((choice.slices(), choice.left), (["core", "cli", "licenses"], ["everything"]))
+
+    def test_the_turn_passes_over_a_slice_that_does_not_fit(self) -> None:
+        self.assertEqual(example("cli/args.rs", due="core").rotating, "licenses")
+
+    def test_a_deleted_file_counts_as_changed(self) -> None:
+        self.assertEqual(example("cli/gone.rs", due="licenses").touched[0], "cli")
+
+    def test_a_path_that_matches_no_file_is_an_error(self) -> None:
+        errors = stale_paths([Slice("moved", 1, ("cli/", "commands/")), Slice("bare", 1, ())], FILES)
+        expected = ["the slice `bare` has no `paths`", "the slice `moved` guards `commands/`, which matches no file"]
+        self.assertEqual(errors, expected)
+
+
+class Repository(unittest.TestCase):
+    """Each of these holds whichever slice is due."""
+
+    slices = declared_slices()
+    files = repository_files()
+
+    def choices(self, changed: Iterable[str]) -> list[Choice]:
+        committed = frozenset({*changed, ".ci/base", ".ci/next-slice"})
+        return [choose(self.slices, self.files, committed, due) for due in SLICES]
+
+    def suites(self, choice: Choice) -> set[str]:
+        tables = [TIERS[tier] for tier in choice.tiers] + [SLICES[name] for name in choice.slices()]
+        return {suite for table in tables for suite in table.get("suites", {})}
+
+    def test_every_guarded_path_matches_a_file(self) -> None:
+        self.assertEqual(stale_paths(self.slices, self.files), [])
+
+    def test_a_change_to_any_one_file_of_the_command_line_runs_its_suite(self) -> None:
+        files = [file for file in self.files if file.startswith("idem-cli/")]
+        self.assertIn("idem-cli/src/main.rs", files)
+        for file in files:
+            for choice in self.choices({file}):
+                self.assertIn("cli", self.suites(choice), file)
+
+    def test_a_change_to_the_guide_alone_runs_no_slice_and_no_broker(self) -> None:
+        for choice in self.choices({file for file in self.files if file.startswith("guide/")}):
+            self.assertEqual((choice.tiers, choice.slices()), (["ci"], []))
+            self.assertIn("guide", self.suites(choice))
+            self.assertNotIn("consumers", self.suites(choice))
+
+    def test_a_change_to_the_guide_and_to_code_runs_the_brokers_contracts(self) -> None:
+        for choice in self.choices({"guide/src/index.md", "src/lib.rs"}):
+            self.assertIn("consumers", self.suites(choice))
+
+    def test_a_change_to_every_file_stays_within_the_budget_and_names_the_rest(self) -> None:
+        for choice in self.choices(self.files):
+            self.assertLessEqual(sum(SLICES[name]["minutes"] for name in choice.slices()), BUDGET)
+            self.assertIsNotNone(choice.rotating)
+            self.assertCountEqual(choice.slices() + choice.left, SLICES)
+
+    def test_every_slice_gets_its_turn_if_no_other_is_touched(self) -> None:
+        self.assertEqual([choice.slices() for choice in self.choices(set())], [[name] for name in SLICES])
+
+    def test_an_unknown_base_is_an_error_that_says_what_to_do(self) -> None:
+        for base in ["", "--all", "0" * 40]:
+            with self.assertRaisesRegex(SystemExit, "--start"):
+                changed_since(base)
+
+
+if __name__ == "__main__":
+    unittest.main()
