@@ -27,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 use crate::brokers::budget::{Budget, Reservation};
 use crate::consumer::control::Status;
 use crate::consumer::doctor::RedeliveryInfo;
+use crate::delivery::state::Wait;
 use crate::error::Error;
 
 /// Where a [`Consumer`](crate::Consumer) gets its messages: a queue, a topic or a stream.
@@ -160,8 +161,7 @@ pub(crate) trait Settle: Send + Sync {
     }
 
     /// Gives a waiting copy back to the inbox. No other broker delivers such copies.
-    #[cfg(feature = "service")]
-    fn wait_again(&self, _wait: idem::inbox::Wait) {}
+    fn wait_again(&self, _wait: Wait, _error: Option<&str>) {}
 
     /// Copies a dead letter to the broker's dead-letter queue, if the table does not have it or the user wants copies. `Ok`
     /// means that the letter is kept somewhere, so the message may be acknowledged.

@@ -26,11 +26,12 @@ use crate::brokers::budget::Budget;
 use crate::consumer::control::{Control, Status};
 use crate::consumer::doctor::{Finding, RedeliveryInfo};
 use crate::consumer::run::Runner;
+use crate::delivery::LONG_WAIT;
 use crate::delivery::admission::{Gate, Limit};
 use crate::delivery::calls::{Route, always};
 use crate::delivery::handler::{self, Handler};
 use crate::delivery::settlement::{DEADLINE, Settlement};
-use crate::delivery::{LONG_WAIT, Shared};
+use crate::delivery::shared::Shared;
 use crate::error::Error;
 #[cfg(feature = "service")]
 use crate::inbox::waits::Waiting;
@@ -348,10 +349,7 @@ impl Consumer {
                 gate: Arc::new(Gate::new(limit, spacing)),
                 settlement,
                 long_wait: LONG_WAIT,
-                #[cfg(feature = "service")]
-                waits: std::sync::OnceLock::new(),
-                #[cfg(feature = "service")]
-                peers: std::sync::OnceLock::new(),
+                service: std::sync::OnceLock::new(),
             }),
         })
     }

@@ -4,20 +4,22 @@ pub(crate) mod admission;
 mod call;
 pub(crate) mod calls;
 pub(crate) mod handler;
-#[cfg(feature = "service")]
 mod handover;
 pub(crate) mod lanes;
 #[cfg(feature = "opentelemetry")]
 pub(crate) mod otel;
+pub(crate) mod outages;
+pub(crate) mod park;
 pub(crate) mod place;
+pub(crate) mod replicas;
 pub(crate) mod settlement;
-#[cfg(feature = "service")]
+pub(crate) mod shared;
+pub(crate) mod state;
 mod waiting;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use idem::delivery::Workers;
 use idem::failures::{ID_HEADER, Reason};
 use idem::{Backend, Policy, Received, Verdict};
 use tokio::sync::mpsc;
@@ -26,11 +28,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::brokers::{Incoming, Letter};
 use crate::consumer::progress::{Phase, Tracked};
-use crate::delivery::admission::{Call, Gate, LONGEST_PAUSE, Permits, next_pause};
-use crate::delivery::calls::{HandlerCall, Obstacle, Route, Unstored};
+use crate::delivery::admission::{Call, LONGEST_PAUSE, Permits, next_pause};
+use crate::delivery::calls::{HandlerCall, Obstacle, Unstored};
 use crate::delivery::handler::Judged;
 use crate::delivery::lanes::KeyPermit;
-use crate::delivery::settlement::{Settlement, Upstream};
+use crate::delivery::settlement::Upstream;
+use crate::delivery::shared::Shared;
 use crate::error::{Error, describe};
 use crate::message::origin;
 use crate::message::reader::Opened;
@@ -43,23 +46,6 @@ const LONGEST_POSTPONEMENT: Duration = Duration::from_mins(5);
 
 /// What the log says about a message that is not tried again.
 pub(crate) const DEAD_LETTER: &str = "is a dead letter";
-
-/// What all deliveries of a consumer share.
-pub(crate) struct Shared<DB: Backend> {
-    pub(crate) system: &'static str,
-    pub(crate) workers: Workers<DB>,
-    pub(crate) policy: Policy,
-    pub(crate) route: Route<DB>,
-    pub(crate) gate: Arc<Gate>,
-    pub(crate) settlement: Settlement,
-    pub(crate) long_wait: Duration,
-    /// Set by a service, for a consumer with an inbox.
-    #[cfg(feature = "service")]
-    pub(crate) waits: std::sync::OnceLock<Arc<crate::inbox::waits::Waits<DB>>>,
-    /// Set by a service.
-    #[cfg(feature = "service")]
-    pub(crate) peers: std::sync::OnceLock<Arc<crate::replicas::Peers>>,
-}
 
 /// Settles the message, unless it is cancelled first. The message keeps its key's permit until then.
 pub(crate) async fn deliver<DB: Backend>(
@@ -86,9 +72,7 @@ pub(crate) async fn deliver<DB: Backend>(
             failures,
         },
         tracked,
-        #[cfg(feature = "service")]
         key: key_permit.as_ref().map(|permit| permit.key.clone()),
-        #[cfg(feature = "service")]
         paused: Vec::new(),
         key_permit,
         opened: None,
@@ -120,7 +104,6 @@ pub(crate) async fn deliver<DB: Backend>(
     if let Some(key_permit) = delivery.key_permit {
         key_permit.wait().await;
     }
-    #[cfg(feature = "service")]
     if let Some(handler) = &copy_for
         && delivery.takes_copy(handler).await.is_none()
     {
@@ -164,10 +147,8 @@ struct Delivery<'a, DB: Backend> {
     /// Whether the message comes from the inbox, where it has waited for one handler.
     is_copy: bool,
     /// The key that orders the message.
-    #[cfg(feature = "service")]
     key: Option<Vec<u8>>,
     /// The handlers that are paused, and get the message as a letter.
-    #[cfg(feature = "service")]
     paused: Vec<&'static str>,
 }
 
@@ -189,13 +170,11 @@ impl<DB: Backend> Delivery<'_, DB> {
             let (judged, place) = if let Some(judged) = followed.take() {
                 (judged, None)
             } else {
-                #[cfg(feature = "service")]
                 self.keep_order(&mut calls).await;
                 let (judged, place) = self.call_when_admitted(&id, &mut calls, call, None).await?;
                 (judged, Some(place))
             };
-            #[cfg(feature = "service")]
-            let judged = self.wait_in_inbox(&id, &mut calls, judged, first_refused).await?;
+            let judged = self.wait_in_inbox(&mut calls, judged, first_refused).await?;
             let Judged { verdict, error, .. } = judged;
             let is_paused = calls.iter().any(|call| call.obstacle == Some(Obstacle::Operator));
             match verdict {
@@ -214,7 +193,6 @@ impl<DB: Backend> Delivery<'_, DB> {
                     reason: Reason::GivenUp,
                 }
                 | Verdict::DeadLetter { .. } => {
-                    #[cfg(feature = "service")]
                     self.hand_over().await?;
                     let unstored = calls.into_iter().filter_map(HandlerCall::into_unstored);
                     return self.dead_letter(&error, unstored.collect()).await;
@@ -246,7 +224,6 @@ impl<DB: Backend> Delivery<'_, DB> {
             self.unless_cancelled(sleep(after)).await?;
             self.received = self.received_anew();
         }
-        #[cfg(feature = "service")]
         self.hand_over().await?;
         self.acknowledge().await;
         Some(())
@@ -254,13 +231,10 @@ impl<DB: Backend> Delivery<'_, DB> {
 
     /// Makes a dead letter of a message that reaches no handler here, unless another version has one for it.
     async fn refuse(&self, consumer: Option<String>, reason: String) -> Option<()> {
-        #[cfg(feature = "service")]
-        {
-            self.until_unpaused().await?;
-            if self.hand_over().await? {
-                self.acknowledge().await;
-                return Some(());
-            }
+        self.until_unpaused().await?;
+        if self.hand_over().await? {
+            self.acknowledge().await;
+            return Some(());
         }
         self.log(None, &reason, DEAD_LETTER);
         let letter = Unstored {

@@ -27,6 +27,7 @@
 
 pub(crate) mod batching;
 pub(crate) mod session;
+pub(crate) mod store;
 pub(crate) mod waits;
 #[cfg(feature = "webhooks")]
 mod webhook;

@@ -3,10 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use idem::Received;
 use idem::replicas::{Address, Consumer, Handler, Knowledge, LEASE};
 use tokio::sync::watch;
 
+use crate::delivery::replicas::{Need, Recipient, Replicas, Turn};
+use crate::message::origin;
 use crate::message::pattern::Pattern;
 
 /// Finds a message's types as this process reads them, unless it cannot be read.
@@ -41,26 +44,6 @@ pub(crate) struct View {
     pub(crate) error: Option<String>,
 }
 
-/// A handler that has to get a message, and will not get it from this process.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Owed {
-    /// The handler's `consumer`.
-    pub(crate) handler: String,
-    /// The other version's way of reading types, if it is not this one's. Only that version can then tell whether the
-    /// message is for the handler.
-    pub(crate) offered_to: Option<String>,
-    pub(crate) has_inbox: bool,
-}
-
-/// Who should deliver a waiting copy or a dead letter.
-#[derive(PartialEq, Eq)]
-pub(crate) enum Turn {
-    Ours,
-    Theirs,
-    /// The message was only offered, and turns out not to be for the handler.
-    Nobodys,
-}
-
 impl Table {
     pub(crate) fn new(consumer: Consumer) -> Self {
         let patterns = |handler: &Handler| handler.patterns.iter().map(|text| Pattern::new(text)).collect();
@@ -85,6 +68,10 @@ impl View {
     /// Whether the process may act on this view.
     pub(crate) fn is_current(&self) -> bool {
         self.knowledge.as_ref().is_none_or(|it| it.age() < LEASE)
+    }
+
+    fn meets(&self, need: Need) -> bool {
+        self.is_current() && (need == Need::Routes || !self.is_paused)
     }
 
     pub(crate) fn is_older_than(&self, other: &Self) -> bool {
@@ -163,7 +150,7 @@ impl Peers {
     }
 
     /// The handlers to which another version would lead this message, and this one does not.
-    pub(crate) fn owed(&self, view: &View, message: &Received) -> Vec<Owed> {
+    pub(crate) fn owed(&self, view: &View, message: &Received) -> Vec<Recipient> {
         if view.others.is_empty() {
             return Vec::new();
         }
@@ -179,7 +166,7 @@ impl Peers {
                 // Several functions may share one `consumer`, so they are counted.
                 let there = other.matching(&types).filter(is_same);
                 if here.count() < if is_alike { there.count() } else { 1 } {
-                    owed.insert(Owed {
+                    owed.insert(Recipient {
                         handler: theirs.consumer.clone(),
                         offered_to: (!is_alike).then(|| reading.clone()),
                         has_inbox: other.consumer.has_inbox,
@@ -208,7 +195,7 @@ impl Peers {
         handler: Option<&str>,
         offered_to: Option<&str>,
     ) -> Turn {
-        let is_wanted = |owed: &Owed| handler.is_none_or(|name| owed.handler == name);
+        let is_wanted = |owed: &Recipient| handler.is_none_or(|name| owed.handler == name);
         if offered_to == Some(&self.own.consumer.reading) && self.leads_to(message, handler) == Some(false) {
             Turn::Nobodys
         } else if self.owed(view, message).iter().any(is_wanted) {
@@ -216,6 +203,40 @@ impl Peers {
         } else {
             Turn::Ours
         }
+    }
+}
+
+impl Replicas for Peers {
+    fn is_known(&self, need: Need) -> bool {
+        self.view.borrow().meets(need)
+    }
+
+    fn until_known(&self, need: Need) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            // The sender is a part of `self`, so the channel stays open.
+            self.view.subscribe().wait_for(|view| view.meets(need)).await.ok();
+        })
+    }
+
+    fn last_error(&self) -> Option<String> {
+        self.view.borrow().error.clone()
+    }
+
+    fn has_paused(&self, handler: &str) -> bool {
+        self.view.borrow().paused_handlers.contains(handler)
+    }
+
+    fn recipients(&self, message: &Received) -> Vec<Recipient> {
+        self.owed(&self.view(), message)
+    }
+
+    fn has_no_route(&self, message: &Received) -> bool {
+        self.leads_to(message, None) == Some(false)
+    }
+
+    fn turn_of_copy(&self, message: &Received, handler: &str) -> Turn {
+        let offered_to = origin::text(message, origin::OFFERED_TO);
+        self.turn(&self.view(), message, Some(handler), offered_to)
     }
 }
 

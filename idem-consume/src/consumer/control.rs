@@ -284,7 +284,10 @@ impl Status {
     }
 
     pub(crate) fn report(&self, error: &Error) {
-        let error = describe(error);
+        self.report_text(describe(error));
+    }
+
+    pub(crate) fn report_text(&self, error: String) {
         self.meters.errors.increment();
         #[cfg(feature = "tracing")]
         tracing::warn!(target: "idem", consumer = self.consumer, error, "the consumer's loop met an error");

@@ -1,12 +1,12 @@
 //! When a delivery may start: outside an outage's pause, and within the limit and the rate.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use idem::backoff::Backoff;
 use idem::coalescing::MAX_GROUP_SIZE;
-use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
+use tokio::sync::{Mutex, Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// How many deliveries may run at once. Consumers that get clones of it share the bound, and take turns.
@@ -108,14 +108,30 @@ struct WaitQueue {
     /// Only as many deliveries wait for the limit as it has permits. So consumers that share the limit take turns,
     /// however many messages each has waiting, and a consumer that has it to itself wakes each delivery only once.
     front: Arc<Semaphore>,
-    closed_until: watch::Sender<Option<Instant>>,
+    closed_until: std::sync::Mutex<Option<Instant>>,
+    /// Wakes the deliveries when `closed_until` changes. A `watch` channel would wake them in a random order.
+    changed: Notify,
+}
+
+impl WaitQueue {
+    fn closed_until(&self) -> Option<Instant> {
+        *self.closed_until.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn set_closed_until(&self, until: Option<Instant>) {
+        let mut closed_until = self.closed_until.lock().unwrap_or_else(PoisonError::into_inner);
+        if std::mem::replace(&mut *closed_until, until) != until {
+            self.changed.notify_waiters();
+        }
+    }
 }
 
 impl Gate {
     pub(crate) fn new(limit: Limit, spacing: Option<Duration>) -> Self {
         let [new, retries] = [(); 2].map(|()| WaitQueue {
             front: Arc::new(Semaphore::new(limit.size)),
-            closed_until: watch::Sender::new(None),
+            closed_until: std::sync::Mutex::new(None),
+            changed: Notify::new(),
         });
         Self {
             failing: Semaphore::new(limit.size.div_ceil(2)),
@@ -143,7 +159,9 @@ impl Gate {
         };
         loop {
             let permit = self.paced(self.limit.enter()).await?;
-            let Some(until) = queue.closed_until.borrow().filter(|until| *until > Instant::now()) else {
+            // This is created before the time is read, so that it cannot miss a change.
+            let changed = queue.changed.notified();
+            let Some(until) = queue.closed_until().filter(|until| *until > Instant::now()) else {
                 let pass = Pass {
                     permit: Some(permit),
                     front: Some(front),
@@ -153,10 +171,7 @@ impl Gate {
                 return Some((pass, share.filter(|_| !is_catching_up)));
             };
             drop(permit);
-            let mut changes = queue.closed_until.subscribe();
-            timeout_at(until, changes.wait_for(|now| *now != Some(until)))
-                .await
-                .ok();
+            timeout_at(until, changed).await.ok();
         }
     }
 
@@ -191,18 +206,15 @@ impl Gate {
     pub(crate) fn close_for(&self, pause: Duration, call: Call) {
         // One message's `Retry-After` must not stop all others for long.
         let until = Some(Instant::now() + pause.min(LONGEST_PAUSE));
-        self.retries.closed_until.send_replace(until);
+        self.retries.set_closed_until(until);
         if call == Call::First {
-            self.new.closed_until.send_replace(until);
+            self.new.set_closed_until(until);
         }
     }
 
     pub(crate) fn open(&self) {
-        for queue in [&self.new, &self.retries] {
-            if queue.closed_until.borrow().is_some() {
-                queue.closed_until.send_replace(None);
-            }
-        }
+        self.new.set_closed_until(None);
+        self.retries.set_closed_until(None);
     }
 }
 

@@ -48,7 +48,6 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
         for _ in 0..MOST_WITHDRAWALS {
             let before = self.key_permit.as_mut()?.until_queued(handler).await?;
             // The call that finds out whether an outage is over must not be one that is withdrawn.
-            #[cfg(feature = "service")]
             if self.has_outage(calls) {
                 return None;
             }
@@ -71,7 +70,6 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
         let (gate, is_follower) = (&*self.shared.gate, before.is_some());
         let has_failed = self.count.attempt > 1 || self.is_copy;
         let (pass, share) = self.unless_cancelled(gate.enter(call, has_failed)).await??;
-        #[cfg(feature = "service")]
         self.until_unpaused().await?;
         if !is_follower {
             self.tracked.enter(Phase::Running);
@@ -96,7 +94,6 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
     async fn call_all(&mut self, id: &Arc<str>, calls: &mut [HandlerCall<DB>], place: &Arc<Place>) -> Judged {
         for call in &mut *calls {
             if call.is_due() {
-                #[cfg(feature = "service")]
                 if self.is_paused_by_operator(call) || self.is_paused(call) {
                     continue;
                 }
@@ -108,7 +105,6 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
                 };
                 let judged = self.call(&call.target.handler, &message, place).await;
                 self.note_call(&call.target, &judged, &message);
-                #[cfg(feature = "service")]
                 self.note_outage(call, &judged);
                 call.ended(judged, message.received);
             }

@@ -115,6 +115,14 @@ impl<DB: Backend> HandlerCall<DB> {
         self.last.as_ref().map(|(judged, ..)| judged)
     }
 
+    /// The handler's last error, unless it was not called.
+    pub(crate) fn own_error(&self) -> Option<&str> {
+        match self.obstacle {
+            Some(_) => None,
+            None => Some(&self.judged()?.error),
+        }
+    }
+
     /// Whether the handler still has to be called.
     pub(crate) fn is_open(&self) -> bool {
         self.judged()

@@ -16,8 +16,9 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::brokers::{Broker, Capabilities, INBOX, Incoming, Letter, Origin, Session, SessionOptions, Settle};
 use crate::consumer::doctor::RedeliveryInfo;
+use crate::delivery::state;
 use crate::error::Error;
-use crate::inbox::waits::Waits;
+use crate::inbox::waits::{Waits, stored_form};
 
 /// The shortest pause between two searches. It doubles while nothing happens.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(2);
@@ -219,7 +220,7 @@ impl<DB: Backend> Pump<DB> {
         subscription.settle(settled).await?;
         subscription.keep(&handlers).await?;
         if let Some(waits) = &self.waits {
-            handlers.retain(|handler| !waits.is_paused(handler));
+            handlers.retain(|handler| waits.takes_copies_of(handler));
             if self.counted.is_none_or(|at| at.elapsed() >= COUNT_EVERY) {
                 self.counted = Some(Instant::now());
                 waits.count().await?;
@@ -287,8 +288,8 @@ impl Settle for Handle {
         Box::pin(async { Ok(self.settle(Some(wait))) })
     }
 
-    fn wait_again(&self, wait: Wait) {
-        self.settle(Some(wait));
+    fn wait_again(&self, wait: state::Wait, error: Option<&str>) {
+        self.settle(Some(stored_form(wait, error)));
     }
 
     fn forward<'a>(&'a self, letter: Letter<'a>) -> BoxFuture<'a, Result<(), Error>> {

@@ -1,4 +1,4 @@
-//! The copies of one consumer's messages that wait in the inbox, and the outages of its handlers.
+//! The copies of one consumer's messages that wait in the inbox.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use idem::Backend;
-use idem::inbox::{NewRow, Queue};
+use idem::inbox::{NewRow, Queue, State};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::consumer::control::{Impairment, Status};
 use crate::consumer::doctor::Finding;
-use crate::delivery::admission::LONGEST_PAUSE;
+use crate::delivery::outages::Outages;
+use crate::delivery::state::{Wait, WaitReason};
 use crate::inbox::batching::Batches;
 use crate::replicas::Peers;
 
@@ -66,12 +67,13 @@ impl Default for Waiting {
 
 /// What a consumer's two loops share: the one that reads its broker, and the one that reads the waiting copies.
 pub(crate) struct Waits<DB: Backend> {
-    pub(crate) queue: Queue<DB>,
+    queue: Queue<DB>,
     pub(crate) settings: Waiting,
     /// The consumers of the handlers.
     pub(crate) handlers: Vec<&'static str>,
     /// Notified when a copy is stored.
     pub(crate) stored: Notify,
+    pub(crate) outages: Arc<Outages>,
     status: Arc<Status>,
     peers: Arc<Peers>,
     inserts: Arc<Batches<NewRow, ()>>,
@@ -81,17 +83,10 @@ pub(crate) struct Waits<DB: Backend> {
 
 #[derive(Default)]
 struct WaitsState {
-    outages: BTreeMap<&'static str, Outage>,
     /// Until when each of these handlers' copies are left to another version.
     left_until: BTreeMap<String, Instant>,
     copies: u64,
     full: Option<Impairment>,
-}
-
-/// One handler's outage. It makes the health false until the handler gets through, or nothing waits for it.
-struct Outage {
-    paused_until: Instant,
-    _impairment: Impairment,
 }
 
 impl<DB: Backend> Waits<DB> {
@@ -114,6 +109,7 @@ impl<DB: Backend> Waits<DB> {
             settings,
             handlers,
             stored: Notify::new(),
+            outages: Arc::new(Outages::new(Arc::clone(&status))),
             status,
             peers,
             state: Mutex::default(),
@@ -151,59 +147,17 @@ impl<DB: Backend> Waits<DB> {
         Err(reason)
     }
 
-    /// Whether none of the handler's copies should be taken now.
-    pub(crate) fn is_paused(&self, handler: &str) -> bool {
-        let state = self.state();
-        let outage = state.outages.get(handler).map(|it| it.paused_until);
-        let until = outage.max(state.left_until.get(handler).copied());
-        until.is_some_and(|until| until > Instant::now()) || self.peers.view().pauses(handler)
+    /// Whether the handler's copies may be taken now.
+    pub(crate) fn takes_copies_of(&self, handler: &str) -> bool {
+        let left_until = self.state().left_until.get(handler).copied();
+        let is_left_to_others = left_until.is_some_and(|until| until > Instant::now());
+        !is_left_to_others && !self.outages.refuses(handler) && !self.peers.view().pauses(handler)
     }
 
-    /// Takes none of the handler's copies for a while. Otherwise this process could keep taking one from the version that
-    /// has to deliver it.
+    /// Takes none of the handler's copies for a while.
     pub(crate) fn leave_to_others(&self, handler: &str) {
         let until = Instant::now() + Duration::from_secs(5);
         self.state().left_until.insert(handler.to_owned(), until);
-    }
-
-    /// Whether the handler may be called now. After a pause, one call goes first, because calls to a provider that hangs
-    /// would otherwise take all the places of the other handlers.
-    pub(crate) fn admit(&self, handler: &str) -> bool {
-        let now = Instant::now();
-        match self.state().outages.get_mut(handler) {
-            Some(outage) if outage.paused_until > now => return false,
-            Some(outage) => outage.paused_until = now + LONGEST_PAUSE,
-            None => {}
-        }
-        true
-    }
-
-    /// Pauses the handler. One message's `Retry-After` must not stop all others for long.
-    pub(crate) fn met_outage(&self, handler: &'static str, pause: Duration, error: &str) {
-        let paused_until = Instant::now() + pause.min(LONGEST_PAUSE);
-        let error = &error[..error.floor_char_boundary(500)];
-        let begin = || Outage {
-            paused_until,
-            _impairment: self
-                .status
-                .impair(format!("`{handler}` waits for an outage to end: {error}")),
-        };
-        self.state().outages.entry(handler).or_insert_with(begin).paused_until = paused_until;
-    }
-
-    /// Lets another call try after this time, because the last one has not shown whether the handler's outage is over.
-    pub(crate) fn try_again(&self, handler: &str, pause: Duration) {
-        if let Some(outage) = self.state().outages.get_mut(handler) {
-            outage.paused_until = outage.paused_until.min(Instant::now() + pause);
-        }
-    }
-
-    pub(crate) fn has_outage(&self, handler: &str) -> bool {
-        self.state().outages.contains_key(handler)
-    }
-
-    pub(crate) fn end_outage(&self, handler: &str) {
-        self.state().outages.remove(handler);
     }
 
     /// Counts the copies, which other processes store and remove too.
@@ -226,13 +180,29 @@ impl<DB: Backend> Waits<DB> {
             state.full = None;
         }
         let has_copies = |handler: &str| copies.iter().any(|(name, _)| name == handler);
-        state
-            .outages
-            .retain(|handler, outage| outage.paused_until > Instant::now() || has_copies(handler));
+        self.outages.end_idle(has_copies);
         Ok(())
     }
 
     fn state(&self) -> MutexGuard<'_, WaitsState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A wait in the form that the table stores.
+pub(crate) fn stored_form(wait: Wait, error: Option<&str>) -> idem::inbox::Wait {
+    idem::inbox::Wait {
+        state: match wait.reason {
+            WaitReason::Ready => State::Ready,
+            WaitReason::Behind => State::Behind,
+            WaitReason::Failed => State::Failed,
+            WaitReason::Outage => State::Outage,
+            WaitReason::Early => State::Early,
+            WaitReason::InFlight => State::InFlight,
+        },
+        after: wait.after,
+        attempt: wait.attempt,
+        error: error.map(str::to_owned),
+        holds_key: wait.holds_key,
     }
 }

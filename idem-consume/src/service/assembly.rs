@@ -17,6 +17,7 @@ use crate::delivery::admission::Limit;
 use crate::error::Error;
 use crate::log::FailureLog;
 use crate::message::id::Id;
+use crate::replicas::Peers;
 use crate::service::builder::{Events, Settings};
 use crate::service::context::Context;
 use crate::service::envelope::Envelope;
@@ -28,7 +29,7 @@ use crate::service::replica::{Reported, Reporter};
 use crate::service::router::Router;
 use crate::service::routes::{Entry, Routes};
 use crate::service::start::{CheckedLoop, Judge, prepare_database};
-use crate::service::waiting::WaitingLoop;
+use crate::service::waiting::{WaitingLoop, attach};
 
 /// How long the start waits for all brokers to pass their checks, before the other parts run without a slow one.
 const BROKERS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,6 +41,7 @@ pub(super) struct Assembly<DB: Backend, S> {
     loops: Vec<CheckedLoop<DB>>,
     waiting: Vec<WaitingLoop<DB>>,
     routes: Vec<Arc<Routes<DB, S>>>,
+    peers: Vec<Arc<Peers>>,
     reporter: Reporter<DB>,
     #[cfg(feature = "schedule")]
     schedules: Vec<super::schedule::Schedule<DB>>,
@@ -59,6 +61,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
             schedules: (settings.schedules.iter())
                 .map(|(kind, cron)| super::schedule::Schedule::new(&settings.pool, &all, kind, cron))
                 .collect::<Result<_, _>>()?,
+            peers: reported.iter().map(|consumer| Arc::clone(&consumer.peers)).collect(),
             reporter: Reporter::new(settings, reported),
             context,
             workers,
@@ -90,8 +93,6 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
 
     pub(super) fn start(self, settings: &mut Settings<DB>) -> Loops {
         let mut running = Loops::default();
-        let peers = self.loops.iter().filter_map(|it| it.runner.shared.peers.get().cloned());
-        let peers = peers.collect();
         for checked in self.loops {
             running.start(checked, &settings.monitor);
         }
@@ -111,7 +112,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
         let replays = Replays::new(
             settings,
             self.routes,
-            peers,
+            self.peers,
             self.context,
             self.workers.watchdog().clone(),
         );
@@ -183,13 +184,14 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
         let mut statuses = vec![Arc::clone(&consumer.status)];
         let route = || routes.for_loop(context, workers, alone.size);
         let runner = consumer.runner(workers.clone(), route(), limit)?;
-        runner.shared.peers.get_or_init(|| Arc::clone(&peers));
         if let Some(waits) = waits {
             let handlers: BTreeSet<_> = routes.entries.iter().map(|entry| entry.declared.consumer).collect();
             let handlers = handlers.into_iter().collect();
             let copies = WaitingLoop::beside(&runner, waits, handlers, route(), &peers);
             statuses.push(Arc::clone(copies.status()));
             waiting.push(copies);
+        } else {
+            attach(&runner, &peers, None);
         }
         reported.push(Reported { peers, statuses });
         let handlers = routes.entries.iter().map(|entry| entry.declared).collect();

@@ -12,10 +12,11 @@ use idem::{Backend, DeadLetters, Pruner};
 use tokio::time::timeout_at;
 
 use crate::consumer::control::Control;
+use crate::delivery::replicas::Turn;
 use crate::error::describe;
 use crate::log::FailureLog;
 use crate::message::origin;
-use crate::replicas::{Peers, Turn};
+use crate::replicas::Peers;
 use crate::service::builder::{AnyRelay, Settings};
 use crate::service::context::Context;
 use crate::service::handler::HandlerError;

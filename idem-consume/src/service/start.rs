@@ -186,11 +186,15 @@ async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<Option<Str
 
 /// Creates the inbox's table or checks that it exists, if any consumer needs it.
 async fn prepare_inbox<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoop<DB>]) -> Result<(), Error> {
-    for waits in loops.iter().filter_map(|it| it.runner.shared.waits.get()) {
-        if settings.migrates {
-            waits.queue.migrate().await.map_err(Error::Database)?;
+    for shared in loops.iter().map(|checked| &checked.runner.shared) {
+        if shared.inbox().is_none() {
+            continue;
         }
-        waits.queue.copies().await.map_err(Error::Database)?;
+        let queue = idem::inbox::Queue::new(shared.workers.pool(), &shared.settlement.status.consumer);
+        if settings.migrates {
+            queue.migrate().await.map_err(Error::Database)?;
+        }
+        queue.copies().await.map_err(Error::Database)?;
     }
     Ok(())
 }

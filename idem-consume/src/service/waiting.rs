@@ -1,4 +1,4 @@
-//! The second loop of a consumer with an inbox, which delivers its waiting copies.
+//! Lets a consumer's messages wait in the database, and runs the second loop that delivers the copies in the inbox.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -7,17 +7,39 @@ use futures_util::future::BoxFuture;
 use idem::inbox::Queue;
 use idem::{Backend, DeadLetters};
 
+use crate::brokers::INBOX;
 use crate::brokers::budget::Budget;
 use crate::consumer::control::{Control, Status};
 use crate::consumer::run::Runner;
-use crate::delivery::Shared;
 use crate::delivery::calls::Route;
 use crate::delivery::settlement::Settlement;
+use crate::delivery::shared::{InboxParts, ServiceParts, Shared};
 use crate::inbox::session::Source;
+use crate::inbox::store::DatabaseStore;
 use crate::inbox::waits::{Waiting, Waits};
 use crate::replicas::Peers;
 use crate::service::health::Probe;
 use crate::service::lifecycle::{Ended, Loop, Stop};
+
+/// Gives a consumer's deliveries their replicas and their store. `waits` is for a consumer with an inbox.
+pub(super) fn attach<DB: Backend>(runner: &Runner<DB>, peers: &Arc<Peers>, waits: Option<Arc<Waits<DB>>>) {
+    let shared = &runner.shared;
+    let inbox = waits.as_ref().map(|waits| InboxParts {
+        outages: Arc::clone(&waits.outages),
+        overtakes_missing_rows: waits.settings.overtakes_missing_rows,
+    });
+    let store = DatabaseStore {
+        pool: shared.workers.pool().clone(),
+        consumer: shared.settlement.status.consumer.clone(),
+        reads_inbox: shared.system == INBOX,
+        waits,
+    };
+    shared.service.get_or_init(|| ServiceParts {
+        replicas: Arc::<Peers>::clone(peers),
+        store: Arc::new(store),
+        inbox,
+    });
+}
 
 /// It has its own prefetch, so that copies never keep new messages out. It shares the consumer's limit, rate and pause.
 pub(super) struct WaitingLoop<DB: Backend>(Runner<DB>);
@@ -36,9 +58,10 @@ impl<DB: Backend> WaitingLoop<DB> {
         let status = &shared.settlement.status;
         let queue = Queue::new(pool, &status.consumer);
         let waits = Waits::new(queue.clone(), settings, handlers, Arc::clone(status), Arc::clone(peers));
-        let waits = shared.waits.get_or_init(|| Arc::new(waits));
+        let waits = Arc::new(waits);
+        attach(first, peers, Some(Arc::clone(&waits)));
         Self(Runner {
-            broker: Box::new(Source::new(queue, Some(Arc::clone(waits)))),
+            broker: Box::new(Source::new(queue, Some(waits))),
             reader: Arc::clone(&first.reader),
             budget: Budget::new(first.budget.limit()),
             shared: Arc::new(Shared {
@@ -51,8 +74,7 @@ impl<DB: Backend> WaitingLoop<DB> {
                     letters: Box::new(DeadLetters::new(pool)),
                     deadline: shared.settlement.deadline,
                 },
-                waits: shared.waits.clone(),
-                peers: shared.peers.clone(),
+                service: shared.service.clone(),
                 ..**shared
             }),
             ..*first

@@ -1,105 +1,218 @@
 //! Runs the shipped loop against a broker and a database in memory, in paused time, with seeded faults.
 //!
-//! `IDEM_SEEDS` sets the number of runs.
+//! Each seed runs a plain consumer, and then a service with several handlers, batches, replicas and mostly an inbox.
+//! `IDEM_SEEDS` sets the number of seeds. With `IDEM_TRACES`, all that each run does is written to a file in that folder.
 
 mod broker;
+mod inbox;
+mod ledger;
+mod safeguards;
+mod service;
 mod world;
 
+use std::path::Path;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use sqlx::{Sqlite, SqlitePool};
+use futures_util::FutureExt as _;
+use futures_util::future::try_join_all;
+use sqlx::postgres::{PgConnectOptions, PgPoolOptions};
+use sqlx::{PgPool, Postgres};
 use tokio::time::{Instant, sleep};
 
+use crate::brokers::Broker;
 use crate::brokers::budget::Budget;
 use crate::consumer::control::Status;
 use crate::consumer::run::Runner;
 use crate::delivery::admission::{Gate, Limit};
-use crate::delivery::settlement::{DEADLINE, Settlement};
-use crate::delivery::{LONG_WAIT, Shared};
+use crate::delivery::calls::always;
+use crate::delivery::outages::Outages;
+use crate::delivery::settlement::Settlement;
+use crate::delivery::shared::{InboxParts, ServiceParts, Shared};
 use crate::message::id::{Id, Order};
-use world::{BUDGET, FAULTS_END, Fault, PERMITS, SUSPENSION, World};
+use crate::message::reader::Reader;
+use inbox::Inbox;
+use safeguards::{SHIPPED, STALL_AFTER, Safeguards};
+use world::{FAULTS_END, Fault, PERMITS, SUSPENSION, World};
 
-const STALL_AFTER: Duration = Duration::from_mins(1);
 const GRACE: Duration = Duration::from_secs(20);
 /// How long the loop may need after the last fault.
 const RECOVERY: Duration = Duration::from_mins(10);
 /// Longer than any run.
 const NEVER: Duration = Duration::from_hours(1000);
 
-/// The mechanisms that keep the loop's promises. A test removes each, to show that the simulation would notice.
-#[derive(Clone, Copy)]
-struct Safeguards {
-    deadline: Duration,
-    long_wait: Duration,
-    budget: usize,
-    stall_after: Duration,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Program {
+    Consumer,
+    Service,
 }
-
-const SHIPPED: Safeguards = Safeguards {
-    deadline: DEADLINE,
-    long_wait: LONG_WAIT,
-    budget: BUDGET,
-    stall_after: STALL_AFTER,
-};
 
 #[test]
 fn p16_everything_settles_in_order_and_health_is_false_while_nothing_moves() {
-    let violations: Vec<_> = violations(SHIPPED).collect();
-    assert!(violations.is_empty(), "{violations:#?}");
+    assert_holds(Program::Consumer);
+}
+
+#[test]
+fn p19_p20_each_handler_of_a_service_gets_its_messages_in_order() {
+    let traces = assert_holds(Program::Service);
+    // The invariants would also hold if the seeds never led down these paths.
+    for event in [
+        "commits: true",
+        "commits: false",
+        "withdraw",
+        "return",
+        "refuse to take",
+        "reason: Behind",
+        "reason: Ready",
+        "reason: Failed",
+        "reason: Outage",
+        "reason: Early",
+        "reason: InFlight",
+        "waits again",
+        "to the other version",
+        "HandOver { has_inbox: true",
+        "for mail, key None: HandOver",
+        "no route leads it there",
+        "the inbox is full",
+        "is paused",
+        "cannot report to its replicas",
+    ] {
+        assert!(traces.iter().any(|line| line.contains(event)), "no run has: {event}");
+    }
+}
+
+#[test]
+fn a_seed_gives_the_same_trace_each_time() {
+    for program in [Program::Consumer, Program::Service] {
+        for seed in 0..6 {
+            let is_same = run(program, seed, SHIPPED).trace == run(program, seed, SHIPPED).trace;
+            assert!(is_same, "{program:?}, seed {seed}");
+        }
+    }
 }
 
 #[test]
 fn without_deadlines_messages_stay_unsettled() {
     let deadline = NEVER;
-    assert_violates(Safeguards { deadline, ..SHIPPED }, "is unsettled");
+    assert_violates(Program::Consumer, Safeguards { deadline, ..SHIPPED }, "is unsettled");
 }
 
 #[test]
 fn without_fairness_messages_stay_unsettled() {
     let long_wait = NEVER;
-    assert_violates(Safeguards { long_wait, ..SHIPPED }, "is unsettled");
+    assert_violates(Program::Consumer, Safeguards { long_wait, ..SHIPPED }, "is unsettled");
 }
 
 #[test]
 fn without_the_budget_too_many_bytes_are_held() {
     let budget = usize::MAX;
-    assert_violates(Safeguards { budget, ..SHIPPED }, "bytes are in the process");
+    assert_violates(
+        Program::Consumer,
+        Safeguards { budget, ..SHIPPED },
+        "bytes are in the process",
+    );
 }
 
 #[test]
 fn without_the_watch_on_progress_the_health_lies() {
     let stall_after = NEVER;
-    assert_violates(Safeguards { stall_after, ..SHIPPED }, "healthy, although");
+    for program in [Program::Consumer, Program::Service] {
+        assert_violates(program, Safeguards { stall_after, ..SHIPPED }, "healthy, although");
+    }
 }
 
-fn assert_violates(safeguards: Safeguards, expected: &str) {
-    let found = violations(safeguards).any(|violation| violation.contains(expected));
-    assert!(found, "no run says: {expected}");
+#[test]
+fn without_stored_copies_messages_are_lost() {
+    let safeguards = Safeguards {
+        stores_messages: false,
+        ..SHIPPED
+    };
+    assert_violates(Program::Service, safeguards, "is lost");
 }
 
-fn violations(safeguards: Safeguards) -> impl Iterator<Item = String> {
-    let seeds = std::env::var("IDEM_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
-    (0..seeds.unwrap_or(40)).filter_map(move |seed| {
-        let mut builder = tokio::runtime::Builder::new_current_thread();
-        let ran = match builder.enable_time().start_paused(true).build() {
-            Ok(runtime) => runtime.block_on(simulate(seed, safeguards)),
-            Err(error) => Err(error.to_string()),
-        };
-        ran.err().map(|violation| format!("seed {seed}: {violation}"))
+#[test]
+fn without_the_lookup_of_copies_messages_overtake_them() {
+    let safeguards = Safeguards {
+        finds_copies: false,
+        ..SHIPPED
+    };
+    assert_violates(Program::Service, safeguards, "is out of order");
+}
+
+/// Returns the traces of all seeds.
+fn assert_holds(program: Program) -> Vec<String> {
+    let mut violations = Vec::new();
+    let mut traces = Vec::new();
+    for seed in seeds() {
+        let Run { trace, result } = run(program, seed, SHIPPED);
+        if let Some(folder) = std::env::var_os("IDEM_TRACES") {
+            let file = Path::new(&folder).join(format!("{program:?}-{seed}"));
+            let written = std::fs::write(&file, trace.join("\n"));
+            assert!(written.is_ok(), "{}: {written:?}", file.display());
+        }
+        violations.extend(result.err().map(|violation| format!("seed {seed}: {violation}")));
+        traces.extend(trace);
+    }
+    assert!(violations.is_empty(), "{violations:#?}");
+    traces
+}
+
+fn assert_violates(program: Program, safeguards: Safeguards, expected: &str) {
+    let mut violations = seeds().filter_map(|seed| run(program, seed, safeguards).result.err());
+    assert!(
+        violations.any(|violation| violation.contains(expected)),
+        "no run says: {expected}"
+    );
+}
+
+fn seeds() -> std::ops::Range<u64> {
+    let count = std::env::var("IDEM_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
+    0..count.unwrap_or(40)
+}
+
+struct Run {
+    trace: Vec<String>,
+    result: Result<(), String>,
+}
+
+#[expect(clippy::expect_used, reason = "it is a test")]
+fn run(program: Program, seed: u64, safeguards: Safeguards) -> Run {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_time().start_paused(true).build().expect("a runtime");
+    runtime.block_on(async {
+        let world = World::new(seed);
+        let mut statuses = vec![Arc::new(Status::new("billing".to_owned()))];
+        if program == Program::Service {
+            world.state().add_service(seed);
+            if world.state().ledger().has_inbox {
+                Inbox::add_strays(&world);
+                statuses.push(Arc::new(Status::new("copies".to_owned())));
+            }
+        }
+        let result = simulate(&world, &statuses, safeguards).await;
+        let mut state = world.state();
+        Run {
+            result: result.map_err(|violation| format!("{violation}; {}", state.story())),
+            trace: std::mem::take(&mut state.trace),
+        }
     })
 }
 
 /// One process after the other serves the queue, until the observer has a result.
-async fn simulate(seed: u64, safeguards: Safeguards) -> Result<(), String> {
-    let (world, status) = (World::new(seed), Arc::new(Status::new("billing".to_owned())));
-    // The handler is scripted, so the pool never connects.
-    let pool = SqlitePool::connect_lazy("sqlite::memory:").map_err(|error| error.to_string())?;
+async fn simulate(world: &World, statuses: &[Arc<Status>], safeguards: Safeguards) -> Result<(), String> {
+    // The handlers are scripted, so the pool never connects. The queue of a batch measures these two limits by the real clock.
+    let pool = PgPoolOptions::new()
+        .acquire_timeout(NEVER)
+        .connect_lazy_with(PgConnectOptions::new());
+    idem::coalescing::set_turn_limit(&pool, NEVER);
     let serving = async {
         loop {
-            let runner = process(&world, &status, &pool, safeguards);
-            let stop = pin!(futures_util::FutureExt::map(world.next(Fault::Restart), |()| None));
+            let runners = process(world, statuses, &pool, safeguards);
+            let running = try_join_all(runners.iter().map(async |runner| {
+                let stop = pin!(world.next(Fault::Restart).map(|()| None));
+                runner.run(stop).await
+            }));
             let stopped = world.next(Fault::Restart);
             let overdue = async {
                 stopped.await;
@@ -108,29 +221,59 @@ async fn simulate(seed: u64, safeguards: Safeguards) -> Result<(), String> {
             tokio::select! {
                 biased;
                 // A process whose first connection fails is started again.
-                _ = runner.run(stop) => sleep(Duration::from_secs(1)).await,
+                _ = running => sleep(Duration::from_secs(1)).await,
                 () = overdue => return Err("`stop` is not obeyed".to_owned()),
             }
         }
     };
-    let ended = tokio::select! {
+    let observing = async {
+        observe(world, statuses).await?;
+        if world.state().service.is_some() {
+            check_service(world, statuses)
+        } else {
+            check_consumer(world, &statuses[0]).await
+        }
+    };
+    tokio::select! {
         biased;
         served = serving => served,
-        observed = observe(&world, &status) => observed,
-    };
-    ended.map_err(|violation| format!("{violation}; {}", world.state().story()))
+        observed = observing => observed,
+    }
 }
 
-fn process(world: &World, status: &Arc<Status>, pool: &SqlitePool, safeguards: Safeguards) -> Runner<Sqlite> {
-    let handling = world.clone();
+/// The loops of one process. The first status is that of the broker's loop, and a second that of the copies' loop.
+fn process(world: &World, statuses: &[Arc<Status>], pool: &PgPool, safeguards: Safeguards) -> Vec<Runner<Postgres>> {
+    let inbox = Inbox::new(world, Outages::new(Arc::clone(&statuses[0])), safeguards);
+    let service = world.state().service.as_ref().map(|ledger| ServiceParts {
+        replicas: Arc::new(world.clone()),
+        store: Arc::new(inbox.clone()),
+        inbox: ledger.has_inbox.then(|| InboxParts {
+            outages: Arc::clone(&inbox.outages),
+            overtakes_missing_rows: ledger.overtakes_missing_rows,
+        }),
+    });
+    let limit = match service {
+        Some(_) => Limit::new(PERMITS).with_groups(),
+        None => Limit::new(PERMITS),
+    };
+    let gate = Arc::new(Gate::new(limit, None));
     let order = if world.state().is_ordered {
         Order::Key
     } else {
         Order::Any
     };
-    Runner {
-        broker: Box::new(world.clone()),
-        reader: Arc::new(crate::message::reader::Reader::new("simulation", Id::Position, order)),
+    let reader = Arc::new(Reader::new("simulation", Id::Position, order));
+    let route = || {
+        if service.is_some() {
+            return world.routes(pool);
+        }
+        let world = world.clone();
+        always(Box::new(move |message, _| Box::pin(world.clone().handle(message))))
+    };
+    let brokers: [Box<dyn Broker>; 2] = [Box::new(world.clone()), Box::new(inbox.clone())];
+    let runner = |(status, broker)| Runner {
+        broker,
+        reader: Arc::clone(&reader),
         grace: GRACE,
         stall_after: safeguards.stall_after,
         lease: Duration::ZERO,
@@ -140,45 +283,69 @@ fn process(world: &World, status: &Arc<Status>, pool: &SqlitePool, safeguards: S
             system: "simulation",
             workers: idem::delivery::Workers::new(pool, 0),
             policy: idem::Policy::new(),
-            route: crate::delivery::calls::always(Box::new(move |message, _| {
-                Box::pin(handling.clone().handle(message))
-            })),
-            gate: Arc::new(Gate::new(Limit::new(PERMITS), None)),
+            route: route(),
+            gate: Arc::clone(&gate),
             settlement: Settlement {
                 status: Arc::clone(status),
                 letters: Box::new(world.clone()),
                 deadline: safeguards.deadline,
             },
             long_wait: safeguards.long_wait,
-            #[cfg(feature = "service")]
-            waits: std::sync::OnceLock::new(),
-            #[cfg(feature = "service")]
-            peers: std::sync::OnceLock::new(),
+            service: service.clone().map(OnceLock::from).unwrap_or_default(),
         }),
-    }
+    };
+    statuses.iter().zip(brokers).map(runner).collect()
 }
 
 /// Pauses the consumer when the faults say so, and compares its health with what really moves.
-async fn observe(world: &World, status: &Status) -> Result<(), String> {
-    let (start, mut resumed) = (Instant::now(), Instant::now());
+async fn observe(world: &World, statuses: &[Arc<Status>]) -> Result<(), String> {
+    let start = Instant::now();
+    let mut resumed = start;
+    let mut last_report = String::new();
     while start.elapsed() < FAULTS_END + RECOVERY {
         sleep(Duration::from_secs(2)).await;
         let is_paused = world.state().has(Fault::Pause);
-        status
-            .paused
-            .send_if_modified(|old| std::mem::replace(&mut old.here, is_paused) != is_paused);
-        let state = world.state();
+        for status in statuses {
+            status
+                .paused
+                .send_if_modified(|old| std::mem::replace(&mut old.here, is_paused) != is_paused);
+        }
+        let mut state = world.state();
         state.violation.clone().map_or(Ok(()), Err)?;
+        let report = report(statuses);
+        if report != last_report {
+            state.record(&report);
+            last_report = report;
+        }
         // A new process knows nothing of how long its predecessor was stalled.
         if is_paused || state.has(Fault::Restart) {
             resumed = Instant::now();
         }
         let idle = state.idle_since().map(|since| since.max(resumed).elapsed());
-        if idle.is_some_and(|idle| idle > 2 * STALL_AFTER) && status.health().is_healthy() {
-            return Err(format!("healthy, although nothing has moved: {:?}", status.health()));
+        if idle.is_some_and(|idle| idle > 2 * STALL_AFTER) && statuses[0].health().is_healthy() {
+            return Err(format!("healthy, although nothing has moved: {last_report}"));
         }
     }
-    let (blocked, health) = (world.state().check_settled(false)?, status.health());
+    Ok(())
+}
+
+/// The health of each loop, without its times, which come from the real clock.
+fn report(statuses: &[Arc<Status>]) -> String {
+    let describe = |status: &Arc<Status>| {
+        let health = status.health();
+        let [stall, wait] = [health.stall, health.wait].map(|condition| Some(condition?.reason));
+        format!(
+            "{} held, stall {stall:?}, wait {wait:?}, error {:?}",
+            health.held, health.last_error
+        )
+    };
+    let parts: Vec<String> = statuses.iter().map(describe).collect();
+    format!("health: {}", parts.join(" | "))
+}
+
+async fn check_consumer(world: &World, status: &Status) -> Result<(), String> {
+    let blocked = world.state().check_settled(false)?;
+    let health = status.health();
     if health.is_healthy() == blocked || (world.state().has_suspended() && health.wait.is_none()) {
         return Err(format!("after the faults, with blocked messages {blocked}: {health:?}"));
     }
@@ -186,8 +353,18 @@ async fn observe(world: &World, status: &Status) -> Result<(), String> {
         sleep(SUSPENSION).await;
     }
     world.state().check_settled(true)?;
-    status
-        .health()
-        .stall
-        .map_or(Ok(()), |stall| Err(format!("a false alarm: {stall}")))
+    check_healthy(status)
+}
+
+fn check_service(world: &World, statuses: &[Arc<Status>]) -> Result<(), String> {
+    world.state().check_settled(true)?;
+    world.state().ledger().check_drained()?;
+    statuses.iter().try_for_each(|status| check_healthy(status))
+}
+
+fn check_healthy(status: &Status) -> Result<(), String> {
+    match status.health().stall {
+        Some(stall) => Err(format!("a false alarm: {stall}")),
+        None => Ok(()),
+    }
 }

@@ -82,11 +82,13 @@ impl Subscription {
         let number = state.messages.iter().position(is_ready)?;
         let message = &mut state.messages[number];
         message.holder = holder;
+        message.delivered = Instant::now();
         let (payload, key, attempt) = (
             vec![u8::try_from(number).ok()?; message.size],
             message.key,
             message.attempt,
         );
+        state.record(format!("deliver {number}"));
         state.held_bytes += payload.len();
         let held = state.held_bytes;
         state.require(held < BUDGET + LARGEST, || format!("{held} bytes are in the process"));
@@ -160,7 +162,8 @@ impl AckHandle {
 impl Settle for AckHandle {
     fn acknowledge(&self) -> BoxFuture<'_, bool> {
         let acknowledge = |state: &mut State| {
-            let is_done = state.messages[self.1].is_done;
+            state.record(format!("acknowledge {}", self.1));
+            let is_done = state.may_forget(self.1);
             state.require(is_done, || format!("message {} is lost", self.1));
             state.messages[self.1].is_acknowledged = true;
             state.last_acknowledged = Instant::now();
@@ -174,13 +177,26 @@ impl Settle for AckHandle {
     }
 
     fn postpone<'a>(&'a self, _: &'a Received, attempt: u32, after: Duration) -> BoxFuture<'a, Result<bool, Error>> {
+        if after > self.0.world.state().longest_delay {
+            self.0
+                .world
+                .state()
+                .record(format!("refuse to take {} back for {after:?}", self.1));
+            return Box::pin(async { Ok(false) });
+        }
         Box::pin(self.settle(move |state| {
+            state.record(format!("return {} for {after:?}, attempt {attempt}", self.1));
             let message = &mut state.messages[self.1];
-            (message.attempt, message.due) = (attempt, Instant::now() + after);
+            message.attempt = attempt;
+            message.due = Instant::now() + after;
         }))
     }
 
-    fn forward<'a>(&'a self, _: Letter<'a>) -> BoxFuture<'a, Result<(), Error>> {
+    fn forward<'a>(&'a self, letter: Letter<'a>) -> BoxFuture<'a, Result<(), Error>> {
+        self.0
+            .world
+            .state()
+            .record(format!("forward {}: {}", self.1, letter.reason));
         Box::pin(self.0.answer())
     }
 }

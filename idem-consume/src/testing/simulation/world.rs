@@ -1,5 +1,6 @@
 //! The messages, the faults, and a database whose handler does what each message says.
 
+use std::fmt::Display;
 use std::future::pending;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,10 +9,11 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use idem::failures::Reason;
 use idem::{Received, Verdict};
-use sqlx::Sqlite;
+use sqlx::Postgres;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::ledger::Ledger;
 use crate::delivery::handler::{Aborted, Judged};
 use crate::delivery::settlement::Letters;
 use crate::message::Message;
@@ -37,10 +39,22 @@ pub(super) enum Fault {
     DatabaseSilent,
     Pause,
     Restart,
+    // The rest only happen to a service.
+    /// The provider that the handler `mail` calls is away.
+    MailDown,
+    InboxFull,
+    /// What is stored for a handler is committed, but reported as an error.
+    AnswersLost,
+    /// An operator has paused one handler.
+    HandlerPaused,
+    /// Another version runs, which has other handlers.
+    Deploy,
+    /// The process does not know what its replicas do.
+    ReportsFail,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+pub(super) enum Kind {
     Good,
     /// Fails slowly, and succeeds at its third attempt.
     Flaky,
@@ -50,7 +64,7 @@ enum Kind {
 }
 
 pub(super) struct Stored {
-    kind: Kind,
+    pub(super) kind: Kind,
     pub(super) key: u8,
     pub(super) size: usize,
     published: Instant,
@@ -58,8 +72,10 @@ pub(super) struct Stored {
     pub(super) attempt: u32,
     /// The connection that has the message.
     pub(super) holder: Option<u64>,
-    /// Whether the message has taken effect, or is a dead letter.
-    pub(super) is_done: bool,
+    /// When the broker last delivered the message.
+    pub(super) delivered: Instant,
+    /// Whether the message has taken effect, or is a dead letter. A service has its [`Ledger`] instead.
+    is_done: bool,
     pub(super) is_acknowledged: bool,
 }
 
@@ -67,10 +83,14 @@ pub(super) struct Stored {
 pub(super) struct World(Arc<Mutex<State>>, pub(super) Arc<Notify>);
 
 pub(super) struct State {
-    start: Instant,
+    pub(super) start: Instant,
     pub(super) is_ordered: bool,
     pub(super) messages: Vec<Stored>,
-    faults: Vec<(Fault, Range<Instant>)>,
+    /// The longest delay for which the broker takes a message back.
+    pub(super) longest_delay: Duration,
+    /// Set if the consumer is part of a service.
+    pub(super) service: Option<Ledger>,
+    pub(super) faults: Vec<(Fault, Range<Instant>)>,
     pub(super) connections: u64,
     pub(super) held_bytes: usize,
     pub(super) last_acknowledged: Instant,
@@ -79,6 +99,8 @@ pub(super) struct State {
     /// How many redeliveries have succeeded since any call last failed.
     recovered: usize,
     pub(super) violation: Option<String>,
+    /// All that the loop has done to the world, with the times.
+    pub(super) trace: Vec<String>,
 }
 
 impl World {
@@ -113,6 +135,7 @@ impl World {
                 size: if random.bool() { LARGEST } else { 10 },
                 published,
                 due: published,
+                delivered: published,
                 attempt: 1,
                 holder: None,
                 is_done: false,
@@ -136,6 +159,9 @@ impl World {
             running: Vec::new(),
             recovered: 0,
             violation: None,
+            trace: Vec::new(),
+            longest_delay: Duration::MAX,
+            service: None,
         };
         Self(Arc::new(Mutex::new(state)), Arc::default())
     }
@@ -160,7 +186,7 @@ impl World {
         }
     }
 
-    pub(super) async fn handle(self, message: Message<Sqlite>) -> Result<Judged, Aborted> {
+    pub(super) async fn handle(self, message: Message<Postgres>) -> Result<Judged, Aborted> {
         let (number, attempt) = (number_of(&message), message.delivery_count());
         let is_catching_up = self.state().recovered >= PERMITS;
         let _running = Running::start(&self, number, attempt > 1 && !is_catching_up);
@@ -190,21 +216,34 @@ impl World {
             Reason::Done => state.recovered + usize::from(attempt > 1),
             _ => 0,
         };
+        state.record(format!("call {number}, attempt {attempt}: {verdict:?}"));
         let error = verdict.reason().to_string();
         Ok(Judged::with(verdict, error))
     }
 }
 
 /// A payload starts with its message's number.
-fn number_of(received: &Received) -> usize {
+pub(super) fn number_of(received: &Received) -> usize {
     received.payload()[0].into()
 }
 
 impl Letters for World {
-    fn put<'a>(&'a self, _: &'a str, received: &'a Received, _: &'a str) -> BoxFuture<'a, Result<(), idem::Error>> {
-        Box::pin(async {
+    fn put<'a>(
+        &'a self,
+        consumer: &'a str,
+        received: &'a Received,
+        reason: &'a str,
+    ) -> BoxFuture<'a, Result<(), idem::Error>> {
+        Box::pin(async move {
             self.probe().await?;
-            self.state().finish(number_of(received));
+            let number = number_of(received);
+            let mut state = self.state();
+            state.record(format!("dead letter {number} of {consumer}: {reason}"));
+            if state.service.is_some() {
+                state.finish_call(number, consumer);
+            } else {
+                state.finish(number);
+            }
             Ok(())
         })
     }
@@ -243,9 +282,22 @@ impl State {
         format!("at {}, with {:?}", second(Instant::now()), faults.collect::<Vec<_>>())
     }
 
+    pub(super) fn record(&mut self, event: impl Display) {
+        let time = self.start.elapsed().as_millis();
+        self.trace.push(format!("{time} {event}"));
+    }
+
     pub(super) fn require(&mut self, holds: bool, violation: impl FnOnce() -> String) {
         if !holds {
             self.violation.get_or_insert_with(violation);
+        }
+    }
+
+    /// Whether the broker may forget the message.
+    pub(super) fn may_forget(&self, number: usize) -> bool {
+        match &self.service {
+            Some(ledger) => ledger.has_kept(self, number),
+            None => self.messages[number].is_done,
         }
     }
 

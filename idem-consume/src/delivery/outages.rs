@@ -1,0 +1,89 @@
+//! Pauses a handler that has met an outage, while the other handlers go on. Only a consumer with an inbox can do that.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::consumer::control::{Impairment, Status};
+use crate::delivery::admission::LONGEST_PAUSE;
+
+/// The outages of one consumer's handlers.
+pub(crate) struct Outages {
+    status: Arc<Status>,
+    by_handler: Mutex<BTreeMap<&'static str, Outage>>,
+}
+
+/// One handler's outage. It makes the health false until the handler gets through, or nothing waits for it.
+struct Outage {
+    paused_until: Instant,
+    _impairment: Impairment,
+}
+
+impl Outages {
+    pub(crate) fn new(status: Arc<Status>) -> Self {
+        Self {
+            status,
+            by_handler: Mutex::default(),
+        }
+    }
+
+    /// Whether the handler may be called now. After a pause, one call goes first, because calls to a provider that hangs
+    /// would otherwise take all the places of the other handlers.
+    pub(crate) fn admit(&self, handler: &str) -> bool {
+        let now = Instant::now();
+        match self.lock().get_mut(handler) {
+            Some(outage) if outage.paused_until > now => return false,
+            Some(outage) => outage.paused_until = now + LONGEST_PAUSE,
+            None => {}
+        }
+        true
+    }
+
+    /// Whether [`admit`](Self::admit) would refuse a call.
+    pub(crate) fn refuses(&self, handler: &str) -> bool {
+        let outages = self.lock();
+        outages
+            .get(handler)
+            .is_some_and(|outage| outage.paused_until > Instant::now())
+    }
+
+    pub(crate) fn contains(&self, handler: &str) -> bool {
+        self.lock().contains_key(handler)
+    }
+
+    /// Pauses the handler. One message's `Retry-After` must not stop all others for long.
+    pub(crate) fn begin(&self, handler: &'static str, pause: Duration, error: &str) {
+        let paused_until = Instant::now() + pause.min(LONGEST_PAUSE);
+        let error = &error[..error.floor_char_boundary(500)];
+        let begin = || Outage {
+            paused_until,
+            _impairment: self
+                .status
+                .impair(format!("`{handler}` waits for an outage to end: {error}")),
+        };
+        self.lock().entry(handler).or_insert_with(begin).paused_until = paused_until;
+    }
+
+    /// Lets another call try after this time, because the last one has not shown whether the handler's outage is over.
+    pub(crate) fn try_again(&self, handler: &str, pause: Duration) {
+        if let Some(outage) = self.lock().get_mut(handler) {
+            outage.paused_until = outage.paused_until.min(Instant::now() + pause);
+        }
+    }
+
+    pub(crate) fn end(&self, handler: &str) {
+        self.lock().remove(handler);
+    }
+
+    /// Ends each outage whose pause is over and whose handler has no copies, since no call would ever end it.
+    pub(crate) fn end_idle(&self, has_copies: impl Fn(&str) -> bool) {
+        self.lock()
+            .retain(|handler, outage| outage.paused_until > Instant::now() || has_copies(handler));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<&'static str, Outage>> {
+        self.by_handler.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

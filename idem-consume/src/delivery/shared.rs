@@ -1,0 +1,55 @@
+//! What all deliveries of a consumer share.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use idem::delivery::Workers;
+use idem::{Backend, Policy};
+
+use crate::delivery::admission::Gate;
+use crate::delivery::calls::Route;
+use crate::delivery::outages::Outages;
+use crate::delivery::park::Store;
+use crate::delivery::replicas::Replicas;
+use crate::delivery::settlement::Settlement;
+
+pub(crate) struct Shared<DB: Backend> {
+    pub(crate) system: &'static str,
+    pub(crate) workers: Workers<DB>,
+    pub(crate) policy: Policy,
+    pub(crate) route: Route<DB>,
+    pub(crate) gate: Arc<Gate>,
+    pub(crate) settlement: Settlement,
+    pub(crate) long_wait: Duration,
+    /// Empty for a consumer that runs without a service.
+    pub(crate) service: OnceLock<ServiceParts>,
+}
+
+/// What a service adds to a consumer.
+#[derive(Clone)]
+pub(crate) struct ServiceParts {
+    pub(crate) replicas: Arc<dyn Replicas>,
+    pub(crate) store: Arc<dyn Store>,
+    /// Set if the consumer's messages may wait in the inbox.
+    pub(crate) inbox: Option<InboxParts>,
+}
+
+#[derive(Clone)]
+pub(crate) struct InboxParts {
+    pub(crate) outages: Arc<Outages>,
+    pub(crate) overtakes_missing_rows: bool,
+}
+
+impl<DB: Backend> Shared<DB> {
+    pub(crate) fn replicas(&self) -> Option<&dyn Replicas> {
+        Some(&*self.service.get()?.replicas)
+    }
+
+    pub(crate) fn store(&self) -> Option<&dyn Store> {
+        Some(&*self.service.get()?.store)
+    }
+
+    pub(crate) fn inbox(&self) -> Option<&InboxParts> {
+        self.service.get()?.inbox.as_ref()
+    }
+}

@@ -1,0 +1,111 @@
+//! Stores a message for a handler in the database: as a copy in the inbox, or as a dead letter that is marked for replay.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use idem::failures::ID_HEADER;
+use idem::inbox::{NewRow, Queue, lane};
+use idem::{Backend, DeadLetters, Received};
+use sqlx::Pool;
+
+use crate::delivery::park::{Parcel, Purpose, Store};
+use crate::delivery::state::Wait;
+use crate::error::{Error, describe};
+use crate::inbox::waits::{Waits, stored_form};
+use crate::message::origin;
+
+const NOT_FAILED: &str = "the message has not failed; it waits until a process can run its handler";
+
+type Headers = [(String, Vec<u8>)];
+
+/// The store of one consumer.
+pub(crate) struct DatabaseStore<DB: Backend> {
+    pub(crate) pool: Pool<DB>,
+    pub(crate) consumer: String,
+    /// Whether the consumer's messages come from an inbox, so that a copy continues its message's wait.
+    pub(crate) reads_inbox: bool,
+    /// `None` if the consumer's messages do not wait in the inbox.
+    pub(crate) waits: Option<Arc<Waits<DB>>>,
+}
+
+impl<DB: Backend> DatabaseStore<DB> {
+    fn copy(&self, parcel: &Parcel<'_>, headers: &Headers, wait: idem::inbox::Wait) -> NewRow {
+        let shown = [ID_HEADER, origin::TOPIC].map(|name| origin::text(parcel.message, name).unwrap_or_default());
+        let content = (parcel.message.payload(), headers, parcel.sent);
+        let lane = parcel.key.map(|key| lane(&self.consumer, parcel.handler, key));
+        NewRow::copy(parcel.handler, shown, content, lane, wait).has_waited(self.reads_inbox)
+    }
+
+    async fn hand_over(
+        &self,
+        parcel: &Parcel<'_>,
+        has_inbox: bool,
+        offered_to: Option<&str>,
+    ) -> Result<(), idem::Error> {
+        let mut headers = parcel.message.headers().to_vec();
+        if let Some(reading) = offered_to {
+            // A version that reads messages differently has to find the id itself.
+            headers.retain(|(name, _)| name != ID_HEADER);
+            headers.push((origin::OFFERED_TO.to_owned(), reading.into()));
+        }
+        if has_inbox {
+            let wait = stored_form(Wait::for_other_version(Duration::ZERO, 1), None);
+            let copy = self.copy(parcel, &headers, wait);
+            if copy.bytes() <= NewRow::MAX_BYTES {
+                return Queue::new(&self.pool, &self.consumer).put(&[copy]).await;
+            }
+        }
+        let mut letter = Received::new(parcel.message.payload());
+        for (name, value) in headers {
+            letter = letter.header(name, value);
+        }
+        let letter = letter
+            .header(origin::LOOP, self.consumer.as_str())
+            .header(origin::HANDLER, origin::ANY_FUNCTION)
+            .header(origin::HANDED_OVER, "true");
+        let letters = DeadLetters::new(&self.pool);
+        letters.hand_over(parcel.handler, &letter, NOT_FAILED).await
+    }
+
+    fn waits(&self) -> Result<&Waits<DB>, String> {
+        let waits = self.waits.as_deref();
+        waits.ok_or_else(|| "the consumer has no inbox".to_owned())
+    }
+}
+
+impl<DB: Backend> Store for DatabaseStore<DB> {
+    fn put<'a>(&'a self, parcel: Parcel<'a>) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            match parcel.purpose {
+                Purpose::Wait { wait, error } => {
+                    let copy = self.copy(&parcel, parcel.message.headers(), stored_form(wait, error));
+                    self.waits()?.store(copy).await
+                }
+                Purpose::HandOver { has_inbox, offered_to } => {
+                    let stored = self.hand_over(&parcel, has_inbox, offered_to).await;
+                    stored.map_err(|error| describe(&Error::Database(error)))
+                }
+            }
+        })
+    }
+
+    fn handlers_with_copies<'a>(
+        &'a self,
+        key: &'a [u8],
+        handlers: &'a [&'static str],
+    ) -> BoxFuture<'a, Result<Vec<&'static str>, String>> {
+        Box::pin(async move {
+            let lane_of = |handler: &&str| lane(&self.consumer, handler, key);
+            let occupied = self.waits()?.occupied(handlers.iter().map(lane_of).collect()).await?;
+            let has_copy = |handler: &&str| occupied.contains(&lane_of(handler));
+            Ok(handlers.iter().copied().filter(has_copy).collect())
+        })
+    }
+
+    fn leave_to_others(&self, handler: &str) {
+        if let Some(waits) = &self.waits {
+            waits.leave_to_others(handler);
+        }
+    }
+}

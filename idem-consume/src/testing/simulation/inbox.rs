@@ -1,0 +1,312 @@
+//! The simulated inbox: it stores messages for handlers, and is the broker of the loop that delivers the copies.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::BoxFuture;
+use idem::failures::ID_HEADER;
+use tokio::time::{Instant, sleep};
+
+use super::ledger::{BILL, CopyRow, MAIL, STATS, Topic};
+use super::safeguards::Safeguards;
+use super::world::{Fault, PREFETCH, World, number_of};
+use crate::brokers::{Broker, Capabilities, Incoming, Letter, Origin, Session, SessionOptions, Settle};
+use crate::consumer::doctor::RedeliveryInfo;
+use crate::delivery::outages::Outages;
+use crate::delivery::park::{Parcel, Purpose, Store};
+use crate::delivery::replicas::Replicas as _;
+use crate::delivery::state::Wait;
+use crate::error::Error;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// One process's use of the inbox.
+#[derive(Clone)]
+pub(super) struct Inbox {
+    world: World,
+    safeguards: Safeguards,
+    pub(super) outages: Arc<Outages>,
+    left_until: Arc<Mutex<BTreeMap<String, Instant>>>,
+}
+
+impl Inbox {
+    pub(super) fn new(world: &World, outages: Outages, safeguards: Safeguards) -> Self {
+        Self {
+            world: world.clone(),
+            safeguards,
+            outages: Arc::new(outages),
+            left_until: Arc::default(),
+        }
+    }
+
+    /// Stores copies that no route of this version leads anywhere, as an earlier version may have.
+    pub(super) fn add_strays(world: &World) {
+        let mut state = world.state();
+        let ledger = state.ledger();
+        for topic in [Topic::Ignored, Topic::Viewed] {
+            if let Some(number) = ledger.topics.iter().position(|own| *own == topic) {
+                ledger.add_copy(CopyRow {
+                    number,
+                    handler: BILL,
+                    key: None,
+                    headers: vec![(ID_HEADER.to_owned(), number.to_string().into_bytes())],
+                    due: Instant::now(),
+                    attempt: 1,
+                    holder: None,
+                });
+            }
+        }
+    }
+
+    fn left_until(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
+        self.left_until.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// One statement of a delivery. The real inbox gives those a deadline of its own.
+    async fn round_trip(&self) -> Result<(), String> {
+        sleep(Duration::from_millis(20)).await;
+        if self.world.state().has(Fault::DatabaseSilent) {
+            sleep(Duration::from_secs(15)).await;
+            return Err("the database did not respond in time".to_owned());
+        }
+        if self.world.state().has(Fault::DatabaseDown) {
+            return Err("the database is away".to_owned());
+        }
+        Ok(())
+    }
+
+    fn takes_copies_of(&self, handler: &str) -> bool {
+        let is_left = self
+            .left_until()
+            .get(handler)
+            .is_some_and(|until| *until > Instant::now());
+        !is_left && !self.outages.refuses(handler) && !self.world.has_paused(handler)
+    }
+}
+
+impl Store for Inbox {
+    fn put<'a>(&'a self, parcel: Parcel<'a>) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let number = number_of(parcel.message);
+            let Parcel {
+                handler, key, purpose, ..
+            } = &parcel;
+            self.world
+                .state()
+                .record(format!("park {number} for {handler}, key {key:?}: {purpose:?}"));
+            match purpose {
+                Purpose::Wait { .. } if self.world.state().has(Fault::InboxFull) => {
+                    return Err("the inbox is full".to_owned());
+                }
+                // Only the loop's deadline ends this.
+                Purpose::HandOver { .. } if self.world.state().has(Fault::DatabaseSilent) => pending().await,
+                _ => self.round_trip().await?,
+            }
+            let mut state = self.world.state();
+            let own_handler = [BILL, MAIL, STATS].into_iter().find(|own| own == handler);
+            match (purpose, own_handler) {
+                _ if !self.safeguards.stores_messages => {}
+                (Purpose::Wait { wait, .. }, Some(handler)) => state.ledger().add_copy(CopyRow {
+                    number,
+                    handler,
+                    key: if wait.holds_key { key.map(|key| key[0]) } else { None },
+                    headers: parcel.message.headers().to_vec(),
+                    due: Instant::now() + wait.after,
+                    attempt: wait.attempt,
+                    holder: None,
+                }),
+                _ => state.ledger().handed_over.push((number, (*handler).to_owned())),
+            }
+            if state.has(Fault::AnswersLost) {
+                return Err("the connection was lost".to_owned());
+            }
+            Ok(())
+        })
+    }
+
+    fn handlers_with_copies<'a>(
+        &'a self,
+        key: &'a [u8],
+        handlers: &'a [&'static str],
+    ) -> BoxFuture<'a, Result<Vec<&'static str>, String>> {
+        Box::pin(async move {
+            self.round_trip().await?;
+            let mut state = self.world.state();
+            let mut found = handlers.to_vec();
+            found.retain(|handler| {
+                let mut copies = state.ledger().copies.values();
+                self.safeguards.finds_copies && copies.any(|copy| copy.handler == *handler && copy.key == Some(key[0]))
+            });
+            state.record(format!("look up key {key:?} for {handlers:?}: {found:?}"));
+            Ok(found)
+        })
+    }
+
+    fn leave_to_others(&self, handler: &str) {
+        let until = Instant::now() + Duration::from_secs(5);
+        self.left_until().insert(handler.to_owned(), until);
+        self.world
+            .state()
+            .record(format!("leave {handler} to the other version"));
+    }
+}
+
+impl Broker for Inbox {
+    fn connect(&self, options: SessionOptions) -> BoxFuture<'_, Result<Box<dyn Session>, Error>> {
+        Box::pin(async {
+            self.round_trip().await.map_err(Error::cannot("read the inbox"))?;
+            let mut state = self.world.state();
+            state.connections += 1;
+            Ok(Box::new(Subscription {
+                inbox: self.clone(),
+                number: state.connections,
+                opened: Instant::now(),
+                options,
+            }) as Box<dyn Session>)
+        })
+    }
+
+    fn examine(&self) -> BoxFuture<'_, Result<RedeliveryInfo, Error>> {
+        self.world.examine()
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        self.world.capabilities()
+    }
+}
+
+struct Subscription {
+    inbox: Inbox,
+    number: u64,
+    opened: Instant,
+    options: SessionOptions,
+}
+
+impl Subscription {
+    /// Leases a row that is due, and is the first of its lane.
+    fn take(&self) -> Option<Incoming> {
+        let mut handlers = vec![BILL, MAIL, STATS];
+        handlers.retain(|handler| self.inbox.takes_copies_of(handler));
+        let mut state = self.inbox.world.state();
+        let copies = &mut state.ledger().copies;
+        let has_copies = |handler: &str| copies.values().any(|copy| copy.handler == handler);
+        self.inbox.outages.end_idle(has_copies);
+        if copies.values().filter(|copy| copy.holder.is_some()).count() >= PREFETCH {
+            return None;
+        }
+        let (&position, _) = copies.iter().find(|(position, copy)| {
+            let mut earlier = copies.range(..**position).map(|(_, earlier)| earlier);
+            let is_behind = copy.key.is_some() && earlier.any(|row| row.key == copy.key && row.handler == copy.handler);
+            !is_behind && copy.holder.is_none() && copy.due <= Instant::now() && handlers.contains(&copy.handler)
+        })?;
+        let copy = copies.get_mut(&position)?;
+        copy.holder = Some(self.number);
+        let payload = vec![u8::try_from(copy.number).ok()?];
+        let event = format!("deliver copy {position} of {} for {}", copy.number, copy.handler);
+        let incoming = Incoming {
+            reservation: self.options.budget.reserve(&payload, &[]),
+            payload,
+            headers: copy.headers.clone(),
+            producer_id: None,
+            origin: Origin {
+                copy_for: Some(copy.handler.to_owned()),
+                ..Origin::default()
+            },
+            position: None,
+            key: None,
+            attempt: copy.attempt,
+            is_redelivered: false,
+            sent: SystemTime::now(),
+            cancelled: self.options.cancelled.clone(),
+            handle: Box::new(Lease {
+                world: self.inbox.world.clone(),
+                session: self.number,
+                position,
+            }),
+        };
+        state.record(event);
+        Some(incoming)
+    }
+}
+
+impl Session for Subscription {
+    fn next(&mut self) -> BoxFuture<'_, Result<Incoming, Error>> {
+        Box::pin(async {
+            loop {
+                if self.inbox.world.state().has_had(Fault::DatabaseDown, self.opened) {
+                    return Err(Error::cannot("read the inbox")("the database is away"));
+                }
+                if let Some(incoming) = self.take() {
+                    return Ok(incoming);
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        })
+    }
+
+    fn backlog(&self) -> BoxFuture<'static, Result<u64, Error>> {
+        Box::pin(async { Ok(0) })
+    }
+
+    fn close(self: Box<Self>) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        for copy in self.inbox.world.state().ledger().copies.values_mut() {
+            copy.holder.take_if(|holder| *holder == self.number);
+        }
+    }
+}
+
+/// A session's hold on one row. It changes nothing once the session has ended.
+struct Lease {
+    world: World,
+    session: u64,
+    position: u64,
+}
+
+impl Lease {
+    fn take_row(&self) -> Option<CopyRow> {
+        let mut state = self.world.state();
+        let copies = &mut state.ledger().copies;
+        if copies.get(&self.position)?.holder != Some(self.session) {
+            return None;
+        }
+        copies.remove(&self.position)
+    }
+}
+
+impl Settle for Lease {
+    fn acknowledge(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async {
+            let Some(copy) = self.take_row() else { return false };
+            let mut state = self.world.state();
+            state.record(format!("remove copy {}", self.position));
+            let is_finished = state.ledger().is_finished(copy.number, copy.handler);
+            state.require(is_finished, || format!("a copy of message {} is lost", copy.number));
+            true
+        })
+    }
+
+    fn wait_again(&self, wait: Wait, error: Option<&str>) {
+        let Some(mut copy) = self.take_row() else { return };
+        copy.holder = None;
+        copy.due = Instant::now() + wait.after;
+        copy.attempt = wait.attempt;
+        if !wait.holds_key {
+            copy.key = None;
+        }
+        let mut state = self.world.state();
+        state.record(format!("copy {} waits again: {wait:?}, {error:?}", self.position));
+        state.ledger().copies.insert(self.position, copy);
+    }
+
+    fn forward<'a>(&'a self, _: Letter<'a>) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
+}

@@ -1,0 +1,308 @@
+//! What each handler of the simulated service does with each message, and the invariants for loss and order.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use idem::Verdict;
+use idem::failures::{Culprit, Reason};
+use tokio::time::Instant;
+
+use super::world::{Fault, Kind, State};
+use crate::delivery::handler::Judged;
+
+pub(super) const BILL: &str = "bill";
+/// Calls a provider, which has outages of its own.
+pub(super) const MAIL: &str = "mail";
+/// Takes batches, and so has followers.
+pub(super) const STATS: &str = "stats";
+/// Only the other version has this handler.
+pub(super) const AUDIT: &str = "audit";
+
+/// A message's type.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Topic {
+    Paid,
+    Refunded,
+    Viewed,
+    Ignored,
+    /// Only the other version has a route for it.
+    Audited,
+}
+
+impl Topic {
+    pub(super) fn handlers(self) -> &'static [&'static str] {
+        match self {
+            Self::Paid => &[BILL, MAIL],
+            Self::Refunded => &[BILL],
+            Self::Viewed => &[STATS],
+            Self::Ignored | Self::Audited => &[],
+        }
+    }
+
+    pub(super) fn is_audited(self) -> bool {
+        matches!(self, Self::Paid | Self::Audited)
+    }
+}
+
+/// The service's database.
+pub(super) struct Ledger {
+    pub(super) has_inbox: bool,
+    pub(super) overtakes_missing_rows: bool,
+    /// The handler that [`Fault::HandlerPaused`] is about.
+    pub(super) paused: &'static str,
+    pub(super) topics: Vec<Topic>,
+    calls: BTreeMap<(usize, &'static str), Script>,
+    /// The inbox, by the positions of its rows.
+    pub(super) copies: BTreeMap<u64, CopyRow>,
+    last_position: u64,
+    /// What is stored for a replayer or for the other version, neither of which is simulated.
+    pub(super) handed_over: Vec<(usize, String)>,
+    /// The messages that no route leads anywhere, and that are dead letters.
+    unrouted: Vec<usize>,
+}
+
+pub(super) struct CopyRow {
+    pub(super) number: usize,
+    pub(super) handler: &'static str,
+    /// `None` if the copy does not hold its key.
+    pub(super) key: Option<u8>,
+    pub(super) headers: Vec<(String, Vec<u8>)>,
+    pub(super) due: Instant,
+    pub(super) attempt: u32,
+    /// The session that has leased the row.
+    pub(super) holder: Option<u64>,
+}
+
+/// What one handler does with one message.
+struct Script {
+    /// The first calls end like this, the last of these first.
+    failures: Vec<(Verdict, Culprit)>,
+    /// All later calls end like this.
+    end: Verdict,
+    /// Whether the call has failed in a way that lets the later messages of its key go first.
+    may_be_overtaken: bool,
+    /// Whether the message has taken effect for this handler, or is its dead letter.
+    is_finished: bool,
+}
+
+const DONE: Verdict = Verdict::Acknowledge { reason: Reason::Done };
+
+fn again(milliseconds: u64, reason: Reason) -> Verdict {
+    let after = Duration::from_millis(milliseconds);
+    Verdict::Redeliver { after, reason }
+}
+
+impl Script {
+    /// The delays lie on both sides of each threshold that decides where a message waits.
+    fn random(random: &mut fastrand::Rng) -> Self {
+        let mut failures = Vec::new();
+        while random.u8(..100) < 22 {
+            let (verdict, culprit, times) = match random.u8(..12) {
+                0 => (again(0, Reason::Failed), Culprit::Other, 1),
+                1 => (again(400, Reason::Failed), Culprit::Other, 4),
+                2 => (again(3000, Reason::Failed), Culprit::Other, 2),
+                3 => (again(2000, Reason::Failed), Culprit::Database, 2),
+                4 => (again(12_000, Reason::Failed), Culprit::Database, 1),
+                5 => (again(2000, Reason::Failed), Culprit::MissingRow, 2),
+                6 => (again(1000, Reason::Early), Culprit::Other, 3),
+                7 => (again(1000, Reason::InFlight), Culprit::Other, 12),
+                8 => (again(15_000, Reason::InFlight), Culprit::Other, 1),
+                9 => (again(2000, Reason::Undecided), Culprit::Other, 2),
+                10 => (again(1500, Reason::Outage), Culprit::Other, 1),
+                _ if random.u8(..4) == 0 => (again(80_000, Reason::Outage), Culprit::Other, 1),
+                _ => (again(1000, Reason::Outage), Culprit::MissingRow, 1),
+            };
+            failures.extend(std::iter::repeat_n((verdict, culprit), times));
+        }
+        let end = match random.u8(..100) {
+            ..4 => Verdict::DeadLetter {
+                reason: Reason::Permanent,
+            },
+            4..7 => Verdict::Acknowledge {
+                reason: Reason::GivenUp,
+            },
+            _ => DONE,
+        };
+        Self {
+            failures,
+            end,
+            may_be_overtaken: false,
+            is_finished: false,
+        }
+    }
+
+    fn succeeds(&self) -> bool {
+        self.failures.is_empty() && self.end == DONE
+    }
+}
+
+impl Ledger {
+    pub(super) fn add_copy(&mut self, copy: CopyRow) {
+        self.last_position += 1;
+        self.copies.insert(self.last_position, copy);
+    }
+
+    pub(super) fn is_finished(&self, number: usize, handler: &'static str) -> bool {
+        self.calls.get(&(number, handler)).is_none_or(|call| call.is_finished)
+    }
+
+    /// Whether the next call would succeed.
+    pub(super) fn succeeds(&self, number: usize, handler: &'static str) -> bool {
+        self.is_finished(number, handler) || self.calls[&(number, handler)].succeeds()
+    }
+
+    fn is_handed_over(&self, number: usize, handler: &str) -> bool {
+        self.handed_over.contains(&(number, handler.to_owned()))
+    }
+
+    /// Whether nothing is lost if the broker forgets the message.
+    pub(super) fn has_kept(&self, state: &State, number: usize) -> bool {
+        let topic = self.topics[number];
+        let is_kept_for = |handler: &&'static str| {
+            let mut copies = self.copies.values();
+            let has_copy = copies.any(|copy| copy.number == number && copy.handler == *handler);
+            has_copy || self.is_finished(number, handler) || self.is_handed_over(number, handler)
+        };
+        let has_reached_audit = self.is_handed_over(number, AUDIT);
+        let has_met_other_version = state.faults.iter().any(|(fault, time)| {
+            *fault == Fault::Deploy
+                && time.contains(&state.messages[number].delivered)
+                && time.contains(&Instant::now())
+        });
+        if topic.is_audited() && has_met_other_version && !has_reached_audit {
+            return false;
+        }
+        if topic == Topic::Audited {
+            return has_reached_audit || self.unrouted.contains(&number);
+        }
+        topic.handlers().iter().all(is_kept_for)
+    }
+
+    /// Fails unless every handler has had each of its messages, and the inbox is empty.
+    pub(super) fn check_drained(&self) -> Result<(), String> {
+        for (&(number, handler), call) in &self.calls {
+            if !call.is_finished && !self.is_handed_over(number, handler) {
+                return Err(format!("message {number} has not reached `{handler}`"));
+            }
+        }
+        match self.copies.values().next() {
+            Some(copy) => Err(format!("a copy of message {} is unsettled", copy.number)),
+            None => Ok(()),
+        }
+    }
+}
+
+impl State {
+    /// Makes the consumer part of a service, with the handlers and the faults that only a service has.
+    pub(super) fn add_service(&mut self, seed: u64) {
+        use Fault::{AnswersLost, Deploy, HandlerPaused, InboxFull, MailDown, ReportsFail};
+        use Topic::{Audited, Ignored, Paid, Refunded, Viewed};
+        let mut random = fastrand::Rng::with_seed(!seed);
+        self.faults.truncate(3);
+        for fault in [MailDown, InboxFull, AnswersLost, HandlerPaused, Deploy, ReportsFail] {
+            if random.u8(..3) > 0 {
+                let from = self.start + Duration::from_secs(random.u64(1..500));
+                self.faults
+                    .push((fault, from..from + Duration::from_secs(random.u64(1..240))));
+            }
+        }
+        self.longest_delay = [Duration::MAX, Duration::MAX, Duration::from_secs(5), Duration::ZERO][random.usize(..4)];
+        let mut topics = Vec::new();
+        let mut calls = BTreeMap::new();
+        for (number, message) in self.messages.iter_mut().enumerate() {
+            let topic = [
+                Paid, Paid, Paid, Refunded, Viewed, Viewed, Viewed, Viewed, Ignored, Audited,
+            ][random.usize(..10)];
+            // Views are small and have keys of their own, so that several of one key are in the process together.
+            if topic == Viewed {
+                message.key = 8 + message.key % 2;
+                message.size = 10;
+            }
+            message.kind = Kind::Good;
+            for handler in topic.handlers() {
+                let script = Script::random(&mut random);
+                if !script.succeeds() {
+                    message.kind = Kind::Flaky;
+                }
+                calls.insert((number, *handler), script);
+            }
+            topics.push(topic);
+        }
+        self.service = Some(Ledger {
+            has_inbox: seed % 6 < 4,
+            overtakes_missing_rows: random.bool(),
+            paused: [BILL, MAIL, STATS][random.usize(..3)],
+            topics,
+            calls,
+            copies: BTreeMap::new(),
+            last_position: 0,
+            handed_over: Vec::new(),
+            unrouted: Vec::new(),
+        });
+    }
+
+    #[expect(clippy::expect_used, reason = "only the parts of a service call it")]
+    pub(super) fn ledger(&mut self) -> &mut Ledger {
+        self.service.as_mut().expect("the consumer is part of a service")
+    }
+
+    /// Runs a handler's transaction.
+    pub(super) fn run_call(&mut self, number: usize, handler: &'static str, attempt: u32) -> Judged {
+        let (verdict, culprit) = self.next_verdict(number, handler);
+        self.record(format!("call {handler} for {number}, attempt {attempt}: {verdict:?}"));
+        if matches!(verdict, Verdict::Acknowledge { .. }) {
+            self.finish_call(number, handler);
+        }
+        Judged {
+            verdict,
+            error: format!("{} in {handler}", verdict.reason()),
+            culprit,
+        }
+    }
+
+    fn next_verdict(&mut self, number: usize, handler: &'static str) -> (Verdict, Culprit) {
+        if self.has(Fault::DatabaseDown) {
+            return (again(5000, Reason::Outage), Culprit::Database);
+        }
+        let is_provider_down = handler == MAIL && self.has(Fault::MailDown);
+        let ledger = self.ledger();
+        let Some(call) = ledger
+            .calls
+            .get_mut(&(number, handler))
+            .filter(|call| !call.is_finished)
+        else {
+            return (DONE, Culprit::Other);
+        };
+        if is_provider_down {
+            return (again(5000, Reason::Outage), Culprit::Other);
+        }
+        let (verdict, culprit) = call.failures.pop().unwrap_or((call.end, Culprit::Other));
+        let overtakes_missing_rows = ledger.has_inbox && ledger.overtakes_missing_rows;
+        if verdict.reason() == Reason::Early || (culprit == Culprit::MissingRow && overtakes_missing_rows) {
+            call.may_be_overtaken = true;
+        }
+        (verdict, culprit)
+    }
+
+    /// Commits a handler's claim or its dead letter. A letter of any other consumer is that of an unrouted message.
+    pub(super) fn finish_call(&mut self, number: usize, consumer: &str) {
+        let Some(handler) = [BILL, MAIL, STATS].into_iter().find(|handler| *handler == consumer) else {
+            self.ledger().unrouted.push(number);
+            return;
+        };
+        let Some(ledger) = &mut self.service else { return };
+        let key = self.messages[number].key;
+        let is_ahead = |earlier: &usize| {
+            let call = ledger.calls.get(&(*earlier, handler));
+            self.messages[*earlier].key == key && call.is_some_and(|call| !call.is_finished && !call.may_be_overtaken)
+        };
+        let overtaken = (0..number).find(is_ahead);
+        let Some(call) = ledger.calls.get_mut(&(number, handler)) else {
+            return;
+        };
+        let was_finished = std::mem::replace(&mut call.is_finished, true);
+        self.require(was_finished || !self.is_ordered || overtaken.is_none(), || {
+            format!("message {number} is out of order for `{handler}`: {overtaken:?} is unfinished")
+        });
+    }
+}

@@ -1,0 +1,30 @@
+//! The mechanisms that keep the loop's promises. A test removes each, to show that the simulation would notice.
+
+use std::time::Duration;
+
+use super::world::BUDGET;
+use crate::delivery::LONG_WAIT;
+use crate::delivery::settlement::DEADLINE;
+
+pub(super) const STALL_AFTER: Duration = Duration::from_mins(1);
+
+#[derive(Clone, Copy)]
+pub(super) struct Safeguards {
+    pub(super) deadline: Duration,
+    pub(super) long_wait: Duration,
+    pub(super) budget: usize,
+    pub(super) stall_after: Duration,
+    /// Whether the database keeps what is stored for a handler.
+    pub(super) stores_messages: bool,
+    /// Whether a message learns that the inbox has an earlier copy of its key.
+    pub(super) finds_copies: bool,
+}
+
+pub(super) const SHIPPED: Safeguards = Safeguards {
+    deadline: DEADLINE,
+    long_wait: LONG_WAIT,
+    budget: BUDGET,
+    stall_after: STALL_AFTER,
+    stores_messages: true,
+    finds_copies: true,
+};

@@ -1,0 +1,185 @@
+//! The routes, the handlers and the replicas of the simulated service.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use idem::coalescing::batches::{Batches, Gathered, Joined};
+use idem::retention::Handler as Declared;
+use idem::{Received, Verdict};
+use sqlx::{PgPool, Postgres};
+use tokio::time::sleep;
+
+use super::ledger::{AUDIT, BILL, MAIL, STATS, Topic};
+use super::world::{Fault, World, number_of};
+use crate::delivery::calls::{Route, Target};
+use crate::delivery::handler::{Judged, single};
+use crate::delivery::replicas::{Need, Recipient, Replicas, Turn};
+use crate::message::Message;
+
+static HANDLERS: [Declared; 3] = [
+    Declared::new(BILL, BILL, "id"),
+    Declared::new(MAIL, MAIL, "id"),
+    Declared::new(STATS, STATS, "id"),
+];
+
+/// A member of a batch is a message's number.
+type Queue = Batches<Postgres, usize>;
+
+impl World {
+    pub(super) fn routes(&self, pool: &PgPool) -> Route<Postgres> {
+        let queue = Arc::new(Queue::new(STATS, pool, 1));
+        let target = |declared: &'static Declared| {
+            let world = self.clone();
+            let queue = Arc::clone(&queue);
+            let handler = move |message| world.clone().call(declared.consumer, Arc::clone(&queue), message);
+            Arc::new(Target {
+                handler: single(handler, None),
+                declared: Some(declared),
+                takes_followers: declared.consumer == STATS,
+            })
+        };
+        let targets: Vec<_> = HANDLERS.iter().map(target).collect();
+        let world = self.clone();
+        Box::new(move |message, _| {
+            let topic = world.topic(message);
+            if topic == Topic::Audited {
+                return Err("no route matches".to_owned());
+            }
+            let is_routed = |target: &&Arc<Target<Postgres>>| {
+                target
+                    .consumer()
+                    .is_some_and(|handler| topic.handlers().contains(&handler))
+            };
+            Ok(targets.iter().filter(is_routed).cloned().collect())
+        })
+    }
+
+    fn topic(&self, message: &Received) -> Topic {
+        self.state().ledger().topics[number_of(message)]
+    }
+
+    async fn call(self, handler: &'static str, queue: Arc<Queue>, message: Message<Postgres>) -> Judged {
+        let number = number_of(&message);
+        let is_paused = self.has_paused(handler);
+        self.state()
+            .require(!is_paused, || format!("`{handler}` is called while it is paused"));
+        self.state().record(format!("start {handler} for {number}"));
+        if handler != STATS {
+            self.work().await;
+            return self.state().run_call(number, handler, message.delivery_count());
+        }
+        // The queue is the runtime's own, so followers join and leave it as they do in a real service.
+        let start = |batch| drop(tokio::spawn(self.clone().run_batch(batch)));
+        let mut call = Unanswered(Some((self.clone(), number)));
+        let joined = queue.join((&message, message.workers.pool()), number, start).await;
+        call.0 = None;
+        match joined {
+            Ok(Joined::Done { .. }) => Judged::of(&message, &Ok::<(), idem::Error>(())),
+            Ok(Joined::Alone(place)) => {
+                self.work().await;
+                let judged = self.state().run_call(number, handler, message.delivery_count());
+                if matches!(judged.verdict, Verdict::Acknowledge { .. }) {
+                    place.succeeded();
+                }
+                judged
+            }
+            Err(error) => {
+                self.state()
+                    .require(false, || format!("the loop has kept a withdrawn call for {number}"));
+                Judged::of(&message, &Err::<(), _>(error))
+            }
+        }
+    }
+
+    async fn run_batch(self, batch: Gathered<Postgres, usize>) {
+        self.work().await;
+        let numbers: Vec<usize> = batch.messages().copied().collect();
+        let mut state = self.state();
+        let succeeds = !batch.is_abandoned()
+            && !state.has(Fault::DatabaseDown)
+            && numbers.iter().all(|number| state.ledger().succeeds(*number, STATS));
+        state.record(format!("batch {numbers:?} commits: {succeeds}"));
+        if succeeds {
+            for number in &numbers {
+                state.finish_call(*number, STATS);
+            }
+            batch.committed((0..numbers.len()).collect());
+        } else {
+            // A batch that is reported as failed would change the size of the next ones by the real clock.
+            batch.dissolve();
+        }
+    }
+
+    async fn work(&self) {
+        sleep(Duration::from_millis(100)).await;
+        while self.state().has(Fault::DatabaseSilent) {
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+}
+
+/// Records that the loop has dropped a call that was in the queue.
+struct Unanswered(Option<(World, usize)>);
+
+impl Drop for Unanswered {
+    fn drop(&mut self) {
+        if let Some((world, number)) = &self.0 {
+            world.state().record(format!("withdraw {number}"));
+        }
+    }
+}
+
+impl Replicas for World {
+    /// A pause of the whole consumer reaches the loop through its status instead.
+    fn is_known(&self, _: Need) -> bool {
+        !self.state().has(Fault::ReportsFail)
+    }
+
+    fn until_known(&self, need: Need) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            while !self.is_known(need) {
+                sleep(Duration::from_secs(2)).await;
+            }
+        })
+    }
+
+    fn last_error(&self) -> Option<String> {
+        None
+    }
+
+    fn has_paused(&self, handler: &str) -> bool {
+        let mut state = self.state();
+        state.has(Fault::HandlerPaused) && state.ledger().paused == handler
+    }
+
+    fn recipients(&self, message: &Received) -> Vec<Recipient> {
+        let is_known = self.is_known(Need::Routes);
+        let is_audited = self.topic(message).is_audited();
+        let mut state = self.state();
+        state.require(is_known, || "the process acts on an old report".to_owned());
+        if !is_audited || !state.has(Fault::Deploy) {
+            return Vec::new();
+        }
+        vec![Recipient {
+            handler: AUDIT.to_owned(),
+            offered_to: None,
+            has_inbox: state.ledger().has_inbox,
+        }]
+    }
+
+    fn has_no_route(&self, message: &Received) -> bool {
+        self.topic(message).handlers().is_empty()
+    }
+
+    /// The other version has a second function for `mail`, so only it can deliver those copies.
+    fn turn_of_copy(&self, message: &Received, handler: &str) -> Turn {
+        if self.topic(message) == Topic::Ignored {
+            Turn::Nobodys
+        } else if handler == MAIL && self.state().has(Fault::Deploy) {
+            Turn::Theirs
+        } else {
+            Turn::Ours
+        }
+    }
+}
