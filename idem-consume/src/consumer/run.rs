@@ -23,6 +23,7 @@ use crate::consumer::control::{Impairment, Status};
 use crate::consumer::hazards::{self, Sample};
 use crate::consumer::progress::later;
 use crate::delivery::admission::next_pause;
+use crate::delivery::context::{Delivery, Identity};
 use crate::delivery::deliver;
 use crate::delivery::lanes::Lanes;
 use crate::delivery::shared::Shared;
@@ -279,15 +280,11 @@ impl<DB: Backend> Runner<DB> {
         let (shared, session, failures) = (Arc::clone(&self.shared), session.clone(), failures.clone());
         work.deliveries.spawn(async move {
             let delivery = pin!(async {
-                let identified = identify(&reader, &mut incoming, opening, &shared.settlement.status);
-                deliver(
-                    &shared,
-                    incoming,
-                    identified,
-                    (tracked, &mut key_permit),
-                    failures.clone(),
-                )
-                .await;
+                let identity = identify(&reader, &mut incoming, opening, &shared.settlement.status);
+                let mut delivery =
+                    Delivery::new(&shared, incoming, identity, tracked, &mut key_permit, failures.clone());
+                // An interrupted message is back where it came from, or will be once its session has ended.
+                deliver(&mut delivery).await.ok();
             });
             // A policy's hook can panic. Only a new session gets the message again.
             if AssertUnwindSafe(delivery).catch_unwind().await.is_err() {
@@ -361,12 +358,7 @@ impl<DB: Backend> Runner<DB> {
 }
 
 /// Reads the id, and adds it to the headers, where a dead letter keeps it.
-fn identify(
-    reader: &Reader,
-    message: &mut Incoming,
-    opening: Opening,
-    status: &Status,
-) -> Result<(String, Option<Arc<Opened>>), String> {
+fn identify(reader: &Reader, message: &mut Incoming, opening: Opening, status: &Status) -> Identity {
     if message.origin.copy_for.is_some()
         && let Some(id) = exact_header(&message.headers, ID_HEADER)
     {

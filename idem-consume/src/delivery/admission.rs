@@ -97,9 +97,9 @@ pub(crate) struct Gate {
     pace: Option<(Duration, Mutex<Instant>)>,
 }
 
-/// Whether the loop has called the handler for a message before.
+/// Whether the loop has called a message's handlers before.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Call {
+pub(crate) enum Round {
     First,
     Retry,
 }
@@ -145,13 +145,17 @@ impl Gate {
 
     /// Waits until a delivery may start. The delivery holds no permit of the limit while its queue is closed, since
     /// other consumers may share the limit.
-    pub(crate) async fn enter(&self, call: Call, has_failed: bool) -> Option<Permits<'_>> {
+    pub(crate) async fn enter(&self, round: Round, has_failed: bool) -> Option<Permits<'_>> {
         let share = if has_failed {
             Some(self.failing.acquire().await.ok()?)
         } else {
             None
         };
-        let queue = if call == Call::First { &self.new } else { &self.retries };
+        let queue = if round == Round::First {
+            &self.new
+        } else {
+            &self.retries
+        };
         let front = Arc::clone(&queue.front).acquire_owned().await.ok()?;
         let under_way = match &self.limit.under_way {
             Some(bound) => Arc::clone(bound).acquire_owned().await.ok(),
@@ -167,7 +171,7 @@ impl Gate {
                     front: Some(front),
                     under_way,
                 };
-                let is_catching_up = call == Call::First && self.recovered.load(Relaxed) >= self.limit.size;
+                let is_catching_up = round == Round::First && self.recovered.load(Relaxed) >= self.limit.size;
                 return Some((pass, share.filter(|_| !is_catching_up)));
             };
             drop(permit);
@@ -203,11 +207,11 @@ impl Gate {
     }
 
     /// Closes the gate for a while, because this call has met an outage.
-    pub(crate) fn close_for(&self, pause: Duration, call: Call) {
+    pub(crate) fn close_for(&self, pause: Duration, round: Round) {
         // One message's `Retry-After` must not stop all others for long.
         let until = Some(Instant::now() + pause.min(LONGEST_PAUSE));
         self.retries.set_closed_until(until);
-        if call == Call::First {
+        if round == Round::First {
             self.new.set_closed_until(until);
         }
     }
@@ -240,8 +244,8 @@ mod tests {
     use super::*;
 
     /// How many messages that have failed before can run at once.
-    fn places(gate: &Gate, call: Call) -> usize {
-        let running: Vec<_> = std::iter::from_fn(|| gate.enter(call, true).now_or_never()?).collect();
+    fn places(gate: &Gate, round: Round) -> usize {
+        let running: Vec<_> = std::iter::from_fn(|| gate.enter(round, true).now_or_never()?).collect();
         running.len()
     }
 
@@ -250,11 +254,11 @@ mod tests {
         let gate = Gate::new(Limit::new(4), None);
         for _ in 0..4 {
             gate.called(false, true);
-            assert_eq!(places(&gate, Call::First), 2);
+            assert_eq!(places(&gate, Round::First), 2);
             gate.called(true, true);
         }
-        assert_eq!([Call::First, Call::Retry].map(|call| places(&gate, call)), [4, 2]);
+        assert_eq!([Round::First, Round::Retry].map(|round| places(&gate, round)), [4, 2]);
         gate.called(false, false);
-        assert_eq!(places(&gate, Call::First), 2);
+        assert_eq!(places(&gate, Round::First), 2);
     }
 }

@@ -8,113 +8,100 @@ use idem::coalescing::{Link, Stage};
 use idem::error::Marked;
 use idem::failures::Reason;
 use idem::{Backend, Received, Verdict};
-use tokio::sync::SemaphorePermit;
 
 use crate::consumer::progress::Phase;
-use crate::delivery::admission::Call;
-use crate::delivery::calls::{HandlerCall, Target, combine, queue_of};
+use crate::delivery::admission::Round;
+use crate::delivery::context::{DEAD_LETTER, Delivery, Interruption, Slot};
 use crate::delivery::handler::{Aborted, Handler, Judged};
 use crate::delivery::place::Place;
-use crate::delivery::{DEAD_LETTER, Delivery};
+use crate::delivery::routing::Target;
+use crate::delivery::state::{Blocker, CallState};
 use crate::error::describe;
-use crate::message::Message;
-use crate::message::origin;
+use crate::message::{Message, origin};
 
-/// Each failure of a key withdraws all of its followers. After this many, a message waits for its turn, so that a key whose
-/// messages all fail does not cost a number of calls that grows with their square.
-const MOST_WITHDRAWALS: usize = 3;
-
-/// A call's place in the limit, and its part of the share for failing messages.
-type Held<'a> = (Arc<Place>, Option<SemaphorePermit<'a>>);
-
-impl<'a, DB: Backend> Delivery<'a, DB> {
-    /// Calls the handler before the message's predecessor is settled, if the two can share a transaction. Returns `None` if
-    /// the message has to be called in its turn.
-    pub(super) async fn follow(&mut self, id: &Arc<str>, calls: &mut [HandlerCall<DB>]) -> Option<Judged> {
-        let (handler, settled) = (queue_of(calls)?, self.key_permit.as_ref()?.settled_predecessor()?);
-        // For the health, a follower is behind its predecessor for as long as that is unsettled.
-        let reporter = self.tracked.reporter();
-        let leading = settled
-            .map(|()| reporter(Phase::Running))
-            .then(|()| std::future::pending());
-        tokio::select! {
-            biased;
-            judged = self.call_behind(handler, id, calls) => judged,
-            never = leading => never,
-        }
+impl<DB: Backend> Delivery<'_, DB> {
+    /// Makes one round of calls, in the message's turn.
+    pub(super) async fn call(&mut self) -> Result<(), Interruption> {
+        self.block_by_order().await;
+        self.call_when_admitted(None).await
     }
 
-    async fn call_behind(&mut self, handler: usize, id: &Arc<str>, calls: &mut [HandlerCall<DB>]) -> Option<Judged> {
-        for _ in 0..MOST_WITHDRAWALS {
-            let before = self.key_permit.as_mut()?.until_queued(handler).await?;
-            // The call that finds out whether an outage is over must not be one that is withdrawn.
-            if self.has_outage(calls) {
-                return None;
-            }
-            if let Some((judged, _)) = self.call_when_admitted(id, calls, Call::First, Some(before)).await {
-                return Some(judged);
-            }
-        }
-        None
-    }
-
-    /// Waits for a place, and calls the handlers. Returns their verdict, and what the call holds of the limit, unless the call
-    /// is withdrawn or cancelled. After a cancellation, a handler that is at work may finish, but not one that waits for its turn.
-    pub(super) async fn call_when_admitted(
-        &mut self,
-        id: &Arc<str>,
-        calls: &mut [HandlerCall<DB>],
-        call: Call,
-        before: Option<Arc<Link>>,
-    ) -> Option<(Judged, Held<'a>)> {
-        let (gate, is_follower) = (&*self.shared.gate, before.is_some());
-        let has_failed = self.count.attempt > 1 || self.is_copy;
-        let (pass, share) = self.unless_cancelled(gate.enter(call, has_failed)).await??;
+    /// Waits for a place in the limit, and calls the handlers. A follower comes with the link to its predecessor. After a
+    /// cancellation, a handler that is at work may finish, but not one that waits in its queue.
+    pub(super) async fn call_when_admitted(&mut self, before: Option<Arc<Link>>) -> Result<(), Interruption> {
+        let gate = &*self.shared.gate;
+        let is_follower = before.is_some();
+        let has_failed = self.count.attempt > 1 || self.copy_for.is_some();
+        let permits = self.unless_cancelled(gate.enter(self.round, has_failed)).await?;
+        let (pass, share) = permits.ok_or(Interruption::Cancelled)?;
         self.until_unpaused().await?;
         if !is_follower {
             self.tracked.enter(Phase::Running);
         }
-        let order = self.key_permit.as_ref().zip(queue_of(calls)).map(|(permit, handler)| {
+        let order = self.key_permit.as_ref().zip(self.queue()).map(|(permit, queue)| {
             // A retry may well fail again, and would take its followers with it.
-            let invitation = (call == Call::First).then(|| permit.invitation(handler));
+            let invitation = match self.round {
+                Round::First => Some(permit.invitation(queue)),
+                Round::Retry => None,
+            };
             (permit.position(before), invitation)
         });
-        let (place, cancelled) = (Place::new(&gate.limit, pass, order), self.cancelled.clone());
-        let judged = tokio::select! {
+        let place = Place::new(&gate.limit, pass, order);
+        let cancelled = self.cancelled.clone();
+        tokio::select! {
             biased;
-            judged = self.call_all(id, calls, &place) => judged,
-            () = cancelled.cancelled().then(|()| place.until(Stage::Queued)) => return None,
-            () = place.until(Stage::Withdrawn), if is_follower => return None,
+            () = self.call_due(&place) => {}
+            () = cancelled.cancelled().then(|()| place.until(Stage::Queued)) => return Err(Interruption::Cancelled),
+            () = place.until(Stage::Withdrawn), if is_follower => return Err(Interruption::Withdrawn),
+        }
+        let is_fine = |state| {
+            matches!(
+                state,
+                CallState::Done | CallState::Parked | CallState::Blocked(Blocker::Paused)
+            )
         };
-        gate.called(has_failed, judged.verdict.reason() == Reason::Done);
-        Some((judged, (place, share)))
+        gate.called(has_failed, self.calls.iter().all(|call| is_fine(call.state())));
+        self.was_admitted = true;
+        self.slot = Some(Slot {
+            _place: place,
+            _share: share,
+        });
+        Ok(())
     }
 
     /// Calls each handler that is due, whatever has become of the others.
-    async fn call_all(&mut self, id: &Arc<str>, calls: &mut [HandlerCall<DB>], place: &Arc<Place>) -> Judged {
-        for call in &mut *calls {
-            if call.is_due() {
-                if self.is_paused_by_operator(call) || self.is_paused(call) {
-                    continue;
-                }
-                let message = Message {
-                    id: Arc::clone(id),
-                    received: self.received_by(&call.target),
-                    workers: self.shared.workers.clone(),
-                    opened: self.opened.clone(),
-                };
-                let judged = self.call(&call.target.handler, &message, place).await;
-                self.note_call(&call.target, &judged, &message);
-                self.note_outage(call, &judged);
-                call.ended(judged, message.received);
+    async fn call_due(&mut self, place: &Arc<Place>) {
+        for index in 0..self.calls.len() {
+            self.calls[index].count_down();
+            if self.calls[index].state() == CallState::Due {
+                self.block_by_handler(index);
+            }
+            if self.calls[index].state() == CallState::Due {
+                self.call_one(index, place).await;
             }
         }
-        combine(calls)
+    }
+
+    async fn call_one(&mut self, index: usize, place: &Arc<Place>) {
+        let target = Arc::clone(&self.calls[index].target);
+        let message = Message {
+            id: Arc::clone(&self.id),
+            received: self.received_by(&target),
+            workers: self.shared.workers.clone(),
+            opened: self.opened.clone(),
+        };
+        let judged = self.judge(&target.handler, &message, place).await;
+        self.note_call(&target, &judged, &message);
+        let call = &mut self.calls[index];
+        call.end(judged, message.received);
+        if let (Some(inbox), Some(handler)) = (self.shared.inbox(), target.consumer()) {
+            inbox.outages.note_call(handler, call.state(), call.error());
+        }
     }
 
     /// Counts a call, and logs it if it has failed. A wait for another delivery, or for an earlier version, is no failure.
     fn note_call(&self, target: &Target<DB>, judged: &Judged, message: &Message<DB>) {
-        let meters = &self.shared.settlement.status.meters;
+        let meters = &self.status().meters;
         let next = match (judged.verdict, judged.verdict.reason()) {
             (_, Reason::Done) => {
                 meters.succeeded.fetch_add(1, Relaxed);
@@ -139,11 +126,11 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
             return self.received.clone();
         };
         self.received_anew()
-            .header(origin::LOOP, self.shared.settlement.status.consumer.as_str())
+            .header(origin::LOOP, self.status().consumer.as_str())
             .header(origin::HANDLER, declared.name)
     }
 
-    async fn call(&mut self, handler: &Handler<DB>, message: &Message<DB>, place: &Arc<Place>) -> Judged {
+    async fn judge(&mut self, handler: &Handler<DB>, message: &Message<DB>, place: &Arc<Place>) -> Judged {
         match self.call_handler(handler, message, place).await {
             Ok(judged) => judged,
             // A handler with `attempts` also finds a panic to be a crash when it is called again.
@@ -154,17 +141,17 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
             Err(Aborted::TimedOut(time)) => {
                 let error = format!("the handler was cancelled after its timeout of {time:?}");
                 // The future is boxed. Otherwise every message's task would have its size.
-                Box::pin(self.cancelled(handler, message, place, error)).await
+                Box::pin(self.judge_cancelled(handler, message, place, error)).await
             }
             Err(Aborted::Abandoned(why)) => match why.excuse() {
                 Some(error) => Judged::of(message, &Err::<(), _>(error)),
-                None => Box::pin(self.cancelled(handler, message, place, why.to_string())).await,
+                None => Box::pin(self.judge_cancelled(handler, message, place, why.to_string())).await,
             },
         }
     }
 
     /// A call that the loop has cancelled is a failed attempt, unless the database is to blame.
-    async fn cancelled(
+    async fn judge_cancelled(
         &self,
         handler: &Handler<DB>,
         message: &Message<DB>,
@@ -190,17 +177,18 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
         message: &Message<DB>,
         place: &Arc<Place>,
     ) -> Result<Judged, Aborted> {
-        message.stop_by(Arc::clone(&self.shared.settlement.status.deadline) as _);
+        message.stop_by(Arc::clone(&self.status().deadline) as _);
         let judged = handler(message.clone(), Arc::clone(place));
         #[cfg(feature = "opentelemetry")]
         let judged = {
-            let consumer = &self.shared.settlement.status.consumer;
+            let consumer = &self.status().consumer;
             let span = crate::delivery::otel::span(self.shared.system, consumer, Some(self.count.attempt), message);
             crate::delivery::otel::run(span, judged, crate::delivery::otel::error_type)
         };
         #[cfg(all(feature = "tracing", not(feature = "opentelemetry")))]
         let judged = {
-            let (consumer, attempt) = (&self.shared.settlement.status.consumer, self.count.attempt);
+            let consumer = &self.status().consumer;
+            let attempt = self.count.attempt;
             let redelivered = message.is_redelivered();
             let span = tracing::info_span!(target: "idem", "consume", consumer, attempt, redelivered);
             tracing::Instrument::instrument(judged, span)

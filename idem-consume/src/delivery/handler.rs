@@ -52,14 +52,6 @@ impl Judged {
         }
     }
 
-    pub(crate) fn with(verdict: Verdict, error: impl Into<String>) -> Self {
-        Self {
-            verdict,
-            error: error.into(),
-            culprit: Culprit::Other,
-        }
-    }
-
     pub(crate) fn failed(received: &Received, error: Marked) -> Self {
         Self::of(received, &Err::<(), _>(error))
     }

@@ -8,6 +8,8 @@ use tokio::time::Instant;
 
 use crate::consumer::control::{Impairment, Status};
 use crate::delivery::admission::LONGEST_PAUSE;
+use crate::delivery::decide::RECHECK;
+use crate::delivery::state::{CallState, Culprit, FailureKind};
 
 /// The outages of one consumer's handlers.
 pub(crate) struct Outages {
@@ -53,8 +55,21 @@ impl Outages {
         self.lock().contains_key(handler)
     }
 
+    /// Learns from the state that a call of the handler has ended in.
+    pub(crate) fn note_call(&self, handler: &'static str, state: CallState, error: &str) {
+        let CallState::Failed(failure) = state else {
+            return self.end(handler);
+        };
+        match (failure.kind, failure.culprit) {
+            // The circuit breaker takes many missing rows for an outage. A pause would hold up the messages that write them.
+            (_, Culprit::MissingRow) | (FailureKind::Error | FailureKind::Early, _) => self.end(handler),
+            (FailureKind::Outage, Culprit::Other) => self.begin(handler, failure.after, error),
+            (FailureKind::Outage | FailureKind::Undecided | FailureKind::InFlight, _) => self.try_again(handler),
+        }
+    }
+
     /// Pauses the handler. One message's `Retry-After` must not stop all others for long.
-    pub(crate) fn begin(&self, handler: &'static str, pause: Duration, error: &str) {
+    fn begin(&self, handler: &'static str, pause: Duration, error: &str) {
         let paused_until = Instant::now() + pause.min(LONGEST_PAUSE);
         let error = &error[..error.floor_char_boundary(500)];
         let begin = || Outage {
@@ -66,14 +81,14 @@ impl Outages {
         self.lock().entry(handler).or_insert_with(begin).paused_until = paused_until;
     }
 
-    /// Lets another call try after this time, because the last one has not shown whether the handler's outage is over.
-    pub(crate) fn try_again(&self, handler: &str, pause: Duration) {
+    /// Lets another call try soon, because the last one has not shown whether the handler's outage is over.
+    fn try_again(&self, handler: &str) {
         if let Some(outage) = self.lock().get_mut(handler) {
-            outage.paused_until = outage.paused_until.min(Instant::now() + pause);
+            outage.paused_until = outage.paused_until.min(Instant::now() + RECHECK);
         }
     }
 
-    pub(crate) fn end(&self, handler: &str) {
+    fn end(&self, handler: &str) {
         self.lock().remove(handler);
     }
 

@@ -1,54 +1,124 @@
-//! Stores a message for one handler, so that the message itself can be acknowledged.
+//! Stores a message for the handlers that do not get it now, so that the message itself can be acknowledged.
 
-use std::time::SystemTime;
+use idem::Backend;
+use tokio::time::{sleep, timeout};
 
-use futures_util::future::BoxFuture;
-use idem::Received;
+use crate::consumer::progress::Phase;
+use crate::delivery::admission::next_pause;
+use crate::delivery::context::{Delivery, Interruption};
+use crate::delivery::replicas::{Need, Recipient};
+use crate::delivery::state::{Blocker, CallState, Wait};
+use crate::delivery::store::{Parcel, Purpose, Store};
+use crate::error::{Error, describe};
 
-use crate::delivery::state::Wait;
-
-/// Where a service keeps messages for their handlers: as copies in the inbox, or as dead letters that are marked for replay.
-pub(crate) trait Store: Send + Sync {
-    /// Stores the message for its handler. After an error, it may or may not have been stored.
-    fn put<'a>(&'a self, parcel: Parcel<'a>) -> BoxFuture<'a, Result<(), String>>;
-
-    /// Those of the handlers for which the inbox has a copy with this key.
-    fn handlers_with_copies<'a>(
-        &'a self,
-        key: &'a [u8],
-        handlers: &'a [&'static str],
-    ) -> BoxFuture<'a, Result<Vec<&'static str>, String>>;
-
-    /// Takes none of the handler's copies for a while. Otherwise this process could keep taking one from the version that
-    /// has to deliver it.
-    fn leave_to_others(&self, handler: &str);
+/// Why one try to store something has not succeeded.
+pub(super) enum NotStored {
+    Failed(String),
+    Interrupted(Interruption),
 }
 
-/// A message on its way into the [`Store`].
-pub(crate) struct Parcel<'a> {
-    /// The handler's `consumer`.
-    pub(crate) handler: &'a str,
-    pub(crate) message: &'a Received,
-    pub(crate) sent: SystemTime,
-    /// The key that orders the message.
-    pub(crate) key: Option<&'a [u8]>,
-    pub(crate) purpose: Purpose<'a>,
+impl From<Interruption> for NotStored {
+    fn from(interruption: Interruption) -> Self {
+        Self::Interrupted(interruption)
+    }
 }
 
-/// Why a message is stored.
-#[derive(Debug)]
-pub(crate) enum Purpose<'a> {
-    /// This consumer calls the handler later. The message becomes a copy, unless it is too large or the inbox is full.
-    Wait {
-        wait: Wait,
-        /// The handler's last error, unless it was not called.
-        error: Option<&'a str>,
-    },
-    /// Another version has the handler, or it is paused. The message becomes a copy if the handler has an inbox and the
-    /// message fits into it, and otherwise a marked dead letter.
-    HandOver {
-        has_inbox: bool,
-        /// The other version's way of reading types, if only that version can tell whether the message is for the handler.
-        offered_to: Option<&'a str>,
-    },
+impl From<Error> for NotStored {
+    fn from(error: Error) -> Self {
+        Self::Failed(describe(&error))
+    }
+}
+
+impl<DB: Backend> Delivery<'_, DB> {
+    /// Tries once to store each copy. A call whose copy is refused keeps its state: it may well succeed before the inbox
+    /// has room again.
+    pub(super) async fn park(&mut self, copies: Vec<(usize, Wait)>) {
+        self.has_tried_inbox = true;
+        for (index, wait) in copies {
+            let call = &self.calls[index];
+            let (Some(store), Some(handler)) = (self.shared.store(), call.target.consumer()) else {
+                continue;
+            };
+            let parcel = Parcel {
+                handler,
+                message: &self.received,
+                sent: self.count.sent,
+                // A message that has left its lane does not return to it.
+                key: self.key_permit.as_ref().map(|permit| &permit.key[..]),
+                purpose: Purpose::Wait {
+                    wait,
+                    error: call.failure(),
+                },
+            };
+            match store.put(parcel).await {
+                Ok(()) => self.calls[index].park(),
+                Err(error) => self.inbox_error = Some(error),
+            }
+        }
+    }
+
+    /// Stores the message for each handler that only another version has, and for each that is still paused. This has to
+    /// come before any acknowledgement. Returns whether the message is only for other versions, and so needs no dead letter.
+    pub(super) async fn hand_over(&self) -> Result<bool, Interruption> {
+        // A copy is for one handler, and its message has been handed over before.
+        let (Some(service), None) = (self.shared.service.get(), &self.copy_for) else {
+            return Ok(false);
+        };
+        self.tracked.enter(Phase::Settling);
+        self.until_known(Need::Routes).await;
+        let mut recipients = service.replicas.recipients(&self.received);
+        let is_theirs = recipients.iter().any(|recipient| recipient.offered_to.is_none());
+        for call in &self.calls {
+            if let (CallState::Blocked(Blocker::Paused), Some(handler)) = (call.state(), call.target.consumer()) {
+                recipients.push(Recipient {
+                    handler: handler.to_owned(),
+                    offered_to: None,
+                    has_inbox: false,
+                });
+            }
+        }
+        for recipient in &recipients {
+            // The future is boxed. Otherwise every message's task would have its size.
+            Box::pin(self.until_stored(|_| self.hand_over_once(&*service.store, recipient))).await?;
+        }
+        Ok(is_theirs && service.replicas.has_no_route(&self.received))
+    }
+
+    async fn hand_over_once(&self, store: &dyn Store, recipient: &Recipient) -> Result<(), NotStored> {
+        // Messages for other versions must not take more connections than this version's would.
+        let _permit = self.unless_cancelled(self.shared.gate.limit.enter()).await?;
+        let parcel = Parcel {
+            handler: &recipient.handler,
+            message: &self.received,
+            sent: self.count.sent,
+            key: self.key.as_deref(),
+            purpose: Purpose::HandOver {
+                has_inbox: recipient.has_inbox,
+                offered_to: recipient.offered_to.as_deref(),
+            },
+        };
+        let stored = timeout(self.shared.settlement.deadline, store.put(parcel)).await;
+        let stored = stored.map_err(Error::cannot("store a message for another replica"))?;
+        stored.map_err(NotStored::Failed)
+    }
+
+    /// Holds the message in the process until `store` succeeds. It is told whether it has failed before. After the first
+    /// failure, the health is false.
+    pub(super) async fn until_stored<F>(&self, store: impl Fn(bool) -> F) -> Result<(), Interruption>
+    where
+        F: Future<Output = Result<(), NotStored>>,
+    {
+        let mut pauses = 0;
+        let mut hold = None;
+        loop {
+            let error = match store(hold.is_some()).await {
+                Ok(()) => return Ok(()),
+                Err(NotStored::Interrupted(interruption)) => return Err(interruption),
+                Err(NotStored::Failed(error)) => error,
+            };
+            hold.get_or_insert_with(|| self.status().hold(&error));
+            self.status().report_text(error);
+            self.unless_cancelled(sleep(next_pause(&mut pauses))).await?;
+        }
+    }
 }

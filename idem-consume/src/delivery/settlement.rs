@@ -1,4 +1,4 @@
-//! The last steps of a delivery: what it tells the table of dead letters and the broker, each with a deadline.
+//! The requests that a delivery makes to the table of dead letters and to the broker, each with a deadline.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,6 @@ use tokio::time::timeout;
 
 use crate::brokers::{Letter, Settle};
 use crate::consumer::control::Status;
-use crate::delivery::calls::Unstored;
 use crate::error::Error;
 
 /// How long a server may take to answer. The brokers' own deadlines are shorter, and give better errors.
@@ -29,6 +28,14 @@ pub(crate) struct Upstream {
     pub(crate) handle: Box<dyn Settle>,
     /// An error sent here ends the session, so that the broker delivers its messages again.
     pub(crate) failures: mpsc::UnboundedSender<Error>,
+}
+
+/// A dead letter that the loop has to store, because no handler has.
+pub(crate) struct Unstored {
+    /// `None` for the loop's own name.
+    pub(crate) consumer: Option<String>,
+    pub(crate) received: Received,
+    pub(crate) reason: String,
 }
 
 impl Settlement {
@@ -53,7 +60,8 @@ impl Settlement {
     pub(crate) async fn postpone(
         &self,
         upstream: &Upstream,
-        (received, attempt): (&Received, u32),
+        received: &Received,
+        attempt: u32,
         least: Duration,
         mut wanted: Duration,
     ) -> Option<Duration> {

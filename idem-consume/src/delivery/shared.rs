@@ -7,11 +7,11 @@ use idem::delivery::Workers;
 use idem::{Backend, Policy};
 
 use crate::delivery::admission::Gate;
-use crate::delivery::calls::Route;
 use crate::delivery::outages::Outages;
-use crate::delivery::park::Store;
 use crate::delivery::replicas::Replicas;
+use crate::delivery::routing::Route;
 use crate::delivery::settlement::Settlement;
+use crate::delivery::store::Store;
 
 pub(crate) struct Shared<DB: Backend> {
     pub(crate) system: &'static str,

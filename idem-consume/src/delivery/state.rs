@@ -1,6 +1,81 @@
-//! Why a handler's copy waits in the inbox.
+//! The state of one handler's call for one message, and how its copy waits in the inbox.
 
 use std::time::Duration;
+
+/// Where one handler stands with one message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CallState {
+    /// The handler is called next, unless something blocks it.
+    Due,
+    /// The handler was not called. It is due again once the message has waited.
+    Blocked(Blocker),
+    /// The handler has failed, and is due again after the failure's delay.
+    Failed(Failure),
+    /// The inbox has a copy for the handler, so the call goes on from there.
+    Parked,
+    /// The message has taken effect, now or earlier.
+    Done,
+    /// The handler will never succeed.
+    Dead {
+        /// Whether the handler has stored its dead letter itself, as one with `attempts` does.
+        is_stored: bool,
+    },
+}
+
+/// What keeps a handler from being called.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Blocker {
+    /// An earlier message of the key waits in the inbox.
+    EarlierCopy,
+    /// The inbox cannot be asked whether one does.
+    LookupFailed,
+    /// Another message has met an outage in this handler. Only a consumer with an inbox blocks calls for that.
+    Outage,
+    /// An operator has paused the handler.
+    Paused,
+}
+
+/// How a call has failed, if it is tried again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Failure {
+    pub(crate) kind: FailureKind,
+    pub(crate) culprit: Culprit,
+    /// What is left of the delay that the policy has chosen.
+    pub(crate) after: Duration,
+}
+
+/// Only [`Error`](Self::Error) uses up an attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FailureKind {
+    /// A transient error, a panic or a timeout.
+    Error,
+    /// The database or a provider is unavailable, so other messages would fail too.
+    Outage,
+    /// Only other messages can show whether this is an outage.
+    Undecided,
+    /// Another delivery has the message, or the outcome of an external call is still unknown.
+    InFlight,
+    /// An earlier version of a `gapless` handler's aggregate is still to come.
+    Early,
+}
+
+/// What a failure is due to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Culprit {
+    /// The database, which all handlers share, has a passing fault.
+    Database,
+    /// A query has found no row, which another message may write.
+    MissingRow,
+    /// Something else, such as a provider.
+    Other,
+}
+
+impl CallState {
+    /// Whether this delivery has nothing more to call the handler for.
+    pub(crate) fn has_ended(self) -> bool {
+        matches!(self, Self::Parked | Self::Done | Self::Dead { .. })
+    }
+}
 
 /// How a handler's copy of a message waits in the inbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,8 +9,8 @@ use idem::inbox::{NewRow, Queue, lane};
 use idem::{Backend, DeadLetters, Received};
 use sqlx::Pool;
 
-use crate::delivery::park::{Parcel, Purpose, Store};
 use crate::delivery::state::Wait;
+use crate::delivery::store::{Parcel, Purpose, Store};
 use crate::error::{Error, describe};
 use crate::inbox::waits::{Waits, stored_form};
 use crate::message::origin;

@@ -11,7 +11,7 @@ use crate::brokers::INBOX;
 use crate::brokers::budget::Budget;
 use crate::consumer::control::{Control, Status};
 use crate::consumer::run::Runner;
-use crate::delivery::calls::Route;
+use crate::delivery::routing::Route;
 use crate::delivery::settlement::Settlement;
 use crate::delivery::shared::{InboxParts, ServiceParts, Shared};
 use crate::inbox::session::Source;

@@ -1,7 +1,8 @@
 //! Runs the shipped loop against a broker and a database in memory, in paused time, with seeded faults.
 //!
 //! Each seed runs a plain consumer, and then a service with several handlers, batches, replicas and mostly an inbox.
-//! `IDEM_SEEDS` sets the number of seeds. With `IDEM_TRACES`, all that each run does is written to a file in that folder.
+//! `IDEM_SEEDS` sets the number of seeds, and `IDEM_SEED` picks one. With `IDEM_TRACES`, all that each run does is written
+//! to a file in that folder.
 
 mod broker;
 mod inbox;
@@ -26,8 +27,8 @@ use crate::brokers::budget::Budget;
 use crate::consumer::control::Status;
 use crate::consumer::run::Runner;
 use crate::delivery::admission::{Gate, Limit};
-use crate::delivery::calls::always;
 use crate::delivery::outages::Outages;
+use crate::delivery::routing::always;
 use crate::delivery::settlement::Settlement;
 use crate::delivery::shared::{InboxParts, ServiceParts, Shared};
 use crate::message::id::{Id, Order};
@@ -167,8 +168,11 @@ fn assert_violates(program: Program, safeguards: Safeguards, expected: &str) {
 }
 
 fn seeds() -> std::ops::Range<u64> {
-    let count = std::env::var("IDEM_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
-    0..count.unwrap_or(40)
+    let number = |variable| std::env::var(variable).ok()?.parse().ok();
+    match number("IDEM_SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..number("IDEM_SEEDS").unwrap_or(40),
+    }
 }
 
 struct Run {

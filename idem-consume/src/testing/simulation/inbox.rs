@@ -15,9 +15,9 @@ use super::world::{Fault, PREFETCH, World, number_of};
 use crate::brokers::{Broker, Capabilities, Incoming, Letter, Origin, Session, SessionOptions, Settle};
 use crate::consumer::doctor::RedeliveryInfo;
 use crate::delivery::outages::Outages;
-use crate::delivery::park::{Parcel, Purpose, Store};
 use crate::delivery::replicas::Replicas as _;
 use crate::delivery::state::Wait;
+use crate::delivery::store::{Parcel, Purpose, Store};
 use crate::error::Error;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

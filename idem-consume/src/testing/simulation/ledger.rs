@@ -81,6 +81,7 @@ struct Script {
     end: Verdict,
     /// Whether the call has failed in a way that lets the later messages of its key go first.
     may_be_overtaken: bool,
+    has_failed_for_good: bool,
     /// Whether the message has taken effect for this handler, or is its dead letter.
     is_finished: bool,
 }
@@ -127,6 +128,7 @@ impl Script {
             failures,
             end,
             may_be_overtaken: false,
+            has_failed_for_good: false,
             is_finished: false,
         }
     }
@@ -149,6 +151,16 @@ impl Ledger {
     /// Whether the next call would succeed.
     pub(super) fn succeeds(&self, number: usize, handler: &'static str) -> bool {
         self.is_finished(number, handler) || self.calls[&(number, handler)].succeeds()
+    }
+
+    /// Whether the later messages of this one's key must not reach the handler yet.
+    fn holds_key(&self, number: usize, handler: &'static str) -> bool {
+        let call_of = |handler| self.calls.get(&(number, handler));
+        let Some(call) = call_of(handler) else { return false };
+        // A dead letter is stored once all calls have ended, which is later if another handler has let the key go.
+        let mut siblings = self.topics[number].handlers().iter().filter_map(|other| call_of(other));
+        let is_letter_late = call.has_failed_for_good && siblings.any(|other| other.may_be_overtaken);
+        !call.is_finished && !call.may_be_overtaken && !is_letter_late
     }
 
     fn is_handed_over(&self, number: usize, handler: &str) -> bool {
@@ -277,6 +289,7 @@ impl State {
             return (again(5000, Reason::Outage), Culprit::Other);
         }
         let (verdict, culprit) = call.failures.pop().unwrap_or((call.end, Culprit::Other));
+        call.has_failed_for_good = matches!(verdict, Verdict::DeadLetter { .. });
         let overtakes_missing_rows = ledger.has_inbox && ledger.overtakes_missing_rows;
         if verdict.reason() == Reason::Early || (culprit == Culprit::MissingRow && overtakes_missing_rows) {
             call.may_be_overtaken = true;
@@ -292,10 +305,7 @@ impl State {
         };
         let Some(ledger) = &mut self.service else { return };
         let key = self.messages[number].key;
-        let is_ahead = |earlier: &usize| {
-            let call = ledger.calls.get(&(*earlier, handler));
-            self.messages[*earlier].key == key && call.is_some_and(|call| !call.is_finished && !call.may_be_overtaken)
-        };
+        let is_ahead = |earlier: &usize| self.messages[*earlier].key == key && ledger.holds_key(*earlier, handler);
         let overtaken = (0..number).find(is_ahead);
         let Some(call) = ledger.calls.get_mut(&(number, handler)) else {
             return;

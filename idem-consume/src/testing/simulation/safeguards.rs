@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::world::BUDGET;
-use crate::delivery::LONG_WAIT;
+use crate::delivery::decide::LONG_WAIT;
 use crate::delivery::settlement::DEADLINE;
 
 pub(super) const STALL_AFTER: Duration = Duration::from_mins(1);

@@ -12,9 +12,9 @@ use tokio::time::sleep;
 
 use super::ledger::{AUDIT, BILL, MAIL, STATS, Topic};
 use super::world::{Fault, World, number_of};
-use crate::delivery::calls::{Route, Target};
 use crate::delivery::handler::{Judged, single};
 use crate::delivery::replicas::{Need, Recipient, Replicas, Turn};
+use crate::delivery::routing::{Route, Target};
 use crate::message::Message;
 
 static HANDLERS: [Declared; 3] = [

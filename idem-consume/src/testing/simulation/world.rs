@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use idem::failures::Reason;
+use idem::failures::{Culprit, Reason};
 use idem::{Received, Verdict};
 use sqlx::Postgres;
 use tokio::sync::Notify;
@@ -218,7 +218,11 @@ impl World {
         };
         state.record(format!("call {number}, attempt {attempt}: {verdict:?}"));
         let error = verdict.reason().to_string();
-        Ok(Judged::with(verdict, error))
+        Ok(Judged {
+            verdict,
+            error,
+            culprit: Culprit::Other,
+        })
     }
 }
 

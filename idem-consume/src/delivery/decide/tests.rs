@@ -1,0 +1,333 @@
+//! A table of where each kind of call waits, and the rules that hold for every combination of states and facts.
+
+use super::*;
+use Blocker::{EarlierCopy, LookupFailed, Paused};
+use CallState::{Blocked, Dead, Done, Due, Parked};
+use Culprit::{Database, MissingRow, Other};
+use FailureKind::{Early, Error, InFlight, Outage, Undecided};
+
+const fn ms(milliseconds: u64) -> Duration {
+    Duration::from_millis(milliseconds)
+}
+
+const fn failed(kind: FailureKind, culprit: Culprit, milliseconds: u64) -> CallState {
+    let after = ms(milliseconds);
+    CallState::Failed(Failure { kind, culprit, after })
+}
+
+/// A consumer with neither an inbox nor an order, after a message's first calls.
+const PLAIN: Facts = Facts {
+    was_admitted: true,
+    inbox: Inbox::None,
+    overtakes_missing_rows: false,
+    order: Order::None,
+    attempt: 1,
+    waited: Duration::ZERO,
+    was_held: false,
+    long_wait: LONG_WAIT,
+};
+const ORDERED: Facts = Facts {
+    order: Order::InLane,
+    ..PLAIN
+};
+const LEFT_LANE: Facts = Facts {
+    order: Order::LeftLane,
+    ..PLAIN
+};
+const HELD: Facts = Facts {
+    was_held: true,
+    ..PLAIN
+};
+const INBOX: Facts = Facts {
+    inbox: Inbox::Available,
+    ..ORDERED
+};
+const OVERTAKING: Facts = Facts {
+    overtakes_missing_rows: true,
+    ..INBOX
+};
+const REFUSED: Facts = Facts {
+    inbox: Inbox::Tried,
+    ..PLAIN
+};
+const COPY: Facts = Facts {
+    inbox: Inbox::IsSource,
+    ..PLAIN
+};
+
+const fn after(milliseconds: u64, facts: Facts) -> Facts {
+    Facts {
+        waited: ms(milliseconds),
+        ..facts
+    }
+}
+
+/// A step in words, with every field that differs from the usual.
+fn describe(step: &Step) -> String {
+    let flag = |is_set, text| if is_set { text } else { "" };
+    let of_delay = |delay: &Delay| {
+        let Delay { call, cause, after, .. } = delay;
+        let flags = [flag(delay.is_held, ", held"), flag(delay.is_expected, ", expected")].concat();
+        format!("#{call} {cause:?} {after:?}{flags}")
+    };
+    let of_copy = |call: &usize, wait: &Wait| {
+        let Wait {
+            reason, after, attempt, ..
+        } = wait;
+        format!(
+            "#{call} {reason:?} {after:?}, attempt {attempt}{}",
+            flag(!wait.holds_key, ", overtaken")
+        )
+    };
+    match step {
+        Step::Call => "call".to_owned(),
+        Step::Park(copies) => {
+            let copies: Vec<_> = copies.iter().map(|(call, wait)| of_copy(call, wait)).collect();
+            format!("inbox: {}", copies.join("; "))
+        }
+        Step::ReturnToInbox {
+            call,
+            wait,
+            is_in_doubt,
+        } => {
+            format!("back: {}{}", of_copy(call, wait), flag(*is_in_doubt, ", in doubt"))
+        }
+        Step::ReturnToBroker { delay, least, best } => format!("broker {least:?}..{best:?}: {}", of_delay(delay)),
+        Step::Sleep(delay) => format!("process: {}", of_delay(delay)),
+        Step::DeadLetter { call } => format!("dead letter #{call}"),
+        Step::Acknowledge => "acknowledge".to_owned(),
+    }
+}
+
+#[track_caller]
+fn assert_steps(rows: &[(&[CallState], Facts, &str)]) {
+    for (calls, facts, expected) in rows {
+        assert_eq!(describe(&next(calls, facts)), *expected, "{calls:?}\n{facts:?}");
+    }
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_message_is_settled_once_no_call_has_to_wait() {
+    assert_steps(&[
+        (&[], Facts { was_admitted: false, ..PLAIN }, "call"),
+        (&[], PLAIN, "acknowledge"),
+        (&[Done, Due], PLAIN, "call"),
+        (&[Done, Parked], INBOX, "acknowledge"),
+        (&[Done, Blocked(Paused)], PLAIN, "acknowledge"),
+        (&[Done, Dead { is_stored: true }], PLAIN, "dead letter #1"),
+        (&[Dead { is_stored: false }, Dead { is_stored: true }], PLAIN, "dead letter #0"),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn without_an_inbox_a_message_waits_at_the_broker_or_in_the_process() {
+    assert_steps(&[
+        (&[failed(Error, Other, 0)], PLAIN, "process: #0 Error 0ns, expected"),
+        (&[failed(Error, Other, 2000)], after(60_000, HELD), "broker 2s..2s: #0 Error 2s, expected"),
+        (&[failed(Error, Other, 2000)], ORDERED, "process: #0 Error 2s, expected"),
+        (&[failed(Error, Other, 2000)], LEFT_LANE, "broker 2s..2s: #0 Error 2s, expected"),
+        (&[failed(Outage, Database, 70_000)], PLAIN, "process: #0 Outage 70s, held"),
+        (&[failed(Outage, Other, 70_001)], PLAIN, "broker 70.001s..70.001s: #0 Outage 70.001s, held"),
+        (&[failed(Outage, Other, 600_000)], ORDERED, "process: #0 Outage 600s, held"),
+        (&[failed(Undecided, Other, 20_000)], after(60_000, PLAIN), "broker 20s..20s: #0 Undecided 20s"),
+        (&[failed(Undecided, Other, 2000)], after(60_000, HELD), "broker 2s..120s: #0 Undecided 2s, held"),
+        (&[failed(Undecided, Other, 2000)], after(600_000, HELD), "broker 2s..300s: #0 Undecided 2s, held"),
+        (&[failed(InFlight, Other, 9999)], after(9999, PLAIN), "process: #0 InFlight 9.999s"),
+        (&[failed(InFlight, Other, 10_000)], PLAIN, "broker 1s..10s: #0 InFlight 10s, expected"),
+        (&[failed(InFlight, Other, 500)], after(10_000, PLAIN), "broker 500ms..20s: #0 InFlight 500ms"),
+        (&[failed(InFlight, Other, 10_000)], ORDERED, "process: #0 InFlight 10s, expected"),
+        (&[failed(Early, Other, 1000)], ORDERED, "broker 1s..1s: #0 Early 1s"),
+        (&[Blocked(Paused)], ORDERED, "process: #0 Pause 1s, held"),
+        (&[Blocked(Paused)], LEFT_LANE, "process: #0 Pause 1s, held"),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn with_an_inbox_a_call_that_has_to_wait_long_is_parked() {
+    assert_steps(&[
+        (&[failed(Error, Other, 400)], after(599, INBOX), "process: #0 Error 400ms, expected"),
+        (&[failed(Error, Other, 400)], after(600, INBOX), "inbox: #0 Failed 400ms, attempt 2"),
+        (&[failed(Error, Other, 2000)], OVERTAKING, "inbox: #0 Failed 2s, attempt 2"),
+        (&[failed(Error, Database, 9999)], after(60_000, INBOX), "process: #0 Error 9.999s, expected"),
+        (&[failed(Error, Database, 10_000)], INBOX, "inbox: #0 Failed 10s, attempt 2"),
+        (&[failed(Error, MissingRow, 400)], INBOX, "process: #0 Error 400ms, expected"),
+        (&[failed(Error, MissingRow, 400)], OVERTAKING, "inbox: #0 Failed 400ms, attempt 2, overtaken"),
+        (&[failed(Outage, MissingRow, 2000)], INBOX, "inbox: #0 Failed 2s, attempt 1"),
+        (&[failed(Outage, Other, 100)], INBOX, "inbox: #0 Outage 100ms, attempt 1"),
+        (&[failed(Outage, Database, 30_000)], INBOX, "process: #0 Outage 30s, held"),
+        (&[failed(Undecided, Other, 100)], INBOX, "inbox: #0 Outage 100ms, attempt 1"),
+        (&[failed(InFlight, Other, 9999)], after(60_000, INBOX), "process: #0 InFlight 9.999s"),
+        (&[failed(InFlight, Other, 10_000)], INBOX, "inbox: #0 InFlight 10s, attempt 1"),
+        (&[failed(Early, Other, 100)], INBOX, "inbox: #0 Early 100ms, attempt 1, overtaken"),
+        (&[Blocked(EarlierCopy)], INBOX, "inbox: #0 Behind 0ns, attempt 1"),
+        (&[Blocked(Blocker::Outage)], INBOX, "inbox: #0 Outage 0ns, attempt 1"),
+        (&[Blocked(Paused)], Facts { order: Order::None, ..INBOX }, "inbox: #0 Ready 0ns, attempt 1"),
+        (&[Blocked(LookupFailed)], INBOX, "process: #0 Outage 1s, held"),
+        // The inbox has refused these copies.
+        (&[Blocked(EarlierCopy)], REFUSED, "process: #0 Outage 1s, held"),
+        (&[Blocked(Paused)], REFUSED, "process: #0 Pause 1s, held"),
+        (&[failed(Error, Other, 2000)], REFUSED, "broker 2s..2s: #0 Error 2s, expected"),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_copy_always_waits_in_the_inbox() {
+    assert_steps(&[
+        (&[failed(Error, Other, 0)], COPY, "back: #0 Failed 0ns, attempt 2"),
+        (&[failed(Outage, Database, 5000)], COPY, "back: #0 Outage 5s, attempt 1"),
+        (&[failed(Undecided, Other, 2000)], COPY, "back: #0 Outage 2s, attempt 1, in doubt"),
+        (&[Blocked(Paused)], COPY, "back: #0 Ready 0ns, attempt 1"),
+        (&[failed(Error, Other, 3000), failed(Error, Other, 2000)], COPY, "back: #0 Failed 3s, attempt 2"),
+        (&[failed(Error, Other, 2000), failed(Early, Other, 9000)], COPY, "back: #0 Failed 2s, attempt 2"),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn several_calls_share_one_delay_and_have_their_own_copies() {
+    assert_steps(&[
+        (&[failed(Outage, Other, 2000), failed(Error, Other, 9000)], ORDERED, "process: #0 Outage 2s, held"),
+        (&[Blocked(Paused), failed(Outage, Other, 2000)], ORDERED, "process: #1 Outage 2s, held"),
+        (&[Blocked(Paused), failed(Error, Other, 9000)], ORDERED, "process: #0 Pause 1s, held"),
+        (&[failed(Error, Other, 2000), failed(Undecided, Other, 9000)], ORDERED, "process: #0 Error 9s, expected"),
+        (&[failed(Undecided, Other, 2000), failed(InFlight, Other, 3000)], ORDERED, "process: #0 Undecided 3s"),
+        (&[failed(InFlight, Other, 1000), failed(Early, Other, 2000)], ORDERED, "process: #0 InFlight 2s"),
+        (&[Dead { is_stored: false }, failed(Error, Other, 2000)], ORDERED, "process: #1 Error 2s, expected"),
+        (&[failed(Error, Other, 0), failed(Error, Other, 2000)], INBOX, "inbox: #1 Failed 2s, attempt 2"),
+        (&[Blocked(Paused), Blocked(EarlierCopy)], INBOX, "inbox: #0 Ready 0ns, attempt 1; #1 Behind 0ns, attempt 1"),
+    ]);
+}
+
+#[test]
+fn a_call_is_only_blocked_by_its_own_handlers_copies() {
+    assert_eq!(blocker_in_order("bill", &["mail", "bill"]), Some(EarlierCopy));
+    assert_eq!(blocker_in_order("bill", &["mail"]), None);
+}
+
+/// Each state, with a delay in each range that the thresholds leave.
+fn all_states() -> Vec<CallState> {
+    let mut states = vec![Due, Parked, Done, Dead { is_stored: false }, Dead { is_stored: true }];
+    states.extend([EarlierCopy, LookupFailed, Blocker::Outage, Paused].map(Blocked));
+    for kind in [Error, Outage, Undecided, InFlight, Early] {
+        for culprit in [Database, MissingRow, Other] {
+            for after in [Duration::ZERO, ms(400), SHORT_WAIT, LONG_WAIT, Duration::MAX] {
+                states.push(CallState::Failed(Failure { kind, culprit, after }));
+            }
+        }
+    }
+    states
+}
+
+fn all_facts() -> Vec<Facts> {
+    let mut all = Vec::new();
+    for inbox in [Inbox::None, Inbox::Available, Inbox::Tried, Inbox::IsSource] {
+        for order in [Order::None, Order::InLane, Order::LeftLane] {
+            for waited in [Duration::ZERO, SHORT_WAIT, LONG_WAIT, Duration::MAX] {
+                for (overtakes_missing_rows, was_held) in [(false, false), (false, true), (true, false), (true, true)] {
+                    all.push(Facts {
+                        inbox,
+                        overtakes_missing_rows,
+                        order,
+                        waited,
+                        was_held,
+                        ..PLAIN
+                    });
+                }
+            }
+        }
+    }
+    all
+}
+
+#[test]
+fn no_combination_of_two_calls_loses_a_message_reorders_it_or_spins() {
+    let states = all_states();
+    for facts in all_facts() {
+        for first in &states {
+            for second in &states {
+                let calls = [*first, *second];
+                let step = next(&calls, &facts);
+                let broken = broken_rule(&calls, &facts, &step);
+                assert_eq!(broken, None, "{calls:?}\n{facts:?}\n{step:?}");
+            }
+        }
+    }
+}
+
+fn broken_rule(calls: &[CallState], facts: &Facts, step: &Step) -> Option<&'static str> {
+    let gets_letter = facts.inbox == Inbox::None && facts.order == Order::None;
+    let is_kept = |call: &CallState| call.has_ended() || (*call == Blocked(Paused) && gets_letter);
+    let has_kind = |call: &CallState, kind| matches!(call, CallState::Failed(failure) if failure.kind == kind);
+    let is_dead = |call: &CallState| matches!(call, Dead { .. });
+    let may_be_overtaken = |call: &CallState| match call {
+        CallState::Failed(failure) => {
+            failure.kind == Early || (failure.culprit == MissingRow && facts.overtakes_missing_rows)
+        }
+        _ => false,
+    };
+    let is_sound_copy = |call: usize, wait: &Wait| {
+        let counts = has_kind(&calls[call], Error);
+        !calls[call].has_ended()
+            && wait.holds_key != may_be_overtaken(&calls[call])
+            && wait.attempt == facts.attempt + u32::from(counts)
+    };
+    if calls.contains(&Due) != (*step == Step::Call) {
+        return Some("handlers are called if, and only if, one is due");
+    }
+    let (holds, rule) = match step {
+        Step::Call => return None,
+        Step::Acknowledge => (
+            calls.iter().all(|call| is_kept(call) && !is_dead(call)),
+            "no handler loses an acknowledged message",
+        ),
+        Step::DeadLetter { call } => (
+            calls.iter().all(is_kept) && is_dead(&calls[*call]),
+            "one handler's dead letter does not end another's retries",
+        ),
+        Step::Park(copies) => (
+            facts.inbox == Inbox::Available
+                && !copies.is_empty()
+                && copies.iter().all(|(call, wait)| is_sound_copy(*call, wait)),
+            "copies are stored once in a round, and keep their order and their attempts",
+        ),
+        Step::ReturnToInbox { call, wait, .. } => (
+            facts.inbox == Inbox::IsSource
+                && is_sound_copy(*call, wait)
+                && (wait.holds_key || calls.iter().all(|call| call.has_ended() || may_be_overtaken(call))),
+            "a copy gives up its key only if all of its calls may be overtaken",
+        ),
+        Step::ReturnToBroker { delay, least, best } => {
+            let may_leave = facts.order != Order::InLane || delay.cause == Cause::Early;
+            if !may_leave || least.is_zero() || least > best || *best < delay.after {
+                return Some("a message returns to the broker for its whole delay, and never from its lane");
+            }
+            return broken_rule(calls, facts, &Step::Sleep(*delay));
+        }
+        Step::Sleep(delay) => {
+            let is_due_by_then = |call: &CallState| match call {
+                CallState::Failed(failure) => failure.after <= delay.after,
+                Blocked(_) => !delay.after.is_zero(),
+                _ => false,
+            };
+            if facts.inbox == Inbox::IsSource || is_kept(&calls[delay.call]) || !is_due_by_then(&calls[delay.call]) {
+                return Some("a message only waits for a call that is then due, and a copy never does");
+            }
+            if delay.cause == Cause::Early && !calls.iter().all(|call| is_kept(call) || has_kind(call, Early)) {
+                return Some("a message leaves its lane only if all of its calls are early");
+            }
+            if delay.cause == Cause::Error && !has_kind(&calls[delay.call], Error) {
+                return Some("only an error uses up an attempt");
+            }
+            let is_stuck = |call: &CallState| !is_kept(call) && (matches!(call, Blocked(_)) || has_kind(call, Outage));
+            (
+                !calls.iter().any(is_stuck) || (delay.is_held && !delay.is_expected),
+                "the health is false while a call is blocked, or has met an outage",
+            )
+        }
+    };
+    if holds { None } else { Some(rule) }
+}

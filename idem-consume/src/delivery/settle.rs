@@ -1,0 +1,117 @@
+//! The last steps of a message that is not delivered again: its dead letters, and its acknowledgement.
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use idem::{Backend, Received};
+
+use crate::brokers::Letter;
+use crate::consumer::progress::Phase;
+use crate::delivery::admission::Round;
+use crate::delivery::calls::HandlerCall;
+use crate::delivery::context::{DEAD_LETTER, Delivery, Interruption};
+use crate::delivery::park::NotStored;
+use crate::delivery::settlement::Unstored;
+use crate::message::origin;
+
+impl<DB: Backend> Delivery<'_, DB> {
+    pub(super) async fn acknowledge(&mut self) -> Result<(), Interruption> {
+        // The message has got through, so any outage is over.
+        self.shared.gate.open();
+        self.end_calls();
+        self.hand_over().await?;
+        self.send_acknowledgement().await;
+        Ok(())
+    }
+
+    /// Settles a message that at least one handler has given up. The broker is told the error of this call.
+    pub(super) async fn dead_letter(&mut self, call: usize) -> Result<(), Interruption> {
+        let letters: Vec<_> = self.calls.iter().filter_map(HandlerCall::unstored_letter).collect();
+        if letters.is_empty() {
+            // A handler has stored its own letter, so the database works.
+            self.shared.gate.open();
+        }
+        self.end_calls();
+        self.hand_over().await?;
+        self.settle_as_dead(self.calls[call].error(), &letters).await
+    }
+
+    /// Makes a dead letter of a message that reaches no handler here, unless another version has one for it.
+    pub(super) async fn refuse(&self, reason: String) -> Result<(), Interruption> {
+        self.until_unpaused().await?;
+        let is_for_other_versions = self.hand_over().await?;
+        if is_for_other_versions {
+            self.send_acknowledgement().await;
+            return Ok(());
+        }
+        self.log(None, &reason, DEAD_LETTER);
+        let letter = Unstored {
+            consumer: self.copy_for.clone(),
+            received: self.received_for_letter(),
+            reason: reason.clone(),
+        };
+        self.settle_as_dead(&reason, &[letter]).await
+    }
+
+    /// The letter of a copy is only for that copy's handler, because the others have had the message.
+    fn received_for_letter(&self) -> Received {
+        if self.copy_for.is_none() {
+            return self.received.clone();
+        }
+        self.received_anew()
+            .header(origin::LOOP, self.status().consumer.as_str())
+            .header(origin::HANDLER, origin::ANY_FUNCTION)
+    }
+
+    /// Frees the message's place in the limit, and ends its hold on the health.
+    fn end_calls(&mut self) {
+        self.slot = None;
+        self.hold = None;
+    }
+
+    /// Stores the dead letters that the table lacks, then sends the message down the broker's own route, and only then
+    /// acknowledges it.
+    async fn settle_as_dead(&self, reason: &str, letters: &[Unstored]) -> Result<(), Interruption> {
+        let left = AtomicUsize::new(letters.len());
+        let store = |has_failed| self.store_and_forward(reason, letters, &left, has_failed);
+        // The future is boxed. Otherwise every message's task would have its size.
+        Box::pin(self.until_stored(store)).await?;
+        self.send_acknowledgement().await;
+        Ok(())
+    }
+
+    /// `left` counts the letters that are still to be stored, so that a second try does not repeat the others.
+    async fn store_and_forward(
+        &self,
+        reason: &str,
+        letters: &[Unstored],
+        left: &AtomicUsize,
+        has_failed: bool,
+    ) -> Result<(), NotStored> {
+        // A flood of bad messages must not take more connections than good ones would.
+        self.tracked.enter(Phase::Ready);
+        let permits = self
+            .unless_cancelled(self.shared.gate.enter(Round::First, has_failed))
+            .await?;
+        self.tracked.enter(Phase::Settling);
+        let settlement = &self.shared.settlement;
+        while let Some(letter) = letters[..left.load(Relaxed)].last()
+            && settlement.store(letter).await?
+        {
+            left.fetch_sub(1, Relaxed);
+        }
+        drop(permits);
+        let letter = Letter {
+            received: &self.received,
+            reason,
+            is_stored: left.load(Relaxed) == 0,
+        };
+        Ok(settlement.forward(&self.upstream, letter).await?)
+    }
+
+    pub(super) async fn send_acknowledgement(&self) {
+        self.tracked.enter(Phase::Settling);
+        if self.shared.settlement.acknowledge(&self.upstream).await {
+            self.tracked.settled();
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Lets a whole message wait: in the process, at the broker or, if it is a copy, in the inbox.
+
+use std::time::Duration;
+
+use idem::Backend;
+use tokio::time::{Instant, sleep};
+
+use crate::consumer::progress::Phase;
+use crate::delivery::admission::Round;
+use crate::delivery::calls::HandlerCall;
+use crate::delivery::context::{Delivery, Interruption};
+use crate::delivery::decide::{Cause, Delay};
+use crate::delivery::state::Wait;
+
+impl<DB: Backend> Delivery<'_, DB> {
+    /// Does what a delay means for the consumer, its health and the message, wherever that then waits.
+    pub(super) fn begin_delay(&mut self, delay: Delay) {
+        // The gate is closed first, so that no other message takes this one's place during an outage.
+        if delay.cause == Cause::Outage {
+            self.shared.gate.close_for(delay.after, self.round);
+        }
+        self.slot = None;
+        if delay.cause == Cause::Error {
+            self.count.attempt = self.count.attempt.saturating_add(1);
+        }
+        if delay.cause == Cause::Early {
+            *self.key_permit = None;
+            self.tracked.leave_lane();
+        }
+        let own_error = self.calls[delay.call].error();
+        let error = match self.inbox_error.take() {
+            Some(inbox_error) if inbox_error != own_error => format!("{own_error}; {inbox_error}"),
+            _ => own_error.to_owned(),
+        };
+        self.tracked.failed(&error);
+        if !delay.is_held {
+            self.hold = None;
+        } else if self.hold.is_none() {
+            self.hold = Some(self.status().hold(&error));
+        }
+        self.waiting_since.get_or_insert_with(Instant::now);
+    }
+
+    /// Waits in the process, and prepares the next round of calls.
+    pub(super) async fn sleep(&mut self, delay: Delay) -> Result<(), Interruption> {
+        if delay.is_expected {
+            self.tracked.allow_delay(delay.after);
+        }
+        self.tracked.enter(Phase::Delayed);
+        self.unless_cancelled(sleep(delay.after)).await?;
+        self.tracked.enter(Phase::Ready);
+        self.round = Round::Retry;
+        self.has_tried_inbox = false;
+        self.received = self.received_anew();
+        self.calls.iter_mut().for_each(HandlerCall::wake);
+        Ok(())
+    }
+
+    /// Returns whether the broker has taken the message back.
+    pub(super) async fn return_to_broker(&self, delay: Delay, least: Duration, best: Duration) -> bool {
+        self.tracked.enter(Phase::Settling);
+        let settlement = &self.shared.settlement;
+        let postponing = settlement.postpone(&self.upstream, &self.received, self.count.attempt, least, best);
+        let Some(time) = postponing.await else { return false };
+        match delay.cause {
+            Cause::Outage | Cause::Undecided => self.tracked.returned_in_doubt(time),
+            _ => self.tracked.returned(time),
+        }
+        true
+    }
+
+    pub(super) fn return_to_inbox(&self, call: usize, wait: Wait, is_in_doubt: bool) {
+        let call = &self.calls[call];
+        self.tracked.failed(call.error());
+        if is_in_doubt {
+            // Only other messages can show whether this is an outage. If none succeeds, the health has to say so.
+            self.tracked.returned_in_doubt(wait.after);
+        } else {
+            self.tracked.returned(wait.after);
+            self.tracked.settled();
+        }
+        self.upstream.handle.wait_again(wait, call.failure());
+    }
+}
