@@ -19,7 +19,6 @@ use idem::failures::Handled;
 use idem::retention::handlers;
 use idem::{Backend, BatchOutcome, DeadLetters, Policy};
 use sqlx::Pool;
-use tokio::task::JoinSet;
 
 use crate::brokers::Broker;
 use crate::brokers::budget::Budget;
@@ -278,10 +277,7 @@ impl Consumer {
         let (limit, size) = (self.limit_for(pool), size.max(1));
         // One more batch gathers while the others run.
         let messages = Limit::new(size.saturating_mul(limit.size + 1));
-        let (handler, batches) = handler::batched(handler, size, limit, self.timeout);
-        // The set ends its task when it is dropped.
-        let mut task = JoinSet::new();
-        task.spawn(batches);
+        let handler = handler::batched(handler, size, limit, self.timeout);
         self.serve(pool, stop, handler, messages).await
     }
 

@@ -25,8 +25,8 @@
 //! }
 //! ```
 
-pub(crate) mod batching;
 pub(crate) mod session;
+pub(crate) mod statement;
 pub(crate) mod store;
 pub(crate) mod waits;
 #[cfg(feature = "webhooks")]
@@ -34,7 +34,6 @@ mod webhook;
 
 use std::fmt;
 use std::ops::Deref;
-use std::sync::Arc;
 
 use idem::Backend;
 use idem::inbox::{NewRow, Queue};
@@ -42,9 +41,9 @@ use idem::outbox::{Outgoing, PublishError, Publisher};
 use sqlx::Pool;
 
 use crate::consumer::{Consumer, address};
-use crate::inbox::batching::Batches;
 #[doc(hidden)]
 pub use crate::inbox::session::Source;
+use crate::inbox::statement::SharedStatement;
 pub use crate::inbox::waits::Waiting;
 #[cfg(feature = "webhooks")]
 pub use crate::inbox::webhook::{Rejection, Verified, Webhook};
@@ -58,7 +57,7 @@ use crate::message::pattern::Pattern;
 pub struct Inbox<DB: Backend> {
     queue: Queue<DB>,
     pool: usize,
-    inserts: Arc<Batches<NewRow, ()>>,
+    inserts: SharedStatement<NewRow, ()>,
 }
 
 impl<DB: Backend> Inbox<DB> {
@@ -68,7 +67,7 @@ impl<DB: Backend> Inbox<DB> {
     pub fn new(pool: &Pool<DB>, name: impl Into<String>) -> Self {
         let queue = Queue::new(pool, name);
         Self {
-            inserts: Batches::inserting(queue.clone()),
+            inserts: SharedStatement::inserting(queue.clone()),
             pool: address(pool),
             queue,
         }
@@ -105,7 +104,7 @@ impl<DB: Backend> Clone for Inbox<DB> {
         Self {
             queue: self.queue.clone(),
             pool: self.pool,
-            inserts: Arc::clone(&self.inserts),
+            inserts: self.inserts.clone(),
         }
     }
 }

@@ -17,6 +17,7 @@ mod brokers;
 mod consumer;
 mod delivery;
 mod error;
+mod gather;
 #[cfg(feature = "service")]
 pub mod inbox;
 mod log;

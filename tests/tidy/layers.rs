@@ -59,8 +59,8 @@ const LAYERS: [(&str, &[&str]); 9] = [
     ]),
     ("idem-consume", &[
         "error log consumer/meters message/pattern consumer/progress consumer/stop brokers/budget delivery/state",
-        "inbox/batching",
         "delivery/admission delivery/lanes",
+        "gather",
         "consumer/doctor",
         "consumer/control delivery/place",
         "brokers",
@@ -70,7 +70,6 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "consumer/hazards message",
         "delivery",
         "replicas",
-        "inbox/waits",
         "consumer/run",
         "consumer",
         "brokers/ack_deadline",

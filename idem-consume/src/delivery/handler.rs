@@ -5,18 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use idem::coalescing::Admission as _;
 use idem::delivery::{Abandoned, Watchdog};
 use idem::error::{AsError, Marked};
 use idem::failures::{Culprit, Handled};
 use idem::{Backend, BatchOutcome, Received, Verdict};
-use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinSet;
 
 use crate::delivery::admission::Limit;
 use crate::delivery::place::Place;
 use crate::error::describe;
+use crate::gather::{Bounds, Gatherer};
 use crate::message::Message;
 
 pub(crate) type Handler<DB> =
@@ -119,14 +118,13 @@ where
     })
 }
 
-/// Returns a handler, and the future to which it hands its messages and which delivers them in batches. A batch is
-/// whatever has gathered by the time that the limit has a permit for it, so no message waits for a batch to fill.
+/// The handler for a user's closure that takes batches. `limit` bounds the batches that run at once.
 pub(crate) fn batched<DB, F, Fut, T, E, Kind>(
     handler: F,
     size: usize,
     limit: Limit,
     timeout: Option<Duration>,
-) -> (Handler<DB>, BoxFuture<'static, ()>)
+) -> Handler<DB>
 where
     DB: Backend,
     F: Fn(Vec<Message<DB>>) -> Fut + Send + Sync + 'static,
@@ -135,7 +133,6 @@ where
     E: From<idem::Error> + AsError<Kind> + Send + 'static,
     Kind: 'static,
 {
-    let (sender, mut gathered) = mpsc::unbounded_channel::<(Message<DB>, oneshot::Sender<Result<Judged, Aborted>>)>();
     let handler = Arc::new(handler);
     let handler: Batch<DB> = Arc::new(move |messages| {
         let handler = Arc::clone(&handler);
@@ -152,37 +149,27 @@ where
             }
         })
     });
-    let batches = async move {
-        let mut running = JoinSet::new();
-        while let Some(first) = gathered.recv().await {
-            let permit = limit.enter().await;
-            let more = std::iter::from_fn(|| gathered.try_recv().ok());
-            // A delivery that has been cancelled waits for no answer.
-            let wanted = std::iter::once(first)
-                .chain(more)
-                .filter(|(_, answer)| !answer.is_closed());
-            let (messages, mut answers): (Vec<_>, Vec<_>) = wanted.take(size).unzip();
-            let handler = Arc::clone(&handler);
-            running.spawn(async move {
-                let judged = tokio::select! {
-                    biased;
-                    _ = join_all(answers.iter_mut().map(oneshot::Sender::closed)) => return,
-                    judged = isolate(&handler, messages) => judged,
-                };
-                for (judged, answer) in judged.into_iter().zip(answers) {
-                    answer.send(judged).ok();
-                }
-                drop(permit);
-            });
-            while running.try_join_next().is_some() {}
-        }
+    let bounds = Bounds {
+        most_requests: size,
+        // The consumer's budget has counted the bytes.
+        most_bytes: usize::MAX,
+        bytes: |_| 0,
     };
-    let handler: Handler<DB> = Box::new(move |message, _| {
-        let (answer, judged) = oneshot::channel();
-        sender.send((message, answer)).ok();
-        judged.map(|judged| judged.unwrap_or(Err(Aborted::Panicked))).boxed()
+    let gatherer = Gatherer::new(limit, bounds, move |messages, mut callers| {
+        let handler = Arc::clone(&handler);
+        async move {
+            tokio::select! {
+                biased;
+                // All of its deliveries have been cancelled.
+                () = callers.gone() => {}
+                judged = isolate(&handler, messages) => callers.answer(judged),
+            }
+        }
     });
-    (handler, batches.boxed())
+    Box::new(move |message, _| {
+        let answer = gatherer.submit(message);
+        answer.map(|judged| judged.unwrap_or(Err(Aborted::Panicked))).boxed()
+    })
 }
 
 type Batch<DB> = Arc<dyn Fn(Vec<Message<DB>>) -> BoxFuture<'static, Result<Vec<Judged>, Aborted>> + Send + Sync>;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use idem::Backend;
 use idem::inbox::{NewRow, Queue, State};
 use tokio::sync::Notify;
@@ -14,7 +13,7 @@ use crate::consumer::control::{Impairment, Status};
 use crate::consumer::doctor::Finding;
 use crate::delivery::outages::Outages;
 use crate::delivery::state::{Wait, WaitReason};
-use crate::inbox::batching::Batches;
+use crate::inbox::statement::SharedStatement;
 use crate::replicas::Peers;
 
 /// How a consumer's messages wait in the inbox: see [`Consumer::wait_in_inbox`](crate::Consumer::wait_in_inbox).
@@ -76,8 +75,8 @@ pub(crate) struct Waits<DB: Backend> {
     pub(crate) outages: Arc<Outages>,
     status: Arc<Status>,
     peers: Arc<Peers>,
-    inserts: Arc<Batches<NewRow, ()>>,
-    lookups: Arc<Batches<Vec<i64>, Arc<[i64]>>>,
+    inserts: SharedStatement<NewRow, ()>,
+    lookups: SharedStatement<Vec<i64>, Arc<[i64]>>,
     state: Mutex<WaitsState>,
 }
 
@@ -98,13 +97,13 @@ impl<DB: Backend> Waits<DB> {
         peers: Arc<Peers>,
     ) -> Self {
         let read = queue.clone();
-        let occupied = move |lanes: Vec<Vec<i64>>| -> BoxFuture<'static, _> {
+        let occupied = move |lanes: Vec<Vec<i64>>| {
             let queue = read.clone();
-            Box::pin(async move { Ok(queue.occupied(&lanes.concat()).await?.into()) })
+            async move { Ok(queue.occupied(&lanes.concat()).await?.into()) }
         };
         Self {
-            inserts: Batches::inserting(queue.clone()),
-            lookups: Batches::new(|_| 0, Box::new(occupied)),
+            inserts: SharedStatement::inserting(queue.clone()),
+            lookups: SharedStatement::new(|_| 0, occupied),
             queue,
             settings,
             handlers,

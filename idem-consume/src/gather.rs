@@ -1,0 +1,177 @@
+//! Gathers the requests of many tasks into few calls.
+//!
+//! A batch is whatever has gathered by the time that the limit has room for it, so no request waits for a batch to fill.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use futures_util::future::{BoxFuture, join_all};
+use tokio::sync::oneshot;
+
+use crate::delivery::admission::Limit;
+
+/// A request always goes into a batch that begins after it was made. Each batch has a task of its own, so a caller that gives
+/// up does not cancel the others' requests.
+pub(crate) struct Gatherer<T, R> {
+    limit: Limit,
+    bounds: Bounds<T>,
+    run: Box<Run<T, R>>,
+    queue: Mutex<Queue<T, R>>,
+}
+
+type Run<T, R> = dyn Fn(Vec<T>, Callers<R>) -> BoxFuture<'static, ()> + Send + Sync;
+
+/// How large a batch may be. Its first request is taken whatever its size.
+pub(crate) struct Bounds<T> {
+    pub(crate) most_requests: usize,
+    pub(crate) most_bytes: usize,
+    pub(crate) bytes: fn(&T) -> usize,
+}
+
+struct Queue<T, R> {
+    waiting: VecDeque<(T, oneshot::Sender<R>)>,
+    /// Alive for as long as a task is starting batches. A flag would stay set if that task's runtime were shut down.
+    collector: Weak<()>,
+}
+
+/// Those who wait for a batch, in the order of its requests.
+pub(crate) struct Callers<R>(Vec<oneshot::Sender<R>>);
+
+impl<R> Callers<R> {
+    /// Completes once none of them waits any more.
+    pub(crate) async fn gone(&mut self) {
+        join_all(self.0.iter_mut().map(oneshot::Sender::closed)).await;
+    }
+
+    pub(crate) fn answer(self, answers: impl IntoIterator<Item = R>) {
+        for (caller, answer) in self.0.into_iter().zip(answers) {
+            caller.send(answer).ok();
+        }
+    }
+}
+
+impl<T: Send + 'static, R: Send + 'static> Gatherer<T, R> {
+    /// `limit` bounds how many batches run at once.
+    pub(crate) fn new<F>(
+        limit: Limit,
+        bounds: Bounds<T>,
+        run: impl Fn(Vec<T>, Callers<R>) -> F + Send + Sync + 'static,
+    ) -> Arc<Self>
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        Arc::new(Self {
+            limit,
+            bounds,
+            run: Box::new(move |requests, callers| Box::pin(run(requests, callers))),
+            queue: Mutex::new(Queue {
+                waiting: VecDeque::new(),
+                collector: Weak::new(),
+            }),
+        })
+    }
+
+    /// Queues a request, which is withdrawn if the result is dropped before its batch begins.
+    pub(crate) fn submit(self: &Arc<Self>, request: T) -> oneshot::Receiver<R> {
+        let (caller, answer) = oneshot::channel();
+        let mut queue = self.queue();
+        queue.waiting.push_back((request, caller));
+        if queue.collector.strong_count() == 0 {
+            let token = Arc::new(());
+            queue.collector = Arc::downgrade(&token);
+            drop(queue);
+            tokio::spawn(Arc::clone(self).collect(token));
+        }
+        answer
+    }
+
+    /// Starts batches until no request waits.
+    async fn collect(self: Arc<Self>, _token: Arc<()>) {
+        loop {
+            let permit = self.limit.enter().await;
+            let Some((requests, callers)) = self.next_batch() else {
+                return;
+            };
+            let batch = (self.run)(requests, callers);
+            tokio::spawn(async move {
+                batch.await;
+                drop(permit);
+            });
+        }
+    }
+
+    /// If no request waits, this also ends the collector's duty, so that the next request starts another.
+    fn next_batch(&self) -> Option<(Vec<T>, Callers<R>)> {
+        let mut queue = self.queue();
+        let mut requests = Vec::new();
+        let mut callers = Vec::new();
+        let mut bytes = 0;
+        while requests.len() < self.bounds.most_requests
+            && let Some((request, caller)) = queue.waiting.pop_front()
+        {
+            if caller.is_closed() {
+                continue;
+            }
+            bytes += (self.bounds.bytes)(&request);
+            if bytes > self.bounds.most_bytes && !requests.is_empty() {
+                queue.waiting.push_front((request, caller));
+                break;
+            }
+            requests.push(request);
+            callers.push(caller);
+        }
+        if requests.is_empty() {
+            queue.collector = Weak::new();
+            return None;
+        }
+        Some((requests, Callers(callers)))
+    }
+
+    fn queue(&self) -> MutexGuard<'_, Queue<T, R>> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each request is its own size, and is answered with its whole batch.
+    fn echo() -> Arc<Gatherer<usize, Vec<usize>>> {
+        let bounds = Bounds {
+            most_requests: 3,
+            most_bytes: 10,
+            bytes: |size| *size,
+        };
+        Gatherer::new(Limit::new(1), bounds, async |requests, callers| {
+            callers.answer(std::iter::repeat(requests));
+        })
+    }
+
+    #[tokio::test]
+    async fn batches_keep_the_order_and_the_bounds_and_leave_out_withdrawn_requests() {
+        let gatherer = echo();
+        let mut answers = Vec::from([1, 9, 2, 3, 4, 7, 11].map(|size| gatherer.submit(size)));
+        drop(answers.remove(1));
+        let mut batches: Vec<_> = join_all(answers).await.into_iter().flatten().collect();
+        batches.dedup();
+        assert_eq!(batches, [vec![1, 2, 3], vec![4], vec![7], vec![11]]);
+        assert_eq!(gatherer.submit(5).await, Ok(vec![5]));
+    }
+
+    #[test]
+    fn a_gatherer_outlives_the_runtime_of_its_first_request() -> std::io::Result<()> {
+        let gatherer = echo();
+        let runtime = || {
+            tokio::runtime::Builder::new_current_thread()
+                .enable_time()
+                .start_paused(true)
+                .build()
+        };
+        runtime()?.block_on(async { drop(gatherer.submit(1)) });
+        let answer = runtime()?
+            .block_on(async { tokio::time::timeout(std::time::Duration::from_secs(1), gatherer.submit(2)).await });
+        assert_eq!(answer, Ok(Ok(vec![2])));
+        Ok(())
+    }
+}

@@ -1,0 +1,67 @@
+//! A statement of the inbox that many tasks share, and that takes one connection at a time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use idem::Backend;
+use idem::inbox::{NewRow, Queue};
+use tokio::time::timeout;
+
+use crate::delivery::admission::Limit;
+use crate::error::describe;
+use crate::gather::{Bounds, Gatherer};
+
+/// How long a request may take, including its wait for earlier ones.
+const DEADLINE: Duration = Duration::from_secs(15);
+const LATE: &str = "the database did not respond in time";
+const MOST_REQUESTS: usize = 500;
+
+/// All requests that share one run of the statement get the same answer.
+pub(crate) struct SharedStatement<T, R>(Arc<Gatherer<T, Result<R, String>>>);
+
+impl SharedStatement<NewRow, ()> {
+    /// Inserts rows into this queue.
+    pub(crate) fn inserting<DB: Backend>(queue: Queue<DB>) -> Self {
+        Self::new(NewRow::bytes, move |rows| {
+            let queue = queue.clone();
+            async move { queue.put(&rows).await }
+        })
+    }
+}
+
+impl<T: Send + 'static, R: Clone + Send + 'static> SharedStatement<T, R> {
+    pub(crate) fn new<F>(bytes: fn(&T) -> usize, run: impl Fn(Vec<T>) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<R, idem::Error>> + Send + 'static,
+    {
+        let bounds = Bounds {
+            most_requests: MOST_REQUESTS,
+            most_bytes: NewRow::MAX_BYTES,
+            bytes,
+        };
+        Self(Gatherer::new(Limit::new(1), bounds, move |requests, callers| {
+            let running = timeout(DEADLINE, run(requests));
+            async move {
+                let answer = match running.await {
+                    Ok(answer) => answer.map_err(|error| describe(&error)),
+                    Err(_) => Err(LATE.to_owned()),
+                };
+                callers.answer(std::iter::repeat(answer));
+            }
+        }))
+    }
+
+    /// After an error, the request may or may not have been carried out.
+    pub(crate) async fn submit(&self, request: T) -> Result<R, String> {
+        match timeout(DEADLINE, self.0.submit(request)).await {
+            Ok(Ok(answer)) => answer,
+            _ => Err(LATE.to_owned()),
+        }
+    }
+}
+
+impl<T, R> Clone for SharedStatement<T, R> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
