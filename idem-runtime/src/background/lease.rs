@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use sqlx::Pool;
 
 use crate::backend::Backend;
+use crate::backend::syntax::Syntax;
 use crate::backend::transactions::random_number;
 use crate::error::Error;
 use crate::protocol::autonomous::{self, Failed};
@@ -31,22 +32,15 @@ impl<'p, DB: Backend> Lease<'p, DB> {
         failed: Failed,
     ) -> Result<Option<Self>, Error> {
         let sql = DB::SYNTAX;
-        let (name, now, owner, renewed) = (sql.text(name), sql.now, random_number(), Instant::now());
-        let create = format!(
-            "INSERT INTO idem_leases (name, owner, token, ends_at) VALUES ({name}, 0, 0, 0) {} token = idem_leases.token",
-            (sql.or_update)("name")
-        );
-        let take = format!(
-            "{create}; UPDATE idem_leases SET owner = {owner}, token = token + 1, ends_at = {now} + {} \
-             WHERE name = {name} AND ends_at <= {now} {}",
-            length.as_millis(),
-            (sql.returning)("token", "idem_leases", &format!("name = {name}")),
-        );
+        let owner = random_number();
+        let renewed = Instant::now();
+        let returning = (sql.returning)("token", "idem_leases", &format!("name = {}", sql.text(name)));
+        let take = format!("{} {returning}", take_statements(sql, name, owner, length));
         let Some(row) = autonomous::run_on_or(pool, &take, failed).await?.rows.pop() else {
             return Ok(None);
         };
         let token = row.number(0).map_err(failed)?;
-        let ours = format!("name = {name} AND owner = {owner} AND token = {token}");
+        let ours = is_held_by(sql, name, owner, token);
         Ok(Some(Self {
             pool,
             ours,
@@ -76,8 +70,34 @@ impl<'p, DB: Backend> Lease<'p, DB> {
     }
 
     async fn end_in(&self, time: Duration) -> Result<bool, Error> {
-        let (now, time) = (DB::SYNTAX.now, time.as_millis());
-        let update = format!("UPDATE idem_leases SET ends_at = {now} + {time} WHERE {}", self.ours);
+        let update = end_statement(DB::SYNTAX, &self.ours, time);
         Ok(autonomous::run_on_or(self.pool, &update, self.failed).await?.changed > 0)
     }
+}
+
+/// The statements that create a lease if it is new, and give it to this owner with a higher token if it has run out.
+pub(crate) fn take_statements(sql: &Syntax, name: &str, owner: i64, length: Duration) -> String {
+    let name = sql.text(name);
+    let now = sql.now;
+    format!(
+        "INSERT INTO idem_leases (name, owner, token, ends_at) VALUES ({name}, 0, 0, 0) {} token = idem_leases.token; \
+         UPDATE idem_leases SET owner = {owner}, token = token + 1, ends_at = {now} + {} \
+         WHERE name = {name} AND ends_at <= {now}",
+        (sql.or_update)("name"),
+        length.as_millis(),
+    )
+}
+
+/// The condition that a row is this lease, and that nobody else has taken it since.
+pub(crate) fn is_held_by(sql: &Syntax, name: &str, owner: i64, token: i64) -> String {
+    format!("name = {} AND owner = {owner} AND token = {token}", sql.text(name))
+}
+
+/// The statement that makes a lease end after this time. `ours` comes from [`is_held_by`].
+pub(crate) fn end_statement(sql: &Syntax, ours: &str, time: Duration) -> String {
+    format!(
+        "UPDATE idem_leases SET ends_at = {} + {} WHERE {ours}",
+        sql.now,
+        time.as_millis()
+    )
 }

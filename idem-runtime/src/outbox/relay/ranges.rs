@@ -1,6 +1,6 @@
 //! Decides which keys belong to this relay. Each relay leases an equal share of the ranges of slots.
 //!
-//! The leases are rows like those of [`Lease`](crate::background::lease::Lease), but one request serves all of them.
+//! The leases have the statements of a [`Lease`](crate::background::lease::Lease), but one request serves all of them.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,6 +9,7 @@ use crate::backend::Backend;
 use crate::backend::query::Row;
 use crate::backend::syntax::one_of;
 use crate::backend::transactions::random_number;
+use crate::background::lease::{end_statement, is_held_by, take_statements};
 use crate::error::Error;
 use crate::outbox::session::Session;
 use crate::outbox::status::{RANGE_LEASE, RANGES, RELAY_LEASE};
@@ -141,19 +142,11 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
     }
 
     fn take(&self, range: i64) -> String {
-        let (sql, owner, length) = (DB::SYNTAX, self.owner, self.length.as_millis());
-        let (name, now) = (sql.text(&lease_name(range)), sql.now);
-        format!(
-            "INSERT INTO idem_leases (name, owner, token, ends_at) VALUES ({name}, 0, 0, 0) {} token = idem_leases.token; \
-             UPDATE idem_leases SET owner = {owner}, token = token + 1, ends_at = {now} + {length} \
-             WHERE name = {name} AND ends_at <= {now}",
-            (sql.or_update)("name")
-        )
+        take_statements(DB::SYNTAX, &lease_name(range), self.owner, self.length)
     }
 
     fn end_in(&self, range: i64, time: Duration) -> Option<String> {
-        let (now, time, ours) = (DB::SYNTAX.now, time.as_millis(), self.ours(range)?);
-        Some(format!("UPDATE idem_leases SET ends_at = {now} + {time} WHERE {ours}"))
+        Some(end_statement(DB::SYNTAX, &self.ours(range)?, time))
     }
 
     fn be_present(&self, time: Duration) -> String {
@@ -212,8 +205,8 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
     }
 
     fn ours(&self, range: i64) -> Option<String> {
-        let (name, token) = (DB::SYNTAX.text(&lease_name(range)), self.held.get(&range)?);
-        Some(format!("name = {name} AND owner = {} AND token = {token}", self.owner))
+        let token = *self.held.get(&range)?;
+        Some(is_held_by(DB::SYNTAX, &lease_name(range), self.owner, token))
     }
 
     /// The condition that nobody else has taken any of the ranges. The condition mentions a row of this table, so that
