@@ -101,7 +101,7 @@ impl<DB: Backend, M> Batches<DB, M> {
             Call::Alone(permit) => permit,
             Call::Lead(_) | Call::Turn(..) | Call::CutOff | Call::Unknown(_) => None,
         };
-        ticket.keep_order().await?;
+        ticket.keep_order(None).await?;
         if permit.is_none() {
             ticket.reach(Stage::Queued);
             ticket.come_back().await;
@@ -129,7 +129,10 @@ impl<DB: Backend, M> Gathered<DB, M> {
         Self {
             members,
             fresh: None,
-            measured: Measured::default(),
+            measured: Measured {
+                is_batch: true,
+                ..Measured::default()
+            },
         }
     }
 

@@ -26,6 +26,10 @@ const HELD_UP: u32 = 8;
 /// A pause is this many times as long as the group that has failed.
 const PAUSE: u32 = 20;
 
+/// Batches pause only after this many have failed in a row. A failed batch wastes a single call, and its messages then run
+/// alone as they would in a pause, so one bad message must not cost all others their batches.
+const FAILING_BATCHES: u32 = 3;
+
 /// A turn is slow if this many would not fit into the turn limit. Faster turns are bound by the processor, which groups
 /// always save. Slower ones wait for the network or for the body, and a group adds to that wait.
 const QUICK_TURNS: u32 = 64;
@@ -50,6 +54,8 @@ pub(super) struct Sizing {
     options: GroupOptions,
     window: usize,
     has_failed: bool,
+    /// How many groups have failed since the last success.
+    failures: u32,
     /// The moving averages of one member's time and bytes.
     turn: Duration,
     bytes: usize,
@@ -65,7 +71,10 @@ pub(super) struct Sizing {
 
 /// What a group has taken.
 #[derive(Default, Clone, Copy)]
+#[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Measured {
+    /// Whether it was one call of a handler with `each`.
+    pub(super) is_batch: bool,
     pub(super) is_committed: bool,
     /// Whether it was rolled back for a reason that smaller groups or a pause would not help with.
     pub(super) has_objection: bool,
@@ -119,6 +128,7 @@ impl Sizing {
             options,
             window: FIRST_SIZE,
             has_failed: false,
+            failures: 0,
             turn: Duration::ZERO,
             bytes: 0,
             saved: Duration::ZERO,
@@ -202,7 +212,10 @@ impl Sizing {
             self.throttle = Some((1, now + LONGEST_PAUSE.min(group.time * PAUSE)));
         } else if !group.is_committed && !group.has_objection {
             (self.window, self.has_failed) = ((self.window.min(group.size) / 2).max(2), true);
-            self.lose(group.time * HELD_UP, group, now);
+            self.failures = self.failures.saturating_add(1);
+            if !group.is_batch || self.failures >= FAILING_BATCHES {
+                self.lose(group.time * HELD_UP, group, now);
+            }
         } else if group.is_committed && group.turns.count > 0 && self.is_slow() && group.time > alone {
             self.lose(group.time.saturating_sub(alone) * HELD_UP, group, now);
         } else if group.is_committed {
@@ -219,6 +232,7 @@ impl Sizing {
         };
         self.saved = MOST_SAVED.min(self.saved + saved);
         self.pauses = 0;
+        self.failures = 0;
         if group.size >= self.window {
             let more = if self.has_failed {
                 1 + self.window / 16
@@ -365,6 +379,25 @@ mod tests {
         (0..40).for_each(|_| run(&mut sizing, now, true, MS / 10, 0));
         run(&mut sizing, now, false, MS / 10, 0);
         assert_eq!(sizing.size(now), MAX_GROUP_SIZE / 2);
+    }
+
+    #[test]
+    fn slow_batches_pause_only_while_they_keep_failing() {
+        let mut sizing = sizing();
+        let now = Instant::now();
+        let mut size_after = |is_committed| {
+            let batch = Measured {
+                is_batch: true,
+                is_committed,
+                size: 2,
+                time: 2000 * MS,
+                ..Measured::default()
+            };
+            sizing.learn(&batch, BUSY, now);
+            sizing.size(now)
+        };
+        let sizes = [false, false, true, false, false, false].map(&mut size_after);
+        assert_eq!(sizes, [2, 2, 3, 2, 2, 1]);
     }
 
     #[test]

@@ -14,6 +14,7 @@ use crate::error::Error;
 use crate::error::cause::Cause;
 use crate::error::step::Step;
 use crate::protocol::checkout::has_room;
+use crate::protocol::trace::Trace;
 use crate::sqlx_internals::{sleep, timeout};
 use crate::verdict::admission::{Admission, Link, Position, Stage};
 
@@ -81,9 +82,9 @@ impl<DB: Backend, M> Ticket<DB, M> {
     }
 
     /// See [`keep_order`].
-    pub(crate) async fn keep_order(&self) -> Result<(), Error> {
+    pub(crate) async fn keep_order(&self, trace: Option<&mut Trace>) -> Result<(), Error> {
         let position = self.seat.order.as_ref().map(|(position, _)| position);
-        keep_order(self.admission.as_deref(), position).await
+        keep_order(self.admission.as_deref(), position, trace).await
     }
 
     /// Waits for the next call. A queue that does not move is left as soon as the pool has a connection to spare, and
@@ -162,10 +163,17 @@ impl<DB: Backend, M> Drop for Ticket<DB, M> {
 }
 
 /// Comes before every run alone. A follower whose predecessor has not succeeded goes no further: its loop drops it.
-pub(crate) async fn keep_order(admission: Option<&dyn Admission>, position: Option<&Position>) -> Result<(), Error> {
+pub(crate) async fn keep_order(
+    admission: Option<&dyn Admission>,
+    position: Option<&Position>,
+    trace: Option<&mut Trace>,
+) -> Result<(), Error> {
     let Some(admission) = admission.filter(|_| position.is_some_and(|position| !position.is_next())) else {
         return Ok(());
     };
+    if let Some(trace) = trace {
+        trace.withdrawn();
+    }
     admission.reach(Stage::Withdrawn);
     // The loop cannot drop a call that a hook has moved to another task, so the call has to end by itself.
     sleep(Duration::from_secs(1)).await;

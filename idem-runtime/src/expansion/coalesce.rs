@@ -115,6 +115,7 @@ impl<'c, DB: Backend> Member<'c, DB> {
         taken: Taken<'c, 'c, DB>,
         message: &MessageRequest<'_>,
         nests: bool,
+        trace: &mut Trace,
     ) -> Result<Joined<'c, DB>, Error> {
         match taken {
             Taken::Known(decision) => return Ok(Joined::Alone(Taken::Known(decision))),
@@ -127,7 +128,7 @@ impl<'c, DB: Backend> Member<'c, DB> {
         let sharing = self.sharing.as_ref().filter(|_| may_join);
         let queue = sharing.and_then(|sharing| queues::of(sharing, self.consumer, message.isolation, nests));
         let (Some(sharing), Some(queue), Some(entry)) = (sharing, queue, BatchEntry::of(message)) else {
-            return self.alone(driver, attempt, message).await;
+            return self.alone(driver, attempt, message, trace).await;
         };
         if let Some(attempt) = &mut attempt {
             attempt.admit(message).await?;
@@ -165,7 +166,7 @@ impl<'c, DB: Backend> Member<'c, DB> {
             Call::Alone(permit) => self.permit = permit,
             Call::Lead(_) | Call::CutOff | Call::Committed => {}
         }
-        self.alone(driver, attempt, message).await
+        self.alone(driver, attempt, message, trace).await
     }
 
     /// Prepares a run alone. A delivery that has been in its queue gets its connection here.
@@ -174,15 +175,16 @@ impl<'c, DB: Backend> Member<'c, DB> {
         driver: &mut Driver<'c, DB>,
         mut attempt: Option<&mut Attempt<DB>>,
         message: &MessageRequest<'_>,
+        trace: &mut Trace,
     ) -> Result<Joined<'c, DB>, Error> {
         let source = self.connecting.take();
         let (Some(ticket), Some(sharing)) = (&self.ticket, &self.sharing) else {
             let admission = self.sharing.as_ref().and_then(admission);
             let position = admission.as_ref().and_then(|admission| admission.take_position());
-            keep_order(admission.as_deref(), position.as_ref()).await?;
+            keep_order(admission.as_deref(), position.as_ref(), Some(trace)).await?;
             return Ok(Joined::Alone(source.map_or(Taken::Nothing, Taken::Connecting)));
         };
-        ticket.keep_order().await?;
+        ticket.keep_order(Some(trace)).await?;
         if driver.slot.guard.is_none() {
             ticket.reach(Stage::Queued);
             match (&self.permit, &mut attempt) {

@@ -131,7 +131,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             (Some(member), Request::Message(message)) => {
                 let (mut trace, nests) = (member.trace(request), !self.pipelines);
                 let parts = (&mut self.driver, self.attempt.as_deref_mut());
-                match Box::pin(member.join(parts, taken, message, nests)).await {
+                match Box::pin(member.join(parts, taken, message, nests, &mut trace)).await {
                     Ok(Joined::Alone(taken)) => (taken, trace),
                     Ok(Joined::Turn) => {
                         let (fresh, turn) = Box::pin(member.begin_turn(trace, nests)).await?;

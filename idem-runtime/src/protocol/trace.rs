@@ -1,7 +1,7 @@
 //! What a delivery reports to the features `metrics` and `tracing`.
 //!
 //! A `Trace` is started, marked with `claimed` and `committing` if the delivery has these phases, and ended by
-//! `processed`, `skipped`, `failed` or `body_failed`. Dropping it earlier reports a cancellation or a panic.
+//! `processed`, `skipped`, `failed`, `body_failed` or `withdrawn`. Dropping it earlier reports a cancellation or a panic.
 #![cfg_attr(
     not(all(feature = "metrics", feature = "tracing")),
     allow(
@@ -101,6 +101,12 @@ impl Trace {
     pub(crate) fn body_failed(&mut self, transient: Option<bool>) {
         #[cfg(any(feature = "metrics", feature = "tracing"))]
         self.end(Ending::Failed, Some(ErrorFields::new("body", transient)));
+    }
+
+    /// Ends the trace of a follower whose call is made again later. Nothing has failed, so nothing is reported.
+    pub(crate) fn withdrawn(&mut self) {
+        #[cfg(any(feature = "metrics", feature = "tracing"))]
+        self.started.take();
     }
 
     /// Reports a delivery that has no valid request to start a trace with.

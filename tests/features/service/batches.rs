@@ -55,6 +55,29 @@ async fn p15_poison_in_a_batch_gets_its_own_attempts_and_replays_alone() {
 }
 
 #[tokio::test]
+async fn batches_go_on_after_poison_in_a_slow_one() {
+    #[idempotent(each = "MessageId(id) in ids", key = "id", consumer = "slow", retain = "forever")]
+    async fn slow(tx: &mut PgConnection, ids: Vec<MessageId>, State(script): State<Script>) -> anyhow::Result<()> {
+        if ids.len() > 1 && ids.iter().any(|id| id.0 == "a05") {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        for MessageId(id) in ids {
+            script.perform(tx, id).await?;
+        }
+        Ok(())
+    }
+    let test = Test::new().await;
+    test.script.fail("a05", Fault::Permanent);
+    let ids = test.send_all("a", 400);
+    // With one key, all other messages come after the batch that fails.
+    let consumer = test.consumer().order(idem_consume::Order::Field("/key"));
+    test.settle_together(consumer.on("#", slow), 40).await;
+    assert_eq!(test.effects().await, [&ids[..5], &ids[6..]].concat());
+    let transactions = test.transactions().await;
+    assert!(transactions < 200, "{transactions}");
+}
+
+#[tokio::test]
 async fn p16_a_message_that_hangs_or_panics_in_a_batch_is_the_only_dead_letter() {
     for (fault, error) in [
         (

@@ -1,6 +1,6 @@
 //! What a service logs.
 //!
-//! The subscriber and `hide_keys` belong to a whole process, so each test runs `scenario` in a process of its own.
+//! The subscriber and `hide_keys` belong to a whole process, so each test runs its scenario in a process of its own.
 
 use std::process::Command;
 
@@ -46,10 +46,12 @@ async fn scenario() {
 }
 
 fn stderr_with(listener: &str) -> String {
+    stderr_of("logs::scenario", listener)
+}
+
+fn stderr_of(scenario: &str, listener: &str) -> String {
     let mut command = Command::new(std::env::current_exe().unwrap());
-    let command = command
-        .args(["--exact", "logs::scenario"])
-        .env("IDEM_TEST_LOG", listener);
+    let command = command.args(["--exact", scenario]).env("IDEM_TEST_LOG", listener);
     let output = command.output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stderr).unwrap()
@@ -90,4 +92,27 @@ fn p18_failures_go_to_stderr_if_nothing_listens() {
     );
     assert_has(&log, "idem: the service cannot run");
     assert!(!log.contains("has started"), "{log}");
+}
+
+/// Has the first message of a key fail, while 39 healthy ones follow it into its queue.
+#[tokio::test]
+async fn followers_scenario() {
+    if std::env::var_os("IDEM_TEST_LOG").is_some() {
+        let subscriber = tracing_subscriber::fmt().with_ansi(false);
+        subscriber.with_writer(std::io::stderr).init();
+    }
+    let test = Test::new().await;
+    test.script.fail("a00", Fault::Permanent);
+    let ids = test.send_all("a", 40);
+    let consumer = test.consumer().order(idem_consume::Order::Field("/key"));
+    test.settle_together(super::backlog::GROUPED(consumer), 40).await;
+    assert_eq!(test.effects().await, ids[1..]);
+}
+
+#[test]
+fn the_followers_of_a_failing_message_are_not_logged_as_failures() {
+    let log = stderr_of("logs::followers_scenario", "subscriber");
+    let failures: Vec<_> = log.lines().filter(|line| line.contains("delivery failed")).collect();
+    assert_eq!(failures.len(), 1, "{failures:#?}");
+    assert_has(failures[0], "a00");
 }
