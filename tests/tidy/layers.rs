@@ -59,6 +59,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
     ]),
     ("idem-consume", &[
         "error log consumer/meters message/pattern consumer/progress consumer/stop brokers/budget delivery/state",
+        "delivery/decide",
         "delivery/admission delivery/lanes",
         "gather",
         "consumer/doctor",

@@ -9,6 +9,8 @@ use idem::coalescing::MAX_GROUP_SIZE;
 use tokio::sync::{Mutex, Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use crate::delivery::decide::LONGEST_PAUSE;
+
 /// How many deliveries may run at once. Consumers that get clones of it share the bound, and take turns.
 #[derive(Debug, Clone)]
 pub struct Limit {
@@ -221,9 +223,6 @@ impl Gate {
         self.retries.set_closed_until(None);
     }
 }
-
-/// The longest pause between the loop's own retries.
-pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
 /// The pause before one of the loop's own retries, after this many earlier ones. Counts the pause.
 pub(crate) fn next_pause(earlier: &mut u32) -> Duration {

@@ -22,9 +22,8 @@ pub(crate) const LONG_WAIT: Duration = Duration::from_secs(10);
 /// After how long a blocked call is looked at again.
 pub(crate) const RECHECK: Duration = Duration::from_secs(1);
 
-/// Twice the longest pause that the loop chooses for an outage. A delay that exceeds it by a long wait is a provider's
-/// `Retry-After`.
-const LONGEST_OWN_PAUSES: Duration = Duration::from_mins(1);
+/// The longest pause between the loop's own retries.
+pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
 /// The longest that a waiting message is returned to the broker for, to make room for others.
 const LONGEST_POSTPONEMENT: Duration = Duration::from_mins(5);
@@ -324,7 +323,8 @@ fn return_to_broker(delay: Delay, facts: &Facts) -> Option<Step> {
     let (least, best) = match delay.cause {
         Cause::Undecided if delay.is_held => (after, to_make_room),
         Cause::Error | Cause::Undecided | Cause::Early => (after, after),
-        Cause::Outage if after > long.saturating_add(LONGEST_OWN_PAUSES) => (after, after),
+        // The loop's own pauses are shorter, so this is a provider's `Retry-After`.
+        Cause::Outage if after > long.saturating_add(2 * LONGEST_PAUSE) => (after, after),
         // A call that comes too soon only says how much longer to wait.
         Cause::InFlight if after.max(facts.waited) >= long => (after.min(long / 10), to_make_room),
         Cause::Outage | Cause::InFlight | Cause::Pause => return None,

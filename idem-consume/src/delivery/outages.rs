@@ -7,8 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::consumer::control::{Impairment, Status};
-use crate::delivery::admission::LONGEST_PAUSE;
-use crate::delivery::decide::RECHECK;
+use crate::delivery::decide::{LONGEST_PAUSE, RECHECK};
 use crate::delivery::state::{CallState, Culprit, FailureKind};
 
 /// The outages of one consumer's handlers.
