@@ -1,14 +1,13 @@
 //! What each handler of the simulated service does with each message, and the invariants for loss and order.
 
+mod transactions;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use idem::Verdict;
 use idem::failures::{Culprit, Reason};
 use tokio::time::Instant;
-
-use super::world::{Fault, Kind, State};
-use crate::delivery::handler::Judged;
 
 pub(super) const BILL: &str = "bill";
 /// Calls a provider, which has outages of its own.
@@ -168,7 +167,7 @@ impl Ledger {
     }
 
     /// Whether nothing is lost if the broker forgets the message.
-    pub(super) fn has_kept(&self, state: &State, number: usize) -> bool {
+    pub(super) fn has_kept(&self, number: usize, has_met_other_version: bool) -> bool {
         let topic = self.topics[number];
         let is_kept_for = |handler: &&'static str| {
             let mut copies = self.copies.values();
@@ -176,11 +175,6 @@ impl Ledger {
             has_copy || self.is_finished(number, handler) || self.is_handed_over(number, handler)
         };
         let has_reached_audit = self.is_handed_over(number, AUDIT);
-        let has_met_other_version = state.faults.iter().any(|(fault, time)| {
-            *fault == Fault::Deploy
-                && time.contains(&state.messages[number].delivered)
-                && time.contains(&Instant::now())
-        });
         if topic.is_audited() && has_met_other_version && !has_reached_audit {
             return false;
         }
@@ -201,118 +195,5 @@ impl Ledger {
             Some(copy) => Err(format!("a copy of message {} is unsettled", copy.number)),
             None => Ok(()),
         }
-    }
-}
-
-impl State {
-    /// Makes the consumer part of a service, with the handlers and the faults that only a service has.
-    pub(super) fn add_service(&mut self, seed: u64) {
-        use Fault::{AnswersLost, Deploy, HandlerPaused, InboxFull, MailDown, ReportsFail};
-        use Topic::{Audited, Ignored, Paid, Refunded, Viewed};
-        let mut random = fastrand::Rng::with_seed(!seed);
-        self.faults.truncate(3);
-        for fault in [MailDown, InboxFull, AnswersLost, HandlerPaused, Deploy, ReportsFail] {
-            if random.u8(..3) > 0 {
-                let from = self.start + Duration::from_secs(random.u64(1..500));
-                self.faults
-                    .push((fault, from..from + Duration::from_secs(random.u64(1..240))));
-            }
-        }
-        self.longest_delay = [Duration::MAX, Duration::MAX, Duration::from_secs(5), Duration::ZERO][random.usize(..4)];
-        let mut topics = Vec::new();
-        let mut calls = BTreeMap::new();
-        for (number, message) in self.messages.iter_mut().enumerate() {
-            let topic = [
-                Paid, Paid, Paid, Refunded, Viewed, Viewed, Viewed, Viewed, Ignored, Audited,
-            ][random.usize(..10)];
-            // Views are small and have keys of their own, so that several of one key are in the process together.
-            if topic == Viewed {
-                message.key = 8 + message.key % 2;
-                message.size = 10;
-            }
-            message.kind = Kind::Good;
-            for handler in topic.handlers() {
-                let script = Script::random(&mut random);
-                if !script.succeeds() {
-                    message.kind = Kind::Flaky;
-                }
-                calls.insert((number, *handler), script);
-            }
-            topics.push(topic);
-        }
-        self.service = Some(Ledger {
-            has_inbox: seed % 6 < 4,
-            overtakes_missing_rows: random.bool(),
-            paused: [BILL, MAIL, STATS][random.usize(..3)],
-            topics,
-            calls,
-            copies: BTreeMap::new(),
-            last_position: 0,
-            handed_over: Vec::new(),
-            unrouted: Vec::new(),
-        });
-    }
-
-    #[expect(clippy::expect_used, reason = "only the parts of a service call it")]
-    pub(super) fn ledger(&mut self) -> &mut Ledger {
-        self.service.as_mut().expect("the consumer is part of a service")
-    }
-
-    /// Runs a handler's transaction.
-    pub(super) fn run_call(&mut self, number: usize, handler: &'static str, attempt: u32) -> Judged {
-        let (verdict, culprit) = self.next_verdict(number, handler);
-        self.record(format!("call {handler} for {number}, attempt {attempt}: {verdict:?}"));
-        if matches!(verdict, Verdict::Acknowledge { .. }) {
-            self.finish_call(number, handler);
-        }
-        Judged {
-            verdict,
-            error: format!("{} in {handler}", verdict.reason()),
-            culprit,
-        }
-    }
-
-    fn next_verdict(&mut self, number: usize, handler: &'static str) -> (Verdict, Culprit) {
-        if self.has(Fault::DatabaseDown) {
-            return (again(5000, Reason::Outage), Culprit::Database);
-        }
-        let is_provider_down = handler == MAIL && self.has(Fault::MailDown);
-        let ledger = self.ledger();
-        let Some(call) = ledger
-            .calls
-            .get_mut(&(number, handler))
-            .filter(|call| !call.is_finished)
-        else {
-            return (DONE, Culprit::Other);
-        };
-        if is_provider_down {
-            return (again(5000, Reason::Outage), Culprit::Other);
-        }
-        let (verdict, culprit) = call.failures.pop().unwrap_or((call.end, Culprit::Other));
-        call.has_failed_for_good = matches!(verdict, Verdict::DeadLetter { .. });
-        let overtakes_missing_rows = ledger.has_inbox && ledger.overtakes_missing_rows;
-        if verdict.reason() == Reason::Early || (culprit == Culprit::MissingRow && overtakes_missing_rows) {
-            call.may_be_overtaken = true;
-        }
-        (verdict, culprit)
-    }
-
-    /// Commits a handler's claim or its dead letter. A letter of any other consumer is that of an unrouted message.
-    pub(super) fn finish_call(&mut self, number: usize, consumer: &str) {
-        let Some(handler) = [BILL, MAIL, STATS].into_iter().find(|handler| *handler == consumer) else {
-            self.ledger().unrouted.push(number);
-            return;
-        };
-        let Some(ledger) = &mut self.service else { return };
-        let key = self.messages[number].key;
-        let is_ahead = |earlier: &usize| self.messages[*earlier].key == key && ledger.holds_key(*earlier, handler);
-        let overtaken = (0..number).find(is_ahead);
-        let Some(call) = ledger.calls.get_mut(&(number, handler)) else {
-            return;
-        };
-        let was_finished = std::mem::replace(&mut call.is_finished, true);
-        self.require(was_finished || !self.is_ordered || overtaken.is_none(), || {
-            format!("message {number} is out of order for `{handler}`: {overtaken:?} is unfinished")
-        });
     }
 }

@@ -299,10 +299,14 @@ impl State {
 
     /// Whether the broker may forget the message.
     pub(super) fn may_forget(&self, number: usize) -> bool {
-        match &self.service {
-            Some(ledger) => ledger.has_kept(self, number),
-            None => self.messages[number].is_done,
-        }
+        let message = &self.messages[number];
+        let Some(ledger) = &self.service else {
+            return message.is_done;
+        };
+        let has_met_other_version = self.faults.iter().any(|(fault, time)| {
+            *fault == Fault::Deploy && time.contains(&message.delivered) && time.contains(&Instant::now())
+        });
+        ledger.has_kept(number, has_met_other_version)
     }
 
     fn finish(&mut self, number: usize) {

@@ -1,0 +1,129 @@
+//! Sets a service up in the world, and runs its handlers' transactions under the world's faults.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use idem::Verdict;
+use idem::failures::{Culprit, Reason};
+
+use super::{BILL, DONE, Ledger, MAIL, STATS, Script, Topic, again};
+use crate::delivery::handler::Judged;
+use crate::testing::simulation::world::{Fault, Kind, State};
+
+impl State {
+    /// Makes the consumer part of a service, with the handlers and the faults that only a service has.
+    pub(in crate::testing::simulation) fn add_service(&mut self, seed: u64) {
+        use Fault::{AnswersLost, Deploy, HandlerPaused, InboxFull, MailDown, ReportsFail};
+        use Topic::{Audited, Ignored, Paid, Refunded, Viewed};
+        let mut random = fastrand::Rng::with_seed(!seed);
+        self.faults.truncate(3);
+        for fault in [MailDown, InboxFull, AnswersLost, HandlerPaused, Deploy, ReportsFail] {
+            if random.u8(..3) > 0 {
+                let from = self.start + Duration::from_secs(random.u64(1..500));
+                self.faults
+                    .push((fault, from..from + Duration::from_secs(random.u64(1..240))));
+            }
+        }
+        self.longest_delay = [Duration::MAX, Duration::MAX, Duration::from_secs(5), Duration::ZERO][random.usize(..4)];
+        let mut topics = Vec::new();
+        let mut calls = BTreeMap::new();
+        for (number, message) in self.messages.iter_mut().enumerate() {
+            let topic = [
+                Paid, Paid, Paid, Refunded, Viewed, Viewed, Viewed, Viewed, Ignored, Audited,
+            ][random.usize(..10)];
+            // Views are small and have keys of their own, so that several of one key are in the process together.
+            if topic == Viewed {
+                message.key = 8 + message.key % 2;
+                message.size = 10;
+            }
+            message.kind = Kind::Good;
+            for handler in topic.handlers() {
+                let script = Script::random(&mut random);
+                if !script.succeeds() {
+                    message.kind = Kind::Flaky;
+                }
+                calls.insert((number, *handler), script);
+            }
+            topics.push(topic);
+        }
+        self.service = Some(Ledger {
+            has_inbox: seed % 6 < 4,
+            overtakes_missing_rows: random.bool(),
+            paused: [BILL, MAIL, STATS][random.usize(..3)],
+            topics,
+            calls,
+            copies: BTreeMap::new(),
+            last_position: 0,
+            handed_over: Vec::new(),
+            unrouted: Vec::new(),
+        });
+    }
+
+    #[expect(clippy::expect_used, reason = "only the parts of a service call it")]
+    pub(in crate::testing::simulation) fn ledger(&mut self) -> &mut Ledger {
+        self.service.as_mut().expect("the consumer is part of a service")
+    }
+
+    /// Runs a handler's transaction.
+    pub(in crate::testing::simulation) fn run_call(
+        &mut self,
+        number: usize,
+        handler: &'static str,
+        attempt: u32,
+    ) -> Judged {
+        let (verdict, culprit) = self.next_verdict(number, handler);
+        self.record(format!("call {handler} for {number}, attempt {attempt}: {verdict:?}"));
+        if matches!(verdict, Verdict::Acknowledge { .. }) {
+            self.finish_call(number, handler);
+        }
+        Judged {
+            verdict,
+            error: format!("{} in {handler}", verdict.reason()),
+            culprit,
+        }
+    }
+
+    fn next_verdict(&mut self, number: usize, handler: &'static str) -> (Verdict, Culprit) {
+        if self.has(Fault::DatabaseDown) {
+            return (again(5000, Reason::Outage), Culprit::Database);
+        }
+        let is_provider_down = handler == MAIL && self.has(Fault::MailDown);
+        let ledger = self.ledger();
+        let Some(call) = ledger
+            .calls
+            .get_mut(&(number, handler))
+            .filter(|call| !call.is_finished)
+        else {
+            return (DONE, Culprit::Other);
+        };
+        if is_provider_down {
+            return (again(5000, Reason::Outage), Culprit::Other);
+        }
+        let (verdict, culprit) = call.failures.pop().unwrap_or((call.end, Culprit::Other));
+        call.has_failed_for_good = matches!(verdict, Verdict::DeadLetter { .. });
+        let overtakes_missing_rows = ledger.has_inbox && ledger.overtakes_missing_rows;
+        if verdict.reason() == Reason::Early || (culprit == Culprit::MissingRow && overtakes_missing_rows) {
+            call.may_be_overtaken = true;
+        }
+        (verdict, culprit)
+    }
+
+    /// Commits a handler's claim or its dead letter. A letter of any other consumer is that of an unrouted message.
+    pub(in crate::testing::simulation) fn finish_call(&mut self, number: usize, consumer: &str) {
+        let Some(handler) = [BILL, MAIL, STATS].into_iter().find(|handler| *handler == consumer) else {
+            self.ledger().unrouted.push(number);
+            return;
+        };
+        let Some(ledger) = &mut self.service else { return };
+        let key = self.messages[number].key;
+        let is_ahead = |earlier: &usize| self.messages[*earlier].key == key && ledger.holds_key(*earlier, handler);
+        let overtaken = (0..number).find(is_ahead);
+        let Some(call) = ledger.calls.get_mut(&(number, handler)) else {
+            return;
+        };
+        let was_finished = std::mem::replace(&mut call.is_finished, true);
+        self.require(was_finished || !self.is_ordered || overtaken.is_none(), || {
+            format!("message {number} is out of order for `{handler}`: {overtaken:?} is unfinished")
+        });
+    }
+}
