@@ -320,11 +320,12 @@ fn return_to_broker(delay: Delay, facts: &Facts) -> Option<Step> {
     // Brokers deliver a message that is due before a new one. So a message that makes room stays away for longer than it
     // has waited. Otherwise it would take the room that the next one makes.
     let to_make_room = facts.waited.saturating_mul(2).min(LONGEST_POSTPONEMENT).max(after);
+    // The loop's own pauses are shorter than this, so a longer one is a provider's `Retry-After`.
+    let is_retry_after = after > long.saturating_add(2 * LONGEST_PAUSE);
     let (least, best) = match delay.cause {
         Cause::Undecided if delay.is_held => (after, to_make_room),
         Cause::Error | Cause::Undecided | Cause::Early => (after, after),
-        // The loop's own pauses are shorter, so this is a provider's `Retry-After`.
-        Cause::Outage if after > long.saturating_add(2 * LONGEST_PAUSE) => (after, after),
+        Cause::Outage if is_retry_after => (after, after),
         // A call that comes too soon only says how much longer to wait.
         Cause::InFlight if after.max(facts.waited) >= long => (after.min(long / 10), to_make_room),
         Cause::Outage | Cause::InFlight | Cause::Pause => return None,
