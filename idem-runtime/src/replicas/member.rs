@@ -2,8 +2,13 @@
 //!
 //! What a process reads is *leased*: it may act on it until [`LEASE`] after it has sent the report. A report commits its
 //! row before it reads. So a newcomer that finds no live row knows that every later report will find its own, and one that
-//! finds such a row only has to wait for one lease. `tests/stress/model/src/replicas.rs` checks this protocol.
+//! finds such a row only has to wait for one lease.
+//!
+//! While one report is still writing, the next ones only read, so that slow commits neither queue up on the row nor use up
+//! the lease. Such a read counts only if it first finds the process's own row so recent that it stays live for a whole lease.
+//! `tests/stress/model/src/replicas.rs` checks this protocol.
 
+use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -19,14 +24,21 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::replicas::pause::{Address, Pause};
 use crate::replicas::report::{Consumer, LINGER, Presence, Process, Report, SILENT_AFTER};
 use crate::replicas::statements::{VERSION, exist, name, read, run};
-use crate::sqlx_internals::timeout;
+use crate::sqlx_internals::{AsyncSemaphore, timeout};
 use crate::verdict::received::Moment;
 
 /// For how long a process may act on what it has read. It is also the time in which a pause takes effect.
 pub const LEASE: Duration = Duration::from_secs(5);
 
+/// How old the process's row may be for a read to begin a lease. The last second allows for clocks that differ in rate.
+const OLDEST_ROW: Duration = SILENT_AFTER
+    .saturating_sub(LEASE)
+    .saturating_sub(Duration::from_secs(1));
+
+/// The first column of the query that finds the process's own row.
+const OWN_ROW: i64 = 3;
+
 /// One process's row.
-#[derive(Debug)]
 pub struct Member<DB: Backend> {
     pool: Pool<DB>,
     id: i64,
@@ -34,6 +46,17 @@ pub struct Member<DB: Backend> {
     consumers: Vec<Consumer>,
     routes: String,
     has_tables: AtomicBool,
+    /// Has one permit, which a report holds while it writes.
+    writing: AsyncSemaphore,
+}
+
+impl<DB: Backend> fmt::Debug for Member<DB> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Member")
+            .field("id", &self.id)
+            .field("service", &self.service)
+            .finish_non_exhaustive()
+    }
 }
 
 /// What one report has read.
@@ -73,7 +96,14 @@ impl<DB: Backend> Member<DB> {
             routes: serde_json::to_string(&consumers).unwrap_or_default(),
             consumers,
             has_tables: AtomicBool::new(false),
+            writing: AsyncSemaphore::new(true, 1),
         }
+    }
+
+    /// The id of the process's row.
+    #[must_use]
+    pub fn id(&self) -> i64 {
+        self.id
     }
 
     /// A number that stands for the process's routes.
@@ -90,8 +120,7 @@ impl<DB: Backend> Member<DB> {
         let exchanged = if DB::SYNTAX.is_embedded {
             exchange.await
         } else {
-            let late = |_| Error::at_replicas(sqlx::Error::Io(std::io::ErrorKind::TimedOut.into()));
-            timeout(LEASE, exchange).await.map_err(late)?
+            timeout(LEASE, exchange).await.map_err(|_| late())?
         };
         match exchanged {
             Err(Error::Database { source, .. }) if is_unusable(&source) => {
@@ -114,18 +143,38 @@ impl<DB: Backend> Member<DB> {
         self.has_tables.store(true, Relaxed);
         let sql = DB::SYNTAX;
         let service = sql.text(&self.service);
+        let permit = self.writing.try_acquire(1);
+        // A start and a stop are reported once, so they always write.
+        let only_reads = permit.is_none() && presence == Presence::Running;
+        let first = if only_reads {
+            self.find_own_row()
+        } else {
+            self.upsert(presence, report)
+        };
         let statements = [
-            self.upsert(presence, report),
+            first,
             Process::select(sql, "NULL", &self.others()),
             format!("{} WHERE service = {service}", Pause::SELECT),
         ];
         let asked = Moment::now();
         let result = run(guard, &statements).await?;
+        if only_reads && read(&result, OWN_ROW, |_| Ok(()))?.is_empty() {
+            return Err(late());
+        }
         Ok(Some(Knowledge {
             asked,
             others: read(&result, Process::TAG, Process::read)?,
             pauses: read(&result, Pause::TAG, Pause::read)?,
         }))
+    }
+
+    fn find_own_row(&self) -> String {
+        format!(
+            "SELECT {OWN_ROW} FROM idem_processes WHERE id = {} AND seen_at > {} - {}",
+            self.id,
+            DB::SYNTAX.now,
+            OLDEST_ROW.as_millis()
+        )
     }
 
     /// The row is written whole each time, because an operator or a failover may have removed it.
@@ -184,6 +233,10 @@ impl<DB: Backend> Member<DB> {
         }
         Ok(())
     }
+}
+
+fn late() -> Error {
+    Error::at_replicas(sqlx::Error::Io(std::io::ErrorKind::TimedOut.into()))
 }
 
 fn is_unusable(error: &sqlx::Error) -> bool {

@@ -14,6 +14,7 @@ mod postgres {
     mod deploys;
     mod pauses;
     mod reports;
+    mod slow_commits;
     mod world;
 }
 

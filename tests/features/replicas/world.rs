@@ -20,7 +20,7 @@ pub(super) struct World {
     pub(super) pool: Pool<Db>,
     /// The environment of the next process, besides its routes.
     pub(super) settings: Vec<(&'static str, String)>,
-    _fixture: Fixture<Db>,
+    pub(super) fixture: Fixture<Db>,
 }
 
 impl World {
@@ -38,7 +38,7 @@ impl World {
                 ("WAITS", waits.to_string()),
                 ("QUEUE", "orders".to_owned()),
             ],
-            _fixture: fixture,
+            fixture,
         };
         DeadLetters::new(&world.pool).migrate().await.unwrap();
         Queue::new(&world.pool, "orders").migrate().await.unwrap();

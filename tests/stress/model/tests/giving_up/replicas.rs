@@ -8,6 +8,7 @@ use crate::{breaks, holds};
 fn p20_a_new_handler_gets_every_message() {
     let world = World {
         replicas: 2,
+        has_slow_commits: false,
         mutation: None,
     };
     holds("two old replicas", world);
@@ -25,8 +26,22 @@ fn p20_every_part_of_a_deploy_is_needed() {
     ] {
         let world = World {
             replicas: 1,
+            has_slow_commits: false,
             mutation: Some(mutation),
         };
         breaks(&format!("`{mutation:?}`"), world, REACHED);
+    }
+}
+
+#[test]
+fn p20_with_slow_commits_a_report_may_only_read_if_its_own_row_outlasts_the_lease() {
+    let world = |mutation| World {
+        replicas: 1,
+        has_slow_commits: true,
+        mutation,
+    };
+    holds("slow commits", world(None));
+    for mutation in [Mutation::IgnoresOwnRow, Mutation::NoMargin, Mutation::OwnRowLast] {
+        breaks(&format!("`{mutation:?}`"), world(Some(mutation)), REACHED);
     }
 }
