@@ -16,6 +16,8 @@ pub use idem_runtime::{
     Policy, Pruner, Received, Source, Tenant, Tx, Unprepared, Verdict, Worker, batch, begin, claim, coalescing, commit,
     delivery, doctor, error, health, is_transient, message, migrate, once, operator, retry, savepoint, sql, transience,
 };
+#[cfg(feature = "declarations")]
+pub use idem_runtime::{Declare, declarations, declare};
 #[cfg(feature = "outbox")]
 pub use idem_runtime::{Event, Outbox, publish};
 

@@ -2,6 +2,7 @@
 
 mod console;
 mod dead;
+mod declarations;
 mod effects;
 mod inbox;
 mod outbox;
@@ -20,6 +21,7 @@ use crate::failure::Code;
 
 pub(crate) use console::ConsoleArgs;
 pub(crate) use dead::{DeadAction, DiscardArgs, FilterArgs, ReplayArgs, ShowArgs};
+pub(crate) use declarations::{AcceptArgs, AdoptArgs};
 pub(crate) use effects::{EffectsAction, ListArgs, SettleArgs};
 pub(crate) use inbox::{InboxAction, MessageChangeArgs, SendArgs};
 pub(crate) use outbox::{EventChangeArgs, EventFilterArgs, OutboxAction};
@@ -172,6 +174,21 @@ pub(crate) enum Command {
         #[arg(long, value_name = "NAME")]
         service: Option<String>,
     },
+
+    /// Accept a change to a handler that startup has refused, or a shorter retention window
+    ///
+    /// The program then starts without a rebuild, and so does a rollback to the earlier declaration. A shorter window takes
+    /// effect with the pruner's next run. Read the refusal first: it says which messages can take effect twice.
+    #[command(after_help = "Example:\n  idem accept billing:3f9a1c2e7b40")]
+    Accept(AcceptArgs),
+
+    /// Make a namespace the owner of this database's handlers and outbox
+    ///
+    /// Use this on a copy of a database, or after renaming a namespace. The consumers are paused, and waiting events become
+    /// dead letters, so that the original's work is not repeated. If the namespace has already run here, it only becomes the
+    /// sole owner of its handlers, and nothing is paused. Asks for confirmation.
+    #[command(after_help = "Example:\n  idem adopt shop-staging --from shop-production")]
+    Adopt(AdoptArgs),
 
     /// Show the claim of a message: when it was processed, and what was stored
     Show(ClaimArgs),

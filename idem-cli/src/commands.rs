@@ -6,6 +6,7 @@ mod completions;
 mod console;
 mod days;
 mod dead;
+mod declarations;
 mod doctor;
 mod effects;
 mod erase;
@@ -84,6 +85,8 @@ async fn dispatch<DB: Backend>(database: &Database<DB>, command: Command, is_jso
         Command::Pause { target, why } => pause::pause(database, &target, &why).await,
         Command::Resume(target) => pause::resume(database, &target).await,
         Command::Dismiss { service } => pause::dismiss(database, service.as_deref()).await,
+        Command::Accept(args) => declarations::accept(database, &args).await,
+        Command::Adopt(args) => declarations::adopt(database, &args).await,
         Command::Show(args) => claim::show(database, &args).await,
         Command::Forget { claim, yes } => forget::run(database, &claim, yes).await,
         Command::Erase(args) => erase::run(database, &args).await,

@@ -1,10 +1,12 @@
 //! Finds what needs attention, for the overview and for `idem status`.
 
 mod concern;
+mod declarations;
 pub(crate) mod replicas;
 
 use std::time::Duration;
 
+use idem::declarations::Records;
 use idem::effects::{Ledger, Status};
 use idem::failures::Backlog;
 use idem::operator::{Actions, Job, JobState, Operator};
@@ -33,6 +35,7 @@ pub(crate) struct Tables {
     /// An error of each group that waits for an outage.
     outages: Vec<Option<String>>,
     letters: Vec<Backlog>,
+    pub(crate) records: Records,
 }
 
 impl Tables {
@@ -46,7 +49,8 @@ impl Tables {
                 let jobs = jobs.map(|jobs| jobs.iter().filter_map(of_job).collect());
                 let inbox = tables.read_inbox(pool).await.map(|()| Vec::new());
                 let outbox = Outbox::new(pool).status().await.map(of_outbox);
-                for part in [effects, letters, jobs, inbox, outbox] {
+                let records = tables.read_records(pool).await;
+                for part in [effects, letters, jobs, inbox, outbox, records] {
                     match if_used(part) {
                         Ok(concerns) => tables.concerns.extend(concerns.unwrap_or_default()),
                         Err(problem) => tables.concerns.push(Concern::of_problem(&problem)),
@@ -62,6 +66,11 @@ impl Tables {
     async fn read_letters<DB: Backend>(&mut self, letters: &DeadLetters<DB>) -> Result<Vec<Concern>, idem::Error> {
         self.letters = letters.backlog(MOST_COUNTED).await?;
         of_letters(letters, &self.letters).await
+    }
+
+    async fn read_records<DB: Backend>(&mut self, pool: &Pool<DB>) -> Result<Vec<Concern>, idem::Error> {
+        self.records = Records::read(pool).await?;
+        Ok(declarations::concerns(&self.records))
     }
 
     async fn read_inbox<DB: Backend>(&mut self, pool: &Pool<DB>) -> Result<(), idem::Error> {

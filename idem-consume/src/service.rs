@@ -86,6 +86,7 @@ mod builder;
 mod console;
 mod content;
 mod context;
+mod declarations;
 mod envelope;
 mod extract;
 mod handler;

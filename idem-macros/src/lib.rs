@@ -10,6 +10,7 @@ mod duration;
 mod errors;
 mod expand;
 mod handler;
+mod normal_form;
 mod page;
 mod render;
 mod types;

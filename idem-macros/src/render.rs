@@ -61,7 +61,7 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
     let vis = &item.vis;
     let outer = signature::outer(item.sig.clone(), transaction, args, batch, &handler.effects, runtime);
     let key = args.key.as_ref();
-    let register = key.map(|key| register::call(args, &item.sig.ident, key, &handler.effects, runtime));
+    let register = key.map(|key| register::call(handler, args, key, runtime));
     let proofs = handler
         .effects
         .iter()

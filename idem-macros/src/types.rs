@@ -203,7 +203,7 @@ pub(crate) fn bare(ty: &Type) -> &Type {
     }
 }
 
-fn last_segment(ty: &Type) -> Option<&PathSegment> {
+pub(crate) fn last_segment(ty: &Type) -> Option<&PathSegment> {
     match ty {
         Type::Path(path) => path.path.segments.last(),
         Type::Group(group) => last_segment(&group.elem),
@@ -223,7 +223,7 @@ fn arguments(segment: &PathSegment) -> Option<&Punctuated<GenericArgument, Token
     }
 }
 
-fn generic_types(segment: &PathSegment) -> impl Iterator<Item = &Type> {
+pub(crate) fn generic_types(segment: &PathSegment) -> impl Iterator<Item = &Type> {
     arguments(segment)
         .into_iter()
         .flatten()

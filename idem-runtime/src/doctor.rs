@@ -24,7 +24,7 @@ use crate::registry::handlers;
 use crate::registry::retain::Retain;
 use crate::registry::windows::Windows;
 use crate::retention::pruner::run;
-use crate::retention::search_path;
+use crate::retention::{recorded, search_path};
 use crate::{dead_letters, effects, engines, format};
 
 /// Looks for anything that would lose or repeat messages, or fill the disk: in the tables, the session's settings, the
@@ -80,7 +80,9 @@ use crate::{dead_letters, effects, engines, format};
 /// | `tenants` | this process has effects or events in several stores that lack a [`Tenant`](crate::Tenant), or have the same |
 /// | `coalesce` | why handlers form no [groups](crate::coalescing), and what the members of a group would share |
 /// | `shared-consumer` | handlers that share a consumer's name |
-/// | `renamed-consumer` | a consumer without claims, next to claims of an unknown one: it may have been renamed, and no longer recognises what it has processed |
+/// | `owner`, `changes` | handlers or an outbox that several namespaces share; changes to handlers that were refused or accepted in the last week |
+/// | `recorded-window` | a window that is set for a consumer by name, and is shorter than its recorded one |
+/// | `renamed-consumer` | a consumer without claims, next to claims of one that is unknown and has no record: it may have been renamed, and no longer recognises what it has processed |
 ///
 /// The checks of the outbox and the inbox need the feature `outbox`, and run where its tables exist.
 ///
@@ -164,11 +166,40 @@ async fn examine<DB: Backend>(
     let features = guard.run(|conn| examine_features(conn, pool, windows, has_table, outbox, &mut findings));
     features.await.map_err(failed())?;
     if has_table {
-        age::<DB>(&mut guard, windows, &mut findings).await;
+        let windows = recorded::windows(&mut guard, windows).await?;
+        let recorded = examine_records(&mut guard, &windows, &mut findings).await?;
+        age::<DB>(&mut guard, &windows, &recorded, &mut findings).await;
     }
     drop(guard);
     findings.extend(DB::find_pooler(&pool.connect_options()).await);
     Ok(sorted(findings, &record))
+}
+
+/// Checks the record of declarations, and returns the consumers that it has.
+#[cfg_attr(
+    not(feature = "declarations"),
+    allow(unused_variables, clippy::unused_async, reason = "that feature reads it")
+)]
+async fn examine_records<DB: Backend>(
+    guard: &mut ConnectionGuard<'_, DB>,
+    windows: &Windows,
+    findings: &mut Vec<Finding>,
+) -> Result<Vec<String>, Error> {
+    for consumer in &windows.below_record {
+        findings.push(Finding::warning(
+            "recorded-window",
+            format!(
+                "the window that is set for the consumer `{consumer}` is shorter than the one its handler has recorded"
+            ),
+            "remove that window, and declare `retain` on the handler",
+        ));
+    }
+    #[cfg(feature = "declarations")]
+    if let Some(stored) = crate::declarations::table::Stored::read(guard).await? {
+        crate::declarations::checks::examine(&stored, findings);
+        return Ok(stored.records.into_keys().collect());
+    }
+    Ok(Vec::new())
 }
 
 fn sorted(mut findings: Vec<Finding>, record: &Record) -> Report {
@@ -257,7 +288,12 @@ pub async fn left_by_migrate<DB: Backend>(pool: &Pool<DB>) -> Result<Vec<Finding
 }
 
 /// Finds claims that a pruner should have removed, and those that no pruner ever will.
-async fn age<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, windows: &Windows, findings: &mut Vec<Finding>) {
+async fn age<DB: Backend>(
+    guard: &mut ConnectionGuard<'_, DB>,
+    windows: &Windows,
+    recorded: &[String],
+    findings: &mut Vec<Finding>,
+) {
     let mut late = Bounds::new(windows);
     late.stretch(|window| window * 1.1 + 24.0 * 60.0 * 60.0);
     let (consumers, due) = match run::due(guard, &late).await {
@@ -270,7 +306,13 @@ async fn age<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, windows: &Windows
             ));
         }
     };
-    program::renamed(handlers(), &consumers, windows, findings);
+    // Where a consumer has a record, startup knows whether it was renamed.
+    let unrecorded: Vec<String> = consumers
+        .iter()
+        .filter(|consumer| !recorded.contains(consumer) || handlers().any(|handler| handler.consumer == *consumer))
+        .cloned()
+        .collect();
+    program::renamed(handlers(), &unrecorded, windows, findings);
     for consumer in windows.without_window(&consumers) {
         // For this program's consumers, `program::examine` names the handlers.
         if handlers().any(|handler| handler.consumer == consumer) {

@@ -62,8 +62,8 @@ pub use crate::expansion::probe::{Opaque, opaque, probe};
 pub use crate::expansion::run::{DatabaseOf, Runs, TransactionParameter};
 pub use crate::protocol::received::ReceivedSource;
 pub use crate::protocol::source::Source;
-pub use crate::registry::Handler;
 pub use crate::registry::retain::Retain;
+pub use crate::registry::{EffectFacts, Handler};
 pub use crate::verdict::received::Received;
 
 macro_rules! databases {

@@ -28,6 +28,10 @@ pub mod backoff;
 pub mod coalescing;
 mod codes;
 mod dead_letters;
+#[cfg(feature = "declarations")]
+pub mod declarations;
+#[cfg(feature = "declarations")]
+mod declare;
 #[doc(hidden)]
 pub mod decode;
 pub mod delivery;
@@ -85,6 +89,8 @@ pub use backend::Backend;
 pub use backend::options::InFlight;
 pub use backend::options::Isolation;
 pub use dead_letters::table::DeadLetters;
+#[cfg(feature = "declarations")]
+pub use declare::{Declare, declare};
 pub use delivery::batch::Batch;
 pub use delivery::builder::Delivery;
 pub use delivery::claim::{Claimed, claim};

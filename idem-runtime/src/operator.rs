@@ -45,6 +45,7 @@ pub use crate::operator::rates::Rate;
 pub use crate::{
     operator::actions::Actions,
     operator::actions::correct::CorrectionPlan,
+    operator::actions::declarations::AdoptionPlan,
     operator::actions::erase::ErasurePlan,
     operator::actions::events::{EventAction, EventGroup, EventPlan},
     operator::actions::forget::ForgetPlan,

@@ -1,5 +1,6 @@
 //! The list of the program's handlers, to which the attribute adds each one, and their retention windows.
 
+pub(crate) mod recorded;
 pub(crate) mod retain;
 pub(crate) mod windows;
 
@@ -62,6 +63,10 @@ pub struct Handler {
     pub(crate) group_isolation: Option<&'static str>,
     /// Whether the handler has both `coalesce` and `allow_pool`.
     pub(crate) coalesces_with_pool: bool,
+    /// The parts of the declaration in a form that harmless edits do not change, each with its name.
+    pub(crate) normal_form: &'static [(&'static str, &'static str)],
+    /// Every effect, with or without the ledger.
+    pub(crate) effect_facts: &'static [EffectFacts],
     /// The expression for the message's time, if declared: `time`.
     pub time: Option<&'static str>,
     /// The handler's module.
@@ -73,6 +78,34 @@ pub struct Handler {
 }
 
 inventory::collect!(Handler);
+
+/// What the record of declarations keeps of one effect.
+#[derive(Debug)]
+#[cfg_attr(
+    not(feature = "declarations"),
+    allow(dead_code, reason = "only that feature reads it")
+)]
+pub struct EffectFacts {
+    pub(crate) name: &'static str,
+    /// The name of the provider's constant.
+    pub(crate) provider: &'static str,
+    /// How long the provider remembers a key, if it takes keys.
+    pub(crate) window: Option<Duration>,
+    pub(crate) has_ledger: bool,
+}
+
+impl EffectFacts {
+    /// Called by the attribute's expansion.
+    #[must_use]
+    pub const fn new(name: &'static str, provider: &'static str, window: Option<Duration>, has_ledger: bool) -> Self {
+        Self {
+            name,
+            provider,
+            window,
+            has_ledger,
+        }
+    }
+}
 
 impl Handler {
     pub(crate) fn needs_side_tables(&self) -> bool {
@@ -103,6 +136,8 @@ impl Handler {
             coalesces: false,
             group_isolation: None,
             coalesces_with_pool: false,
+            normal_form: &[],
+            effect_facts: &[],
             time: None,
             module: "",
             file: "",
@@ -199,6 +234,18 @@ impl Handler {
     #[must_use]
     pub const fn time(mut self, time: &'static str) -> Self {
         self.time = Some(time);
+        self
+    }
+
+    #[must_use]
+    pub const fn normal_form(mut self, parts: &'static [(&'static str, &'static str)]) -> Self {
+        self.normal_form = parts;
+        self
+    }
+
+    #[must_use]
+    pub const fn effect_facts(mut self, effects: &'static [EffectFacts]) -> Self {
+        self.effect_facts = effects;
         self
     }
 

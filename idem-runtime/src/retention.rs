@@ -2,6 +2,7 @@
 
 pub(crate) mod index;
 pub(crate) mod pruner;
+pub(crate) mod recorded;
 pub(crate) mod search_path;
 mod telemetry;
 

@@ -27,7 +27,8 @@ use crate::sqlx_internals::nesting;
 ///
 /// On PostgreSQL, it also creates the table by days if one of the program's handlers has a `time`: see
 /// [`Days`]. If one has `attempts` or an effect, it creates the [side tables](sql::SIDE_TABLES), and if it
-/// may, the optional tables for the [history](sql::HISTORY_TABLE), [jobs](sql::JOB_TABLES) and [errors](sql::ERRORS_TABLE).
+/// may, the optional tables for the [history](sql::HISTORY_TABLE), [jobs](sql::JOB_TABLES), [errors](sql::ERRORS_TABLE),
+/// [replicas](sql::REPLICA_TABLES) and [declarations](sql::DECLARATION_TABLES).
 ///
 /// On Citus, it adds the trigger that makes deliveries commit in two phases: see [`sql::POSTGRES_CITUS`].
 ///
@@ -203,25 +204,57 @@ async fn create<DB: Backend>(
     Ok(())
 }
 
-/// Creates a feature's tables, and the history of the actions on them.
+/// Creates a feature's tables, and the optional ones that go with them.
 async fn create_with_history<DB: Backend>(
     conn: &mut DB::Connection,
     tables: &[SideTable],
     step: Step,
 ) -> Result<(), Error> {
     create::<DB>(conn, tables, "", step).await?;
+    let optional: &[&[SideTable]] = match step {
+        Step::MigrateLetters => &[
+            &[HISTORY_TABLE],
+            JOB_TABLES,
+            &[ERRORS_TABLE],
+            sql::REPLICA_TABLES,
+            sql::DECLARATION_TABLES,
+        ],
+        _ => &[&[HISTORY_TABLE]],
+    };
+    create_if_possible::<DB>(conn, optional, step).await
+}
+
+/// For [`declare`](crate::declare()), which needs no other side table.
+#[cfg(feature = "declarations")]
+pub(crate) async fn create_declaration_tables<DB: Backend>(pool: &sqlx::Pool<DB>) -> Result<(), Error> {
+    let mut guard = ConnectionGuard::of_pool(pool).await?;
+    crate::format::check_on(&mut guard, Step::Declarations).await?;
+    guard
+        .run(|conn| create_if_possible::<DB>(conn, &[sql::DECLARATION_TABLES], Step::Declarations))
+        .await
+}
+
+/// Every program works without these tables, so only a broken connection is an error.
+async fn create_if_possible<DB: Backend>(
+    conn: &mut DB::Connection,
+    groups: &[&[SideTable]],
+    step: Step,
+) -> Result<(), Error> {
     // A refusal would abort the caller's transaction.
     if nesting::depth::<DB>(conn) > 0 {
         return Ok(());
     }
-    // Nothing depends on the history, so only a broken connection is an error.
-    match create_history::<DB>(conn, step).await {
+    match create_beside_claims::<DB>(conn, groups, step).await {
         Err(Error::Database { source, .. }) if codes::of(&source) != ErrorClass::Disconnected => Ok(()),
         created => created,
     }
 }
 
-async fn create_history<DB: Backend>(conn: &mut DB::Connection, step: Step) -> Result<(), Error> {
+async fn create_beside_claims<DB: Backend>(
+    conn: &mut DB::Connection,
+    groups: &[&[SideTable]],
+    step: Step,
+) -> Result<(), Error> {
     let failed = || Error::database(step);
     let (Record::Missing(neighbour) | Record::Found(neighbour, _)) = DB::locate_format(conn).await.map_err(failed())?
     else {
@@ -232,13 +265,10 @@ async fn create_history<DB: Backend>(conn: &mut DB::Connection, step: Step) -> R
     if may_create.map_err(failed())?.rows.is_empty() {
         return Ok(());
     }
-    // An existing store gets this table unasked. In an earlier schema of the path, several tenants might share it.
+    // An existing store gets these tables unasked. In an earlier schema of the path, several tenants might share them.
     let place = DB::create_beside(&neighbour);
-    create::<DB>(conn, &[HISTORY_TABLE], &place, step).await?;
-    if matches!(step, Step::MigrateLetters) {
-        create::<DB>(conn, JOB_TABLES, &place, step).await?;
-        create::<DB>(conn, &[ERRORS_TABLE], &place, step).await?;
-        create::<DB>(conn, sql::REPLICA_TABLES, &place, step).await?;
+    for tables in groups {
+        create::<DB>(conn, tables, &place, step).await?;
     }
     Ok(())
 }

@@ -53,6 +53,8 @@ pub enum Suite {
     Coalescing,
     /// The suite `tenants`
     Tenants,
+    /// The suite `declarations`
+    Declarations,
     /// The suite `findings`
     Rest,
 }
@@ -67,6 +69,8 @@ impl Suite {
             ("src/postgres/inspect", "", Self::Postgres),
             ("src/postgres/pooler.rs", "", Self::Postgres),
             ("src/finding/table.rs", "", Self::Postgres),
+            ("src/declarations/", "", Self::Declarations),
+            ("src/doctor.rs", "\"recorded-window\"", Self::Declarations),
             ("src/doctor.rs", "\"tenants\"", Self::Tenants),
             ("src/doctor.rs", "", Self::Postgres),
             ("src/doctor/groups.rs", "", Self::Coalescing),

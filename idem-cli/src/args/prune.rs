@@ -45,7 +45,7 @@ pub(crate) struct PruneArgs {
 pub(crate) struct WindowArgs {
     /// How long claims are kept: 7d, 36h or forever
     ///
-    /// Applies to consumers without their own --window. Counts from when the message was processed, by the database's
+    /// Applies to consumers without their own --window, unless their handler has recorded a longer one. Counts from when the message was processed, by the database's
     /// clock.
     #[arg(long, value_name = "WINDOW")]
     pub(crate) retain: Option<Retain>,

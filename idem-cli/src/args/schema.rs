@@ -40,4 +40,7 @@ pub(crate) struct SchemaArgs {
     /// The optional tables that a service's replicas use to discover each other
     #[arg(long)]
     pub(crate) replicas: bool,
+    /// The optional tables that record what each handler has declared
+    #[arg(long)]
+    pub(crate) declarations: bool,
 }

@@ -189,6 +189,8 @@ struct Totals<'p> {
     is_busy: bool,
     is_interrupted: bool,
     without_window: &'p [String],
+    /// The consumers whose --window is shorter than the one that their handler has recorded.
+    below_record: &'p [String],
 }
 
 fn report(pruned: &Pruned, is_interrupted: bool) -> Result<Report, Failure> {
@@ -207,6 +209,7 @@ fn report(pruned: &Pruned, is_interrupted: bool) -> Result<Report, Failure> {
         is_busy: pruned.is_busy,
         is_interrupted,
         without_window: &pruned.without_window,
+        below_record: &pruned.below_record,
     };
     let mut text = totals(pruned);
     if is_interrupted {
@@ -233,6 +236,14 @@ fn report(pruned: &Pruned, is_interrupted: bool) -> Result<Report, Failure> {
             terminal::paint(terminal::YELLOW, "note:"),
             text::list(&pruned.without_window),
             text::shown(first)
+        );
+    }
+    if !pruned.below_record.is_empty() {
+        text = format!(
+            "{text}\n{} the window for {} is shorter than the one that the handler declares, so its messages can take \
+             effect twice; `idem status` shows the recorded window",
+            terminal::paint(terminal::YELLOW, "warning:"),
+            text::list(&pruned.below_record),
         );
     }
     Report::new(text, &document)

@@ -60,7 +60,7 @@ pub(super) fn run(kind: Option<Kind>, part: &SchemaArgs, url: Option<&str>) -> R
 
 /// The selected side tables. Two features may share a table, which is then listed once.
 fn side_tables(part: &SchemaArgs) -> Vec<&'static SideTable> {
-    let features: [(bool, &[SideTable]); 7] = [
+    let features: [(bool, &[SideTable]); 8] = [
         (part.letters, sql::SIDE_TABLES),
         (part.outbox, sql::OUTBOX_TABLES),
         (part.inbox, &[sql::INBOX_TABLE]),
@@ -68,6 +68,7 @@ fn side_tables(part: &SchemaArgs) -> Vec<&'static SideTable> {
         (part.history, &[sql::HISTORY_TABLE]),
         (part.jobs, sql::JOB_TABLES),
         (part.errors, &[sql::ERRORS_TABLE]),
+        (part.declarations, sql::DECLARATION_TABLES),
     ];
     let selected = features.into_iter().filter(|(is_set, _)| *is_set || part.service);
     let mut names = HashSet::new();

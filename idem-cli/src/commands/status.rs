@@ -1,6 +1,7 @@
 //! `idem status` shows what needs attention, and each consumer's claims in figures.
 
 mod attention;
+mod declarations;
 mod replicas;
 
 use std::fmt::Write as _;
@@ -17,6 +18,7 @@ use crate::terminal;
 use crate::text::{self, Align};
 
 use attention::Attention;
+use declarations::Declared;
 use replicas::Reported;
 
 #[derive(Serialize)]
@@ -28,6 +30,8 @@ struct Document {
     attention: Attention,
     #[serde(flatten)]
     reported: Reported,
+    #[serde(flatten)]
+    declared: Declared,
     #[serde(serialize_with = "tables")]
     tables: Vec<Status>,
 }
@@ -95,6 +99,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, exact: bool, estim
         now,
         attention: Attention::read(database, tables.iter().any(|table| table.is_estimate)).await,
         reported: Reported::read(database).await,
+        declared: Declared::read(database).await,
         tables,
     };
     let head = format!(
@@ -113,6 +118,7 @@ fn text(head: &str, document: &Document) -> String {
         .write(&mut out, document.reported.has_live_process())
         .ok();
     document.reported.write(&mut out).ok();
+    document.declared.write(&mut out).ok();
     for status in &document.tables {
         out.push('\n');
         write_table(&mut out, status, document).ok();

@@ -1,5 +1,6 @@
 //! The overview: what needs attention, each handler's rate, and the services' consumers and processes.
 
+mod declarations;
 pub(crate) mod pause;
 mod replicas;
 
@@ -63,7 +64,11 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
             (attention(visit, all, report.as_deref(), seen))
             @if let Some(known) = known { (replicas::consumers(visit, known, tables)) }
             div.columns {
-                div { (consumers(rates.as_deref())) (doctor(report.as_deref())) }
+                div {
+                    (consumers(rates.as_deref()))
+                    @if let Some(tables) = tables { (declarations::card(&tables.records)) }
+                    (doctor(report.as_deref()))
+                }
                 div {
                     @if let Some(known) = known { (replicas::processes(visit, known)) }
                     @if !loops.is_empty() {
@@ -146,6 +151,7 @@ fn concern(visit: &Visit, concern: &Concern) -> Markup {
         "no_replayer",
         "paused",
         "silent_process",
+        "unaccepted_change",
     ]
     .contains(&concern.kind);
     html! {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use idem::Backend;
+use idem::declarations::Program;
 use idem::delivery::Workers;
 use idem::duration::write;
 use tokio::time::timeout;
@@ -20,6 +21,7 @@ use crate::message::id::Id;
 use crate::replicas::Peers;
 use crate::service::builder::{Events, Settings};
 use crate::service::context::Context;
+use crate::service::declarations;
 use crate::service::envelope::Envelope;
 use crate::service::health::Monitor;
 use crate::service::lifecycle::{Ended, Loops, time_for_work};
@@ -43,6 +45,7 @@ pub(super) struct Assembly<DB: Backend, S> {
     routes: Vec<Arc<Routes<DB, S>>>,
     peers: Vec<Arc<Peers>>,
     reporter: Reporter<DB>,
+    program: Program,
     #[cfg(feature = "schedule")]
     schedules: Vec<super::schedule::Schedule<DB>>,
 }
@@ -53,16 +56,21 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
         settings: &Settings<DB>,
         context: Arc<Context<S>>,
     ) -> Result<Self, Error> {
+        let mut program = declarations::program(&routers, settings)?;
         let connections = share(&settings.pool, settings.reserve);
         let workers = Workers::with_quota(&settings.pool, settings.workers, Some(connections));
-        let (loops, waiting, all, reported) = build(routers, settings, &workers, &context)?;
+        let (loops, waiting, all, consumers) = build(routers, settings, &workers, &context)?;
+        let peers = consumers.iter().map(|consumer| Arc::clone(&consumer.peers)).collect();
+        let reporter = Reporter::new(settings, consumers);
+        program.process = Some(reporter.process_id());
         Ok(Self {
             #[cfg(feature = "schedule")]
             schedules: (settings.schedules.iter())
                 .map(|(kind, cron)| super::schedule::Schedule::new(&settings.pool, &all, kind, cron))
                 .collect::<Result<_, _>>()?,
-            peers: reported.iter().map(|consumer| Arc::clone(&consumer.peers)).collect(),
-            reporter: Reporter::new(settings, reported),
+            peers,
+            reporter,
+            program,
             context,
             workers,
             loops,
@@ -74,7 +82,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
     /// Prepares the database, and checks the brokers that answer. Each other broker is checked by its own loop, later.
     /// Then joins the other replicas.
     pub(super) async fn prepare(&self, settings: &Settings<DB>) -> Result<(), Error> {
-        prepare_database(settings, &self.loops).await?;
+        let record = prepare_database(settings, &self.loops, &self.program).await?;
         self.workers.watchdog().note_server().await;
         let checks = (self.loops.iter()).map(|checked| timeout(BROKERS_TIMEOUT, checked.check()));
         for checked in join_all(checks).await {
@@ -82,7 +90,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
                 return Err(error);
             }
         }
-        self.reporter.join().await;
+        self.reporter.join(record).await;
         Ok(())
     }
 
@@ -131,7 +139,7 @@ type Built<DB, S> = (
     Vec<Reported>,
 );
 
-/// Checks the routes, and builds a loop for each consumer.
+/// Builds a loop for each consumer.
 fn build<DB: Backend, S: Send + Sync + 'static>(
     consumers: Vec<Router<DB, S>>,
     settings: &Settings<DB>,
@@ -142,13 +150,9 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
     let coalesced = alone.with_groups();
     let (mut loops, mut waiting, mut all, mut reported): Built<DB, S> = Default::default();
     for Router {
-        mut consumer,
-        routes,
-        fault,
+        mut consumer, routes, ..
     } in consumers
     {
-        fault.map_or(Ok(()), |fault| Err(Error::Settings(fault)))?;
-        routes.check()?;
         if all.iter().any(|other| other.name == routes.name) {
             return Err(Error::Settings(format!(
                 "two consumers are named `{}`, so their dead letters could not be told apart; give each its own name",

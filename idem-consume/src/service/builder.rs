@@ -40,6 +40,10 @@ pub(super) struct Settings<DB: Backend> {
     /// Whether a test runs the service until it has settled.
     pub(super) settles: bool,
     pub(super) waived: Vec<String>,
+    /// Whether the handlers are compared with their records, and recorded. A harness does neither.
+    pub(super) declares: bool,
+    /// The names of the changes that the code accepts.
+    pub(super) accepted: Vec<String>,
     pub(super) grace: Duration,
     pub(super) replay_every: Duration,
     pub(super) monitor: Monitor,
@@ -81,6 +85,8 @@ impl<DB: Backend> Service<DB> {
             migrates: true,
             settles: false,
             waived: Vec::new(),
+            declares: true,
+            accepted: Vec::new(),
             grace: Duration::from_secs(25),
             replay_every: Duration::from_secs(5),
             hooks: Vec::new(),
@@ -160,7 +166,8 @@ impl<DB: Backend, S> Service<DB, S> {
     }
 
     /// Lets the service start even if the doctor's check with this name, such as `durability`, reports errors. The errors
-    /// still appear in the health's [`findings`](super::Health::findings).
+    /// still appear in the health's [`findings`](super::Health::findings). A change to a handler cannot be waived, only
+    /// [accepted](Self::accept).
     pub fn waive(mut self, check: impl Into<String>) -> Self {
         self.settings.waived.push(check.into());
         self

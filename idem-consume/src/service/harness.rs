@@ -82,7 +82,8 @@ const LONGEST: Duration = Duration::from_hours(24 * 365 * 30);
 ///
 /// Each consumer has to read an [`Inbox`](crate::Inbox) or an [`InMemory`], which you create outside the closure. Events
 /// go to the service's own publisher. Every consumer lets its retries [wait in the
-/// inbox](crate::Consumer::wait_in_inbox), where the harness can move their time. The pruner and the admin port are off.
+/// inbox](crate::Consumer::wait_in_inbox), where the harness can move their time. The pruner and the admin port are off,
+/// and no declaration is recorded or compared.
 ///
 /// # Panics
 ///
@@ -328,6 +329,7 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
         for finding in &self.findings {
             settings.monitor.add_finding(finding.clone(), false);
         }
+        settings.declares = false;
         settings.schedules.clear();
         settings.server = None;
         #[cfg(feature = "admin")]

@@ -1,7 +1,7 @@
-//! Keeps a service from starting with an `Id` that would give processed messages a new id.
+//! Checks the `Id` of a handler that has no record in `idem_declarations`.
 //!
-//! The time from which an id applies is stored as the version of one claim per handler. No pruner removes a version,
-//! and no further table is needed.
+//! Earlier releases stored the time from which an id applies as the version of one claim per handler. Such a claim is read
+//! until the handler has a record, and only a service that cannot use the tables of declarations still writes one.
 
 use std::time::UNIX_EPOCH;
 
@@ -19,7 +19,7 @@ const NEVER: i64 = i64::MAX;
 
 /// That one handler gets an envelope's id, or a switched one, for the messages from a certain time on.
 pub(super) struct IdChange {
-    consumer: &'static str,
+    pub(super) consumer: &'static str,
     key: String,
     /// Seconds since 1970, or [`NEVER`].
     from: i64,

@@ -3,7 +3,7 @@
 mod hazards;
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use futures_util::StreamExt as _;
@@ -19,6 +19,7 @@ use crate::delivery::admission::next_pause;
 use crate::error::describe;
 use crate::replicas::{Peers, View};
 use crate::service::builder::{Service, Settings};
+use crate::service::declarations::RecordState;
 use crate::service::health::{Monitor, Probe};
 use crate::service::lifecycle::{Ended, Loop, Stage, Stop};
 
@@ -56,6 +57,8 @@ pub(super) struct Reporter<DB: Backend> {
     /// The fields of the report that never change.
     identity: Report,
     contact: Arc<Mutex<Contact>>,
+    /// Set before the first report.
+    record: OnceLock<RecordState>,
 }
 
 /// When a report has last been answered, and why a later one was not.
@@ -83,11 +86,17 @@ impl<DB: Backend> Reporter<DB> {
             monitor: settings.monitor.clone(),
             identity,
             contact: Arc::new(Mutex::new(contact)),
+            record: OnceLock::new(),
         }
     }
 
+    pub(super) fn process_id(&self) -> i64 {
+        self.member.id()
+    }
+
     /// Makes the process known. If a replica has other routes, waits until none can act on what it has read before.
-    pub(super) async fn join(&self) {
+    pub(super) async fn join(&self, record: RecordState) {
+        self.record.get_or_init(|| record);
         let Some(knowledge) = self.report_until_answered(Presence::Starting).await else {
             return;
         };
@@ -134,7 +143,16 @@ impl<DB: Backend> Reporter<DB> {
                 Err(error) => consumer.peers.view().unrefreshed(Some(error.clone())),
             };
             if let Ok(Some(knowledge)) = &answer {
-                for finding in hazards::of_replicas(&consumer.peers, &view, knowledge) {
+                let mut findings = hazards::of_replicas(&consumer.peers, &view, knowledge);
+                // After a comparison with the records, a rename was either refused or accepted.
+                if self.record.get() != Some(&RecordState::Compared) {
+                    findings.extend(
+                        view.others
+                            .iter()
+                            .flat_map(|other| hazards::renames(&consumer.peers, other)),
+                    );
+                }
+                for finding in findings {
                     self.monitor.warn(&finding);
                 }
             }
@@ -162,6 +180,7 @@ impl<DB: Backend> Reporter<DB> {
             part
         });
         let mut report = self.identity.clone();
+        report.is_declared = self.record.get() != Some(&RecordState::Missing);
         report.parts = parts.collect();
         report.loads = self.consumers.iter().map(Reported::load).collect();
         report

@@ -5,6 +5,7 @@ use std::fmt;
 use idem::Backend;
 
 use crate::consumer::Consumer;
+use crate::error::Error;
 use crate::message::id::Id;
 use crate::message::pattern::Pattern;
 use crate::message::reader::Switch;
@@ -133,10 +134,9 @@ impl<DB: Backend, S> Router<DB, S> {
     /// 3. Leave the switch in place. Or, once no earlier message can come again, pass the new id to `Consumer::new`, and
     ///    start once with `waive("id-change")`.
     ///
-    /// The service records the switch as one claim per handler, whose key starts with `idem-id:`. If a handler has claims,
-    /// it refuses to start with a time that passed before it was recorded, or with an unrecorded [`Id::Envelope`] or
-    /// [`Id::inside`]. It also refuses a return from `Id::Envelope` to the old id. It cannot see old replicas that are
-    /// still running.
+    /// The service records the switch with each handler's declaration. If a handler has claims, it refuses to start with a
+    /// time that passed before it was recorded, or with an unrecorded [`Id::Envelope`] or [`Id::inside`]. It also refuses a
+    /// return from `Id::Envelope` to the old id. It does not stop old replicas that are still running at that time.
     ///
     /// # Limits
     ///
@@ -161,6 +161,14 @@ impl<DB: Backend, S> Router<DB, S> {
     pub fn allow_shared_consumers(mut self) -> Self {
         self.routes.allows_shared_consumers = true;
         self
+    }
+
+    /// Refuses routes that are wrong whatever the messages are.
+    pub(super) fn check(&self) -> Result<(), Error> {
+        if let Some(fault) = &self.fault {
+            return Err(Error::Settings(fault.clone()));
+        }
+        self.routes.check()
     }
 }
 

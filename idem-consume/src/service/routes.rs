@@ -258,10 +258,9 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
             handler.patterns = entry.patterns.iter().map(|pattern| pattern.text.clone()).collect();
             handler
         };
-        let Capabilities { system, queue, .. } = consumer.broker.capabilities();
         let mut own = replicas::Consumer::default();
         own.name.clone_from(&self.name);
-        format!("{system} {queue}").trim_end().clone_into(&mut own.queue);
+        own.queue = queue(consumer);
         own.has_inbox = consumer.waiting.is_some();
         own.reading = self.reading();
         own.handlers = self.entries.iter().map(handler).collect();
@@ -350,6 +349,12 @@ impl<DB: Backend> Routes<DB, ()> {
             allows_shared_consumers: self.allows_shared_consumers,
         }
     }
+}
+
+/// Where a consumer's messages come from, as its address has it.
+pub(super) fn queue(consumer: &Consumer) -> String {
+    let Capabilities { system, queue, .. } = consumer.broker.capabilities();
+    format!("{system} {queue}").trim_end().to_owned()
 }
 
 /// Whether a letter that nobody has asked to replay may be the duplicate of a message whose claim has been pruned.

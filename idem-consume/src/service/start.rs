@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use idem::declarations::Program;
 use idem::doctor::Severity;
 use idem::operator::{Operator, Refusal};
 use idem::outbox::Filter;
@@ -18,6 +19,7 @@ use crate::delivery::admission::next_pause;
 use crate::error::{Error, describe};
 use crate::log::announce;
 use crate::service::builder::{Events, Settings};
+use crate::service::declarations::{self, RecordState};
 use crate::service::health::{Monitor, NO_RELAY};
 use crate::service::id_change::IdChange;
 use crate::service::lifecycle::Ended;
@@ -98,25 +100,34 @@ fn at_start(severity: Severity, is_past: bool) -> Severity {
     }
 }
 
+/// How one try to prepare the database has ended, unless it has failed.
+enum Preparation {
+    Done(RecordState),
+    /// A check could not run, for this reason.
+    Unchecked(String),
+}
+
 /// Migrates and checks the database, and waits for as long as it is unavailable.
 pub(super) async fn prepare_database<DB: Backend>(
     settings: &Settings<DB>,
     loops: &[CheckedLoop<DB>],
-) -> Result<(), Error> {
+    program: &Program,
+) -> Result<RecordState, Error> {
     let (mut pauses, mut limit) = (0, FIRST_TIMEOUT);
     loop {
         let prepared = async {
             if let Some(unchecked) = try_database(settings).await? {
-                return Ok(Some(unchecked));
+                return Ok(Preparation::Unchecked(unchecked));
             }
             prepare_inbox(settings, loops).await?;
             check_memory(settings, loops).await?;
-            check_ids(settings, loops).await.map(|()| None)
+            declare(settings, loops, program).await.map(Preparation::Done)
         };
         let reason = match timeout(limit, Box::pin(prepared)).await {
             Ok(Err(Error::Database(error))) if is_away(&error) => describe(&error),
-            Ok(Ok(Some(unchecked))) => unchecked,
-            Ok(prepared) => return prepared.map(drop),
+            Ok(Err(error)) => return Err(error),
+            Ok(Ok(Preparation::Unchecked(reason))) => reason,
+            Ok(Ok(Preparation::Done(record))) => return Ok(record),
             Err(_) => {
                 limit = limit.saturating_mul(2);
                 "the database did not respond in time".to_owned()
@@ -151,7 +162,9 @@ async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<Option<Str
         Events::Relay(relay) => relay.doctor().await,
         Events::Nobody | Events::Elsewhere => idem::doctor(pool).await,
     };
-    let findings = report.map_err(Error::Database)?.findings;
+    let mut findings = report.map_err(Error::Database)?.findings;
+    // These are about all programs on the database. What concerns this one is found when it is compared with the records.
+    findings.retain(|finding| !["changes", "owner"].contains(&finding.check));
     // This cannot be waived, because the service's own claims are prepared too.
     if let Some(pooler) = findings
         .iter()
@@ -228,18 +241,42 @@ async fn check_memory<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoop
     Ok(())
 }
 
-/// Refuses ids that would change for processed messages. Records are claims too, so they are written last.
-async fn check_ids<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoop<DB>]) -> Result<(), Error> {
-    let changes: Vec<_> = loops.iter().flat_map(CheckedLoop::id_changes).collect();
+/// Refuses changes that could repeat or lose a message, and records the declarations. This comes after the other checks of
+/// the database, so that a program which they refuse leaves no record.
+async fn declare<DB: Backend>(
+    settings: &Settings<DB>,
+    loops: &[CheckedLoop<DB>],
+    program: &Program,
+) -> Result<RecordState, Error> {
+    if !settings.declares {
+        return Ok(RecordState::Missing);
+    }
+    let pool = &settings.pool;
+    let id_changes: Vec<IdChange> = loops.iter().flat_map(CheckedLoop::id_changes).collect();
     let mut findings = Vec::new();
-    for change in &changes {
-        findings.extend(change.examine(&settings.pool).await?);
+    for change in &id_changes {
+        findings.extend(change.examine(pool).await?.map(|finding| (change.consumer, finding)));
     }
-    Judge::new(settings).judge(findings.iter().map(|it| (it.check, Severity::Error, it)))?;
-    for change in &changes {
-        change.record(&settings.pool).await?;
+    // The records are read after the claims, because another replica of this program writes them before its first claim.
+    let recorded = program.recorded_consumers(pool).await.map_err(Error::Database)?;
+    findings.retain(|(consumer, _)| !recorded.contains(*consumer));
+    Judge::new(settings).judge(
+        findings
+            .iter()
+            .map(|(_, finding)| (finding.check, Severity::Error, finding)),
+    )?;
+
+    if !declarations::record(program, settings).await? {
+        for change in &id_changes {
+            change.record(pool).await?;
+        }
+        return Ok(RecordState::Missing);
     }
-    Ok(())
+    Ok(if recorded.is_empty() {
+        RecordState::First
+    } else {
+        RecordState::Compared
+    })
 }
 
 /// Whether waiting may help. Deliveries also wait for a missing right or table, but at the start, that is a mistake.

@@ -1,5 +1,6 @@
 //! Defines the tables beside those of claims, for `migrate`, `doctor` and the command line.
 
+pub(crate) mod declarations;
 pub(crate) mod optional;
 pub(crate) mod replicas;
 pub(crate) mod syntax;

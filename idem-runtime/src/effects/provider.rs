@@ -131,6 +131,11 @@ impl Provider {
     }
 
     #[must_use]
+    pub const fn window(&self) -> Option<Duration> {
+        self.window
+    }
+
+    #[must_use]
     pub const fn is_keyed(&self) -> bool {
         self.window.is_some()
     }

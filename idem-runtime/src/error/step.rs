@@ -36,6 +36,8 @@ pub enum Step {
     Inbox,
     /// Creating, reading or changing the tables of processes and pauses.
     Replicas,
+    /// Creating, reading or changing the record of the handlers' declarations.
+    Declarations,
 }
 
 impl std::fmt::Display for Step {
@@ -56,6 +58,7 @@ impl std::fmt::Display for Step {
             Step::Replicas => {
                 "could not use the tables of processes and pauses, which `idem migrate --letters` creates"
             }
+            Step::Declarations => "could not use the tables of declarations, which `idem migrate --letters` creates",
             Step::Prune => "could not remove old claims",
             Step::Days => "could not manage the partitions of the table `processed_messages_by_day`",
             Step::Doctor => "could not inspect the tables of claims",

@@ -87,6 +87,8 @@ impl Record {
             Action::Pause => format!("paused `{consumer}`"),
             Action::Resume => format!("resumed `{consumer}`"),
             Action::Dismiss => "dismissed the stopped and silent processes".to_owned(),
+            Action::Accept => format!("accepted the change `{consumer}`"),
+            Action::Adopt => format!("named the namespace `{consumer}` as an owner"),
             Action::Forget => "removed the claim".to_owned(),
             Action::Erase => "erased the message's data".to_owned(),
             Action::Other => "made a change that only a newer release knows".to_owned(),
@@ -138,10 +140,14 @@ pub enum Action {
     Resume,
     /// Processes that had stopped or were silent were forgotten.
     Dismiss,
+    /// A change to a handler was accepted. The record's `consumer` is the name of the change.
+    Accept,
+    /// A namespace became the owner of handlers or of the outbox. The record's `consumer` is that namespace.
+    Adopt,
 }
 
 impl Action {
-    const ALL: [Self; 19] = [
+    const ALL: [Self; 21] = [
         Self::Replay,
         Self::Unmark,
         Self::Correct,
@@ -161,6 +167,8 @@ impl Action {
         Self::Pause,
         Self::Resume,
         Self::Dismiss,
+        Self::Accept,
+        Self::Adopt,
     ];
 
     /// The variant's name in snake case, as it is stored.
@@ -186,6 +194,8 @@ impl Action {
             Self::Pause => "pause",
             Self::Resume => "resume",
             Self::Dismiss => "dismiss",
+            Self::Accept => "accept",
+            Self::Adopt => "adopt",
             Self::Other => "other",
         }
     }

@@ -21,6 +21,14 @@ pub(crate) struct Subject {
 }
 
 impl Subject {
+    /// A change or a namespace. Its name takes the consumer's place, since it stands for the consumers that it affects.
+    pub(crate) fn named(name: &str) -> Self {
+        Self {
+            consumer: Some(name.to_owned()),
+            ..Self::default()
+        }
+    }
+
     /// The message with this stored key, which may be a business key.
     pub(crate) fn message(consumer: Option<&str>, key: &str) -> Self {
         let is_business_key = key.starts_with('|');
@@ -59,12 +67,20 @@ impl<'w> Recorder<'w> {
         action: Action,
         subjects: &[Subject],
     ) -> sqlx::Result<()> {
-        if self.is_active && !subjects.is_empty() {
-            let row = |subject| format!("({}, NULL, NULL, {VERSION})", self.values(DB::SYNTAX, action, subject));
-            let rows: Vec<String> = subjects.iter().map(row).collect();
-            DB::query(conn, insert(&rows.join(", "))).await?;
+        if let Some(statement) = self.statement(DB::SYNTAX, action, subjects) {
+            DB::query(conn, statement).await?;
         }
         Ok(())
+    }
+
+    /// The statement that [`write`](Self::write) runs, unless there is nothing to write.
+    pub(crate) fn statement(&self, sql: &Syntax, action: Action, subjects: &[Subject]) -> Option<String> {
+        if !self.is_active || subjects.is_empty() {
+            return None;
+        }
+        let row = |subject| format!("({}, NULL, NULL, {VERSION})", self.values(sql, action, subject));
+        let rows: Vec<String> = subjects.iter().map(row).collect();
+        Some(insert(&rows.join(", ")))
     }
 
     /// Records an action with the data that it replaced, and the replacement. These are sent as parameters, to stay out

@@ -27,12 +27,12 @@ use std::sync::Arc;
 /// A claim is found by its stored key and consumer, and by nothing else. The following changes start a *new history*:
 /// another key expression; another type with a different stored form (an id as its producer wrote it, perhaps in
 /// capitals, and then a `Uuid`; a number with and without leading zeros); another consumer name. Messages processed
-/// under the old key then count as new, and their redeliveries run again, without an error. So change a key only when
+/// under the old key then count as new, and their redeliveries run again. So change a key only when
 /// nothing delivered before can be delivered again (all queues are drained, and the broker's redelivery window is
 /// over), or migrate the claims while the consumer is stopped: `UPDATE processed_messages SET consumer = 'new' WHERE
 /// consumer = 'old'`. If a key's type has changed, it is best to write the old form with your own `impl Key`.
-/// [`doctor`](crate::doctor()) reports a new consumer name until it has its first claim; it cannot detect a changed
-/// key.
+/// A `Service`, or a program that calls `idem::declare`, refuses to start with another key expression or consumer name. It
+/// cannot see a field's type.
 ///
 /// # Your own type
 ///

@@ -41,7 +41,7 @@ use std::sync::Arc;
 /// | an effect with a row in the ledger | Safe, also during a rolling deploy: the call is repeated under its stored key. |
 /// | an event in the outbox | Safe: it keeps its id. |
 /// | a processed message that is redelivered | Safe: it is a duplicate. If you run it again, after `idem forget` or from a backup, it has new keys and ids. |
-/// | an effect with `no_ledger` | **It would be called under a second key.** |
+/// | an effect with `no_ledger` | **It would be called under a second key.** A service refuses the name until you accept that change. |
 /// | a request whose event has `id_from` | **If it is repeated, its event has a second id.** |
 ///
 /// If the last two apply to you, choose a moment after your deploy. Leave the pool unassigned, and use [`on`](Self::on)

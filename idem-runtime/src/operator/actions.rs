@@ -1,6 +1,7 @@
 //! The entry to every change that an operator makes, and to the history of those changes.
 
 pub(super) mod correct;
+pub(super) mod declarations;
 pub(super) mod erase;
 pub(super) mod events;
 pub(super) mod forget;

@@ -13,14 +13,13 @@ use crate::error::Error;
 use crate::error::step::Step;
 use crate::format;
 use crate::message::time::day::Day;
-use crate::postgres::partitions::past::Keep;
 pub use crate::postgres::partitions::table::DayTable;
 use crate::protocol::connection::ConnectionGuard;
 use crate::pruning::PruneError;
 use crate::registry::retain::Retain;
 use crate::registry::windows::Windows;
 use crate::retention::pruner::DAYS_AHEAD;
-use crate::retention::search_path;
+use crate::retention::{recorded, search_path};
 
 /// The table by days, on PostgreSQL: `processed_messages_by_day`, with one partition per day. It holds the claims of
 /// handlers with `time = "event.time"`, each under the day of its message. Removing a day then takes a single
@@ -70,8 +69,8 @@ use crate::retention::search_path;
 /// 1. Create the table by days (`create`, or `idem migrate --by-day`).
 /// 2. Deploy the handlers with `time = "…", from_plain`. Each delivery then claims in both tables, so it finds the
 ///    claims of workers that are not yet updated, and they find its own.
-/// 3. Once the last old worker has been gone for longer than the redelivery window, deploy without `from_plain`. The
-///    pruner removes what is left in the plain table, by its windows.
+/// 3. Once the last old worker has been gone for longer than the redelivery window, deploy without `from_plain`. A
+///    service refuses that change until you accept it. The pruner removes what is left in the plain table, by its windows.
 ///
 /// From the second step on, the window counts from the message's own time, no longer from its claim, so an older
 /// backlog is refused as [`Error::Expired`]. Choose a `retain` that also covers the longest wait for a first delivery,
@@ -175,14 +174,23 @@ impl Days {
         if let Some(retain) = self.retain {
             self.windows.check_days(retain)?;
         }
-        let Some(keep) = self.keep() else { return Ok(0) };
+        if self.retain == Some(Retain::Forever) {
+            return Ok(0);
+        }
         let mut pruned = Pruned::default();
         let mut guard = self.connect().await.map_err(PruneError::Database)?;
         let known = format::check_on(&mut guard, Step::Days).await;
         known.map_err(PruneError::Database)?;
+        let windows = self.windows_in_force(&mut guard).await.map_err(PruneError::Database)?;
         let dropped = guard.run(|conn| async {
-            let dropped =
-                past::drop_past(conn, &self.pool.connect_options(), keep, &Archive::none(), &mut pruned).await;
+            let dropped = past::drop_past(
+                conn,
+                &self.pool.connect_options(),
+                &windows,
+                &Archive::none(),
+                &mut pruned,
+            )
+            .await;
             dropped.map_err(PruneError::at_days)?
         });
         dropped.await?;
@@ -195,20 +203,21 @@ impl Days {
     ///
     /// [`Error::Database`]
     pub async fn expired(&self) -> Result<Vec<DayTable>, Error> {
-        let Some(keep) = self.keep() else {
+        if self.retain == Some(Retain::Forever) {
             return Ok(Vec::new());
-        };
+        }
         let mut guard = self.connect().await?;
-        let days = past::past(guard.connection(), keep).await;
+        let windows = self.windows_in_force(&mut guard).await?;
+        let days = past::past(guard.connection(), &windows).await;
         days.map_err(Error::database(Step::Days))
     }
 
-    fn keep(&self) -> Option<Keep<'_>> {
-        match self.retain {
-            Some(Retain::Forever) => None,
-            Some(Retain::For(retain)) => Some(Keep::All(retain.as_secs_f64())),
-            None => Some(Keep::Windows(&self.windows)),
-        }
+    async fn windows_in_force(&self, guard: &mut ConnectionGuard<'_, sqlx::Postgres>) -> Result<Windows, Error> {
+        let windows = match self.retain {
+            Some(retain) => Windows::new().default_window(retain),
+            None => self.windows.clone(),
+        };
+        recorded::windows(guard, &windows).await
     }
 
     /// The days that were dropped or detached out of order, by hand or while the database's clock was ahead, from the

@@ -9,7 +9,7 @@ use crate::backend::prune::{
 };
 use crate::postgres::found::{found, is_found};
 use crate::postgres::partitions::create::create;
-use crate::postgres::partitions::past::{BEGIN_CHUNK, CONSUMERS, Keep, drop_past, removed};
+use crate::postgres::partitions::past::{BEGIN_CHUNK, CONSUMERS, drop_past, removed};
 use crate::postgres::partitions::table::TABLE;
 use crate::postgres::query::{count, fetch, rows, run, text};
 use crate::postgres::web_roles;
@@ -228,7 +228,7 @@ impl Prune for Postgres {
         archive: &S,
         pruned: &mut Pruned,
     ) -> sqlx::Result<Result<(), S::Error>> {
-        drop_past(conn, options, Keep::Windows(windows), archive, pruned).await
+        drop_past(conn, options, windows, archive, pruned).await
     }
 }
 

@@ -1,11 +1,12 @@
 //! The retention and redelivery windows of all consumers, and the check that they fit each other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
 use crate::duration;
 use crate::registry::handlers;
+use crate::registry::recorded::{RecordedWindows, decode};
 use crate::registry::retain::Retain;
 
 /// How long the claims of each consumer are kept, and how long its broker may redeliver.
@@ -13,6 +14,10 @@ use crate::registry::retain::Retain;
 /// A consumer without a window is never pruned. Business keys are kept forever unless they have their own window,
 /// because two messages may ask for the same action however far apart they are. Versions are always kept, whatever the
 /// windows say.
+///
+/// A pruner never goes below the windows that a `Service` or `idem::declare` has recorded for a consumer, unless you name
+/// that consumer in [`window`](Self::window), [`business_window`](Self::business_window) or
+/// [`letter_window`](Self::letter_window).
 ///
 /// ```
 /// # extern crate idem_runtime as idem;
@@ -33,6 +38,18 @@ pub struct Windows {
     default: Window,
     /// The consumers whose claims are in the table by days, according to the handlers.
     by_day: Vec<&'static str>,
+    /// The windows that were set for one consumer by name. No record raises these.
+    set_by_name: BTreeSet<(String, Kept)>,
+    /// The consumers for which such a window is shorter than the recorded one.
+    pub(crate) below_record: BTreeSet<String>,
+}
+
+/// What a window applies to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Kept {
+    Claims,
+    BusinessKeys,
+    Letters,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -41,6 +58,16 @@ struct Window {
     business: Option<Retain>,
     letters: Option<Retain>,
     redelivery: Option<Duration>,
+}
+
+impl Window {
+    fn for_kept(&mut self, kept: Kept) -> &mut Option<Retain> {
+        match kept {
+            Kept::Claims => &mut self.retain,
+            Kept::BusinessKeys => &mut self.business,
+            Kept::Letters => &mut self.letters,
+        }
+    }
 }
 
 impl Windows {
@@ -73,23 +100,20 @@ impl Windows {
     }
 
     /// How long to keep the claims of this consumer, instead of its handler's `retain`.
-    pub fn window(mut self, consumer: impl Into<String>, retain: impl Into<Retain>) -> Self {
-        self.of(consumer).retain = Some(retain.into());
-        self
+    pub fn window(self, consumer: impl Into<String>, retain: impl Into<Retain>) -> Self {
+        self.set(consumer.into(), Kept::Claims, retain.into())
     }
 
     /// How long to keep the business keys of this consumer, instead of its handler's `business_retain`.
-    pub fn business_window(mut self, consumer: impl Into<String>, retain: impl Into<Retain>) -> Self {
-        self.of(consumer).business = Some(retain.into());
-        self
+    pub fn business_window(self, consumer: impl Into<String>, retain: impl Into<Retain>) -> Self {
+        self.set(consumer.into(), Kept::BusinessKeys, retain.into())
     }
 
     /// How long to keep the dead letters of this consumer after their last failure, instead of its handler's
     /// `letter_retain`. The pruner then discards them unless they are marked for replay, so their messages never take
     /// effect. A letter whose message has an unsettled effect stays. The default window does not apply to letters.
-    pub fn letter_window(mut self, consumer: impl Into<String>, retain: impl Into<Retain>) -> Self {
-        self.of(consumer).letters = Some(retain.into());
-        self
+    pub fn letter_window(self, consumer: impl Into<String>, retain: impl Into<Retain>) -> Self {
+        self.set(consumer.into(), Kept::Letters, retain.into())
     }
 
     /// How long the broker may redeliver a message to consumers without their own redelivery window.
@@ -220,6 +244,39 @@ impl Windows {
             }
         }
         windows
+    }
+
+    /// Raises a consumer's windows to those in its record. It gives no window to what would otherwise be kept forever.
+    pub(crate) fn raise(&mut self, consumer: &str, recorded: RecordedWindows) {
+        for (kept, recorded) in [
+            (Kept::Claims, recorded.retain),
+            (Kept::BusinessKeys, recorded.business_retain),
+            (Kept::Letters, recorded.letter_retain),
+        ] {
+            let recorded = recorded.map(decode);
+            let default = *self.default.for_kept(kept);
+            let own = self
+                .of_consumers
+                .get_mut(consumer)
+                .and_then(|window| *window.for_kept(kept));
+            let Some(window) = own.or(default) else { continue };
+            // If the record has no window, a handler's own has not been accepted yet, and the default still applies.
+            let least = recorded.or(default).unwrap_or(Retain::Forever);
+            if window.longer(least) == window {
+                continue;
+            }
+            if !self.set_by_name.contains(&(consumer.to_owned(), kept)) {
+                *self.of(consumer).for_kept(kept) = Some(least);
+            } else if recorded.is_some() {
+                self.below_record.insert(consumer.to_owned());
+            }
+        }
+    }
+
+    fn set(mut self, consumer: String, kept: Kept, retain: Retain) -> Self {
+        *self.of(&consumer).for_kept(kept) = Some(retain);
+        self.set_by_name.insert((consumer, kept));
+        self
     }
 
     /// The consumers with their own windows.

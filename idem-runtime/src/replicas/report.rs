@@ -123,6 +123,8 @@ pub struct Report {
     pub pid: u32,
     /// The version of its program.
     pub version: String,
+    /// Whether it has compared its handlers with their [records](crate::declarations). Earlier releases have not.
+    pub is_declared: bool,
     /// The health of each of its loops.
     pub parts: Vec<Part>,
     /// The figures of each of its consumers.

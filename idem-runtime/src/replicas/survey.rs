@@ -6,6 +6,7 @@ use std::time::Duration;
 use sqlx::Pool;
 
 use crate::backend::Backend;
+use crate::codes;
 use crate::dead_letters::backlog::Backlog;
 use crate::error::Error;
 use crate::inbox::{Group, State};
@@ -68,16 +69,28 @@ impl Replicas {
     ///
     /// [`Error::Database`]
     pub async fn read<DB: Backend>(pool: &Pool<DB>) -> Result<Self, Error> {
+        Ok(Self::read_if_present(pool).await?.unwrap_or_default())
+    }
+
+    /// Returns `None` if the tables are missing, or this user may not read them.
+    pub(crate) async fn read_if_possible<DB: Backend>(pool: &Pool<DB>) -> Result<Option<Self>, Error> {
+        match Self::read_if_present(pool).await {
+            Err(Error::Database { source, .. }) if codes::is_denied(&source) => Ok(None),
+            result => result,
+        }
+    }
+
+    async fn read_if_present<DB: Backend>(pool: &Pool<DB>) -> Result<Option<Self>, Error> {
         let mut guard = ConnectionGuard::of_pool(pool).await?;
         if !exist(&mut guard).await? {
-            return Ok(Self::default());
+            return Ok(None);
         }
         let selects = [Process::select(DB::SYNTAX, "report", "1 = 1"), Pause::SELECT.to_owned()];
         let result = run(&mut guard, &selects).await?;
         let mut processes = read(&result, Process::TAG, Process::read)?;
         processes.sort_by_cached_key(|process| (process.service.clone(), process.started, process.id));
         let pauses = read(&result, Pause::TAG, Pause::read)?;
-        Ok(Self { processes, pauses })
+        Ok(Some(Self { processes, pauses }))
     }
 
     /// The processes that are starting or running.

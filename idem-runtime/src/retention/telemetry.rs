@@ -86,6 +86,9 @@ fn log(pruned: &Pruned) {
             "pruned"
         );
     }
+    if !pruned.below_record.is_empty() {
+        tracing::warn!(target: "idem", consumers = ?pruned.below_record, "the pruner's window is shorter than the recorded one");
+    }
     if pruned.refused > 0 {
         let refusal = pruned.refusal.as_deref().filter(|_| shows_keys());
         tracing::warn!(target: "idem", claims = pruned.refused, refusal, "the database refuses to remove claims");

@@ -29,6 +29,7 @@
 //! | `idem_attempts` | SELECT, DELETE | | |
 //! | `idem_dead_letters`, `idem_effects` | SELECT, UPDATE, DELETE | | |
 //! | `idem_history`, `idem_errors`, `idem_jobs`, `idem_job_letters` | SELECT, DELETE | | |
+//! | `idem_declarations` | SELECT | | |
 //! | `outbox` | | INSERT | SELECT, DELETE |
 //! | `idem_outbox_blocks`, `idem_leases` | | | SELECT, INSERT, UPDATE, DELETE |
 //! | `idem_outbox_sent` | | | SELECT, INSERT, DELETE |
@@ -36,7 +37,8 @@
 //!
 //! Operators and consumers need SELECT and INSERT on the optional [`HISTORY_TABLE`], and erasing needs UPDATE.
 //! Consumers need SELECT, INSERT and UPDATE on the optional [`ERRORS_TABLE`], and erasing needs DELETE. Operators need SELECT,
-//! INSERT and UPDATE on the optional [`JOB_TABLES`].
+//! INSERT and UPDATE on the optional [`JOB_TABLES`]. Consumers and operators need all four rights on the optional
+//! [`DECLARATION_TABLES`]. A pruner that may not read `idem_declarations` does not know the recorded windows.
 //!
 //! MySQL hides a table from a user without any right on it, so that user's pruner skips it without an error. Grant
 //! SELECT on `idem_format` to every user that migrates or prunes; otherwise nothing notices a newer [`FORMAT`].
@@ -48,6 +50,7 @@
 //! checks both. If PostgreSQL's logical replication publishes all of your tables, create `idem_format` on the
 //! subscribers first, without its row.
 
+pub use crate::backend::tables::declarations::DECLARATION_TABLES;
 pub use crate::backend::tables::optional::{ERRORS_TABLE, JOB_TABLES};
 pub use crate::backend::tables::replicas::REPLICA_TABLES;
 pub use crate::backend::tables::{HISTORY_TABLE, INBOX_TABLE, OUTBOX_TABLES, SIDE_TABLES, SideTable};

@@ -221,6 +221,9 @@ async fn p17_replicas_pauses_and_jobs_have_every_released_field() {
         UPDATE idem_jobs SET seen_at = 0; \
         UPDATE idem_inbox SET due_at = 1000 * unixepoch('now', '+1 day') WHERE message_id = 'failed'; \
         UPDATE processed_messages SET processed_at = datetime('now')";
+    const RECORD: &str = r#"INSERT INTO idem_declarations (consumer, version, revision, retain, record) VALUES
+        ('', 1, 0, NULL, '{"owner": {"namespace": "production"}}'),
+        ('mails', 1, 0, 86400000, '{"owner": {"namespace": "production"}, "entries": [{"namespace": "production"}]}')"#;
     let database = Fixture::<Sqlite>::new().await;
     let (pool, mut script) = (database.pool(1).await, Script::new(&database.url));
     let dump = AssertSqlSafe(std::fs::read_to_string(root().join(STORE)).unwrap());
@@ -239,5 +242,10 @@ async fn p17_replicas_pauses_and_jobs_have_every_released_field() {
     script.run(0, "history");
     execute(&pool, "UPDATE idem_processes SET seen_at = 0").await;
     script.run(0, "dismiss");
+    script.run(0, "migrate --letters");
+    execute(&pool, RECORD).await;
+    script.run(0, "accept mails:0123456789ab");
+    script.run(0, "adopt staging --from production --yes");
+    script.run(0, "status");
     assert_kept("service.txt", &script.seen);
 }

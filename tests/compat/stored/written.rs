@@ -50,6 +50,8 @@ async fn describe<DB: Inspect>(pool: &Pool<DB>, folder: &Path) -> Vec<String> {
             "idem_job_letters",
             "idem_processes",
             "idem_pauses",
+            "idem_declarations",
+            "idem_changes",
         ]
         .contains(&table.as_str())
     }) {

@@ -77,7 +77,11 @@ async fn p20_a_frozen_replica_does_not_acknowledge_on_what_it_knew() {
     drop(lock);
     stop(world.start("paid:first paid:second"));
     world.send("paid", 0..30).await;
-    // The thawed replicas cannot report, so they have only what they knew before the deploy.
+    // The thawed replicas cannot write, and their rows are too old for a read to count. So they have only what they knew
+    // before the deploy.
+    world
+        .execute("UPDATE idem_processes SET seen_at = seen_at - 10000 WHERE state = 'running'")
+        .await;
     let mut blocker = idem::begin(&world.pool).await.unwrap();
     sqlx::raw_sql("UPDATE idem_processes SET version = version")
         .execute(&mut *blocker)
@@ -169,7 +173,7 @@ async fn p20_a_service_with_the_same_names_on_another_queue_is_no_replica() {
     let mut world = World::new(true).await;
     let _own = world.start("paid:first");
     world.settings.push(("QUEUE", "other".to_owned()));
-    let (_other, findings) = world.start_with_findings("paid:second");
+    let (_other, findings) = world.start_with_findings("paid:first paid:second");
     assert!(findings.contains("the two are not replicas"), "{findings}");
     tokio::time::sleep(LEASE).await;
     world.send("paid", 0..10).await;

@@ -1,6 +1,6 @@
 //! What the processes' reports tell an operator.
 
-use idem::replicas::Presence;
+use idem::replicas::{Member, Presence, Report};
 use idem_tests::consuming::until;
 
 use super::world::{World, stop};
@@ -65,4 +65,28 @@ async fn p17_without_its_tables_a_service_works_and_warns_until_they_appear() {
     world.ends_with("first", 0..10).await;
     idem::DeadLetters::new(&world.pool).migrate().await.unwrap();
     until("a report", async || world.replicas().await.live().count() == 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p20_while_a_report_waits_for_its_commit_the_next_renews_the_lease_if_the_row_is_recent() {
+    let world = World::new(false).await;
+    let pool = world.fixture.pool(2).await;
+    let member = Member::new(&pool, "test", Vec::new());
+    let report = Report::default();
+    for (age, is_renewed) in [(-3_600_000, true), (10_000, false)] {
+        member.report(Presence::Running, &report).await.unwrap();
+        world
+            .execute(&format!("UPDATE idem_processes SET seen_at = seen_at - ({age})"))
+            .await;
+        // This transaction holds the row, as a slow commit would.
+        let mut slow = idem::begin(&world.pool).await.unwrap();
+        let lock = sqlx::raw_sql("UPDATE idem_processes SET version = version");
+        lock.execute(&mut *slow).await.unwrap();
+
+        let reports = [(); 2].map(|()| Box::pin(member.report(Presence::Running, &report)));
+        let (first, _, rest) = futures_util::future::select_all(reports).await;
+        assert_eq!(first.is_ok(), is_renewed, "{first:?}");
+        slow.commit().await.unwrap();
+        futures_util::future::join_all(rest).await;
+    }
 }

@@ -48,6 +48,7 @@ async fn p18_an_id_is_found_inside_the_envelope() {
             test.send("queue", "", &wrap(envelope, "third", &json!({})));
             test.settle(test.consumer_by(id).on("Paid", bill).envelope(envelope))
                 .await;
+            test.forget_declarations().await;
         }
         assert_eq!(test.effects().await, ["bill a", "bill b", "bill c"], "{envelope:?}");
         assert_eq!(test.letters().await.len(), 3);
@@ -64,6 +65,7 @@ async fn p17_an_id_that_the_envelope_has_does_not_change() {
         test.send("queue", "", &wrap(envelope, "", &inner));
         test.settle(test.consumer_by(Id::Field(pointer)).on("Paid", bill).envelope(envelope))
             .await;
+        test.forget_declarations().await;
     }
     assert_eq!(test.effects().await, ["bill /MessageId", "bill /id", "bill /messageId"]);
     assert_eq!(test.letters().await.len(), 3);

@@ -138,6 +138,7 @@ async fn a_letter_stays_if_its_handler_has_lost_its_route() {
     test.send("paid", "a", "");
     test.settle(test.consumer().on("paid", audit)).await;
     test.replay_all().await;
+    test.forget_declarations().await;
     test.settle(test.consumer().on("placed", audit).on("paid", bill)).await;
     assert!(test.letters().await[0].contains("no route leads this letter to its handler"));
     assert_eq!(test.effects().await, [""; 0]);

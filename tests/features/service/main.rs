@@ -201,6 +201,12 @@ impl Test {
         monitor.health().findings.join("\n")
     }
 
+    /// Lets the next service start with any handlers and any `Id`, as on a database without records.
+    async fn forget_declarations(&self) {
+        let delete = sqlx::raw_sql("DELETE FROM idem_declarations");
+        delete.execute(&self.pool).await.unwrap();
+    }
+
     async fn replay_all(&self) {
         DeadLetters::new(&self.pool).replay(&Filter::all()).await.unwrap();
     }

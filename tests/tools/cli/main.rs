@@ -11,6 +11,7 @@ mod console;
 mod days;
 mod db;
 mod dead;
+mod declarations;
 mod doctor;
 mod effects;
 mod faults;

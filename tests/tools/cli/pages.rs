@@ -32,7 +32,7 @@ fn man_pages_are_there_for_each_command() {
     let directory = TempDir::new().unwrap();
     let pages = directory.path().join("man1");
     let written = run(&["man", pages.to_str().unwrap()]).done();
-    assert!(written.starts_with("47 man pages written to"), "{written}");
+    assert!(written.starts_with("49 man pages written to"), "{written}");
     for command in [
         "",
         "-schema",
@@ -40,6 +40,8 @@ fn man_pages_are_there_for_each_command() {
         "-console",
         "-status",
         "-show",
+        "-accept",
+        "-adopt",
         "-forget",
         "-prune",
         "-days",

@@ -121,3 +121,28 @@ async fn a_hundred_processes() {
     times.sort_unstable();
     println!("the overview takes {:.0?}, and at most {:.0?}", times[4], times[8]);
 }
+
+#[tokio::test]
+async fn p21_the_overview_shows_declarations_and_changes_as_text() {
+    let fixture = Fixture::<Postgres>::new().await;
+    let pool = fixture.pool(3).await;
+    DeadLetters::new(&pool).migrate().await.unwrap();
+    let records = r#"
+        INSERT INTO idem_declarations (consumer, version, revision, record) VALUES ('billing', 1, 0, '{
+            "owner": { "namespace": "shop", "others": ["laptop"] },
+            "entries": [{ "declaration": { "function": "shop::bill", "keys": { "key": "<b>Json.id</b>" } } }]
+        }');
+        INSERT INTO idem_changes VALUES
+            ('billing:000000000001', 'another key', 0, 1, 'ann'),
+            ('billing:000000000002', 'a split', 4000000000000, NULL, NULL)"#;
+    sqlx::raw_sql(records).execute(&pool).await.unwrap();
+    let site = Site::of(Console::new(&pool)).await;
+    for words in [
+        "shop::bill(key = &lt;b&gt;Json.id&lt;/b&gt;)",
+        "billing:000000000001",
+        "idem accept billing:000000000002",
+        "share handlers or the outbox",
+    ] {
+        site.wait_for("/", words).await;
+    }
+}

@@ -11,6 +11,9 @@ use serde_json::{Value, json};
 use crate::database::Database;
 use crate::text::{self, Align};
 
+/// How many of the processes that have fallen silent the text lists.
+const LAST_SILENT: usize = 5;
+
 pub(super) struct Reported {
     replicas: Replicas,
     consumers: Vec<Summary>,
@@ -45,10 +48,26 @@ impl Reported {
         if !self.consumers.is_empty() {
             write!(out, "\n{}", self.consumers_table())?;
         }
-        let shown = self.replicas.processes.iter();
-        let shown: Vec<&Process> = shown.filter(|it| it.presence.is_live() || it.is_missed()).collect();
+        // A process that keeps crashing leaves a silent row with each restart.
+        let mut silent: Vec<&Process> = self
+            .replicas
+            .processes
+            .iter()
+            .filter(|process| process.is_missed())
+            .collect();
+        silent.sort_by_key(|process| process.silence);
+        let left_out = silent.len().saturating_sub(LAST_SILENT);
+        let shown: Vec<&Process> = self
+            .replicas
+            .live()
+            .chain(silent.into_iter().take(LAST_SILENT))
+            .collect();
         if !shown.is_empty() {
             write!(out, "\n{}", processes_table(&shown))?;
+        }
+        if left_out > 0 {
+            let more = text::count(left_out as u64, "more silent process", "more silent processes");
+            writeln!(out, "and {more}, which --json shows")?;
         }
         Ok(())
     }

@@ -19,7 +19,14 @@ pub(super) fn without_tables() -> Finding {
 
 pub(super) fn of_replicas(peers: &Peers, view: &View, knowledge: &Knowledge) -> Vec<Finding> {
     let own = &peers.own.consumer;
-    let mut findings: Vec<Finding> = view.others.iter().flat_map(|other| of_version(peers, other)).collect();
+    let mut findings = Vec::new();
+    if !own.has_inbox && view.others.iter().any(|other| other.consumer.has_inbox) {
+        let what = format!(
+            "a replica lets the messages of `{}` wait in the inbox, and this process may overtake them",
+            own.name
+        );
+        findings.push(Finding::warning(CHECK, what, "call `wait_in_inbox` on every replica"));
+    }
     let live = knowledge.others.iter().filter(|process| process.presence.is_live());
     let mut consumers = live.flat_map(|process| &process.consumers);
     if let Some(other) = consumers.find(|other| other.name == own.name && other.queue != own.queue) {
@@ -33,14 +40,10 @@ pub(super) fn of_replicas(peers: &Peers, view: &View, knowledge: &Knowledge) -> 
     findings
 }
 
-fn of_version(peers: &Peers, other: &Table) -> Vec<Finding> {
-    let (own, name) = (&peers.own, &peers.own.consumer.name);
+/// Guesses from the routes alone whether a handler replaces one of another version.
+pub(super) fn renames(peers: &Peers, other: &Table) -> Vec<Finding> {
+    let own = &peers.own;
     let mut findings = Vec::new();
-    if other.consumer.has_inbox && !own.consumer.has_inbox {
-        let what =
-            format!("a replica lets the messages of `{name}` wait in the inbox, and this process may overtake them");
-        findings.push(Finding::warning(CHECK, what, "call `wait_in_inbox` on every replica"));
-    }
     for mine in own.consumer.handlers.iter().filter(|it| !other.has(&it.consumer)) {
         for theirs in other.consumer.handlers.iter().filter(|it| !own.has(&it.consumer)) {
             let result = if peers.is_renamed(mine, (other, theirs)) {

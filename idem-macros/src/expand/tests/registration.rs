@@ -9,7 +9,7 @@ fn registered(arguments: &str) -> String {
     let expanded = expansion(&format!("consumer = \"billing\", {arguments}"), handler);
     let start = expanded.find("{P::register!(P::Handler::new(\"billing\",\"add\",");
     let rest = &expanded[start.expect("it comes first") + 1..];
-    rest[..rest.find(");let").expect("its end")].to_owned()
+    rest[..rest.find(".normal_form(").expect("its end")].to_owned()
 }
 
 #[test]

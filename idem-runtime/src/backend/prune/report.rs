@@ -36,6 +36,9 @@ pub struct Pruned {
     /// Consumers that have claims but no window, so their claims are kept forever. Consumers of this program whose
     /// claims are versions are left out.
     pub without_window: Vec<String>,
+    /// Consumers whose window was set by name, and is shorter than the one that their handler has recorded. The run has used
+    /// the shorter one.
+    pub below_record: Vec<String>,
 }
 
 /// For example `removed 12 claims (2 business keys) in 1 chunk, 12 archived`.
@@ -75,6 +78,9 @@ impl std::fmt::Display for Pruned {
         }
         if !self.without_window.is_empty() {
             write!(f, "; without a window: {}", self.without_window.join(", "))?;
+        }
+        if !self.below_record.is_empty() {
+            write!(f, "; shorter than recorded: {}", self.below_record.join(", "))?;
         }
         Ok(())
     }

@@ -35,15 +35,7 @@ impl<DB: Backend> Actions<DB> {
             let remedy = "a handler's name is the `consumer` of its attribute; `idem status` lists them";
             return Err(ObjectionKind::Missing.because(what, remedy).into());
         }
-        let sql = DB::SYNTAX;
-        let [who, reason] = [&self.who, why].map(|text| sql.text(text));
-        let upsert = format!(
-            "INSERT INTO idem_pauses (service, consumer, queue, handler, version, paused_at, actor, reason) \
-             VALUES ({}, {VERSION}, {}, {who}, {reason}) {} actor = {who}, reason = {reason}",
-            key::<DB>(address, handler).join(", "),
-            sql.now,
-            (sql.or_update)("service, consumer, queue, handler"),
-        );
+        let upsert = insert_pause::<DB>(address, handler, &self.who, why);
         self.change_replicas(upsert, Action::Pause, handler.or(Some(&address.consumer)), why)
             .await
     }
@@ -104,6 +96,19 @@ impl<DB: Backend> Actions<DB> {
         applied.items.push((0, tx.end(changed, Error::at_replicas).await?));
         Ok(applied)
     }
+}
+
+/// The statement that adds a pause, or replaces the reason of an existing one.
+pub(super) fn insert_pause<DB: Backend>(address: &Address, handler: Option<&str>, who: &str, why: &str) -> String {
+    let sql = DB::SYNTAX;
+    let [who, reason] = [who, why].map(|text| sql.text(text));
+    format!(
+        "INSERT INTO idem_pauses (service, consumer, queue, handler, version, paused_at, actor, reason) \
+         VALUES ({}, {VERSION}, {}, {who}, {reason}) {} actor = {who}, reason = {reason}",
+        key::<DB>(address, handler).join(", "),
+        sql.now,
+        (sql.or_update)("service, consumer, queue, handler"),
+    )
 }
 
 fn is_reported(replicas: &Replicas, address: &Address, handler: Option<&str>) -> bool {

@@ -26,21 +26,8 @@ pub(crate) const CONSUMERS: &str = "WITH RECURSIVE found AS (\
          ORDER BY next.consumer LIMIT 1) FROM found WHERE found.consumer IS NOT NULL) \
      SELECT consumer FROM found WHERE consumer IS NOT NULL";
 
-/// Which days stay.
-#[derive(Clone, Copy)]
-pub(crate) enum Keep<'a> {
-    /// The days that ended less than this many seconds ago, whichever consumers have claims in them.
-    All(f64),
-    /// The days within the longest window known for the table, or for any consumer that has claims in them.
-    Windows(&'a Windows),
-}
-
 /// Whether no window keeps the day. Records the consumers that keep it because they have no window.
-async fn is_over(conn: &mut PgConnection, table: &Table, keep: Keep<'_>, pruned: &mut Pruned) -> sqlx::Result<bool> {
-    let windows = match keep {
-        Keep::All(retain) => return Ok(table.age > retain),
-        Keep::Windows(windows) => windows,
-    };
+async fn is_over(conn: &mut PgConnection, table: &Table, windows: &Windows, pruned: &mut Pruned) -> sqlx::Result<bool> {
     if table.age <= 0.0 {
         return Ok(false);
     }
@@ -65,12 +52,12 @@ async fn is_over(conn: &mut PgConnection, table: &Table, keep: Keep<'_>, pruned:
 }
 
 /// The days that [`drop_past`] would drop.
-pub(crate) async fn past(conn: &mut PgConnection, keep: Keep<'_>) -> sqlx::Result<Vec<DayTable>> {
+pub(crate) async fn past(conn: &mut PgConnection, windows: &Windows) -> sqlx::Result<Vec<DayTable>> {
     let tables = list(conn).await?;
     let last = tables.iter().rposition(|table| table.public.is_attached);
     let mut past = Vec::new();
     for (position, table) in tables.into_iter().enumerate() {
-        let is_over = is_over(conn, &table, keep, &mut Pruned::default()).await?;
+        let is_over = is_over(conn, &table, windows, &mut Pruned::default()).await?;
         let goes = table.public.is_attached || table.is_marked && !table.public.awaits_archive;
         if is_over && Some(position) != last && goes {
             past.push(table.public);
@@ -87,7 +74,7 @@ pub(crate) async fn past(conn: &mut PgConnection, keep: Keep<'_>) -> sqlx::Resul
 pub(crate) async fn drop_past<S: Sink>(
     conn: &mut PgConnection,
     options: &PgConnectOptions,
-    keep: Keep<'_>,
+    windows: &Windows,
     archive: &S,
     pruned: &mut Pruned,
 ) -> sqlx::Result<Result<(), S::Error>> {
@@ -109,7 +96,7 @@ pub(crate) async fn drop_past<S: Sink>(
     let last = tables.iter().rposition(|table| table.public.is_attached);
     for (position, table) in tables.iter().enumerate() {
         let is_archived = archive.takes() != Takes::Nothing;
-        let is_dropped = match detach_if_over(conn, table, keep, Some(position) == last, is_archived, pruned).await {
+        let is_dropped = match detach_if_over(conn, table, windows, Some(position) == last, is_archived, pruned).await {
             Ok(true) => match drop_table(conn, &table.name, archive, pruned).await? {
                 Ok(is_dropped) => is_dropped,
                 Err(error) => return Ok(Err(error)),
@@ -141,7 +128,7 @@ pub(crate) async fn drop_past<S: Sink>(
 async fn detach_if_over(
     conn: &mut PgConnection,
     table: &Table,
-    keep: Keep<'_>,
+    windows: &Windows,
     is_last: bool,
     is_archived: bool,
     pruned: &mut Pruned,
@@ -152,7 +139,7 @@ async fn detach_if_over(
         // An interrupted detach can only be completed, no matter which process began it.
         run(conn, detach("FINALIZE")).await?;
     }
-    if !is_over(conn, table, keep, pruned).await? || is_last {
+    if !is_over(conn, table, windows, pruned).await? || is_last {
         return Ok(false);
     }
     if !table.public.is_attached {

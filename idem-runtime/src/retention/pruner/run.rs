@@ -10,7 +10,7 @@ use crate::pruning::{Context, PruneError};
 use crate::registry::windows::Windows;
 use crate::retention::pruner::take::{begin, ended, failed};
 use crate::retention::pruner::{Pruner, hold};
-use crate::retention::search_path;
+use crate::retention::{recorded, search_path};
 use crate::sqlx_internals::nesting;
 use crate::{attempts, dead_letters, effects, format, history, reach};
 
@@ -27,6 +27,7 @@ impl<DB: Backend> Pruner<DB> {
         pruned.days_created += created.as_ref().unwrap_or(&0);
         self.windows.check()?;
         let windows = self.check_tables(&mut guard).await?;
+        pruned.below_record = windows.below_record.iter().cloned().collect();
         let run = &Context {
             pool: &self.pool,
             windows: &windows,
@@ -100,7 +101,9 @@ impl<DB: Backend> Pruner<DB> {
         {
             return Err(PruneError::Database(search_path::unfit(finding)));
         }
-        let windows = Box::pin(hold::windows(guard, &self.windows)).await;
+        let windows = Box::pin(recorded::windows(guard, &self.windows)).await;
+        let windows = windows.map_err(PruneError::Database)?;
+        let windows = Box::pin(hold::windows(guard, &windows)).await;
         windows.map_err(PruneError::Database)
     }
 

@@ -1,0 +1,76 @@
+//! `idem accept` accepts changes to handlers, and `idem adopt` names the namespace that owns them.
+
+use idem::Backend;
+use idem::declarations::Records;
+use idem::operator::Disposition;
+use serde_json::json;
+
+use super::action::{self, actions, explain, unrecorded};
+use super::shared::confirm;
+use crate::args::{AcceptArgs, AdoptArgs};
+use crate::database::Database;
+use crate::failure::Failure;
+use crate::report::Report;
+use crate::text;
+
+const ACCEPT_RIGHTS: &str = "SELECT, INSERT, UPDATE and DELETE on idem_declarations and idem_changes";
+
+const ADOPT_RIGHTS: &str = "SELECT, INSERT, UPDATE and DELETE on idem_declarations, idem_changes, idem_pauses, \
+    idem_processes and idem_outbox_blocks, and SELECT on outbox";
+
+pub(super) async fn accept<DB: Backend>(database: &Database<DB>, args: &AcceptArgs) -> Result<Report, Failure> {
+    let applied = actions(database).accept(&args.changes).await;
+    let applied = applied.map_err(explain(database.explain(ACCEPT_RIGHTS), &[]))?;
+    let records = Records::read(&database.pool).await;
+    let records = records.map_err(database.explain(ACCEPT_RIGHTS))?;
+    let mut lines = Vec::new();
+    let mut changes = Vec::new();
+    for (name, (_, disposition)) in args.changes.iter().zip(&applied.items) {
+        let change = records.changes.iter().find(|change| change.name == *name);
+        let description = change.map_or("", |change| &change.description);
+        let is_new = *disposition == Disposition::Done;
+        let result = if is_new { "accepted" } else { "was accepted already" };
+        let about = if description.is_empty() {
+            "no program has tried to start with this change yet"
+        } else {
+            description
+        };
+        lines.push(format!("`{name}` {result}: {}", text::shown(about)));
+        changes.push(json!({ "name": name, "description": description, "changed": is_new }));
+    }
+    let document = json!({ "changes": changes, "recorded": applied.is_recorded });
+    Report::new(lines.join("\n") + &unrecorded(&applied), &document)
+}
+
+pub(super) async fn adopt<DB: Backend>(database: &Database<DB>, args: &AdoptArgs) -> Result<Report, Failure> {
+    let actions = actions(database);
+    let explain = explain(database.explain(ADOPT_RIGHTS), &[]);
+    let plan = actions.plan_adoption(&args.namespace, args.from.as_deref()).await;
+    let plan = plan.map_err(&explain)?;
+    let consequences = action::sentences(&plan.consequences(), &[]);
+    let document = |is_recorded: bool| {
+        json!({
+            "dry_run": args.dry_run,
+            "namespace": plan.namespace,
+            "from": plan.from,
+            "handlers": plan.handlers,
+            "outbox": plan.has_outbox,
+            "recorded": is_recorded,
+        })
+    };
+    if args.dry_run {
+        return Report::new(
+            format!("{consequences}\nnothing was changed (--dry-run)"),
+            &document(false),
+        );
+    }
+    let mut text = format!("`{}` has adopted them", text::shown(&plan.namespace));
+    if args.yes {
+        text = consequences;
+    } else {
+        let question = format!("Change the owner in {}?", database.target);
+        confirm("adopt asks for confirmation", &consequences, &question, "changed")?;
+    }
+    let applied = actions.apply_adoption(&plan).await.map_err(&explain)?;
+    Report::new(text + &unrecorded(&applied), &document(applied.is_recorded))
+}

@@ -1,0 +1,38 @@
+//! Finds what needs attention in the record of declarations.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use idem::declarations::Records;
+
+use crate::summary::concern::Concern;
+
+/// A program that is refused keeps restarting, so a change that none has tried for this long was given up.
+const RECENT: Duration = Duration::from_hours(1);
+
+pub(super) fn concerns(records: &Records) -> Vec<Concern> {
+    let mut concerns = Vec::new();
+    let owners = records.handlers.iter().filter_map(|handler| handler.owner.as_ref());
+    let mut namespaces = BTreeSet::new();
+    for owner in owners.chain(&records.outbox).filter(|owner| !owner.others.is_empty()) {
+        namespaces.insert(owner.namespace.as_str());
+        namespaces.extend(owner.others.iter().map(String::as_str));
+    }
+    if !namespaces.is_empty() {
+        let what = format!(
+            "The namespaces `{}` share handlers or the outbox, so messages may be lost",
+            Vec::from_iter(namespaces).join("`, `")
+        );
+        let next_step = "Name the owner with `idem adopt`, and give the others their own schema or database.";
+        concerns.push(Concern::new("contested_owner", what, next_step));
+    }
+    for change in &records.changes {
+        if change.accepted.is_none() && change.seen.elapsed().unwrap_or_default() < RECENT {
+            let what = format!("A program has the change `{}`, which nobody has accepted", change.name);
+            let next_step = format!("Undo the change, or run `idem accept {}`.", change.name);
+            concerns
+                .push(Concern::new("unaccepted_change", what, &next_step).because(Some(change.description.clone())));
+        }
+    }
+    concerns
+}

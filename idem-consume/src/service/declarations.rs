@@ -1,0 +1,185 @@
+//! Describes a service to the record of declarations, which may refuse to let it start.
+
+use idem::declarations::{Address, DeclareError, Program, Route, Started, Switch};
+use idem::doctor::{Finding, Severity};
+use idem::retention::{Handler as Declared, handlers};
+use idem::{Backend, replicas};
+
+use crate::error::Error;
+use crate::message::pattern::Pattern;
+use crate::service::builder::{Events, Service, Settings};
+use crate::service::envelope::Envelope;
+use crate::service::router::Router;
+use crate::service::routes::queue;
+
+/// What a start has found in the record of declarations.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RecordState {
+    /// The tables cannot be used.
+    Missing,
+    /// The service has recorded its handlers, and had nothing to compare them with.
+    First,
+    /// The service has compared its handlers with earlier records.
+    Compared,
+}
+
+impl<DB: Backend, S> Service<DB, S> {
+    /// Accepts a change to a handler that startup would otherwise refuse, or a shorter `retain`. The refusal shows the name
+    /// to pass, and what can go wrong. See [deploying your changes](idem::guide::deploying).
+    ///
+    /// The name stands for the new declaration, so it fits every environment, and accepts no other change. A rollback to the
+    /// earlier declaration is accepted too. Once each environment has started with this call, you can remove it.
+    pub fn accept(mut self, change: impl Into<String>) -> Self {
+        self.settings.accepted.push(change.into());
+        self
+    }
+
+    /// Compares the service's handlers with what its database has recorded, as startup would, but starts nothing and writes
+    /// nothing. A pipeline can use this to ask production before it deploys. It needs no right but SELECT.
+    ///
+    /// ```
+    /// # async fn example(service: idem_consume::Service<sqlx::Sqlite>) -> Result<(), idem_consume::Error> {
+    /// if std::env::args().any(|argument| argument == "--check") {
+    ///     for warning in service.check_declarations().await? {
+    ///         eprintln!("{warning}");
+    ///     }
+    ///     return Ok(());
+    /// }
+    /// service.run().await
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Settings`] if startup would refuse a change, with the same text. [`Error::Database`] if the database fails.
+    pub fn check_declarations(&self) -> impl Future<Output = Result<Vec<Finding>, Error>> + Send + use<DB, S> {
+        let program = program(&self.routers, &self.settings);
+        let pool = self.settings.pool.clone();
+        async move {
+            let checked = program?.check(&pool).await;
+            let started = checked.map_err(|error| explain(error, "the service would fail to start"))?;
+            Ok(started.findings)
+        }
+    }
+}
+
+/// What the service declares: every handler that is linked, and the routes that lead to some of them.
+pub(super) fn program<DB: Backend, S>(routers: &[Router<DB, S>], settings: &Settings<DB>) -> Result<Program, Error> {
+    let service = settings.monitor.health().name;
+    let mut all = Vec::new();
+    for router in routers {
+        router.check()?;
+        all.extend(routes_of(router, &service));
+    }
+    let mut program = Program::new(&settings.namespace, handlers().collect());
+    program.tenant = settings.tenant.as_ref().map(|tenant| tenant.name().to_owned());
+    program.routes = Some(all);
+    program.overlap = overlap;
+    program.relays = matches!(settings.events, Events::Relay(_));
+    program.accepted.clone_from(&settings.accepted);
+    program.waives_id_change = settings.waived.iter().any(|check| check == "id-change");
+    Ok(program)
+}
+
+/// Records the program, and shows its findings in the health. Returns whether the tables could be used.
+pub(super) async fn record<DB: Backend>(program: &Program, settings: &Settings<DB>) -> Result<bool, Error> {
+    let started = program.start(&settings.pool).await;
+    let Started { findings, is_recorded } = started.map_err(|error| explain(error, "the service failed to start"))?;
+    for finding in findings {
+        let is_warning = finding.severity == Severity::Warning;
+        settings.monitor.add_finding(finding.to_string(), is_warning);
+    }
+    Ok(is_recorded)
+}
+
+fn explain(error: DeclareError, result: &str) -> Error {
+    match error {
+        DeclareError::Database(error) => Error::Database(error),
+        refusal => Error::Settings(format!("{result}:\n{refusal}")),
+    }
+}
+
+fn routes_of<DB: Backend, S>(source: &Router<DB, S>, service: &str) -> Vec<(&'static Declared, Route)> {
+    let Router { routes, consumer, .. } = source;
+    // This cuts long names in the way in which the tables of reports and pauses do.
+    let address = replicas::Address::new(service, &routes.name, &queue(consumer));
+    let common = Route {
+        address: Address {
+            service: address.service,
+            name: address.consumer,
+            queue: address.queue,
+        },
+        id: routes.reader.id.stored_name(),
+        switch: routes.reader.switch.as_ref().map(|switch| Switch {
+            id: switch.id.stored_name(),
+            from: switch.from,
+        }),
+        envelope: routes.envelope.map(|envelope| stored_name(envelope).to_owned()),
+        patterns: Vec::new(),
+    };
+    let mut all = Vec::new();
+    for entry in &routes.entries {
+        let mut own = common.clone();
+        own.patterns = entry.patterns.iter().map(|pattern| pattern.text.clone()).collect();
+        all.push((entry.declared, own));
+    }
+    all
+}
+
+/// The name under which the record has an envelope. It must never change.
+fn stored_name(envelope: Envelope) -> &'static str {
+    match envelope {
+        Envelope::Sns => "SNS",
+        Envelope::CloudEvents => "CloudEvents",
+        Envelope::MassTransit => "MassTransit",
+    }
+}
+
+/// Whether some type may match both patterns. If both have wildcards, only their fixed beginnings and ends are compared, so
+/// the answer errs towards yes.
+fn overlap(one: &str, other: &str) -> bool {
+    match (fixed_ends(one), fixed_ends(other)) {
+        (None, None) => one == other,
+        (Some(_), None) => Pattern::new(one).matches(other),
+        (None, Some(_)) => Pattern::new(other).matches(one),
+        (Some((start, end)), Some((other_start, other_end))) => {
+            (start.starts_with(other_start) || other_start.starts_with(start))
+                && (end.ends_with(other_end) || other_end.ends_with(end))
+        }
+    }
+}
+
+/// What precedes the first wildcard and what follows the last, without the separators next to them, because `a.#` matches
+/// `a`. Returns `None` if there is no wildcard.
+fn fixed_ends(pattern: &str) -> Option<(&str, &str)> {
+    const WILDCARDS: [char; 3] = ['*', '#', '>'];
+    let is_separator = |c: char| c.is_ascii_punctuation();
+    let (start, _) = pattern.split_once(WILDCARDS)?;
+    let (_, end) = pattern.rsplit_once(WILDCARDS)?;
+    Some((
+        start.trim_end_matches(is_separator),
+        end.trim_start_matches(is_separator),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::overlap;
+
+    #[test]
+    fn p21_two_patterns_overlap_if_some_type_matches_both() {
+        for (one, other, expected) in [
+            ("orders.paid", "orders.paid", true),
+            ("orders.paid", "orders.sent", false),
+            ("orders.*", "orders.paid", true),
+            ("orders.*", "users.paid", false),
+            ("orders.*", "*.paid", true),
+            ("#", "orders.>", true),
+            ("orders.*", "users.*", false),
+            ("*.paid", "*.sent", false),
+        ] {
+            assert_eq!(overlap(one, other), expected, "{one} {other}");
+            assert_eq!(overlap(other, one), expected, "{other} {one}");
+        }
+    }
+}

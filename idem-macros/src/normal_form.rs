@@ -1,0 +1,144 @@
+//! Describes a handler in a form that survives harmless edits, for the record of declarations.
+//!
+//! Users' databases store this form, and startup compares it with the running program's. So **it must never change** for
+//! code that has not changed, whatever the version of idem, of `syn` or of rustc. `normal_form/tests.rs` has golden values.
+//! A change to it needs a new `VERSION` in the runtime's `declarations/table.rs`.
+
+mod scope;
+mod tokens;
+
+use quote::ToTokens as _;
+use syn::ext::IdentExt as _;
+use syn::{Expr, ExprMethodCall, UnOp};
+
+use crate::args::Args;
+use crate::handler::{Effect, Handler};
+use crate::normal_form::scope::{Scope, Value};
+
+/// Methods that give the same key as their receiver.
+const CONVERSIONS: [&str; 9] = [
+    "as_deref",
+    "as_ref",
+    "as_slice",
+    "as_str",
+    "borrow",
+    "clone",
+    "to_owned",
+    "to_string",
+    "to_vec",
+];
+
+/// What decides which messages are duplicates, a hash of the body, and the message's type if the key shows it. Each value
+/// comes with its name.
+pub(crate) fn parts(handler: &Handler, args: &Args) -> Vec<(&'static str, String)> {
+    let scope = Scope::new(handler, args.each.as_ref());
+    let key = args.key.as_ref().map(|key| &key.expression);
+    let expressions = [
+        ("key", key),
+        ("business_key", args.business_key.as_ref()),
+        ("version", args.version.as_ref()),
+        ("gapless", args.gapless.as_ref()),
+        ("time", args.time.as_ref().map(|time| &time.expression)),
+        ("fingerprint", args.fingerprint.as_ref()),
+    ];
+    let mut parts = Vec::new();
+    for (name, expression) in expressions {
+        if let Some(expression) = expression {
+            parts.push((name, text(expression, &scope)));
+        }
+    }
+    if args.has("from_plain") {
+        parts.push(("from_plain", String::new()));
+    }
+    if let Some(message_type) = key.and_then(|key| message_type(key, &scope)) {
+        parts.push(("message_type", message_type));
+    }
+    parts.push(("body", body_hash(handler)));
+    parts
+}
+
+/// What names an effect's provider, without the methods that adjust its timeouts. It is empty if the provider is built in
+/// place, as in `Provider::once()`.
+pub(crate) fn provider(effect: &Effect) -> String {
+    let Some(mut via) = effect.args.via.as_ref().map(bare) else {
+        return String::new();
+    };
+    while let Expr::MethodCall(call) = via {
+        via = bare(&call.receiver);
+    }
+    let written = tokens::text(via.to_token_stream(), &|_| None);
+    if written.contains("Provider::keyed(") || written.contains("Provider::once(") {
+        return String::new();
+    }
+    let segments = written.split("::");
+    let segments: Vec<&str> = segments
+        .filter(|segment| !["", "crate", "self", "super"].contains(segment))
+        .collect();
+    segments.join("::")
+}
+
+/// The type from which the key reads its first field, such as `Order` for a `Json<Order>`.
+fn message_type(key: &Expr, scope: &Scope<'_>) -> Option<String> {
+    match bare(key) {
+        Expr::Tuple(tuple) => tuple.elems.iter().find_map(|part| message_type(part, scope)),
+        other => value(other, scope).message_type(),
+    }
+}
+
+/// The calls of effects count as a part of the body, because a split may move nothing else.
+fn body_hash(handler: &Handler) -> String {
+    let mut code = handler.item.block.to_token_stream();
+    for effect in &handler.effects {
+        effect.args.call.to_tokens(&mut code);
+    }
+    tokens::hash(code)
+}
+
+fn text(expression: &Expr, scope: &Scope<'_>) -> String {
+    value(expression, scope).text()
+}
+
+fn value<'h>(expression: &Expr, scope: &Scope<'h>) -> Value<'h> {
+    let list = |expressions: &mut dyn Iterator<Item = &Expr>| {
+        let texts: Vec<String> = expressions.map(|expression| text(expression, scope)).collect();
+        texts.join(", ")
+    };
+    match bare(expression) {
+        Expr::Reference(reference) => value(&reference.expr, scope),
+        Expr::Unary(unary) if matches!(unary.op, UnOp::Deref(_)) => value(&unary.expr, scope),
+        Expr::Field(field) => value(&field.base, scope).field(&field.member),
+        Expr::Tuple(tuple) => Value::Text(format!("({})", list(&mut tuple.elems.iter()))),
+        Expr::MethodCall(call) if is_conversion(call) => value(&call.receiver, scope),
+        Expr::MethodCall(call) => Value::Text(format!(
+            "{}.{}({})",
+            text(&call.receiver, scope),
+            call.method.unraw(),
+            list(&mut call.args.iter())
+        )),
+        Expr::Call(call) => Value::Text(format!("{}({})", text(&call.func, scope), list(&mut call.args.iter()))),
+        other => {
+            // A name alone keeps its value's type, so that a field of it can be resolved.
+            let written = tokens::text(other.to_token_stream(), &|_| None);
+            let resolve = |name: &str| scope.get(name).map(|bound| bound.text());
+            scope
+                .get(&written)
+                .unwrap_or_else(|| Value::Text(tokens::text(other.to_token_stream(), &resolve)))
+        }
+    }
+}
+
+fn is_conversion(call: &ExprMethodCall) -> bool {
+    call.args.is_empty() && CONVERSIONS.iter().any(|name| call.method == name)
+}
+
+/// The expression without its parentheses, and without the invisible group that a macro adds.
+fn bare(expression: &Expr) -> &Expr {
+    match expression {
+        Expr::Paren(paren) => bare(&paren.expr),
+        Expr::Group(group) => bare(&group.expr),
+        _ => expression,
+    }
+}
+
+#[cfg(test)]
+mod tests;

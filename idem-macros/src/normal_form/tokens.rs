@@ -1,0 +1,72 @@
+//! Prints and hashes tokens without regard to their layout. `TokenStream`'s own text differs between versions of rustc.
+
+use proc_macro2::{Delimiter, TokenStream, TokenTree};
+use syn::ext::IdentExt as _;
+
+/// Gives the text that stands for a name, unless the name stands for itself.
+pub(super) type Resolve<'r> = &'r dyn Fn(&str) -> Option<String>;
+
+/// The tokens as text, with a space only between two words, and without trailing commas, which rustfmt adds and removes.
+pub(super) fn text(tokens: TokenStream, resolve: Resolve<'_>) -> String {
+    let mut text = String::new();
+    write(tokens, resolve, &mut text);
+    text
+}
+
+/// The 64-bit FNV-1a hash of the tokens' [`text`], in hexadecimal.
+pub(super) fn hash(tokens: TokenStream) -> String {
+    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
+    for byte in text(tokens, &|_| None).bytes() {
+        hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    }
+    format!("{hash:016x}")
+}
+
+fn write(tokens: TokenStream, resolve: Resolve<'_>, text: &mut String) {
+    for token in tokens {
+        match token {
+            TokenTree::Group(group) => {
+                let (open, close) = match group.delimiter() {
+                    Delimiter::Parenthesis => ("(", ")"),
+                    Delimiter::Bracket => ("[", "]"),
+                    Delimiter::Brace => ("{", "}"),
+                    Delimiter::None => ("", ""),
+                };
+                text.push_str(open);
+                write(group.stream(), resolve, text);
+                if text.ends_with(',') {
+                    text.pop();
+                }
+                text.push_str(close);
+            }
+            TokenTree::Ident(ident) => {
+                let name = ident.unraw().to_string();
+                let is_member = text.ends_with('.') && !text.ends_with("..") || text.ends_with("::");
+                let resolved = if is_member { None } else { resolve(&name) };
+                write_word(&resolved.unwrap_or(name), text);
+            }
+            TokenTree::Literal(literal) => write_word(&resolve_captures(&literal.to_string(), resolve), text),
+            TokenTree::Punct(punct) => text.push(punct.as_char()),
+        }
+    }
+}
+
+fn write_word(word: &str, text: &mut String) {
+    if text.ends_with(|last: char| last.is_alphanumeric() || last == '_') {
+        text.push(' ');
+    }
+    text.push_str(word);
+}
+
+/// Resolves the names that a format string captures, as in `"order-{id}"`.
+fn resolve_captures(literal: &str, resolve: Resolve<'_>) -> String {
+    let resolve_start = |piece: &str| {
+        let (name, rest) = piece.split_at(piece.find(['}', ':'])?);
+        Some(resolve(name)? + rest)
+    };
+    let pieces = literal.split('{');
+    let pieces: Vec<String> = pieces
+        .map(|piece| resolve_start(piece).unwrap_or_else(|| piece.to_owned()))
+        .collect();
+    pieces.join("{")
+}

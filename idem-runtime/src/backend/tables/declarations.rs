@@ -1,0 +1,42 @@
+//! Defines the tables that record what each handler has declared.
+
+use crate::backend::tables::syntax::Type;
+use crate::backend::tables::{OPTIONAL, REQUIRED, SideTable};
+
+/// The tables of the handlers' declarations, and of the changes to them that need acceptance. They are optional: without
+/// them, startup cannot refuse an unsafe change, and warns.
+pub const DECLARATION_TABLES: &[SideTable] = &[DECLARATIONS, CHANGES];
+
+pub(crate) const DECLARATIONS: SideTable = SideTable {
+    name: "idem_declarations",
+    columns: &[
+        // Empty in the outbox's row.
+        ("consumer", Type::Name, REQUIRED),
+        // The version of the record's layout and of its normal form. A release only compares the rows that it knows.
+        ("version", Type::Number, REQUIRED),
+        // The number of the last write. Every write raises it in the outbox's row, so two writers cannot miss each other.
+        ("revision", Type::Number, REQUIRED),
+        // The windows that are in force, in milliseconds. The pruner reads these, and not the record.
+        ("retain", Type::Number, OPTIONAL),
+        ("business_retain", Type::Number, OPTIONAL),
+        ("letter_retain", Type::Number, OPTIONAL),
+        // JSON.
+        ("record", Type::Text, REQUIRED),
+    ],
+    key: "consumer",
+    indexes: &[],
+};
+
+pub(crate) const CHANGES: SideTable = SideTable {
+    name: "idem_changes",
+    columns: &[
+        ("name", Type::Name, REQUIRED),
+        // Empty until a program has started with the change.
+        ("description", Type::Text, REQUIRED),
+        ("seen_at", Type::Number, REQUIRED),
+        ("accepted_at", Type::Number, OPTIONAL),
+        ("accepted_by", Type::Text, OPTIONAL),
+    ],
+    key: "name",
+    indexes: &[],
+};

@@ -1,0 +1,29 @@
+//! The record of what each handler has declared, with which startup compares a program.
+//!
+//! A `Service` makes that comparison by itself, and any other program calls [`declare`](crate::declare()). [`Records`] reads
+//! what is recorded, as the console and `idem status` do. `operator::Actions` accepts changes, and names owners.
+
+pub(crate) mod checks;
+mod comparison;
+pub(crate) mod declaration;
+mod facts;
+pub(crate) mod hazard;
+mod history;
+mod plan;
+pub(crate) mod program;
+pub(crate) mod record;
+mod refusal;
+mod rules;
+pub(crate) mod start;
+mod survey;
+pub(crate) mod table;
+
+pub use crate::declarations::record::{Change, Owner};
+pub use crate::declarations::refusal::{DeclareError, Refusal};
+pub use crate::declarations::survey::{Records, Summary};
+#[doc(hidden)]
+pub use crate::declarations::{
+    declaration::{Address, Route, Switch},
+    program::Program,
+    start::Started,
+};

@@ -1,0 +1,47 @@
+//! The doctor's checks of the records: contested owners, and recent changes.
+
+use std::time::Duration;
+
+use crate::declarations::refusal::how_to_accept;
+use crate::declarations::rules::owners;
+use crate::declarations::table::Stored;
+use crate::finding::Finding;
+use crate::message::tombstone::time_of;
+
+/// For how long the doctor mentions a change after it was accepted, or after a program has last tried it.
+const RECENT: Duration = Duration::from_hours(7 * 24);
+
+pub(crate) fn examine(stored: &Stored, findings: &mut Vec<Finding>) {
+    for (subject, record) in &stored.records {
+        findings.extend(
+            record
+                .owner
+                .as_ref()
+                .and_then(|owner| owners::contested(subject, owner)),
+        );
+    }
+    let oldest = time_of(stored.now) - RECENT;
+    for change in stored.changes.values() {
+        if change.accepted.unwrap_or(change.seen) < oldest {
+            continue;
+        }
+        let name = &change.name;
+        let description = if change.description.is_empty() {
+            "no program has started with it yet"
+        } else {
+            &change.description
+        };
+        if let Some(who) = &change.accepted_by {
+            let what = format!("{who} has accepted the change `{name}`: {description}");
+            findings.push(Finding::note(
+                "changes",
+                what,
+                "there is nothing to do, if that was intended",
+            ));
+        } else {
+            let what = format!("a program has a change that nobody has accepted: {description}");
+            let remedy = format!("undo the change; or {}", how_to_accept(std::slice::from_ref(name)));
+            findings.push(Finding::warning("changes", what, remedy));
+        }
+    }
+}

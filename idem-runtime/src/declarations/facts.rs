@@ -1,0 +1,245 @@
+//! Finds out what a change would put at risk: claims, unsettled effects, waiting work and running processes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::backend::ledger::NOT_APPLIED;
+use crate::backend::query::QueryResult;
+use crate::backend::tables::{EFFECTS, INBOX_TABLE, LETTERS};
+use crate::declarations::declaration::Address;
+use crate::declarations::program::Program;
+use crate::declarations::record::Entry;
+use crate::declarations::table::{Stored, failed};
+use crate::error::Error;
+use crate::protocol::autonomous;
+use crate::protocol::connection::ConnectionGuard;
+
+/// For how many milliseconds a process that has recorded its start counts as running before its first report.
+const TIME_TO_REPORT: i64 = 15_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Facts {
+    pub(super) with_claims: BTreeSet<String>,
+    /// The consumers with calls that have acted, or may have, and that are not known to be applied.
+    pub(super) with_effects: BTreeSet<String>,
+    /// The consumers with dead letters, or with copies in the inbox.
+    pub(super) with_waiting_work: BTreeSet<String>,
+    /// The names of the `Consumer`s that have rows in the inbox.
+    pub(super) with_inbox_rows: BTreeSet<String>,
+    /// Whether any consumer has a claim.
+    pub(super) has_any_claim: bool,
+    pub(super) fleet: Fleet,
+}
+
+/// What the processes have reported.
+#[derive(Debug, Default)]
+pub(super) struct Fleet {
+    /// Whether the tables for the reports can be used.
+    pub(super) is_known: bool,
+    processes: BTreeMap<i64, Liveness>,
+    /// Each handler's consumer and its address, for the processes that have started without a record.
+    pub(super) undeclared: BTreeSet<(String, Address)>,
+    /// Whether there is such a process, with or without handlers.
+    pub(super) has_undeclared: bool,
+    /// The `Consumer`s that are paused, or have a handler that is.
+    pub(super) paused: BTreeSet<Address>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Liveness {
+    Live,
+    /// It has fallen silent recently, and may only be frozen.
+    Missed,
+    Gone,
+}
+
+impl Facts {
+    /// Each question costs one lookup in an index. Nothing is counted.
+    pub(super) async fn gather<DB: Backend>(
+        pool: &Pool<DB>,
+        program: &Program,
+        stored: &Stored,
+    ) -> Result<Self, Error> {
+        let sql = DB::SYNTAX;
+        let mut consumers: BTreeSet<&str> = program.handlers.iter().map(|handler| handler.consumer).collect();
+        consumers.extend(stored.records.keys().map(String::as_str));
+        let for_consumers = |table: &str, condition: &str| -> Vec<Lookup<'_>> {
+            let lookup = |name| Lookup {
+                name,
+                from: format!(
+                    "{table} WHERE consumer = {} {condition} ORDER BY consumer",
+                    sql.text(name)
+                ),
+            };
+            consumers.iter().copied().map(lookup).collect()
+        };
+        let mut facts = Self {
+            fleet: Fleet::read(pool).await?,
+            ..Self::default()
+        };
+        let mut guard = ConnectionGuard::of_pool(pool).await?;
+
+        let mut claims = vec!["processed_messages"];
+        if let Some(find) = DB::FIND_CLAIMS_BY_DAY
+            && !autonomous::run(&mut guard, find).await?.rows.is_empty()
+        {
+            claims.push("processed_messages_by_day");
+        }
+        for table in claims {
+            let lookups = for_consumers(table, "");
+            let result = autonomous::run(&mut guard, &statements(&lookups)).await?;
+            facts.with_claims.extend(found(&lookups, &result)?);
+            let any = autonomous::run(&mut guard, &format!("SELECT 1 FROM {table} LIMIT 1")).await?;
+            facts.has_any_claim |= !any.rows.is_empty();
+        }
+
+        let is_unsettled = format!("AND applied = {NOT_APPLIED} AND state NOT IN ('rejected', 'declined')");
+        let (copies, rows) = inbox_lookups::<DB>(stored);
+        let optional = [
+            (
+                &EFFECTS,
+                for_consumers(EFFECTS.name, &is_unsettled),
+                &mut facts.with_effects,
+            ),
+            (&INBOX_TABLE, rows, &mut facts.with_inbox_rows),
+            (&INBOX_TABLE, copies, &mut facts.with_waiting_work),
+        ];
+        for (table, lookups, names) in optional {
+            if let Some(result) = autonomous::run_if_possible(&mut guard, table, &statements(&lookups)).await? {
+                names.extend(found(&lookups, &result)?);
+            }
+        }
+        let letters = for_consumers(LETTERS.name, "AND state <> 'archived'");
+        if let Some(result) = autonomous::run_if_possible(&mut guard, &LETTERS, &statements(&letters)).await? {
+            facts.with_waiting_work.extend(found(&letters, &result)?);
+        }
+        Ok(facts)
+    }
+}
+
+/// Asks whether a table has a row for a name.
+struct Lookup<'n> {
+    name: &'n str,
+    /// The query's text after FROM.
+    from: String,
+}
+
+/// The lookups for each recorded handler's copies, and those for the rows of each recorded `Consumer`.
+fn inbox_lookups<DB: Backend>(stored: &Stored) -> (Vec<Lookup<'_>>, Vec<Lookup<'_>>) {
+    let sql = DB::SYNTAX;
+    let mut routes = BTreeSet::new();
+    for (consumer, record) in &stored.records {
+        let addresses = record.entries.iter().filter_map(|entry| entry.declaration.address());
+        routes.extend(addresses.map(|address| (consumer.as_str(), address.name.as_str())));
+    }
+    let from = |queue: &str, condition: &str| {
+        format!(
+            "idem_inbox WHERE queue = {} {condition} ORDER BY queue, handler",
+            sql.text(queue)
+        )
+    };
+    let copies = routes.iter().map(|(consumer, queue)| Lookup {
+        name: consumer,
+        from: from(queue, &format!("AND handler = {}", sql.text(consumer))),
+    });
+    let queues: BTreeSet<&str> = routes.iter().map(|(_, queue)| *queue).collect();
+    let rows = queues.into_iter().map(|name| Lookup {
+        name,
+        from: from(name, ""),
+    });
+    (copies.collect(), rows.collect())
+}
+
+/// Each lookup returns its own position if it finds a row. The last statement keeps the text from being empty.
+fn statements(lookups: &[Lookup<'_>]) -> String {
+    let select = |(position, lookup): (usize, &Lookup<'_>)| format!("SELECT {position} FROM {} LIMIT 1; ", lookup.from);
+    let selects: String = lookups.iter().enumerate().map(select).collect();
+    format!("{selects}SELECT -1")
+}
+
+fn found(lookups: &[Lookup<'_>], result: &QueryResult) -> Result<Vec<String>, Error> {
+    let mut names = Vec::new();
+    for row in &result.rows {
+        let position = usize::try_from(row.number(0).map_err(failed)?).ok();
+        let lookup = position.and_then(|position| lookups.get(position));
+        names.extend(lookup.map(|lookup| lookup.name.to_owned()));
+    }
+    Ok(names)
+}
+
+impl Fleet {
+    /// The entry's processes that are running.
+    pub(super) fn live(&self, entry: &Entry, now: i64) -> Vec<i64> {
+        let ids = entry.processes.iter().copied();
+        ids.filter(|id| self.liveness(*id, entry, now) == Liveness::Live)
+            .collect()
+    }
+
+    /// The entry's processes that are running, or may come back.
+    pub(super) fn remaining(&self, entry: &Entry, now: i64) -> Vec<i64> {
+        let ids = entry.processes.iter().copied();
+        ids.filter(|id| self.liveness(*id, entry, now) != Liveness::Gone)
+            .collect()
+    }
+
+    fn liveness(&self, id: i64, entry: &Entry, now: i64) -> Liveness {
+        match self.processes.get(&id) {
+            Some(liveness) => *liveness,
+            None if now - entry.started_at < TIME_TO_REPORT => Liveness::Live,
+            None => Liveness::Gone,
+        }
+    }
+
+    /// Only a service reports, and every service has the feature `outbox`.
+    #[cfg(not(feature = "outbox"))]
+    #[allow(clippy::unused_async, reason = "it stands in for the function below")]
+    async fn read<DB: Backend>(_: &Pool<DB>) -> Result<Self, Error> {
+        Ok(Self::default())
+    }
+
+    #[cfg(feature = "outbox")]
+    async fn read<DB: Backend>(pool: &Pool<DB>) -> Result<Self, Error> {
+        use crate::replicas::{self, Replicas};
+
+        let Some(replicas) = Replicas::read_if_possible(pool).await? else {
+            return Ok(Self::default());
+        };
+        let convert = |address: replicas::Address| Address {
+            service: address.service,
+            name: address.consumer,
+            queue: address.queue,
+        };
+        let mut fleet = Self {
+            is_known: true,
+            ..Self::default()
+        };
+        for process in &replicas.processes {
+            let liveness = if process.presence.is_live() {
+                Liveness::Live
+            } else if process.is_missed() {
+                Liveness::Missed
+            } else {
+                Liveness::Gone
+            };
+            fleet.processes.insert(process.id, liveness);
+            if process.report.is_declared {
+                continue;
+            }
+            fleet.has_undeclared = true;
+            for consumer in &process.consumers {
+                for handler in &consumer.handlers {
+                    let address = convert(process.address(consumer));
+                    fleet.undeclared.insert((handler.consumer.clone(), address));
+                }
+            }
+        }
+        fleet.paused = replicas
+            .pauses
+            .into_iter()
+            .map(|pause| convert(pause.address))
+            .collect();
+        Ok(fleet)
+    }
+}

@@ -1,0 +1,268 @@
+//! Decides whether a program may start, and what the records then say. It does no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::declarations::comparison::{Comparison, Recorded};
+use crate::declarations::declaration::Address;
+use crate::declarations::facts::Facts;
+use crate::declarations::hazard::{Hazard, Kind, Stake};
+use crate::declarations::history::{self, Fate};
+use crate::declarations::program::{Declared, Program};
+use crate::declarations::record::Status;
+use crate::declarations::refusal::{Refusal, how_to_accept};
+use crate::declarations::rules::{addresses, arrivals, ids, keys, owners, transfers, windows};
+use crate::declarations::table::Stored;
+use crate::finding::{Finding, Report, Severity};
+use crate::message::tombstone::time_of;
+
+/// For how long a change that nobody has accepted stays in the table.
+const KEEP_REFUSED: Duration = Duration::from_hours(7 * 24);
+
+pub(super) struct Plan {
+    /// What the tables should hold. After a refusal, only the changes differ.
+    pub(super) next: Stored,
+    /// The warnings, or why the program must not start.
+    pub(super) verdict: Result<Vec<Finding>, Refusal>,
+    /// Whether the refusal would end if a process that has reported recently turned out to be dead.
+    pub(super) may_pass_soon: bool,
+    /// Each pair is an address whose pauses are to be copied, and the address that gets them.
+    pub(super) carried_pauses: Vec<(Address, Address)>,
+}
+
+/// What the hazards have come to so far.
+#[derive(Default)]
+struct Decisions {
+    findings: Vec<Finding>,
+    fates: BTreeMap<(String, usize), Fate>,
+    /// The description of each change that is accepted, and of each that is refused, by its name.
+    accepted: BTreeMap<String, String>,
+    refused: BTreeMap<String, String>,
+    has_lasting_refusal: bool,
+    carried_pauses: BTreeSet<(Address, Address)>,
+}
+
+pub(super) fn plan(program: &Program, stored: &Stored, facts: &Facts) -> Plan {
+    let mut next = stored.clone();
+    let mut decisions = Decisions::default();
+    owners::claim(program, &mut next, facts, &mut decisions.findings);
+    // A stranger is told only that. Its declarations are nothing that the owner should be asked to accept.
+    if decisions.is_refused() {
+        decisions.has_lasting_refusal = true;
+        return decisions.refuse(stored.clone());
+    }
+
+    let declared = declarations(program, &next, &mut decisions.findings);
+    history::name_tenant(program, &mut next);
+    let comparison = Comparison::new(program, &declared, &next, facts);
+    let mut hazards = keys::hazards(&comparison);
+    hazards.extend(ids::hazards(&comparison));
+    hazards.extend(arrivals::hazards(&comparison, &mut decisions.findings));
+    hazards.extend(transfers::hazards(&comparison));
+    hazards.extend(addresses::hazards(&comparison, &mut decisions.findings));
+    for hazard in &hazards {
+        decisions.decide(hazard, &comparison, stored);
+    }
+    if decisions.is_refused() {
+        return decisions.refuse(stored.clone());
+    }
+    if hazards.is_empty() {
+        decisions.findings.extend(returns(&comparison));
+    }
+    for (place, fate) in history::superseded(&comparison) {
+        decisions.fates.entry(place).or_insert(fate);
+    }
+
+    for (name, description) in &decisions.accepted {
+        note(&mut next, name, description);
+        next.accept(name, "the program");
+    }
+    let consumers: BTreeSet<&str> = declared.iter().map(|new| new.consumer).collect();
+    for consumer in consumers {
+        decisions
+            .findings
+            .extend(update_windows(program, consumer, &mut next, facts));
+    }
+    history::record_start(program, &declared, &decisions.fates, &mut next, facts);
+    let oldest = time_of(next.now) - KEEP_REFUSED;
+    next.changes
+        .retain(|_, change| change.accepted.is_some() || change.seen > oldest);
+    Plan {
+        next,
+        verdict: Ok(without_repeats(decisions.findings)),
+        may_pass_soon: false,
+        carried_pauses: decisions.carried_pauses.into_iter().collect(),
+    }
+}
+
+/// The program's declarations, without those of handlers that it only links and that are another namespace's.
+fn declarations(program: &Program, stored: &Stored, findings: &mut Vec<Finding>) -> Vec<Declared> {
+    let ours = program.owned();
+    let mut declared = program.declarations();
+    declared.retain(|new| {
+        if stored.unreadable.contains(new.consumer) {
+            let what = format!(
+                "the record of the handler `{}` is damaged, or from a newer release of idem, so no change to it is checked",
+                new.consumer
+            );
+            let remedy = "upgrade idem; or delete the consumer's row from `idem_declarations`, and start again";
+            findings.push(Finding::warning("declaration", what, remedy));
+            return false;
+        }
+        let owner = stored.records.get(new.consumer).and_then(|record| record.owner.as_ref());
+        ours.contains(new.consumer) || owner.is_none_or(|owner| owner.namespace == program.namespace)
+    });
+    declared
+}
+
+impl Decisions {
+    fn is_refused(&self) -> bool {
+        self.findings.iter().any(|finding| finding.severity == Severity::Error)
+    }
+
+    fn decide(&mut self, hazard: &Hazard<'_>, comparison: &Comparison<'_>, stored: &Stored) {
+        let program = comparison.program;
+        let Some(stake) = hazard.stake(comparison) else {
+            // Nobody has accepted a way back, so the old declarations must not count as earlier ones.
+            for old in comparison.recorded_for(hazard.old.consumer) {
+                self.set_fate(old, Fate::Forgotten);
+            }
+            return;
+        };
+        if program.accepted.contains(&hazard.change) || stored.is_accepted(&hazard.change) {
+            self.accepted
+                .entry(hazard.change.clone())
+                .or_insert(hazard.description());
+            if hazard.kind == Kind::Renames {
+                self.carried_pauses
+                    .extend(addresses::pauses_to_carry(comparison, hazard));
+            }
+            if hazard.kind != Kind::Joins {
+                self.set_fate(hazard.old, Fate::Becomes(Status::Replaced));
+            }
+        } else if let Some(earlier) = hazard.earlier {
+            self.findings.push(rollback(&hazard.what));
+            let status = if earlier.is_replaced() {
+                Status::Replaced
+            } else {
+                Status::Superseded
+            };
+            self.set_fate(hazard.old, Fate::Becomes(status));
+        } else if hazard.kind == Kind::ReplacesEnvelopeId && program.waives_id_change {
+            self.findings
+                .push(Finding::note("id-change", &hazard.what, hazard.remedy));
+            self.set_fate(hazard.old, Fate::Forgotten);
+        } else {
+            self.has_lasting_refusal |= stake != Stake::Running;
+            if !self.refused.contains_key(&hazard.change) {
+                self.refused.insert(hazard.change.clone(), hazard.description());
+                self.findings.push(error(hazard, stake));
+            }
+        }
+    }
+
+    fn set_fate(&mut self, old: Recorded<'_>, fate: Fate) {
+        self.fates.insert((old.consumer.to_owned(), old.index), fate);
+    }
+
+    /// Records the refused changes, so that operators see them, and nothing else.
+    fn refuse(mut self, mut next: Stored) -> Plan {
+        for (name, description) in &self.refused {
+            note(&mut next, name, description);
+        }
+        self.findings.retain(|finding| finding.severity == Severity::Error);
+        let refusal = Refusal {
+            report: Report::of(self.findings),
+            changes: self.refused.into_keys().collect(),
+        };
+        Plan {
+            next,
+            verdict: Err(refusal),
+            may_pass_soon: !self.has_lasting_refusal,
+            carried_pauses: Vec::new(),
+        }
+    }
+}
+
+fn error(hazard: &Hazard<'_>, stake: Stake) -> Finding {
+    let check = match hazard.kind {
+        Kind::ReplacesEnvelopeId => "id-change",
+        Kind::Replaces | Kind::Renames | Kind::Joins => "declaration",
+    };
+    let stake = match stake {
+        Stake::Stored(what) => what,
+        Stake::Running => "a running process",
+    };
+    let what = format!(
+        "{}\n  recorded, with {stake}: {}\n  this program: {}",
+        hazard.what, hazard.old.declaration, hazard.new
+    );
+    Finding::error(check, what, hazard.remedy)
+}
+
+/// Finds handlers that come back after an accepted change has replaced them. That is no hazard for any one declaration.
+fn returns(comparison: &Comparison<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for new in comparison
+        .declared
+        .iter()
+        .filter(|new| comparison.program.owned().contains(new.consumer))
+    {
+        let mut recorded = comparison.recorded_for(new.consumer);
+        if recorded.any(|old| old.is_replaced() && *old.declaration == new.declaration) {
+            findings.push(rollback(&format!(
+                "the handler `{}` was replaced, so messages that were processed since then could take effect twice",
+                new.consumer
+            )));
+        }
+    }
+    findings
+}
+
+fn rollback(what: &str) -> Finding {
+    Finding::warning(
+        "declaration",
+        format!("this program returns to an earlier declaration: {what}"),
+        "if you are rolling back, or an old replica has restarted during a deploy, finish that soon; otherwise deploy the \
+         newer version again",
+    )
+}
+
+/// Returns a warning if shorter windows have to wait for acceptance.
+fn update_windows(program: &Program, consumer: &str, next: &mut Stored, facts: &Facts) -> Option<Finding> {
+    let has_something_to_lose = facts.with_claims.contains(consumer) || facts.with_waiting_work.contains(consumer);
+    let record = next.records.entry(consumer.to_owned()).or_default();
+    let declared = windows::declared(program, consumer);
+    if let Some(outdated) = windows::outdated_acceptance(record, declared) {
+        next.changes.remove(&outdated);
+    }
+    let (shortening, description) = windows::update(consumer, record, declared, has_something_to_lose)?;
+    let name = shortening.change.clone();
+    record.shortening = Some(shortening);
+    note(next, &name, &description);
+    if program.accepted.contains(&name) || next.is_accepted(&name) {
+        next.accept(&name, "the program");
+        return None;
+    }
+    let what = format!("{description}; the old window stays in force");
+    let remedy = format!("to shorten it, {}", how_to_accept(&[name]));
+    Some(Finding::warning("declaration", what, remedy))
+}
+
+/// Records that a program has started, or tried to, with this change.
+fn note(next: &mut Stored, name: &str, description: &str) {
+    let now = time_of(next.now);
+    let change = next.change(name);
+    description.clone_into(&mut change.description);
+    change.seen = now;
+}
+
+fn without_repeats(findings: Vec<Finding>) -> Vec<Finding> {
+    let mut distinct = Vec::new();
+    for finding in findings {
+        if !distinct.contains(&finding) {
+            distinct.push(finding);
+        }
+    }
+    distinct
+}

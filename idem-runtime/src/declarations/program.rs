@@ -1,0 +1,88 @@
+//! What a starting program brings to the comparison.
+
+use std::collections::BTreeSet;
+
+use crate::declarations::declaration::{Address, Declaration, Route};
+use crate::registry::Handler;
+
+/// A program's handlers, routes and settings. A `Service` and [`declare`](crate::declare()) fill this in.
+#[derive(Debug, Clone)]
+pub struct Program {
+    /// The deployment's name.
+    pub namespace: String,
+    /// The name of the pool's tenant.
+    pub tenant: Option<String>,
+    /// Every handler that is linked. One binary may have several roles, each of which routes only some.
+    pub handlers: Vec<&'static Handler>,
+    /// The handlers that are routed, once for each `Consumer`. `None` for a program that is not a service.
+    pub routes: Option<Vec<(&'static Handler, Route)>>,
+    /// Whether some type matches both of these patterns.
+    pub overlap: fn(&str, &str) -> bool,
+    /// Whether the program sends the outbox's events.
+    pub relays: bool,
+    /// The names of the changes that the program's code accepts.
+    pub accepted: Vec<String>,
+    /// Whether the program waives the check `id-change`.
+    pub waives_id_change: bool,
+    /// The id under which the process is going to report.
+    pub process: Option<i64>,
+}
+
+/// One of the program's declarations.
+pub(super) struct Declared {
+    pub(super) consumer: &'static str,
+    pub(super) declaration: Declaration,
+}
+
+impl Program {
+    /// A program with these handlers, and without routes.
+    #[must_use]
+    pub fn new(namespace: &str, handlers: Vec<&'static Handler>) -> Self {
+        Self {
+            namespace: namespace.to_owned(),
+            tenant: None,
+            handlers,
+            routes: None,
+            overlap: |one, other| one == other,
+            relays: false,
+            accepted: Vec::new(),
+            waives_id_change: false,
+            process: None,
+        }
+    }
+
+    /// A declaration for each route, and one for each handler that has no route.
+    pub(super) fn declarations(&self) -> Vec<Declared> {
+        let declare = |handler: &'static Handler, route: Option<Route>| Declared {
+            consumer: handler.consumer,
+            declaration: Declaration::new(handler, self.tenant.as_deref(), route),
+        };
+        let routes = self.routes.as_deref().unwrap_or_default();
+        let mut all = Vec::new();
+        for (handler, route) in routes {
+            let mut route = route.clone();
+            route.patterns.sort();
+            all.push(declare(handler, Some(route)));
+        }
+        for handler in &self.handlers {
+            if !routes.iter().any(|(routed, _)| std::ptr::eq(*routed, *handler)) {
+                all.push(declare(handler, None));
+            }
+        }
+        // The order in which handlers are linked differs between builds.
+        all.sort_by_cached_key(|declared| (declared.consumer, declared.declaration.function.clone()));
+        all
+    }
+
+    /// The consumers that the program takes messages for. A service may link handlers that it never calls.
+    pub(super) fn owned(&self) -> BTreeSet<&'static str> {
+        match &self.routes {
+            Some(routes) => routes.iter().map(|(handler, _)| handler.consumer).collect(),
+            None => self.handlers.iter().map(|handler| handler.consumer).collect(),
+        }
+    }
+
+    pub(super) fn addresses(&self) -> BTreeSet<&Address> {
+        self.routes.iter().flatten().map(|(_, route)| &route.address).collect()
+    }
+}

@@ -1,0 +1,130 @@
+//! Finds a handler that appears behind another `Consumer` than before: after a rename, or in a second program.
+
+use crate::declarations::comparison::{Comparison, Recorded};
+use crate::declarations::declaration::Address;
+use crate::declarations::hazard::{Hazard, Kind, change_name};
+use crate::declarations::program::Declared;
+use crate::finding::Finding;
+
+const DRAIN_FIRST: &str = "keep the old name and queue until the pauses have ended and the inbox is empty; if you accept the \
+    change, the pauses are carried over, but the waiting messages are not";
+
+const OWN_CONSUMER: &str = "give each program's handler its own `consumer`, or each program its own schema; if both are the \
+    same handler, accept the change";
+
+pub(crate) fn hazards<'a>(comparison: &Comparison<'a>, findings: &mut Vec<Finding>) -> Vec<Hazard<'a>> {
+    let mut hazards = Vec::new();
+    for new in comparison.to_compare() {
+        let Some(address) = new.declaration.address() else {
+            continue;
+        };
+        for old in comparison.recorded.iter().copied().filter(|old| !old.is_replaced()) {
+            let Some(before) = old.declaration.address() else {
+                continue;
+            };
+            let is_related = before.resembles(address) || old.consumer == new.consumer;
+            if comparison.runs(before) || !is_related {
+                continue;
+            }
+            let has_own_queue = before.queue != address.queue || !before.resembles(address);
+            let is_other_crate = old.declaration.crate_name() != new.declaration.crate_name();
+            if !is_newcomer(comparison, address, before) {
+                findings.extend(left_behind(comparison, before, address));
+            } else if old.consumer == new.consumer && has_own_queue && is_other_crate {
+                hazards.push(second_program(new, address, old));
+            } else if let Some(waiting) = waiting_at(comparison, before, address) {
+                hazards.push(Hazard {
+                    change: name("rename", address),
+                    what: format!(
+                        "the consumer `{}` on `{}` is new, and `{}` on `{}` has gone; {waiting}",
+                        address.name, address.queue, before.name, before.queue
+                    ),
+                    remedy: DRAIN_FIRST,
+                    old,
+                    new: new.declaration.to_string(),
+                    earlier: None,
+                    kind: Kind::Renames,
+                });
+            }
+        }
+    }
+    hazards
+}
+
+/// The pauses that a new `Consumer` has to take over from the one that it replaces. The old replicas keep theirs.
+pub(crate) fn pauses_to_carry(comparison: &Comparison<'_>, hazard: &Hazard<'_>) -> Vec<(Address, Address)> {
+    let Some(before) = hazard.old.declaration.address() else {
+        return Vec::new();
+    };
+    let addresses = comparison.program.addresses().into_iter();
+    let renamed = addresses.filter(|address| name("rename", address) == hazard.change);
+    renamed.map(|address| (before.clone(), address.clone())).collect()
+}
+
+/// Whether no program has had this address yet, or only a canary that has renamed the `Consumer` of the same queue.
+fn is_newcomer(comparison: &Comparison<'_>, address: &Address, before: &Address) -> bool {
+    let entries_at = |address| {
+        let recorded = comparison.recorded.iter();
+        recorded.filter(move |old| old.declaration.address() == Some(address))
+    };
+    let first_start = |address| entries_at(address).map(|old| old.entry.first_start).min();
+    if first_start(address).is_none() {
+        return true;
+    }
+    let is_renamed = before.name != address.name && before.resembles(address);
+    is_renamed && first_start(before) < first_start(address) && !entries_at(address).any(|old| comparison.is_live(*old))
+}
+
+fn waiting_at(comparison: &Comparison<'_>, before: &Address, address: &Address) -> Option<&'static str> {
+    // The inbox's rows do not depend on the tenant's name, which is part of an address too.
+    let is_same_inbox = before.name == address.name && before.queue == address.queue;
+    if is_paused(comparison, before) && !is_paused(comparison, address) {
+        Some("it is paused, and that pause would stop holding")
+    } else if comparison.facts.with_inbox_rows.contains(&before.name) && !is_same_inbox {
+        Some("it has messages in the inbox, which would be overtaken or never delivered")
+    } else {
+        None
+    }
+}
+
+fn is_paused(comparison: &Comparison<'_>, address: &Address) -> bool {
+    comparison.facts.fleet.paused.contains(address)
+}
+
+/// A known address always starts, because it may be a rollback, or another role that reads another queue.
+fn left_behind(comparison: &Comparison<'_>, other: &Address, own: &Address) -> Option<Finding> {
+    let is_running = |old: &Recorded<'_>| old.declaration.address() == Some(other) && comparison.is_live(*old);
+    let has_stranded_rows = other.name != own.name
+        && comparison.facts.with_inbox_rows.contains(&other.name)
+        && !comparison.recorded.iter().any(is_running);
+    let has_lost_pause = is_paused(comparison, other) && !is_paused(comparison, own);
+    if !has_stranded_rows && !has_lost_pause {
+        return None;
+    }
+    let what = format!(
+        "the consumer `{}` on `{}` has a pause or waiting messages, which this program's `{}` on `{}` does not see",
+        other.name, other.queue, own.name, own.queue
+    );
+    let remedy = "if one has replaced the other, repeat the pause, and run the other until its inbox is empty";
+    Some(Finding::warning("declaration", what, remedy))
+}
+
+fn second_program<'a>(new: &Declared, address: &Address, old: Recorded<'a>) -> Hazard<'a> {
+    Hazard {
+        change: name("share", address),
+        what: format!(
+            "another program in this namespace has a handler `{}` too, so each would skip as a duplicate what the other has \
+             processed",
+            new.consumer
+        ),
+        remedy: OWN_CONSUMER,
+        old,
+        new: new.declaration.to_string(),
+        earlier: None,
+        kind: Kind::Joins,
+    }
+}
+
+fn name(kind: &str, address: &Address) -> String {
+    change_name(&address.name, [kind, &address.queue])
+}

@@ -1,0 +1,107 @@
+//! Finds changes to how a `Consumer` reads the ids and the payloads from which handlers take their keys.
+
+use crate::declarations::comparison::{Comparison, Recorded};
+use crate::declarations::declaration::{Route, Switch};
+use crate::declarations::hazard::{Hazard, Kind, change_name};
+use crate::declarations::program::Declared;
+
+const KEEP_THE_ID: &str = "restore the old `Id`; or let the producers send the same value in both places, and accept the \
+    change once no message without the new one can arrive again";
+
+const SWITCH_LATER: &str = "keep the earlier settings, and change ids with `switch_id` and a time in the future; waive this \
+    check for one start if no key changes, or if no earlier message can come again";
+
+const KEEP_THE_ENVELOPE: &str = "restore the old envelope; or accept the change if each key still has the same value";
+
+pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
+    let mut hazards = Vec::new();
+    for new in comparison.to_compare() {
+        let Some(route) = &new.declaration.route else { continue };
+        let all = predecessors(comparison, new, route);
+        let in_force = all.iter().filter(|(old, _)| !old.is_replaced());
+        // An old replica may restart while a switch is being deployed. The switch stays in force all the same.
+        let reference = in_force.clone().max_by_key(|(old, before)| {
+            (
+                before.address == route.address,
+                before.switch.is_some(),
+                old.entry.last_start,
+            )
+        });
+        if reference.is_none_or(|(_, before)| agree(before, route, new, comparison.now)) {
+            continue;
+        }
+        // An id that a mere switch has ended must not come back, so only an accepted change can be rolled back.
+        let earlier = all
+            .iter()
+            .find(|(old, before)| old.is_replaced() && agree(before, route, new, comparison.now));
+        for (old, before) in in_force.filter(|(_, before)| !agree(before, route, new, comparison.now)) {
+            let (what, remedy, kind) = if before.id == route.id && before.switch == route.switch {
+                ("another envelope", KEEP_THE_ENVELOPE, Kind::Replaces)
+            } else if reads_envelope(before) || reads_envelope(route) {
+                ("another `Id` or `switch_id`", SWITCH_LATER, Kind::ReplacesEnvelopeId)
+            } else {
+                ("another `Id`", KEEP_THE_ID, Kind::Replaces)
+            };
+            hazards.push(Hazard {
+                change: name(route),
+                what: format!(
+                    "the consumer `{}` has {what}, so a message that is delivered again could get another key, and take \
+                     effect twice",
+                    route.address.name
+                ),
+                remedy,
+                old: *old,
+                new: new.declaration.to_string(),
+                earlier: earlier.map(|(old, _)| *old),
+                kind,
+            });
+        }
+    }
+    hazards
+}
+
+/// The handler's recorded routes through the same `Consumer`, or through one that it has left for this one.
+fn predecessors<'a>(comparison: &Comparison<'a>, new: &Declared, route: &Route) -> Vec<(Recorded<'a>, &'a Route)> {
+    let is_new_address = !comparison.knows(new.consumer, &route.address);
+    let mut found = Vec::new();
+    for old in comparison.recorded_for(new.consumer) {
+        let Some(before) = &old.declaration.route else { continue };
+        let mut functions = comparison.declared_for(new.consumer);
+        let has_left = !functions.any(|function| function.address() == Some(&before.address));
+        let may_have_moved = is_new_address && has_left;
+        if (before.address == route.address || may_have_moved) && comparison.succeeds(&new.declaration, old) {
+            found.push((old, before));
+        }
+    }
+    found
+}
+
+/// Whether both routes give the handler the same key for each message that can exist by now.
+fn agree(one: &Route, other: &Route, new: &Declared, now: i64) -> bool {
+    let passed = |route: &Route| -> Option<Switch> { route.switch.clone().filter(|switch| switch.from <= now / 1000) };
+    let keys = &new.declaration.keys;
+    // An envelope changes what `Json` reads. It leaves an id from outside the envelope as it is.
+    let reads_only_id = keys.key == "MessageId" && keys.business_key.is_none();
+    let depends_on_envelope = !reads_only_id || is_from_envelope(&one.id) || passed(one).is_some();
+    one.id == other.id && passed(one) == passed(other) && (one.envelope == other.envelope || !depends_on_envelope)
+}
+
+fn reads_envelope(route: &Route) -> bool {
+    route.switch.is_some() || is_from_envelope(&route.id)
+}
+
+fn is_from_envelope(id: &str) -> bool {
+    id == "envelope" || id.starts_with("inside:")
+}
+
+fn name(route: &Route) -> String {
+    let mut parts = vec![
+        "id".to_owned(),
+        route.id.clone(),
+        route.envelope.clone().unwrap_or_default(),
+    ];
+    if let Some(switch) = &route.switch {
+        parts.extend([switch.id.clone(), switch.from.to_string()]);
+    }
+    change_name(&route.address.name, parts.iter().map(String::as_str))
+}

@@ -1,0 +1,89 @@
+//! Keeps each handler, and the outbox, to one namespace.
+
+use crate::declarations::facts::Facts;
+use crate::declarations::program::Program;
+use crate::declarations::record::{OUTBOX, Owner};
+use crate::declarations::table::Stored;
+use crate::finding::Finding;
+
+/// Gives the program what has no owner yet, and adds an error for what belongs to a stranger.
+pub(crate) fn claim(program: &Program, stored: &mut Stored, facts: &Facts, findings: &mut Vec<Finding>) {
+    let mut subjects = program.owned();
+    if program.relays {
+        subjects.insert(OUTBOX);
+    }
+    let is_first_record = stored.revision == 0;
+    let namespace = &program.namespace;
+    for subject in subjects {
+        let is_in_use = if subject == OUTBOX {
+            facts.fleet.has_undeclared || is_first_record && facts.has_any_claim
+        } else {
+            let mut undeclared = facts.fleet.undeclared.iter();
+            facts.with_claims.contains(subject) || undeclared.any(|(consumer, _)| consumer == subject)
+        };
+        let record = stored.records.entry(subject.to_owned()).or_default();
+        let owner = record.owner.get_or_insert_with(|| Owner {
+            is_confirmed: !is_in_use,
+            ..Owner::confirmed(namespace)
+        });
+        if owner.namespace != *namespace {
+            if owner.is_confirmed {
+                findings.push(stranger(subject, &owner.namespace, namespace));
+                continue;
+            }
+            owner.others.insert(namespace.clone());
+        }
+        findings.extend(contested(subject, owner));
+    }
+}
+
+fn stranger(subject: &str, owner: &str, namespace: &str) -> Finding {
+    let what = format!(
+        "{} belongs to the namespace `{owner}`, but this program is `{namespace}`; {}",
+        name(subject),
+        consequence(subject)
+    );
+    let remedy = format!(
+        "if these are two services, give each its own schema or database, {}; if this database is a copy, or the namespace \
+         was renamed, run `idem adopt {namespace} --from {owner}`",
+        if subject == OUTBOX {
+            "or let only one of them relay"
+        } else {
+            "or each handler its own `consumer`"
+        }
+    );
+    Finding::error("owner", what, remedy)
+}
+
+/// A warning if several namespaces use the subject, and nobody has said which of them owns it.
+pub(crate) fn contested(subject: &str, owner: &Owner) -> Option<Finding> {
+    if owner.others.is_empty() {
+        return None;
+    }
+    let others: Vec<&str> = owner.others.iter().map(String::as_str).collect();
+    let what = format!(
+        "MESSAGES MAY BE LOST: the namespaces `{}` and `{}` share {}; {}",
+        owner.namespace,
+        others.join("`, `"),
+        name(subject),
+        consequence(subject)
+    );
+    let remedy = "name the owner with `idem adopt NAMESPACE`, and give the others their own schema or database";
+    Some(Finding::warning("owner", what, remedy))
+}
+
+fn name(subject: &str) -> String {
+    if subject == OUTBOX {
+        "the outbox".to_owned()
+    } else {
+        format!("the handler `{subject}`")
+    }
+}
+
+fn consequence(subject: &str) -> &'static str {
+    if subject == OUTBOX {
+        "each relay takes the other's events, and sends them to its own broker"
+    } else {
+        "each skips as a duplicate what the other has processed, and repeats the other's waiting work"
+    }
+}

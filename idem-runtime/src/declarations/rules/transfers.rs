@@ -1,0 +1,94 @@
+//! Finds work that may have moved into an existing handler: a merge, or another handler's effect.
+
+use crate::declarations::comparison::{Comparison, Recorded};
+use crate::declarations::declaration::{Declaration, Effect};
+use crate::declarations::hazard::{Hazard, Kind, change_name};
+use crate::declarations::program::Declared;
+use crate::declarations::rules::arrivals::{SPLIT_OR_ACCEPT, arrival};
+
+const KEEP_BOTH: &str = "keep both handlers, which may call the same function; if no work has moved, accept the change";
+
+pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
+    let mut hazards = Vec::new();
+    for new in comparison.to_compare() {
+        hazards.extend(moved_effects(comparison, new));
+        hazards.extend(merges(comparison, new));
+    }
+    hazards
+}
+
+/// Finds a provider that an existing handler has begun to call, and that another of the same messages no longer calls.
+fn moved_effects<'a>(comparison: &Comparison<'a>, new: &Declared) -> Vec<Hazard<'a>> {
+    let own = comparison.recorded_for(new.consumer).filter(Recorded::is_current);
+    let calls = |declaration: &Declaration, effect: &Effect| {
+        declaration
+            .effects
+            .iter()
+            .any(|other| other.provider.is_same(&effect.provider))
+    };
+    let is_gained =
+        |effect: &&Effect| own.clone().next().is_some() && !own.clone().any(|old| calls(old.declaration, effect));
+    let mut hazards = Vec::new();
+    for effect in new.declaration.effects.iter().filter(is_gained) {
+        for old in comparison.recorded.iter().filter(|old| old.is_current()) {
+            let is_lost = calls(old.declaration, effect)
+                && comparison.is_edited(*old, &new.declaration)
+                && !comparison
+                    .declared_for(old.consumer)
+                    .any(|function| calls(function, effect));
+            if is_lost && comparison.share_a_type(old.declaration, &new.declaration) {
+                let what = format!(
+                    "the effect `{}` seems to have moved from the handler `{}` to `{}`, so a message could be charged twice",
+                    effect.name, old.consumer, new.consumer
+                );
+                let mut hazard = arrival(new, *old, what, SPLIT_OR_ACCEPT);
+                hazard.earlier = comparison.entry_for(new.consumer, &new.declaration);
+                hazards.push(hazard);
+            }
+        }
+    }
+    hazards
+}
+
+/// Finds a handler that the last version had beside this one, and that has gone while this one's body has changed.
+fn merges<'a>(comparison: &Comparison<'a>, new: &Declared) -> Vec<Hazard<'a>> {
+    let mut hazards = Vec::new();
+    for before in comparison.recorded_for(new.consumer).filter(Recorded::is_current) {
+        if !comparison.succeeds(&new.declaration, before) || !comparison.is_edited(before, &new.declaration) {
+            continue;
+        }
+        for old in comparison.recorded.iter().copied().filter(Recorded::is_current) {
+            if has_left(comparison, old, &new.declaration) && was_in_same_version(comparison, old, before) {
+                hazards.push(Hazard {
+                    change: change_name(new.consumer, ["merge", old.consumer]),
+                    what: format!(
+                        "the handler `{}` has gone, and the body of `{}`, which gets the same messages, has changed; if the \
+                         two were merged, work would be done twice, or never",
+                        old.consumer, new.consumer
+                    ),
+                    remedy: KEEP_BOTH,
+                    old,
+                    new: new.declaration.to_string(),
+                    earlier: comparison.entry_for(new.consumer, &new.declaration),
+                    kind: Kind::Replaces,
+                });
+            }
+        }
+    }
+    hazards
+}
+
+/// Whether `old` has had the same messages as `new`, and no longer gets them in this program.
+fn has_left(comparison: &Comparison<'_>, old: Recorded<'_>, new: &Declaration) -> bool {
+    if new.route.is_none() {
+        return comparison.look_alike(old, new) && !comparison.links(old.consumer);
+    }
+    let mut functions = comparison.declared_for(old.consumer);
+    comparison.share_a_type(old.declaration, new) && !functions.any(|function| comparison.share_a_type(function, new))
+}
+
+/// Whether one start has routed both. A handler that another role routes only counts once the binary no longer has it.
+fn was_in_same_version(comparison: &Comparison<'_>, old: Recorded<'_>, before: Recorded<'_>) -> bool {
+    let is_together = |other: Recorded<'_>| other.entry.last_start == before.entry.last_start;
+    is_together(old) || !comparison.links(old.consumer) && comparison.recorded_for(old.consumer).any(is_together)
+}

@@ -1,0 +1,128 @@
+//! Compares a starting program with the records, and records it if it may start.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::codes;
+use crate::declarations::declaration::Address;
+use crate::declarations::facts::Facts;
+use crate::declarations::plan::{Plan, plan};
+use crate::declarations::program::Program;
+use crate::declarations::refusal::DeclareError;
+use crate::declarations::table::Stored;
+use crate::error::Error;
+use crate::finding::Finding;
+use crate::protocol::connection::ConnectionGuard;
+use crate::sqlx_internals::sleep;
+
+/// A process that was killed counts as running for 15 seconds. A start that only such a process hinders waits that out.
+const WAIT_FOR_SILENCE: Duration = Duration::from_secs(17);
+
+/// What a program that may start has learned.
+#[derive(Debug)]
+pub struct Started {
+    /// The warnings and notes.
+    pub findings: Vec<Finding>,
+    /// Whether the tables could be used.
+    pub is_recorded: bool,
+}
+
+#[allow(clippy::missing_errors_doc, reason = "the type of the error says why")]
+impl Program {
+    /// Compares the program with the records, and writes nothing.
+    pub async fn check<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Started, DeclareError> {
+        let Some((_, plan)) = self.plan(pool).await? else {
+            return Ok(unrecorded(Vec::new()));
+        };
+        Ok(Started {
+            findings: plan.verdict?,
+            is_recorded: true,
+        })
+    }
+
+    /// Compares the program with the records, and records it unless it is refused.
+    pub async fn start<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Started, DeclareError> {
+        let began = Instant::now();
+        loop {
+            let Some((stored, plan)) = self.plan(pool).await? else {
+                return Ok(unrecorded(Vec::new()));
+            };
+            if plan.may_pass_soon && began.elapsed() < WAIT_FOR_SILENCE {
+                sleep(Duration::from_secs(1)).await;
+                continue;
+            }
+            let pauses: Vec<String> = plan
+                .carried_pauses
+                .iter()
+                .map(|(from, to)| copy_pauses::<DB>(from, to))
+                .collect();
+            // A refusal is written too. That shows whether its facts came from a start that the records did not have yet.
+            match stored.replace(pool, &plan.next, &pauses).await {
+                Ok(true) => {
+                    return Ok(Started {
+                        findings: plan.verdict?,
+                        is_recorded: true,
+                    });
+                }
+                Err(Error::Database { source, .. }) if codes::is_denied(&source) => {
+                    return Ok(unrecorded(plan.verdict?));
+                }
+                Err(error) => return Err(error.into()),
+                // Another start has succeeded, so this loop ends after one round for each process at most.
+                Ok(false) => sleep(Duration::from_millis(fastrand::u64(..50))).await,
+            }
+        }
+    }
+
+    /// The consumers whose routes this namespace has recorded.
+    pub async fn recorded_consumers<DB: Backend>(&self, pool: &Pool<DB>) -> Result<BTreeSet<String>, Error> {
+        let stored = Stored::read(&mut ConnectionGuard::of_pool(pool).await?).await?;
+        let mut consumers = BTreeSet::new();
+        for (consumer, record) in stored.unwrap_or_default().records {
+            let mut entries = record.entries.iter();
+            if entries.any(|entry| entry.namespace == self.namespace && entry.declaration.route.is_some()) {
+                consumers.insert(consumer);
+            }
+        }
+        Ok(consumers)
+    }
+
+    /// The records are read before the facts, because a program records its start before it writes any claim.
+    async fn plan<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Option<(Stored, Plan)>, Error> {
+        let stored = Stored::read(&mut ConnectionGuard::of_pool(pool).await?).await?;
+        let Some(stored) = stored else { return Ok(None) };
+        let facts = Box::pin(Facts::gather(pool, self, &stored)).await?;
+        let plan = plan(self, &stored, &facts);
+        Ok(Some((stored, plan)))
+    }
+}
+
+fn unrecorded(mut findings: Vec<Finding>) -> Started {
+    findings.push(Finding::warning(
+        "declaration",
+        "this program cannot use the tables `idem_declarations` and `idem_changes`, so nothing stops a change to a handler, \
+         or a second program, from applying messages twice or losing them",
+        "create them with `idem migrate --letters` or `idem schema --declarations`, and grant SELECT, INSERT, UPDATE and DELETE",
+    ));
+    Started {
+        findings,
+        is_recorded: false,
+    }
+}
+
+/// The statement that gives one address the pauses of another. A pause that it has already stays as it is.
+pub(crate) fn copy_pauses<DB: Backend>(from: &Address, to: &Address) -> String {
+    let sql = DB::SYNTAX;
+    let constants = |address: &Address| [&address.service, &address.name, &address.queue].map(|text| sql.text(text));
+    let [service, name, queue] = constants(from);
+    format!(
+        "INSERT INTO idem_pauses (service, consumer, queue, handler, version, paused_at, actor, reason) \
+         SELECT {}, p.handler, p.version, p.paused_at, p.actor, p.reason FROM idem_pauses AS p \
+         WHERE p.service = {service} AND p.consumer = {name} AND p.queue = {queue} {} version = idem_pauses.version",
+        constants(to).join(", "),
+        (sql.or_update)("service, consumer, queue, handler"),
+    )
+}

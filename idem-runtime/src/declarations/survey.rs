@@ -1,0 +1,94 @@
+//! Reads the records for an operator.
+
+use std::cmp::Reverse;
+use std::time::SystemTime;
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::declarations::record::{Change, OUTBOX, Owner, Record, Status};
+use crate::declarations::table::Stored;
+use crate::error::Error;
+use crate::message::tombstone::time_of;
+use crate::protocol::connection::ConnectionGuard;
+use crate::registry::recorded::decode;
+use crate::registry::retain::Retain;
+
+/// What the programs on one database have declared, and the changes to that.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Records {
+    /// Each consumer that has a record, by name.
+    pub handlers: Vec<Summary>,
+    /// The namespace that relays the outbox.
+    pub outbox: Option<Owner>,
+    /// The accepted changes, and those that have waited for acceptance in the last week, the newest first.
+    pub changes: Vec<Change>,
+}
+
+/// The record of one consumer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Summary {
+    /// The `consumer` of the handler's attribute.
+    pub consumer: String,
+    /// `None` for a handler that services link, but do not route.
+    pub owner: Option<Owner>,
+    /// The `retain` that is in force.
+    pub retain: Option<Retain>,
+    /// The current declarations as text: one for each function and `Consumer`, and more during a deploy.
+    pub declarations: Vec<String>,
+    /// When a program with this handler has last started.
+    pub last_start: SystemTime,
+}
+
+impl Records {
+    /// Reads the records. There are none without their [tables](crate::sql::DECLARATION_TABLES), or without the right to
+    /// read those.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`]
+    pub async fn read<DB: Backend>(pool: &Pool<DB>) -> Result<Self, Error> {
+        let stored = Stored::read(&mut ConnectionGuard::of_pool(pool).await?).await?;
+        let mut stored = stored.unwrap_or_default();
+        let outbox = stored.records.remove(OUTBOX).and_then(|record| record.owner);
+        let mut changes: Vec<Change> = stored.changes.into_values().collect();
+        changes.sort_by_key(|change| Reverse(change.accepted.unwrap_or(change.seen)));
+        let summaries = stored
+            .records
+            .into_iter()
+            .filter_map(|(consumer, record)| Summary::new(consumer, record));
+        Ok(Self {
+            handlers: summaries.collect(),
+            outbox,
+            changes,
+        })
+    }
+}
+
+impl Summary {
+    /// Returns `None` if accepted changes have replaced all of the consumer's declarations.
+    fn new(consumer: String, record: Record) -> Option<Self> {
+        let current = record.entries.iter().filter(|entry| entry.status == Status::Current);
+        let mut declarations = Vec::new();
+        for entry in current.clone() {
+            // Each role that does not route a function has recorded it without a route.
+            let function = &entry.declaration.function;
+            let mut routed = current.clone().filter(|other| other.declaration.route.is_some());
+            let is_repeat =
+                entry.declaration.route.is_none() && routed.any(|other| other.declaration.function == *function);
+            let text = entry.declaration.to_string();
+            if !is_repeat && !declarations.contains(&text) {
+                declarations.push(text);
+            }
+        }
+        Some(Self {
+            consumer,
+            last_start: time_of(current.map(|entry| entry.started_at).max()?),
+            owner: record.owner,
+            retain: record.windows.retain.map(decode),
+            declarations,
+        })
+    }
+}

@@ -1,0 +1,220 @@
+//! Reads and writes the tables of declarations.
+//!
+//! No lock is held while a start gathers facts and decides. It writes only if the revision is still the one that it has read,
+//! and otherwise begins again. So of two versions that start at once, the second is compared with the first.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::backend::query::Row;
+use crate::backend::syntax::{milliseconds, one_of, or_null};
+use crate::backend::tables::declarations::{CHANGES, DECLARATIONS};
+use crate::codes::{self, ErrorClass};
+use crate::declarations::record::{Change, OUTBOX, Record};
+use crate::error::Error;
+use crate::error::step::Step;
+use crate::message::tombstone::time_of;
+use crate::protocol::autonomous::{self, Transaction};
+use crate::protocol::connection::ConnectionGuard;
+use crate::registry::recorded::RecordedWindows;
+
+/// The version of the records' layout, and of the attribute's normal form. A release that changes either has to raise it,
+/// and to compare the rows of this version by this version's form.
+const VERSION: i64 = 1;
+
+/// The contents of both tables.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Stored {
+    pub(crate) revision: i64,
+    /// The database's clock when the tables were read, in milliseconds since 1970.
+    pub(crate) now: i64,
+    pub(crate) records: BTreeMap<String, Record>,
+    /// The consumers whose record is of a newer release, or damaged. Their rows are left as they are.
+    pub(crate) unreadable: BTreeSet<String>,
+    pub(crate) changes: BTreeMap<String, Change>,
+}
+
+impl Stored {
+    /// Returns `None` if a table is missing, or the user may not read it.
+    pub(crate) async fn read<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> Result<Option<Self>, Error> {
+        const RECORDS: &str =
+            "SELECT consumer, version, revision, retain, business_retain, letter_retain, record FROM idem_declarations";
+        const ALL_CHANGES: &str = "SELECT name, description, seen_at, accepted_at, accepted_by FROM idem_changes";
+        // The records come first, because they hold the revision, which shows whether anything was written in between.
+        let Some(records) = autonomous::run_if_possible(guard, &DECLARATIONS, RECORDS).await? else {
+            return Ok(None);
+        };
+        let Some(changes) = autonomous::run_if_possible(guard, &CHANGES, ALL_CHANGES).await? else {
+            return Ok(None);
+        };
+        let clock = autonomous::run(guard, &format!("SELECT {}", DB::SYNTAX.now)).await?;
+        let mut stored = Self::default();
+        for row in &clock.rows {
+            stored.now = row.number(0).map_err(failed)?;
+        }
+        for row in &records.rows {
+            stored.add_record(&**row).map_err(failed)?;
+        }
+        for row in &changes.rows {
+            stored.add_change(&**row).map_err(failed)?;
+        }
+        Ok(Some(stored))
+    }
+
+    fn add_record(&mut self, row: &dyn Row) -> sqlx::Result<()> {
+        let consumer = row.text(0)?;
+        if consumer == OUTBOX {
+            self.revision = row.number(2)?;
+        }
+        match serde_json::from_str::<Record>(&row.text(6)?) {
+            Ok(mut record) if row.number(1)? <= VERSION => {
+                record.windows = RecordedWindows {
+                    retain: row.optional_number(3)?,
+                    business_retain: row.optional_number(4)?,
+                    letter_retain: row.optional_number(5)?,
+                };
+                self.records.insert(consumer, record);
+            }
+            _ => {
+                self.unreadable.insert(consumer);
+            }
+        }
+        Ok(())
+    }
+
+    fn add_change(&mut self, row: &dyn Row) -> sqlx::Result<()> {
+        let change = Change {
+            name: row.text(0)?,
+            description: row.text(1)?,
+            seen: time_of(row.number(2)?),
+            accepted: row.optional_number(3)?.map(time_of),
+            accepted_by: row.optional_text(4)?,
+        };
+        self.changes.insert(change.name.clone(), change);
+        Ok(())
+    }
+
+    pub(crate) fn is_accepted(&self, name: &str) -> bool {
+        self.changes.get(name).is_some_and(|change| change.accepted.is_some())
+    }
+
+    /// The change with this name, which is added if it is new.
+    pub(crate) fn change(&mut self, name: &str) -> &mut Change {
+        self.changes.entry(name.to_owned()).or_insert_with(|| Change {
+            name: name.to_owned(),
+            description: String::new(),
+            seen: time_of(self.now),
+            accepted: None,
+            accepted_by: None,
+        })
+    }
+
+    /// Marks a change as accepted, unless it is already, and puts into force any windows that have waited for it.
+    pub(crate) fn accept(&mut self, name: &str, who: &str) {
+        let now = time_of(self.now);
+        let change = self.change(name);
+        change.accepted.get_or_insert(now);
+        change.accepted_by.get_or_insert_with(|| who.to_owned());
+        for record in self.records.values_mut() {
+            if let Some(mut shortening) = record.shortening.take_if(|shortening| shortening.change == name) {
+                std::mem::swap(&mut record.windows, &mut shortening.windows);
+                record.shortened = Some(shortening);
+            }
+        }
+    }
+
+    /// Replaces what was read as `self` with `next`, and runs `also` in the same transaction. Returns `false`, and changes
+    /// nothing, if somebody else has written in the meantime.
+    pub(crate) async fn replace<DB: Backend>(
+        &self,
+        pool: &Pool<DB>,
+        next: &Self,
+        also: &[String],
+    ) -> Result<bool, Error> {
+        let mut tx = Transaction::begin(pool).await?;
+        let written = self.write::<DB>(tx.connection(), next, also).await;
+        match tx.end(written, failed).await {
+            // On a cluster with several primaries, the second writer learns of the first only when it commits.
+            Err(Error::Database { source, .. }) if codes::of(&source) == ErrorClass::Conflict => Ok(false),
+            ended => ended,
+        }
+    }
+
+    async fn write<DB: Backend>(&self, conn: &mut DB::Connection, next: &Self, also: &[String]) -> sqlx::Result<bool> {
+        let sql = DB::SYNTAX;
+        let outbox = sql.text(OUTBOX);
+        let revision = self.revision + 1;
+        let create = format!(
+            "INSERT INTO idem_declarations (consumer, version, revision, record) VALUES ({outbox}, {VERSION}, 0, '{{}}') \
+             {} revision = idem_declarations.revision",
+            (sql.or_update)("consumer")
+        );
+        DB::query(conn, create).await?;
+        let raise = format!(
+            "UPDATE idem_declarations SET revision = {revision} WHERE consumer = {outbox} AND revision = {}",
+            self.revision
+        );
+        if DB::query(conn, raise).await?.changed == 0 {
+            return Ok(false);
+        }
+
+        let mut statements = Vec::new();
+        for (consumer, record) in &next.records {
+            if self.records.get(consumer) != Some(record) && !self.unreadable.contains(consumer) {
+                statements.push(write_record::<DB>(consumer, record, revision));
+            }
+        }
+        let outdated = self
+            .changes
+            .iter()
+            .filter(|(name, change)| next.changes.get(*name) != Some(change));
+        let outdated: Vec<String> = outdated.map(|(name, _)| sql.text(name)).collect();
+        if !outdated.is_empty() {
+            statements.push(format!("DELETE FROM idem_changes WHERE {}", one_of("name", outdated)));
+        }
+        for (name, change) in &next.changes {
+            if self.changes.get(name) != Some(change) {
+                statements.push(insert_change::<DB>(change));
+            }
+        }
+        statements.extend_from_slice(also);
+        for some in statements.chunks(20) {
+            DB::query(conn, some.join("; ")).await?;
+        }
+        Ok(true)
+    }
+}
+
+fn write_record<DB: Backend>(consumer: &str, record: &Record, revision: i64) -> String {
+    let sql = DB::SYNTAX;
+    let consumer = sql.text(consumer);
+    let json = sql.text(&serde_json::to_string(record).unwrap_or_default());
+    let retain = or_null(record.windows.retain);
+    let business_retain = or_null(record.windows.business_retain);
+    let letter_retain = or_null(record.windows.letter_retain);
+    format!(
+        "INSERT INTO idem_declarations (consumer, version, revision, retain, business_retain, letter_retain, record) \
+         VALUES ({consumer}, {VERSION}, {revision}, {retain}, {business_retain}, {letter_retain}, {json}) \
+         {} version = {VERSION}, revision = {revision}, retain = {retain}, business_retain = {business_retain}, \
+         letter_retain = {letter_retain}, record = {json}",
+        (sql.or_update)("consumer")
+    )
+}
+
+fn insert_change<DB: Backend>(change: &Change) -> String {
+    let sql = DB::SYNTAX;
+    format!(
+        "INSERT INTO idem_changes (name, description, seen_at, accepted_at, accepted_by) VALUES ({}, {}, {}, {}, {})",
+        sql.text(&change.name),
+        sql.text(&change.description),
+        milliseconds(change.seen),
+        or_null(change.accepted.map(milliseconds)),
+        sql.text_or_null(change.accepted_by.as_deref()),
+    )
+}
+
+pub(crate) fn failed(error: sqlx::Error) -> Error {
+    Error::database(Step::Declarations)(error)
+}

@@ -1,0 +1,34 @@
+//! The windows in a consumer's record, below which no pruner goes unless it is told to.
+
+use std::time::Duration;
+
+use crate::registry::retain::Retain;
+
+/// One consumer's windows in their stored form: milliseconds, with `i64::MAX` for forever. `None` if none is declared.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "declarations", derive(serde::Serialize, serde::Deserialize))]
+#[allow(
+    clippy::struct_field_names,
+    reason = "these are the names of the attribute's arguments"
+)]
+pub(crate) struct RecordedWindows {
+    pub(crate) retain: Option<i64>,
+    pub(crate) business_retain: Option<i64>,
+    pub(crate) letter_retain: Option<i64>,
+}
+
+#[cfg(feature = "declarations")]
+pub(crate) fn encode(window: Retain) -> i64 {
+    match window {
+        Retain::For(length) => length.as_millis().try_into().unwrap_or(i64::MAX),
+        Retain::Forever => i64::MAX,
+    }
+}
+
+/// A number that no release would have written counts as forever, because that removes nothing.
+pub(crate) fn decode(milliseconds: i64) -> Retain {
+    if milliseconds <= 0 || milliseconds == i64::MAX {
+        return Retain::Forever;
+    }
+    Retain::For(Duration::from_millis(milliseconds.unsigned_abs()))
+}

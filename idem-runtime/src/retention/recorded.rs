@@ -1,0 +1,36 @@
+//! Keeps every pruner from going below the windows that the handlers have recorded.
+
+use crate::backend::Backend;
+use crate::backend::tables::declarations::DECLARATIONS;
+use crate::error::Error;
+use crate::error::step::Step;
+use crate::protocol::autonomous;
+use crate::protocol::connection::ConnectionGuard;
+use crate::registry::recorded::RecordedWindows;
+use crate::registry::windows::Windows;
+
+/// Raises the windows to the recorded ones. They stay as they are if the table is missing, or this user may not read it.
+pub(crate) async fn windows<DB: Backend>(
+    guard: &mut ConnectionGuard<'_, DB>,
+    windows: &Windows,
+) -> Result<Windows, Error> {
+    const SELECT: &str =
+        "SELECT consumer, retain, business_retain, letter_retain FROM idem_declarations WHERE consumer <> ''";
+    let mut windows = windows.clone();
+    let Some(result) = autonomous::run_if_possible(guard, &DECLARATIONS, SELECT).await? else {
+        return Ok(windows);
+    };
+    for row in &result.rows {
+        let mut raise = || {
+            let recorded = RecordedWindows {
+                retain: row.optional_number(1)?,
+                business_retain: row.optional_number(2)?,
+                letter_retain: row.optional_number(3)?,
+            };
+            windows.raise(&row.text(0)?, recorded);
+            Ok(())
+        };
+        raise().map_err(Error::database(Step::Declarations))?;
+    }
+    Ok(windows)
+}

@@ -1,0 +1,188 @@
+//! `idem::declare`, the harness and the doctor, with this program's own handlers.
+
+use std::collections::BTreeSet;
+
+use idem::declarations::{DeclareError, Records};
+use idem::doctor::{Finding, doctor_with};
+use idem::operator::Actions;
+use idem::retention::Windows;
+use idem::{DeadLetters, Event, Pruner, idempotent};
+use idem_consume::service::{Harness, MessageId};
+use idem_consume::{Inbox, Service};
+use idem_tests::Fixture;
+use idem_tests::findings::{Suite, assert_all};
+use sqlx::{Sqlite, SqliteConnection, SqlitePool};
+
+use crate::assert_has;
+use crate::sketch::{days, handler, service, service_in};
+
+#[idempotent(key = "id", consumer = "greet", redelivery = "1d", retain = "9d")]
+async fn greet(tx: &mut SqliteConnection, MessageId(id): MessageId) -> sqlx::Result<()> {
+    sqlx::query("SELECT $1").bind(&id).execute(tx).await?;
+    Ok(())
+}
+
+async fn execute(pool: &SqlitePool, sql: &'static str) {
+    sqlx::raw_sql(sql).execute(pool).await.unwrap();
+}
+
+#[tokio::test]
+async fn p21_a_program_without_a_service_gets_the_check_from_one_call() {
+    let fixture = Fixture::<Sqlite>::new().await;
+    let pool = fixture.pool(1).await;
+    idem::migrate(&pool).await.unwrap();
+    assert_eq!(idem::declare(&pool, "shop").await.unwrap().findings, []);
+    greet(&pool, MessageId("1".to_owned())).await.unwrap().is_processed();
+    // The record now says that the last version had another key.
+    execute(
+        &pool,
+        "UPDATE idem_declarations SET record = replace(record, 'MessageId', 'Json.id')",
+    )
+    .await;
+
+    idem::declare(&pool, "shop").check().await.unwrap_err();
+    let Err(DeclareError::Refused(refusal)) = idem::declare(&pool, "shop").await else {
+        panic!("the program has started");
+    };
+    idem::declare(&pool, "shop").accept(&refusal.changes[0]).await.unwrap();
+    let stranger = sqlx::Error::from(idem::declare(&pool, "laptop").await.unwrap_err());
+    assert_has(&stranger.to_string(), &["belongs to the namespace `shop`"]);
+}
+
+#[tokio::test]
+async fn p21_a_first_window_removes_nothing_until_it_is_accepted() {
+    let fixture = Fixture::<Sqlite>::new().await;
+    let pool = fixture.pool(1).await;
+    idem::migrate(&pool).await.unwrap();
+    idem::declare(&pool, "shop").await.unwrap();
+    greet(&pool, MessageId("1".to_owned())).await.unwrap().is_processed();
+    execute(&pool, "UPDATE idem_declarations SET retain = NULL").await;
+    execute(
+        &pool,
+        "UPDATE processed_messages SET processed_at = '2020-01-01 00:00:00'",
+    )
+    .await;
+
+    let report = idem::declare(&pool, "shop").await.unwrap();
+    assert_has(&report.to_string(), &["from forever to 9d"]);
+    assert_eq!(Pruner::new(&pool).run_once().await.unwrap().claims, 0);
+    let change = Records::read(&pool).await.unwrap().changes.remove(0);
+    idem::declare(&pool, "shop").accept(change.name).await.unwrap();
+    assert_eq!(Pruner::new(&pool).run_once().await.unwrap().claims, 1);
+}
+
+#[tokio::test]
+async fn p21_the_harness_records_nothing() {
+    let fixture = Fixture::<Sqlite>::new().await;
+    let pool = fixture.pool(3).await;
+    let own = pool.clone();
+    let make = move || {
+        let routes = Inbox::new(&own, "guests").consumer().on("came", greet);
+        // The other tests of this process have stores without a tenant.
+        Service::new(&own, "test").consume(routes).waive("tenants")
+    };
+    let mut app = Harness::new(make).await;
+    app.send("ann", Event::new("came", &())).await;
+    app.settle().await;
+    assert!(greet(&pool, MessageId("ann".to_owned())).await.unwrap().is_duplicate());
+    assert_eq!(Records::read(&pool).await.unwrap(), Records::default());
+}
+
+/// Collects the places in the source whose findings a test has provoked.
+#[derive(Default)]
+struct Walk(BTreeSet<(&'static str, u32)>);
+
+impl Walk {
+    #[track_caller]
+    fn expect(&mut self, findings: &[Finding], part: &str) {
+        let found = findings.iter().find(|finding| finding.to_string().contains(part));
+        self.0
+            .insert(found.unwrap_or_else(|| panic!("`{part}` in {findings:?}")).place());
+    }
+}
+
+#[tokio::test]
+async fn each_finding_about_declarations_goes_away_with_its_remedy() {
+    let fixture = Fixture::<Sqlite>::new().await;
+    let pool = fixture.pool(2).await;
+    let start = async |program: &idem::declarations::Program| match program.start(&pool).await {
+        Ok(started) => started.findings,
+        Err(DeclareError::Refused(refusal)) => refusal.report.findings,
+        Err(error) => panic!("{error:?}"),
+    };
+    let doctor = async |windows: Windows| doctor_with(&pool, &windows).await.unwrap().findings;
+    let actions = Actions::new(&pool, "a test");
+    let book = || handler("book").window("retain", days(90));
+    let first = service(&[book()]);
+    let mut walk = Walk::default();
+
+    walk.expect(&start(&first).await, "cannot use the tables");
+    DeadLetters::new(&pool).migrate().await.unwrap();
+    execute(
+        &pool,
+        "INSERT INTO processed_messages (consumer, message_id) VALUES ('book', '1')",
+    )
+    .await;
+    assert_eq!(start(&first).await, []);
+
+    let stranger = service_in("crm", &[book()]);
+    walk.expect(&start(&stranger).await, "MAY BE LOST");
+    walk.expect(&doctor(Windows::new()).await, "MAY BE LOST");
+    let plan = actions.plan_adoption("production", None).await.unwrap();
+    actions.apply_adoption(&plan).await.unwrap();
+    walk.expect(&start(&stranger).await, "belongs to");
+    assert_eq!(start(&service_in("crm", &[handler("lead")])).await, []);
+
+    let changed = service(&[book().with("key", "Json.id")]);
+    walk.expect(&start(&changed).await, "another `key`");
+    walk.expect(&doctor(Windows::new()).await, "nobody has accepted");
+    let change = Records::read(&pool).await.unwrap().changes.remove(0);
+    actions.accept(&[change.name]).await.unwrap();
+    walk.expect(&doctor(Windows::new()).await, "a test has accepted");
+    assert_eq!(start(&changed).await, []);
+    walk.expect(&start(&first).await, "returns to an earlier");
+
+    walk.expect(
+        &start(&service(&[book(), handler("mail")])).await,
+        "gets the same messages",
+    );
+    walk.expect(
+        &start(&service(&[handler("book").window("retain", days(9))])).await,
+        "shortens",
+    );
+    walk.expect(
+        &doctor(Windows::new().window("book", days(9))).await,
+        "[recorded-window]",
+    );
+    assert_eq!(start(&first).await, []);
+
+    start(&service(&[book().from("purchases")])).await;
+    execute(
+        &pool,
+        "INSERT INTO idem_pauses VALUES ('production', 'purchases', 'nats purchases', '', 1, 0, '', '')",
+    )
+    .await;
+    walk.expect(&start(&first).await, "does not see");
+    execute(
+        &pool,
+        "INSERT INTO idem_pauses VALUES ('production', 'orders', 'nats orders', '', 1, 0, '', '')",
+    )
+    .await;
+    assert_eq!(start(&first).await, []);
+
+    let mut switched = service(&[book().switch(0)]);
+    switched.waives_id_change = true;
+    walk.expect(&start(&switched).await, "note [id-change]");
+    assert_eq!(start(&switched).await, []);
+
+    execute(
+        &pool,
+        "UPDATE idem_declarations SET record = 'damaged' WHERE consumer = 'book'",
+    )
+    .await;
+    walk.expect(&start(&first).await, "is damaged");
+    execute(&pool, "DELETE FROM idem_declarations WHERE consumer = 'book'").await;
+    assert_eq!(start(&first).await, []);
+
+    assert_all(Suite::Declarations, &walk.0);
+}

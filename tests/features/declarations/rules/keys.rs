@@ -1,0 +1,237 @@
+//! Changes to one handler's keys, effects and ids.
+
+use super::store::Store;
+use crate::assert_has;
+use crate::sketch::{Sketch, handler, plain_program, service};
+
+fn book() -> Sketch {
+    handler("book")
+}
+
+/// Each unsafe change: the old declaration, the new one, and a part of the refusal.
+fn unsafe_changes() -> Vec<(Sketch, Sketch, &'static str)> {
+    let with = |part, value| book().with(part, value);
+    let charging = || book().effect("charge", "STRIPE");
+    let by_day = || with("time", "Json.at");
+    vec![
+        (book(), with("key", "Json.id"), "another `key`"),
+        (
+            book(),
+            with("key", "Json.id").named("post").on("paid sent"),
+            "another `key`",
+        ),
+        (
+            with("business_key", "Json.a"),
+            with("business_key", "Json.b"),
+            "`business_key`",
+        ),
+        (with("business_key", "Json.a"), book(), "`business_key`"),
+        (book(), with("version", "Json.version"), "`version`"),
+        (with("gapless", "1"), book(), "`gapless`"),
+        (book(), by_day(), "`time`"),
+        (by_day().with("from_plain", ""), by_day(), "`from_plain`"),
+        (
+            with("fingerprint", "Json.a"),
+            with("fingerprint", "Json.b"),
+            "`fingerprint`",
+        ),
+        (charging(), book().effect("charge", "ADYEN"), "another provider"),
+        (
+            book().effect("charge", "stripe::API"),
+            book().effect("charge", "adyen::API"),
+            "another provider",
+        ),
+        (charging(), book().effect("payment", "STRIPE"), "in place of `charge`"),
+        (charging(), book().effect_without_ledger("charge"), "`no_ledger`"),
+        (
+            charging(),
+            charging().with("business_key", "Json.a"),
+            "other idempotency keys",
+        ),
+        (book(), book().id("position"), "another `Id`"),
+        (book(), book().id("position").from("purchases"), "another `Id`"),
+        (
+            with("key", "Json.id"),
+            with("key", "Json.id").envelope(),
+            "another envelope",
+        ),
+    ]
+}
+
+#[tokio::test]
+async fn p21_each_unsafe_change_is_refused_until_it_is_accepted_and_can_then_be_rolled_back() {
+    let store = Store::new().await;
+    for (old, new, reason) in unsafe_changes() {
+        store.begin_with(std::slice::from_ref(&old)).await;
+        let new = service(&[new]);
+        assert_has(
+            &store.refusal(&new).await.to_string(),
+            &[reason, "with claims", ".accept(\""],
+        );
+        assert_eq!(store.start(&service(std::slice::from_ref(&old))).await, "", "{reason}");
+        store.start_accepting(&new).await;
+        assert_eq!(store.start(&new).await, "", "{reason}");
+        assert_has(
+            &store.start(&service(&[old])).await,
+            &["returns to an earlier declaration"],
+        );
+        store.start(&new).await;
+    }
+}
+
+#[tokio::test]
+async fn p21_each_harmless_change_starts_without_a_word_and_can_be_rolled_back() {
+    let store = Store::new().await;
+    for new in [
+        book().named("post"),
+        book().with("body", "edited"),
+        book().with("business_key", "Json.order"),
+        book().with("fingerprint", "Json.cents"),
+        book().with("time", "Json.at").with("from_plain", ""),
+        book().effect("charge", "STRIPE"),
+        book().on("paid refunded"),
+        book().from("purchases"),
+        book().envelope(),
+        book().switch(i64::MAX),
+    ] {
+        store.begin_with(&[book()]).await;
+        assert_eq!(store.start(&service(std::slice::from_ref(&new))).await, "", "{new:?}");
+        store.start(&service(&[book()])).await;
+        assert_eq!(store.start(&service(std::slice::from_ref(&new))).await, "", "{new:?}");
+    }
+}
+
+#[tokio::test]
+async fn p21_without_claims_any_change_starts_but_there_is_no_way_back_once_it_has_some() {
+    let store = Store::new().await;
+    let [old, new] = [book(), book().with("key", "Json.id")].map(|book| service(&[book]));
+    store.start(&old).await;
+    assert_eq!(store.start(&new).await, "");
+    store.claim("book", "1").await;
+    store.refusal(&old).await;
+}
+
+#[tokio::test]
+async fn p21_a_dead_letter_or_an_effect_without_a_ledger_is_enough_to_refuse_a_change() {
+    let store = Store::new().await;
+    let changed = service(&[book().with("key", "Json.id")]);
+    store.start(&service(&[book().effect_without_ledger("charge")])).await;
+    assert_has(&store.refusal(&changed).await.to_string(), &["may be unfinished"]);
+
+    store.clear().await;
+    store.start(&service(&[book()])).await;
+    store
+        .execute("INSERT INTO idem_dead_letters (consumer, state, first_at, last_at, error_group) VALUES ('book', 'dead', 0, 0, '')")
+        .await;
+    assert_has(&store.refusal(&changed).await.to_string(), &["with waiting messages"]);
+}
+
+#[tokio::test]
+async fn p21_an_acceptance_fits_an_environment_that_skipped_a_version_and_no_later_change() {
+    let store = Store::new().await;
+    let version = |key| service(&[book().with("key", key)]);
+    store.begin_with(&[book().with("key", "Json.b")]).await;
+    let accepted = store.refusal(&version("Json.c")).await.changes;
+
+    store
+        .begin_with(&[book().with("key", "Json.a").from("staging-orders")])
+        .await;
+    let mut program = version("Json.c");
+    program.accepted.clone_from(&accepted);
+    store.start(&program).await;
+    let mut later = version("Json.d");
+    later.accepted = accepted;
+    store.refusal(&later).await;
+}
+
+#[tokio::test]
+async fn p21_functions_that_share_a_consumer_are_compared_by_the_types_that_they_get() {
+    let store = Store::new().await;
+    let function = |name, key, types| book().named(name).with("key", key).on(types);
+    let both = [function("one", "Json.a", "paid"), function("two", "Json.b", "sent")];
+    store.begin_with(&both).await;
+    let renamed = [function("uno", "Json.a", "paid"), function("due", "Json.b", "sent")];
+    assert_eq!(store.start(&service(&renamed)).await, "");
+    let swapped = [function("uno", "Json.b", "paid"), function("due", "Json.a", "sent")];
+    store.refusal(&service(&swapped)).await;
+    store.refusal(&service(&[function("uno", "Json.a", "paid sent")])).await;
+
+    let on_one_type = [function("one", "Json.a", "paid"), function("two", "Json.b", "paid")];
+    store.begin_with(&on_one_type).await;
+    assert_eq!(store.start(&service(&on_one_type)).await, "");
+}
+
+#[tokio::test]
+async fn p21_a_program_without_routes_may_rename_a_function_but_not_change_its_key() {
+    let store = Store::new().await;
+    store.start(&plain_program(&[book()])).await;
+    store.claim("book", "1").await;
+    assert_eq!(store.start(&plain_program(&[book().named("post")])).await, "");
+    store
+        .refusal(&plain_program(&[book().named("post").with("key", "Order.id")]))
+        .await;
+    store
+        .refusal(&plain_program(&[book().named("enter").with("key", "Order.id")]))
+        .await;
+}
+
+#[tokio::test]
+async fn p21_naming_a_tenant_is_refused_only_for_an_effect_without_a_ledger() {
+    let store = Store::new().await;
+    for (book, starts) in [
+        (book().effect("charge", "STRIPE"), true),
+        (book().effect_without_ledger("charge"), false),
+    ] {
+        store.begin_with(std::slice::from_ref(&book)).await;
+        let mut named = service(&[book]);
+        named.tenant = Some("acme".to_owned());
+        assert_eq!(store.try_start(&named).await.is_ok(), starts);
+    }
+}
+
+#[tokio::test]
+async fn p21_once_a_switch_has_passed_the_old_id_is_refused_even_if_it_has_restarted_last() {
+    let store = Store::new().await;
+    let old = service(&[book().envelope()]);
+    store.begin_with(&[book().switch(4_000_000_000)]).await;
+    store.start(&old).await;
+    // This moves the recorded switch into the past.
+    store
+        .execute("UPDATE idem_declarations SET record = replace(record, '4000000000', '1000000000')")
+        .await;
+    assert_has(&store.refusal(&old).await.to_string(), &["error [id-change]"]);
+    assert_eq!(store.start(&service(&[book().switch(1_000_000_000)])).await, "");
+}
+
+#[tokio::test]
+async fn p21_moving_a_handler_to_a_consumer_with_another_id_is_refused() {
+    let store = Store::new().await;
+    let audit = || handler("audit").on("sent");
+    store.begin_with(&[book(), audit()]).await;
+    store
+        .refusal(&service(&[book().from("events").id("position"), audit()]))
+        .await;
+}
+
+#[tokio::test]
+async fn p21_two_roles_with_different_keys_for_one_consumer_restart_without_a_word() {
+    let store = Store::new().await;
+    let other = || book().named("other").with("key", "Json.id").from("events");
+    let roles = [service(&[book(), other().on("")]), service(&[book().on(""), other()])];
+    store.begin_with(&[book(), other()]).await;
+    for role in roles.iter().chain(&roles) {
+        assert_eq!(store.start(role).await, "");
+    }
+}
+
+#[tokio::test]
+async fn p21_a_renamed_tenant_is_compared_with_the_old_one() {
+    let store = Store::new().await;
+    let for_tenant = |tenant: &str| {
+        let mut program = service(&[book().effect_without_ledger("charge")]);
+        program.tenant = Some(tenant.to_owned());
+        program
+    };
+    store.start(&for_tenant("acme")).await;
+    store.refusal(&for_tenant("acme-eu")).await;
+}
