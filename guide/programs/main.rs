@@ -11,6 +11,8 @@ mod arguments;
 #[rustfmt::skip]
 mod brokers;
 #[rustfmt::skip]
+mod deploying;
+#[rustfmt::skip]
 mod effects;
 #[rustfmt::skip]
 mod existing_code;
