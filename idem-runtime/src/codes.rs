@@ -418,11 +418,13 @@ mod sqlite {
             19 if code == 531 => ErrorClass::NoTransaction,
             // BUSY_SNAPSHOT: another connection has written since this transaction's first read
             5 if code == 517 => ErrorClass::Conflict,
+            // SCHEMA: other connections have changed the schema again while SQLite was preparing the statement anew
+            17 => ErrorClass::Conflict,
             // BUSY: another connection is writing
             5 => ErrorClass::LockTimeout,
-            // SCHEMA, INTERNAL, PERM, ABORT (by a concurrent rollback), LOCKED, NOMEM, READONLY, INTERRUPT, IOERR, CORRUPT,
+            // INTERNAL, PERM, ABORT (by a concurrent rollback), LOCKED, NOMEM, READONLY, INTERRUPT, IOERR, CORRUPT,
             // FULL, CANTOPEN, PROTOCOL, NOLFS, AUTH, NOTADB
-            17 | 2 | 3 | 4 | 6..=11 | 13..=15 | 22 | 23 | 26 => ErrorClass::Transient,
+            2 | 3 | 4 | 6..=11 | 13..=15 | 22 | 23 | 26 => ErrorClass::Transient,
             _ => ErrorClass::Permanent,
         }
     }
