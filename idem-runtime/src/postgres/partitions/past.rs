@@ -32,11 +32,15 @@ async fn is_over(conn: &mut PgConnection, table: &Table, windows: &Windows, prun
         return Ok(false);
     }
     let is_past = |retain: Retain| retain.seconds().is_some_and(|seconds| table.age > seconds);
+    // Do not read a day that stays anyway, because a role without rights on the days may ask whether there is work.
+    let known = windows.retain_of_days();
+    if known.is_some_and(|retain| !is_past(retain)) {
+        return Ok(false);
+    }
     let consumers = CONSUMERS.replace("processed_messages", &table.name);
     let consumers: Vec<String> = scalars(conn, &consumers, &[]).await?;
     // Without a window for the table as a whole, a day is over once it is over for every consumer in it.
-    let known = windows.retain_of_days();
-    let is_past_for_others = known.map_or(!consumers.is_empty(), is_past);
+    let is_past_for_others = known.is_some() || !consumers.is_empty();
     let mut of_consumers = consumers.iter().filter_map(|name| windows.retain_of(name));
     if !is_past_for_others || !of_consumers.all(is_past) {
         return Ok(false);
