@@ -3,18 +3,24 @@
 //! It holds two kinds of rows. A *message* was sent to an inbox, and is for every handler that its type is routed to. A
 //! *waiting copy* is for one handler, which could not process the message when it arrived.
 
+mod cancel;
 pub(crate) mod checks;
+mod counts;
 mod entry;
+mod order;
 pub(crate) mod queue;
 mod row;
 mod statements;
 mod subscription;
+mod ticks;
+mod wait;
 
 pub use crate::inbox::entry::{Entry, Filter, Group, State};
 pub use crate::inbox::queue::Queue;
 #[doc(hidden)]
 pub use crate::inbox::{
     queue::listen,
-    row::{NewRow, Taken, Wait, lane},
+    row::{NewRow, Taken, lane},
     subscription::{Settled, Subscription},
+    wait::{Wait, held_up_by},
 };

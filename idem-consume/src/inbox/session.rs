@@ -279,6 +279,7 @@ impl Settle for Handle {
     fn postpone<'a>(&'a self, _: &'a Received, attempt: u32, after: Duration) -> BoxFuture<'a, Result<bool, Error>> {
         let wait = Wait {
             state: State::Failed,
+            is_row_missing: false,
             after,
             attempt,
             error: None,

@@ -199,6 +199,7 @@ pub(crate) fn stored_form(wait: Wait, error: Option<&str>) -> idem::inbox::Wait 
             WaitReason::Early => State::Early,
             WaitReason::InFlight => State::InFlight,
         },
+        is_row_missing: false,
         after: wait.after,
         attempt: wait.attempt,
         error: error.map(str::to_owned),

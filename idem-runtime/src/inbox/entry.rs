@@ -11,6 +11,7 @@ use crate::backend::syntax::{Conditions, Syntax, one_of};
 use crate::backend::tables::INBOX_TABLE;
 use crate::error::Error;
 use crate::inbox::statements::{read, run};
+use crate::inbox::wait::{MISSING_ROW, holder};
 use crate::message::tombstone::time_of;
 
 /// What a row waits for.
@@ -66,7 +67,8 @@ impl State {
     /// A row's present state. Its column has the reason for its last wait, which a paused handler makes last.
     fn expression(sql: &Syntax) -> String {
         format!(
-            "CASE WHEN due_at IS NULL THEN 'behind' WHEN due_at > {} THEN CASE WHEN owner = 0 THEN state ELSE 'taken' END \
+            "CASE WHEN due_at IS NULL THEN 'behind' WHEN due_at > {} THEN \
+               CASE WHEN owner <> 0 THEN 'taken' WHEN state = '{MISSING_ROW}' THEN 'failed' ELSE state END \
              WHEN state = 'outage' THEN state ELSE 'ready' END",
             sql.now
         )
@@ -101,6 +103,8 @@ pub struct Entry {
     pub due: Option<SystemTime>,
     /// The handler's last error.
     pub error: Option<String>,
+    /// For a copy that is [behind](State::Behind) an earlier message of another handler, that handler's `consumer`.
+    pub held_up_by: Option<String>,
 }
 
 impl Entry {
@@ -115,16 +119,27 @@ impl Entry {
     }
 
     pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
+        let state = State::read(row, 5)?;
+        let mut error = row.optional_text(8)?;
+        let mut held_up_by = None;
+        if let Some(handler) = error.as_deref().and_then(holder) {
+            // The text stays in the table after the wait has ended.
+            if state == State::Behind {
+                held_up_by = Some(handler.to_owned());
+            }
+            error = None;
+        }
         Ok(Self {
             position: row.number(0)?,
             queue: row.text(1)?,
             handler: Some(row.text(2)?).filter(|name| !name.is_empty()),
             id: row.text(3)?,
             topic: row.text(4)?,
-            state: State::read(row, 5)?,
+            state,
             attempt: row.count(6)?,
             due: row.optional_number(7)?.map(time_of),
-            error: row.optional_text(8)?,
+            error,
+            held_up_by,
         })
     }
 }

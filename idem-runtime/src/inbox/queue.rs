@@ -1,18 +1,13 @@
 //! Writes into one queue of the inbox.
 
-use std::time::SystemTime;
-
 use event_listener::EventListener;
 use sqlx::Pool;
 
 use crate::backend::Backend;
-use crate::backend::syntax::milliseconds;
 use crate::error::Error;
 use crate::event::draft::{Event, label};
 use crate::inbox::row::NewRow;
-use crate::inbox::statements::{firsts, numbers, read, run};
-use crate::message::tombstone::time_of;
-use crate::protocol::autonomous::{self, Transaction};
+use crate::protocol::autonomous;
 
 static WAKEUP: event_listener::Event = event_listener::Event::new();
 
@@ -75,32 +70,7 @@ impl<DB: Backend> Queue<DB> {
         is_written.then_some(()).ok_or_else(Error::outer_transaction)
     }
 
-    /// Removes the delayed message with this id, in your transaction. Returns `true` if that was in time: no handler has
-    /// got the message, and none will once you commit. `false` also stands for an id that was never sent.
-    ///
-    /// While your transaction is open, the inbox waits for it if the message becomes due.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Database`]
-    pub async fn cancel(&self, transaction: &mut DB::Connection, id: &str) -> Result<bool, Error> {
-        let sql = DB::SYNTAX;
-        // The expression keeps the planner from reading the whole queue by its other index.
-        let rows = format!(
-            "message_id = {} AND coalesce(queue, '') = {}",
-            sql.text(id),
-            sql.text(&self.name)
-        );
-        let cancelled = async {
-            let delete = format!("DELETE FROM idem_inbox WHERE {rows} AND state = 'delayed' AND is_fresh = 1");
-            let is_removed = DB::query(transaction, delete).await?.changed > 0;
-            let others = DB::query(transaction, format!("SELECT id FROM idem_inbox WHERE {rows} LIMIT 1")).await?;
-            Ok(is_removed && others.rows.is_empty())
-        };
-        cancelled.await.map_err(Error::at_inbox)
-    }
-
-    fn insert(&self, rows: &[NewRow]) -> Result<String, Error> {
+    pub(super) fn insert(&self, rows: &[NewRow]) -> Result<String, Error> {
         let queue = label("inbox", self.name.clone())?;
         let values: Vec<String> = rows.iter().map(|row| row.values(DB::SYNTAX, &queue)).collect();
         Ok(format!(
@@ -126,56 +96,5 @@ impl<DB: Backend> Queue<DB> {
         autonomous::run_on_or(&self.pool, &self.insert(rows)?, Error::at_inbox).await?;
         wake();
         Ok(())
-    }
-
-    /// Those of the lanes that have rows.
-    pub async fn occupied(&self, lanes: &[i64]) -> Result<Vec<i64>, Error> {
-        numbers(&run(&self.pool, &[firsts(lanes, "h.lane").join("; ")]).await?.rows)
-    }
-
-    /// How many copies wait for each handler.
-    pub async fn copies(&self) -> Result<Vec<(String, u64)>, Error> {
-        let select = format!(
-            "SELECT handler, count(*) FROM idem_inbox WHERE queue = {} AND handler > '' GROUP BY handler",
-            DB::SYNTAX.text(&self.name)
-        );
-        let rows = run(&self.pool, &[select]).await?.rows;
-        read(&rows, |row| Ok((row.text(0)?, row.number(1)?.unsigned_abs())))
-    }
-
-    /// The database's time, and that of this schedule's last tick. A new schedule starts now.
-    pub async fn last_tick(&self, schedule: &str) -> Result<[SystemTime; 2], Error> {
-        let sql = DB::SYNTAX;
-        let name = self.schedule(schedule);
-        let create = format!(
-            "INSERT INTO idem_leases (name, owner, token, ends_at) VALUES ({name}, 0, {}, 0) {} token = idem_leases.token",
-            sql.now,
-            (sql.or_update)("name")
-        );
-        let select = format!("SELECT {}, token FROM idem_leases WHERE name = {name}", sql.now);
-        let rows = run(&self.pool, &[create, select]).await?.rows;
-        let times = read(&rows, |row| Ok([row.number(0)?, row.number(1)?].map(time_of)))?.pop();
-        times.ok_or_else(|| Error::at_inbox(sqlx::Error::RowNotFound))
-    }
-
-    /// Adds the message of a tick, unless that tick or a later one has had its message.
-    pub async fn tick(&self, schedule: &str, tick: SystemTime, message: NewRow) -> Result<(), Error> {
-        let insert = self.insert(&[message])?;
-        let tick = milliseconds(tick);
-        let name = self.schedule(schedule);
-        let advance = format!("UPDATE idem_leases SET token = {tick} WHERE name = {name} AND token < {tick}");
-        let mut tx = Transaction::begin(&self.pool).await?;
-        let ticked = async {
-            if DB::query(tx.connection(), advance).await?.changed > 0 {
-                DB::query(tx.connection(), insert).await?;
-            }
-            Ok(())
-        };
-        let ticked = ticked.await;
-        tx.end(ticked, Error::at_inbox).await.inspect(|()| wake())
-    }
-
-    fn schedule(&self, schedule: &str) -> String {
-        DB::SYNTAX.text(&format!("schedule {} {schedule}", self.name))
     }
 }

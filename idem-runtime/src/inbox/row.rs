@@ -1,6 +1,6 @@
 //! The rows of the inbox, as they are written and as they are taken.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use crate::backend::query::Row;
 use crate::backend::syntax::{Syntax, milliseconds, or_null};
@@ -8,6 +8,7 @@ use crate::error::letter::MAX_LETTER_BYTES;
 use crate::event::draft::{Event, label};
 use crate::event::id::key_hash;
 use crate::inbox::entry::State;
+use crate::inbox::wait::{LONGEST, Wait};
 use crate::message::invalid_event::InvalidEvent;
 use crate::message::key::MAX_KEY_BYTES;
 use crate::message::tombstone::time_of;
@@ -17,42 +18,10 @@ use crate::protocol::letter::progress::{Headers, decode_headers, encode_headers}
 /// The layout of the rows that this release writes and takes.
 pub(super) const VERSION: u32 = 1;
 
-/// The longest wait. It keeps the database's arithmetic from overflowing.
-const LONGEST: Duration = Duration::from_hours(24 * 365 * 100);
-
 /// The number that rows share if they have to run one after the other. If two keys collide, they merely wait for each other.
 #[must_use]
 pub fn lane(queue: &str, handler: &str, key: &[u8]) -> i64 {
     key_hash(&format!("{queue}\0{handler}\0{}", key.escape_ascii()))
-}
-
-/// Why a handler's copy waits, and for how long.
-#[derive(Debug, Clone)]
-pub struct Wait {
-    /// The reason.
-    pub state: State,
-    /// The least time until the next call.
-    pub after: Duration,
-    /// The number of the next attempt.
-    pub attempt: u32,
-    /// The last error, unless the handler was not called.
-    pub error: Option<String>,
-    /// Whether the later messages of its key have to wait too.
-    pub holds_key: bool,
-}
-
-impl Wait {
-    pub(super) fn due(&self, sql: &Syntax) -> String {
-        format!("{} + {}", sql.now, self.after.min(LONGEST).as_millis())
-    }
-
-    pub(super) fn error(&self, sql: &Syntax) -> String {
-        sql.text_or_null(
-            self.error
-                .as_deref()
-                .map(|text| &text[..text.floor_char_boundary(2000)]),
-        )
-    }
 }
 
 /// A row that is ready to be inserted.
@@ -171,7 +140,7 @@ impl NewRow {
                 };
                 format!(
                     "'{}', {}, {}, {}, {sent}, {since}, {}",
-                    wait.state.name(),
+                    wait.stored_state(),
                     wait.attempt,
                     u8::from(wait.error.is_some()),
                     wait.error(sql),

@@ -14,8 +14,9 @@ use crate::backend::syntax::one_of;
 use crate::backend::transactions::random_number;
 use crate::error::Error;
 use crate::inbox::queue::Queue;
-use crate::inbox::row::{Taken, VERSION, Wait};
+use crate::inbox::row::{Taken, VERSION};
 use crate::inbox::statements::{MOST_IDS, SLEEPER, firsts, numbers, of_first, read, run};
+use crate::inbox::wait::Wait;
 
 /// One process's hold on a queue. After an error, call [`release`](Self::release) before anything else.
 #[derive(Debug)]
@@ -193,7 +194,7 @@ impl<DB: Backend> Subscription<DB> {
                     } else {
                         wait.due(sql)
                     },
-                    wait.state.name(),
+                    wait.stored_state(),
                     wait.attempt,
                     wait.error(sql),
                     if holds_key { "lane" } else { "NULL" },

@@ -13,6 +13,10 @@ mod postgres {
     const SERIAL: &str = "bigserial PRIMARY KEY";
     mod batches;
     mod contract;
+    mod fetching;
+    mod ids;
+    mod logs;
+    mod order;
     mod queue;
     mod waits;
     mod webhooks;
@@ -25,6 +29,10 @@ mod mysql {
     const SERIAL: &str = "bigint AUTO_INCREMENT PRIMARY KEY";
     mod batches;
     mod contract;
+    mod fetching;
+    mod ids;
+    mod logs;
+    mod order;
     mod queue;
     mod waits;
     mod webhooks;
@@ -37,6 +45,10 @@ mod sqlite {
     const SERIAL: &str = "integer PRIMARY KEY";
     mod batches;
     mod contract;
+    mod fetching;
+    mod ids;
+    mod logs;
+    mod order;
     mod queue;
     mod waits;
     mod webhooks;

@@ -1,0 +1,1 @@
+//! The fetch loop beside users' transactions, other replicas and old snapshots.

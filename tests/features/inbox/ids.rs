@@ -1,0 +1,1 @@
+//! Ids that are sent again, and schedules.
