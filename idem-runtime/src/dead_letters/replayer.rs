@@ -2,6 +2,7 @@
 
 pub(crate) mod replay;
 mod run;
+mod untried;
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;

@@ -15,6 +15,7 @@ use crate::background::schedule::Schedule;
 use crate::dead_letters::entry::State;
 use crate::dead_letters::queries::read_all;
 use crate::dead_letters::replayer::replay::End;
+use crate::dead_letters::replayer::untried::{PAGE, first_untried};
 use crate::dead_letters::replayer::{Handler, Pass, Replayer, Replays};
 use crate::dead_letters::telemetry;
 use crate::error::Error;
@@ -199,7 +200,7 @@ impl<DB: Backend> Replayer<'_, DB> {
         let mut done = resumed.is_none().then_some(run.replays.done);
         let mut pass = resumed.unwrap_or_default();
         loop {
-            let ids = self.untried(handler, &pass).await?;
+            let ids = first_untried(&pass.tried, |after| self.marked(handler, after)).await?;
             if ids.is_empty() {
                 if done.replace(run.replays.done) == Some(run.replays.done) {
                     return Ok(());
@@ -232,30 +233,15 @@ impl<DB: Backend> Replayer<'_, DB> {
         }
     }
 
-    /// The first marked letters that this pass has not tried. The search starts at the lowest id each time, so that a
-    /// letter which was marked meanwhile is not overtaken by a later one.
-    async fn untried(&self, handler: &Handler<'_, DB>, pass: &Pass) -> Result<Vec<i64>, Error> {
-        let mut after = 0;
-        loop {
-            let mut ids = self.marked(handler, after).await?;
-            let Some(&last) = ids.last() else { return Ok(ids) };
-            ids.retain(|id| !pass.tried.contains(id));
-            if !ids.is_empty() {
-                return Ok(ids);
-            }
-            after = last;
-        }
-    }
-
     /// A page of marked letters, by id. Each consumer has its own subquery, which the index answers without sorting.
     async fn marked(&self, handler: &Handler<'_, DB>, after: i64) -> Result<Vec<i64>, Error> {
-        const PAGE: &str = "ORDER BY id LIMIT 200";
+        let page = format!("ORDER BY id LIMIT {PAGE}");
         let is_open = |consumer: &&String| !self.holds.as_ref().is_some_and(|holds| holds.holds_all(consumer));
         let consumers: Vec<&String> = handler.consumers.iter().filter(is_open).collect();
         let of_consumer = |consumer: &String| {
             let consumer = DB::SYNTAX.text(consumer);
             format!(
-                "SELECT id FROM idem_dead_letters WHERE consumer = {consumer} AND state = 'replay' AND id > {after} {PAGE}"
+                "SELECT id FROM idem_dead_letters WHERE consumer = {consumer} AND state = 'replay' AND id > {after} {page}"
             )
         };
         let select = match &consumers[..] {
@@ -265,7 +251,7 @@ impl<DB: Backend> Replayer<'_, DB> {
                 let pages = all
                     .iter()
                     .map(|it| format!("SELECT id FROM ({}) AS page", of_consumer(it)));
-                format!("{} {PAGE}", pages.collect::<Vec<_>>().join(" UNION ALL "))
+                format!("{} {page}", pages.collect::<Vec<_>>().join(" UNION ALL "))
             }
         };
         read_all(&self.query(&select).await?, |row| row.number(0))

@@ -1,0 +1,79 @@
+//! Finds the marked letters that a pass tries next, so that none overtakes an earlier one that was marked with it.
+
+use std::collections::HashSet;
+
+use crate::error::Error;
+
+/// The most ids that one query returns.
+pub(super) const PAGE: usize = 200;
+
+/// The first marked letters that are not among the `tried` ones. `marked` reads the page of ids above a given one.
+///
+/// Letters can be marked between two queries. The second would then return the later of them, although the first has missed
+/// the earlier. So a result from beyond the first page only counts once another search has confirmed it.
+pub(super) async fn first_untried<F>(tried: &HashSet<i64>, marked: impl Fn(i64) -> F) -> Result<Vec<i64>, Error>
+where
+    F: Future<Output = Result<Vec<i64>, Error>>,
+{
+    let mut unconfirmed = Vec::new();
+    let mut after = 0;
+    loop {
+        let mut ids = marked(after).await?;
+        let end_of_full_page = ids.get(PAGE - 1).copied();
+        ids.retain(|id| !tried.contains(id));
+        if ids.is_empty() {
+            let Some(end) = end_of_full_page else { return Ok(ids) };
+            after = end;
+        } else if after == 0 || ids == unconfirmed {
+            return Ok(ids);
+        } else {
+            unconfirmed = ids;
+            after = 0;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::future::ready;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    /// Searches a table in which the `tried` letters stay marked, and the `new` ones are marked after this many queries.
+    fn search(tried: &[i64], new: &[i64], queries_before: usize) -> Vec<i64> {
+        let queries = Cell::new(0);
+        let marked = |after| {
+            let mut ids = tried.to_vec();
+            if queries.replace(queries.get() + 1) >= queries_before {
+                ids.extend(new);
+            }
+            ids.sort_unstable();
+            ready(Ok(ids.into_iter().filter(|id| *id > after).take(PAGE).collect()))
+        };
+        let tried = tried.iter().copied().collect();
+        first_untried(&tried, marked).now_or_never().unwrap().unwrap()
+    }
+
+    #[test]
+    fn letters_that_are_marked_between_two_queries_are_found_from_the_first_on() {
+        for last_tried in [2, 201, 500] {
+            let tried: Vec<i64> = (2..=last_tried).collect();
+            for queries_before in 0..4 {
+                let found = search(&tried, &[1, 1000], queries_before);
+                assert!(
+                    found.is_empty() || found[0] == 1,
+                    "{last_tried}, {queries_before}: {found:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_letter_behind_several_pages_of_tried_ones_is_found() {
+        let tried: Vec<i64> = (1..=500).collect();
+        assert_eq!(search(&tried, &[1000], 0), [1000]);
+    }
+}
