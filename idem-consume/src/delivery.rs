@@ -11,6 +11,7 @@ pub(crate) mod context;
 pub(crate) mod decide;
 pub(crate) mod handler;
 pub(crate) mod lanes;
+mod order;
 #[cfg(feature = "opentelemetry")]
 pub(crate) mod otel;
 pub(crate) mod outages;

@@ -25,6 +25,7 @@
 //! }
 //! ```
 
+pub(crate) mod order;
 pub(crate) mod session;
 pub(crate) mod statement;
 pub(crate) mod store;

@@ -1,6 +1,6 @@
 //! What one consumer knows of its replicas: the pauses that they share, and the handlers that only they have.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -9,6 +9,7 @@ use idem::replicas::{Address, Consumer, Handler, Knowledge, LEASE};
 use tokio::sync::watch;
 
 use crate::delivery::replicas::{Need, Recipient, Replicas, Turn};
+use crate::delivery::state::Standing;
 use crate::message::origin;
 use crate::message::pattern::Pattern;
 
@@ -81,6 +82,18 @@ impl View {
 
     pub(crate) fn pauses(&self, handler: &str) -> bool {
         self.is_paused || self.paused_handlers.contains(handler)
+    }
+
+    /// Functions that share a `consumer` share their copies, so all of them have to be lagging.
+    fn standing(&self, version: &Consumer, handler: &str) -> Standing {
+        let mut functions = version.handlers.iter().filter(|function| function.consumer == handler);
+        if functions.all(|function| function.is_lagging) {
+            Standing::Lagging
+        } else if self.paused_handlers.contains(handler) {
+            Standing::Paused
+        } else {
+            Standing::Running
+        }
     }
 
     /// Whether another process has a consumer with this name.
@@ -224,6 +237,30 @@ impl Replicas for Peers {
 
     fn has_paused(&self, handler: &str) -> bool {
         self.view.borrow().paused_handlers.contains(handler)
+    }
+
+    fn handlers(&self) -> BTreeMap<String, Standing> {
+        let view = self.view();
+        let mut versions = vec![&self.own.consumer];
+        for process in view.knowledge.iter().flat_map(|knowledge| &knowledge.others) {
+            let is_replica =
+                |consumer: &&Consumer| process.presence.is_live() && process.address(consumer) == self.address;
+            versions.extend(process.consumers.iter().filter(is_replica));
+        }
+        let mut handlers = BTreeMap::new();
+        // This version comes first, so its routes decide about each handler that it has.
+        for version in versions {
+            for handler in &version.handlers {
+                if !handlers.contains_key(&handler.consumer) {
+                    handlers.insert(handler.consumer.clone(), view.standing(version, &handler.consumer));
+                }
+            }
+        }
+        handlers
+    }
+
+    fn is_routed_to(&self, message: &Received, handler: &str) -> bool {
+        self.leads_to(message, Some(handler)) == Some(true)
     }
 
     fn recipients(&self, message: &Received) -> Vec<Recipient> {

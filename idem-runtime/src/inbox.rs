@@ -19,6 +19,7 @@ pub use crate::inbox::entry::{Entry, Filter, Group, State};
 pub use crate::inbox::queue::Queue;
 #[doc(hidden)]
 pub use crate::inbox::{
+    order::{FirstCopy, Occupied},
     queue::listen,
     row::{NewRow, Taken, lane},
     subscription::{Settled, Subscription},

@@ -23,7 +23,7 @@ use crate::consumer::control::{Impairment, Status};
 use crate::consumer::hazards::{self, Sample};
 use crate::consumer::progress::later;
 use crate::delivery::admission::next_pause;
-use crate::delivery::context::{Delivery, Identity};
+use crate::delivery::context::{CopyPlace, Delivery, Identity};
 use crate::delivery::deliver;
 use crate::delivery::lanes::Lanes;
 use crate::delivery::shared::Shared;
@@ -269,6 +269,7 @@ impl<DB: Backend> Runner<DB> {
         let opening = reader.open(&incoming.payload, &incoming.headers);
         let key = reader.lane(&incoming.payload, &incoming.headers, incoming.key.as_deref(), &opening);
         let key = key.filter(|_| is_new);
+        let copy_place = copy_place(&reader, &incoming, &opening);
         if is_new && let Ok(opened) = &opening {
             self.inspect(&incoming, opened.as_deref(), key.as_deref(), &work.sample);
         }
@@ -281,8 +282,15 @@ impl<DB: Backend> Runner<DB> {
         work.deliveries.spawn(async move {
             let delivery = pin!(async {
                 let identity = identify(&reader, &mut incoming, opening, &shared.settlement.status);
-                let mut delivery =
-                    Delivery::new(&shared, incoming, identity, tracked, &mut key_permit, failures.clone());
+                let mut delivery = Delivery::new(
+                    &shared,
+                    incoming,
+                    identity,
+                    tracked,
+                    &mut key_permit,
+                    copy_place,
+                    failures.clone(),
+                );
                 // An interrupted message is back where it came from, or will be once its session has ended.
                 deliver(&mut delivery).await.ok();
             });
@@ -372,4 +380,14 @@ fn identify(reader: &Reader, message: &mut Incoming, opening: Opening, status: &
     message.headers.push((ID_HEADER.to_owned(), id.clone().into_bytes()));
     status.warn(hazards::placeholder(&status.consumer, &id));
     Ok((id, opening?))
+}
+
+/// Finds the key of a copy again, from the headers that its message was stamped with.
+fn copy_place(reader: &Reader, message: &Incoming, opening: &Opening) -> Option<CopyPlace> {
+    message.origin.copy_for.as_ref()?;
+    let broker_key = exact_header(&message.headers, origin::KEY);
+    Some(CopyPlace {
+        key: reader.lane(&message.payload, &message.headers, broker_key, opening)?,
+        position: message.position.as_ref()?.parse().ok()?,
+    })
 }

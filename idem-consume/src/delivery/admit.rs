@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use crate::consumer::progress::Phase;
 use crate::delivery::context::{Delivery, Interruption};
-use crate::delivery::decide::{RECHECK, blocker_in_order};
+use crate::delivery::decide::RECHECK;
 use crate::delivery::lanes::KeyPermit;
 use crate::delivery::replicas::{Need, Turn};
 use crate::delivery::state::{Blocker, Wait};
@@ -131,30 +131,6 @@ impl<DB: Backend> Delivery<'_, DB> {
             replicas.until_known(need).await;
         })
         .await;
-    }
-
-    /// Blocks the calls that have to wait for an earlier message of the key, which is in the inbox.
-    pub(super) async fn block_by_order(&mut self) {
-        let (Some(_), Some(store), Some(permit)) = (self.shared.inbox(), self.shared.store(), &*self.key_permit) else {
-            return;
-        };
-        let open = self.calls.iter_mut().filter(|call| !call.state().has_ended());
-        let open: Vec<_> = open.filter_map(|call| Some((call.target.consumer()?, call))).collect();
-        if open.is_empty() {
-            return;
-        }
-        let handlers: Vec<_> = open.iter().map(|(handler, _)| *handler).collect();
-        let with_copies = store.handlers_with_copies(&permit.key, &handlers).await;
-        for (handler, call) in open {
-            match &with_copies {
-                Ok(with_copies) => {
-                    if let Some(blocker) = blocker_in_order(handler, with_copies) {
-                        call.block(blocker, "an earlier message of its key waits in the inbox");
-                    }
-                }
-                Err(error) => call.block(Blocker::LookupFailed, error),
-            }
-        }
     }
 
     /// Blocks a due call if its handler is paused, or waits for an outage to end.

@@ -22,7 +22,12 @@ use crate::message::{Message, origin};
 impl<DB: Backend> Delivery<'_, DB> {
     /// Makes one round of calls, in the message's turn.
     pub(super) async fn call(&mut self) -> Result<(), Interruption> {
-        self.block_by_order().await;
+        self.block_by_order().await?;
+        // A copy that is held up goes straight back, so that it takes nothing from the limit and the rate of other keys.
+        if self.copy_for.is_some() && !self.states().contains(&CallState::Due) {
+            self.was_admitted = true;
+            return Ok(());
+        }
         self.call_when_admitted(None).await
     }
 

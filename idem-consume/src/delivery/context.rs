@@ -52,7 +52,9 @@ pub(crate) struct Delivery<'a, DB: Backend> {
     pub(super) count: DeliveryCount,
     /// For a copy from the inbox, the handler that it has waited for.
     pub(super) copy_for: Option<String>,
-    /// The key that orders the message.
+    /// For a copy that has a key, its place in that key's order.
+    pub(super) copy_place: Option<CopyPlace>,
+    /// The key that orders the message, unless it is a copy.
     pub(super) key: Option<Vec<u8>>,
     pub(super) calls: Vec<HandlerCall<DB>>,
     /// Why the message reaches no handler, unless it is meant to be ignored.
@@ -77,6 +79,13 @@ pub(crate) struct Delivery<'a, DB: Backend> {
     pub(super) key_permit: &'a mut Option<KeyPermit>,
     _reservation: Reservation,
     _unsettled: Counted<'a>,
+}
+
+/// Where a copy stands among the copies of its key.
+pub(crate) struct CopyPlace {
+    pub(crate) key: Vec<u8>,
+    /// The id of its row.
+    pub(crate) position: i64,
 }
 
 /// A round's place in the limit, and its part of the share for failing messages.
@@ -112,6 +121,7 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
         identity: Identity,
         tracked: Tracked,
         key_permit: &'a mut Option<KeyPermit>,
+        copy_place: Option<CopyPlace>,
         failures: mpsc::UnboundedSender<Error>,
     ) -> Self {
         let count = DeliveryCount {
@@ -126,6 +136,7 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
             opened: None,
             count,
             copy_for: incoming.origin.copy_for,
+            copy_place,
             key: key_permit.as_ref().map(|permit| permit.key.clone()),
             calls: Vec::new(),
             unroutable: None,
@@ -190,6 +201,7 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
             },
             attempt: self.count.attempt,
             waited: self.waiting_since.map(|since| since.elapsed()).unwrap_or_default(),
+            age: self.count.sent.elapsed().unwrap_or_default(),
             was_held: self.hold.is_some(),
             long_wait: self.shared.long_wait,
         }

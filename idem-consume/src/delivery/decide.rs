@@ -11,7 +11,9 @@ mod tests;
 
 use std::time::Duration;
 
-use super::state::{Blocker, CallState, Culprit, Failure, FailureKind, Wait, WaitReason};
+use idem::inbox::FirstCopy;
+
+use super::state::{Blocker, CallState, Culprit, Failure, FailureKind, Standing, Wait, WaitReason};
 
 /// A message whose retries take less than this in all stays in the process, even if there is an inbox.
 const SHORT_WAIT: Duration = Duration::from_secs(1);
@@ -41,6 +43,8 @@ pub(crate) struct Facts {
     pub(crate) attempt: u32,
     /// The time since the message first had to wait in this process.
     pub(crate) waited: Duration,
+    /// The time since the message was sent.
+    pub(crate) age: Duration,
     /// Whether the message's last wait was [held](Delay::is_held).
     pub(crate) was_held: bool,
     /// [`LONG_WAIT`], as far as it returns messages to the broker. Only the simulation sets another time.
@@ -69,6 +73,23 @@ pub(crate) enum Order {
     InLane,
     /// It has come too early, and has let them pass.
     LeftLane,
+}
+
+/// The copies that one handler has of a key. A handler that no process has is never asked about.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Lane<'a> {
+    pub(crate) handler: &'a str,
+    pub(crate) standing: Standing,
+    pub(crate) first: FirstCopy,
+}
+
+/// Which of a lane's earlier copies go before a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Precedence {
+    None,
+    Always,
+    /// Those whose message was not routed to the call's handler too. The handlers of one message are independent.
+    UnlessRoutedToBoth,
 }
 
 /// What a delivery does next. A `call` is an index into the states.
@@ -149,9 +170,25 @@ pub(crate) fn next(calls: &[CallState], facts: &Facts) -> Step {
         .unwrap_or(Step::Sleep(delay))
 }
 
-/// What blocks a handler's call, if the inbox has earlier copies of the message's key for these handlers.
-pub(crate) fn blocker_in_order(handler: &str, with_copies: &[&str]) -> Option<Blocker> {
-    with_copies.contains(&handler).then_some(Blocker::EarlierCopy)
+/// Decides whether a call waits for the copies that one handler has of its message's key. `position` is that of the call's
+/// own copy, if it comes from the inbox.
+pub(crate) fn precedence(caller: &str, position: Option<i64>, lane: &Lane<'_>) -> Precedence {
+    if lane.handler == caller {
+        // The inbox only delivers the first copy of a lane.
+        return match position {
+            Some(_) => Precedence::None,
+            None => Precedence::Always,
+        };
+    }
+    // A lane can have an old row behind its first one, if a transaction has committed late. Comparing only the first rows
+    // keeps two lanes from waiting for each other.
+    let is_later = position.is_some_and(|own| own < lane.first.position);
+    // This call may be the one that writes the missing row. A copy that waits for a version has left its lane.
+    if is_later || lane.first.is_row_missing || lane.standing != Standing::Running {
+        Precedence::None
+    } else {
+        Precedence::UnlessRoutedToBoth
+    }
 }
 
 /// The last step of a message for which no call has to wait.
@@ -231,7 +268,7 @@ fn return_to_inbox(calls: &[CallState], facts: &Facts, delay: Delay) -> Option<S
     Some(Step::ReturnToInbox {
         call,
         wait,
-        is_in_doubt: delay.cause == Cause::Undecided,
+        is_in_doubt: delay.cause == Cause::Undecided || calls[call] == CallState::Blocked(Blocker::LookupFailed),
     })
 }
 
@@ -246,8 +283,8 @@ fn park(calls: &[CallState], facts: &Facts) -> Option<Step> {
     }
 }
 
-/// Once a copy is stored, the key's later messages reach the other handlers first. So a message stays in the process for
-/// as long as they would meet the same obstacle, or it is about to be finished anyway.
+/// A message stays in the process for as long as other messages would meet the same obstacle, or it is about to be
+/// finished anyway.
 fn belongs_in_inbox(call: CallState, wait: Wait, facts: &Facts) -> bool {
     let CallState::Failed(failure) = call else {
         // An inbox that cannot be read would not take a copy either.
@@ -276,14 +313,22 @@ fn waits(calls: &[CallState], facts: &Facts) -> impl Iterator<Item = (usize, Wai
 }
 
 fn wait_of_blocked(blocker: Blocker, facts: &Facts) -> Wait {
+    let is_copy = facts.inbox == Inbox::IsSource;
+    let after = match blocker {
+        // The copy is woken when the other handler's lane moves. It only has to look by itself for rarer changes, such as
+        // a pause, and does so less often as it ages.
+        Blocker::OtherHandler if is_copy => (facts.age / 4).clamp(RECHECK, LONGEST_PAUSE),
+        Blocker::LookupFailed => RECHECK,
+        // A call that was not made stays due, so that it comes before those that have failed.
+        _ => Duration::ZERO,
+    };
     Wait {
         reason: match blocker {
-            Blocker::EarlierCopy => WaitReason::Behind,
+            Blocker::EarlierCopy | Blocker::OtherHandler => WaitReason::Behind,
             Blocker::LookupFailed | Blocker::Outage => WaitReason::Outage,
             Blocker::Paused => WaitReason::Ready,
         },
-        // A call that was not made stays due, so that it comes before those that have failed.
-        after: Duration::ZERO,
+        after,
         attempt: facts.attempt,
         holds_key: true,
     }
@@ -295,7 +340,7 @@ fn wait_of_failed(failure: Failure, facts: &Facts) -> Wait {
     Wait {
         reason: match failure.kind {
             // The circuit breaker takes many missing rows for an outage, which they are not.
-            _ if is_row_missing => WaitReason::Failed,
+            _ if is_row_missing => WaitReason::MissingRow,
             FailureKind::Error => WaitReason::Failed,
             FailureKind::Outage | FailureKind::Undecided => WaitReason::Outage,
             FailureKind::InFlight => WaitReason::InFlight,

@@ -1,7 +1,11 @@
 //! What a delivery needs to know about the other processes of its service.
 
+use std::collections::BTreeMap;
+
 use futures_util::future::BoxFuture;
 use idem::Received;
+
+use crate::delivery::state::Standing;
 
 /// What the process has last read about its replicas. It may act on that only while it [is known](Self::is_known).
 pub(crate) trait Replicas: Send + Sync {
@@ -16,6 +20,12 @@ pub(crate) trait Replicas: Send + Sync {
 
     /// Whether an operator has paused this handler by its name.
     fn has_paused(&self, handler: &str) -> bool;
+
+    /// The handlers that this process has, or another that is alive, and how each stands.
+    fn handlers(&self) -> BTreeMap<String, Standing>;
+
+    /// Whether a route of this process leads the message to this handler.
+    fn is_routed_to(&self, message: &Received, handler: &str) -> bool;
 
     /// The handlers to which another version would lead this message, and this one does not.
     fn recipients(&self, message: &Received) -> Vec<Recipient>;

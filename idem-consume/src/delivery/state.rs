@@ -25,14 +25,25 @@ pub(crate) enum CallState {
 /// What keeps a handler from being called.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Blocker {
-    /// An earlier message of the key waits in the inbox.
+    /// An earlier message of the key waits in the inbox for this handler.
     EarlierCopy,
+    /// An earlier message of the key waits in the inbox for another handler.
+    OtherHandler,
     /// The inbox cannot be asked whether one does.
     LookupFailed,
     /// Another message has met an outage in this handler. Only a consumer with an inbox blocks calls for that.
     Outage,
     /// An operator has paused the handler.
     Paused,
+}
+
+/// Whether a handler can be expected to keep up with the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Standing {
+    Running,
+    Paused,
+    /// A route has declared that the handler may lag behind.
+    Lagging,
 }
 
 /// How a call has failed, if it is tried again.
@@ -96,6 +107,8 @@ pub(crate) enum WaitReason {
     Ready,
     Behind,
     Failed,
+    /// The handler has failed because a query found no row. Operators see this as `Failed`.
+    MissingRow,
     Outage,
     Early,
     InFlight,

@@ -4,6 +4,7 @@ use std::time::SystemTime;
 
 use futures_util::future::BoxFuture;
 use idem::Received;
+use idem::inbox::FirstCopy;
 
 use crate::delivery::state::Wait;
 
@@ -12,12 +13,19 @@ pub(crate) trait Store: Send + Sync {
     /// Stores the message for its handler. After an error, it may or may not have been stored.
     fn put<'a>(&'a self, parcel: Parcel<'a>) -> BoxFuture<'a, Result<(), String>>;
 
-    /// Those of the handlers for which the inbox has a copy with this key.
-    fn handlers_with_copies<'a>(
+    /// For each of the handlers, its first copy with this key.
+    fn first_copies<'a>(
         &'a self,
         key: &'a [u8],
-        handlers: &'a [&'static str],
-    ) -> BoxFuture<'a, Result<Vec<&'static str>, String>>;
+        handlers: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<Option<FirstCopy>>, String>>;
+
+    /// Whether a lane has a copy that the search is looking for.
+    fn finds<'a>(&'a self, search: Search<'a>) -> BoxFuture<'a, Result<bool, String>>;
+
+    /// Looks at a lane again once the copy at this position is settled. If the lane has moved, the key's copies that wait
+    /// for another handler become due.
+    fn watch(&self, position: i64, watch: Watch);
 
     /// Takes none of the handler's copies for a while. Otherwise this process could keep taking one from the version that
     /// has to deliver it.
@@ -51,4 +59,29 @@ pub(crate) enum Purpose<'a> {
         /// The other version's way of reading types, if only that version can tell whether the message is for the handler.
         offered_to: Option<&'a str>,
     },
+}
+
+/// Looks through one handler's copies of a key for one that is in another handler's way.
+pub(crate) struct Search<'a> {
+    pub(crate) key: &'a [u8],
+    /// The handler whose copies are read.
+    pub(crate) lane_of: &'a str,
+    /// The position of its first copy.
+    pub(crate) first: i64,
+    /// The position of the caller's own copy, if it has one. Later copies do not count.
+    pub(crate) before: Option<i64>,
+    /// The handler that may have to wait.
+    pub(crate) caller: &'static str,
+    /// Judges a copy. For one caller, the answer depends only on the message.
+    pub(crate) is_in_the_way: &'a (dyn Fn(&Received) -> bool + Sync),
+}
+
+/// A lane as a delivery has seen it.
+pub(crate) struct Watch {
+    pub(crate) key: Vec<u8>,
+    /// The handler whose lane it is.
+    pub(crate) lane_of: String,
+    pub(crate) first: FirstCopy,
+    /// All handlers that may have copies of the key.
+    pub(crate) handlers: Vec<String>,
 }

@@ -10,7 +10,7 @@ use crate::delivery::admission::Round;
 use crate::delivery::calls::HandlerCall;
 use crate::delivery::context::{Delivery, Interruption};
 use crate::delivery::decide::{Cause, Delay};
-use crate::delivery::state::Wait;
+use crate::delivery::state::{Blocker, CallState, Wait};
 
 impl<DB: Backend> Delivery<'_, DB> {
     /// Does what a delay means for the consumer, its health and the message, wherever that then waits.
@@ -72,6 +72,12 @@ impl<DB: Backend> Delivery<'_, DB> {
     pub(super) fn return_to_inbox(&self, call: usize, wait: Wait, is_in_doubt: bool) {
         let call = &self.calls[call];
         self.tracked.failed(call.error());
+        if call.state() == CallState::Blocked(Blocker::OtherHandler) {
+            // This is no progress. Counting it as such would hide that the other handler is stuck.
+            self.tracked.returned(wait.after);
+            self.upstream.handle.wait_again(wait, Some(call.error()));
+            return;
+        }
         if is_in_doubt {
             // Only other messages can show whether this is an outage. If none succeeds, the health has to say so.
             self.tracked.returned_in_doubt(wait.after);

@@ -54,6 +54,9 @@ impl<DB: Backend> Broker for Source<DB> {
             let mut subscription = Arc::clone(&self.subscription).lock_owned().await;
             let held = subscription.get_or_insert_with(|| Subscription::new(self.queue.clone(), options.lease));
             held.release().await.map_err(Error::cannot(READ))?;
+            if let Some(waits) = &self.waits {
+                waits.order.forget_watches();
+            }
             let (deliveries, incoming) = mpsc::unbounded_channel();
             let (commands, received) = mpsc::unbounded_channel();
             let has_backlog = Arc::default();
@@ -218,6 +221,12 @@ impl<DB: Backend> Pump<DB> {
     async fn round(&mut self, subscription: &mut Subscription<DB>, settled: &[Settled]) -> Result<bool, idem::Error> {
         let mut handlers = self.waits.as_ref().map_or(vec![""], |waits| waits.handlers.clone());
         subscription.settle(settled).await?;
+        if let Some(waits) = &self.waits {
+            waits
+                .order
+                .wake_after(settled.iter().map(|(position, _)| *position))
+                .await?;
+        }
         subscription.keep(&handlers).await?;
         if let Some(waits) = &self.waits {
             handlers.retain(|handler| waits.takes_copies_of(handler));

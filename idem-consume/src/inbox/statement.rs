@@ -40,14 +40,8 @@ impl<T: Send + 'static, R: Clone + Send + 'static> SharedStatement<T, R> {
             bytes,
         };
         Self(Gatherer::new(Limit::new(1), bounds, move |requests, callers| {
-            let running = timeout(DEADLINE, run(requests));
-            async move {
-                let answer = match running.await {
-                    Ok(answer) => answer.map_err(|error| describe(&error)),
-                    Err(_) => Err(LATE.to_owned()),
-                };
-                callers.answer(std::iter::repeat(answer));
-            }
+            let running = bounded(run(requests));
+            async move { callers.answer(std::iter::repeat(running.await)) }
         }))
     }
 
@@ -63,5 +57,13 @@ impl<T: Send + 'static, R: Clone + Send + 'static> SharedStatement<T, R> {
 impl<T, R> Clone for SharedStatement<T, R> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
+    }
+}
+
+/// Runs a statement with a deadline, and describes its error.
+pub(crate) async fn bounded<R>(statement: impl Future<Output = Result<R, idem::Error>>) -> Result<R, String> {
+    match timeout(DEADLINE, statement).await {
+        Ok(answer) => answer.map_err(|error| describe(&error)),
+        Err(_) => Err(LATE.to_owned()),
     }
 }

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use idem::failures::ID_HEADER;
-use idem::inbox::{NewRow, Queue, lane};
+use idem::inbox::{FirstCopy, NewRow, Queue, lane};
 use idem::{Backend, DeadLetters, Received};
 use sqlx::Pool;
 
 use crate::delivery::state::Wait;
-use crate::delivery::store::{Parcel, Purpose, Store};
+use crate::delivery::store::{Parcel, Purpose, Search, Store, Watch};
 use crate::error::{Error, describe};
 use crate::inbox::waits::{Waits, stored_form};
 use crate::message::origin;
@@ -90,17 +90,22 @@ impl<DB: Backend> Store for DatabaseStore<DB> {
         })
     }
 
-    fn handlers_with_copies<'a>(
+    fn first_copies<'a>(
         &'a self,
         key: &'a [u8],
-        handlers: &'a [&'static str],
-    ) -> BoxFuture<'a, Result<Vec<&'static str>, String>> {
-        Box::pin(async move {
-            let lane_of = |handler: &&str| lane(&self.consumer, handler, key);
-            let occupied = self.waits()?.occupied(handlers.iter().map(lane_of).collect()).await?;
-            let has_copy = |handler: &&str| occupied.contains(&lane_of(handler));
-            Ok(handlers.iter().copied().filter(has_copy).collect())
-        })
+        handlers: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<Option<FirstCopy>>, String>> {
+        Box::pin(async move { self.waits()?.order.first_copies(key, handlers).await })
+    }
+
+    fn finds<'a>(&'a self, search: Search<'a>) -> BoxFuture<'a, Result<bool, String>> {
+        Box::pin(async move { self.waits()?.order.finds(search).await })
+    }
+
+    fn watch(&self, position: i64, watch: Watch) {
+        if let Some(waits) = &self.waits {
+            waits.order.watch(position, watch);
+        }
     }
 
     fn leave_to_others(&self, handler: &str) {

@@ -13,6 +13,7 @@ use crate::consumer::control::{Impairment, Status};
 use crate::consumer::doctor::Finding;
 use crate::delivery::outages::Outages;
 use crate::delivery::state::{Wait, WaitReason};
+use crate::inbox::order::CopyOrder;
 use crate::inbox::statement::SharedStatement;
 use crate::replicas::Peers;
 
@@ -76,7 +77,7 @@ pub(crate) struct Waits<DB: Backend> {
     status: Arc<Status>,
     peers: Arc<Peers>,
     inserts: SharedStatement<NewRow, ()>,
-    lookups: SharedStatement<Vec<i64>, Arc<[i64]>>,
+    pub(crate) order: CopyOrder<DB>,
     state: Mutex<WaitsState>,
 }
 
@@ -96,14 +97,9 @@ impl<DB: Backend> Waits<DB> {
         status: Arc<Status>,
         peers: Arc<Peers>,
     ) -> Self {
-        let read = queue.clone();
-        let occupied = move |lanes: Vec<Vec<i64>>| {
-            let queue = read.clone();
-            async move { Ok(queue.occupied(&lanes.concat()).await?.into()) }
-        };
         Self {
             inserts: SharedStatement::inserting(queue.clone()),
-            lookups: SharedStatement::new(|_| 0, occupied),
+            order: CopyOrder::new(queue.clone()),
             queue,
             settings,
             handlers,
@@ -113,12 +109,6 @@ impl<DB: Backend> Waits<DB> {
             peers,
             state: Mutex::default(),
         }
-    }
-
-    /// Finds those of the lanes that have copies, among others. The table is asked each time, because the key's former
-    /// owner may have stored a copy a moment ago.
-    pub(crate) async fn occupied(&self, lanes: Vec<i64>) -> Result<Arc<[i64]>, String> {
-        self.lookups.submit(lanes).await
     }
 
     pub(crate) async fn store(&self, row: NewRow) -> Result<(), String> {
@@ -194,12 +184,12 @@ pub(crate) fn stored_form(wait: Wait, error: Option<&str>) -> idem::inbox::Wait 
         state: match wait.reason {
             WaitReason::Ready => State::Ready,
             WaitReason::Behind => State::Behind,
-            WaitReason::Failed => State::Failed,
+            WaitReason::Failed | WaitReason::MissingRow => State::Failed,
             WaitReason::Outage => State::Outage,
             WaitReason::Early => State::Early,
             WaitReason::InFlight => State::InFlight,
         },
-        is_row_missing: false,
+        is_row_missing: wait.reason == WaitReason::MissingRow,
         after: wait.after,
         attempt: wait.attempt,
         error: error.map(str::to_owned),

@@ -51,12 +51,24 @@ impl Consumer {
         H: Handler<DB, P, Kind>,
         P: Parameters<S>,
     {
-        let router = Router {
+        self.into_routes().on(pattern, handler)
+    }
+
+    /// Starts the consumer's routes with a handler that may lag behind: see [`Router::on_lagging`].
+    pub fn on_lagging<DB: Backend, S, H, P, Kind>(self, pattern: &str, handler: H) -> Router<DB, S>
+    where
+        H: Handler<DB, P, Kind>,
+        P: Parameters<S>,
+    {
+        self.into_routes().on_lagging(pattern, handler)
+    }
+
+    fn into_routes<DB: Backend, S>(self) -> Router<DB, S> {
+        Router {
             routes: Routes::new(&self),
             consumer: self,
             fault: None,
-        };
-        router.on(pattern, handler)
+        }
     }
 }
 
@@ -87,12 +99,47 @@ impl<DB: Backend, S> Router<DB, S> {
                     patterns: vec![pattern],
                     declared,
                     takes_batches,
+                    is_lagging: false,
                     call: erase(handler),
                 }),
             },
             Err(fault) => _ = self.fault.get_or_insert(fault),
         }
         self
+    }
+
+    /// Like [`on`](Self::on), for a handler that no other handler depends on, such as one that sends mail.
+    ///
+    /// While a message [waits in the inbox](Consumer::wait_in_inbox) for one handler, the later messages of its key
+    /// normally wait too, whichever handlers they are for. Nobody else waits for a lagging handler, so its outage holds up
+    /// only its own work. It still gets its messages in order. This applies to all routes of the handler. Without an inbox
+    /// it has no effect.
+    ///
+    /// ```
+    /// # use idem::idempotent;
+    /// # use idem_consume::{Inbox, service::MessageId};
+    /// # #[idempotent(key = "id", consumer = "books")]
+    /// # async fn book(_tx: &mut sqlx::SqliteConnection, MessageId(id): MessageId) -> sqlx::Result<()> { Ok(()) }
+    /// # #[idempotent(key = "id", consumer = "mails")]
+    /// # async fn mail(_tx: &mut sqlx::SqliteConnection, MessageId(id): MessageId) -> sqlx::Result<()> { Ok(()) }
+    /// # fn routes(inbox: Inbox<sqlx::Sqlite>) -> idem_consume::service::Router<sqlx::Sqlite> {
+    /// // A customer's payment is booked even if the mail about the invoice has not gone out yet.
+    /// inbox.consumer().on("invoice.paid", book).on_lagging("invoice.created", mail)
+    /// # }
+    /// ```
+    pub fn on_lagging<H, P, Kind>(self, pattern: &str, handler: H) -> Self
+    where
+        H: Handler<DB, P, Kind>,
+        P: Parameters<S>,
+    {
+        let mut router = self.on(pattern, handler);
+        // If the function is no handler, `on` has recorded the fault.
+        if let Ok(declared) = declared::<H>() {
+            for entry in &mut router.routes.entries {
+                entry.is_lagging |= std::ptr::eq(entry.declared, declared);
+            }
+        }
+        router
     }
 
     /// Acknowledges the messages that match this pattern and no route, without a dead letter. `"#"` ignores every

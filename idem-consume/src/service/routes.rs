@@ -51,6 +51,7 @@ pub(super) struct Entry<DB: Backend, S> {
     pub(super) patterns: Vec<Pattern>,
     pub(super) declared: &'static Declared,
     pub(super) takes_batches: bool,
+    pub(super) is_lagging: bool,
     pub(super) call: Erased<DB, S>,
 }
 
@@ -256,6 +257,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
             entry.declared.consumer.clone_into(&mut handler.consumer);
             handler.function = format!("{}::{}", entry.declared.module, entry.declared.name);
             handler.patterns = entry.patterns.iter().map(|pattern| pattern.text.clone()).collect();
+            handler.is_lagging = entry.is_lagging;
             handler
         };
         let mut own = replicas::Consumer::default();
@@ -324,19 +326,16 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
 
 impl<DB: Backend> Routes<DB, ()> {
     pub(super) fn with_any_state<S>(self) -> Routes<DB, S> {
-        let entries = self.entries.into_iter().map(
-            |Entry {
-                 patterns,
-                 declared,
-                 takes_batches,
-                 call,
-             }| Entry {
-                patterns,
-                declared,
-                takes_batches,
+        let entries = self.entries.into_iter().map(|entry| {
+            let call = entry.call;
+            Entry {
+                patterns: entry.patterns,
+                declared: entry.declared,
+                takes_batches: entry.takes_batches,
+                is_lagging: entry.is_lagging,
                 call: Arc::new(move |source, messages: Messages<'_>, _: &S| call(source, messages, &())),
-            },
-        );
+            }
+        });
         Routes {
             name: self.name,
             reader: self.reader,

@@ -67,10 +67,14 @@ fn p19_p20_each_handler_of_a_service_gets_its_messages_in_order() {
         "reason: Behind",
         "reason: Ready",
         "reason: Failed",
+        "reason: MissingRow",
         "reason: Outage",
         "reason: Early",
         "reason: InFlight",
         "waits again",
+        "waits for `bill`",
+        "waits for `mail`",
+        "waits for `stats`",
         "to the other version",
         "HandOver { has_inbox: true",
         "for mail, key None: HandOver",
@@ -139,6 +143,15 @@ fn without_the_lookup_of_copies_messages_overtake_them() {
         ..SHIPPED
     };
     assert_violates(Program::Service, safeguards, "is out of order");
+}
+
+#[test]
+fn without_the_search_of_other_lanes_one_handler_overtakes_another() {
+    let safeguards = Safeguards {
+        searches_lanes: false,
+        ..SHIPPED
+    };
+    assert_violates(Program::Service, safeguards, "has overtaken another handler");
 }
 
 /// Returns the traces of all seeds.

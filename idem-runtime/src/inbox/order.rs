@@ -1,15 +1,121 @@
 //! Reads the lanes of waiting copies, for a message that has to keep its key's order.
 
 use crate::backend::Backend;
+use crate::backend::syntax::one_of;
 use crate::error::Error;
+use crate::inbox::entry::State;
 use crate::inbox::queue::Queue;
-use crate::inbox::statements::{firsts, numbers, run};
+use crate::inbox::row::Taken;
+use crate::inbox::statements::{MOST_IDS, of_first, read, run};
+use crate::inbox::wait::MISSING_ROW;
+
+/// The first row of a lane.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FirstCopy {
+    /// The row's id.
+    pub position: i64,
+    /// Whether its handler has last failed because a query found no row.
+    pub is_row_missing: bool,
+}
+
+/// What [`Queue::look_up`] has found.
+#[derive(Debug, Default)]
+pub struct Occupied {
+    /// The lanes that have rows, each with its first.
+    pub lanes: Vec<(i64, FirstCopy)>,
+    /// The handlers that have copies, of any key.
+    pub handlers: Vec<String>,
+}
 
 #[doc(hidden)]
 #[allow(clippy::missing_errors_doc, reason = "each method fails if the database does")]
 impl<DB: Backend> Queue<DB> {
-    /// Those of the lanes that have rows.
-    pub async fn occupied(&self, lanes: &[i64]) -> Result<Vec<i64>, Error> {
-        numbers(&run(&self.pool, &[firsts(lanes, "h.lane").join("; ")]).await?.rows)
+    /// Finds out which of these lanes and handlers have copies, in one round trip.
+    pub async fn look_up(&self, lanes: &[i64], handlers: &[&str]) -> Result<Occupied, Error> {
+        let mut statements: Vec<String> = lanes.chunks(MOST_IDS).map(Self::select_firsts).collect();
+        statements.extend(handlers.chunks(MOST_IDS).map(|names| self.select_handlers(names)));
+        if statements.is_empty() {
+            return Ok(Occupied::default());
+        }
+        // The statements return one row for each lane, and then one for each handler.
+        let rows = run(&self.pool, &statements).await?.rows;
+        let (lane_rows, handler_rows) = rows.split_at(lanes.len().min(rows.len()));
+        let firsts = read(lane_rows, |row| {
+            let Some(position) = row.optional_number(1)? else {
+                return Ok(None);
+            };
+            let is_row_missing = row.number(2)? != 0;
+            Ok(Some((
+                row.number(0)?,
+                FirstCopy {
+                    position,
+                    is_row_missing,
+                },
+            )))
+        })?;
+        let names = read(handler_rows, |row| row.optional_text(0))?;
+        Ok(Occupied {
+            lanes: firsts.into_iter().flatten().collect(),
+            handlers: names.into_iter().flatten().collect(),
+        })
+    }
+
+    fn select_firsts(lanes: &[i64]) -> String {
+        // Earlier releases store a missing row as any other failure, so only the error's text shows it in their rows.
+        let not_found = DB::SYNTAX.text(&format!("%{}%", sqlx::Error::RowNotFound));
+        let is_row_missing = format!(
+            "CASE WHEN h.state = '{MISSING_ROW}' OR (h.state = '{}' AND h.error LIKE {not_found}) THEN 1 ELSE 0 END",
+            State::Failed.name()
+        );
+        let lanes: Vec<String> = lanes.iter().map(|lane| format!("SELECT {lane} AS lane")).collect();
+        format!(
+            "SELECT l.lane, {}, {} FROM ({}) AS l",
+            of_first("h.id"),
+            of_first(&is_row_missing),
+            lanes.join(" UNION ALL ")
+        )
+    }
+
+    fn select_handlers(&self, handlers: &[&str]) -> String {
+        let select = |handler: &&str| format!("SELECT {} AS handler", DB::SYNTAX.text(handler));
+        let handlers: Vec<String> = handlers.iter().map(select).collect();
+        // The ORDER BY makes the planner use the index. Without it, it may expect an early match in a scan of the table.
+        format!(
+            "SELECT (SELECT c.handler FROM idem_inbox AS c WHERE c.queue = {} AND c.handler = l.handler \
+               ORDER BY c.due_at LIMIT 1) FROM ({}) AS l",
+            DB::SYNTAX.text(self.name()),
+            handlers.join(" UNION ALL ")
+        )
+    }
+
+    /// Reads up to `limit` rows of a lane, from the position `from` on and in the order of their positions. It leases none.
+    pub async fn read_lane(&self, lane: i64, from: i64, limit: usize) -> Result<Vec<Taken>, Error> {
+        // The lane's index sorts by `is_fresh` first, so each value gets a subquery of its own.
+        let page = |is_fresh: u8| {
+            format!(
+                "SELECT * FROM (SELECT {} FROM idem_inbox WHERE lane = {lane} AND is_fresh = {is_fresh} AND id >= {from} \
+                   ORDER BY id LIMIT {limit}) AS page",
+                Taken::COLUMNS
+            )
+        };
+        let select = format!("{} UNION ALL {} ORDER BY id LIMIT {limit}", page(0), page(1));
+        read(&run(&self.pool, &[select]).await?.rows, Taken::read)
+    }
+
+    /// Makes those of these copies due that wait for another handler, so that each looks again whether it has to.
+    pub async fn wake_held_up(&self, positions: &[i64]) -> Result<(), Error> {
+        let now = DB::SYNTAX.now;
+        let update = |ids: &[i64]| {
+            format!(
+                "UPDATE idem_inbox SET due_at = {now} WHERE {} AND state = '{}' AND owner = 0 AND due_at > {now}",
+                one_of("id", ids),
+                State::Behind.name()
+            )
+        };
+        let statements: Vec<String> = positions.chunks(MOST_IDS).map(update).collect();
+        if !statements.is_empty() {
+            run(&self.pool, &statements).await?;
+        }
+        Ok(())
     }
 }

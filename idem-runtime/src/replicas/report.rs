@@ -110,6 +110,9 @@ pub struct Handler {
     pub function: String,
     /// The patterns of the types that it gets.
     pub patterns: Vec<String>,
+    /// Whether it may lag behind, so that no other handler waits for it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_lagging: bool,
 }
 
 /// What a process says about itself. It has durations instead of times, because the process's clock may be wrong.

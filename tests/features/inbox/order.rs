@@ -1,1 +1,214 @@
-//! Order across handlers.
+//! A key's order across handlers. Most cases run with the inbox as the only broker, and behind another.
+
+use std::time::Duration;
+
+use idem::inbox::{Filter, State as Waits};
+use idem::operator::{Actions, InboxAction};
+use idem::replicas::Replicas;
+use idem::{Tx, idempotent};
+use idem_consume::inbox::Waiting;
+use idem_consume::service::{MessageId, Router, State};
+use idem_tests::consuming::until;
+
+use super::Db;
+use super::world::{Fault, Running, Script, World, book, mail};
+
+#[idempotent(key = "id", consumer = "endings", attempts = 5, redelivery = "1d", retain = "30d")]
+async fn end(tx: &mut Tx<'_, Db>, MessageId(id): MessageId, State(script): State<Script>) -> anyhow::Result<()> {
+    script.perform(tx, format!("end {id}")).await
+}
+
+impl World {
+    /// The usual routes, and `end` for a third handler.
+    fn three_handlers(&self) -> Router<Db, Script> {
+        self.routes(Waiting::new()).on("end", end)
+    }
+
+    /// Waits until this message's copy has found that it has to wait for that handler.
+    async fn until_held_up(&self, id: &str, by: &str) {
+        until(&format!("`{by}` to hold up {id}"), async || {
+            let entries = Filter::all().id(id).list(&self.pool, 10).await.unwrap();
+            entries.iter().any(|entry| entry.held_up_by.as_deref() == Some(by))
+        })
+        .await;
+    }
+
+    /// Ends all faults, and makes the copies that have failed due.
+    async fn recover(&self) {
+        self.script.fix();
+        let actions = Actions::new(&self.pool, "tests");
+        let failed = Filter::all().state(Waits::Failed);
+        let plan = actions.plan_inbox(InboxAction::Run, &failed, usize::MAX).await.unwrap();
+        actions.apply_inbox(&plan).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn p19_a_message_waits_for_another_handlers_earlier_copy_and_other_keys_do_not() {
+    for world in World::both().await {
+        world.script.fail("book k/0", Fault::Later);
+        world.send("book", ["k/0"]).await;
+        world.send("end", ["k/1", "other/1", "keyless"]).await;
+        // Waiting is transitive.
+        world.send("mail", ["k/2"]).await;
+        let running = Running::start(world.service(world.three_handlers()));
+        world.until_held_up("k/1", "books").await;
+        world.until_held_up("k/2", "books").await;
+        world.until_applied("end", 2).await;
+        assert_eq!(world.script.count("end k/") + world.script.count("mail k/"), 0);
+        assert!(running.monitor.health().is_healthy());
+
+        world.recover().await;
+        world.finish([running]).await;
+        assert_eq!(world.applied("").await[2..], ["book k/0", "end k/1", "mail k/2"]);
+    }
+}
+
+#[tokio::test]
+async fn p19_handlers_of_one_type_stay_independent_until_a_copy_is_for_only_one_of_them() {
+    for world in World::both().await {
+        world.script.fail("mail", Fault::Later);
+        // These are more copies than a search reads at once.
+        world.send("paid", (0..45).map(|number| format!("k/{number}"))).await;
+        let first = Running::start(world.service(world.three_handlers()));
+        world.until_applied("book", 45).await;
+        world.send("mail", ["k/45"]).await;
+        until("the last copy", async || {
+            let copies = Filter::all().handler("mails").list(&world.pool, 100).await;
+            copies.unwrap().len() == 46
+        })
+        .await;
+        first.stop().await;
+
+        // This process has read none of the copies before.
+        let second = Running::start(world.service(world.three_handlers()));
+        world.send("book", ["k/46"]).await;
+        world.until_held_up("k/46", "mails").await;
+        assert_eq!(world.script.count("book"), 45);
+        world.recover().await;
+        world.finish([second]).await;
+        assert_eq!(world.applied("").await[90..], ["mail k/45", "book k/46"]);
+    }
+}
+
+#[tokio::test]
+async fn p19_a_lagging_handler_holds_up_nobody_and_still_waits_for_the_others() {
+    for world in World::both().await {
+        world.script.fail("mail k/", Fault::Later);
+        world.script.fail("book other/0", Fault::Later);
+        world.send("mail", ["k/0"]).await;
+        world.send("book", ["k/1", "other/0"]).await;
+        world.send("mail", ["other/1"]).await;
+        let routes = world.consumer(Waiting::new()).on_lagging("mail", mail).on("book", book);
+        let running = Running::start(world.service(routes));
+        world.until_applied("book k/1", 1).await;
+        world.until_held_up("other/1", "books").await;
+        world.recover().await;
+        world.finish([running]).await;
+        assert_eq!(world.applied("").await.len(), 4);
+    }
+}
+
+#[tokio::test]
+async fn p19_a_handler_that_misses_a_row_does_not_hold_up_the_one_that_writes_it() {
+    for world in World::both().await {
+        let needs = Fault::Needs("SELECT 1 FROM applied WHERE name = 'book k/1'");
+        world.script.fail("end", needs);
+        world.send("end", ["k/0"]).await;
+        world.send("book", ["k/1"]).await;
+        world
+            .finish([Running::start(world.service(world.three_handlers()))])
+            .await;
+        assert_eq!(world.applied("").await, ["book k/1", "end k/0"]);
+    }
+}
+
+#[tokio::test]
+async fn p17_a_missing_row_that_an_earlier_release_has_recorded_holds_up_no_other_handler() {
+    let world = World::new().await;
+    world.script.fail("end", Fault::Later);
+    world.send("end", ["k/0"]).await;
+    let running = Running::start(world.service(world.three_handlers()));
+    world.until_waiting(&[("k/0", Waits::Failed)]).await;
+    let as_released = format!("UPDATE idem_inbox SET error = 'no order: {}'", sqlx::Error::RowNotFound);
+    world.execute(&as_released).await;
+    world.send("book", ["k/1"]).await;
+    world.until_applied("book", 1).await;
+    world.recover().await;
+    world.finish([running]).await;
+}
+
+#[tokio::test]
+async fn p19_a_key_goes_on_once_the_handler_that_holds_it_up_is_paused_or_gone() {
+    let world = World::new().await;
+    world.script.fail("mail", Fault::Later);
+    world.script.fail("end", Fault::Later);
+    world.send("mail", ["paused/0"]).await;
+    world.send("end", ["gone/0"]).await;
+    world.send("book", ["paused/1", "gone/1"]).await;
+    let running = Running::start(world.service(world.three_handlers()));
+    world.until_held_up("paused/1", "mails").await;
+    world.until_held_up("gone/1", "endings").await;
+
+    let process = &Replicas::read(&world.pool).await.unwrap().processes[0];
+    let address = process.address(&process.consumers[0]);
+    let actions = Actions::new(&world.pool, "tests");
+    actions.pause(&address, Some("mails"), "a new provider").await.unwrap();
+    world.until_applied("book", 1).await;
+    assert_eq!(world.applied("").await, ["book paused/1"]);
+
+    running.stop().await;
+    let without_end = world.start();
+    world.until_applied("book gone/1", 1).await;
+    without_end.stop().await;
+}
+
+#[tokio::test]
+async fn p19_a_message_waits_for_a_handler_that_only_another_version_has() {
+    let world = World::new().await;
+    world.script.fail("end", Fault::Later);
+    let start = |routes: &dyn Fn(idem_consume::Consumer) -> Router<Db, Script>| {
+        let consumer = world.consumer(Waiting::new());
+        let control = consumer.control();
+        (Running::start(world.service(routes(consumer))), control)
+    };
+    let (new, control) = start(&|consumer| consumer.on("book", book).on("end", end));
+    world.send("end", ["k/0"]).await;
+    world.until_waiting(&[("k/0", Waits::Failed)]).await;
+    // From here on, only the old version takes messages.
+    control.pause();
+    let (old, _) = start(&|consumer| consumer.on("book", book));
+    world.send("book", ["k/1"]).await;
+    world.until_held_up("k/1", "endings").await;
+
+    control.resume();
+    world.recover().await;
+    world.finish([old, new]).await;
+    assert_eq!(world.applied("").await, ["end k/0", "book k/1"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p19_each_copy_of_an_alternating_backlog_wakes_the_next_in_any_process() {
+    let world = World::new().await;
+    world.script.fail("book k/0", Fault::Later);
+    let mut expected = Vec::new();
+    for number in 0..30 {
+        let topic = ["book", "end"][number % 2];
+        world.send(topic, [format!("k/{number}")]).await;
+        expected.push(format!("{topic} k/{number}"));
+    }
+    // Copies this old look by themselves only twice a minute, which would take longer than the test waits.
+    let day = Duration::from_hours(24).as_millis();
+    world
+        .execute(&format!("UPDATE idem_inbox SET sent_at = sent_at - {day}"))
+        .await;
+    let services = [(); 3].map(|()| Running::start(world.service(world.three_handlers())));
+    until("the copies", async || {
+        let entries = world.entries().await;
+        entries.len() == 30 && entries.iter().all(|entry| entry.handler.is_some())
+    })
+    .await;
+    world.recover().await;
+    world.finish(services).await;
+    assert_eq!(world.applied("").await, expected);
+}

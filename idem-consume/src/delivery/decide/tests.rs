@@ -1,7 +1,7 @@
 //! A table of where each kind of call waits, and the rules that hold for every combination of states and facts.
 
 use super::*;
-use Blocker::{EarlierCopy, LookupFailed, Paused};
+use Blocker::{EarlierCopy, LookupFailed, OtherHandler, Paused};
 use CallState::{Blocked, Dead, Done, Due, Parked};
 use Culprit::{Database, MissingRow, Other};
 use FailureKind::{Early, Error, InFlight, Outage, Undecided};
@@ -23,6 +23,7 @@ const PLAIN: Facts = Facts {
     order: Order::None,
     attempt: 1,
     waited: Duration::ZERO,
+    age: Duration::ZERO,
     was_held: false,
     long_wait: LONG_WAIT,
 };
@@ -154,8 +155,8 @@ fn with_an_inbox_a_call_that_has_to_wait_long_is_parked() {
         (&[failed(Error, Database, 9999)], after(60_000, INBOX), "process: #0 Error 9.999s, expected"),
         (&[failed(Error, Database, 10_000)], INBOX, "inbox: #0 Failed 10s, attempt 2"),
         (&[failed(Error, MissingRow, 400)], INBOX, "process: #0 Error 400ms, expected"),
-        (&[failed(Error, MissingRow, 400)], OVERTAKING, "inbox: #0 Failed 400ms, attempt 2, overtaken"),
-        (&[failed(Outage, MissingRow, 2000)], INBOX, "inbox: #0 Failed 2s, attempt 1"),
+        (&[failed(Error, MissingRow, 400)], OVERTAKING, "inbox: #0 MissingRow 400ms, attempt 2, overtaken"),
+        (&[failed(Outage, MissingRow, 2000)], INBOX, "inbox: #0 MissingRow 2s, attempt 1"),
         (&[failed(Outage, Other, 100)], INBOX, "inbox: #0 Outage 100ms, attempt 1"),
         (&[failed(Outage, Database, 30_000)], INBOX, "process: #0 Outage 30s, held"),
         (&[failed(Undecided, Other, 100)], INBOX, "inbox: #0 Outage 100ms, attempt 1"),
@@ -163,6 +164,7 @@ fn with_an_inbox_a_call_that_has_to_wait_long_is_parked() {
         (&[failed(InFlight, Other, 10_000)], INBOX, "inbox: #0 InFlight 10s, attempt 1"),
         (&[failed(Early, Other, 100)], INBOX, "inbox: #0 Early 100ms, attempt 1, overtaken"),
         (&[Blocked(EarlierCopy)], INBOX, "inbox: #0 Behind 0ns, attempt 1"),
+        (&[Blocked(OtherHandler)], INBOX, "inbox: #0 Behind 0ns, attempt 1"),
         (&[Blocked(Blocker::Outage)], INBOX, "inbox: #0 Outage 0ns, attempt 1"),
         (&[Blocked(Paused)], Facts { order: Order::None, ..INBOX }, "inbox: #0 Ready 0ns, attempt 1"),
         (&[Blocked(LookupFailed)], INBOX, "process: #0 Outage 1s, held"),
@@ -180,6 +182,10 @@ fn a_copy_always_waits_in_the_inbox() {
         (&[failed(Error, Other, 0)], COPY, "back: #0 Failed 0ns, attempt 2"),
         (&[failed(Outage, Database, 5000)], COPY, "back: #0 Outage 5s, attempt 1"),
         (&[failed(Undecided, Other, 2000)], COPY, "back: #0 Outage 2s, attempt 1, in doubt"),
+        (&[Blocked(LookupFailed)], COPY, "back: #0 Outage 1s, attempt 1, in doubt"),
+        (&[Blocked(OtherHandler)], COPY, "back: #0 Behind 1s, attempt 1"),
+        (&[Blocked(OtherHandler)], Facts { age: ms(20_000), ..COPY }, "back: #0 Behind 5s, attempt 1"),
+        (&[Blocked(OtherHandler)], Facts { age: Duration::MAX, ..COPY }, "back: #0 Behind 30s, attempt 1"),
         (&[Blocked(Paused)], COPY, "back: #0 Ready 0ns, attempt 1"),
         (&[failed(Error, Other, 3000), failed(Error, Other, 2000)], COPY, "back: #0 Failed 3s, attempt 2"),
         (&[failed(Error, Other, 2000), failed(Early, Other, 9000)], COPY, "back: #0 Failed 2s, attempt 2"),
@@ -202,16 +208,47 @@ fn several_calls_share_one_delay_and_have_their_own_copies() {
     ]);
 }
 
+const fn lane(handler: &str, standing: Standing, position: i64, is_row_missing: bool) -> Lane<'_> {
+    Lane {
+        handler,
+        standing,
+        first: FirstCopy {
+            position,
+            is_row_missing,
+        },
+    }
+}
+
 #[test]
-fn a_call_is_only_blocked_by_its_own_handlers_copies() {
-    assert_eq!(blocker_in_order("bill", &["mail", "bill"]), Some(EarlierCopy));
-    assert_eq!(blocker_in_order("bill", &["mail"]), None);
+fn a_message_waits_for_its_own_handlers_copies_whatever_they_wait_for() {
+    for standing in [Standing::Running, Standing::Paused, Standing::Lagging] {
+        for is_row_missing in [false, true] {
+            let own = lane("bill", standing, 5, is_row_missing);
+            assert_eq!(precedence("bill", None, &own), Precedence::Always);
+            assert_eq!(precedence("bill", Some(5), &own), Precedence::None);
+        }
+    }
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_call_waits_for_another_handler_that_is_running_and_misses_no_row() {
+    for (position, other, expected) in [
+        (None, lane("mail", Standing::Running, 5, false), Precedence::UnlessRoutedToBoth),
+        (Some(6), lane("mail", Standing::Running, 5, false), Precedence::UnlessRoutedToBoth),
+        (Some(4), lane("mail", Standing::Running, 5, false), Precedence::None),
+        (None, lane("mail", Standing::Running, 5, true), Precedence::None),
+        (None, lane("mail", Standing::Paused, 5, false), Precedence::None),
+        (None, lane("mail", Standing::Lagging, 5, false), Precedence::None),
+    ] {
+        assert_eq!(precedence("bill", position, &other), expected, "{position:?}, {other:?}");
+    }
 }
 
 /// Each state, with a delay in each range that the thresholds leave.
 fn all_states() -> Vec<CallState> {
     let mut states = vec![Due, Parked, Done, Dead { is_stored: false }, Dead { is_stored: true }];
-    states.extend([EarlierCopy, LookupFailed, Blocker::Outage, Paused].map(Blocked));
+    states.extend([EarlierCopy, OtherHandler, LookupFailed, Blocker::Outage, Paused].map(Blocked));
     for kind in [Error, Outage, Undecided, InFlight, Early] {
         for culprit in [Database, MissingRow, Other] {
             for after in [Duration::ZERO, ms(400), SHORT_WAIT, LONG_WAIT, Duration::MAX] {

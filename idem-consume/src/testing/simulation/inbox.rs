@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
+use idem::Received;
 use idem::failures::ID_HEADER;
+use idem::inbox::{FirstCopy, held_up_by};
 use tokio::time::{Instant, sleep};
 
 use super::ledger::{BILL, CopyRow, MAIL, STATS, Topic};
@@ -16,8 +18,8 @@ use crate::brokers::{Broker, Capabilities, Incoming, Letter, Origin, Session, Se
 use crate::consumer::doctor::RedeliveryInfo;
 use crate::delivery::outages::Outages;
 use crate::delivery::replicas::Replicas as _;
-use crate::delivery::state::Wait;
-use crate::delivery::store::{Parcel, Purpose, Store};
+use crate::delivery::state::{Wait, WaitReason};
+use crate::delivery::store::{Parcel, Purpose, Search, Store, Watch};
 use crate::error::Error;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -54,6 +56,7 @@ impl Inbox {
                     headers: vec![(ID_HEADER.to_owned(), number.to_string().into_bytes())],
                     due: Instant::now(),
                     attempt: 1,
+                    is_row_missing: false,
                     holder: None,
                 });
             }
@@ -115,6 +118,7 @@ impl Store for Inbox {
                     headers: parcel.message.headers().to_vec(),
                     due: Instant::now() + wait.after,
                     attempt: wait.attempt,
+                    is_row_missing: wait.reason == WaitReason::MissingRow,
                     holder: None,
                 }),
                 _ => state.ledger().handed_over.push((number, (*handler).to_owned())),
@@ -126,23 +130,43 @@ impl Store for Inbox {
         })
     }
 
-    fn handlers_with_copies<'a>(
+    fn first_copies<'a>(
         &'a self,
         key: &'a [u8],
-        handlers: &'a [&'static str],
-    ) -> BoxFuture<'a, Result<Vec<&'static str>, String>> {
+        handlers: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<Option<FirstCopy>>, String>> {
         Box::pin(async move {
             self.round_trip().await?;
             let mut state = self.world.state();
-            let mut found = handlers.to_vec();
-            found.retain(|handler| {
-                let mut copies = state.ledger().copies.values();
-                self.safeguards.finds_copies && copies.any(|copy| copy.handler == *handler && copy.key == Some(key[0]))
-            });
-            state.record(format!("look up key {key:?} for {handlers:?}: {found:?}"));
-            Ok(found)
+            let mut firsts = vec![None; handlers.len()];
+            if self.safeguards.finds_copies {
+                firsts = handlers
+                    .iter()
+                    .map(|handler| state.ledger().first_copy(key[0], handler))
+                    .collect();
+            }
+            state.record(format!("look up key {key:?} for {handlers:?}: {firsts:?}"));
+            Ok(firsts)
         })
     }
+
+    fn finds<'a>(&'a self, search: Search<'a>) -> BoxFuture<'a, Result<bool, String>> {
+        Box::pin(async move {
+            self.round_trip().await?;
+            let numbers: Vec<usize> = {
+                let mut state = self.world.state();
+                let earlier = state.ledger().copies.range(..search.before.unwrap_or(i64::MAX));
+                let in_lane = earlier.filter(|(_, copy)| copy.is_in_lane(search.key[0], search.lane_of));
+                in_lane.map(|(_, copy)| copy.number).collect()
+            };
+            let mut payloads = numbers.into_iter().filter_map(|number| u8::try_from(number).ok());
+            let is_found = payloads.any(|number| (search.is_in_the_way)(&Received::new(vec![number])));
+            Ok(is_found && self.safeguards.searches_lanes)
+        })
+    }
+
+    /// The wake-up is only a shortcut, so the simulation shows that every copy also gets through without it.
+    fn watch(&self, _: i64, _: Watch) {}
 
     fn leave_to_others(&self, handler: &str) {
         let until = Instant::now() + Duration::from_secs(5);
@@ -214,7 +238,7 @@ impl Subscription {
                 copy_for: Some(copy.handler.to_owned()),
                 ..Origin::default()
             },
-            position: None,
+            position: Some(position.to_string()),
             key: None,
             attempt: copy.attempt,
             is_redelivered: false,
@@ -267,7 +291,7 @@ impl Drop for Subscription {
 struct Lease {
     world: World,
     session: u64,
-    position: u64,
+    position: i64,
 }
 
 impl Lease {
@@ -298,10 +322,16 @@ impl Settle for Lease {
         copy.holder = None;
         copy.due = Instant::now() + wait.after;
         copy.attempt = wait.attempt;
+        copy.is_row_missing = wait.reason == WaitReason::MissingRow;
         if !wait.holds_key {
             copy.key = None;
         }
         let mut state = self.world.state();
+        // Every message for `mail` is for `bill` too.
+        let is_independent = copy.handler == BILL || state.ledger().is_mail_lagging;
+        state.require(!is_independent || error != Some(&held_up_by(MAIL)), || {
+            format!("`mail` holds up message {} for `{}`", copy.number, copy.handler)
+        });
         state.record(format!("copy {} waits again: {wait:?}, {error:?}", self.position));
         state.ledger().copies.insert(self.position, copy);
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use idem::Verdict;
 use idem::failures::{Culprit, Reason};
+use idem::inbox::FirstCopy;
 use tokio::time::Instant;
 
 pub(super) const BILL: &str = "bill";
@@ -47,13 +48,16 @@ impl Topic {
 pub(super) struct Ledger {
     pub(super) has_inbox: bool,
     pub(super) overtakes_missing_rows: bool,
+    pub(super) is_mail_lagging: bool,
     /// The handler that [`Fault::HandlerPaused`] is about.
     pub(super) paused: &'static str,
     pub(super) topics: Vec<Topic>,
     calls: BTreeMap<(usize, &'static str), Script>,
     /// The inbox, by the positions of its rows.
-    pub(super) copies: BTreeMap<u64, CopyRow>,
-    last_position: u64,
+    pub(super) copies: BTreeMap<i64, CopyRow>,
+    last_position: i64,
+    /// When a lookup has last found that a key's first copy for a handler waits for a missing row.
+    row_missing_at: BTreeMap<(u8, &'static str), Instant>,
     /// What is stored for a replayer or for the other version, neither of which is simulated.
     pub(super) handed_over: Vec<(usize, String)>,
     /// The messages that no route leads anywhere, and that are dead letters.
@@ -68,8 +72,15 @@ pub(super) struct CopyRow {
     pub(super) headers: Vec<(String, Vec<u8>)>,
     pub(super) due: Instant,
     pub(super) attempt: u32,
+    pub(super) is_row_missing: bool,
     /// The session that has leased the row.
     pub(super) holder: Option<u64>,
+}
+
+impl CopyRow {
+    pub(super) fn is_in_lane(&self, key: u8, handler: &str) -> bool {
+        self.key == Some(key) && self.handler == handler
+    }
 }
 
 /// What one handler does with one message.
@@ -141,6 +152,17 @@ impl Ledger {
     pub(super) fn add_copy(&mut self, copy: CopyRow) {
         self.last_position += 1;
         self.copies.insert(self.last_position, copy);
+    }
+
+    pub(super) fn first_copy(&mut self, key: u8, handler: &str) -> Option<FirstCopy> {
+        let (&position, copy) = self.copies.iter().find(|(_, copy)| copy.is_in_lane(key, handler))?;
+        if copy.is_row_missing {
+            self.row_missing_at.insert((key, copy.handler), Instant::now());
+        }
+        Some(FirstCopy {
+            position,
+            is_row_missing: copy.is_row_missing,
+        })
     }
 
     pub(super) fn is_finished(&self, number: usize, handler: &'static str) -> bool {

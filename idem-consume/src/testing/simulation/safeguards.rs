@@ -18,6 +18,8 @@ pub(super) struct Safeguards {
     pub(super) stores_messages: bool,
     /// Whether a message learns that the inbox has an earlier copy of its key.
     pub(super) finds_copies: bool,
+    /// Whether it also learns that of other handlers' copies.
+    pub(super) searches_lanes: bool,
 }
 
 pub(super) const SHIPPED: Safeguards = Safeguards {
@@ -27,4 +29,5 @@ pub(super) const SHIPPED: Safeguards = Safeguards {
     stall_after: STALL_AFTER,
     stores_messages: true,
     finds_copies: true,
+    searches_lanes: true,
 };

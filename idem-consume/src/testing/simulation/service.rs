@@ -1,5 +1,6 @@
 //! The routes, the handlers and the replicas of the simulated service.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use super::world::{Fault, World, number_of};
 use crate::delivery::handler::{Judged, single};
 use crate::delivery::replicas::{Need, Recipient, Replicas, Turn};
 use crate::delivery::routing::{Route, Target};
+use crate::delivery::state::Standing;
 use crate::message::Message;
 
 static HANDLERS: [Declared; 3] = [
@@ -151,6 +153,26 @@ impl Replicas for World {
     fn has_paused(&self, handler: &str) -> bool {
         let mut state = self.state();
         state.has(Fault::HandlerPaused) && state.ledger().paused == handler
+    }
+
+    fn handlers(&self) -> BTreeMap<String, Standing> {
+        let is_mail_lagging = self.state().ledger().is_mail_lagging;
+        let standing = |handler: &str| {
+            if handler == MAIL && is_mail_lagging {
+                Standing::Lagging
+            } else if self.has_paused(handler) {
+                Standing::Paused
+            } else {
+                Standing::Running
+            }
+        };
+        [BILL, MAIL, STATS]
+            .map(|handler| (handler.to_owned(), standing(handler)))
+            .into()
+    }
+
+    fn is_routed_to(&self, message: &Received, handler: &str) -> bool {
+        self.topic(message).handlers().contains(&handler)
     }
 
     fn recipients(&self, message: &Received) -> Vec<Recipient> {

@@ -67,7 +67,7 @@ pub(super) struct Stored {
     pub(super) kind: Kind,
     pub(super) key: u8,
     pub(super) size: usize,
-    published: Instant,
+    pub(super) published: Instant,
     pub(super) due: Instant,
     pub(super) attempt: u32,
     /// The connection that has the message.

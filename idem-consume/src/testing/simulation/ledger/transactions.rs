@@ -32,7 +32,8 @@ impl State {
                 Paid, Paid, Paid, Refunded, Viewed, Viewed, Viewed, Viewed, Ignored, Audited,
             ][random.usize(..10)];
             // Views are small and have keys of their own, so that several of one key are in the process together.
-            if topic == Viewed {
+            // Some share a key with payments instead, so that handlers have to wait for each other.
+            if topic == Viewed && number % 4 != 0 {
                 message.key = 8 + message.key % 2;
                 message.size = 10;
             }
@@ -50,10 +51,12 @@ impl State {
             has_inbox: seed % 6 < 4,
             overtakes_missing_rows: random.bool(),
             paused: [BILL, MAIL, STATS][random.usize(..3)],
+            is_mail_lagging: random.bool(),
             topics,
             calls,
             copies: BTreeMap::new(),
             last_position: 0,
+            row_missing_at: BTreeMap::new(),
             handed_over: Vec::new(),
             unrouted: Vec::new(),
         });
@@ -114,6 +117,7 @@ impl State {
             self.ledger().unrouted.push(number);
             return;
         };
+        let overtaken_other = self.overtaken_handler(number, handler);
         let Some(ledger) = &mut self.service else { return };
         let key = self.messages[number].key;
         let is_ahead = |earlier: &usize| self.messages[*earlier].key == key && ledger.holds_key(*earlier, handler);
@@ -125,5 +129,34 @@ impl State {
         self.require(was_finished || !self.is_ordered || overtaken.is_none(), || {
             format!("message {number} is out of order for `{handler}`: {overtaken:?} is unfinished")
         });
+        self.require(was_finished || !self.is_ordered || overtaken_other.is_none(), || {
+            format!("message {number} has overtaken another handler: {overtaken_other:?} is unfinished")
+        });
+    }
+
+    /// An earlier message of the key, and another handler that has to finish it before this call may.
+    fn overtaken_handler(&self, number: usize, handler: &'static str) -> Option<(usize, &'static str)> {
+        let ledger = self.service.as_ref()?;
+        let message = &self.messages[number];
+        // A handler may have been excused at any time since the message was published.
+        let is_excused = |other: &'static str| {
+            let was_paused = other == ledger.paused && self.has_had(Fault::HandlerPaused, message.published);
+            let missed_row_at = ledger.row_missing_at.get(&(message.key, other));
+            let has_missed_row = missed_row_at.is_some_and(|at| *at >= message.published);
+            let is_lagging = other == MAIL && ledger.is_mail_lagging;
+            ledger.has_inbox && (was_paused || has_missed_row || is_lagging)
+        };
+        for earlier in (0..number).filter(|earlier| self.messages[*earlier].key == message.key) {
+            let others = ledger.topics[earlier].handlers();
+            if others.contains(&handler) {
+                continue;
+            }
+            for &other in others {
+                if ledger.holds_key(earlier, other) && !is_excused(other) {
+                    return Some((earlier, other));
+                }
+            }
+        }
+        None
     }
 }
