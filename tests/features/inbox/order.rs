@@ -68,26 +68,26 @@ async fn p19_a_message_waits_for_another_handlers_earlier_copy_and_other_keys_do
 async fn p19_handlers_of_one_type_stay_independent_until_a_copy_is_for_only_one_of_them() {
     for world in World::both().await {
         world.script.fail("mail", Fault::Later);
-        // These are more copies than a search reads at once.
-        world.send("paid", (0..45).map(|number| format!("k/{number}"))).await;
+        // These are more copies than the first two pages of a search hold.
+        world.send("paid", (0..12).map(|number| format!("k/{number}"))).await;
         let first = Running::start(world.service(world.three_handlers()));
-        world.until_applied("book", 45).await;
-        world.send("mail", ["k/45"]).await;
+        world.until_applied("book", 12).await;
+        world.send("mail", ["k/12"]).await;
         until("the last copy", async || {
             let copies = Filter::all().handler("mails").list(&world.pool, 100).await;
-            copies.unwrap().len() == 46
+            copies.unwrap().len() == 13
         })
         .await;
         first.stop().await;
 
         // This process has read none of the copies before.
         let second = Running::start(world.service(world.three_handlers()));
-        world.send("book", ["k/46"]).await;
-        world.until_held_up("k/46", "mails").await;
-        assert_eq!(world.script.count("book"), 45);
+        world.send("book", ["k/13"]).await;
+        world.until_held_up("k/13", "mails").await;
+        assert_eq!(world.script.count("book"), 12);
         world.recover().await;
         world.finish([second]).await;
-        assert_eq!(world.applied("").await[90..], ["mail k/45", "book k/46"]);
+        assert_eq!(world.applied("").await[24..], ["mail k/12", "book k/13"]);
     }
 }
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the shop of the last release from the git history, and prints the program's path.
+# Builds this package's programs against the last release, from the git history, and prints their folder.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
@@ -9,10 +9,17 @@ last=$(git rev-list --topo-order --max-count=1 "${releases[@]##*/}" --)
 tree=$target/released/$last
 mkdir -p "$tree"
 git archive "$last" | tar -x -C "$tree"
+# A release from before the subscriptions gets today's source of them.
+package=$(dirname "$(grep -rl --include=Cargo.toml '^name = "idem-shop-tests"' "$tree/tests")")
+if ! grep -q subscriptions-process "$package/Cargo.toml"; then
+    cp -a tests/stress/shop/subscriptions "$package"
+    printf '\n[[bin]]\nname = "subscriptions-process"\npath = "subscriptions/process.rs"\n' >>"$package/Cargo.toml"
+fi
 cd "$tree"
 
 # The build reuses today's compiled dependencies. The release gets another version number, so that its own crates do not
 # replace today's. With an example among the targets, the dependencies get the features that they have for the tests.
 sed -i -E 's/^(version = "|idem-[a-z-]+ = \{ version = "=)[^"]+/\10.0.0/' Cargo.toml
-CARGO_BUILD_BUILD_DIR=$target cargo build --target-dir target --workspace --all-features --bin shop-process --example quickstart
-echo "$tree/target/debug/shop-process"
+CARGO_BUILD_BUILD_DIR=$target cargo build --target-dir target --workspace --all-features \
+    --bin shop-process --bin subscriptions-process --example quickstart
+echo "$tree/target/debug"

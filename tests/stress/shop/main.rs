@@ -11,4 +11,5 @@ mod backlog;
 mod mixed_deploy;
 mod soak;
 mod speed;
+mod subscriptions;
 mod world;

@@ -1,6 +1,7 @@
 //! P17: the shop of the last release runs beside today's, on one database and one broker. The deploy replaces one process
 //! at a time, and is then rolled back. Each paid order has to be charged, shipped and projected once.
 
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::LazyLock;
 
@@ -9,15 +10,21 @@ use idem_tests::own::{MessageServer, RabbitMq};
 
 use crate::world::{Broker, Fault, Program, World, soak};
 
-static RELEASED: LazyLock<Program> = LazyLock::new(|| {
-    let mut build = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/build_released.sh"));
-    let output = outside_cargo(&mut build).output().unwrap();
-    assert!(output.status.success(), "{}", text(&output.stderr));
-    Program {
-        path: text(&output.stdout).trim().into(),
-        ..Program::current()
-    }
+static RELEASED: LazyLock<Program> = LazyLock::new(|| Program {
+    path: released("shop-process"),
+    ..Program::current()
 });
+
+/// One of this package's programs, built against the last release.
+pub(crate) fn released(name: &str) -> PathBuf {
+    static FOLDER: LazyLock<PathBuf> = LazyLock::new(|| {
+        let mut build = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/build_released.sh"));
+        let output = outside_cargo(&mut build).output().unwrap();
+        assert!(output.status.success(), "{}", text(&output.stderr));
+        text(&output.stdout).trim().into()
+    });
+    FOLDER.join(name)
+}
 
 async fn deploy_and_roll_back(world: World, new: &Program) {
     let steps = [
