@@ -39,7 +39,7 @@ async fn paid(
 
 #[idempotent(key = "order.id", consumer = "shipping", attempts = 5, retain = "forever", coalesce)]
 async fn ship(tx: &mut Tx<'_, Db>, Json(order): Json<Purchase>) -> anyhow::Result<()> {
-    // On an inbox, `placed` may still be waiting. `fetch_one` then fails, and the message is tried again.
+    // If the order has not been placed, `fetch_one` fails, and the message is tried again.
     let update = sqlx::query("UPDATE orders SET state = 'shipped' WHERE id = $1 RETURNING id");
     update.bind(&order.id).fetch_one(&mut **tx).await?;
     tx.publish(Event::new("orders.shipped", &order))?;

@@ -40,5 +40,5 @@ async fn mail(tx: &mut Tx<'_, Postgres>, Json(order): Json<String>) -> anyhow::R
 }
 
 fn safe_split(inbox: &Inbox<Postgres>) -> Router<Postgres> {
-    inbox.consumer().on("order.paid", book).on("order.booked", mail)
+    inbox.consumer().on("order.paid", book).on_lagging("order.booked", mail)
 }

@@ -34,7 +34,7 @@ async fn mail(tx: &mut Tx<'_, Postgres>, MessageId(id): MessageId) -> anyhow::Re
 
 async fn without_a_broker(pool: PgPool, secret: String) -> anyhow::Result<()> {
     let inbox = Inbox::new(&pool, "billing");
-    let routes = inbox.consumer().on("invoice.paid", book).on("invoice.paid", mail).on("nightly", mail);
+    let routes = inbox.consumer().on("invoice.paid", book).on_lagging("invoice.paid", mail).on("nightly", mail);
     let service = Service::new(&pool, "billing-production")
         .state(inbox.clone())
         .consume(routes)
