@@ -168,6 +168,18 @@ pub(crate) fn waited_for_a_worker(error: &sqlx::Error) -> bool {
     false
 }
 
+/// Whether another connection was in the way of a write, on a database that has one writer at a time.
+pub(crate) fn is_busy(error: &sqlx::Error) -> bool {
+    #[cfg(feature = "sqlite")]
+    if let sqlx::Error::Database(error) = error
+        && let Some(error) = error.try_downcast_ref()
+    {
+        return sqlite::is_busy(error);
+    }
+    let _ = error;
+    false
+}
+
 /// What a database error means for a delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ErrorClass {
@@ -443,6 +455,11 @@ mod sqlite {
             19 => !matches!(code, 1299 | 2067 | 1555 | 1811),
             _ => false,
         }
+    }
+
+    /// BUSY, with all its extended codes.
+    pub(super) fn is_busy(error: &SqliteError) -> bool {
+        code(error) & 0xff == 5
     }
 
     fn code(error: &SqliteError) -> i32 {

@@ -313,7 +313,7 @@ pub enum Error {
 
     /// Any other failure of the database or the connection to it; nothing was applied. The database's error code decides
     /// whether this is transient.
-    #[error("{step}: {source}")]
+    #[error("{step}: {source}{}", step.remedy(source))]
     Database {
         /// What the library was doing.
         step: Step,

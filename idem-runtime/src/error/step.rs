@@ -1,4 +1,7 @@
-//! The step of the work at which the database failed.
+//! The step of the work at which the database failed, and what to do about it.
+
+use crate::codes;
+use crate::codes::refusal::Refusal;
 
 /// What the library was doing when the database failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -40,6 +43,24 @@ pub enum Step {
     Declarations,
 }
 
+impl Step {
+    /// What to do about this error, as the end of a sentence. It is empty unless the error's code shows the cause.
+    pub(super) fn remedy(self, error: &sqlx::Error) -> &'static str {
+        let refusal = error.as_database_error().and_then(Refusal::of);
+        let is_missing = matches!(refusal, Some(Refusal::NoTable | Refusal::NoSchema));
+        match self {
+            Step::Publish | Step::Outbox if is_missing => "; `Outbox::migrate` creates the tables",
+            Step::Inbox if is_missing => "; `idem migrate --inbox` creates the table",
+            Step::Replicas | Step::Declarations if is_missing => "; `idem migrate --letters` creates the tables",
+            Step::Publish | Step::Outbox | Step::Inbox if codes::is_busy(error) => {
+                "; SQLite has one writer at a time, and a transaction that has already read cannot wait for its turn: \
+                 begin each transaction that writes with `idem::begin`, and end it within the `busy_timeout`"
+            }
+            _ => "",
+        }
+    }
+}
+
 impl std::fmt::Display for Step {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
@@ -48,17 +69,15 @@ impl std::fmt::Display for Step {
             Step::Claim => "could not claim the message",
             Step::Execute => "could not run the claim and its effect as one statement",
             Step::Store => "could not store the handler's value, so the delivery was rolled back",
-            Step::Publish => "could not write events into the table `outbox`, which `Outbox::migrate` creates",
+            Step::Publish => "could not write events into the table `outbox`",
             Step::Commit => "could not commit the delivery's transaction, so it was rolled back",
             Step::Migrate => "could not create or upgrade the table `processed_messages`",
             Step::MigrateLetters => "could not create or use the tables for attempts and dead letters",
             Step::Letters => "could not read or write attempts, dead letters or effects",
-            Step::Outbox => "could not use the tables of the outbox, which `Outbox::migrate` creates",
-            Step::Inbox => "could not use the table `idem_inbox`, which `idem migrate --inbox` creates",
-            Step::Replicas => {
-                "could not use the tables of processes and pauses, which `idem migrate --letters` creates"
-            }
-            Step::Declarations => "could not use the tables of declarations, which `idem migrate --letters` creates",
+            Step::Outbox => "could not use the tables of the outbox",
+            Step::Inbox => "could not use the table `idem_inbox`",
+            Step::Replicas => "could not use the tables of processes and pauses",
+            Step::Declarations => "could not use the tables of declarations",
             Step::Prune => "could not remove old claims",
             Step::Days => "could not manage the partitions of the table `processed_messages_by_day`",
             Step::Doctor => "could not inspect the tables of claims",
