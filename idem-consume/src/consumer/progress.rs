@@ -113,6 +113,13 @@ impl Progress {
         self.state().messages.is_empty()
     }
 
+    /// How many messages are neither running nor waiting to run.
+    #[cfg(feature = "service")]
+    pub(crate) fn resting(&self) -> usize {
+        let is_resting = |entry: &&Entry| matches!(entry.phase, Phase::Delayed | Phase::Settling);
+        self.state().messages.values().filter(is_resting).count()
+    }
+
     /// Why messages have waited for `stall_after` without moving, if they have.
     pub(crate) fn stall(&self, stall_after: Duration) -> Option<Condition> {
         let state = self.state();
