@@ -31,6 +31,7 @@ pub(crate) mod store;
 pub(crate) mod waits;
 #[cfg(feature = "webhooks")]
 mod webhook;
+mod window;
 
 use std::fmt;
 use std::ops::Deref;

@@ -5,6 +5,7 @@ pub(crate) mod claims;
 #[cfg(feature = "outbox")]
 pub(crate) mod events;
 pub(crate) mod group;
+pub(crate) mod inbox;
 #[cfg(feature = "testing")]
 pub(crate) mod inject;
 pub(crate) mod inspect;
@@ -26,6 +27,7 @@ pub(crate) mod syntax;
 pub(crate) mod tables;
 pub(crate) mod transactions;
 
+use crate::backend::inbox::InboxQueries;
 #[cfg(feature = "testing")]
 use crate::backend::inject::Inject;
 use crate::backend::inspect::Inspect;
@@ -46,7 +48,7 @@ use crate::backend::transactions::Transactions;
     note = "idem needs sqlx 0.9: if the type is right, another version may be in the tree (`cargo tree -d`)"
 )]
 pub trait Backend:
-    Transactions + Probe + Schema + Inspect + Prune + Inject + SideQueries + OutboxQueries + Operations
+    Transactions + Probe + Schema + Inspect + Prune + Inject + SideQueries + OutboxQueries + InboxQueries + Operations
 {
 }
 

@@ -10,6 +10,8 @@ mod entry;
 mod order;
 pub(crate) mod queue;
 mod row;
+mod search;
+mod sleepers;
 mod statements;
 mod subscription;
 mod ticks;

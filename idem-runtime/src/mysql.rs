@@ -3,6 +3,7 @@
 pub(crate) mod claims;
 mod commit;
 pub(crate) mod group;
+mod inbox;
 #[cfg(feature = "testing")]
 pub(crate) mod inject;
 mod inspect;

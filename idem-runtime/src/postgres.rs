@@ -7,6 +7,7 @@ pub(crate) mod deprecated;
 pub(crate) mod found;
 pub(crate) mod group;
 pub(crate) mod hazards;
+mod inbox;
 #[cfg(feature = "testing")]
 pub(crate) mod inject;
 mod inspect;

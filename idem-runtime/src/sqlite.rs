@@ -3,6 +3,7 @@
 pub(crate) mod claims;
 pub(crate) mod found;
 pub(crate) mod group;
+mod inbox;
 #[cfg(feature = "testing")]
 pub(crate) mod inject;
 pub(crate) mod inspect;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join};
 use idem::backoff::poll_interval;
 use idem::decode::exact_header;
 use idem::inbox::{Queue, Settled, State, Subscription, Taken, Wait, listen};
@@ -15,16 +15,17 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::brokers::{Broker, Capabilities, INBOX, Incoming, Letter, Origin, Session, SessionOptions, Settle};
+use crate::consumer::control::Impairment;
 use crate::consumer::doctor::RedeliveryInfo;
 use crate::delivery::state;
 use crate::error::Error;
 use crate::inbox::waits::{Waits, stored_form};
+use crate::inbox::window::Window;
 
 /// The shortest pause between two searches. It doubles while nothing happens.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(2);
 /// How long a settled message waits for others, unless half of those that are held are settled.
 const LINGER: Duration = Duration::from_millis(20);
-const COUNT_EVERY: Duration = Duration::from_secs(5);
 /// How long one round of statements may take.
 const DEADLINE: Duration = Duration::from_secs(30);
 const READ: &str = "read the inbox";
@@ -58,16 +59,23 @@ impl<DB: Backend> Broker for Source<DB> {
             let (commands, received) = mpsc::unbounded_channel();
             let has_backlog = Arc::default();
             let pump = Pump {
-                prefetch: options.prefetch(None).into(),
+                window: Window::new(options.capacity, options.prefetch(None).into()),
                 options,
                 waits: self.waits.clone(),
                 deliveries,
                 commands: commands.clone(),
                 has_backlog: Arc::clone(&has_backlog),
-                counted: None,
+                lock_notice: None,
             };
             let mut task = JoinSet::new();
-            task.spawn(pump.run(subscription, received));
+            let waits = self.waits.clone();
+            task.spawn(async move {
+                let closing = pump.options.cancelled.clone();
+                let pumping = pump.run(subscription, received);
+                let Some(waits) = waits else { return pumping.await };
+                let watching = waits.watch(&closing).map(Ok);
+                try_join(pumping, watching).await.map(drop)
+            });
             Ok(Box::new(Open {
                 incoming,
                 commands,
@@ -138,12 +146,13 @@ impl Session for Open {
 
 struct Pump<DB: Backend> {
     options: SessionOptions,
-    prefetch: usize,
+    window: Window,
     waits: Option<Arc<Waits<DB>>>,
     deliveries: mpsc::UnboundedSender<Incoming>,
     commands: mpsc::UnboundedSender<Command>,
     has_backlog: Arc<AtomicBool>,
-    counted: Option<Instant>,
+    /// Makes the health false while a row stays locked.
+    lock_notice: Option<Impairment>,
 }
 
 impl<DB: Backend> Pump<DB> {
@@ -179,7 +188,7 @@ impl<DB: Backend> Pump<DB> {
                 longest.min(self.options.lease / share).min(pause * 2)
             };
             settled.clear();
-            let has_room = self.room(subscription) > 0;
+            let has_room = self.room() > 0;
             let mut end = Instant::now();
             if !has_room {
                 end += pause.max(LINGER);
@@ -194,6 +203,7 @@ impl<DB: Backend> Pump<DB> {
                             subscription.settle(&settled).await.map_err(Error::cannot(READ))?;
                             return subscription.release().await.map_err(Error::cannot(READ));
                         };
+                        self.window.note_settled(next.0);
                         settled.push(next);
                         end = end.min(Instant::now() + LINGER);
                     }
@@ -207,11 +217,22 @@ impl<DB: Backend> Pump<DB> {
         }
     }
 
-    fn room(&self, subscription: &Subscription<DB>) -> usize {
+    fn room(&self) -> usize {
         if self.options.cancelled.is_cancelled() || self.options.budget.room() == 0 {
             return 0;
         }
-        self.prefetch.saturating_sub(subscription.held())
+        self.window.room(self.options.status.progress.resting())
+    }
+
+    /// The loop passes over a locked row, so nothing else would show that its message is stuck.
+    fn report_lock(&mut self, locked_for: Duration) {
+        const REASON: &str = "an open transaction keeps a row of the inbox locked, so that message and the later ones \
+            of its key have to wait; commit that transaction, or roll it back";
+        if locked_for < self.options.stall_after {
+            self.lock_notice = None;
+        } else if self.lock_notice.is_none() {
+            self.lock_notice = Some(self.options.status.impair(REASON));
+        }
     }
 
     /// Returns whether any row was taken.
@@ -219,14 +240,11 @@ impl<DB: Backend> Pump<DB> {
         let mut handlers = self.waits.as_ref().map_or(vec![""], |waits| waits.handlers.clone());
         subscription.settle(settled).await?;
         subscription.keep(&handlers).await?;
+        self.report_lock(subscription.locked_for());
         if let Some(waits) = &self.waits {
             handlers.retain(|handler| waits.takes_copies_of(handler));
-            if self.counted.is_none_or(|at| at.elapsed() >= COUNT_EVERY) {
-                self.counted = Some(Instant::now());
-                waits.count().await?;
-            }
         }
-        let room = self.room(subscription);
+        let room = self.room();
         if room == 0 {
             return Ok(false);
         }
@@ -236,6 +254,7 @@ impl<DB: Backend> Pump<DB> {
         self.has_backlog.store(has_more, Relaxed);
         let has_taken = !taken.is_empty();
         for row in taken {
+            self.window.note_taken(row.position);
             self.deliveries.send(self.incoming(row)).ok();
         }
         Ok(has_taken)

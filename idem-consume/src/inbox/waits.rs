@@ -7,12 +7,14 @@ use std::time::Duration;
 use idem::Backend;
 use idem::inbox::{NewRow, Queue, State};
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::consumer::control::{Impairment, Status};
 use crate::consumer::doctor::Finding;
 use crate::delivery::outages::Outages;
 use crate::delivery::state::{Wait, WaitReason};
+use crate::error::Error;
 use crate::inbox::statement::SharedStatement;
 use crate::replicas::Peers;
 
@@ -159,8 +161,45 @@ impl<DB: Backend> Waits<DB> {
         self.state().left_until.insert(handler.to_owned(), until);
     }
 
+    /// Counts the copies, and looks for old snapshots. This runs beside the loop that delivers the copies, because a count
+    /// of millions may be slow, or exceed the database's time limit.
+    pub(crate) async fn watch(&self, stop: &CancellationToken) {
+        const EVERY: Duration = Duration::from_secs(5);
+        const DEADLINE: Duration = Duration::from_secs(30);
+        const COUNT: &str = "count the messages that wait in the inbox";
+        let mut snapshot = None;
+        let mut snapshot_since = Instant::now();
+        while !stop.is_cancelled() {
+            let began = Instant::now();
+            let counted = timeout(DEADLINE, self.count()).await.map_err(Error::cannot(COUNT));
+            if let Err(error) = counted.and_then(|counted| counted.map_err(Error::cannot(COUNT))) {
+                self.status.report(&error);
+            }
+            // Some servers hide their sessions, which only costs the warning.
+            if let Ok(Ok(oldest)) = timeout(DEADLINE, self.queue.oldest_snapshot()).await {
+                if oldest != snapshot {
+                    snapshot = oldest;
+                    snapshot_since = Instant::now();
+                } else if oldest.is_some() && snapshot_since.elapsed() >= self.settings.lease * 4 {
+                    self.warn_of_snapshot();
+                }
+            }
+            // Only the pause is cut short. Dropping a query may close its connection, and with it a database in memory.
+            let pause = (began.elapsed() * 10).clamp(EVERY, DEADLINE);
+            timeout(pause, stop.cancelled()).await.ok();
+        }
+    }
+
+    fn warn_of_snapshot(&self) {
+        let what = "an old snapshot has kept the database from removing the inbox's finished rows; while it lasts, the \
+            table grows, busy keys slow down, and some messages start a few seconds late";
+        let remedy = "find the session with the oldest `backend_xmin` in `pg_stat_activity`, such as a `pg_dump`, and \
+            end it or run it on a copy of the database";
+        self.status.warn(Some(Finding::warning("inbox", what, remedy)));
+    }
+
     /// Counts the copies, which other processes store and remove too.
-    pub(crate) async fn count(&self) -> Result<(), idem::Error> {
+    async fn count(&self) -> Result<(), idem::Error> {
         let all = self.queue.copies().await?.into_iter();
         let (copies, foreign): (Vec<_>, Vec<_>) = all.partition(|(name, _)| self.handlers.contains(&&**name));
         let (consumer, view) = (&self.status.consumer, self.peers.view());

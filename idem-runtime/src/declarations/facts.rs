@@ -134,9 +134,10 @@ fn inbox_lookups<DB: Backend>(stored: &Stored) -> (Vec<Lookup<'_>>, Vec<Lookup<'
         let addresses = record.entries.iter().filter_map(|entry| entry.declaration.address());
         routes.extend(addresses.map(|address| (consumer.as_str(), address.name.as_str())));
     }
+    // Without an order that only the index has, the planner may scan the table in the hope of an early hit.
     let from = |queue: &str, condition: &str| {
         format!(
-            "idem_inbox WHERE queue = {} {condition} ORDER BY queue, handler",
+            "idem_inbox WHERE queue = {} {condition} ORDER BY queue, handler, due_at",
             sql.text(queue)
         )
     };

@@ -1,32 +1,60 @@
 //! Cancels a delayed message.
+//!
+//! The statements run in the user's transaction, which on MySQL is REPEATABLE READ by default. A DELETE by the message's
+//! id would there lock the gaps around that id, and so block other ids' senders. So the rows are read first, without a
+//! lock, and deleted by their primary key.
 
 use crate::backend::Backend;
 use crate::error::Error;
 use crate::inbox::queue::Queue;
+use crate::inbox::statements::{id_lists, numbers};
+
+const IS_CANCELLABLE: &str = "state = 'delayed' AND is_fresh = 1";
 
 impl<DB: Backend> Queue<DB> {
     /// Removes the delayed message with this id, in your transaction. Returns `true` if that was in time: no handler has
-    /// got the message, and none will once you commit. `false` also stands for an id that was never sent.
+    /// got the message, and none will once you commit. `false` also stands for an id that was never sent, or whose
+    /// message your transaction's snapshot does not have.
     ///
-    /// While your transaction is open, the inbox waits for it if the message becomes due.
+    /// If the message becomes due while your transaction is open, the inbox passes over it. It is delivered if you roll
+    /// back.
     ///
     /// # Errors
     ///
     /// [`Error::Database`]
     pub async fn cancel(&self, transaction: &mut DB::Connection, id: &str) -> Result<bool, Error> {
         let sql = DB::SYNTAX;
+        let of_id = format!("SELECT id FROM idem_inbox WHERE message_id = {}", sql.text(id));
         // The expression keeps the planner from reading the whole queue by its other index.
-        let rows = format!(
-            "message_id = {} AND coalesce(queue, '') = {}",
-            sql.text(id),
-            sql.text(self.name())
-        );
-        let cancelled = async {
-            let delete = format!("DELETE FROM idem_inbox WHERE {rows} AND state = 'delayed' AND is_fresh = 1");
-            let is_removed = DB::query(transaction, delete).await?.changed > 0;
-            let others = DB::query(transaction, format!("SELECT id FROM idem_inbox WHERE {rows} LIMIT 1")).await?;
-            Ok(is_removed && others.rows.is_empty())
-        };
-        cancelled.await.map_err(Error::at_inbox)
+        let in_queue = format!("coalesce(queue, '') = {}", sql.text(self.name()));
+        let cancellable = format!("{in_queue} AND {IS_CANCELLABLE}");
+
+        let found = select::<DB>(transaction, format!("{of_id} AND {cancellable}")).await?;
+        let mut removed = delete::<DB>(transaction, &found, &cancellable).await?;
+        if removed < found.len() as u64 {
+            // Somebody else was faster, and may have sent the id again. Only a locking read sees past the snapshot.
+            let latest = select::<DB>(transaction, format!("{of_id} {}", sql.for_update)).await?;
+            removed += delete::<DB>(transaction, &latest, &cancellable).await?;
+        }
+        if removed == 0 {
+            return Ok(false);
+        }
+        let others = select::<DB>(transaction, format!("{of_id} AND {in_queue} LIMIT 1")).await?;
+        Ok(others.is_empty())
     }
+}
+
+async fn select<DB: Backend>(transaction: &mut DB::Connection, query: String) -> Result<Vec<i64>, Error> {
+    numbers(&DB::query(transaction, query).await.map_err(Error::at_inbox)?.rows)
+}
+
+/// Deletes those of the rows that meet the condition, and counts them.
+async fn delete<DB: Backend>(transaction: &mut DB::Connection, ids: &[i64], condition: &str) -> Result<u64, Error> {
+    let statement = |ids: String| (DB::INBOX.delete)(&format!("{ids} AND {condition}"));
+    let statements: Vec<String> = id_lists(ids.iter().copied()).map(statement).collect();
+    if statements.is_empty() {
+        return Ok(0);
+    }
+    let result = DB::query(transaction, statements.join("; ")).await;
+    Ok(result.map_err(Error::at_inbox)?.changed)
 }

@@ -6,6 +6,7 @@ use sqlx::Pool;
 
 use crate::backend::Backend;
 use crate::backend::query::{QueryResult, Row};
+use crate::backend::syntax::one_of;
 use crate::error::Error;
 use crate::error::transient::is_conflict;
 use crate::protocol::autonomous;
@@ -27,6 +28,29 @@ pub(super) async fn run<DB: Backend>(pool: &Pool<DB>, statements: &[String]) -> 
     }
 }
 
+/// Like [`run`], for statements that have to follow the indexes. Without any, it takes no connection.
+pub(super) async fn run_by_index<DB: Backend>(pool: &Pool<DB>, statements: &[String]) -> Result<QueryResult, Error> {
+    if statements.is_empty() {
+        return Ok(QueryResult::default());
+    }
+    let by_index = |statement: &String| format!("{}{statement}", DB::INBOX.by_index);
+    let statements: Vec<String> = statements.iter().map(by_index).collect();
+    run(pool, &statements).await
+}
+
+/// The condition for these rows. A query should add `ORDER BY id`, which makes PostgreSQL use the primary key. It would
+/// drop that order for a single value, so the first id is repeated.
+pub(super) fn id_list(ids: &[i64]) -> String {
+    one_of("id", ids.iter().chain(ids.first()))
+}
+
+/// Conditions that together name these rows, each short enough for one statement.
+pub(super) fn id_lists(ids: impl IntoIterator<Item = i64>) -> std::vec::IntoIter<String> {
+    let ids = Vec::from_iter(ids);
+    let lists: Vec<String> = ids.chunks(MOST_IDS).map(id_list).collect();
+    lists.into_iter()
+}
+
 pub(super) fn read<T>(rows: &[Box<dyn Row>], read: impl Fn(&dyn Row) -> sqlx::Result<T>) -> Result<Vec<T>, Error> {
     let read: sqlx::Result<_> = rows.iter().map(|row| read(&**row)).collect();
     read.map_err(Error::at_inbox)
@@ -43,7 +67,11 @@ pub(super) fn numbers(rows: &[Box<dyn Row>]) -> Result<Vec<i64>, Error> {
 /// An expression on the first row `h` of the lane `l.lane`. A row that has been taken stays first, even if a transaction
 /// with a lower id commits late.
 pub(super) fn of_first(expression: &str) -> String {
-    format!("(SELECT {expression} FROM idem_inbox AS h WHERE h.lane = l.lane ORDER BY h.is_fresh, h.id LIMIT 1)")
+    // MySQL sorts the whole lane unless the order names it and the index is forced. To the others, the hint is a comment.
+    format!(
+        "(SELECT {expression} FROM idem_inbox AS h /*!50720 FORCE INDEX (idem_inbox_lane) */ \
+           WHERE h.lane = l.lane ORDER BY h.lane, h.is_fresh, h.id LIMIT 1)"
+    )
 }
 
 /// The id of the lane's first row, if that sleeps.

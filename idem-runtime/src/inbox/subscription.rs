@@ -4,18 +4,21 @@
 //! no later search reads it. Whoever removes a row, or puts one to sleep, commits that and then looks whether the lane's
 //! first row sleeps. Of two that race, at least one sees the other's change, so no lock is needed. A periodic search
 //! wakes what a crash or an operator has left asleep. `tests/stress/model/src/inbox.rs` checks this protocol.
+//!
+//! No statement waits for a row, since a user's transaction may hold it for any time. Each change names its rows by their
+//! ids, and skips those that are locked. A settlement or a wake-up that was skipped is repeated until it succeeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use crate::backend::Backend;
-use crate::backend::query::Row;
-use crate::backend::syntax::one_of;
 use crate::backend::transactions::random_number;
 use crate::error::Error;
 use crate::inbox::queue::Queue;
-use crate::inbox::row::{Taken, VERSION};
-use crate::inbox::statements::{MOST_IDS, SLEEPER, firsts, numbers, of_first, read, run};
+use crate::inbox::row::Taken;
+use crate::inbox::search::{Due, Obstacle, Search};
+use crate::inbox::sleepers::Sleepers;
+use crate::inbox::statements::{MOST_IDS, SLEEPER, firsts, id_list, id_lists, numbers, read, run_by_index};
 use crate::inbox::wait::Wait;
 
 /// One process's hold on a queue. After an error, call [`release`](Self::release) before anything else.
@@ -26,10 +29,11 @@ pub struct Subscription<DB: Backend> {
     lease: Duration,
     /// The rows that are leased, or may be, as they were found.
     held: BTreeMap<i64, Due>,
-    /// The rows to wake.
-    sleepers: Vec<i64>,
+    /// Those of the held rows whose settlement is not committed yet.
+    settlements: BTreeMap<i64, Settlement>,
+    search: Search,
+    sleepers: Sleepers,
     extended: Instant,
-    searched: Option<Instant>,
     /// Whether the last search has met more followers than rows to take.
     meets_followers: bool,
 }
@@ -37,14 +41,11 @@ pub struct Subscription<DB: Backend> {
 /// A row's position, and why it waits again. Without a wait, it is done.
 pub type Settled = (i64, Option<Wait>);
 
-/// A row that is due.
-#[derive(Debug, Clone, Copy)]
-struct Due {
-    id: i64,
-    since: i64,
-    lane: Option<i64>,
-    bytes: usize,
-    is_first: bool,
+#[derive(Debug)]
+struct Settlement {
+    row: Due,
+    wait: Option<Wait>,
+    asked_at: Instant,
 }
 
 #[allow(clippy::missing_errors_doc, reason = "each method fails if the database does")]
@@ -57,17 +58,28 @@ impl<DB: Backend> Subscription<DB> {
             owner: random_number().to_string(),
             lease,
             held: BTreeMap::new(),
-            sleepers: Vec::new(),
+            settlements: BTreeMap::new(),
+            search: Search::default(),
+            sleepers: Sleepers::default(),
             extended: Instant::now(),
-            searched: None,
             meets_followers: false,
         }
     }
 
-    /// How many rows are leased.
+    /// How many rows have been taken, and not handed to [`settle`](Self::settle).
     #[must_use]
     pub fn held(&self) -> usize {
-        self.held.len()
+        self.held.len().saturating_sub(self.settlements.len())
+    }
+
+    /// For how long another transaction's lock has kept a row from being taken, settled or woken.
+    #[must_use]
+    pub fn locked_for(&self) -> Duration {
+        let unsettled = self
+            .settlements
+            .values()
+            .map(|settlement| settlement.asked_at.elapsed());
+        unsettled.fold(self.search.locked_for().max(self.sleepers.locked_for()), Duration::max)
     }
 
     /// Leases up to `room` rows of these handlers, and stops once they have `bytes`. Also returns whether more may be due.
@@ -78,198 +90,180 @@ impl<DB: Backend> Subscription<DB> {
         room: usize,
         mut bytes: usize,
     ) -> Result<(Vec<Taken>, bool), Error> {
+        if handlers.is_empty() {
+            self.search = Search::default();
+            return Ok((Vec::new(), false));
+        }
         let room = room.min(MOST_IDS);
         let limit = if self.meets_followers { MOST_IDS } else { room };
-        let due = self.due(handlers, limit).await?;
-        let (first, mut followers): (Vec<_>, Vec<_>) = due.iter().partition(|row| row.is_first || !is_ordered);
+        let due = self.search.due(&self.queue, handlers, limit).await?;
+        // A row of our own is due again if its lease could not be extended.
+        let (own, due): (Vec<Due>, Vec<Due>) = due.into_iter().partition(|row| self.held.contains_key(&row.id));
+        let (first, mut followers): (Vec<Due>, Vec<Due>) = due.iter().partition(|row| row.is_first || !is_ordered);
         followers.truncate(MOST_IDS);
         self.meets_followers = followers.len() > first.len();
-        let fits = |row: &&&Due| {
+        let fits = |row: &&Due| {
             let left = bytes;
             bytes = bytes.saturating_sub(row.bytes);
             left > 0
         };
-        let chosen: Vec<&Due> = first.iter().take(room).take_while(fits).copied().collect();
-        let has_more = due.len() >= limit || chosen.len() < first.len();
-        if chosen.is_empty() && followers.is_empty() {
-            return Ok((Vec::new(), false));
-        }
-        let now = DB::SYNTAX.now;
-        let [wanted, behind] = [&chosen, &followers].map(|rows| one_of("id", rows.iter().map(|row| row.id)));
+        let chosen: Vec<Due> = first.iter().take(room).take_while(fits).copied().collect();
+        let (taken, has_sleepers) = self.lease_rows(&chosen, &followers).await?;
+        let has_more = due.len() >= limit || taken.len() < first.len() || has_sleepers;
+
+        let not_leased = chosen.iter().filter(|row| !self.held.contains_key(&row.id));
+        let missed = own.iter().chain(not_leased).chain(&followers).next();
+        let has_more = match self.search.note_miss(missed.map(|row| row.id)) {
+            Obstacle::None => has_more,
+            Obstacle::BriefLock => has_more && !taken.is_empty(),
+            Obstacle::LastingLock => true,
+        };
+        Ok((taken, has_more))
+    }
+
+    /// Leases the chosen rows, and puts the followers to sleep. Also returns whether a first row has to be woken.
+    async fn lease_rows(&mut self, chosen: &[Due], followers: &[Due]) -> Result<(Vec<Taken>, bool), Error> {
+        let update = DB::INBOX.update_unlocked;
+        let ids = |rows: &[Due]| id_list(&rows.iter().map(|row| row.id).collect::<Vec<_>>());
+        let still_due = |rows: &[Due]| format!("{} AND due_at <= {}", ids(rows), DB::SYNTAX.now);
         let lanes = Vec::from_iter(followers.iter().filter_map(|row| row.lane).collect::<BTreeSet<_>>());
         let mut statements = Vec::new();
         if !followers.is_empty() {
-            statements.push(format!(
-                "UPDATE idem_inbox SET due_at = NULL, owner = 0 WHERE {behind} AND due_at <= {now}"
-            ));
+            statements.push(update("due_at = NULL, owner = 0", &still_due(followers)));
             statements.extend(firsts(&lanes, SLEEPER));
         }
         if !chosen.is_empty() {
             // MySQL's assignments see the earlier ones, so `is_fresh` is read first.
-            statements.push(format!(
-                "UPDATE idem_inbox SET is_redelivered = CASE WHEN is_fresh = 1 THEN is_redelivered ELSE 1 END, \
-                   is_fresh = 0, owner = {}, due_at = {} WHERE {wanted} AND due_at <= {now}",
+            let lease = format!(
+                "is_redelivered = CASE WHEN is_fresh = 1 THEN is_redelivered ELSE 1 END, is_fresh = 0, \
+                 owner = {}, due_at = {}",
                 self.owner,
                 self.lease_end()
+            );
+            statements.push(update(&lease, &still_due(chosen)));
+            let ours = self.ours(&ids(chosen));
+            statements.push(format!(
+                "SELECT {} FROM idem_inbox WHERE {ours} ORDER BY id",
+                Taken::COLUMNS
             ));
-            let ours = self.ours(&wanted);
-            statements.push(format!("SELECT {} FROM idem_inbox WHERE {ours}", Taken::COLUMNS));
         }
         // The answer may be lost, so the rows count as held before it arrives.
-        self.held.extend(chosen.iter().map(|row| (row.id, **row)));
-        let rows = run(&self.queue.pool, &statements).await?.rows;
+        self.held.extend(chosen.iter().map(|row| (row.id, *row)));
+        let rows = run_by_index(&self.queue.pool, &statements).await?.rows;
         let (sleepers, taken) = rows.split_at(lanes.len().min(rows.len()));
-        self.sleepers.extend(numbers(sleepers)?);
+        let has_sleepers = self.sleepers.add(sleepers)?;
         let read = read(taken, Taken::read)?.into_iter();
         let mut read: BTreeMap<i64, Taken> = read.map(|row| (row.position, row)).collect();
         let mut taken = Vec::new();
-        for row in &chosen {
+        for row in chosen {
             match read.remove(&row.id) {
                 Some(row) => taken.push(row),
                 None => _ = self.held.remove(&row.id),
             }
         }
-        let has_more = has_more || taken.len() < chosen.len() || !self.sleepers.is_empty();
-        Ok((taken, has_more))
-    }
-
-    /// Wakes the sleepers, and then finds the rows that are due. The handlers take turns.
-    async fn due(&mut self, handlers: &[&str], limit: usize) -> Result<Vec<Due>, Error> {
-        let select = |handler: &&str| {
-            // PostgreSQL only uses its clock for an index if a subquery reads it.
-            format!(
-                "SELECT l.id, l.lane, l.size, CASE WHEN l.lane IS NULL THEN l.id ELSE {} END, l.handler, l.due_at \
-                 FROM idem_inbox AS l \
-                 WHERE {} AND due_at <= (SELECT {}) AND version <= {VERSION} ORDER BY l.due_at, l.id LIMIT {limit}",
-                of_first("h.id"),
-                self.queue.rows_of(handler),
-                DB::SYNTAX.now
-            )
-        };
-        let mut statements = self.wake();
-        statements.extend(handlers.iter().map(select));
-        if statements.is_empty() {
-            return Ok(Vec::new());
-        }
-        let rows = run(&self.queue.pool, &statements).await?.rows;
-        self.sleepers.clear();
-        let due = |row: &dyn Row| {
-            let due = Due {
-                id: row.number(0)?,
-                since: row.number(5)?,
-                lane: row.optional_number(1)?,
-                bytes: row.count(2)? as usize,
-                is_first: row.number(0)? == row.number(3)?,
-            };
-            Ok((row.text(4)?, due))
-        };
-        let mut turns: BTreeMap<String, usize> = BTreeMap::new();
-        let mut due = read(&rows, due)?;
-        due.retain(|(_, row)| !self.held.contains_key(&row.id));
-        due.sort_by_cached_key(|(handler, _)| *turns.entry(handler.clone()).and_modify(|turn| *turn += 1).or_default());
-        Ok(due.into_iter().map(|(_, row)| row).collect())
+        Ok((taken, has_sleepers))
     }
 
     /// Removes the rows that are done, and gives the others their next due time. A row whose lease has passed to another
-    /// process is left alone.
-    pub async fn settle(&mut self, settled: &[Settled]) -> Result<(), Error> {
-        if settled.is_empty() {
-            return Ok(());
-        }
-        let sql = DB::SYNTAX;
-        let done = settled.iter().filter(|(_, wait)| wait.is_none()).map(|(id, _)| *id);
-        let mut changes = self.change("DELETE FROM idem_inbox", done);
-        let mut lanes = Vec::new();
+    /// process is left alone. A row that is locked is settled by a later call.
+    ///
+    /// Returns the positions that this subscription has let go of, which may be from earlier calls.
+    pub async fn settle(&mut self, settled: &[Settled]) -> Result<Vec<i64>, Error> {
         for (id, wait) in settled {
-            let holds_key = wait.as_ref().is_some_and(|wait| wait.holds_key);
-            let Some(found) = self.held.get(id) else { continue };
-            lanes.extend(found.lane.filter(|_| !holds_key));
-            changes.extend(wait.iter().map(|wait| {
-                format!(
-                    "UPDATE idem_inbox SET owner = 0, due_at = {}, state = '{}', attempt = {}, \
-                       error = coalesce({}, error), lane = {} WHERE {}",
-                    // A row that was not tried keeps its place. Otherwise one that always fails could take every turn.
-                    if wait.error.is_none() && wait.after.is_zero() {
-                        found.since.to_string()
-                    } else {
-                        wait.due(sql)
-                    },
-                    wait.stored_state(),
-                    wait.attempt,
-                    wait.error(sql),
-                    if holds_key { "lane" } else { "NULL" },
-                    self.ours(&format!("id = {id}"))
-                )
-            }));
+            let Some(row) = self.held.get(id) else { continue };
+            let settlement = Settlement {
+                row: *row,
+                wait: wait.clone(),
+                asked_at: Instant::now(),
+            };
+            self.settlements.insert(*id, settlement);
         }
+        if self.settlements.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut changes = Vec::new();
+        let mut done = Vec::new();
+        let mut lanes = Vec::new();
+        for Settlement { row, wait, .. } in self.settlements.values() {
+            if wait.as_ref().is_none_or(|wait| !wait.holds_key) {
+                lanes.extend(row.lane);
+            }
+            match wait {
+                Some(wait) => changes.push(self.wait_again(row, wait)),
+                None => done.push(row.id),
+            }
+        }
+        changes.extend(id_lists(done).map(|ids| (DB::INBOX.delete_unlocked)(&self.ours(&ids))));
+        // What is still ours after these changes was locked.
+        let find_locked = |ids: String| format!("SELECT id FROM idem_inbox WHERE {} ORDER BY id", self.ours(&ids));
+        changes.extend(id_lists(self.settlements.keys().copied()).map(find_locked));
         let mut statements = vec![changes.join("; ")];
         statements.extend(firsts(&lanes, SLEEPER));
-        let rows = run(&self.queue.pool, &statements).await?.rows;
-        self.sleepers.extend(numbers(&rows)?);
-        for (id, _) in settled {
-            self.held.remove(id);
+        let rows = run_by_index(&self.queue.pool, &statements).await?.rows;
+        let (locked, sleepers) = rows.split_at(rows.len().saturating_sub(lanes.len()));
+        self.sleepers.add(sleepers)?;
+
+        let locked = BTreeSet::from_iter(numbers(locked)?);
+        let mut positions = Vec::new();
+        for (id, settlement) in std::mem::take(&mut self.settlements) {
+            if locked.contains(&id) {
+                self.settlements.insert(id, settlement);
+                continue;
+            }
+            if settlement.wait.as_ref().is_some_and(keeps_its_place) {
+                self.search.lower_floors(settlement.row.since);
+            }
+            self.held.remove(&id);
+            positions.push(id);
         }
-        Ok(())
+        Ok(positions)
     }
 
-    /// Extends the leases, and looks for first rows that were left asleep, if it is time for either.
+    /// The statement that gives a row its next due time.
+    fn wait_again(&self, row: &Due, wait: &Wait) -> String {
+        let sql = DB::SYNTAX;
+        let due = if keeps_its_place(wait) {
+            row.since.to_string()
+        } else {
+            wait.due(sql)
+        };
+        let assignments = format!(
+            "owner = 0, due_at = {due}, state = '{}', attempt = {}, error = coalesce({}, error), lane = {}",
+            wait.stored_state(),
+            wait.attempt,
+            wait.error(sql),
+            if wait.holds_key { "lane" } else { "NULL" },
+        );
+        (DB::INBOX.update_unlocked)(&assignments, &self.ours(&id_list(&[row.id])))
+    }
+
+    /// Wakes the rows whose turn has come. If it is time, also extends the leases, and looks for rows that were left asleep.
     pub async fn keep(&mut self, handlers: &[&str]) -> Result<(), Error> {
-        let mut statements = Vec::new();
         if self.extended.elapsed() >= self.lease / 3 {
             self.extended = Instant::now();
-            statements.extend(self.update_held(&format!("due_at = {}", self.lease_end())));
+            self.update_held(&format!("due_at = {}", self.lease_end())).await?;
         }
-        if self.searched.is_none_or(|at| at.elapsed() >= self.lease) {
-            self.searched = Some(Instant::now());
-            statements.extend(handlers.iter().map(|handler| {
-                format!(
-                    "SELECT id FROM (SELECT {} AS id FROM (SELECT DISTINCT lane FROM idem_inbox \
-                       WHERE {} AND due_at IS NULL) AS l) AS firsts WHERE id IS NOT NULL",
-                    of_first(SLEEPER),
-                    self.queue.rows_of(handler)
-                )
-            }));
-        }
-        if !statements.is_empty() {
-            let rows = run(&self.queue.pool, &statements).await?.rows;
-            self.sleepers.extend(numbers(&rows)?);
+        self.sleepers.search(&self.queue, handlers, self.lease).await?;
+        if let Some(due_at) = self.sleepers.wake(&self.queue.pool).await? {
+            self.search.lower_floors(due_at);
         }
         Ok(())
     }
 
-    /// Returns all leased rows to their places in the queue.
+    /// Returns all leased rows to their places in the queue. One that is locked returns when its lease ends.
     pub async fn release(&mut self) -> Result<(), Error> {
-        let mut statements = self.wake();
-        statements.extend(self.update_held("owner = 0, due_at = waits_from"));
-        // This also fails if the table is missing.
-        statements.push("SELECT id FROM idem_inbox WHERE 1 = 0".to_owned());
-        run(&self.queue.pool, &statements).await?;
-        self.held.clear();
-        self.sleepers.clear();
-        self.searched = None;
+        self.queue.check_table().await?;
+        self.sleepers.wake(&self.queue.pool).await?;
+        self.update_held("owner = 0, due_at = waits_from").await?;
+        // A locked row still names its owner. With a new number, it cannot be mistaken for one that was leased again.
+        *self = Self::new(self.queue.clone(), self.lease);
         Ok(())
     }
 
-    fn wake(&self) -> Vec<String> {
-        let update = |ids| {
-            let ids = one_of("id", ids);
-            format!("UPDATE idem_inbox SET due_at = waits_from WHERE {ids} AND due_at IS NULL")
-        };
-        self.sleepers.chunks(MOST_IDS).map(update).collect()
-    }
-
-    fn update_held(&self, assignments: &str) -> Vec<String> {
-        self.change(
-            &format!("UPDATE idem_inbox SET {assignments}"),
-            self.held.keys().copied(),
-        )
-    }
-
-    /// The statements that begin like this, for those of the rows that are still ours.
-    fn change(&self, start: &str, ids: impl Iterator<Item = i64>) -> Vec<String> {
-        let statement = |ids: &[i64]| format!("{start} WHERE {}", self.ours(&one_of("id", ids)));
-        let ids: Vec<i64> = ids.collect();
-        ids.chunks(MOST_IDS).map(statement).collect()
+    async fn update_held(&self, assignments: &str) -> Result<(), Error> {
+        let update = |ids: String| (DB::INBOX.update_unlocked)(assignments, &self.ours(&ids));
+        let statements: Vec<String> = id_lists(self.held.keys().copied()).map(update).collect();
+        run_by_index(&self.queue.pool, &statements).await.map(drop)
     }
 
     /// After a failover, an id may belong to another message. So even a deletion asks for the owner.
@@ -280,4 +274,9 @@ impl<DB: Backend> Subscription<DB> {
     fn lease_end(&self) -> String {
         format!("{} + {}", DB::SYNTAX.now, self.lease.as_millis())
     }
+}
+
+/// Only a row that was not tried keeps its place. Otherwise one that always fails could take every turn.
+fn keeps_its_place(wait: &Wait) -> bool {
+    wait.error.is_none() && wait.after.is_zero()
 }

@@ -9,16 +9,14 @@ use sqlx::{AssertSqlSafe, Executor as _, PgPool, Postgres};
 
 use crate::backend::outbox::{Notifications, OutboxQueries, OutboxSql, Schemas, Writers};
 use crate::backend::query::Query as _;
+use crate::postgres::inbox::BY_INDEX;
 use crate::postgres::pooler;
 use crate::postgres::syntax::BOUND;
 use crate::sqlx_internals::{sleep, timeout};
 
 impl OutboxQueries for Postgres {
     const OUTBOX: &OutboxSql = &OutboxSql {
-        // The statistics of a queue are always out of date, so the planner would choose a scan of the table.
-        by_index: "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL enable_sort = off; \
-            SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off; SET LOCAL enable_material = off; \
-            SET LOCAL jit = off; SET LOCAL bytea_output = hex; ",
+        by_index: BY_INDEX,
         force_index: |_| String::new(),
         delete: |table, condition| format!("DELETE FROM {table} WHERE {condition}"),
         event_size: "octet_length(o.payload) + octet_length(o.headers)",

@@ -1,7 +1,9 @@
 //! Keeps claims for as long as a copy of their message may wait in the inbox.
 
 use crate::backend::Backend;
+use crate::backend::inbox::{indexed, names};
 use crate::backend::letters::span;
+use crate::backend::syntax::one_of;
 use crate::backend::tables::INBOX_TABLE;
 use crate::error::Error;
 use crate::error::step::Step;
@@ -23,10 +25,29 @@ pub(super) async fn windows<DB: Backend>(
         return Ok(windows.clone());
     }
     reach::check(guard, &[INBOX_TABLE.name], Step::Prune).await?;
-    let select = format!("SELECT {} - min(waits_from) FROM idem_inbox", sql.now);
-    let rows = autonomous::send_or(guard, (sql.committed)(&select), Error::at_inbox)
-        .await?
-        .rows;
-    let age = rows.first().map_or(Ok(0), |row| row.number(0)).map_err(failed)?;
+    let queues = guard.run(|conn| names::<DB>(conn, "queue", "1 = 1")).await;
+    let select = indexed::<DB>(&select_ages::<DB>(&queues.map_err(Error::at_inbox)?));
+    let mut age = 0;
+    for row in autonomous::send_or(guard, select, Error::at_inbox).await?.rows {
+        age = age.max(row.number(0).map_err(failed)?);
+    }
     Ok(windows.lengthened(span(age)))
+}
+
+/// Selects the age of the oldest row in each of four ranges of an index. Together they have all rows but the messages
+/// whose delay has not ended: those have no lane, were never taken, and do not wait yet. It is one statement, because a
+/// row may move from one range to another.
+fn select_ages<DB: Backend>(queues: &[String]) -> String {
+    let sql = DB::SYNTAX;
+    let due_index = DB::INBOX.due_index;
+    let now = sql.now;
+    let queues = one_of("queue", queues.iter().map(|queue| sql.text(queue)));
+    let ranges = [
+        format!("{due_index} WHERE {queues} AND handler > ''"),
+        format!("{due_index} WHERE {queues} AND handler = '' AND due_at <= (SELECT {now})"),
+        format!("WHERE lane BETWEEN {} AND {}", i64::MIN, i64::MAX),
+        "WHERE lane IS NULL AND is_fresh = 0".to_owned(),
+    ];
+    let selects = ranges.map(|range| format!("SELECT {now} - min(waits_from) FROM idem_inbox {range}"));
+    selects.join(" UNION ALL ")
 }

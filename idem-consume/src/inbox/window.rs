@@ -1,0 +1,83 @@
+//! How many rows a session may hold: those that can start at once, and those that will start soon.
+//!
+//! A row that one process holds is out of the others' reach. So a reserve only pays for messages that are quick, where it
+//! saves round trips.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+const SOON: Duration = Duration::from_secs(1);
+
+/// A row is quick if it is settled within a second of being taken. The reserve has a place for each quick row of the last
+/// second. Quick messages thus double the window in each round, and slow ones leave it at the loop's capacity.
+pub(super) struct Window {
+    capacity: usize,
+    largest: usize,
+    /// When each row that is not settled was taken.
+    unsettled: HashMap<i64, Instant>,
+    /// When each of the last quick rows was settled.
+    quick: VecDeque<Instant>,
+}
+
+impl Window {
+    pub(super) fn new(capacity: usize, largest: usize) -> Self {
+        Self {
+            capacity,
+            largest,
+            unsettled: HashMap::new(),
+            quick: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn note_taken(&mut self, position: i64) {
+        self.unsettled.insert(position, Instant::now());
+    }
+
+    pub(super) fn note_settled(&mut self, position: i64) {
+        let taken_at = self.unsettled.remove(&position);
+        if taken_at.is_some_and(|time| time.elapsed() < SOON) {
+            self.quick.push_back(Instant::now());
+        }
+        if self.quick.len() > self.largest {
+            self.quick.pop_front();
+        }
+    }
+
+    /// How many more rows may be taken. `resting` of those that are held need no place in the limit at the moment.
+    pub(super) fn room(&self, resting: usize) -> usize {
+        let now = Instant::now();
+        let reserve = self.quick.iter().filter(|settled_at| now - **settled_at < SOON).count();
+        let size = self.capacity.saturating_add(reserve + resting).min(self.largest);
+        size.saturating_sub(self.unsettled.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    /// Fills the window, and settles all rows after this time.
+    async fn round(window: &mut Window, time: Duration) -> usize {
+        let room = window.room(0);
+        let positions = (0..).take(room);
+        positions.clone().for_each(|position| window.note_taken(position));
+        assert_eq!([window.room(0), window.room(1)], [0, usize::from(room < 32)]);
+        advance(time).await;
+        positions.for_each(|position| window.note_settled(position));
+        room
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn quick_messages_open_the_window_and_slow_ones_close_it() {
+        let mut window = Window::new(4, 32);
+        let mut sizes = Vec::new();
+        for milliseconds in [10, 10, 10, 10, 5000, 5000, 10, 10] {
+            sizes.push(round(&mut window, Duration::from_millis(milliseconds)).await);
+        }
+        assert_eq!(sizes, [4, 8, 16, 32, 32, 4, 4, 8]);
+    }
+}

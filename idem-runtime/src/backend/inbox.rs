@@ -1,0 +1,61 @@
+//! The statements on the inbox that differ between databases, and the walk along its index of due rows.
+//!
+//! The pruner reads the inbox even in a program that lacks the feature `outbox`.
+
+use crate::backend::query::Query;
+
+/// What the inbox needs from a database.
+pub trait InboxQueries: Query {
+    /// The database's own SQL for the inbox.
+    const INBOX: &InboxSql;
+}
+
+/// The parts of the inbox's SQL that each database spells differently. Each condition `rows` names rows by their `id`.
+#[cfg_attr(not(feature = "outbox"), allow(dead_code, reason = "the pruner only reads"))]
+pub struct InboxSql {
+    /// Precedes a transaction's statements, so that they follow the indexes.
+    pub(crate) by_index: &'static str,
+    /// Follows the table's name or alias, so that a read seeks its place in the index of due rows.
+    pub(crate) due_index: &'static str,
+    /// Orders one handler's rows that have no due time by their ids, in a way that the index can deliver.
+    pub(crate) order_of_sleepers: &'static str,
+    /// Makes a SELECT pass over locked rows.
+    pub(crate) skip_locked: &'static str,
+    /// Updates those of the rows that are not locked. It touches no other row.
+    pub(crate) update_unlocked: fn(assignments: &str, rows: &str) -> String,
+    /// Deletes those of the rows that are not locked. It touches no other row.
+    pub(crate) delete_unlocked: fn(rows: &str) -> String,
+    /// Deletes the rows, and waits for their locks. It locks no other row, and no gap.
+    pub(crate) delete: fn(rows: &str) -> String,
+    /// Selects a number that stands for the oldest snapshot, if the table has many dead rows. `None` if an ordinary user
+    /// cannot find that out.
+    pub(crate) oldest_snapshot: Option<&'static str>,
+}
+
+/// Makes a query a transaction of its own that follows the indexes.
+pub(crate) fn indexed<DB: InboxQueries>(select: &str) -> String {
+    (DB::SYNTAX.committed)(&[DB::INBOX.by_index, select].concat())
+}
+
+/// The distinct values of `queue`, or those of `handler` under a condition that names one queue. Each costs one lookup
+/// in the index, whereas DISTINCT would read all rows.
+pub(crate) async fn names<DB: InboxQueries>(
+    conn: &mut DB::Connection,
+    column: &str,
+    condition: &str,
+) -> sqlx::Result<Vec<String>> {
+    let mut names = Vec::new();
+    let mut bound = ">= ''".to_owned();
+    loop {
+        let select = format!(
+            "SELECT {column} FROM idem_inbox {} WHERE {condition} AND {column} {bound} ORDER BY {column} LIMIT 1",
+            DB::INBOX.due_index
+        );
+        let Some(row) = DB::query(conn, indexed::<DB>(&select)).await?.rows.pop() else {
+            return Ok(names);
+        };
+        let name = row.text(0)?;
+        bound = format!("> {}", DB::SYNTAX.text(&name));
+        names.push(name);
+    }
+}

@@ -1,0 +1,181 @@
+//! Finds the rows that are due, at a cost that depends neither on locked rows nor on deleted ones.
+//!
+//! An old snapshot keeps deleted rows in the index, before the live ones. So a search starts at a *floor*, just below
+//! what the last one has found. A row can still appear lower down: its transaction commits late, or another process wakes
+//! or releases it. Nothing announces that, so now and then a *sweep* searches without a floor. Sweeps take a fixed share
+//! of the time, and so are frequent for as long as they are cheap.
+//!
+//! A search takes no locks, and thus also finds rows that somebody has locked. If it keeps finding one that cannot be
+//! taken, it passes over locked rows for a while. Doing that always would turn each search into a write.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use crate::backend::Backend;
+use crate::backend::query::Row;
+use crate::error::Error;
+use crate::inbox::queue::Queue;
+use crate::inbox::row::VERSION;
+use crate::inbox::statements::{numbers, of_first, read, run_by_index};
+
+/// How many milliseconds a floor stays behind the clock. A transaction that commits within this time needs no sweep.
+const MARGIN: i64 = 1000;
+/// The pause after a sweep, as a multiple of its duration.
+const SWEEP_PAUSE_FACTOR: u32 = 50;
+const LONGEST_SWEEP_PAUSE: Duration = Duration::from_secs(5);
+/// A lock that is held for less than this is probably that of another process, which is taking the row.
+const BRIEF_LOCK: Duration = Duration::from_millis(100);
+/// For how long searches pass over locked rows, before one checks whether that is still necessary.
+const SKIP_FOR: Duration = Duration::from_secs(1);
+
+/// A row that is due.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Due {
+    pub(super) id: i64,
+    pub(super) since: i64,
+    pub(super) lane: Option<i64>,
+    pub(super) bytes: usize,
+    pub(super) is_first: bool,
+}
+
+/// What one subscription's searches have learned.
+#[derive(Debug, Default)]
+pub(super) struct Search {
+    /// For each handler, the earliest due time that a search reads.
+    floors: BTreeMap<String, i64>,
+    next_sweep: Option<Instant>,
+    last_sweep_took: Duration,
+    missed: Option<MissedRow>,
+    /// Whether the last search has passed over locked rows.
+    skips_locked: bool,
+}
+
+/// A row that searches keep finding, although it should have been taken or put to sleep.
+#[derive(Debug)]
+struct MissedRow {
+    id: i64,
+    first_found: Instant,
+    last_found: Instant,
+}
+
+/// What follows from the rows that were found, and could not be taken.
+pub(super) enum Obstacle {
+    None,
+    /// A row is locked, so another search would find the same. The lock may end at any moment.
+    BriefLock,
+    /// A row stays locked. The next search passes over it.
+    LastingLock,
+}
+
+impl Search {
+    /// Finds up to `limit` rows for each handler. The handlers take turns in the result.
+    pub(super) async fn due<DB: Backend>(
+        &mut self,
+        queue: &Queue<DB>,
+        handlers: &[&str],
+        limit: usize,
+    ) -> Result<Vec<Due>, Error> {
+        let began = Instant::now();
+        let is_locked = self.locked_for() >= BRIEF_LOCK;
+        self.skips_locked = is_locked && self.missed.as_ref().is_some_and(MissedRow::is_recent);
+        // The locked row may be below the floor by now.
+        let checks_lock = is_locked && !self.skips_locked;
+        let is_sweep = DB::SYNTAX.is_embedded || checks_lock || self.next_sweep.is_none_or(|next| next <= began);
+        if is_sweep {
+            self.floors.clear();
+        }
+        let mut selects = vec![format!("SELECT {}", DB::SYNTAX.now)];
+        selects.extend(handlers.iter().map(|handler| self.select(queue, handler, limit)));
+        let rows = run_by_index(&queue.pool, &[selects.join("; ")]).await?.rows;
+        if is_sweep {
+            self.plan_sweep(began.elapsed());
+        }
+        let (clock, rows) = rows.split_at(rows.len().min(1));
+        let now = numbers(clock)?.pop().unwrap_or_default();
+        let mut due = read(rows, |row| Ok((row.text(4)?, Due::read(row)?)))?;
+        for handler in handlers {
+            let earliest = due.iter().find(|(name, _)| name == handler);
+            let floor = earliest.map_or(now, |(_, row)| row.since).min(now - MARGIN);
+            self.floors.insert((*handler).to_owned(), floor);
+        }
+        let mut turns: BTreeMap<String, usize> = BTreeMap::new();
+        due.sort_by_cached_key(|(handler, _)| *turns.entry(handler.clone()).and_modify(|turn| *turn += 1).or_default());
+        Ok(due.into_iter().map(|(_, row)| row).collect())
+    }
+
+    fn select<DB: Backend>(&self, queue: &Queue<DB>, handler: &str, limit: usize) -> String {
+        let floor = self.floors.get(handler);
+        let from_floor = floor.map_or(String::new(), |floor| format!("AND due_at >= {floor}"));
+        let lock = if self.skips_locked { DB::INBOX.skip_locked } else { "" };
+        // PostgreSQL only uses its clock for an index if a subquery reads it.
+        format!(
+            "SELECT l.id, l.lane, l.size, CASE WHEN l.lane IS NULL THEN l.id ELSE {} END, l.handler, l.due_at \
+             FROM idem_inbox AS l {} WHERE {} {from_floor} AND due_at <= (SELECT {}) AND version <= {VERSION} \
+             ORDER BY l.due_at, l.id LIMIT {limit} {lock}",
+            of_first("h.id"),
+            DB::INBOX.due_index,
+            queue.rows_of(handler),
+            DB::SYNTAX.now
+        )
+    }
+
+    /// One slow sweep may only have waited for a connection, so the faster of the last two counts.
+    fn plan_sweep(&mut self, took: Duration) {
+        let pause = took.min(self.last_sweep_took) * SWEEP_PAUSE_FACTOR;
+        self.next_sweep = Some(Instant::now() + pause.min(LONGEST_SWEEP_PAUSE));
+        self.last_sweep_took = took;
+    }
+
+    /// Makes the next search find a row that has been given this due time.
+    pub(super) fn lower_floors(&mut self, due_at: i64) {
+        for floor in self.floors.values_mut() {
+            *floor = due_at.min(*floor);
+        }
+    }
+
+    /// Takes the first row of the last search that was not leased, for any reason other than a lack of room.
+    pub(super) fn note_miss(&mut self, id: Option<i64>) -> Obstacle {
+        if self.skips_locked {
+            return Obstacle::None;
+        }
+        let now = Instant::now();
+        let Some(missed) = self.missed.as_mut().filter(|missed| Some(missed.id) == id) else {
+            self.missed = id.map(|id| MissedRow {
+                id,
+                first_found: now,
+                last_found: now,
+            });
+            return Obstacle::None;
+        };
+        missed.last_found = now;
+        if self.locked_for() < BRIEF_LOCK {
+            Obstacle::BriefLock
+        } else {
+            Obstacle::LastingLock
+        }
+    }
+
+    /// For how long a row that is due has been seen to be locked.
+    pub(super) fn locked_for(&self) -> Duration {
+        let missed = self.missed.as_ref();
+        missed.map_or(Duration::ZERO, |row| row.last_found.duration_since(row.first_found))
+    }
+}
+
+impl MissedRow {
+    fn is_recent(&self) -> bool {
+        self.last_found.elapsed() < SKIP_FOR
+    }
+}
+
+impl Due {
+    fn read(row: &dyn Row) -> sqlx::Result<Self> {
+        Ok(Self {
+            id: row.number(0)?,
+            since: row.number(5)?,
+            lane: row.optional_number(1)?,
+            bytes: row.count(2)? as usize,
+            is_first: row.number(0)? == row.number(3)?,
+        })
+    }
+}

@@ -1,0 +1,97 @@
+//! Wakes the rows that have become the first of their lanes, and looks for those that were left asleep.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::backend::query::Row;
+use crate::error::Error;
+use crate::inbox::queue::Queue;
+use crate::inbox::statements::{SLEEPER, id_lists, numbers, of_first, read, run_by_index};
+
+/// How many sleeping rows one statement reads. An outage can put millions to sleep.
+const PAGE: i64 = 1000;
+
+/// The first rows that one subscription has found asleep.
+#[derive(Debug, Default)]
+pub(super) struct Sleepers {
+    /// The rows to wake, and when they were found. One that is locked stays here until it has been woken.
+    found: BTreeMap<i64, Instant>,
+    /// For each handler whose rows are being searched, the last id that was read.
+    cursors: BTreeMap<String, i64>,
+    searched: Option<Instant>,
+}
+
+impl Sleepers {
+    /// Takes the result of a query for [`SLEEPER`]. Returns whether it has any row to wake.
+    pub(super) fn add(&mut self, rows: &[Box<dyn Row>]) -> Result<bool, Error> {
+        let ids = numbers(rows)?;
+        for id in &ids {
+            self.found.entry(*id).or_insert_with(Instant::now);
+        }
+        Ok(!ids.is_empty())
+    }
+
+    /// Wakes those that are not locked, and returns the earliest of their due times.
+    pub(super) async fn wake<DB: Backend>(&mut self, pool: &Pool<DB>) -> Result<Option<i64>, Error> {
+        let wake = |ids: String| {
+            let update = (DB::INBOX.update_unlocked)("due_at = waits_from", &format!("{ids} AND due_at IS NULL"));
+            format!("{update}; SELECT id, due_at FROM idem_inbox WHERE {ids} ORDER BY id")
+        };
+        let statements: Vec<String> = id_lists(self.found.keys().copied()).map(wake).collect();
+        let rows = run_by_index(pool, &statements).await?.rows;
+        let due_times = read(&rows, |row| Ok((row.number(0)?, row.optional_number(1)?)))?;
+        let due_times = BTreeMap::from_iter(due_times);
+        self.found.retain(|id, _| due_times.get(id) == Some(&None));
+        Ok(due_times.into_values().flatten().min())
+    }
+
+    /// Reads the next page of each handler's sleeping rows. After the last page, the search rests for `pause`.
+    pub(super) async fn search<DB: Backend>(
+        &mut self,
+        queue: &Queue<DB>,
+        handlers: &[&str],
+        pause: Duration,
+    ) -> Result<(), Error> {
+        if self.cursors.is_empty() {
+            if self.searched.is_some_and(|at| at.elapsed() < pause) {
+                return Ok(());
+            }
+            self.cursors = handlers.iter().map(|handler| ((*handler).to_owned(), 0)).collect();
+        }
+        let select = |(handler, cursor): (&String, &i64)| {
+            format!(
+                "SELECT {}, handler, last_id, sleeping FROM ( \
+                   SELECT lane, handler, max(id) AS last_id, count(*) AS sleeping FROM ( \
+                     SELECT lane, handler, id FROM idem_inbox {} WHERE {} AND due_at IS NULL AND id > {cursor} \
+                     ORDER BY {} LIMIT {PAGE} \
+                   ) AS page_rows GROUP BY lane, handler \
+                 ) AS l",
+                of_first(SLEEPER),
+                DB::INBOX.due_index,
+                queue.rows_of(handler),
+                DB::INBOX.order_of_sleepers
+            )
+        };
+        let statements: Vec<String> = self.cursors.iter().map(select).collect();
+        let rows = run_by_index(&queue.pool, &statements).await?.rows;
+        self.add(&rows)?;
+        self.searched = Some(Instant::now());
+        let mut page_sizes: BTreeMap<String, i64> = BTreeMap::new();
+        for (handler, last_id, sleeping) in read(&rows, |row| Ok((row.text(1)?, row.number(2)?, row.number(3)?)))? {
+            if let Some(cursor) = self.cursors.get_mut(&handler) {
+                *cursor = last_id.max(*cursor);
+            }
+            *page_sizes.entry(handler).or_default() += sleeping;
+        }
+        self.cursors.retain(|handler, _| page_sizes.get(handler) == Some(&PAGE));
+        Ok(())
+    }
+
+    /// For how long a row has been waiting to be woken.
+    pub(super) fn locked_for(&self) -> Duration {
+        self.found.values().map(Instant::elapsed).max().unwrap_or_default()
+    }
+}

@@ -1,0 +1,37 @@
+//! The statements on the inbox on MySQL and MariaDB.
+//!
+//! A statement that scans the table waits for every row that an open transaction has inserted. The optimizer scans a
+//! small table unless the primary key is forced, and the condition also names a column outside of any index.
+
+use crate::backend::inbox::{InboxQueries, InboxSql};
+
+/// Under `sql_safe_updates`, MariaDB refuses these forms of UPDATE and DELETE.
+const ALLOW: &str = "/*M!100102 SET STATEMENT sql_safe_updates = 0 FOR */";
+
+impl InboxQueries for sqlx::MySql {
+    const INBOX: &InboxSql = &InboxSql {
+        by_index: "",
+        // MariaDB may otherwise seek only the queue and the handler, and then read all their rows.
+        due_index: "FORCE INDEX (idem_inbox_due)",
+        order_of_sleepers: "id",
+        skip_locked: "FOR UPDATE SKIP LOCKED",
+        update_unlocked: |assignments, rows| {
+            format!("{ALLOW} UPDATE {} SET {assignments} WHERE i.size >= 0", unlocked(rows))
+        },
+        delete_unlocked: |rows| format!("{ALLOW} DELETE i FROM {} WHERE i.size >= 0", unlocked(rows)),
+        delete: |rows| {
+            format!("{ALLOW} DELETE i FROM idem_inbox AS i FORCE INDEX (PRIMARY) WHERE {rows} AND i.size >= 0")
+        },
+        oldest_snapshot: None,
+    };
+}
+
+/// Joins the rows that could be locked with the table, as `i`. The LIMIT keeps the optimizer from merging the subquery
+/// into the outer statement, which would then wait for locks.
+fn unlocked(rows: &str) -> String {
+    format!(
+        "(SELECT id AS unlocked_id FROM idem_inbox FORCE INDEX (PRIMARY) WHERE {rows} \
+           LIMIT 1000000 FOR UPDATE SKIP LOCKED) AS unlocked \
+         STRAIGHT_JOIN idem_inbox AS i FORCE INDEX (PRIMARY) ON i.id = unlocked_id"
+    )
+}

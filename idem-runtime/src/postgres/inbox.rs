@@ -1,0 +1,39 @@
+//! The statements on the inbox on PostgreSQL.
+
+use crate::backend::inbox::{InboxQueries, InboxSql};
+
+/// The statistics of a queue are always out of date, so the planner would choose a scan of the table.
+pub(super) const BY_INDEX: &str = "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; \
+    SET LOCAL enable_sort = off; SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off; \
+    SET LOCAL enable_material = off; SET LOCAL jit = off; SET LOCAL bytea_output = hex; ";
+
+/// Every role sees these columns. A standby's sender has no database, and a vacuum, which keeps no rows, has no user.
+const OLDEST_SNAPSHOT: &str = "SELECT oldest::text::int8 FROM ( \
+      SELECT coalesce(backend_xmin, backend_xid) AS oldest FROM pg_catalog.pg_stat_activity \
+      WHERE (datname = current_database() OR datname IS NULL) AND usesysid IS NOT NULL AND pid <> pg_backend_pid() \
+    ) AS sessions \
+    WHERE oldest IS NOT NULL AND pg_stat_get_dead_tuples('idem_inbox'::regclass) >= 10000 \
+    ORDER BY age(oldest) DESC LIMIT 1";
+
+impl InboxQueries for sqlx::Postgres {
+    const INBOX: &InboxSql = &InboxSql {
+        by_index: BY_INDEX,
+        due_index: "",
+        order_of_sleepers: "due_at, id",
+        skip_locked: "FOR UPDATE SKIP LOCKED",
+        update_unlocked: |assignments, rows| change_unlocked(&format!("UPDATE idem_inbox SET {assignments}"), rows),
+        delete_unlocked: |rows| change_unlocked("DELETE FROM idem_inbox", rows),
+        delete: |rows| format!("DELETE FROM idem_inbox WHERE {rows}"),
+        oldest_snapshot: Some(OLDEST_SNAPSHOT),
+    };
+}
+
+/// Every index has the column `id`, and if the statistics show an empty table, the planner may read the whole of any of
+/// them. Only the order makes it use the primary key. A change has no order, so it finds the rows by their addresses. It
+/// still compares the ids, because each partition of a table has its own addresses.
+fn change_unlocked(change: &str, rows: &str) -> String {
+    format!(
+        "WITH unlocked AS (SELECT ctid, id FROM idem_inbox WHERE {rows} ORDER BY id FOR UPDATE SKIP LOCKED) \
+         {change} WHERE ctid = ANY (ARRAY(SELECT ctid FROM unlocked)) AND id + 0 = ANY (ARRAY(SELECT id FROM unlocked))"
+    )
+}

@@ -1,0 +1,20 @@
+//! The statements on the inbox on SQLite, which has one writer at a time, and no locks on rows.
+
+use crate::backend::inbox::{InboxQueries, InboxSql};
+
+impl InboxQueries for sqlx::Sqlite {
+    const INBOX: &InboxSql = &InboxSql {
+        by_index: "",
+        due_index: "",
+        order_of_sleepers: "due_at, id",
+        skip_locked: "",
+        update_unlocked: |assignments, rows| format!("UPDATE idem_inbox SET {assignments} WHERE {rows}"),
+        delete_unlocked: delete,
+        delete,
+        oldest_snapshot: None,
+    };
+}
+
+fn delete(rows: &str) -> String {
+    format!("DELETE FROM idem_inbox WHERE {rows}")
+}
