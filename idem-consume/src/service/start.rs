@@ -207,7 +207,7 @@ async fn prepare_inbox<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoo
         if settings.migrates {
             queue.migrate().await.map_err(Error::Database)?;
         }
-        queue.copies().await.map_err(Error::Database)?;
+        queue.check_table().await.map_err(Error::Database)?;
     }
     Ok(())
 }
