@@ -13,7 +13,8 @@
 //! }
 //!
 //! async fn pay(pool: &SqlitePool, inbox: &Inbox<sqlx::Sqlite>) -> anyhow::Result<()> {
-//!     let mut tx = pool.begin().await?;
+//!     // Unlike `pool.begin()`, this waits for SQLite's other writers, even if the transaction reads first.
+//!     let mut tx = idem::begin(pool).await?;
 //!     inbox.send(&mut tx, "pay-1", Event::new("invoice.paid", &500).key("customer-7")).await?;
 //!     Ok(tx.commit().await?)
 //! }
