@@ -142,10 +142,10 @@ impl<DB: Backend> CopyOrder<DB> {
 
     /// Wakes the held-up copies of each key whose watched lane has moved. Call this once the rows at these positions are
     /// settled in the table.
-    pub(crate) async fn wake_after(&self, settled: impl Iterator<Item = i64>) -> Result<(), idem::Error> {
+    pub(crate) async fn wake_after(&self, settled: &[i64]) -> Result<(), idem::Error> {
         let watches: Vec<Watch> = {
             let mut all = self.watches();
-            settled.filter_map(|position| all.remove(&position)).collect()
+            settled.iter().filter_map(|position| all.remove(position)).collect()
         };
         let lookup = |watch: &Watch| Lookup {
             key: watch.key.clone(),
@@ -161,7 +161,7 @@ impl<DB: Backend> CopyOrder<DB> {
                 positions.extend(others.filter_map(first_of).map(|first| first.position));
             }
         }
-        self.lanes.queue.wake_held_up(&positions).await
+        self.lanes.queue.wake_held_up(positions).await
     }
 
     fn watches(&self) -> MutexGuard<'_, HashMap<i64, Watch>> {

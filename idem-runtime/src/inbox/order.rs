@@ -1,12 +1,11 @@
 //! Reads the lanes of waiting copies, for a message that has to keep its key's order.
 
 use crate::backend::Backend;
-use crate::backend::syntax::one_of;
 use crate::error::Error;
 use crate::inbox::entry::State;
 use crate::inbox::queue::Queue;
 use crate::inbox::row::Taken;
-use crate::inbox::statements::{MOST_IDS, of_first, read, run};
+use crate::inbox::statements::{MOST_IDS, id_lists, of_first, read, run_by_index};
 use crate::inbox::wait::MISSING_ROW;
 
 /// The first row of a lane.
@@ -19,7 +18,7 @@ pub struct FirstCopy {
 }
 
 /// What [`Queue::look_up`] has found.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Occupied {
     /// The lanes that have rows, each with its first.
     pub lanes: Vec<(i64, FirstCopy)>,
@@ -34,11 +33,8 @@ impl<DB: Backend> Queue<DB> {
     pub async fn look_up(&self, lanes: &[i64], handlers: &[&str]) -> Result<Occupied, Error> {
         let mut statements: Vec<String> = lanes.chunks(MOST_IDS).map(Self::select_firsts).collect();
         statements.extend(handlers.chunks(MOST_IDS).map(|names| self.select_handlers(names)));
-        if statements.is_empty() {
-            return Ok(Occupied::default());
-        }
         // The statements return one row for each lane, and then one for each handler.
-        let rows = run(&self.pool, &statements).await?.rows;
+        let rows = run_by_index(&self.pool, &statements).await?.rows;
         let (lane_rows, handler_rows) = rows.split_at(lanes.len().min(rows.len()));
         let firsts = read(lane_rows, |row| {
             let Some(position) = row.optional_number(1)? else {
@@ -79,10 +75,10 @@ impl<DB: Backend> Queue<DB> {
     fn select_handlers(&self, handlers: &[&str]) -> String {
         let select = |handler: &&str| format!("SELECT {} AS handler", DB::SYNTAX.text(handler));
         let handlers: Vec<String> = handlers.iter().map(select).collect();
-        // The ORDER BY makes the planner use the index. Without it, it may expect an early match in a scan of the table.
         format!(
-            "SELECT (SELECT c.handler FROM idem_inbox AS c WHERE c.queue = {} AND c.handler = l.handler \
-               ORDER BY c.due_at LIMIT 1) FROM ({}) AS l",
+            "SELECT (SELECT c.handler FROM idem_inbox AS c {} WHERE c.queue = {} AND c.handler = l.handler \
+               ORDER BY c.queue, c.handler, c.due_at LIMIT 1) FROM ({}) AS l",
+            DB::INBOX.due_index,
             DB::SYNTAX.text(self.name()),
             handlers.join(" UNION ALL ")
         )
@@ -99,23 +95,21 @@ impl<DB: Backend> Queue<DB> {
             )
         };
         let select = format!("{} UNION ALL {} ORDER BY id LIMIT {limit}", page(0), page(1));
-        read(&run(&self.pool, &[select]).await?.rows, Taken::read)
+        read(&run_by_index(&self.pool, &[select]).await?.rows, Taken::read)
     }
 
-    /// Makes those of these copies due that wait for another handler, so that each looks again whether it has to.
-    pub async fn wake_held_up(&self, positions: &[i64]) -> Result<(), Error> {
+    /// Makes those of these copies due that wait for another handler, so that each looks again whether it has to. A locked
+    /// copy is skipped, and keeps its due time.
+    pub async fn wake_held_up(&self, positions: Vec<i64>) -> Result<(), Error> {
         let now = DB::SYNTAX.now;
-        let update = |ids: &[i64]| {
-            format!(
-                "UPDATE idem_inbox SET due_at = {now} WHERE {} AND state = '{}' AND owner = 0 AND due_at > {now}",
-                one_of("id", ids),
+        let update = |ids: String| {
+            let rows = format!(
+                "{ids} AND state = '{}' AND owner = 0 AND due_at > {now}",
                 State::Behind.name()
-            )
+            );
+            (DB::INBOX.update_unlocked)(&format!("due_at = {now}"), &rows)
         };
-        let statements: Vec<String> = positions.chunks(MOST_IDS).map(update).collect();
-        if !statements.is_empty() {
-            run(&self.pool, &statements).await?;
-        }
-        Ok(())
+        let statements: Vec<String> = id_lists(positions).map(update).collect();
+        run_by_index(&self.pool, &statements).await.map(drop)
     }
 }
