@@ -86,12 +86,15 @@ impl<DB: Backend> Queue<DB> {
 
     /// Reads up to `limit` rows of a lane, from the position `from` on and in the order of their positions. It leases none.
     pub async fn read_lane(&self, lane: i64, from: i64, limit: usize) -> Result<Vec<Taken>, Error> {
-        // The lane's index sorts by `is_fresh` first, so each value gets a subquery of its own.
+        // The lane's index sorts by `is_fresh` first, so each value gets a subquery of its own. With an equality in place of
+        // the range, PostgreSQL could get this order from the primary key, and read the rest of the table. Only MySQL and
+        // MariaDB read the hint.
         let page = |is_fresh: u8| {
             format!(
-                "SELECT * FROM (SELECT {} FROM idem_inbox WHERE lane = {lane} AND is_fresh = {is_fresh} AND id >= {from} \
-                   ORDER BY id LIMIT {limit}) AS page",
-                Taken::COLUMNS
+                "SELECT * FROM (SELECT {} FROM idem_inbox /*! FORCE INDEX (idem_inbox_lane) */ WHERE lane = {lane} \
+                   AND is_fresh >= {is_fresh} AND is_fresh < {} AND id >= {from} ORDER BY is_fresh, id LIMIT {limit}) AS page",
+                Taken::COLUMNS,
+                is_fresh + 1
             )
         };
         let select = format!("{} UNION ALL {} ORDER BY id LIMIT {limit}", page(0), page(1));
