@@ -2,6 +2,7 @@
 //! own folder, under the same file names.
 
 pub(crate) mod claims;
+pub(crate) mod data;
 #[cfg(feature = "outbox")]
 pub(crate) mod events;
 pub(crate) mod group;

@@ -2,6 +2,7 @@
 
 pub(crate) mod claims;
 mod commit;
+mod data;
 pub(crate) mod group;
 #[cfg(feature = "testing")]
 pub(crate) mod inject;

@@ -3,6 +3,7 @@
 pub(crate) mod aborted;
 mod citus;
 pub(crate) mod claims;
+mod data;
 pub(crate) mod deprecated;
 pub(crate) mod found;
 pub(crate) mod group;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::backend::Backend;
+use crate::backend::data;
 use crate::backend::letters::ID_HEADER;
 use crate::backend::prune::report::Pruned;
 use crate::backend::query::Row;
@@ -35,7 +36,7 @@ pub(crate) async fn write<DB: Backend>(
     let id = sql.text_or_null(id.and_then(|id| str::from_utf8(id).ok()));
     let version = version.map_or("-".to_owned(), |version| version.to_string());
     let due = format!("{now} + {}", after.min(LONGEST_WAIT).as_millis());
-    let error = (sql.bytes)(group::stored(error).as_bytes());
+    let error = data::bytes(group::stored(error).as_bytes());
     let upsert = format!(
         "INSERT INTO idem_errors (consumer, message_id, version, received_id, failed_at, due_at, error) \
          VALUES ({}, {}, '{version}', {id}, {now}, {due}, {error}) \

@@ -1,5 +1,6 @@
 //! The statement that writes events into the outbox.
 
+use crate::backend::data;
 use crate::backend::syntax::{Syntax, or_null};
 
 /// A valid event, as the table stores it.
@@ -40,8 +41,8 @@ pub(crate) fn insert(sql: &Syntax, schema: &str, events: &[EventRow]) -> String 
             sql.text(&event.topic),
             sql.text_or_null(event.key.as_deref()),
             sql.text(&event.name),
-            (sql.bytes)(&event.payload),
-            sql.text(&event.headers),
+            data::bytes(&event.payload),
+            data::text(&event.headers),
             sql.now,
             or_null(event.not_before),
         )

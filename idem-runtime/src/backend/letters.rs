@@ -24,7 +24,7 @@ pub(crate) fn span(milliseconds: i64) -> Duration {
 
 /// Appends [`WENT_ON`] to the letters of this consumer that have this key or business key.
 pub(crate) fn mark_went_on(sql: &Syntax, consumer: &str, key: &str) -> String {
-    let headers = (sql.headers.append)(&(sql.bytes)(WENT_ON.as_bytes()));
+    let headers = (sql.headers.append)(&format!("'{WENT_ON}'"));
     let column = if key.starts_with('|') {
         "business_key"
     } else {

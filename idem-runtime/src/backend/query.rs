@@ -1,32 +1,18 @@
 //! Runs portable statements, and reads their rows.
 
-use futures_util::TryStreamExt as _;
 use futures_util::future::BoxFuture;
-use futures_util::stream::BoxStream;
-use sqlx::{Database, Either};
+use sqlx::Database;
 
 use crate::backend::syntax::Syntax;
-
-/// The parameters of a statement: some bytes, then a number.
-pub(crate) type Parameters<'a> = (&'a [&'a [u8]], i64);
 
 /// How a database runs the statements that are written once for all.
 pub trait Query: Database {
     /// How the database spells those statements.
     const SYNTAX: &Syntax;
 
-    /// Without parameters, works like [`Query::query`]. With parameters, runs one statement, and needs an open
-    /// transaction.
-    fn query_with<'a>(
-        conn: &'a mut Self::Connection,
-        sql: String,
-        parameters: Option<Parameters<'a>>,
-    ) -> BoxFuture<'a, sqlx::Result<QueryResult>>;
-
-    /// Runs the statements of a text, up to the first that fails.
-    fn query(conn: &mut Self::Connection, sql: String) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
-        Self::query_with(conn, sql, None)
-    }
+    /// Runs the statements of a text, up to the first that fails. Statements with [data](crate::backend::data) have to be
+    /// in an open transaction, or [`committed`](Syntax::committed).
+    fn query(conn: &mut Self::Connection, sql: String) -> BoxFuture<'_, sqlx::Result<QueryResult>>;
 }
 
 /// What the statements of one query have returned.
@@ -57,20 +43,7 @@ pub(crate) trait Row: Send + Sync {
 }
 
 impl QueryResult {
-    /// Reads the whole of a query's stream.
-    pub(crate) fn collect<'a, Done: Send + 'a, R: Row + 'static>(
-        mut stream: BoxStream<'a, sqlx::Result<Either<Done, R>>>,
-        changed: fn(&Done) -> u64,
-    ) -> BoxFuture<'a, sqlx::Result<Self>> {
-        Box::pin(async move {
-            let mut result = Self::default();
-            while let Some(next) = stream.try_next().await? {
-                match next {
-                    Either::Left(done) => result.changed += changed(&done),
-                    Either::Right(row) => result.rows.push(Box::new(row)),
-                }
-            }
-            Ok(result)
-        })
+    pub(crate) fn add_row(&mut self, row: impl Row + 'static) {
+        self.rows.push(Box::new(row));
     }
 }

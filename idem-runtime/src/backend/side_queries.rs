@@ -15,8 +15,8 @@ pub trait SideQueries {
 /// Expressions on the binary column `headers` of `idem_dead_letters`. Their arguments are expressions too.
 #[derive(Debug)]
 pub struct HeaderSql {
-    /// The column, followed by these bytes.
-    pub(crate) append: fn(bytes: &str) -> String,
+    /// The column, followed by this text.
+    pub(crate) append: fn(text: &str) -> String,
     /// The condition that these bytes, which may be those of another column, contain this text.
     pub(crate) contains: fn(bytes: &str, text: &str) -> String,
     /// A header as text: its encoded name, the length of its value in bytes, a colon, and the value.

@@ -1,18 +1,21 @@
 //! SQL that is written once for all databases, for work off the path of a successful delivery.
 //!
-//! Statements are plain text, which passes through every pooler, even outside a transaction.
+//! Statements are plain text, which passes through every pooler, even outside a transaction. Logs show that text, so
+//! users' data is written with [`data`].
 
 use std::time::SystemTime;
 
+use crate::backend::data;
 use crate::backend::side_queries::HeaderSql;
+use crate::message::fingerprint;
 
 /// How one database spells what the portable statements need.
 #[derive(Debug)]
 pub struct Syntax {
     /// Quotes text that has no NUL.
     pub(crate) quote: fn(&str) -> String,
-    /// Writes bytes as a constant.
-    pub(crate) bytes: fn(&[u8]) -> String,
+    /// Writes a fingerprint as a constant.
+    pub(crate) fingerprint: fn(&fingerprint::Bytes) -> String,
     /// The database's clock, in milliseconds since 1970.
     pub(crate) now: &'static str,
     /// The database's clock, as a claim's `processed_at`.
@@ -28,8 +31,6 @@ pub struct Syntax {
     pub(crate) or_update: fn(key: &str) -> String,
     /// Makes an INSERT or UPDATE of at most one row return that row, which the condition `row` finds.
     pub(crate) returning: fn(columns: &str, table: &str, row: &str) -> String,
-    /// The parameter at this position, from 1. Use each once, in order.
-    pub(crate) parameter: fn(usize) -> String,
     /// Follows queries, so that they leave no transaction open even with `autocommit` off.
     pub(crate) after_reading: &'static str,
     /// Makes one statement a transaction of its own, whatever the session's defaults are. READ COMMITTED takes no gap
@@ -60,9 +61,9 @@ pub struct Syntax {
 }
 
 impl Syntax {
-    /// Text as a constant. A NUL, which PostgreSQL cannot store, is replaced.
+    /// A key, an id or a name as a constant. A NUL, which PostgreSQL cannot store, is replaced.
     pub(crate) fn text(&self, text: &str) -> String {
-        (self.quote)(&text.replace('\0', "\u{fffd}"))
+        (self.quote)(&data::storable(text))
     }
 
     pub(crate) fn text_or_null(&self, text: Option<&str>) -> String {

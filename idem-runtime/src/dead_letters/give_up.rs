@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use crate::backend::Backend;
+use crate::backend::data;
 use crate::backend::syntax::{Syntax, or_null};
 use crate::dead_letters::queries::{check_size, delete_attempts};
 use crate::dead_letters::{copies, telemetry};
@@ -16,7 +17,7 @@ use crate::message::tombstone::{PINNED, Tombstone};
 use crate::message::version::ClaimedVersion;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
-use crate::protocol::letter::locked::{LockedClaim, claim_row, fill};
+use crate::protocol::letter::locked::{LockedClaim, claim_row};
 use crate::protocol::letter::progress::{Progress, encode_headers};
 use crate::protocol::request::MessageRequest;
 use crate::protocol::session::Session;
@@ -145,7 +146,7 @@ impl<'a> GiveUp<'a> {
             if action == self.message.identity() {
                 continue;
             }
-            let fingerprint = fingerprint.as_deref().map_or("fingerprint".to_owned(), sql.bytes);
+            let fingerprint = fingerprint.as_ref().map_or("fingerprint".to_owned(), sql.fingerprint);
             let select = format!(
                 "SELECT 1 FROM processed_messages WHERE {} AND (result IS NULL OR result NOT LIKE '!%') \
                  AND (fingerprint IS NULL OR fingerprint = {fingerprint})",
@@ -253,15 +254,9 @@ impl<'a> GiveUp<'a> {
         headers: &[u8],
     ) -> sqlx::Result<(i64, Tombstone, bool)> {
         let sql = DB::SYNTAX;
-        let rows = DB::query(conn, self.insert(sql)).await?.rows;
+        let rows = DB::query(conn, self.insert(sql, headers)).await?.rows;
         let (letter, others) = rows.split_last().ok_or(sqlx::Error::RowNotFound)?;
-        let (id, error) = (letter.number(0)?, group::stored(self.error));
-        let contents = [
-            ("error", error.as_bytes()),
-            ("headers", headers),
-            ("payload", self.received.payload()),
-        ];
-        fill::<DB>(conn, id, &contents).await?;
+        let id = letter.number(0)?;
         let tombstone = Tombstone {
             version: self.message.identity().version,
             is_discarded: false,
@@ -279,7 +274,7 @@ impl<'a> GiveUp<'a> {
     }
 
     /// Selects another letter of the group if there is one, then inserts and returns this one.
-    fn insert(&self, sql: &Syntax) -> String {
+    fn insert(&self, sql: &Syntax, headers: &[u8]) -> String {
         let message = self.message;
         let (consumer, group, now) = (sql.text(message.consumer), group::id(self.error), sql.now);
         let [key, business_key] =
@@ -287,8 +282,10 @@ impl<'a> GiveUp<'a> {
         format!(
             "SELECT 1 FROM idem_dead_letters WHERE consumer = {consumer} AND error_group = '{group}' AND state <> 'archived' LIMIT 1; \
              INSERT INTO idem_dead_letters \
-               (consumer, message_id, business_key, version, is_gapless, state, attempts, first_at, last_at, error_group) \
-             VALUES ({consumer}, {key}, {business_key}, {}, {}, '{}', {}, coalesce({}, {now}), {now}, '{group}') {}",
+               (consumer, message_id, business_key, version, is_gapless, state, attempts, first_at, last_at, error_group, \
+                error, headers, payload) \
+             VALUES ({consumer}, {key}, {business_key}, {}, {}, '{}', {}, coalesce({}, {now}), {now}, '{group}', \
+               {}, {}, {}) {}",
             or_null(message.identity().version),
             u8::from(message.version.is_some_and(|version| version.gapless_from.is_some())),
             match self.why {
@@ -298,6 +295,9 @@ impl<'a> GiveUp<'a> {
             },
             self.attempts,
             or_null(self.first_at),
+            data::bytes(group::stored(self.error).as_bytes()),
+            data::bytes(headers),
+            data::bytes(self.received.payload()),
             (sql.returning)("id, attempts, first_at", "idem_dead_letters", "id = LAST_INSERT_ID()"),
         )
     }

@@ -27,11 +27,11 @@ pub(crate) async fn change<DB: Backend>(
     pool: &Pool<DB>,
     id: i64,
     update: String,
-    column: (&str, &[u8]),
+    (column, value): (&str, &[u8]),
 ) -> Result<bool, Error> {
     let mut tx = autonomous::Transaction::begin(pool).await?;
     let changed = match DB::query(tx.connection(), update).await {
-        Ok(result) if result.changed > 0 => fill::<DB>(tx.connection(), id, &[column]).await.map(|()| true),
+        Ok(result) if result.changed > 0 => fill::<DB>(tx.connection(), id, column, value).await.map(|()| true),
         result => result.map(|_| false),
     };
     tx.end(changed, Error::at_letters).await

@@ -93,11 +93,11 @@ impl<DB: Backend> Claim<'_, DB> {
 /// # }
 /// ```
 ///
-/// It first has the server prove that a transaction is still open, which takes a second round trip on MariaDB and
-/// MySQL. On MySQL, the proof is a statement that fails with error 1568, so expect that error in the server's
-/// statistics. It cannot tell your transaction from one that has begun since: by a `BEGIN` in your own SQL, by a query
-/// on MariaDB or MySQL with `autocommit = 0`, or by a nested `begin()` on SQLite. A transaction from `idem::begin`
-/// refuses to commit in those cases.
+/// It sends the event's data ahead, to keep it out of logs, and then has the server prove that a transaction is still open.
+/// With the INSERT, that takes up to three round trips. On MySQL, the proof is a statement that fails with error 1568,
+/// so expect that error in the server's statistics. The proof cannot tell your transaction from one that has begun since:
+/// by a `BEGIN` in your own SQL, by a query on MariaDB or MySQL with `autocommit = 0`, or by a nested `begin()` on SQLite.
+/// A transaction from `idem::begin` refuses to commit in those cases.
 ///
 /// # Errors
 ///

@@ -18,15 +18,16 @@ use crate::message::value::{InvalidValue, MAX_VALUE_BYTES};
 ///
 /// # What is stored
 ///
-/// The request and the result are each stored as JSON of at most 64 KiB, and can appear in statement logs. So keep
+/// The request and the result are each stored as JSON of at most 64 KiB, and operators can read them. So keep
 /// secrets out of them, and give those to the call as parameters. A field under `#[serde(skip)]` is not stored. Under
 /// the attribute, `call` gets its present value, unless the rest of the request has changed since the first call: the
 /// stored copy has that field's default.
 ///
-/// A fresh effect costs two round trips, each with one write and its commit, and a duplicate costs one round trip in
-/// all. A pool adds two pings, because it takes the connection back for the call. A handler with `time`, and the replay
-/// of a dead letter, first try their claim and roll it back. On MySQL, "started" is written under READ COMMITTED, so it
-/// takes no gap locks and does not wait for a running body.
+/// A fresh effect costs two writes, each with its commit, and a duplicate costs one in all. A write sends its data ahead,
+/// to keep it out of logs, and so takes two round trips on MySQL, and three on PostgreSQL (four without prepared
+/// statements). A pool adds two pings, because it takes the connection back for the call. A handler with `time`, and the
+/// replay of a dead letter, first try their claim and roll it back. On MySQL, "started" is written under READ COMMITTED, so
+/// it takes no gap locks and does not wait for a running body.
 ///
 /// # Reading first
 ///

@@ -1,10 +1,11 @@
 //! The statements on an effect's row in the ledger.
 //!
-//! Each change can safely be repeated, and the row is read back *after* its commit, in the same round trip: a cluster
+//! Each change can safely be repeated, and the row is read back *after* its commit, in the same packet: a cluster
 //! may confirm the commit of a transaction that it has already taken away.
 
 pub(crate) mod run;
 
+use crate::backend::data;
 use crate::backend::ledger::{NOT_APPLIED, REPLACED, UNDONE, has_undone};
 use crate::backend::letters::MARK;
 use crate::backend::syntax::{Syntax, or_null};
@@ -139,7 +140,7 @@ impl Statements {
              SELECT {values}, '{state}', {error}, '{}', {}, {}, {owner}, {token}, {window}, {now} + {lease}, {now}, {now} {} \
              WHERE NOT EXISTS (SELECT 1 {claims}){letter} {} {}",
             call.key,
-            sql.text(&call.request),
+            data::text(&call.request),
             self.fingerprint(),
             sql.no_table,
             (sql.or_update)("consumer, message_id, effect"),
@@ -178,7 +179,7 @@ impl Statements {
             restart = format!(
                 ", generation = {generation}, effect_key = '{key}', request = {}, fingerprint = {}, error = {error}, \
                  max_age = {}, age = 0, seen_at = {}",
-                sql.text(request),
+                data::text(request),
                 self.fingerprint(),
                 or_null(self.window),
                 sql.now
@@ -207,8 +208,8 @@ impl Statements {
              WHERE {row} AND owner = {owner} AND NOT EXISTS (SELECT 1 FROM idem_effects WHERE effect_key = '{key}')",
             sql.text(&format!("{name} {}", old.key)),
             old.generation,
-            sql.text(&old.request),
-            sql.text_or_null(error.map(String::as_str)),
+            data::text(&old.request),
+            data::text_or_null(error.map(String::as_str)),
             old.age.as_millis(),
             key = old.key.replaced(),
             now = sql.now,
@@ -230,7 +231,7 @@ impl Statements {
 
     /// Ends the lease after a call without a result.
     pub(crate) fn release(&self, state: State, error: &str) -> String {
-        let (state, error) = (state.name(), self.sql.text(&group::stored(error)));
+        let (state, error) = (state.name(), data::text(&group::stored(error)));
         let now = self.sql.now;
         self.fenced(&format!(
             "state = '{state}', error = {error}, owner = 0, ends_at = {now}"
@@ -245,15 +246,15 @@ impl Statements {
     /// A success is a fact, so it needs no lease, but it counts only for its own key. The first result wins.
     pub(crate) fn finish(&self, key: EffectKey, result: &Json) -> String {
         let condition = format!("{} AND {} AND result IS NULL", self.rows, key.row());
-        finish(self.sql, result, "", &condition)
+        finish(result, "", &condition)
     }
 }
 
 /// Records that the effects which meet this condition are done, even if their result cannot be stored, unless they were
 /// undone. `more` has further assignments, each after a comma.
-pub(crate) fn finish(sql: &Syntax, result: &Json, more: &str, condition: &str) -> String {
-    let error = sql.text_or_null(result.as_ref().err().map(String::as_str));
-    let result = sql.text_or_null(result.as_deref().ok());
+pub(crate) fn finish(result: &Json, more: &str, condition: &str) -> String {
+    let error = data::text_or_null(result.as_ref().err().map(String::as_str));
+    let result = data::text_or_null(result.as_deref().ok());
     format!(
         "UPDATE idem_effects SET state = 'done', result = {result}, error = {error}, owner = 0, token = token + 1, \
            applied = CASE WHEN {REPLACED} THEN {NOT_APPLIED} ELSE applied END{more} \

@@ -50,9 +50,9 @@ pub(crate) async fn settle<DB: Backend>(
                 "{} AND result IS NULL AND NOT (state = 'done' AND request IS NULL)",
                 key.row()
             );
-            finish(sql, &Ok(result), "", &condition)
+            finish(&Ok(result), "", &condition)
         }
-        Answer::Replace(result) => finish(sql, &Ok(result), &format!(", {}", accept_refused()), &key.row()),
+        Answer::Replace(result) => finish(&Ok(result), &format!(", {}", accept_refused()), &key.row()),
         // Earlier releases keep the error of an undone key for the next one. `error` is assigned first, because MySQL
         // assigns in order.
         Answer::NotDone => format!(

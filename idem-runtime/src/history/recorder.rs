@@ -1,6 +1,7 @@
 //! Writes changes into the history, in the transaction that makes them.
 
 use crate::backend::Backend;
+use crate::backend::data;
 use crate::backend::syntax::{Syntax, or_null};
 use crate::backend::tables::HISTORY_TABLE;
 use crate::error::Error;
@@ -83,19 +84,22 @@ impl<'w> Recorder<'w> {
         Some(insert(&rows.join(", ")))
     }
 
-    /// Records an action with the data that it replaced, and the replacement. These are sent as parameters, to stay out
-    /// of logs.
+    /// Records an action with the data that it replaced, and the replacement.
     pub(crate) async fn write_with<DB: Backend>(
         &self,
         conn: &mut DB::Connection,
         action: Action,
         subject: &Subject,
-        data: [&[u8]; 2],
+        contents: [&[u8]; 2],
     ) -> sqlx::Result<()> {
         if self.is_active {
-            let parameters = [1, 2, 3].map(DB::SYNTAX.parameter).join(", ");
-            let row = format!("({}, {parameters})", self.values(DB::SYNTAX, action, subject));
-            DB::query_with(conn, insert(&row), Some((&data, VERSION))).await?;
+            let values = self.values(DB::SYNTAX, action, subject);
+            let [replaced, replacement] = contents.map(data::bytes);
+            DB::query(
+                conn,
+                insert(&format!("({values}, {replaced}, {replacement}, {VERSION})")),
+            )
+            .await?;
         }
         Ok(())
     }

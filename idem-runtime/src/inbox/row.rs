@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use crate::backend::data;
 use crate::backend::query::Row;
 use crate::backend::syntax::{Syntax, milliseconds, or_null};
 use crate::error::letter::MAX_LETTER_BYTES;
@@ -47,7 +48,7 @@ enum Timing {
 }
 
 impl NewRow {
-    /// The most bytes in a row, so that it fits into a dead letter, and its statement into a packet of MySQL.
+    /// The most bytes in a row, so that it fits into a dead letter, and its data into a packet of MySQL.
     pub const MAX_BYTES: usize = MAX_LETTER_BYTES - (128 << 10);
 
     pub(super) const COLUMNS: &str = "version, queue, handler, message_id, topic, lane, is_fresh, state, attempt, \
@@ -156,8 +157,8 @@ impl NewRow {
             sql.text(&self.topic),
             or_null(self.lane),
             self.bytes(),
-            (sql.bytes)(&self.headers),
-            (sql.bytes)(&self.payload),
+            data::bytes(&self.headers),
+            data::bytes(&self.payload),
         )
     }
 }

@@ -9,6 +9,7 @@ use sqlx::{MySqlConnection, Row as _};
 
 use crate::backend::transactions::Unfinished;
 use crate::codes::{self, ErrorClass};
+use crate::mysql::data;
 use crate::mysql::group::GroupXid;
 use crate::mysql::query::{QueryResult, desynced, next_nonce, query};
 use crate::mysql::tx_state::{SETTINGS, Settings, TxState};
@@ -57,9 +58,9 @@ pub(super) async fn commit(conn: &mut MySqlConnection, tx_state: &TxState) -> Re
     }
 }
 
-/// Sends the packet with the seal, and fails if its events were refused.
+/// Sends the packet with the seal, after the data of its events, and fails if its events were refused.
 async fn send(conn: &mut MySqlConnection, tx_state: &TxState, text: String) -> Result<QueryResult, Unfinished> {
-    let mut result = query(conn, text).await;
+    let mut result = data::query(conn, text).await;
     let is_at_events = tx_state.events.is_some() && result.done.len() == 1;
     let is_refusal = |error: &mut sqlx::Error| is_at_events && error.as_database_error().is_some();
     let Some(error) = result.error.take_if(is_refusal) else {

@@ -4,7 +4,7 @@ use crate::backend::side_queries::{HeaderSql, SideQueries};
 
 impl SideQueries for sqlx::MySql {
     const HEADERS: HeaderSql = HeaderSql {
-        append: |bytes| format!("concat(headers, {bytes})"),
+        append: |text| format!("concat(headers, CAST({text} AS binary))"),
         contains: |bytes, text| format!("instr({bytes}, CAST({text} AS binary)) > 0"),
         header: |name, value| format!("concat({name}, length({value}), ':', {value})"),
     };

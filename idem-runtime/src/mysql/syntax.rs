@@ -2,17 +2,18 @@
 
 use futures_util::future::BoxFuture;
 use sqlx::mysql::{MySqlQueryResult, MySqlRow};
-use sqlx::{AssertSqlSafe, Executor as _, MySql, MySqlConnection, Row as _};
+use sqlx::{MySql, MySqlConnection, Row as _};
 
-use crate::backend::query::{Parameters, Query, QueryResult, Row};
+use crate::backend::query::{Query, QueryResult, Row};
 use crate::backend::side_queries::SideQueries as _;
 use crate::backend::syntax::Syntax;
+use crate::mysql::data;
 use crate::mysql::query::constant;
 
 impl Query for MySql {
     const SYNTAX: &Syntax = &Syntax {
         quote: |text| constant(text.as_bytes()),
-        bytes: constant,
+        fingerprint: |bytes| constant(bytes),
         now: "(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) DIV 1000)",
         timestamp: "CURRENT_TIMESTAMP(6)",
         for_update: "FOR UPDATE",
@@ -20,7 +21,6 @@ impl Query for MySql {
         no_table: "FROM DUAL",
         or_update: |_| "ON DUPLICATE KEY UPDATE".to_owned(),
         returning: |columns, table, row| format!("; SELECT {columns} FROM {table} WHERE {row} AND ROW_COUNT() > 0"),
-        parameter: |_| "?".to_owned(),
         after_reading: "; ROLLBACK AND NO CHAIN NO RELEASE",
         committed: |statement| {
             format!(
@@ -42,20 +42,21 @@ impl Query for MySql {
         through_gate,
     };
 
-    fn query_with<'a>(
-        conn: &'a mut MySqlConnection,
-        sql: String,
-        parameters: Option<Parameters<'a>>,
-    ) -> BoxFuture<'a, sqlx::Result<QueryResult>> {
-        let stream = if let Some((values, number)) = parameters {
-            // The statement stays prepared, because closing it would delay the next one.
-            let query = sqlx::query(AssertSqlSafe(sql));
-            let query = values.iter().fold(query, |query, bytes| query.bind(*bytes));
-            conn.fetch_many(query.bind(number))
-        } else {
-            conn.fetch_many(sqlx::raw_sql(AssertSqlSafe(sql)))
-        };
-        QueryResult::collect(stream, MySqlQueryResult::rows_affected)
+    fn query(conn: &mut MySqlConnection, sql: String) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
+        Box::pin(async move {
+            let result = data::query(conn, sql).await;
+            if let Some(error) = result.error {
+                return Err(error);
+            }
+            let mut all = QueryResult {
+                rows: Vec::new(),
+                changed: result.done.iter().map(MySqlQueryResult::rows_affected).sum(),
+            };
+            for row in result.rows {
+                all.add_row(row);
+            }
+            Ok(all)
+        })
     }
 }
 

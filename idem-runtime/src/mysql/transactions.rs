@@ -16,6 +16,8 @@ use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{self, PipelinedBegin, Transactions, Unfinished, Wait};
 use crate::codes::{self, ErrorClass};
 use crate::mysql::commit::commit;
+#[cfg(feature = "outbox")]
+use crate::mysql::data::stage;
 use crate::mysql::group::GroupXid;
 #[cfg(feature = "outbox")]
 use crate::mysql::query::has_number;
@@ -298,6 +300,7 @@ impl Transactions for MySql {
         const TRANSACTION_IN_PROGRESS: u16 = 1568;
         const READ_ONLY_TRANSACTION: u16 = 1792;
         let nonce = next_nonce();
+        let statement = stage(conn, statement, nonce).await?;
         let select = format!(
             "SELECT CAST({nonce} AS UNSIGNED), CAST(/*M!100000 @@in_transaction + */ 0 AS UNSIGNED), \
              CAST(@@autocommit AS UNSIGNED); {PROOF}"

@@ -20,6 +20,8 @@ use crate::backend::probe::TransactionId;
 use crate::backend::query::Query as _;
 use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{PipelinedBegin, Transactions as _};
+#[cfg(feature = "outbox")]
+use crate::mysql::data::stage;
 use crate::mysql::group::{GroupXid, LIFT_LIMITS};
 use crate::mysql::primaries::SERVER;
 use crate::mysql::query::{desynced, next_nonce, query};
@@ -225,6 +227,7 @@ impl TxState {
             self.events = Some(insert);
             return Ok(());
         }
+        let insert = stage(conn, insert, next_nonce()).await?;
         self.prove(conn).await?;
         MySql::run(conn, AssertSqlSafe(insert)).await
     }

@@ -9,10 +9,12 @@ use sqlx::postgres::PgRow;
 use sqlx::{PgConnection, Postgres, Row as _};
 
 use crate::backend::claims::{ClaimKey, ClaimOptions, Claims, Engine, Inserted, Row, Stored, keys};
+use crate::backend::data;
 use crate::backend::transactions::next_nonce;
 use crate::message::version::ClaimedVersion;
 use crate::postgres::claims::by_day::{READ_BY_DAY, insert_by_day};
 use crate::postgres::claims::statement::{Claiming, Value, are_new, require_local};
+use crate::postgres::data::stage;
 use crate::postgres::query::{check, desynced, query, quote};
 use crate::postgres::shortcut;
 use crate::postgres::tx_state::{COLUMNS, SEAL, TxState};
@@ -164,7 +166,8 @@ impl Claims for Postgres {
         claim_keys: &[ClaimKey<'_>],
         json: &str,
     ) -> sqlx::Result<u64> {
-        let (json, consumer) = (quote(json), quote(options.consumer));
+        let json = data::text(json);
+        let consumer = quote(options.consumer);
         let update = if let [claim] = claim_keys
             && let Some(day) = claim.day_number()
         {
@@ -180,6 +183,7 @@ impl Claims for Postgres {
                 keys.join(", ")
             )
         };
+        let update = Box::pin(stage(conn, update)).await?;
         // The seal makes the UPDATE run in the claim's transaction, and with the claim's settings.
         let nonce = next_nonce();
         let seal = if options.joins {

@@ -79,7 +79,8 @@ pub(crate) fn quote(text: &str) -> String {
         match character {
             '\\' => quoted.push_str("\\\\"),
             '\'' => quoted.push_str("''"),
-            _ if character.is_ascii() => quoted.push(character),
+            // The server refuses an escaped NUL. A plain one could pass for the mark of users' data.
+            '\x01'..='\x7f' => quoted.push(character),
             _ => {
                 for byte in character.encode_utf8(&mut [0; 4]).bytes() {
                     let _ = write!(quoted, "\\x{byte:02x}");

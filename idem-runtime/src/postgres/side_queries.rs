@@ -4,7 +4,7 @@ use crate::backend::side_queries::{HeaderSql, SideQueries};
 
 impl SideQueries for sqlx::Postgres {
     const HEADERS: HeaderSql = HeaderSql {
-        append: |bytes| format!("headers || {bytes}"),
+        append: |text| format!("headers || convert_to({text}, 'UTF8')"),
         contains: |bytes, text| format!("position(convert_to({text}, 'UTF8') IN {bytes}) > 0"),
         header: |name, value| format!("{name} || octet_length({value}) || ':' || {value}"),
     };

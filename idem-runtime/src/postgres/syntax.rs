@@ -1,22 +1,30 @@
 //! How portable statements are spelled and run on PostgreSQL.
 
 use futures_util::future::BoxFuture;
-use sqlx::postgres::{PgQueryResult, PgRow};
-use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Postgres, Row as _};
+use sqlx::postgres::PgRow;
+use sqlx::{PgConnection, Postgres, Row as _, SqlStr};
 
-use crate::backend::query::{Parameters, Query, QueryResult, Row};
+use crate::backend::data;
+use crate::backend::query::{Query, QueryResult, Row};
 use crate::backend::side_queries::SideQueries as _;
 use crate::backend::syntax::Syntax;
-use crate::postgres::query::quote;
+use crate::postgres::data::{IS_OPEN, stage};
+use crate::postgres::query::{query, quote};
+use crate::sqlx_internals::detached::start;
+use crate::sqlx_internals::nesting;
 
 /// Settings for one transaction. Only PostgreSQL waits for a lock forever by default, and sqlx only reads UTF-8.
 pub(crate) const BOUND: &str = "SELECT WHERE set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '10s'), true) \
     || set_config('client_encoding', 'UTF8', true) IS NULL";
 
+/// Ends a packet after its BEGIN, so that the data of the next one can be staged in the transaction. The transaction holds
+/// no lock and no snapshot until that packet, which also commits it.
+const PAUSE: &str = "\0pause\0";
+
 impl Query for Postgres {
     const SYNTAX: &Syntax = &Syntax {
         quote,
-        bytes: |bytes| format!("decode('{}', 'hex')", hex::encode(bytes)),
+        fingerprint: |bytes| format!("decode('{}', 'hex')", hex::encode(bytes)),
         now: "floor(date_part('epoch', clock_timestamp()) * 1000)::int8",
         timestamp: "clock_timestamp()",
         for_update: "FOR UPDATE",
@@ -24,9 +32,11 @@ impl Query for Postgres {
         no_table: "",
         or_update: |key| format!("ON CONFLICT ({key}) DO UPDATE SET"),
         returning: |columns, _, _| format!("RETURNING {columns}"),
-        parameter: |position| format!("${position}"),
         after_reading: "",
-        committed: |statement| format!("BEGIN ISOLATION LEVEL READ COMMITTED; {BOUND}; {statement}; COMMIT"),
+        committed: |statement| {
+            let pause = if data::is_in(statement) { PAUSE } else { "" };
+            format!("BEGIN ISOLATION LEVEL READ COMMITTED; {BOUND}; {pause}{statement}; COMMIT")
+        },
         #[cfg(feature = "effects")]
         begin_reading: "BEGIN READ ONLY",
         #[cfg(feature = "effects")]
@@ -45,20 +55,55 @@ impl Query for Postgres {
         through_gate: |_, value| value.to_owned(),
     };
 
-    fn query_with<'a>(
-        conn: &'a mut PgConnection,
-        sql: String,
-        parameters: Option<Parameters<'a>>,
-    ) -> BoxFuture<'a, sqlx::Result<QueryResult>> {
-        let stream = if let Some((values, number)) = parameters {
-            // Poolers lose named statements.
-            let query = sqlx::query(AssertSqlSafe(sql)).persistent(false);
-            let query = values.iter().fold(query, |query, bytes| query.bind(*bytes));
-            conn.fetch_many(query.bind(number))
+    fn query(conn: &mut PgConnection, sql: String) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
+        Box::pin(async move {
+            let is_armed = sql.contains(PAUSE);
+            let mut guard = RollBackOnDrop { conn, is_armed };
+            let result = send(guard.conn, &sql).await;
+            // The caller rolls back after an error of the server.
+            if matches!(result, Ok(_) | Err(sqlx::Error::Database(_))) {
+                guard.is_armed = false;
+            }
+            result
+        })
+    }
+}
+
+async fn send(conn: &mut PgConnection, statements: &str) -> sqlx::Result<QueryResult> {
+    let mut all = QueryResult::default();
+    for packet in statements.split(PAUSE) {
+        let packet = if data::is_in(packet) {
+            stage(conn, format!("{IS_OPEN}; {packet}")).await?
         } else {
-            conn.fetch_many(sqlx::raw_sql(AssertSqlSafe(sql)))
+            packet.to_owned()
         };
-        QueryResult::collect(stream, PgQueryResult::rows_affected)
+        let result = query(conn, packet).await;
+        if let Some(error) = result.error {
+            return Err(error);
+        }
+        all.changed += result.done.iter().sum::<u64>();
+        for row in result.rows {
+            all.add_row(row);
+        }
+    }
+    Ok(all)
+}
+
+/// Ends a transaction that is dropped at a [`PAUSE`]. sqlx does not know of that transaction, and a connection that the
+/// caller owns cannot be closed, so the caller's next writes would never commit.
+struct RollBackOnDrop<'c> {
+    conn: &'c mut PgConnection,
+    is_armed: bool,
+}
+
+impl Drop for RollBackOnDrop<'_> {
+    fn drop(&mut self) {
+        if self.is_armed {
+            // `begin` is the only call of sqlx that queues a statement behind unanswered ones. It refuses on a pipelined
+            // connection, which is closed instead.
+            let rollback = SqlStr::from_static("ROLLBACK");
+            start(nesting::begin::<Postgres>(self.conn, Some(rollback)));
+        }
     }
 }
 

@@ -14,6 +14,9 @@ use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{self, PipelinedBegin, Prepared, Transactions, Unfinished, Wait, next_nonce};
 use crate::codes;
 use crate::codes::ErrorClass;
+#[cfg(feature = "outbox")]
+use crate::postgres::data::IS_OPEN;
+use crate::postgres::data::stage;
 use crate::postgres::group;
 use crate::postgres::query::{Packet, QueryResult, check, code, desynced, is_disagreement, query};
 use crate::postgres::tx_state::{GroupState, SEAL, TxState, has_restored};
@@ -82,6 +85,11 @@ impl Transactions for Postgres {
         tx_state: &mut TxState,
         returns_to_pool: bool,
     ) -> Result<(), Unfinished> {
+        let events = match stage_events(conn, tx_state).await {
+            Ok(events) => events,
+            Err(error) if is_disagreement(&error) => return Err(Unfinished::Unprepared(error)),
+            Err(error) => return Err(Unfinished::Seal(error)),
+        };
         let nonce = next_nonce();
         let (prepared, commit) = match &tx_state.pipelined {
             Some(pipelined) => (&pipelined.prepared, "COMMIT"),
@@ -94,7 +102,7 @@ impl Transactions for Postgres {
             None => packet.execute(&SEAL, &tx_state.seal(nonce)),
         }
         let sealing = packet.len();
-        tx_state.after_seal.iter().for_each(|statement| packet.push(statement));
+        events.iter().for_each(|statement| packet.push(statement));
         let before = packet.len();
         packet.push(commit);
         let mut result = packet.send(conn).await;
@@ -116,7 +124,7 @@ impl Transactions for Postgres {
         Ok(())
     }
 
-    /// Sends the events right after the seal, in the same round trip. The seal stops the insert if the transaction is
+    /// Inserts the events right after the seal, in the same round trip. The seal stops the insert if the transaction is
     /// gone, and puts `search_path` back first.
     #[cfg(feature = "outbox")]
     async fn publish(_: &mut PgConnection, tx_state: &mut TxState, events: &[EventRow]) -> sqlx::Result<()> {
@@ -155,7 +163,8 @@ impl Transactions for Postgres {
     }
 
     async fn seal_and_release(conn: &mut PgConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
-        let after = tx_state.after_seal.take().map(|statement| format!("; {statement}"));
+        let events = stage_events(conn, tx_state).await?;
+        let after = events.map(|statement| format!("; {statement}"));
         let seal = format!(", {}{}", tx_state.seal_released(), after.unwrap_or_default());
         release(conn, seal).await
     }
@@ -288,11 +297,17 @@ impl Transactions for Postgres {
 
     #[cfg(feature = "outbox")]
     async fn write_if_open(conn: &mut PgConnection, statement: String) -> sqlx::Result<bool> {
-        /// Fails outside a transaction, and in one that is aborted.
-        const PROOF: &str = "SAVEPOINT idem_open; RELEASE SAVEPOINT idem_open";
         let nonce = next_nonce();
-        let result = query(conn, format!("SELECT {nonce}::pg_catalog.int8; {PROOF}; {statement}")).await;
-        match result.whole(nonce) {
+        let written = async {
+            // Staging may take two round trips, which outside a transaction a pooler may send to different sessions.
+            if nesting::depth::<Self>(conn) == 0 {
+                Self::run(conn, IS_OPEN).await?;
+            }
+            let statement = stage(conn, statement).await?;
+            let text = format!("SELECT {nonce}::pg_catalog.int8; {IS_OPEN}; {statement}");
+            query(conn, text).await.whole(nonce)
+        };
+        match written.await {
             Err(error) if matches!(codes::of(&error), ErrorClass::NoTransaction | ErrorClass::Aborted) => Ok(false),
             result => result.map(|_| true),
         }
@@ -310,6 +325,14 @@ fn begin(isolation: Option<Isolation>) -> &'static str {
         Some(Isolation::ReadCommitted) => "BEGIN ISOLATION LEVEL READ COMMITTED",
         Some(Isolation::RepeatableRead) => "BEGIN ISOLATION LEVEL REPEATABLE READ",
         Some(Isolation::Serializable) => "BEGIN ISOLATION LEVEL SERIALIZABLE",
+    }
+}
+
+/// Stages the data of the delivery's events, and returns the statement that inserts them.
+async fn stage_events(conn: &mut PgConnection, tx_state: &mut TxState) -> sqlx::Result<Option<String>> {
+    match tx_state.after_seal.take() {
+        Some(insert) => Box::pin(stage(conn, insert)).await.map(Some),
+        None => Ok(None),
     }
 }
 

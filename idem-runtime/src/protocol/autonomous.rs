@@ -15,7 +15,7 @@ use crate::protocol::driver::begin_outer_with;
 use crate::protocol::session::{Nesting, Session};
 use crate::sqlx_internals::nesting;
 
-/// Runs and commits one portable statement, in one round trip.
+/// Runs and commits one portable statement, in one packet. Its [data](crate::backend::data) is sent before.
 pub(crate) async fn run<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     statement: &str,

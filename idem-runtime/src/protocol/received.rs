@@ -190,7 +190,7 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
             // Versions are never pruned, and a message whose day has been dropped is refused.
             if message.version.is_none() && message.day.is_none() {
                 let (consumer, key) = (message.consumer.to_owned(), message.identity().key.to_owned());
-                let fingerprint = message.fingerprint.map(|digest| digest.bytes.to_vec());
+                let fingerprint = message.fingerprint.map(|digest| digest.bytes);
                 self.received.trail().called.push((consumer, key, fingerprint));
             }
         }

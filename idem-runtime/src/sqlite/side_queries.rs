@@ -4,7 +4,7 @@ use crate::backend::side_queries::{HeaderSql, SideQueries};
 
 impl SideQueries for sqlx::Sqlite {
     const HEADERS: HeaderSql = HeaderSql {
-        append: |bytes| format!("CAST(headers || {bytes} AS blob)"),
+        append: |text| format!("CAST(headers || {text} AS blob)"),
         contains: |bytes, text| format!("instr({bytes}, CAST({text} AS blob)) > 0"),
         header: |name, value| format!("{name} || length(CAST({value} AS blob)) || ':' || {value}"),
     };

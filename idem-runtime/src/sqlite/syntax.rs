@@ -1,17 +1,19 @@
 //! How portable statements are spelled and run on SQLite.
 
+use futures_util::TryStreamExt as _;
 use futures_util::future::BoxFuture;
-use sqlx::sqlite::{SqliteQueryResult, SqliteRow};
-use sqlx::{AssertSqlSafe, Executor as _, Row as _, Sqlite, SqliteConnection};
+use sqlx::sqlite::SqliteRow;
+use sqlx::{AssertSqlSafe, Either, Executor as _, Row as _, Sqlite, SqliteConnection};
 
-use crate::backend::query::{Parameters, Query, QueryResult, Row};
+use crate::backend::data;
+use crate::backend::query::{Query, QueryResult, Row};
 use crate::backend::side_queries::SideQueries as _;
 use crate::backend::syntax::Syntax;
 
 impl Query for Sqlite {
     const SYNTAX: &Syntax = &Syntax {
         quote: |text| format!("'{}'", text.replace('\'', "''")),
-        bytes: |bytes| format!("x'{}'", hex::encode(bytes)),
+        fingerprint: |bytes| format!("x'{}'", hex::encode(bytes)),
         now: "CAST((julianday('now') - 2440587.5) * 86400000 AS integer)",
         timestamp: "strftime('%Y-%m-%d %H:%M:%f', 'now')",
         // The transaction already has the only write lock.
@@ -20,7 +22,6 @@ impl Query for Sqlite {
         no_table: "",
         or_update: |key| format!("ON CONFLICT ({key}) DO UPDATE SET"),
         returning: |columns, _, _| format!("RETURNING {columns}"),
-        parameter: |_| "?".to_owned(),
         after_reading: "",
         committed: str::to_owned,
         #[cfg(feature = "effects")]
@@ -37,19 +38,32 @@ impl Query for Sqlite {
         through_gate: |_, value| value.to_owned(),
     };
 
-    fn query_with<'a>(
-        conn: &'a mut SqliteConnection,
-        sql: String,
-        parameters: Option<Parameters<'a>>,
-    ) -> BoxFuture<'a, sqlx::Result<QueryResult>> {
-        let stream = if let Some((values, number)) = parameters {
-            let query = sqlx::query(AssertSqlSafe(sql));
-            let query = values.iter().fold(query, |query, bytes| query.bind(*bytes));
-            conn.fetch_many(query.bind(number))
-        } else {
-            conn.fetch_many(sqlx::raw_sql(AssertSqlSafe(sql)))
-        };
-        QueryResult::collect(stream, SqliteQueryResult::rows_affected)
+    /// Binds the data directly, since SQLite takes parameters for several statements at once.
+    fn query(conn: &mut SqliteConnection, sql: String) -> BoxFuture<'_, sqlx::Result<QueryResult>> {
+        Box::pin(async move {
+            let mut values = Vec::new();
+            let sql = data::take(&sql, |value| {
+                values.push(value);
+                "?".to_owned()
+            })?;
+            let mut query = sqlx::query(AssertSqlSafe(sql)).persistent(false);
+            for value in values {
+                query = if value.is_text {
+                    query.bind(String::from_utf8_lossy(&value.bytes).into_owned())
+                } else {
+                    query.bind(value.bytes)
+                };
+            }
+            let mut result = QueryResult::default();
+            let mut stream = conn.fetch_many(query);
+            while let Some(next) = stream.try_next().await? {
+                match next {
+                    Either::Left(done) => result.changed += done.rows_affected(),
+                    Either::Right(row) => result.add_row(row),
+                }
+            }
+            Ok(result)
+        })
     }
 }
 

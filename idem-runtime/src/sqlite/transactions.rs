@@ -93,7 +93,12 @@ impl Transactions for Sqlite {
     /// If the transaction is gone, the write guard refuses the statement's own commit.
     #[cfg(feature = "outbox")]
     async fn publish(conn: &mut SqliteConnection, _: &mut TxState, events: &[EventRow]) -> sqlx::Result<()> {
-        Self::run(conn, AssertSqlSafe(events::insert(Self::SYNTAX, "", events))).await
+        /// A statement accepts 32,766 parameters, and each event has two.
+        const EVENTS_OF_A_STATEMENT: usize = 1000;
+        for events in events.chunks(EVENTS_OF_A_STATEMENT) {
+            Self::query(conn, events::insert(Self::SYNTAX, "", events)).await?;
+        }
+        Ok(())
     }
 
     async fn begin_turns(
@@ -264,7 +269,7 @@ impl Transactions for Sqlite {
         if !Self::is_alive(conn).await {
             return Ok(false);
         }
-        Self::run(conn, AssertSqlSafe(statement)).await.map(|()| true)
+        Self::query(conn, statement).await.map(|_| true)
     }
 
     fn run<'a>(conn: &'a mut SqliteConnection, sql: impl SqlSafeStr + Send + 'a) -> BoxFuture<'a, sqlx::Result<()>> {

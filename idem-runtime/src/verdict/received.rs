@@ -7,6 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use crate::decode;
 use crate::error::convert::AsError;
+use crate::message::fingerprint;
 use crate::verdict::admission::{Admission, Deadline};
 use crate::verdict::blame::Failure;
 use crate::verdict::judge::Standing;
@@ -57,7 +58,7 @@ pub(crate) struct Inner {
 #[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Trail {
     /// Each handler's consumer, the key of its action, and its fingerprint.
-    pub(crate) called: Vec<(String, String, Option<Vec<u8>>)>,
+    pub(crate) called: Vec<(String, String, Option<fingerprint::Bytes>)>,
     /// The consumer and the key of each handler that has given the message up.
     pub(crate) given_up: Vec<(String, String)>,
     pub(crate) has_published: bool,

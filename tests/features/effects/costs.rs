@@ -1,7 +1,7 @@
 //! What effects cost, counted on the wire.
 
 use idem::Worker;
-use idem_tests::Proxy;
+use idem_tests::{Proxy, Wire};
 
 use super::world::*;
 
@@ -20,6 +20,9 @@ async fn twice(
 ) -> sqlx::Result<usize> {
     receipt(tx, charge, SUCCEED).await
 }
+
+/// The round trips of a write that stages its data first, on a connection without prepared statements.
+const WRITE: usize = if matches!(WIRE, Some(Wire::Postgres)) { 4 } else { 2 };
 
 /// How a delivery ended, its round trips, and its writes to the ledger.
 async fn cost(proxy: &Proxy, delivery: impl Future<Output = sqlx::Result<Outcome<usize>>>) -> (End, usize, usize) {
@@ -47,17 +50,17 @@ async fn a_fresh_effect_costs_two_statements_and_a_duplicate_one_in_all() {
 
     let (_, fresh, _) = cost(&proxy, plain(&mut worker, "m1")).await;
     let one = cost(&proxy, Box::pin(once(&mut worker, "m2", order))).await;
-    assert_eq!(one, (Charged(1), fresh + 2, 2));
+    assert_eq!(one, (Charged(1), fresh + 2 * WRITE, 2));
     let two = cost(&proxy, Box::pin(twice(&mut worker, "m3", bank))).await;
-    assert_eq!(two, (Charged(3), fresh + 4, 4));
+    assert_eq!(two, (Charged(3), fresh + 4 * WRITE, 4));
 
     let _ = once(&world.pool, "m4", (bank, 5, FAIL)).await.unwrap_err();
     let stored = cost(&proxy, Box::pin(once(&mut worker, "m4", order))).await;
-    assert_eq!(stored, (Charged(4), fresh + 1, 1), "the result is stored");
+    assert_eq!(stored, (Charged(4), fresh + WRITE, 1), "the result is stored");
 
     // The one statement finds the claim, so it inserts nothing, and the second effect is not looked at.
     let duplicate = cost(&proxy, Box::pin(twice(&mut worker, "m1", bank))).await;
-    assert_eq!(duplicate, (Duplicate, 1, 1));
+    assert_eq!(duplicate, (Duplicate, WRITE, 1));
     let rows = sqlx::query("SELECT 1 FROM idem_effects").fetch_all(&world.pool).await;
     assert_eq!(rows.unwrap().len(), 4);
 
@@ -83,5 +86,7 @@ async fn on_a_pool_the_call_costs_the_pings_of_a_second_loan() {
     let _ = (once(&pool, "warm", (&world.bank, 5, SUCCEED)).await.unwrap(), trips().await);
     let (_, fresh) = (plain(&pool, "m1").await.unwrap(), trips().await);
     let charged = end(once(&pool, "m2", (&world.bank, 5, SUCCEED)).await);
-    assert_eq!((charged, trips().await), (Charged(1), fresh + 2 + 2));
+    // The claim is prepared on this connection, so PostgreSQL's staging is too.
+    let write = WRITE - usize::from(WIRE == Some(Wire::Postgres));
+    assert_eq!((charged, trips().await), (Charged(1), fresh + 2 * write + 2));
 }

@@ -34,7 +34,7 @@ macro_rules! suite {
 }
 
 suite! {
-    postgres Postgres Some(idem_tests::Wire::Postgres), costs, reading_by_day;
+    postgres Postgres Some(idem_tests::Wire::Postgres), costs, dropped, reading_by_day;
     mysql MySql Some(idem_tests::Wire::MySql), costs, gap_locks;
     sqlite Sqlite None;
 }

@@ -45,7 +45,7 @@ async fn p14_events_take_their_positions_after_the_locks_of_the_body() {
 }
 
 #[tokio::test]
-async fn publishing_costs_one_statement_for_all_events_and_nothing_without_any() {
+async fn publishing_costs_one_insert_for_all_events_and_nothing_without_any() {
     let world = World::new().await;
     let proxy = Proxy::start(WIRE.unwrap(), &world.fixture.url, Duration::ZERO).await;
     let pool = world.fixture.options(1).connect(&proxy.url(&world.fixture.url)).await.unwrap();
@@ -61,8 +61,10 @@ async fn publishing_costs_one_statement_for_all_events_and_nothing_without_any()
     cost("m0", "a0").await;
     let (trips, statements, inserts) = cost("m1", "").await;
     assert_eq!((trips, inserts), (2, 0));
-    assert_eq!(cost("m2", "a1").await, (trips, statements + 1, 1));
-    assert_eq!(cost("m3", "a1 b1 c1").await, (trips, statements + 1, 1));
+    // The events' data is staged first. This connection has no prepared statements, so on PostgreSQL that takes two trips.
+    let staging = if WIRE == Some(Wire::Postgres) { 2 } else { 1 };
+    assert_eq!(cost("m2", "a1").await, (trips + staging, statements + 2, 1));
+    assert_eq!(cost("m3", "a1 b1 c1").await, (trips + staging, statements + 2, 1));
 }
 
 /// The deleted rows stay for as long as the transaction is open, but no read starts before them.

@@ -202,7 +202,7 @@ async fn correct<DB: Backend>(
         return Ok(Err(changed("dead letter")));
     };
     DB::query(conn, format!("UPDATE idem_dead_letters SET {MARK} WHERE id = {id}")).await?;
-    fill::<DB>(conn, id, &[("corrected", payload)]).await?;
+    fill::<DB>(conn, id, "corrected", payload).await?;
     let data = [plan.contents.received.payload(), payload];
     recorder
         .write_with::<DB>(conn, Action::Correct, &subject, data)

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::backend::Backend;
+use crate::backend::data;
 use crate::backend::events::CONTENT;
 use crate::backend::syntax::{one_of, or_null};
 use crate::error::Error;
@@ -125,7 +126,7 @@ fn change_blocks<DB: Backend>(settings: &Settings, ours: &str, ended: &[&Ended])
             queued.attempts,
             or_null(due_at),
             queued.retried_at,
-            DB::SYNTAX.text_or_null(error),
+            data::text_or_null(error),
         ));
     }
     statements.push(format!("SELECT count(*) {lease}"));

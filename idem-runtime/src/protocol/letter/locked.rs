@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::backend::Backend;
+use crate::backend::data;
 use crate::backend::letters::{MARK, span};
 use crate::backend::syntax::{Syntax, or_null};
 use crate::message::fingerprint::Digest;
@@ -65,7 +66,7 @@ impl LockedLetter {
     }
 
     pub(crate) async fn save_progress<DB: Backend>(&self, conn: &mut DB::Connection) -> sqlx::Result<()> {
-        fill::<DB>(conn, self.id, &[("headers", &self.progress.encode(&self.headers))]).await
+        fill::<DB>(conn, self.id, "headers", &self.progress.encode(&self.headers)).await
     }
 
     /// Marks the letter of the next version for replay, if it only waits for this one. The new revision keeps a worker
@@ -91,20 +92,16 @@ impl LockedLetter {
     }
 }
 
-/// Sets a letter's columns that may hold personal data. They are sent as parameters, to stay out of logs. The id is
-/// a parameter too, so the statement can be cached.
+/// Sets a letter's column that holds users' data.
 pub(crate) async fn fill<DB: Backend>(
     conn: &mut DB::Connection,
     id: i64,
-    columns: &[(&str, &[u8])],
+    column: &str,
+    value: &[u8],
 ) -> sqlx::Result<()> {
-    let assign = |(position, (name, _)): (usize, &(&str, _))| format!("{name} = {}", (DB::SYNTAX.parameter)(position));
-    let assignments: Vec<String> = (1..).zip(columns).map(assign).collect();
-    let last = (DB::SYNTAX.parameter)(columns.len() + 1);
-    let assignments = assignments.join(", ");
-    let update = format!("UPDATE idem_dead_letters SET {assignments} WHERE id = {last}");
-    let values: Vec<&[u8]> = columns.iter().map(|(_, value)| *value).collect();
-    DB::query_with(conn, update, Some((&values, id))).await.map(drop)
+    let value = data::bytes(value);
+    let update = format!("UPDATE idem_dead_letters SET {column} = {value} WHERE id = {id}");
+    DB::query(conn, update).await.map(drop)
 }
 
 /// The `result` of a row that this transaction has just inserted. It is never committed.
@@ -154,7 +151,7 @@ impl LockedClaim {
             sql.text(consumer),
             sql.text(key),
             sql.timestamp,
-            or_null(fingerprint.map(|digest| (sql.bytes)(&digest.bytes))),
+            or_null(fingerprint.map(|digest| (sql.fingerprint)(&digest.bytes))),
             (sql.or_update)("consumer, message_id"),
         );
         DB::query(conn, insert).await?;

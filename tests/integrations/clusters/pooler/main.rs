@@ -8,6 +8,7 @@
 )]
 
 mod coalescing;
+mod data;
 mod faults;
 mod handlers;
 mod load;

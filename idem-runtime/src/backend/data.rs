@@ -1,0 +1,97 @@
+//! Keeps users' data out of the text of statements, which sqlx and the servers log.
+//!
+//! Write each payload, header, result, request and error text with [`bytes`] or [`text`]. They put the value between two
+//! NULs, which no other part of a statement has. Before a database sends the statement, it takes the values out, and
+//! sends them as bound parameters. Keys, ids, names and fingerprints are constants, and stay in the text.
+//!
+//! A server runs only one statement with parameters at a time, but a change has to be sent together with its seal and its
+//! COMMIT. So the values are *staged*: a statement of their own, which waits for no lock, puts them into variables of the
+//! session, called *slots*. That also keeps them from the servers' logs of slow statements, which show parameters.
+
+const MARK: char = '\0';
+
+/// Stands for these bytes in a statement.
+pub(crate) fn bytes(bytes: &[u8]) -> String {
+    format!("{MARK}b{}{MARK}", hex::encode(bytes))
+}
+
+/// Stands for this text in a statement. A NUL, which PostgreSQL cannot store, is replaced.
+pub(crate) fn text(text: &str) -> String {
+    format!("{MARK}t{}{MARK}", hex::encode(storable(text)))
+}
+
+pub(crate) fn text_or_null(value: Option<&str>) -> String {
+    value.map_or_else(|| "NULL".to_owned(), text)
+}
+
+/// The text with a replacement character for each NUL.
+pub(super) fn storable(text: &str) -> String {
+    text.replace('\0', "\u{fffd}")
+}
+
+/// Whether these statements have any data.
+pub(crate) fn is_in(statements: &str) -> bool {
+    statements.contains(MARK)
+}
+
+/// What was passed to [`bytes`] or [`text`].
+pub(crate) struct Value {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) is_text: bool,
+}
+
+/// Hands each value to `refer`, in order, and puts the expression that it returns in the value's place.
+pub(crate) fn take(statements: &str, mut refer: impl FnMut(Value) -> String) -> sqlx::Result<String> {
+    let malformed = || sqlx::Error::Encode("a statement has a NUL character".into());
+    let mut result = String::new();
+    let mut rest = statements;
+    while let Some((before, marked)) = rest.split_once(MARK) {
+        let (value, after) = marked.split_once(MARK).ok_or_else(malformed)?;
+        let (kind, digits) = value.split_at_checked(1).ok_or_else(malformed)?;
+        let value = Value {
+            bytes: hex::decode(digits).map_err(|_| malformed())?,
+            is_text: kind == "t",
+        };
+        result.push_str(before);
+        result.push_str(&refer(value));
+        rest = after;
+    }
+    result.push_str(rest);
+    Ok(result)
+}
+
+/// Where a staged value is. Slots and bytes count from 1, as in SQL.
+#[derive(Clone, Copy)]
+pub(crate) struct Place {
+    pub(crate) slot: usize,
+    pub(crate) start: usize,
+    pub(crate) length: usize,
+    pub(crate) is_text: bool,
+}
+
+/// Statements that read their data from slots, and what those have to hold.
+pub(crate) struct Packed {
+    pub(crate) statements: String,
+    pub(crate) slots: Vec<Vec<u8>>,
+}
+
+/// Spreads the values evenly over the slots, because a server copies a whole slot to read one value from it.
+pub(crate) fn pack(statements: &str, most_slots: usize, read: fn(Place) -> String) -> sqlx::Result<Packed> {
+    let mut slots: Vec<Vec<u8>> = Vec::new();
+    let mut indexes = (0..most_slots).cycle();
+    let statements = take(statements, |value| {
+        let index = indexes.next().unwrap_or_default();
+        if index == slots.len() {
+            slots.push(Vec::new());
+        }
+        let place = Place {
+            slot: index + 1,
+            start: slots[index].len() + 1,
+            length: value.bytes.len(),
+            is_text: value.is_text,
+        };
+        slots[index].extend(value.bytes);
+        read(place)
+    })?;
+    Ok(Packed { statements, slots })
+}

@@ -1,0 +1,49 @@
+//! Stages [users' data](crate::backend::data) in settings that last until the transaction ends. A pooler keeps the
+//! session for that long.
+
+use sqlx::{Connection as _, PgConnection};
+
+use crate::backend::data::{self, Place};
+use crate::backend::transactions::next_nonce;
+use crate::postgres::query::{check, desynced};
+
+/// A session never forgets a setting's name, and each name makes the end of its transactions a little dearer.
+const MOST_SLOTS: usize = 256;
+
+/// Names are qualified, since this runs before the seal, and the body may have put its own schemas first.
+const STAGE: &str = "SELECT $1, pg_catalog.count(pg_catalog.set_config(\
+    pg_catalog.concat('idem.data_', slot), pg_catalog.encode(bytes, 'hex'), true)) \
+    FROM pg_catalog.unnest($2) WITH ORDINALITY AS slots (bytes, slot)";
+
+/// Fails outside a transaction, and in one that is aborted.
+pub(super) const IS_OPEN: &str = "SAVEPOINT idem_open; RELEASE SAVEPOINT idem_open";
+
+/// Sends the data of these statements, if they have any, and returns the statements that read it. Send those next, behind
+/// a seal or [`IS_OPEN`]: outside a transaction, they would read empty values.
+pub(super) async fn stage(conn: &mut PgConnection, statements: String) -> sqlx::Result<String> {
+    if !data::is_in(&statements) {
+        return Ok(statements);
+    }
+    let packed = data::pack(&statements, MOST_SLOTS, read)?;
+    let nonce = next_nonce();
+    // A prepared statement saves a round trip, but some poolers lose it. A program that runs behind one keeps no statement
+    // prepared, so this one is never a connection's first.
+    let persistent = conn.cached_statements_size() > 0;
+    let query = sqlx::query(STAGE).persistent(persistent).bind(nonce).bind(packed.slots);
+    match query.fetch_optional(conn).await? {
+        Some(row) => check(&row, nonce).map(|()| packed.statements),
+        None => Err(desynced()),
+    }
+}
+
+fn read(place: Place) -> String {
+    let bytes = format!(
+        "substr(decode(current_setting('idem.data_{}'), 'hex'), {}, {})",
+        place.slot, place.start, place.length
+    );
+    if place.is_text {
+        format!("convert_from({bytes}, 'UTF8')")
+    } else {
+        bytes
+    }
+}
