@@ -144,7 +144,7 @@ impl NewRow {
                     wait.stored_state(),
                     wait.attempt,
                     u8::from(wait.error.is_some()),
-                    wait.error(sql),
+                    wait.error(),
                     wait.due(sql),
                 )
             }

@@ -196,7 +196,7 @@ impl<DB: Backend> Subscription<DB> {
                     },
                     wait.stored_state(),
                     wait.attempt,
-                    wait.error(sql),
+                    wait.error(),
                     if holds_key { "lane" } else { "NULL" },
                     self.ours(&format!("id = {id}"))
                 )

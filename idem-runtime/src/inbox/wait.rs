@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::backend::data;
 use crate::backend::syntax::Syntax;
 use crate::inbox::entry::State;
 
@@ -44,8 +45,8 @@ impl Wait {
         format!("{} + {}", sql.now, self.after.min(LONGEST).as_millis())
     }
 
-    pub(super) fn error(&self, sql: &Syntax) -> String {
-        sql.text_or_null(
+    pub(super) fn error(&self) -> String {
+        data::text_or_null(
             self.error
                 .as_deref()
                 .map(|text| &text[..text.floor_char_boundary(2000)]),
