@@ -15,6 +15,7 @@ use std::time::Duration;
 use sqlx::Pool;
 
 use crate::backend::Backend;
+use crate::backend::data;
 use crate::backend::syntax::one_of;
 use crate::backend::transactions::random_number;
 use crate::codes::{self, ErrorClass};
@@ -182,7 +183,7 @@ impl<DB: Backend> Member<DB> {
         let sql = DB::SYNTAX;
         let now = sql.now;
         let state = presence.name();
-        let report = sql.text(&serde_json::to_string(report).unwrap_or_default());
+        let report = data::text(&serde_json::to_string(report).unwrap_or_default());
         format!(
             "INSERT INTO idem_processes (id, version, service, state, started_at, seen_at, routes_hash, routes, report) \
              VALUES ({}, {VERSION}, {}, '{state}', {now}, {now}, {}, {}, {report}) \

@@ -10,7 +10,7 @@ use crate::protocol::connection::ConnectionGuard;
 /// The layout of the rows that this release writes and reads.
 pub(crate) const VERSION: u32 = 1;
 
-/// Runs the statements in one round trip. Each commits before the next begins.
+/// Runs the statements in one packet, after their data. Each commits before the next begins.
 pub(crate) async fn run<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     statements: &[String],

@@ -1,6 +1,7 @@
 //! Looks for a text in the newest letters, waiting messages and events, where no index can help.
 
 use crate::backend::Backend;
+use crate::backend::data;
 use crate::backend::letters::id_header;
 use crate::backend::syntax::Syntax;
 use crate::backend::tables::{INBOX_TABLE, LETTERS, OUTBOX, SENT, SideTable};
@@ -48,7 +49,8 @@ impl<DB: Backend> Actions<DB> {
     /// Searches for a text, byte for byte and within the bounds of [`Mentions`]. It skips tables that are missing or
     /// unreadable, and does not inflate compressed payloads.
     pub async fn mentions(&self, text: &str, scope: Scope) -> Result<Mentions, Error> {
-        let (sql, text) = (DB::SYNTAX, DB::SYNTAX.text(text));
+        let sql = DB::SYNTAX;
+        let text = data::text(text);
         let has_id = (sql.headers.contains)("headers", &id_header(sql, &text));
         let of_letters = or_within(sql, scope, has_id, &text, &["headers", "payload", "corrected"]);
         let of_letters = format!("state <> 'archived' AND ({of_letters})");

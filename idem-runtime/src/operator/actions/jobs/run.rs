@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::backend::Backend;
+use crate::backend::data;
 use crate::backend::query::Row;
 use crate::backend::syntax::{one_of, or_null};
 use crate::backend::tables::optional::JOBS;
@@ -58,10 +59,10 @@ impl Run {
     }
 
     /// The statement that ends the run, with the error that has interrupted it.
-    pub(crate) fn end<DB: Backend>(self, error: Option<&Error>) -> String {
+    pub(crate) fn end(self, error: Option<&Error>) -> String {
         self.update(&match error {
             None => "state = 'applied'".to_owned(),
-            Some(error) => format!("error = {}", DB::SYNTAX.text(&error.to_string())),
+            Some(error) => format!("error = {}", data::text(&error.to_string())),
         })
     }
 

@@ -58,7 +58,7 @@ impl<DB: Backend> Actions<DB> {
         let (run, plan) = self.take_job(id).await?;
         let applied = self.apply_steps(&plan, run, progress).await;
         let ended = match run {
-            Some(run) => autonomous::run_on(&self.pool, &run.end::<DB>(applied.as_ref().err()))
+            Some(run) => autonomous::run_on(&self.pool, &run.end(applied.as_ref().err()))
                 .await
                 .map(drop),
             None => Ok(()),
