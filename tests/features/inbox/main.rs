@@ -7,6 +7,8 @@
 )]
 #![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
 
+mod statement_log;
+
 #[path = "."]
 mod postgres {
     type Db = sqlx::Postgres;
@@ -18,6 +20,7 @@ mod postgres {
     mod logs;
     mod order;
     mod queue;
+    mod trips;
     mod waits;
     mod webhooks;
     mod world;
@@ -34,6 +37,7 @@ mod mysql {
     mod logs;
     mod order;
     mod queue;
+    mod trips;
     mod waits;
     mod webhooks;
     mod world;

@@ -1,0 +1,48 @@
+//! What it costs to write a message, counted on the wire.
+
+use std::time::Duration;
+
+use idem::Event;
+use idem::inbox::{NewRow, Queue};
+use idem_tests::consuming::until;
+use idem_tests::{Proxy, Wire};
+
+use super::world::World;
+
+#[tokio::test]
+async fn p19_data_goes_ahead_of_its_insert_and_the_insert_goes_with_its_commit() {
+    let world = World::new().await;
+    let url = &world.fixture.url;
+    // The round trips of `send` and of `put`: on a connection without prepared statements, and on one with some.
+    let (wire, expected) = if url.starts_with("postgres") {
+        (Wire::Postgres, [[3, 4], [2, 3]])
+    } else {
+        (Wire::MySql, [[3, 2], [3, 2]])
+    };
+    let proxy = Proxy::start(wire, url, Duration::ZERO).await;
+    let options = world.fixture.options(1).test_before_acquire(false);
+    let pool = options.connect(&proxy.url(url)).await.unwrap();
+    let queue = Queue::new(&pool, "billing");
+    let is_idle = async || pool.num_idle() == 1;
+    let cost = async || {
+        let mut tx = pool.begin().await.unwrap();
+        let _ = proxy.take();
+        queue.send(&mut tx, "m", Event::new("paid", &1)).await.unwrap();
+        let (send, _) = proxy.take();
+        tx.commit().await.unwrap();
+        until("the pool's ping", is_idle).await;
+        let _ = proxy.take();
+        let row = NewRow::message("billing", "m", Event::new("paid", &1)).unwrap();
+        queue.put(&[row]).await.unwrap();
+        until("the pool's ping", is_idle).await;
+        let (put_and_ping, packets) = proxy.take();
+        let insert = packets.iter().find(|packet| packet.contains("INSERT INTO idem_inbox"));
+        assert!(insert.unwrap().contains("; COMMIT"), "{packets:?}");
+        [send, put_and_ping - 1]
+    };
+    for expected in expected {
+        cost().await;
+        assert_eq!(cost().await, expected);
+        sqlx::query("SELECT 1").execute(&pool).await.unwrap();
+    }
+}
