@@ -2,6 +2,7 @@
 
 pub(crate) mod claims;
 mod commit;
+mod data;
 pub(crate) mod group;
 mod inbox;
 #[cfg(feature = "testing")]

@@ -58,6 +58,9 @@ impl<DB: Backend> Queue<DB> {
     /// Messages of one key are delivered in the order of these calls. So if transactions race, first lock the row that
     /// the key stands for.
     ///
+    /// On SQLite, begin the transaction with [`begin`](crate::begin()). One from sqlx's `begin` that has already read cannot
+    /// wait for another writer, and fails with "database is locked".
+    ///
     /// # Errors
     ///
     /// [`Error::InvalidEvent`] before anything is written, [`Error::OuterTransaction`] if no transaction is open, and

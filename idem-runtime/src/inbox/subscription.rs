@@ -231,7 +231,7 @@ impl<DB: Backend> Subscription<DB> {
             "owner = 0, due_at = {due}, state = '{}', attempt = {}, error = coalesce({}, error), lane = {}",
             wait.stored_state(),
             wait.attempt,
-            wait.error(sql),
+            wait.error(),
             if wait.holds_key { "lane" } else { "NULL" },
         );
         (DB::INBOX.update_unlocked)(&assignments, &self.ours(&id_list(&[row.id])))
