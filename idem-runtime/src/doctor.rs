@@ -11,13 +11,14 @@ use crate::backend::inspect::Purpose;
 use crate::backend::prune::Bounds;
 use crate::backend::route::Route;
 use crate::backend::schema::Record;
-use crate::backend::tables::{EFFECTS, LEASES, LETTERS};
+use crate::backend::tables::{EFFECTS, INBOX_TABLE, LEASES, LETTERS};
 use crate::error::Error;
 use crate::error::step::Step;
 use crate::finding::counted;
 pub use crate::finding::{Finding, Report, Severity};
 #[cfg(feature = "outbox")]
 use crate::outbox::{self, Relay};
+use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::stores::{self, Shared};
 use crate::registry::handlers;
@@ -166,7 +167,9 @@ async fn examine<DB: Backend>(
     let features = guard.run(|conn| examine_features(conn, pool, windows, has_table, outbox, &mut findings));
     features.await.map_err(failed())?;
     if has_table {
-        let windows = recorded::windows(&mut guard, windows).await?;
+        let mut windows = recorded::windows(&mut guard, windows).await?;
+        let inbox = autonomous::run_if_possible(&mut guard, &INBOX_TABLE, "SELECT id FROM idem_inbox WHERE id < 0");
+        windows.has_inbox = matches!(inbox.await, Ok(Some(_)));
         let recorded = examine_records(&mut guard, &windows, &mut findings).await?;
         age::<DB>(&mut guard, &windows, &recorded, &mut findings).await;
     }
@@ -224,7 +227,7 @@ async fn examine_features<DB: Backend>(
     outbox::checks::examine::<DB>(conn, &tables, outbox, findings).await?;
     let readable = tables.readable;
     #[cfg(feature = "outbox")]
-    if readable.contains(&crate::backend::tables::INBOX_TABLE.name) {
+    if readable.contains(&INBOX_TABLE.name) {
         crate::inbox::checks::examine::<DB>(conn, findings).await?;
     }
     // Dead letters and effects are compared with their claims. If those cannot be read, another finding says why.

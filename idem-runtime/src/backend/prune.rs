@@ -4,7 +4,10 @@ pub(crate) mod report;
 
 use std::future::ready;
 
+use sqlx::AssertSqlSafe;
+
 use crate::backend::prune::report::{Due, Pruned};
+use crate::backend::syntax::Syntax;
 use crate::backend::transactions::Transactions;
 use crate::registry::retain::Retain;
 use crate::registry::windows::Windows;
@@ -110,6 +113,7 @@ pub(crate) struct Bounds {
     pub(crate) named: Vec<Bound>,
     /// The window for the messages of all other consumers, whose business keys are kept.
     pub(crate) default: Option<f64>,
+    has_inbox: bool,
 }
 
 #[derive(Debug)]
@@ -132,7 +136,25 @@ impl Bounds {
                 })
                 .collect(),
             default: windows.default_retain().and_then(seconds),
+            has_inbox: windows.has_inbox,
         }
+    }
+
+    /// Replaces `{unless_waiting}` in a statement with the condition that no message in the inbox has the claim's `key`
+    /// as its id. A delayed message lengthens no window until it is due, but it may be a duplicate too.
+    pub(crate) fn unless_waiting(&self, sql: &Syntax, statement: &str, key: &str) -> AssertSqlSafe<String> {
+        let mut condition = String::new();
+        if self.has_inbox {
+            // A key escapes these two characters, and an id does not.
+            let id = ["|", "\\"].iter().fold(key.to_owned(), |id, character| {
+                let escaped = sql.text(&format!("\\{character}"));
+                format!("replace({id}, {escaped}, {})", sql.text(character))
+            });
+            // With NOT EXISTS, a planner might read the whole inbox for each chunk.
+            condition =
+                format!("AND (SELECT 1 FROM idem_inbox AS waiting WHERE waiting.message_id = {id} LIMIT 1) IS NULL");
+        }
+        AssertSqlSafe(statement.replace("{unless_waiting}", &condition))
     }
 
     /// Changes every window that has an end.

@@ -4,7 +4,8 @@ use sqlx::mysql::{MySqlArguments, MySqlRow};
 use sqlx::{MySql, MySqlConnection, QueryBuilder, Row as _};
 
 use crate::backend::prune::report::Due;
-use crate::backend::prune::{Chunk, ConsumerClaims, Prune, PruneSql, Removed, Scope, Taken, Takes, check_type};
+use crate::backend::prune::{Bounds, Chunk, ConsumerClaims, Prune, PruneSql, Removed, Scope, Taken, Takes, check_type};
+use crate::backend::query::Query as _;
 use crate::backend::transactions::Transactions as _;
 use crate::mysql::claims::text;
 
@@ -30,7 +31,7 @@ macro_rules! utc {
 macro_rules! past_window {
     () => {
         "FROM processed_messages WHERE consumer = ? AND processed_at < FROM_UNIXTIME(?) AND UNIX_TIMESTAMP(processed_at) < ? \
-         AND version IS NULL AND (LEFT(message_id, 1) = '|') = ?"
+         AND version IS NULL AND (LEFT(message_id, 1) = '|') = ? {unless_waiting}"
     };
 }
 
@@ -110,7 +111,7 @@ impl Prune for MySql {
     async fn count_due(conn: &mut MySqlConnection, scope: Scope<'_>) -> sqlx::Result<Vec<Due>> {
         let mut due = Vec::new();
         for portion in Self::plan_pruning(conn, scope, 0).await? {
-            let row = bind(DUE, &portion).fetch_one(&mut *conn).await?;
+            let row = bind(DUE, scope.bounds, &portion).fetch_one(&mut *conn).await?;
             portion.add_to(&mut due, row.try_get(0)?, row.try_get(1)?);
         }
         Ok(due)
@@ -183,7 +184,7 @@ impl Prune for MySql {
         chunk: Chunk<'_>,
     ) -> sqlx::Result<Taken> {
         let (time, key) = portion.after.take().unwrap_or_else(|| ("0".to_owned(), Vec::new()));
-        let oldest = bind(OLDEST, portion)
+        let oldest = bind(OLDEST, chunk.bounds, portion)
             .bind(time.clone())
             .bind(time.clone())
             .bind(time)
@@ -209,8 +210,8 @@ impl Prune for MySql {
     }
 }
 
-fn bind(sql: &'static str, portion: &ConsumerClaims) -> sqlx::query::Query<'static, MySql, MySqlArguments> {
-    sqlx::query(sql)
+fn bind(sql: &str, bounds: &Bounds, portion: &ConsumerClaims) -> sqlx::query::Query<'static, MySql, MySqlArguments> {
+    sqlx::query(bounds.unless_waiting(MySql::SYNTAX, sql, "processed_messages.message_id"))
         .bind(portion.consumer.as_bytes())
         .bind(&portion.cutoff)
         .bind(&portion.cutoff)

@@ -7,6 +7,7 @@ use crate::backend::prune::report::{Due, Pruned};
 use crate::backend::prune::{
     Bounds, Chunk, ConsumerClaims, Narrowed, Portion, Prune, PruneSql, Scope, Sink, Taken, Takes, check_type,
 };
+use crate::backend::query::Query as _;
 use crate::postgres::found::{found, is_found};
 use crate::postgres::partitions::create::create;
 use crate::postgres::partitions::past::{BEGIN_CHUNK, CONSUMERS, drop_past, removed};
@@ -28,7 +29,7 @@ macro_rules! past_window {
              WHERE claim.version IS NULL AND claim.processed_at < now() - make_interval(secs => $5) \
                AND claim.processed_at < now() - make_interval(secs => CASE \
                  WHEN claim.message_id LIKE '|%' THEN bound.business_keys \
-                 WHEN bound.consumer IS NULL THEN $4 ELSE bound.messages END)",
+                 WHEN bound.consumer IS NULL THEN $4 ELSE bound.messages END) {unless_waiting}",
             $more
         )
     };
@@ -287,7 +288,7 @@ fn bind(sql: &'static str, bounds: &Bounds) -> sqlx::query::Query<'static, Postg
     let consumers: Vec<String> = bounds.named.iter().map(|bound| bound.consumer.clone()).collect();
     let messages: Vec<Option<f64>> = bounds.named.iter().map(|bound| bound.messages).collect();
     let business_keys: Vec<Option<f64>> = bounds.named.iter().map(|bound| bound.business_keys).collect();
-    sqlx::query(sql)
+    sqlx::query(bounds.unless_waiting(Postgres::SYNTAX, sql, "claim.message_id COLLATE \"C\""))
         .persistent(false)
         .bind(consumers)
         .bind(messages)

@@ -42,6 +42,8 @@ pub struct Windows {
     set_by_name: BTreeSet<(String, Kept)>,
     /// The consumers for which such a window is shorter than the recorded one.
     pub(crate) below_record: BTreeSet<String>,
+    /// Whether there is an inbox. A claim is then kept for as long as a message with its key as id is in there.
+    pub(crate) has_inbox: bool,
 }
 
 /// What a window applies to.
@@ -233,9 +235,10 @@ impl Windows {
             .collect()
     }
 
-    /// The same windows, with every claim kept for this much longer.
+    /// The windows beside an inbox whose oldest row has waited for this time. Every claim is kept that much longer.
     pub(crate) fn lengthened(&self, time: Duration) -> Self {
         let mut windows = self.clone();
+        windows.has_inbox = true;
         for window in windows.of_consumers.values_mut().chain([&mut windows.default]) {
             for retain in [&mut window.retain, &mut window.business] {
                 if let Some(Retain::For(retain)) = retain {

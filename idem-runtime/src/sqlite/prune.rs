@@ -3,7 +3,8 @@
 use sqlx::{Row as _, Sqlite, SqliteConnection};
 
 use crate::backend::prune::report::Due;
-use crate::backend::prune::{Chunk, ConsumerClaims, Prune, PruneSql, Removed, Scope, Taken, Takes};
+use crate::backend::prune::{Bounds, Chunk, ConsumerClaims, Prune, PruneSql, Removed, Scope, Taken, Takes};
+use crate::backend::query::Query as _;
 use crate::retention::index::{self, Index, Name};
 use crate::sqlite::found::found;
 
@@ -35,7 +36,7 @@ macro_rules! past_window {
         concat!(
             "FROM processed_messages WHERE consumer = ?1 AND processed_at < ?2 AND version IS NULL AND ",
             is_whole_time!(),
-            " AND julianday(processed_at) <= julianday(?2) AND (substr(message_id, 1, 1) = '|') = ?3"
+            " AND julianday(processed_at) <= julianday(?2) AND (substr(message_id, 1, 1) = '|') = ?3 {unless_waiting}"
         )
     };
 }
@@ -117,7 +118,7 @@ impl Prune for Sqlite {
     async fn count_due(conn: &mut SqliteConnection, scope: Scope<'_>) -> sqlx::Result<Vec<Due>> {
         let mut due = Vec::new();
         for portion in Self::plan_pruning(conn, scope, 0).await? {
-            let row = bind(DUE, &portion).fetch_one(&mut *conn).await?;
+            let row = bind(DUE, scope.bounds, &portion).fetch_one(&mut *conn).await?;
             let (claims, oldest): (i64, Option<String>) = (row.try_get(0)?, row.try_get(1)?);
             portion.add_to(&mut due, claims, oldest.map(|time| utc(&time)));
         }
@@ -167,7 +168,10 @@ impl Prune for Sqlite {
         let from = portion.after.take().unwrap_or_default();
         let next = |sql, portion: &ConsumerClaims| {
             let key = String::from_utf8_lossy(&from.1).into_owned();
-            bind(sql, portion).bind(&from.0).bind(key).bind(chunk.claims)
+            bind(sql, chunk.bounds, portion)
+                .bind(&from.0)
+                .bind(key)
+                .bind(chunk.claims)
         };
         // A DELETE that is refused does not name the claim, so note beforehand where the next chunk begins.
         if chunk.claims == 1 {
@@ -230,8 +234,10 @@ impl Index {
 /// Binds the parameters of `past_window!`.
 fn bind(
     sql: &'static str,
+    bounds: &Bounds,
     portion: &ConsumerClaims,
 ) -> sqlx::query::Query<'static, Sqlite, sqlx::sqlite::SqliteArguments> {
+    let sql = bounds.unless_waiting(Sqlite::SYNTAX, sql, "processed_messages.message_id");
     let query = sqlx::query(sql).bind(&portion.consumer);
     query.bind(&portion.cutoff).bind(portion.are_business_keys)
 }
