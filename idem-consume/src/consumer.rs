@@ -138,9 +138,16 @@ impl Consumer {
     }
 
     /// The delays between attempts, and what counts as an outage. Default: [`Policy::new`], or [`Policy::patient`] with an inbox.
+    ///
+    /// With an inbox, any policy retries a missing row, and treats a missing table or column as an outage. To change that,
+    /// give it a [rule](Policy::on) for `sqlx::Error`.
     pub fn policy(mut self, policy: &Policy) -> Self {
         self.policy = policy.clone();
         self.has_own_policy = true;
+        #[cfg(feature = "service")]
+        if self.waiting.is_some() {
+            self.policy = self.policy.with_patient_rules();
+        }
         self
     }
 
@@ -155,9 +162,14 @@ impl Consumer {
     ///
     /// Unless you give the consumer a policy, it gets [`Policy::patient`].
     #[cfg(feature = "service")]
-    pub fn wait_in_inbox(mut self, waiting: Waiting) -> Self {
-        if !self.has_own_policy {
-            self.policy = Policy::patient();
+    pub fn wait_in_inbox(mut self, mut waiting: Waiting) -> Self {
+        self.policy = if self.has_own_policy {
+            self.policy.with_patient_rules()
+        } else {
+            Policy::patient()
+        };
+        if self.inbox_pool.is_some() && !waiting.has_own_limit {
+            waiting = waiting.max_messages(u64::MAX);
         }
         self.waiting = Some(waiting);
         self

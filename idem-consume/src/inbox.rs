@@ -78,7 +78,7 @@ impl<DB: Backend> Inbox<DB> {
     pub fn consumer(&self) -> Consumer {
         let mut consumer = Consumer::new(self.name(), self.broker(), Id::Event);
         consumer.inbox_pool = Some(self.pool);
-        consumer.wait_in_inbox(Waiting::new().max_messages(u64::MAX))
+        consumer.wait_in_inbox(Waiting::new())
     }
 
     /// The inbox as a plain broker, for the contract's tests.

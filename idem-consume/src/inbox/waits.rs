@@ -21,6 +21,7 @@ use crate::replicas::Peers;
 #[must_use]
 pub struct Waiting {
     pub(crate) max_messages: u64,
+    pub(crate) has_own_limit: bool,
     pub(crate) lease: Duration,
     pub(crate) overtakes_missing_rows: bool,
 }
@@ -30,6 +31,7 @@ impl Waiting {
     pub fn new() -> Self {
         Self {
             max_messages: 100_000,
+            has_own_limit: false,
             lease: Duration::from_secs(15),
             overtakes_missing_rows: false,
         }
@@ -40,6 +42,7 @@ impl Waiting {
     /// together. Default: 100,000, and no limit for messages that come from an inbox.
     pub fn max_messages(mut self, messages: u64) -> Self {
         self.max_messages = messages;
+        self.has_own_limit = true;
         self
     }
 

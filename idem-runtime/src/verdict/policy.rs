@@ -257,6 +257,13 @@ impl Policy {
         self.breaker.outages()
     }
 
+    /// Adds the rules of [`patient`](Self::patient) for missing rows and tables, and keeps the delays.
+    #[doc(hidden)]
+    pub fn with_patient_rules(mut self) -> Self {
+        self.is_patient = true;
+        self
+    }
+
     /// The limit of attempts and the longest delay, from which `idem-consume` adds up a redelivery window.
     #[doc(hidden)]
     #[must_use]
