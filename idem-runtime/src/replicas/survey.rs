@@ -107,7 +107,7 @@ impl Replicas {
                 replicas.entry(process.address(consumer)).or_default().push(process);
             }
         }
-        let summary = |(address, processes): (_, Vec<_>)| Summary::of(address, &processes, inbox);
+        let summary = |(address, processes): (_, Vec<_>)| Summary::of(address, &processes, inbox, self);
         replicas.into_iter().map(summary).collect()
     }
 
@@ -131,13 +131,8 @@ impl Replicas {
         let consumers = || self.live().flat_map(|process| &process.consumers);
         let mut found: BTreeMap<(&String, bool), u64> = BTreeMap::new();
         for group in inbox {
-            let mut handlers = consumers()
-                .filter(|it| it.name == group.queue)
-                .flat_map(|it| &it.handlers);
-            if let Some(name) = group
-                .handler
-                .as_ref()
-                .filter(|name| !handlers.any(|it| it.consumer == **name))
+            if let Some(name) = &group.handler
+                && self.lacks_process(&group.queue, Some(name))
             {
                 *found.entry((name, true)).or_default() += group.messages;
             }
@@ -155,16 +150,32 @@ impl Replicas {
         unhandled.collect()
     }
 
+    /// Whether processes are live, but none takes this inbox's messages, or its copies for this handler.
+    #[must_use]
+    pub fn lacks_process(&self, queue: &str, handler: Option<&str>) -> bool {
+        let consumers = self.live().flat_map(|process| &process.consumers);
+        let mut handlers = consumers
+            .filter(|consumer| consumer.name == queue)
+            .flat_map(|consumer| &consumer.handlers);
+        self.live().next().is_some() && !handlers.any(|own| handler.is_none_or(|name| own.consumer == name))
+    }
+
     /// Whether a pause explains why these rows of the inbox wait.
     #[must_use]
     pub fn pauses_group(&self, group: &Group) -> bool {
-        let covers = |pause: &Pause| pause.handler.is_none() || pause.handler == group.handler;
-        (self.pauses.iter()).any(|pause| pause.address.consumer == group.queue && covers(pause))
+        self.is_paused(&group.queue, group.handler.as_deref())
+    }
+
+    /// Whether a pause holds this inbox's messages, or its copies for this handler.
+    #[must_use]
+    pub fn is_paused(&self, queue: &str, handler: Option<&str>) -> bool {
+        let covers = |pause: &Pause| pause.handler.is_none() || pause.handler.as_deref() == handler;
+        (self.pauses.iter()).any(|pause| pause.address.consumer == queue && covers(pause))
     }
 }
 
 impl Summary {
-    fn of(address: Address, processes: &[&Process], inbox: &[Group]) -> Self {
+    fn of(address: Address, processes: &[&Process], inbox: &[Group], all: &Replicas) -> Self {
         let live = || processes.iter().filter(|process| process.presence.is_live());
         let mut handlers = BTreeMap::new();
         for process in live() {
@@ -180,7 +191,10 @@ impl Summary {
         let sum = |of: fn(&Load) -> u64| loads.iter().map(|load| of(load)).fold(0, u64::saturating_add);
         let is_inbox = address.queue.starts_with("idem_inbox ");
         let is_own = |group: &&Group| match &group.handler {
-            Some(handler) => handlers.is_empty() || handlers.contains_key(handler),
+            // Only the copies that another service takes are left out.
+            Some(handler) => {
+                handlers.is_empty() || handlers.contains_key(handler) || all.lacks_process(&group.queue, Some(handler))
+            }
             None => is_inbox && group.state != State::Delayed,
         };
         let groups = inbox.iter().filter(|group| group.queue == address.consumer);
