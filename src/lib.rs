@@ -7,7 +7,6 @@
 pub use idem_macros::{effect, idempotent};
 #[cfg(feature = "memory")]
 pub use idem_runtime::Memory;
-#[cfg(any(feature = "metrics", feature = "tracing"))]
 pub use idem_runtime::observe;
 #[cfg(feature = "testing")]
 pub use idem_runtime::testing;

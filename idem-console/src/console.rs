@@ -68,9 +68,19 @@ impl<DB: Backend> Console<DB> {
     /// Hides payloads, keys, headers, the requests and results of effects, and errors. A group of dead letters still shows
     /// its error, with `?` for numbers, addresses and quoted values. A visitor who knows a key can still search for it, but
     /// payloads are not searched.
+    ///
+    /// A service that serves this console also hides the reasons on its health routes. To cover the logs as well, call
+    /// [`idem::observe::hide_data`] instead.
     pub fn hide_data(mut self) -> Self {
         self.0.mode.hides_data = true;
         self
+    }
+
+    /// Whether [`hide_data`](Self::hide_data) has been called.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hides_data(&self) -> bool {
+        self.0.mode.hides_data
     }
 
     /// Shows the health of a service's loops, and lets visitors pause and resume its consumers in this process.

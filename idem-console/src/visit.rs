@@ -48,7 +48,7 @@ impl Visit {
     }
 
     pub(crate) fn shows_data(&self) -> bool {
-        !self.mode.hides_data
+        !self.mode.hides_data && !idem::observe::hides_data()
     }
 
     pub(crate) fn require_changes(&self) -> Result<(), Problem> {

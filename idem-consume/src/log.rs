@@ -39,6 +39,12 @@ pub(crate) fn shown(text: &str) -> &str {
     &text[..text.floor_char_boundary(1000)]
 }
 
+/// A loop's own error, which rarely quotes a message. So it is only left out if the program hides all data.
+#[cfg(feature = "tracing")]
+pub(crate) fn loop_error(text: &str) -> &str {
+    if idem::observe::hides_data() { "(hidden)" } else { text }
+}
+
 /// How many failures are logged in one period.
 const MOST_FAILURES: u32 = 10;
 const PERIOD: Duration = Duration::from_secs(10);

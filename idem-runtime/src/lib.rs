@@ -58,7 +58,6 @@ mod memory;
 pub mod message;
 #[cfg(feature = "mysql")]
 mod mysql;
-#[cfg(any(feature = "metrics", feature = "tracing"))]
 pub mod observe;
 pub mod operator;
 #[cfg(feature = "outbox")]

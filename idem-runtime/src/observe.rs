@@ -1,7 +1,9 @@
-//! Settings of the features `metrics` and `tracing`, and the list of metrics.
+//! What the library shows of your data, and the list of metrics.
 //!
 //! The guide's chapter [Observing](https://docs.rs/idem-sqlx/latest/idem/guide/observing/index.html) shows how to use
 //! them.
+
+use std::sync::atomic::{AtomicBool, Ordering};
 
 #[cfg(feature = "metrics")]
 pub use crate::telemetry::catalog::{Instrument, METRICS, Metric, describe};
@@ -12,3 +14,23 @@ pub use crate::telemetry::log::hide_keys;
 pub use crate::telemetry::log::shows_keys;
 #[cfg(feature = "metrics")]
 pub use crate::telemetry::series::MAX_CONSUMERS;
+
+static HIDES_DATA: AtomicBool = AtomicBool::new(false);
+
+/// Hides payloads, keys and errors wherever this process would show them: in the library's spans and events, on the
+/// health routes, and in every console that it serves. Call it at start-up.
+///
+/// The tables still hold that data, so `idem` and a console in another process show it. This does not affect what sqlx
+/// logs, or the errors and the health that your own code receives.
+pub fn hide_data() {
+    HIDES_DATA.store(true, Ordering::Relaxed);
+    #[cfg(feature = "tracing")]
+    hide_keys();
+}
+
+/// Whether [`hide_data`] has been called.
+#[doc(hidden)]
+#[must_use]
+pub fn hides_data() -> bool {
+    HIDES_DATA.load(Ordering::Relaxed)
+}

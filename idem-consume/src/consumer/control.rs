@@ -290,7 +290,7 @@ impl Status {
     pub(crate) fn report_text(&self, error: String) {
         self.meters.errors.increment();
         #[cfg(feature = "tracing")]
-        tracing::warn!(target: "idem", consumer = self.consumer, error, "the consumer's loop met an error");
+        tracing::warn!(target: "idem", consumer = self.consumer, error = crate::log::loop_error(&error), "the consumer's loop met an error");
         self.notes().last_error = Some(Condition::new(error, SystemTime::now()));
     }
 

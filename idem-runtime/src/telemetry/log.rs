@@ -15,6 +15,8 @@ static SHOWS_KEYS: AtomicBool = AtomicBool::new(true);
 ///
 /// Failure events then also omit the error's text, because a database may quote a key in it. This does not affect what
 /// sqlx logs, or the errors that a delivery returns.
+///
+/// A service's health routes then hide their reasons too. [`hide_data`](crate::observe::hide_data) also covers the console.
 pub fn hide_keys() {
     SHOWS_KEYS.store(false, Ordering::Relaxed);
 }
