@@ -32,6 +32,14 @@ async fn mail(tx: &mut Tx<'_, Postgres>, MessageId(id): MessageId) -> anyhow::Re
     Ok(())
 }
 
+async fn postpone(tx: &mut sqlx::PgConnection, inbox: &Inbox<Postgres>, id: String, time: SystemTime) -> anyhow::Result<()> {
+    let reminder = Event::new("remind", &id).not_before(time);
+    let was_moved = inbox.reschedule(tx, &id, time).await?;
+    let is_new = inbox.send_if_new(tx, &id, reminder, "mails").await?;
+    anyhow::ensure!(was_moved || is_new, "the reminder has already been sent");
+    Ok(())
+}
+
 async fn without_a_broker(pool: PgPool, secret: String) -> anyhow::Result<()> {
     let inbox = Inbox::new(&pool, "billing");
     let routes = inbox.consumer().on("invoice.paid", book).on("invoice.paid", mail).on("nightly", mail);

@@ -82,6 +82,7 @@ pub mod admin;
 mod assembly;
 mod batches;
 mod builder;
+mod clock;
 #[cfg(feature = "console")]
 mod console;
 mod content;

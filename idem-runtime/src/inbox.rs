@@ -7,8 +7,10 @@ mod cancel;
 pub(crate) mod checks;
 mod counts;
 mod entry;
+mod ids;
 mod order;
 pub(crate) mod queue;
+mod ranges;
 mod row;
 mod statements;
 mod subscription;
@@ -22,5 +24,6 @@ pub use crate::inbox::{
     queue::listen,
     row::{NewRow, Taken, lane},
     subscription::{Settled, Subscription},
+    ticks::{Expression, Ticks},
     wait::{Wait, held_up_by},
 };

@@ -7,8 +7,9 @@
 //! | `/livez` | 200 for as long as the process answers |
 //! | `/metrics` | the metrics, for Prometheus |
 //!
-//! The routes have no login, and a reason may quote a handler's error, so keep them on an internal address, or see
-//! [`Options::hide_data`].
+//! The routes have no login, and a reason may quote a handler's error, so keep them on an internal address, or hide the
+//! reasons with [`idem::observe::hide_data`]. They are also hidden after [`hide_keys`](idem::observe::hide_keys), if the
+//! service's console hides data, and with [`Options::hide_data`].
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -75,7 +76,9 @@ impl Options {
     }
 
     /// Replaces each reason and finding with the word `hidden`, because they can quote a handler's error or a message's
-    /// id. The names of services, tenants and parts remain, and so do the times. The console has its own `hide_data`.
+    /// id. The names of services, tenants and parts remain, and so do the times.
+    ///
+    /// This only covers these routes. [`idem::observe::hide_data`] also covers the logs and the console.
     pub fn hide_data(mut self) -> Self {
         self.hides_data = true;
         self
@@ -138,10 +141,15 @@ fn health(monitors: &Monitors, question: Question) -> Response {
     let (mut is_healthy, mut is_ready) = (!monitors.is_empty(), !monitors.is_empty());
     let services = monitors.iter().map(|(monitor, options)| {
         let health = monitor.health();
+        let options = if monitor.hides_data() {
+            options.hide_data()
+        } else {
+            *options
+        };
         let serves = options.is_ready_once_started || health.parts.iter().any(|part| part.name == server::PART);
         is_healthy &= health.is_healthy();
         is_ready &= health.is_healthy() || serves && monitor.has_started();
-        let parts: Vec<Value> = health.parts.iter().map(|it| part(it, *options)).collect();
+        let parts: Vec<Value> = health.parts.iter().map(|it| part(it, options)).collect();
         let findings: Vec<&str> = health.findings.iter().map(|it| options.show(it)).collect();
         json!({"name": health.name, "healthy": health.is_healthy(), "parts": parts, "findings": findings})
     });

@@ -20,6 +20,7 @@ use crate::log::FailureLog;
 use crate::message::id::Id;
 use crate::replicas::Peers;
 use crate::service::builder::{Events, Settings};
+use crate::service::clock;
 use crate::service::context::Context;
 use crate::service::declarations;
 use crate::service::envelope::Envelope;
@@ -65,9 +66,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
         program.process = Some(reporter.process_id());
         Ok(Self {
             #[cfg(feature = "schedule")]
-            schedules: (settings.schedules.iter())
-                .map(|(kind, cron)| super::schedule::Schedule::new(&settings.pool, &all, kind, cron))
-                .collect::<Result<_, _>>()?,
+            schedules: super::schedule::Schedule::all(&settings.pool, &all, &settings.schedules)?,
             peers,
             reporter,
             program,
@@ -84,6 +83,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
     pub(super) async fn prepare(&self, settings: &Settings<DB>) -> Result<(), Error> {
         let record = prepare_database(settings, &self.loops, &self.program).await?;
         self.workers.watchdog().note_server().await;
+        clock::compare(&settings.pool, &settings.monitor).await;
         let checks = (self.loops.iter()).map(|checked| timeout(BROKERS_TIMEOUT, checked.check()));
         for checked in join_all(checks).await {
             if let Ok(Err(Ended::Refused(error))) = checked {

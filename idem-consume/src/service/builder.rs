@@ -51,13 +51,19 @@ pub(super) struct Settings<DB: Backend> {
     pub(super) hooks: Vec<Hook>,
     #[cfg(feature = "serve")]
     pub(super) server: Option<(Listen, axum::Router)>,
-    /// Each type, with its cron expression.
     #[cfg(feature = "schedule")]
-    pub(super) schedules: Vec<(String, String)>,
+    pub(super) schedules: Vec<ScheduleSettings>,
     #[cfg(feature = "admin")]
     pub(super) admin: Option<(String, super::admin::Options)>,
     #[cfg(feature = "console")]
     pub(super) console: Option<(axum::Router, idem_console::Access)>,
+}
+
+#[cfg(feature = "schedule")]
+pub(super) struct ScheduleSettings {
+    pub(super) kind: String,
+    pub(super) cron: String,
+    pub(super) skips_if_busy: bool,
 }
 
 /// Who sends the events that handlers publish.

@@ -17,6 +17,9 @@ impl<DB: Backend, S> Service<DB, S> {
     ///
     /// If the admin address is not on loopback, the service refuses to start without an [`Access::token`].
     pub fn console(mut self, console: Console<DB>, access: Access) -> Self {
+        if console.hides_data() {
+            self.settings.monitor.hide_data();
+        }
         self.settings.console = Some((console.loops(self.monitor()).router(access.clone()), access));
         self
     }

@@ -146,7 +146,7 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
         });
         let consumers: Vec<_> = consumers.collect();
         let routes: Vec<_> = routers.iter().map(|router| &router.routes).collect();
-        let schedules = (settings.schedules.iter()).map(|(kind, cron)| Schedule::new(&pool, &routes, kind, cron));
+        let schedules = Schedule::all(&pool, &routes, &settings.schedules);
         let mut harness = Self {
             make: Box::new(service),
             state,
@@ -158,7 +158,7 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
                 relays: true,
             },
             consumers,
-            schedules: require("start", schedules.collect()),
+            schedules: require("start", schedules),
             pool,
             now: SystemTime::now(),
             findings: Vec::new(),

@@ -5,10 +5,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use idem::health::Condition;
+use tokio::sync::watch;
 
 use crate::consumer::control::Control;
 use crate::consumer::doctor::Finding;
-use crate::log::announce;
+use crate::log::{announce, loop_error};
 
 pub(super) const NOT_RUNNING: &str = "the service is not running";
 pub(super) const NO_RELAY: &str = "no relay sends them; call `publish_to(…)` on the service, or `relay_elsewhere()` if \
@@ -29,6 +30,9 @@ struct State {
     admin_address: Option<std::net::SocketAddr>,
     #[cfg(feature = "console")]
     console_link: Option<String>,
+    /// Whether the service's console hides data.
+    #[cfg(feature = "admin")]
+    hides_data: bool,
 }
 
 struct Watched {
@@ -45,8 +49,11 @@ pub(super) enum Probe {
     /// Says why the loop is stalled, if it is.
     Stall(Box<dyn Fn() -> Option<Condition> + Send + Sync>),
     /// Each of the loop's waits has a deadline, so its supervisor sees every failure.
-    #[cfg_attr(not(feature = "schedule"), allow(dead_code, reason = "only schedules need it"))]
+    #[cfg_attr(not(feature = "serve"), allow(dead_code, reason = "only the server needs it"))]
     Supervisor,
+    /// Like `Supervisor`, for a loop that also says what its work waits for.
+    #[cfg_attr(not(feature = "schedule"), allow(dead_code, reason = "only schedules need it"))]
+    Wait(watch::Receiver<Option<Condition>>),
 }
 
 /// The state of a service at one moment.
@@ -148,6 +155,17 @@ impl Monitor {
         self.state().console_link = Some(link);
     }
 
+    #[cfg(feature = "console")]
+    pub(super) fn hide_data(&self) {
+        self.state().hides_data = true;
+    }
+
+    /// Whether the program hides data from the logs or the console. The health routes, which have no login, follow both.
+    #[cfg(feature = "admin")]
+    pub(super) fn hides_data(&self) -> bool {
+        self.state().hides_data || !idem::observe::shows_keys()
+    }
+
     /// The handle of the part with this name, if that is a consumer.
     #[cfg(feature = "console")]
     pub(super) fn control(&self, name: &str) -> Option<Control> {
@@ -184,6 +202,8 @@ impl Monitor {
             admin_address: None,
             #[cfg(feature = "console")]
             console_link: None,
+            #[cfg(feature = "admin")]
+            hides_data: false,
         })))
     }
 
@@ -274,6 +294,7 @@ impl Watched {
             }
             Probe::Stall(stall) => (stall(), None, None),
             Probe::Supervisor => (None, None, None),
+            Probe::Wait(wait) => (None, wait.borrow().clone(), None),
         };
         Part {
             name: self.name.clone(),
@@ -292,10 +313,11 @@ impl Reporter {
     pub(super) fn failed(&self, reason: &str) {
         if let Some(watched) = self.0.state().parts.get_mut(self.1) {
             let part = &watched.name;
-            announce!(ERROR, "a loop of the service is started again", part, reason);
             let since = watched.failure.as_ref().map_or_else(SystemTime::now, |it| it.since);
             watched.failure = Some(Condition::new(reason, since));
             watched.last_failure = Some(now(reason));
+            let reason = loop_error(reason);
+            announce!(ERROR, "a loop of the service is started again", part, reason);
         }
     }
 

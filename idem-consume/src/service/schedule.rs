@@ -1,27 +1,30 @@
 //! Schedules, which add one message to an inbox for each tick, however many processes run them.
 
+mod edits;
+mod times;
+
 use std::ops::Deref;
 use std::time::{Duration, SystemTime};
 
-use croner::Cron;
 use futures_util::future::BoxFuture;
-use idem::inbox::{NewRow, Queue};
+use idem::health::Condition;
+use idem::inbox::{NewRow, Queue, Ticks};
 use idem::{Backend, Event};
-use jiff::tz::TimeZone;
-use jiff::{Timestamp, ZonedDateTime};
+use jiff::Timestamp;
 use sqlx::Pool;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::brokers::INBOX;
 use crate::delivery::settlement::DEADLINE;
 use crate::error::{BoxedError, Error, describe};
-use crate::service::builder::Service;
+use crate::log::announce;
+use crate::service::builder::{ScheduleSettings, Service};
 use crate::service::health::Probe;
 use crate::service::lifecycle::{Ended, Loop, Stop};
 use crate::service::routes::Routes;
-
-/// The longest time for which the database's clock is not read. A suspended machine's timers are late.
-const LONGEST_SLEEP: Duration = Duration::from_mins(1);
+use crate::service::schedule::edits::LONGEST_SLEEP;
+use crate::service::schedule::times::Times;
 
 impl<DB: Backend, S> Service<DB, S> {
     /// Adds a message of this type to the service's inbox at each tick of a cron expression, such as `0 3 * * *`. A sixth
@@ -32,9 +35,33 @@ impl<DB: Backend, S> Service<DB, S> {
     /// missed tick gets one. The payload is the tick's time as a JSON string in RFC 3339, and the id is `TYPE@TIME`. The
     /// type is also the key, so a run waits for the one before it.
     ///
+    /// If a tick comes while an earlier one is unfinished, the service logs a warning, and its health has a
+    /// [`wait`](super::Part::wait). To leave such ticks out, use [`schedule_unless_busy`](Self::schedule_unless_busy).
+    ///
+    /// If you edit the expression, the new one continues where the old one has stopped. So it gets a tick that falls into
+    /// the deploy, and none from before.
+    ///
     /// The service does not start if the expression is invalid, or if no inbox has a route for the type.
-    pub fn schedule(mut self, kind: impl Into<String>, cron: impl Into<String>) -> Self {
-        self.settings.schedules.push((kind.into(), cron.into()));
+    pub fn schedule(self, kind: impl Into<String>, cron: impl Into<String>) -> Self {
+        self.add_schedule(ScheduleSettings {
+            kind: kind.into(),
+            cron: cron.into(),
+            skips_if_busy: false,
+        })
+    }
+
+    /// Like [`schedule`](Self::schedule), but skips a tick if an earlier one of this type is still in the inbox, because it
+    /// is running or waits for its turn or a retry. A skipped tick is not made up for.
+    pub fn schedule_unless_busy(self, kind: impl Into<String>, cron: impl Into<String>) -> Self {
+        self.add_schedule(ScheduleSettings {
+            kind: kind.into(),
+            cron: cron.into(),
+            skips_if_busy: true,
+        })
+    }
+
+    fn add_schedule(mut self, schedule: ScheduleSettings) -> Self {
+        self.settings.schedules.push(schedule);
         self
     }
 }
@@ -42,56 +69,34 @@ impl<DB: Backend, S> Service<DB, S> {
 pub(super) struct Schedule<DB: Backend> {
     queue: Queue<DB>,
     kind: String,
-    /// The name under which the last tick is stored. A changed expression is a new schedule, which has missed nothing.
-    name: String,
+    /// The expression, as it is stored.
+    cron: String,
+    /// All expressions that this service has for the type.
+    current: Vec<String>,
     times: Times,
-}
-
-struct Times(Cron, TimeZone);
-
-impl Times {
-    fn parse(text: &str) -> Result<Self, BoxedError> {
-        let text = text.trim();
-        let zoned = text.strip_prefix("CRON_TZ=").or_else(|| text.strip_prefix("TZ="));
-        let (zone, cron) = zoned.and_then(|rest| rest.split_once(' ')).unwrap_or(("UTC", text));
-        let times = Self(cron.trim().parse()?, TimeZone::get(zone)?);
-        times.next(SystemTime::now())?;
-        Ok(times)
-    }
-
-    fn zoned(&self, time: SystemTime) -> Result<ZonedDateTime, BoxedError> {
-        let whole = Timestamp::from_second(Timestamp::try_from(time)?.as_second())?;
-        Ok(whole.to_zoned_datetime(self.1.clone()))
-    }
-
-    fn next(&self, after: SystemTime) -> Result<SystemTime, BoxedError> {
-        Ok(self
-            .0
-            .find_next_occurrence(&self.zoned(after)?, false)?
-            .timestamp()
-            .try_into()?)
-    }
-
-    /// The latest tick after `last` that has come by `now`.
-    fn due(&self, last: SystemTime, now: SystemTime) -> Result<Option<Timestamp>, BoxedError> {
-        let first = self.next(last)?;
-        if first > now {
-            return Ok(None);
-        }
-        let latest = self.0.find_previous_occurrence(&self.zoned(now)?, true)?.timestamp();
-        Ok(Some(latest.max(first.try_into()?)))
-    }
+    skips_if_busy: bool,
+    /// Set while a tick is unfinished although a later one has come.
+    delay: watch::Sender<Option<Condition>>,
 }
 
 impl<DB: Backend> Schedule<DB> {
-    pub(super) fn new<S>(
+    pub(super) fn all<S>(
         pool: &Pool<DB>,
         routes: &[impl Deref<Target = Routes<DB, S>>],
-        kind: &str,
-        cron: &str,
+        all: &[ScheduleSettings],
+    ) -> Result<Vec<Self>, Error> {
+        all.iter().map(|own| Self::new(pool, routes, own, all)).collect()
+    }
+
+    fn new<S>(
+        pool: &Pool<DB>,
+        routes: &[impl Deref<Target = Routes<DB, S>>],
+        own: &ScheduleSettings,
+        all: &[ScheduleSettings],
     ) -> Result<Self, Error> {
+        let kind = &own.kind;
         let refuse = |what: String| Error::Settings(format!("the schedule `{kind}` cannot run: {what}"));
-        let times = Times::parse(cron).map_err(|error| {
+        let times = Times::parse(&own.cron).map_err(|error| {
             refuse(format!(
                 "{error}; write it as in `0 3 * * *` or `CRON_TZ=Europe/Berlin 0 3 * * *`"
             ))
@@ -104,15 +109,23 @@ impl<DB: Backend> Schedule<DB> {
                 "exactly one inbox needs a route for it, as in `inbox.consumer().on(\"{kind}\", handler)`"
             )));
         };
+        let stored = |settings: &ScheduleSettings| settings.cron[..settings.cron.floor_char_boundary(400)].to_owned();
         let schedule = Self {
             queue: Queue::new(pool, &inbox.name),
-            kind: kind.to_owned(),
-            name: format!("{kind} {}", &cron[..cron.floor_char_boundary(400)]),
+            kind: kind.clone(),
+            cron: stored(own),
+            current: all.iter().filter(|other| other.kind == *kind).map(stored).collect(),
             times,
+            skips_if_busy: own.skips_if_busy,
+            delay: watch::Sender::new(None),
         };
         let sample = schedule.message(Timestamp::UNIX_EPOCH);
         sample.map_err(|error| refuse(error.to_string()))?;
         Ok(schedule)
+    }
+
+    fn name_with(&self, cron: &str) -> String {
+        format!("{} {cron}", self.kind)
     }
 
     fn message(&self, tick: Timestamp) -> Result<NewRow, BoxedError> {
@@ -126,15 +139,75 @@ impl<DB: Backend> Schedule<DB> {
 
     /// Adds the message of a tick that is due, and returns the time until the next one.
     async fn tick(&self) -> Result<Duration, BoxedError> {
-        let [now, last] = self.queue.last_tick(&self.name).await?;
+        let ticks = self.queue.ticks(&self.kind).await?;
+        let now = ticks.now;
+        let name = self.name_with(&self.cron);
+        let last = edits::last_tick(&ticks, &self.cron, &self.current);
+        let next = self.times.next(now);
+        if last > now + LONGEST_SLEEP && next.as_ref().is_ok_and(|next| *next <= last) {
+            return Err(clock_has_gone_back(last, now)?.into());
+        }
+        self.queue.watch_schedule(&name, last).await?;
+        self.report_delay(&ticks);
         if let Some(tick) = self.times.due(last, now)? {
-            self.queue
-                .tick(&self.name, tick.try_into()?, self.message(tick)?)
-                .await?;
+            if self.skips(&ticks) {
+                self.queue.skip_ticks(&name, tick.try_into()?).await?;
+            } else {
+                self.queue.tick(&name, tick.try_into()?, self.message(tick)?).await?;
+            }
             return Ok(Duration::ZERO);
         }
-        Ok(self.times.next(now)?.duration_since(now).unwrap_or_default())
+        for (cron, tick) in edits::obsolete_ticks(&ticks, &self.current) {
+            self.queue.skip_ticks(&self.name_with(cron), tick).await?;
+        }
+        Ok(next?.duration_since(now).unwrap_or_default())
     }
+
+    fn skips(&self, ticks: &Ticks) -> bool {
+        self.skips_if_busy && unfinished(ticks).is_some()
+    }
+
+    /// Notes in the health whether the handlers are behind the schedule, and logs a warning when they fall behind.
+    fn report_delay(&self, ticks: &Ticks) {
+        let delay = unfinished(ticks).and_then(|tick| {
+            let next = self.times.next(tick.try_into().ok()?).ok()?;
+            if next > ticks.now {
+                return None;
+            }
+            let consequence = if self.skips_if_busy {
+                "later ticks are skipped"
+            } else {
+                "later ticks pile up; fix or speed up its handler, or use `schedule_unless_busy`"
+            };
+            let reason = format!("the tick of {tick} is unfinished, so {consequence}");
+            Some(Condition::new(reason, next))
+        });
+        if let Some(delay) = &delay
+            && self.delay.borrow().is_none()
+        {
+            let part = self.name();
+            let reason = &delay.reason;
+            announce!(WARN, "a schedule is faster than its handler", part, reason);
+        }
+        self.delay.send_replace(delay);
+    }
+}
+
+/// The oldest tick that is still in the inbox.
+fn unfinished(ticks: &Ticks) -> Option<Timestamp> {
+    let (_, time) = ticks.unfinished.as_ref()?.rsplit_once('@')?;
+    time.parse().ok()
+}
+
+/// Only a person can tell which time is right. If it is the later one, starting over would repeat ticks.
+fn clock_has_gone_back(last: SystemTime, now: SystemTime) -> Result<String, BoxedError> {
+    let last = Timestamp::try_from(last)?;
+    let now = Timestamp::try_from(now)?;
+    Ok(format!(
+        "the database's clock has gone back, so no tick comes before {last:.0}; correct the clock, or if it is right \
+         now, run `DELETE FROM idem_leases WHERE name LIKE 'schedule %' AND token > {}`",
+        (now.as_second() + 60) * 1000
+    ))
 }
 
 /// The harness keeps the time itself.
@@ -145,17 +218,20 @@ impl<DB: Backend> Schedule<DB> {
     }
 
     pub(super) async fn send(&self, tick: SystemTime) -> Result<(), BoxedError> {
+        if self.skips(&self.queue.ticks(&self.kind).await?) {
+            return Ok(());
+        }
         Ok(self.queue.put(&[self.message(tick.try_into()?)?]).await?)
     }
 }
 
 impl<DB: Backend> Loop for Schedule<DB> {
     fn name(&self) -> String {
-        format!("schedule {}", self.name)
+        format!("schedule {}", self.name_with(&self.cron))
     }
 
     fn probe(&self) -> Probe {
-        Probe::Supervisor
+        Probe::Wait(self.delay.subscribe())
     }
 
     fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>> {
@@ -168,38 +244,5 @@ impl<DB: Backend> Loop for Schedule<DB> {
             }
         };
         Box::pin(async { stop.token.run_until_cancelled(ticks).await.map_or(Ok(()), Err) })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn due(cron: &str, last: &str, now: &str) -> Result<Option<String>, BoxedError> {
-        let [last, now] = [last.parse::<Timestamp>()?, now.parse()?].map(SystemTime::try_from);
-        Ok(Times::parse(cron)?.due(last?, now?)?.map(|tick| tick.to_string()))
-    }
-
-    #[test]
-    fn after_downtime_only_the_latest_tick_is_due() -> Result<(), BoxedError> {
-        let last = "2030-01-01T03:00:00Z";
-        assert_eq!(due("0 3 * * *", last, "2030-01-02T02:59:59.999Z")?, None);
-        for now in ["2030-01-09T03:00:00.001Z", "2030-01-10T02:00:00Z"] {
-            assert_eq!(due("0 3 * * *", last, now)?.as_deref(), Some("2030-01-09T03:00:00Z"));
-        }
-        Ok(())
-    }
-
-    #[test]
-    fn a_daily_tick_comes_once_on_the_days_that_the_clocks_change() -> Result<(), BoxedError> {
-        const CRON: &str = "CRON_TZ=Europe/Berlin 30 2 * * *";
-        // In spring, 02:30 does not exist.
-        let tick = due(CRON, "2030-03-30T01:30:00Z", "2030-03-31T12:00:00Z")?;
-        assert_eq!(tick.as_deref(), Some("2030-03-31T01:00:00Z"));
-        // In autumn, it exists twice.
-        let tick = due(CRON, "2030-10-26T00:30:00Z", "2030-10-27T00:30:00Z")?;
-        assert_eq!(tick.as_deref(), Some("2030-10-27T00:30:00Z"));
-        assert_eq!(due(CRON, "2030-10-27T00:30:00Z", "2030-10-27T12:00:00Z")?, None);
-        Ok(())
     }
 }

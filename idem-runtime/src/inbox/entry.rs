@@ -10,7 +10,8 @@ use crate::backend::query::Row;
 use crate::backend::syntax::{Conditions, Syntax, one_of};
 use crate::backend::tables::INBOX_TABLE;
 use crate::error::Error;
-use crate::inbox::statements::{read, run};
+use crate::inbox::ranges;
+use crate::inbox::statements::{MOST_IDS, numbers, read, run};
 use crate::inbox::wait::{MISSING_ROW, holder};
 use crate::message::tombstone::time_of;
 
@@ -34,6 +35,8 @@ pub enum State {
     Early,
     /// Another delivery of the message, or a call to a provider, is under way.
     InFlight,
+    /// It was written while the database's clock was ahead, and waits until the clock gets there again.
+    Future,
 }
 
 impl State {
@@ -47,6 +50,7 @@ impl State {
         Self::Outage,
         Self::Early,
         Self::InFlight,
+        Self::Future,
     ];
 
     /// The variant's name in snake case.
@@ -61,16 +65,18 @@ impl State {
             Self::Outage => "outage",
             Self::Early => "early",
             Self::InFlight => "in_flight",
+            Self::Future => "future",
         }
     }
 
     /// A row's present state. Its column has the reason for its last wait, which a paused handler makes last.
     fn expression(sql: &Syntax) -> String {
         format!(
-            "CASE WHEN due_at IS NULL THEN 'behind' WHEN due_at > {} THEN \
+            "CASE WHEN waits_from > {now} + 60000 AND state <> 'delayed' THEN 'future' \
+             WHEN due_at IS NULL THEN 'behind' WHEN due_at > {now} THEN \
                CASE WHEN owner <> 0 THEN 'taken' WHEN state = '{MISSING_ROW}' THEN 'failed' ELSE state END \
              WHEN state = 'outage' THEN state ELSE 'ready' END",
-            sql.now
+            now = sql.now
         )
     }
 
@@ -160,17 +166,23 @@ pub struct Group {
     pub oldest: Duration,
     /// For how long one of them has been due.
     pub overdue: Duration,
+    /// Whether a [limited](Filter::reading_at_most) count has stopped early. There may then be more, and older ones.
+    pub may_be_more: bool,
 }
 
 impl Group {
     pub(super) fn select(sql: &Syntax, filter: &Filter) -> String {
+        Self::select_from(sql, "idem_inbox", "0", &filter.condition(sql))
+    }
+
+    fn select_from(sql: &Syntax, table: &str, is_cut: &str, condition: &str) -> String {
         let now = sql.now;
         format!(
-            "SELECT queue, handler, present, count(*), {now} - min(waits_from), {now} - min(due_at) \
-             FROM (SELECT queue, handler, waits_from, due_at, {} AS present FROM idem_inbox WHERE {}) AS i \
+            "SELECT queue, handler, present, count(*), {now} - min(waits_from), {now} - min(due_at), max(is_cut) \
+             FROM (SELECT queue, handler, waits_from, due_at, {is_cut} AS is_cut, {} AS present \
+               FROM {table} WHERE {condition}) AS i \
              GROUP BY queue, handler, present ORDER BY queue, handler, present",
-            State::expression(sql),
-            filter.condition(sql)
+            State::expression(sql)
         )
     }
 
@@ -182,6 +194,7 @@ impl Group {
             messages: row.number(3)?.unsigned_abs(),
             oldest: span(row.number(4)?),
             overdue: span(row.number(5)?),
+            may_be_more: row.number(6)? != 0,
         })
     }
 }
@@ -192,9 +205,13 @@ impl Group {
 pub struct Filter {
     conditions: Conditions,
     state: Option<State>,
+    most_read: Option<u32>,
 }
 
 impl Filter {
+    /// The number for [`reading_at_most`](Self::reading_at_most) that the console and the command line use.
+    pub const OVERVIEW_ROWS: u32 = 10_000;
+
     /// All rows.
     pub fn all() -> Self {
         Self::default()
@@ -227,22 +244,69 @@ impl Filter {
         self
     }
 
+    /// Limits the cost of [`list`](Self::list) and [`groups`](Self::groups), however large the table is. For each queue
+    /// and handler, they then read up to this many rows of each of three kinds: those that are due, those that will be due
+    /// next, and those that wait behind an earlier one. They do not find the others.
+    pub fn reading_at_most(mut self, rows: u32) -> Self {
+        self.most_read = Some(rows);
+        self
+    }
+
     /// The first `limit` of these rows, the oldest first. There are none without the table.
     ///
     /// # Errors
     ///
     /// [`Error::Database`]
     pub async fn list<DB: Backend>(&self, pool: &Pool<DB>, limit: usize) -> Result<Vec<Entry>, Error> {
-        select(pool, Entry::select(DB::SYNTAX, self, limit), Entry::read).await
+        let sql = DB::SYNTAX;
+        if !has_table(pool).await? {
+            return Ok(Vec::new());
+        }
+        let Some(most_read) = self.most_read else {
+            return select(pool, Entry::select(sql, self, limit), Entry::read).await;
+        };
+        let mut positions = Vec::new();
+        for table in self.first_rows(pool, most_read).await? {
+            let query = format!("SELECT id FROM {table} WHERE {}", self.has_state(sql));
+            positions.extend(numbers(&run(pool, &[query]).await?.rows)?);
+        }
+        positions.sort_unstable();
+        positions.truncate(limit);
+        let mut entries = Vec::new();
+        for chunk in positions.chunks(MOST_IDS) {
+            let mut filter = Self::all().positions(chunk.iter().copied());
+            filter.state = self.state;
+            entries.extend(select(pool, Entry::select(sql, &filter, limit), Entry::read).await?);
+        }
+        Ok(entries)
     }
 
-    /// Counts these rows, for which it reads them all. There are none without the table.
+    /// Counts these rows, for which it reads them all, unless you [limit](Self::reading_at_most) that. There are none without the table.
     ///
     /// # Errors
     ///
     /// [`Error::Database`]
     pub async fn groups<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Vec<Group>, Error> {
-        select(pool, Group::select(DB::SYNTAX, self), Group::read).await
+        let sql = DB::SYNTAX;
+        if !has_table(pool).await? {
+            return Ok(Vec::new());
+        }
+        let Some(most_read) = self.most_read else {
+            return select(pool, Group::select(sql, self), Group::read).await;
+        };
+        let mut groups = Vec::new();
+        for table in self.first_rows(pool, most_read).await? {
+            let query = Group::select_from(sql, &table, "is_cut", &self.has_state(sql));
+            groups.extend(select(pool, query, Group::read).await?);
+        }
+        Ok(groups)
+    }
+
+    /// For each queue and handler, a table of the first rows that meet all conditions but the state.
+    async fn first_rows<DB: Backend>(&self, pool: &Pool<DB>, limit: u32) -> Result<Vec<String>, Error> {
+        let sql = DB::SYNTAX;
+        let table = |rows| ranges::first_rows(sql, &self.conditions.with(sql, rows), limit);
+        Ok(ranges::handlers(pool).await?.into_iter().map(table).collect())
     }
 
     fn with(mut self, column: &'static str, text: String) -> Self {
@@ -251,10 +315,19 @@ impl Filter {
     }
 
     fn condition(&self, sql: &Syntax) -> String {
-        let of_state = |state: State| format!("{} = '{}'", State::expression(sql), state.name());
-        self.conditions
-            .with(sql, self.state.map_or("1 = 1".to_owned(), of_state))
+        self.conditions.with(sql, self.has_state(sql))
     }
+
+    fn has_state(&self, sql: &Syntax) -> String {
+        match self.state {
+            Some(state) => format!("{} = '{}'", State::expression(sql), state.name()),
+            None => "1 = 1".to_owned(),
+        }
+    }
+}
+
+async fn has_table<DB: Backend>(pool: &Pool<DB>) -> Result<bool, Error> {
+    Ok(!run(pool, &[INBOX_TABLE.find(DB::SYNTAX)]).await?.rows.is_empty())
 }
 
 async fn select<DB: Backend, T>(
@@ -262,8 +335,5 @@ async fn select<DB: Backend, T>(
     query: String,
     row: fn(&dyn Row) -> sqlx::Result<T>,
 ) -> Result<Vec<T>, Error> {
-    if run(pool, &[INBOX_TABLE.find(DB::SYNTAX)]).await?.rows.is_empty() {
-        return Ok(Vec::new());
-    }
     read(&run(pool, &[query]).await?.rows, row)
 }

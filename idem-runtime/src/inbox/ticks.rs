@@ -7,34 +7,94 @@ use crate::backend::syntax::milliseconds;
 use crate::error::Error;
 use crate::inbox::queue::{Queue, wake};
 use crate::inbox::row::NewRow;
-use crate::inbox::statements::{read, run};
+use crate::inbox::statements::run;
 use crate::message::tombstone::time_of;
 use crate::protocol::autonomous::Transaction;
 
+/// What the database knows about the schedules of one type of message.
+#[derive(Debug)]
+pub struct Ticks {
+    /// The database's time.
+    pub now: SystemTime,
+    /// Each expression that the type has, or has had.
+    pub expressions: Vec<Expression>,
+    /// The id of the oldest tick that is still in the inbox.
+    pub unfinished: Option<String>,
+}
+
+/// How far one cron expression has come. Earlier releases share its row, and know only `last`.
+#[derive(Debug)]
+pub struct Expression {
+    /// The expression, as the program has written it.
+    pub cron: String,
+    /// No tick up to this time is due any more.
+    pub last: SystemTime,
+    /// When a process with this expression last looked for a tick. 1970 if only earlier releases have.
+    pub seen: SystemTime,
+}
+
+/// A `schedule` is a type, a space and an expression.
 #[doc(hidden)]
 #[allow(clippy::missing_errors_doc, reason = "each method fails if the database does")]
 impl<DB: Backend> Queue<DB> {
-    /// The database's time, and that of this schedule's last tick. A new schedule starts now.
-    pub async fn last_tick(&self, schedule: &str) -> Result<[SystemTime; 2], Error> {
+    /// Reads the state of this type's schedules.
+    pub async fn ticks(&self, kind: &str) -> Result<Ticks, Error> {
         let sql = DB::SYNTAX;
-        let name = self.schedule(schedule);
-        let create = format!(
-            "INSERT INTO idem_leases (name, owner, token, ends_at) VALUES ({name}, 0, {}, 0) {} token = idem_leases.token",
+        // A tick's id continues with its year.
+        let head = format!(
+            "SELECT {}, (SELECT message_id FROM idem_inbox WHERE message_id > {} AND message_id < {} AND {} \
+               AND state <> 'delayed' ORDER BY message_id LIMIT 1)",
             sql.now,
-            (sql.or_update)("name")
+            sql.text(&format!("{kind}@2")),
+            sql.text(&format!("{kind}@3")),
+            self.is_in_queue()
         );
-        let select = format!("SELECT {}, token FROM idem_leases WHERE name = {name}", sql.now);
-        let rows = run(&self.pool, &[create, select]).await?.rows;
-        let times = read(&rows, |row| Ok([row.number(0)?, row.number(1)?].map(time_of)))?.pop();
-        times.ok_or_else(|| Error::at_inbox(sqlx::Error::RowNotFound))
+        let all = "SELECT name, token, ends_at FROM idem_leases WHERE name LIKE 'schedule %'".to_owned();
+        let rows = run(&self.pool, &[head, all]).await?.rows;
+        let prefix = self.schedule(&format!("{kind} "));
+        let read = || {
+            let (head, rows) = rows.split_first().ok_or(sqlx::Error::RowNotFound)?;
+            let mut expressions = Vec::new();
+            for row in rows {
+                if let Some(cron) = row.text(0)?.strip_prefix(&prefix) {
+                    expressions.push(Expression {
+                        cron: cron.to_owned(),
+                        last: time_of(row.number(1)?),
+                        seen: time_of(row.number(2)?),
+                    });
+                }
+            }
+            Ok(Ticks {
+                now: time_of(head.number(0)?),
+                expressions,
+                unfinished: head.optional_text(1)?,
+            })
+        };
+        read().map_err(Error::at_inbox)
+    }
+
+    /// Notes that a process runs this schedule, and that no tick up to `last` is due.
+    pub async fn watch_schedule(&self, schedule: &str, last: SystemTime) -> Result<(), Error> {
+        let sql = DB::SYNTAX;
+        let upsert = format!(
+            "INSERT INTO idem_leases (name, owner, token, ends_at) VALUES ({}, 0, {}, {now}) {} ends_at = {now}",
+            sql.text(&self.schedule(schedule)),
+            milliseconds(last),
+            (sql.or_update)("name"),
+            now = sql.now,
+        );
+        run(&self.pool, &[self.advance(schedule, last), upsert]).await.map(drop)
+    }
+
+    /// Passes over the schedule's ticks up to this one, without a message.
+    pub async fn skip_ticks(&self, schedule: &str, tick: SystemTime) -> Result<(), Error> {
+        run(&self.pool, &[self.advance(schedule, tick)]).await.map(drop)
     }
 
     /// Adds the message of a tick, unless that tick or a later one has had its message.
     pub async fn tick(&self, schedule: &str, tick: SystemTime, message: NewRow) -> Result<(), Error> {
         let insert = self.insert(&[message])?;
-        let tick = milliseconds(tick);
-        let name = self.schedule(schedule);
-        let advance = format!("UPDATE idem_leases SET token = {tick} WHERE name = {name} AND token < {tick}");
+        let advance = self.advance(schedule, tick);
         let mut tx = Transaction::begin(&self.pool).await?;
         let ticked = async {
             if DB::query(tx.connection(), advance).await?.changed > 0 {
@@ -46,7 +106,14 @@ impl<DB: Backend> Queue<DB> {
         tx.end(ticked, Error::at_inbox).await.inspect(|()| wake())
     }
 
+    fn advance(&self, schedule: &str, tick: SystemTime) -> String {
+        let name = DB::SYNTAX.text(&self.schedule(schedule));
+        let tick = milliseconds(tick);
+        format!("UPDATE idem_leases SET token = {tick} WHERE name = {name} AND token < {tick}")
+    }
+
+    /// The name of the schedule's row.
     fn schedule(&self, schedule: &str) -> String {
-        DB::SYNTAX.text(&format!("schedule {} {schedule}", self.name()))
+        format!("schedule {} {schedule}", self.name())
     }
 }

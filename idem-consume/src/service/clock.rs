@@ -1,0 +1,36 @@
+//! Warns if the clocks of the process and the database disagree.
+
+use std::time::{Duration, SystemTime};
+
+use chrono::DateTime;
+use idem::Backend;
+use idem::operator::Operator;
+use sqlx::Pool;
+use tokio::time::timeout;
+
+use crate::consumer::doctor::Finding;
+use crate::delivery::settlement::DEADLINE;
+use crate::service::health::Monitor;
+
+/// Longer than the query may take.
+const TOLERANCE: Duration = Duration::from_mins(1);
+
+/// Says nothing if the database fails, which the loops report.
+pub(super) async fn compare<DB: Backend>(pool: &Pool<DB>, monitor: &Monitor) {
+    let Ok(Ok(now)) = timeout(DEADLINE, Operator::new(pool).now()).await else {
+        return;
+    };
+    let Ok(now) = DateTime::parse_from_rfc3339(&now) else {
+        return;
+    };
+    let own = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let difference = own.abs_diff(now.timestamp().unsigned_abs());
+    if difference > TOLERANCE.as_secs() {
+        let what = format!(
+            "the clocks of this process and the database are {} apart, so delayed messages and ticks may come at the \
+             wrong time, `max_age` may misjudge a message's age, and signed webhooks may be refused",
+            idem::duration::write(Duration::from_secs(difference))
+        );
+        monitor.warn(&Finding::warning("clock", what, "synchronise both machines by NTP"));
+    }
+}

@@ -1,0 +1,76 @@
+//! Lets a cron expression continue where its type's previous one has stopped.
+//!
+//! Each expression has its own row, because replicas with the old and the new one run side by side during a deploy.
+
+use std::time::{Duration, SystemTime};
+
+use idem::inbox::{Expression, Ticks};
+
+use crate::service::schedule::times::Times;
+
+/// The longest time for which the database's clock is not read. A suspended machine's timers are late.
+pub(super) const LONGEST_SLEEP: Duration = Duration::from_mins(1);
+
+/// How long a deploy is assumed to have taken, if the release before it did not record when it last ran.
+const DEPLOY: Duration = Duration::from_mins(5);
+
+/// How long a replica that still has another expression gets to send that expression's tick.
+const HEAD_START: Duration = Duration::from_secs(10);
+
+/// The time after which the ticks of `cron` are due. `current` has all expressions that this service has for the type.
+pub(super) fn last_tick(ticks: &Ticks, cron: &str, current: &[String]) -> SystemTime {
+    let own = ticks.expressions.iter().find(|stored| stored.cron == cron);
+    // A row from the future was written under a wrong clock, and does not show what ran last.
+    let latest = parsed(ticks)
+        .filter(|(stored, _)| active_at(stored) <= ticks.now + LONGEST_SLEEP)
+        .max_by_key(|(stored, _)| active_at(stored));
+    let Some((latest, times)) = latest else {
+        return own.map_or(ticks.now, |own| own.last);
+    };
+    let Some(own) = own else {
+        return covered_until(latest, &times, ticks.now);
+    };
+    let was_replaced = !current.contains(&latest.cron) && active_at(latest) > active_at(own) + 2 * LONGEST_SLEEP;
+    if was_replaced {
+        own.last.max(covered_until(latest, &times, ticks.now))
+    } else {
+        own.last
+    }
+}
+
+/// The type's former expressions, each with its latest tick that nobody has sent. These ticks have to be passed over, or
+/// an earlier release would take them for missed ones after a rollback.
+pub(super) fn obsolete_ticks<'t>(ticks: &'t Ticks, current: &[String]) -> Vec<(&'t str, SystemTime)> {
+    let mut obsolete = Vec::new();
+    for (stored, times) in parsed(ticks).filter(|(stored, _)| !current.contains(&stored.cron)) {
+        if let Ok(Some(tick)) = times.due(stored.last, ticks.now - HEAD_START)
+            && let Ok(tick) = tick.try_into()
+        {
+            obsolete.push((stored.cron.as_str(), tick));
+        }
+    }
+    obsolete
+}
+
+/// Leaves out the rows of another type whose name begins with this type and a space.
+fn parsed(ticks: &Ticks) -> impl Iterator<Item = (&Expression, Times)> {
+    let expressions = ticks.expressions.iter();
+    expressions.filter_map(|stored| Some((stored, Times::parse(&stored.cron).ok()?)))
+}
+
+fn active_at(stored: &Expression) -> SystemTime {
+    stored.last.max(stored.seen)
+}
+
+/// Until when some process ran this expression, and missed none of its ticks.
+fn covered_until(stored: &Expression, times: &Times, now: SystemTime) -> SystemTime {
+    let mut until = if stored.seen < stored.last {
+        now - DEPLOY
+    } else {
+        stored.seen
+    };
+    if let Ok(next) = times.next(stored.last) {
+        until = until.min(next - Duration::from_secs(1));
+    }
+    until.max(stored.last)
+}

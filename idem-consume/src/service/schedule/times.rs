@@ -1,0 +1,98 @@
+//! The times of a cron expression in its time zone.
+
+use std::time::SystemTime;
+
+use croner::Cron;
+use croner::parser::{CronParser, FixedTimeRule};
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ZonedDateTime};
+
+use crate::error::BoxedError;
+
+pub(super) struct Times(Cron, TimeZone);
+
+impl Times {
+    pub(super) fn parse(text: &str) -> Result<Self, BoxedError> {
+        let text = text.trim();
+        let zoned = text.strip_prefix("CRON_TZ=").or_else(|| text.strip_prefix("TZ="));
+        let (zone, cron) = zoned.and_then(|rest| rest.split_once(' ')).unwrap_or(("UTC", text));
+        // When the clocks change, a list of times such as `0 2,14 * * *` behaves like each of those times alone.
+        let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
+        let times = Self(parser.parse(cron.trim())?, TimeZone::get(zone)?);
+        times.next(SystemTime::now())?;
+        Ok(times)
+    }
+
+    fn zoned(&self, time: SystemTime) -> Result<ZonedDateTime, BoxedError> {
+        let whole = Timestamp::from_second(Timestamp::try_from(time)?.as_second())?;
+        Ok(whole.to_zoned_datetime(self.1.clone()))
+    }
+
+    pub(super) fn next(&self, after: SystemTime) -> Result<SystemTime, BoxedError> {
+        Ok(self
+            .0
+            .find_next_occurrence(&self.zoned(after)?, false)?
+            .timestamp()
+            .try_into()?)
+    }
+
+    /// The latest tick after `last` that has come by `now`.
+    pub(super) fn due(&self, last: SystemTime, now: SystemTime) -> Result<Option<Timestamp>, BoxedError> {
+        let first = self.next(last)?;
+        if first > now {
+            return Ok(None);
+        }
+        let latest = self.0.find_previous_occurrence(&self.zoned(now)?, true)?.timestamp();
+        Ok(Some(latest.max(first.try_into()?)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn due(cron: &str, last: &str, now: &str) -> Result<Option<String>, BoxedError> {
+        let [last, now] = [last.parse::<Timestamp>()?, now.parse()?].map(SystemTime::try_from);
+        Ok(Times::parse(cron)?.due(last?, now?)?.map(|tick| tick.to_string()))
+    }
+
+    #[test]
+    fn after_downtime_only_the_latest_tick_is_due() -> Result<(), BoxedError> {
+        let last = "2030-01-01T03:00:00Z";
+        assert_eq!(due("0 3 * * *", last, "2030-01-02T02:59:59.999Z")?, None);
+        for now in ["2030-01-09T03:00:00.001Z", "2030-01-10T02:00:00Z"] {
+            assert_eq!(due("0 3 * * *", last, now)?.as_deref(), Some("2030-01-09T03:00:00Z"));
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn a_daily_tick_comes_once_on_the_days_that_the_clocks_change() -> Result<(), BoxedError> {
+        const CRON: &str = "CRON_TZ=Europe/Berlin 30 2 * * *";
+        // In spring, 02:30 does not exist.
+        let tick = due(CRON, "2030-03-30T01:30:00Z", "2030-03-31T12:00:00Z")?;
+        assert_eq!(tick.as_deref(), Some("2030-03-31T01:00:00Z"));
+        // In autumn, it exists twice.
+        let tick = due(CRON, "2030-10-26T00:30:00Z", "2030-10-27T00:30:00Z")?;
+        assert_eq!(tick.as_deref(), Some("2030-10-27T00:30:00Z"));
+        assert_eq!(due(CRON, "2030-10-27T00:30:00Z", "2030-10-27T12:00:00Z")?, None);
+        Ok(())
+    }
+
+    #[test]
+    fn each_time_of_a_list_comes_once_on_the_days_that_the_clocks_change() -> Result<(), BoxedError> {
+        for cron in [
+            "CRON_TZ=Europe/Berlin 0 2,14 * * *",
+            "CRON_TZ=Europe/Berlin 0 1-2 * * *",
+        ] {
+            assert_eq!(due(cron, "2030-10-27T00:00:00Z", "2030-10-27T12:00:00Z")?, None);
+            let tick = due(cron, "2030-03-31T00:00:00Z", "2030-03-31T11:00:00Z")?;
+            assert_eq!(tick.as_deref(), Some("2030-03-31T01:00:00Z"));
+        }
+        // An interval keeps its pace through the repeated hour.
+        let hourly = "CRON_TZ=Europe/Berlin 0 * * * *";
+        let tick = due(hourly, "2030-10-27T00:00:00Z", "2030-10-27T01:30:00Z")?;
+        assert_eq!(tick.as_deref(), Some("2030-10-27T01:00:00Z"));
+        Ok(())
+    }
+}
