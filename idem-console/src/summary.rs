@@ -3,6 +3,7 @@
 mod concern;
 mod declarations;
 pub(crate) mod replicas;
+pub(crate) mod waiting;
 
 use std::time::Duration;
 
@@ -11,15 +12,16 @@ use idem::effects::{Ledger, Status};
 use idem::failures::Backlog;
 use idem::operator::{Actions, Job, JobState, Operator};
 use idem::replicas::Replicas;
-use idem::{Backend, DeadLetters, Outbox, inbox};
+use idem::{Backend, DeadLetters, Outbox};
 use sqlx::Pool;
 
 use crate::problem::{Problem, if_used};
 pub use crate::summary::concern::Concern;
+use crate::summary::waiting::Waiting;
 use crate::text::{self, MOST_COUNTED, at_least, count};
 
-/// What needs attention among the processes, the effects, the dead letters, the inbox and the outbox. Letters are counted
-/// up to 10,000 for each consumer. The doctor is not asked, since that can take long: see [`Concern::of_report`].
+/// What needs attention among the processes, the effects, the dead letters, the inbox and the outbox. Letters and waiting
+/// messages are counted up to 10,000 for each consumer. The doctor is not asked, since that can take long: see [`Concern::of_report`].
 ///
 /// A feature whose tables do not exist has no concerns. A failure to read is itself a concern.
 pub async fn concerns<DB: Backend>(pool: &Pool<DB>) -> Vec<Concern> {
@@ -31,9 +33,8 @@ pub async fn concerns<DB: Backend>(pool: &Pool<DB>) -> Vec<Concern> {
 #[derive(Default)]
 pub(crate) struct Tables {
     concerns: Vec<Concern>,
-    pub(crate) inbox: Vec<inbox::Group>,
-    /// An error of each group that waits for an outage.
-    outages: Vec<Option<String>>,
+    /// `None` if the inbox could not be counted.
+    pub(crate) inbox: Option<Waiting>,
     letters: Vec<Backlog>,
     pub(crate) records: Records,
 }
@@ -74,18 +75,7 @@ impl Tables {
     }
 
     async fn read_inbox<DB: Backend>(&mut self, pool: &Pool<DB>) -> Result<(), idem::Error> {
-        for group in inbox::Filter::all().groups(pool).await? {
-            let error = match (&group.handler, group.state) {
-                (Some(handler), inbox::State::Outage) => {
-                    let filter = inbox::Filter::all().queue(&group.queue).handler(handler);
-                    let entries = filter.state(group.state).list(pool, 20).await?;
-                    entries.into_iter().find_map(|entry| entry.error)
-                }
-                _ => None,
-            };
-            self.outages.push(error);
-            self.inbox.push(group);
-        }
+        self.inbox = Some(Waiting::read(pool).await?);
         Ok(())
     }
 
@@ -96,16 +86,13 @@ impl Tables {
         let problem = replicas.as_ref().err().filter(|_| !is_unreadable);
         let replicas = replicas.as_ref().unwrap_or(&none);
         let mut all = Vec::from_iter(problem.map(Concern::of_problem));
-        all.extend(replicas::concerns(replicas));
-        let unhandled = replicas.unhandled(&self.inbox, &self.letters);
+        let empty = Waiting::default();
+        let inbox = self.inbox.as_ref().unwrap_or(&empty);
+        all.extend(replicas::concerns(replicas, inbox));
+        let unhandled = replicas.unhandled(&inbox.groups, &self.letters);
         all.extend(unhandled.iter().map(replicas::of_unhandled));
         all.extend(self.concerns.iter().cloned());
-        for (group, cause) in self.inbox.iter().zip(&self.outages) {
-            let is_unhandled = unhandled.iter().any(|it| Some(&it.handler) == group.handler.as_ref());
-            if !is_unhandled && !replicas.pauses_group(group) {
-                all.extend(of_inbox(group).map(|concern| concern.because(cause.clone())));
-            }
-        }
+        all.extend(inbox.concerns(replicas));
         all
     }
 }
@@ -203,32 +190,6 @@ fn of_job(job: &Job) -> Option<Concern> {
 
 pub(crate) const START_A_REPLAYER: &str = "A replayer picks up marked dead letters within seconds. If they stay \
     marked, start your service, or run `DeadLetters::worker` for their consumer.";
-
-fn of_inbox(group: &inbox::Group) -> Option<Concern> {
-    let messages = count(group.messages, "message");
-    let whose = group.handler.as_ref().unwrap_or(&group.queue);
-    let concern = match group.state {
-        inbox::State::Outage => Concern::new(
-            "inbox_outage",
-            format!("An outage is delaying {messages} for `{whose}`"),
-            "Check the error. Processing resumes automatically once the outage is over.",
-        ),
-        inbox::State::Ready if group.overdue > Duration::from_mins(1) => Concern::new(
-            "inbox_lag",
-            format!(
-                "`{whose}` is {} behind, with {messages} pending",
-                text::duration(group.overdue)
-            ),
-            "Start your service, or check its health. If it is only busy, run more processes.",
-        ),
-        _ => return None,
-    };
-    Some(
-        concern
-            .counting(group.messages, false)
-            .shown_by("idem inbox status", "/inbox", "See the inbox"),
-    )
-}
 
 pub(crate) fn of_outbox(status: idem::outbox::Status) -> Vec<Concern> {
     let mut concerns = Vec::new();

@@ -35,6 +35,7 @@ pub use crate::backend::operations::{Consumer, Table, Timestamp};
 use crate::backend::query::Row;
 use crate::backend::syntax::one_of;
 pub use crate::codes::refusal::Refusal;
+use crate::codes::{self, ErrorClass};
 pub use crate::history::entry::{Action, Record};
 pub use crate::operator::entry::{Claim, Effort, Shape, State, Status, Unprocessed};
 #[cfg(all(feature = "metrics", feature = "effects", feature = "outbox"))]
@@ -128,9 +129,16 @@ impl<DB: Backend> Operator<DB> {
         const LARGE: u64 = 512 * 1024 * 1024;
         let row = self.row(&(DB::OPERATOR_SQL.size)(table)).await?;
         let (bytes, rows) = (unsigned(&*row, 0)?.unwrap_or(0), unsigned(&*row, 1)?);
-        let is_estimate =
-            DB::OPERATOR_SQL.can_estimate && (effort == Effort::Estimate || effort == Effort::BySize && bytes > LARGE);
-        let consumers = DB::claims_by_consumer(&self.pool, table, is_estimate.then_some(Size { bytes, rows })).await?;
+        let may_estimate = DB::OPERATOR_SQL.can_estimate && effort != Effort::Exact;
+        let mut is_estimate = may_estimate && (effort == Effort::Estimate || bytes > LARGE);
+        let consumers = loop {
+            match DB::claims_by_consumer(&self.pool, table, is_estimate.then_some(Size { bytes, rows })).await {
+                Err(error) if may_estimate && !is_estimate && codes::of(&error) == ErrorClass::StatementTimeout => {
+                    is_estimate = true;
+                }
+                consumers => break consumers?,
+            }
+        };
         let known: Option<u64> = consumers.iter().map(|consumer| consumer.rows).sum();
         Ok(Status {
             table,

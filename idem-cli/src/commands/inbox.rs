@@ -1,8 +1,9 @@
 //! `idem inbox` shows the messages that wait in the database, runs them early, and drops them.
 
 use idem::Backend;
-use idem::inbox::{Entry, Filter, Group};
+use idem::inbox::{Entry, Filter, Group, State};
 use idem::operator::{Disposition, InboxAction as Change};
+use idem::replicas::Replicas;
 use serde_json::{Value, json};
 
 use super::action::{self, Outcome, actions, explain};
@@ -27,16 +28,46 @@ struct Changed {
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, action: InboxAction) -> Result<Report, Failure> {
     let explain = database.explain(RIGHTS);
     match action {
-        InboxAction::Status => status(&Filter::all().groups(&database.pool).await.map_err(explain)?),
+        InboxAction::Status { exact } => {
+            let mut filter = Filter::all();
+            if !exact {
+                filter = filter.reading_at_most(Filter::OVERVIEW_ROWS);
+            }
+            let groups = filter.groups(&database.pool).await.map_err(explain)?;
+            status(&groups, &replicas(database).await)
+        }
         InboxAction::List { limit, filter } => {
             let limit = limit as usize;
             let mut entries = filter.filter().list(&database.pool, limit + 1).await.map_err(explain)?;
             let has_more = entries.len() > limit;
             entries.truncate(limit);
-            list(&entries, has_more)
+            list(&entries, has_more, &replicas(database).await)
         }
         InboxAction::Run(args) => change(database, Change::Run, &args).await,
         InboxAction::Drop(args) => change(database, Change::Drop, &args).await,
+    }
+}
+
+/// The reports only add to the picture, so a user who may not read them still sees the messages.
+async fn replicas<DB: Backend>(database: &Database<DB>) -> Replicas {
+    Replicas::read(&database.pool).await.unwrap_or_default()
+}
+
+/// Why no process takes this inbox's messages, or its copies for this handler.
+fn obstacle(replicas: &Replicas, queue: &str, handler: Option<&str>) -> Option<&'static str> {
+    if replicas.lacks_process(queue, handler) {
+        Some("no_process")
+    } else if replicas.is_paused(queue, handler) {
+        Some("paused")
+    } else {
+        None
+    }
+}
+
+fn state(state: State, obstacle: Option<&str>) -> String {
+    match obstacle {
+        Some(obstacle) => format!("{} ({})", state.name(), obstacle.replace('_', " ")),
+        None => state.name().to_owned(),
     }
 }
 
@@ -48,7 +79,7 @@ fn handler(consumer: Option<&str>) -> String {
     consumer.map_or_else(|| "(all)".to_owned(), text::shown)
 }
 
-fn status(groups: &[Group]) -> Result<Report, Failure> {
+fn status(groups: &[Group], replicas: &Replicas) -> Result<Report, Failure> {
     let mut table = text::Table::new(&[
         ("inbox", Align::Left),
         ("handler", Align::Left),
@@ -58,30 +89,35 @@ fn status(groups: &[Group]) -> Result<Report, Failure> {
     ]);
     let mut document = Vec::new();
     for group in groups {
+        let obstacle = obstacle(replicas, &group.queue, group.handler.as_deref());
         table.row([
             text::shown(&group.queue),
             handler(group.handler.as_deref()),
-            group.state.name().to_owned(),
-            text::number(group.messages),
+            state(group.state, obstacle),
+            text::number(group.messages) + if group.may_be_more { "+" } else { "" },
             text::age(group.oldest.as_secs().cast_signed()),
         ]);
         document.push(json!({
             "inbox": group.queue,
             "handler": group.handler,
             "state": group.state.name(),
+            "obstacle": obstacle,
             "messages": group.messages,
+            "may_be_more": group.may_be_more,
             "oldest_seconds": group.oldest.as_secs(),
         }));
     }
     let text = if groups.is_empty() {
         "no messages are waiting".to_owned()
+    } else if groups.iter().any(|group| group.may_be_more) {
+        format!("{table}+ counting stopped early; `--exact` counts every message")
     } else {
         table.to_string()
     };
     Report::new(text, &json!({ "groups": document }))
 }
 
-fn list(entries: &[Entry], has_more: bool) -> Result<Report, Failure> {
+fn list(entries: &[Entry], has_more: bool, replicas: &Replicas) -> Result<Report, Failure> {
     let mut table = text::Table::new(&[
         ("position", Align::Right),
         ("id", Align::Left),
@@ -90,20 +126,25 @@ fn list(entries: &[Entry], has_more: bool) -> Result<Report, Failure> {
         ("state", Align::Left),
         ("attempt", Align::Right),
         ("due", Align::Left),
-        ("error", Align::Left),
+        ("reason", Align::Left),
     ]);
     let mut document: Vec<Value> = Vec::new();
     for entry in entries {
         let due = entry.due.map(text::rfc3339);
+        let obstacle = obstacle(replicas, &entry.queue, entry.handler.as_deref());
+        let reason = match &entry.held_up_by {
+            Some(holder) => format!("held up by `{}`", text::shown(holder)),
+            None => entry.error.as_deref().map(text::shown).unwrap_or_default(),
+        };
         table.row([
             entry.position.to_string(),
             text::shown(&entry.id),
             text::shown(&entry.topic),
             handler(entry.handler.as_deref()),
-            entry.state.name().to_owned(),
+            state(entry.state, obstacle),
             entry.attempt.to_string(),
             due.as_deref().map(text::time).unwrap_or_default(),
-            entry.error.as_deref().map(text::shown).unwrap_or_default(),
+            reason,
         ]);
         document.push(json!({
             "position": entry.position,
@@ -115,6 +156,8 @@ fn list(entries: &[Entry], has_more: bool) -> Result<Report, Failure> {
             "attempt": entry.attempt,
             "due": due,
             "error": entry.error,
+            "held_up_by": entry.held_up_by,
+            "obstacle": obstacle,
         }));
     }
     table.clip_last_column();

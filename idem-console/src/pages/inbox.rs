@@ -1,15 +1,20 @@
 //! The inbox: what waits, why and until when, and the question before a message is run early or dropped.
 
+use std::time::Duration;
+
 use idem::Backend;
 use idem::inbox::{Entry, Filter, Group, State};
 use idem::operator::{Disposition, InboxAction, InboxPlan};
+use idem::replicas::Replicas;
 use maud::{Markup, html};
+use tokio::time::timeout;
 
 use crate::app::App;
 use crate::params::Params;
 use crate::problem::Problem;
 use crate::reply::{Answer, Reply};
-use crate::text::{self, count, number};
+use crate::summary::waiting::{Total, first_rows};
+use crate::text::{self, at_least, count, number};
 use crate::view::parts::{
     Tone, badge, banner, consequences, data, empty, heading, hidden_fields, message_link, name, split_page, time,
 };
@@ -20,12 +25,18 @@ const FIELDS: [&str; 4] = ["inbox", "handler", "state", "position"];
 /// The most messages of one question. Its form lists each, so that no other message is ever changed.
 const MOST: usize = 10_000;
 
+/// How long the page waits for the counts, before it shows the messages without them.
+const PATIENCE: Duration = Duration::from_secs(5);
+
 fn filter(params: &Params) -> Result<Filter, Problem> {
     let names: Vec<&str> = State::ALL.iter().map(|state| state.name()).collect();
     let state = params.choice("state", &names)?;
     let state = State::ALL.iter().copied().find(|it| Some(it.name()) == state);
     let position = params.parsed("position")?.map(|position: i64| [position]);
-    let filter = state.into_iter().fold(Filter::all(), Filter::state);
+    // The primary key finds a position, and the oldest rows of all. Any other search could read the whole table.
+    let is_search = position.is_none() && !params.only(&FIELDS).fields().is_empty();
+    let filter = if is_search { first_rows() } else { Filter::all() };
+    let filter = state.into_iter().fold(filter, Filter::state);
     let filter = position.into_iter().fold(filter, Filter::positions);
     let filter = params.get("inbox").into_iter().fold(filter, Filter::queue);
     Ok(params.get("handler").into_iter().fold(filter, Filter::handler))
@@ -33,18 +44,35 @@ fn filter(params: &Params) -> Result<Filter, Problem> {
 
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let filter = filter(&visit.params)?;
-    let groups = Filter::all().groups(&app.pool).await?;
     let limit = visit.params.limit()?;
     let mut entries = filter.list(&app.pool, limit as usize + 1).await?;
     let has_more = split_page(&mut entries, limit).is_some();
     let is_filtered = !visit.params.only(&FIELDS).fields().is_empty();
-    let total: u64 = groups.iter().map(|group| group.messages).sum();
+    let replicas = Replicas::read(&app.pool).await.unwrap_or_default();
+    let counted = match timeout(PATIENCE, first_rows().groups(&app.pool)).await {
+        Ok(groups) => groups.map_err(Problem::from),
+        Err(_) => Err(Problem::timed_out()),
+    };
+    let groups = counted.as_deref().unwrap_or_default();
+    let waiting = Total::new(groups, |group| group.state != State::Delayed);
+    let delayed = Total::new(groups, |group| group.state == State::Delayed);
+    let title = html! {
+        "Inbox "
+        @if !groups.is_empty() { span.faint { (waiting) " waiting" @if delayed.messages > 0 { " · " (delayed) " delayed" } } }
+    };
     let body = html! {
-        (heading(None, &html! { "Inbox " @if total > 0 { span.faint { (number(total)) } } }, &html! {}))
-        @if groups.is_empty() {
+        (heading(None, &title, &html! {}))
+        @if let Err(problem) = &counted { (banner(Tone::Warn, &format!("The messages could not be counted. {}.", problem.title))) }
+        @if waiting.may_be_more || delayed.may_be_more {
+            (banner(Tone::Info, &format!("Counts and filters only cover the next {} messages of each kind. \
+                `idem inbox status --exact` and `idem inbox list` read them all.", number(Filter::OVERVIEW_ROWS.into()))))
+        }
+        @if counted.is_ok() && groups.is_empty() {
             section.card { (empty(Tone::Good, "No messages are waiting", "Messages appear here while they wait in an `Inbox`, or under `wait_in_inbox`.")) }
         } @else {
-            section.card id="groups" { h2 { "By handler and state" } ul.rows { @for it in &groups { (group(visit, it)) } } }
+            @if !groups.is_empty() {
+                section.card id="groups" { h2 { "By handler and state" } ul.rows { @for it in groups { (group(visit, it, &replicas)) } } }
+            }
             section.card id="messages" {
                 div.head {
                     h2 { @if is_filtered { "Selected messages" } @else { "Messages" } }
@@ -52,15 +80,39 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
                     @if is_filtered { a.end href=(visit.url("/inbox")) { "Show all" } }
                 }
                 @if entries.is_empty() { (empty(Tone::Info, "No message matches", "Your service may have taken them by now.")) }
-                @else { ul.rows { @for it in &entries { (entry(visit, it)) } } }
+                @else { ul.rows { @for it in &entries { (entry(visit, it, &replicas)) } } }
             }
         }
     };
     Ok(Reply::page("Inbox", body))
 }
 
-pub(super) fn state_badge(state: State) -> Markup {
+/// Says what a row waits for. A row that no process will take does not count as ready.
+pub(super) fn badges(state: State, queue: &str, handler: Option<&str>, replicas: &Replicas) -> Markup {
+    let obstacle = if replicas.lacks_process(queue, handler) {
+        let missing = if handler.is_some() { "handler" } else { "inbox" };
+        badge(Tone::Bad, &format!("no process has this {missing}"))
+    } else if replicas.is_paused(queue, handler) {
+        badge(Tone::Warn, "paused")
+    } else {
+        return state_badge(state);
+    };
+    html! { @if state != State::Ready { (state_badge(state)) " " } (obstacle) }
+}
+
+/// Names the handler that holds up a copy's key, with a link to that handler's copies.
+pub(super) fn holder(visit: &Visit, entry: &Entry) -> Markup {
+    html! {
+        @if let Some(holder) = &entry.held_up_by {
+            @let copies = Params::of("inbox", &entry.queue).with("handler", holder);
+            p { "Held up by " a href=(visit.url_with("/inbox", &copies)) { (name(holder)) } ", which has an earlier message of its key." }
+        }
+    }
+}
+
+fn state_badge(state: State) -> Markup {
     let (tone, label) = match state {
+        State::Future => (Tone::Bad, "written while the clock was ahead"),
         State::Failed => (Tone::Bad, "failed, will be retried"),
         State::Outage => (Tone::Bad, "waiting for an outage to end"),
         State::Behind => (Tone::Info, "behind an earlier message"),
@@ -87,7 +139,7 @@ fn buttons(visit: &Visit, state: State, fields: &Params) -> Markup {
     }
 }
 
-fn group(visit: &Visit, group: &Group) -> Markup {
+fn group(visit: &Visit, group: &Group, replicas: &Replicas) -> Markup {
     let fields = Params::of("inbox", &group.queue).with("state", group.state.name());
     let fields = group
         .handler
@@ -97,11 +149,11 @@ fn group(visit: &Visit, group: &Group) -> Markup {
         li.concern {
             div.main {
                 a.title href=(visit.url_with("/inbox", &fields)) {
-                    (count(group.messages, "message")) " in " code { (name(&group.queue)) }
+                    (at_least(group.messages, group.may_be_more, "message")) " in " code { (name(&group.queue)) }
                     @if let Some(handler) = &group.handler { " for " code { (name(handler)) } }
                 }
                 div.meta {
-                    (state_badge(group.state))
+                    (badges(group.state, &group.queue, group.handler.as_deref(), replicas))
                     @if !group.oldest.is_zero() { span { "the oldest for " (text::duration(group.oldest)) } }
                 }
             }
@@ -110,17 +162,18 @@ fn group(visit: &Visit, group: &Group) -> Markup {
     }
 }
 
-pub(super) fn entry(visit: &Visit, entry: &Entry) -> Markup {
+pub(super) fn entry(visit: &Visit, entry: &Entry, replicas: &Replicas) -> Markup {
     html! {
         li.concern {
             div.main {
                 span.title { (message_link(visit, &entry.id)) }
                 @if let Some(error) = &entry.error { p.reason { (data(visit, error, 300)) } }
+                (holder(visit, entry))
                 div.meta {
-                    (state_badge(entry.state))
+                    (badges(entry.state, &entry.queue, entry.handler.as_deref(), replicas))
                     span { "type " (data(visit, &entry.topic, 200)) }
                     @if let Some(handler) = &entry.handler { span { "for " (name(handler)) ", attempt " (entry.attempt) } }
-                    @if let Some(due) = entry.due.filter(|_| entry.state != State::Taken) { span { "due " (time(due)) } }
+                    @if let Some(due) = entry.due.filter(|_| !matches!(entry.state, State::Taken | State::Behind)) { span { "due " (time(due)) } }
                 }
             }
             (buttons(visit, entry.state, &Params::of("position", entry.position)))

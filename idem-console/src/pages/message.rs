@@ -8,6 +8,7 @@ mod timeline;
 
 use idem::Backend;
 use idem::message::MAX_KEY_BYTES;
+use idem::replicas::Replicas;
 use maud::{Markup, html};
 
 use crate::app::App;
@@ -33,6 +34,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     {
         return Ok(Reply::Redirect(visit.url(format!("/effects/{}", effect.key))));
     }
+    let replicas = Replicas::read(&app.pool).await.unwrap_or_default();
     // The search also finds other spellings of the id, and erasing needs the stored one.
     let erase = visit.url_with("/message/erase", &Params::of("id", story.stored_key().unwrap_or(id)));
     let erase =
@@ -42,9 +44,9 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
         @if id != pasted && id != pasted.trim() { p.lead { "You searched for " code { (name(pasted)) } ", but nothing is stored under that id." } }
         div.columns {
             div {
-                @if !story.is_empty() { section.card { h2 { "Timeline" } (timeline::render(visit, &story)) } }
+                @if !story.is_empty() { section.card { h2 { "Timeline" } (timeline::render(visit, &story, &replicas)) } }
                 @else if found.is_empty() { section.card { (empty(Tone::Info, "Nothing is stored under this id", NOTHING)) } }
-                (found.card(visit))
+                (found.card(visit, &replicas))
             }
             (not_kept(visit, &story))
         }

@@ -1,43 +1,38 @@
 //! The overview: what needs attention, each handler's rate, and the services' consumers and processes.
 
 mod declarations;
+mod handlers;
 pub(crate) mod pause;
 mod replicas;
 
 use idem::Backend;
 use idem::doctor::{Report, Severity};
 use idem::health::Condition;
-use idem::operator::{Operator, Rate};
 use idem::replicas::Replicas;
 use maud::{Markup, html};
-use sqlx::Pool;
 
 use crate::app::App;
 use crate::cache::Reading;
 use crate::loops::Loop;
 use crate::params::Params;
-use crate::problem::Problem;
 use crate::reply::{Answer, Reply};
 use crate::summary::replicas::PUBLISH_AGAIN;
 use crate::summary::{Concern, Tables};
-use crate::text::{clipped, count, number};
-use crate::view::chart;
+use crate::text::{clipped, count};
 use crate::view::parts::{Tone, badge, data, empty, heading, hidden, icon, loading, name, post_button, prose, time};
 use crate::visit::Visit;
-
-const MINUTES: u16 = 30;
-const MOST_CONSUMERS: usize = 100;
 
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let first = app.pool.clone();
     let (found, reported, rates, report) = tokio::join!(
         app.concerns.get(async move { Ok(Tables::read(&first).await) }),
         app.read_replicas(),
-        app.rates.get(read_rates(app.pool.clone())),
+        app.rates.get(handlers::read_rates(app.pool.clone())),
         app.doctor.get(app.examine()),
     );
     let known = reported.as_ref().and_then(|it| it.result.as_ref().ok());
     let tables = found.as_ref().and_then(|it| it.result.as_ref().ok());
+    let inbox = tables.and_then(|tables| Some(&tables.inbox.as_ref()?.groups[..]));
     let has_reports = known.is_some_and(|known| known.live().next().is_some());
     // This process's own loops need no database, so they stand in while the reports are missing.
     let loops = app.loops.as_ref().map(|loops| loops.loops()).unwrap_or_default();
@@ -51,6 +46,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
         Vec::new()
     };
     let mut all: Vec<Concern> = loops.iter().filter_map(of_loop).collect();
+    all.extend(of_stalls(loops.iter().filter(|state| !is_reported(state))));
     match (found.as_ref().map(|it| &it.result), &reported) {
         (Some(Err(problem)), _) => all.push(Concern::of_problem(problem)),
         (_, Some(reported)) => all.extend(tables.unwrap_or(&Tables::default()).concerns(&reported.result)),
@@ -62,10 +58,10 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
         div id="live" data-refresh="5" {
             (heading(None, &html! { "Overview" }, &checked))
             (attention(visit, all, report.as_deref(), seen))
-            @if let Some(known) = known { (replicas::consumers(visit, known, tables)) }
+            @if let Some(known) = known { (replicas::consumers(visit, known, inbox)) }
             div.columns {
                 div {
-                    (consumers(rates.as_deref()))
+                    (handlers::card(rates.as_deref(), known, inbox.unwrap_or_default()))
                     @if let Some(tables) = tables { (declarations::card(&tables.records)) }
                     (doctor(report.as_deref()))
                 }
@@ -82,24 +78,6 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
         }
     };
     Ok(Reply::page("Overview", body))
-}
-
-/// Adds up the two tables of claims, since a consumer may be moving from one to the other.
-async fn read_rates<DB: Backend>(pool: Pool<DB>) -> Result<Vec<Rate>, Problem> {
-    let (operator, mut all) = (Operator::new(&pool), Vec::<Rate>::new());
-    for table in operator.shape().await?.tables() {
-        for rate in operator.rates(table, MOST_CONSUMERS, MINUTES).await? {
-            match all.iter_mut().find(|known| known.consumer == rate.consumer) {
-                Some(known) => {
-                    let sums = known.claims.iter_mut().chain(&mut known.given_up);
-                    sums.zip(rate.claims.iter().chain(&rate.given_up))
-                        .for_each(|(sum, more)| *sum += more);
-                }
-                None => all.push(rate),
-            }
-        }
-    }
-    Ok(all)
 }
 
 /// `seen` is `None` while a reading is missing, and otherwise says whether any process is known to be running.
@@ -132,7 +110,6 @@ fn attention(visit: &Visit, mut all: Vec<Concern>, report: Option<&Reading<Repor
 fn of_loop(state: &Loop) -> Option<Concern> {
     let (kind, what, next_step) = match (&state.stall, state.is_paused) {
         (None, _) if state.last_loss.is_some() => ("loss", "has lost messages at its broker", PUBLISH_AGAIN),
-        (Some(_), _) => ("stalled", "is stalled", "The list of loops below says why."),
         (None, Some(true)) => (
             "paused",
             "is paused",
@@ -141,6 +118,17 @@ fn of_loop(state: &Loop) -> Option<Concern> {
         _ => return None,
     };
     Some(Concern::new(kind, format!("`{}` {what}", state.name), next_step))
+}
+
+/// One concern for all stalled loops, because an outage of the database stalls them all.
+fn of_stalls<'a>(loops: impl Iterator<Item = &'a Loop>) -> Option<Concern> {
+    let stalled: Vec<&Loop> = loops.filter(|state| state.stall.is_some()).collect();
+    let what = match stalled[..] {
+        [] => return None,
+        [only] => format!("`{}` is stalled", only.name),
+        _ => format!("{} of this process are stalled", count(stalled.len() as u64, "loop")),
+    };
+    Some(Concern::new("stalled", what, "The list of loops below says why."))
 }
 
 fn concern(visit: &Visit, concern: &Concern) -> Markup {
@@ -166,41 +154,6 @@ fn concern(visit: &Visit, concern: &Concern) -> Markup {
                 p.faint { (prose(&concern.next_step)) }
             }
             @if let Some((page, label)) = concern.page { a.button href=(visit.url(page)) { (label) } }
-        }
-    }
-}
-
-fn consumers(rates: Option<&Reading<Vec<Rate>>>) -> Markup {
-    html! {
-        section.card id="rates" {
-            div.head {
-                h2 { "Handlers" }
-                span.faint { "messages per minute, last " (MINUTES) " minutes" }
-                @if let Some(rates) = rates { span.faint.end { (time(rates.at)) } }
-            }
-            @match rates.map(|rates| &rates.result) {
-                None => { (loading("Counting claims…")) }
-                Some(Err(problem)) => { p.pad.faint { (problem.title) "." } }
-                Some(Ok(rates)) if rates.is_empty() => {
-                    (empty(Tone::Info, "No claims yet", "A handler appears here once it has processed a message."))
-                }
-                Some(Ok(rates)) => {
-                    ul.rows {
-                        @for rate in rates {
-                            li.rate {
-                                strong { (name(&rate.consumer)) }
-                                @let [all, failed] = [&rate.claims, &rate.given_up].map(|it| it.last().copied().unwrap_or(0));
-                                (chart::bars(&rate.claims, &rate.given_up))
-                                span.figure {
-                                    (number(all.saturating_sub(failed))) small { " applied" }
-                                    @if failed > 0 { br; small.failed { (number(failed)) " failed" } }
-                                }
-                            }
-                        }
-                    }
-                    @if rates.len() >= MOST_CONSUMERS { p.pad.faint { "Only the first " (MOST_CONSUMERS) " are shown." } }
-                }
-            }
         }
     }
 }

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use idem::replicas::{Note, Pause, Process, Replicas, Unhandled};
 
 use crate::summary::concern::Concern;
+use crate::summary::waiting::Waiting;
 use crate::text::{count, duration};
 
-pub(super) fn concerns(replicas: &Replicas) -> Vec<Concern> {
+pub(super) fn concerns(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
     let mut all = absences(replicas);
-    all.extend(stalls(replicas));
+    all.extend(stalls(replicas, inbox));
     all.extend(losses(replicas));
     let silent = replicas.processes.iter().filter(|process| process.is_missed());
     if let Some(last) = silent.clone().min_by_key(|process| process.silence) {
@@ -53,13 +54,14 @@ fn absences(replicas: &Replicas) -> Vec<Concern> {
     services.chain(consumers).map(concern).collect()
 }
 
-/// One concern for each loop, however many processes share its stall.
-fn stalls(replicas: &Replicas) -> Vec<Concern> {
+/// One concern for each loop, however many processes share its stall. An outage that the inbox shows gets none.
+fn stalls(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
     let mut stalls: BTreeMap<(&str, &str), Vec<&Note>> = BTreeMap::new();
     for process in replicas.live() {
         for part in &process.report.parts {
             let notes = stalls.entry((&process.service, &part.name)).or_default();
-            notes.extend(&part.stall);
+            let is_unexplained = |stall: &&Note| !inbox.explains_stall(replicas, &part.name, &stall.reason);
+            notes.extend(part.stall.iter().filter(is_unexplained));
         }
     }
     let concern = |((service, part), notes): ((&str, &str), Vec<&Note>)| {

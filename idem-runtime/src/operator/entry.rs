@@ -32,7 +32,7 @@ impl Shape {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Effort {
-    /// Counts a table of up to 512 MiB, and estimates a larger one.
+    /// Counts a table of up to 512 MiB, and estimates a larger one, or one whose count the server cuts off.
     BySize,
     /// Reads the whole table.
     Exact,

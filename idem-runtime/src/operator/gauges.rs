@@ -28,11 +28,10 @@ pub async fn measure<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
         let count = effects.iter().filter(|it| it.0 == status).map(|it| it.1).sum();
         EFFECTS_UNSETTLED.series(&[name]).gauge().set(value(count));
     }
-    let inbox = Filter::all().groups(pool).await?;
-    for state in State::ALL {
-        let count = inbox.iter().filter(|it| it.state == *state).map(|it| it.messages).sum();
-        INBOX_MESSAGES.series(&[state.name()]).gauge().set(value(count));
-    }
+    let inbox = Filter::all()
+        .reading_at_most(Filter::OVERVIEW_ROWS)
+        .groups(pool)
+        .await?;
     let replicas = Replicas::read(pool).await?;
     let is_due = |group: &&Group| matches!(group.state, State::Ready | State::Outage) && !replicas.pauses_group(group);
     let overdue = inbox.iter().filter(is_due).map(|group| group.overdue).max();
@@ -50,6 +49,16 @@ pub async fn measure<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
         ("silent_process", silent.count() as u64),
     ] {
         REPLICA_PROBLEMS.series(&[kind]).gauge().set(value(count));
+    }
+    // The full count comes last, so that the alerts above still work if it fails or takes too long.
+    let inbox = if inbox.iter().any(|group| group.may_be_more) {
+        Filter::all().groups(pool).await?
+    } else {
+        inbox
+    };
+    for state in State::ALL {
+        let count = inbox.iter().filter(|it| it.state == *state).map(|it| it.messages).sum();
+        INBOX_MESSAGES.series(&[state.name()]).gauge().set(value(count));
     }
     Ok(())
 }

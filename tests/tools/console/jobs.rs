@@ -121,6 +121,32 @@ async fn a_stop_leaves_later_decisions_and_running_replays_alone() {
     has(&store.idem("history").done(), &["stopped the replay of dead letter 4"]);
 }
 
+#[tokio::test]
+async fn a_letter_that_is_dropped_or_marked_again_while_its_replay_waits_has_not_failed_again() {
+    let (store, actions) = planned(REPLAY, 6).await;
+    actions.run_job(1, |_| {}).await.unwrap();
+    let fail_again = "UPDATE idem_dead_letters SET state = 'dead', last_at = 2 WHERE id = 5";
+    store.execute(fail_again).await;
+    for (action, ids) in [
+        (LetterAction::Drop, [1, 5]),
+        (LetterAction::Archive, [2, 3]),
+        (REPLAY, [4, 4]),
+    ] {
+        let filter = Filter::all().ids(ids);
+        let plan = actions.plan_letters(action, &filter, 10).await.unwrap();
+        actions.apply_letters(&plan, |_| {}).await.unwrap();
+    }
+    let site = Site::of(Console::new(&store.pool)).await;
+    let figures = [
+        "Failed again</dt><dd>1</dd>",
+        "Dropped or archived instead</dt><dd>3</dd>",
+    ];
+    site.get("/letters/jobs/1").await.has(200, &figures);
+    let letters = &store.idem("dead jobs 1 --json").json()["jobs"][0]["letters"];
+    let counts = ["failed", "discarded", "spared", "marked"].map(|field| letters[field].as_u64().unwrap());
+    assert_eq!(counts, [1, 3, 1, 1]);
+}
+
 #[idempotent(key = "account", version = "version", gapless, consumer = "balances", attempts = 3)]
 async fn book(tx: &mut Tx<'_, Db>, account: &str, version: i64, is_fixed: bool) -> anyhow::Result<()> {
     sqlx::query("SELECT 1").execute(&mut **tx).await?;

@@ -23,6 +23,7 @@ mod service;
 mod sparing;
 mod store;
 mod stories;
+mod waiting;
 
 #[path = "."]
 mod postgres {

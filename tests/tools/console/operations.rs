@@ -42,10 +42,12 @@ through_both! {
     a_repeated_resend_sends_one_copy_each_time
     a_letter_is_not_lost_to_another_letters_correction
     a_producers_corrected_copy_is_kept_with_its_letter
+    a_drop_warns_of_a_producers_copy_and_spares_a_letter_that_gets_one_during_its_question
     a_correction_is_checked_and_recorded
     erasing_removes_the_data_and_still_prevents_a_second_run
     erasing_names_what_is_unfinished
     waiting_messages_are_shown_run_and_dropped_unless_they_are_taken
+    p19_the_handler_that_holds_up_a_key_is_named
     without_the_history_a_change_is_made_and_not_recorded
 }
 
@@ -78,6 +80,35 @@ async fn waiting_messages_are_shown_run_and_dropped_unless_they_are_taken(store:
         &front.history("unwanted").await,
         &["dropped the message from the inbox"],
     );
+}
+
+async fn p19_the_handler_that_holds_up_a_key_is_named(store: &Store<Db>, front: &Front) {
+    use idem::inbox::{NewRow, Queue, State, Wait, held_up_by};
+    let inbox = Queue::new(&store.pool, "billing");
+    inbox.migrate().await.unwrap();
+    let wait = Wait {
+        state: State::Behind,
+        is_row_missing: false,
+        after: Duration::from_hours(1),
+        attempt: 1,
+        error: Some(held_up_by("mails")),
+        holds_key: true,
+    };
+    let content = (&b"{}"[..], &[][..], std::time::SystemTime::now());
+    let copy = NewRow::copy("books", ["evt-2", "ended"], content, Some(7), wait);
+    inbox.put(&[copy]).await.unwrap();
+    if let Front::Console(site) = front {
+        for page in ["/inbox", "/message?id=evt-2"] {
+            site.get(page).await.has(200, &["Held up by", "handler=mails"]);
+        }
+    } else {
+        has(&front.inbox().await, &["behind", "held up by `mails`"]);
+        let message = &store.idem("inbox list --json").json()["messages"][0];
+        assert_eq!(
+            (&message["held_up_by"], &message["error"]),
+            (&"mails".into(), &Value::Null)
+        );
+    }
 }
 
 async fn execute(store: &Store<Db>, statement: &'static str) {
@@ -284,6 +315,26 @@ async fn a_producers_corrected_copy_is_kept_with_its_letter(store: &Store<Db>, f
         .unwrap()
         .unwrap();
     assert_eq!(records.len(), 1, "{records:?}");
+}
+
+async fn a_drop_warns_of_a_producers_copy_and_spares_a_letter_that_gets_one_during_its_question(
+    store: &Store<Db>,
+    front: &Front,
+) {
+    let resend = async |key: &str| {
+        let corrected = Received::new("[2]");
+        let put = store.letters.put(Delivery::of("billing", key), &corrected, "no").await;
+        assert_eq!(put.unwrap(), Put::AlreadyGivenUp);
+    };
+    for key in ["a", "b", "c"] {
+        store.give_up(key, b"[1]", "no").await;
+    }
+    resend("b").await;
+    let question = front.ask(Change::Drop("dead")).await;
+    resend("c").await;
+    let warning = "another payload for 1 dead letter, which may be a correction: 2.";
+    question.confirm().await.done(&[warning]);
+    assert_eq!(store.states().await, ["3 dead"]);
 }
 
 async fn a_correction_is_checked_and_recorded(store: &Store<Db>, front: &Front) {

@@ -32,6 +32,8 @@ struct Document<'g> {
     groups: Vec<OfGroup<'g>>,
     /// The effects of these messages that have happened, or may have.
     effects: Vec<OfEntry<'g>>,
+    /// The selected letters whose producer has sent another payload.
+    resent: &'g [i64],
     #[serde(flatten)]
     outcome: Outcome,
 }
@@ -56,6 +58,7 @@ pub(super) async fn run<DB: Backend>(
         selected: plan.selected(),
         groups: groups.iter().map(OfGroup::from).collect(),
         effects: plan.effects.iter().map(OfEntry::from).collect(),
+        resent: &plan.resent,
         ..Document::default()
     };
     if document.selected == 0 {

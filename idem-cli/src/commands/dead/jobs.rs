@@ -72,6 +72,7 @@ async fn report<DB: Backend>(letters: &Letters<'_, DB>, jobs: &[Job], notes: &st
         let counts = [
             ("done", done, progress.done),
             ("failed", "failed again", progress.failed),
+            ("discarded", "dropped or archived instead", progress.discarded),
             ("marked", "still marked", progress.marked),
             ("unmarked", "unmarked", progress.unmarked),
             ("pending", "not reached", progress.pending),

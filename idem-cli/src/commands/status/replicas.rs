@@ -25,7 +25,10 @@ impl Reported {
         let replicas = Replicas::read(&database.pool).await.unwrap_or_default();
         let mut consumers = Vec::new();
         if !replicas.processes.is_empty() {
-            let inbox = Filter::all().groups(&database.pool).await;
+            let inbox = Filter::all()
+                .reading_at_most(Filter::OVERVIEW_ROWS)
+                .groups(&database.pool)
+                .await;
             consumers = replicas.consumers(inbox.as_deref().unwrap_or_default());
             for consumer in consumers.iter_mut().filter(|_| inbox.is_err()) {
                 consumer.backlog = None;

@@ -139,7 +139,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
         _ if is_open => format!("{doing}…"),
         _ => format!("{noun} finished"),
     };
-    let done = progress.done + progress.failed;
+    let done = progress.done + progress.failed + progress.discarded;
     let total = done + progress.pending + progress.marked + progress.unmarked;
     let button = |verb, class, label| {
         let action = visit.url(format!("/letters/jobs/{id}/{verb}"));
@@ -215,6 +215,7 @@ fn figures(job: &Job, progress: &JobProgress) -> Markup {
     let figure = |label: &str, value| html! { div { dt { (label) } dd { (number(value)) } } };
     let others = [
         ("Still marked", progress.marked),
+        ("Dropped or archived instead", progress.discarded),
         ("Unmarked", progress.unmarked),
         ("Not reached", progress.pending),
         ("Skipped because changed", progress.spared),

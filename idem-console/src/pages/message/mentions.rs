@@ -2,6 +2,7 @@
 
 use idem::failures::Letter;
 use idem::operator::{Mentions, Scope};
+use idem::replicas::Replicas;
 use idem::{Backend, failures, inbox, outbox};
 use maud::{Markup, html};
 
@@ -84,14 +85,14 @@ impl Found {
         self.letters.len() + self.waiting.len() + self.events.len() == 0
     }
 
-    pub(super) fn card(&self, visit: &Visit) -> Markup {
+    pub(super) fn card(&self, visit: &Visit, replicas: &Replicas) -> Markup {
         html! {
             @if !self.is_empty() {
                 section.card id="mentions" {
                     div.head { h2 { "Mentioned in" } span.faint { "dead letters, waiting messages and events" } }
                     ul.rows {
                         @for letter in &self.letters { li { (rows::letter(visit, letter)) } }
-                        @for entry in &self.waiting { (pages::inbox::entry(visit, entry)) }
+                        @for entry in &self.waiting { (pages::inbox::entry(visit, entry, replicas)) }
                         @for entry in &self.events { li { (rows::event(visit, entry)) } }
                     }
                     @if self.has_more { p.pad.faint { "Only the newest " (Mentions::MOST) " of each kind are shown." } }

@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use idem::failures::{Attempts, Letter};
 use idem::operator::{Claim, Record, State};
+use idem::replicas::Replicas;
 use idem::{effects, inbox, outbox};
 use maud::{Markup, html};
 
@@ -22,7 +23,7 @@ struct Step {
     detail: Markup,
 }
 
-pub(super) fn render(visit: &Visit, story: &Story) -> Markup {
+pub(super) fn render(visit: &Visit, story: &Story, replicas: &Replicas) -> Markup {
     let mut steps: Vec<Step> = story.origin.iter().map(|entry| origin(visit, entry)).collect();
     steps.extend(story.effects.iter().map(|entry| effect(visit, entry)));
     steps.extend(
@@ -42,7 +43,7 @@ pub(super) fn render(visit: &Visit, story: &Story) -> Markup {
     steps.extend(story.letters.iter().map(|it| letter(visit, it)));
     steps.extend(story.events.iter().map(|entry| event(visit, entry, &story.received)));
     steps.extend(story.records.iter().rev().map(|it| record(visit, it)));
-    steps.extend(story.waiting.iter().map(|it| waiting(visit, it)));
+    steps.extend(story.waiting.iter().map(|it| waiting(visit, it, replicas)));
     steps.sort_by_key(|step| (step.at.is_none(), step.at));
     html! {
         ol.timeline {
@@ -129,18 +130,20 @@ fn next_attempt(due: SystemTime) -> Markup {
     html! { p { "Next attempt: " @if due > SystemTime::now() + Duration::from_secs(1) { (time(due)) } @else { "due now" } } }
 }
 
-fn waiting(visit: &Visit, entry: &inbox::Entry) -> Step {
+fn waiting(visit: &Visit, entry: &inbox::Entry, replicas: &Replicas) -> Step {
     let page = visit.url_with("/inbox", &Params::of("position", entry.position));
     Step {
         at: None,
         tone: if entry.error.is_some() { Tone::Warn } else { Tone::Plain },
         title: html! {
             "Waiting in " a href=(page) { "the inbox" }
-            @if let Some(handler) = &entry.handler { " for " strong { (name(handler)) } } " " (pages::inbox::state_badge(entry.state))
+            @if let Some(handler) = &entry.handler { " for " strong { (name(handler)) } }
+            " " (pages::inbox::badges(entry.state, &entry.queue, entry.handler.as_deref(), replicas))
         },
         detail: html! {
             @if let Some(error) = &entry.error { p.reason { (data(visit, error, 2000)) } }
-            @if let Some(due) = entry.due.filter(|_| entry.state != inbox::State::Taken) { (next_attempt(due)) }
+            (pages::inbox::holder(visit, entry))
+            @if let Some(due) = entry.due.filter(|_| !matches!(entry.state, inbox::State::Taken | inbox::State::Behind)) { (next_attempt(due)) }
         },
     }
 }

@@ -1,20 +1,21 @@
 //! The overview's cards of consumers and processes, from the processes' reports.
 
+use idem::inbox::{Group, State};
 use idem::replicas::{Address, Note, Presence, Process, Replicas, Summary};
 use maud::{Markup, html};
 
 use crate::pages::overview::pause::fields;
 use crate::params::Params;
-use crate::summary::Tables;
-use crate::text::{count, duration, number, visible};
+use crate::summary::waiting::Total;
+use crate::text::{at_least, duration, number, visible};
 use crate::view::parts::{Tone, badge, data, name, post_button};
 use crate::visit::Visit;
 
 /// How many processes without a condition are listed before the rest is folded away.
 const UNFOLDED: usize = 8;
 
-pub(super) fn consumers(visit: &Visit, replicas: &Replicas, tables: Option<&Tables>) -> Markup {
-    let summaries = replicas.consumers(tables.map(|it| &it.inbox[..]).unwrap_or_default());
+pub(super) fn consumers(visit: &Visit, replicas: &Replicas, inbox: Option<&[Group]>) -> Markup {
+    let summaries = replicas.consumers(inbox.unwrap_or_default());
     // A pause outlasts the processes that it was made for, and has to stay within reach.
     let orphans = replicas.pauses.iter().filter(|pause| {
         let summary = summaries.iter().find(|it| it.address == pause.address);
@@ -30,7 +31,7 @@ pub(super) fn consumers(visit: &Visit, replicas: &Replicas, tables: Option<&Tabl
             section.card id="consumers" {
                 div.head { h2 { "Consumers" } span.faint { "on all replicas; a backlog may be larger than its broker reports" } }
                 ul.rows {
-                    @for summary in &summaries { (consumer(visit, replicas, summary, tables.is_some())) }
+                    @for summary in &summaries { (consumer(visit, replicas, summary, inbox)) }
                     @for pause in orphans {
                         li {
                             div.main { strong.title { (name(pause.handler.as_ref().unwrap_or(&pause.address.consumer))) } }
@@ -43,8 +44,13 @@ pub(super) fn consumers(visit: &Visit, replicas: &Replicas, tables: Option<&Tabl
     }
 }
 
-fn consumer(visit: &Visit, replicas: &Replicas, summary: &Summary, has_inbox_counts: bool) -> Markup {
+fn consumer(visit: &Visit, replicas: &Replicas, summary: &Summary, inbox: Option<&[Group]>) -> Markup {
     let address = &summary.address;
+    let total = |is_delayed: bool| {
+        let counts = |group: &Group| group.queue == address.consumer && (group.state == State::Delayed) == is_delayed;
+        Total::new(inbox.unwrap_or_default(), counts)
+    };
+    let delayed = total(true);
     html! {
         li {
             div.main {
@@ -53,11 +59,12 @@ fn consumer(visit: &Visit, replicas: &Replicas, summary: &Summary, has_inbox_cou
                     @if summary.processes == 0 { (badge(Tone::Bad, "no process")) }
                     @else { (summary.processes) @if summary.processes == 1 { " process" } @else { " processes" } }
                     " · "
-                    @match summary.backlog.filter(|_| has_inbox_counts) {
-                        Some(backlog) => { (count(backlog, "message")) " waiting" }
+                    @match inbox.and(summary.backlog) {
+                        Some(backlog) => { (at_least(backlog, total(false).may_be_more, "message")) " waiting" }
                         None => { "backlog unknown" }
                     }
                     @if let Some(oldest) = summary.oldest { ", the oldest for " (duration(oldest)) }
+                    @if delayed.messages > 0 { " · " (delayed) " delayed" }
                     " · " (number(summary.succeeded)) " calls succeeded and " (number(summary.failed)) " failed"
                 }
             }

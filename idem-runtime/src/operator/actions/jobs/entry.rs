@@ -110,11 +110,13 @@ pub struct JobProgress {
     pub marked: u64,
     /// Replayed, dropped or archived.
     pub done: u64,
-    /// Marked, but a dead letter again, or since taken over by a later job.
+    /// Marked, but a dead letter again.
     pub failed: u64,
+    /// Marked, but dropped or archived before their replay.
+    pub discarded: u64,
     /// Unmarked by a stop.
     pub unmarked: u64,
-    /// Spared, because they had changed since the plan.
+    /// Spared, because they had changed since the plan, or marked again by a later job.
     pub spared: u64,
     /// Left, because under `gapless` only the next version can be skipped.
     pub out_of_turn: u64,
@@ -127,7 +129,7 @@ impl JobProgress {
     #[must_use]
     pub fn total(&self) -> u64 {
         let skipped = self.spared + self.out_of_turn + self.undone.len() as u64;
-        self.pending + self.marked + self.done + self.failed + self.unmarked + skipped
+        self.pending + self.marked + self.done + self.failed + self.discarded + self.unmarked + skipped
     }
 }
 
@@ -159,10 +161,17 @@ impl<DB: Backend> Actions<DB> {
     /// Counts what has become of a job's letters, for which it reads them all.
     pub async fn job_progress(&self, job: &Job) -> Result<JobProgress, Error> {
         let id = job.id;
+        // A failure changes a letter's `last_at`. So a later job that saw the same one has taken the letter before its replay.
+        let later =
+            "SELECT 1 FROM idem_job_letters AS n WHERE n.letter = j.letter AND n.job > j.job AND n.last_at = j.last_at";
         let query = format!(
-            "SELECT fate, count(*) FROM (SELECT CASE WHEN j.outcome <> 'marked' THEN j.outcome WHEN l.id IS NULL THEN 'done' \
-               WHEN {IS_MARKED} THEN 'marked' ELSE 'failed' END AS fate FROM idem_job_letters AS j \
-               LEFT JOIN idem_dead_letters AS l ON l.id = j.letter WHERE j.job = {id}) AS fates GROUP BY fate"
+            "SELECT fate, count(*) FROM (SELECT CASE WHEN j.outcome = 'superseded' THEN \
+                 CASE WHEN EXISTS ({later} AND n.outcome = 'done') THEN 'discarded' \
+                   WHEN EXISTS ({later} AND n.outcome IN ('marked', 'unmarked', 'superseded')) THEN 'changed' ELSE 'failed' END \
+               WHEN j.outcome <> 'marked' THEN j.outcome WHEN l.id IS NULL THEN 'done' WHEN {IS_MARKED} THEN 'marked' \
+               WHEN l.state = 'archived' AND l.last_at = j.last_at THEN 'discarded' ELSE 'failed' END AS fate \
+               FROM idem_job_letters AS j LEFT JOIN idem_dead_letters AS l ON l.id = j.letter WHERE j.job = {id}) AS fates \
+             GROUP BY fate"
         );
         let mut progress = JobProgress {
             spared: job.vanished,
@@ -173,7 +182,8 @@ impl<DB: Backend> Actions<DB> {
                 "pending" => &mut progress.pending,
                 "marked" => &mut progress.marked,
                 "done" => &mut progress.done,
-                "failed" | "superseded" => &mut progress.failed,
+                "failed" => &mut progress.failed,
+                "discarded" => &mut progress.discarded,
                 "unmarked" => &mut progress.unmarked,
                 "out_of_turn" => &mut progress.out_of_turn,
                 "undone" => {

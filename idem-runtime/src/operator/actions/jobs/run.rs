@@ -119,9 +119,8 @@ impl<DB: Backend> Actions<DB> {
         for chunk in letters.chunks(CHUNK) {
             let row = |(it, outcome): &(&Planned, &str)| {
                 let (letter, version) = (it.id, or_null(it.version));
-                let Planned {
-                    state, last_at, stamp, ..
-                } = it;
+                let Planned { state, last_at, .. } = it;
+                let stamp = it.full_stamp();
                 format!("({id}, {letter}, {version}, '{state}', {last_at}, '{stamp}', '{outcome}')")
             };
             let marked = chunk.iter().filter(|(_, outcome)| *outcome == "marked");
@@ -165,12 +164,15 @@ impl<DB: Backend> Actions<DB> {
             "SELECT letter, version, state, last_at, stamp FROM idem_job_letters WHERE job = {id} AND outcome = 'pending'"
         );
         let read = |row: &dyn Row| {
+            let full_stamp = row.text(4)?;
+            let (stamp, copies) = full_stamp.split_once('x').unwrap_or((&full_stamp, "0"));
             Ok(Planned {
                 id: row.number(0)?,
                 version: row.optional_number(1)?,
                 state: State::named(&row.text(2)?),
                 last_at: row.number(3)?,
-                stamp: row.text(4)?,
+                stamp: stamp.to_owned(),
+                copies: copies.parse().unwrap_or(0),
             })
         };
         let plan = LetterPlan::of(job.action, select(&self.pool, &pending, read).await?, names_one);

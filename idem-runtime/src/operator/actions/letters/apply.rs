@@ -13,7 +13,7 @@ use crate::history::recorder::Recorder;
 use crate::operator::actions::Actions;
 use crate::operator::actions::jobs::run::Run;
 use crate::operator::actions::letters::plan::{LetterAction, LetterPlan};
-use crate::operator::actions::letters::row::{CHUNK, Planned, lock};
+use crate::operator::actions::letters::row::{CHUNK, Planned, count_copies, lock};
 use crate::operator::actions::outcome::{ActionError, Applied, Disposition};
 use crate::protocol::autonomous::{self, Transaction};
 use crate::protocol::letter::discard::{Discarded, Then, discard_in};
@@ -81,6 +81,7 @@ impl<DB: Backend> Actions<DB> {
         } else {
             None
         };
+        let sees_copies = !is_replay && self.copies_of("0").await?.is_some();
         let mut skipped = Skipped::new();
         for chunk in plan.letters.chunks(if is_replay { CHUNK } else { 1 }) {
             let mut tx = Transaction::begin(&self.pool).await?;
@@ -95,10 +96,12 @@ impl<DB: Backend> Actions<DB> {
                 if let LetterAction::Replay(rate) = plan.action {
                     items = mark_chunk::<DB>(conn, chunk, rate, has_undone.as_deref(), &recorder).await?;
                 } else if let [letter] = chunk {
-                    items.push((
-                        letter.id,
-                        discard::<DB>(conn, letter, plan.action, &mut skipped, &recorder).await?,
-                    ));
+                    let disposition = if sees_copies && has_new_copy::<DB>(conn, letter).await? {
+                        Disposition::Changed
+                    } else {
+                        discard::<DB>(conn, letter, plan.action, &mut skipped, &recorder).await?
+                    };
+                    items.push((letter.id, disposition));
                 }
                 if let Some(run) = run {
                     run.note::<DB>(conn, &items).await?;
@@ -163,6 +166,12 @@ async fn mark_chunk<DB: Backend>(
     DB::query(conn, mark::statement(&marked, rate.map(|rate| rate.max(1)))).await?;
     recorder.write::<DB>(conn, Action::Replay, &subjects).await?;
     Ok(items)
+}
+
+/// Whether the letter's producer has sent a payload that the plan has not warned of.
+async fn has_new_copy<DB: Backend>(conn: &mut DB::Connection, planned: &Planned) -> sqlx::Result<bool> {
+    let counted = DB::query(conn, count_copies(&planned.id.to_string())).await?.rows.pop();
+    Ok(counted.map_or(Ok(0), |row| row.count(1))? > planned.copies)
 }
 
 async fn discard<DB: Backend>(

@@ -1,18 +1,22 @@
 //! Finds the letters that an action concerns, and its consequences.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use crate::backend::Backend;
+use crate::backend::tables::HISTORY_TABLE;
 use crate::dead_letters::entry::State;
 use crate::dead_letters::filter::Filter;
 use crate::dead_letters::mark::undone_condition;
-use crate::dead_letters::queries::select;
+use crate::dead_letters::queries::{read_all, select};
 use crate::dead_letters::table::DeadLetters;
 use crate::effects::entry::Entry;
+use crate::error::Error;
 use crate::finding::counted;
 use crate::operator::actions::Actions;
-use crate::operator::actions::letters::row::Planned;
+use crate::operator::actions::letters::row::{Planned, count_copies};
 use crate::operator::actions::outcome::{ActionError, Objection, ObjectionKind, listed};
+use crate::protocol::autonomous;
+use crate::protocol::connection::ConnectionGuard;
 
 /// How many letters one query of a plan reads.
 const PAGE: usize = 5000;
@@ -67,6 +71,9 @@ pub struct LetterPlan {
     pub undone: Vec<i64>,
     /// For a drop, the effects that have happened or may have, and that nothing would undo.
     pub effects: Vec<Entry>,
+    /// For a drop, the ids of the letters whose producer has [sent another payload](Actions::copies). These are found among
+    /// all letters that the filter selects, whatever the plan's limit.
+    pub resent: Vec<i64>,
     /// Why the effects could not be read. Dropping needs no right to the ledger, so that is only a warning.
     unread: Option<String>,
     /// The letters, in the order in which `gapless` lets them go.
@@ -85,6 +92,7 @@ impl LetterPlan {
             action,
             undone: Vec::new(),
             effects: Vec::new(),
+            resent: Vec::new(),
             unread: None,
             letters,
             spared: Vec::new(),
@@ -142,6 +150,14 @@ impl LetterPlan {
                  {ids}. To replay such a dead letter anyway, name it alone.",
                 counted(count as u64, "dead letter")
             )),
+        }
+        if !self.resent.is_empty() {
+            warnings.push(format!(
+                "The producer has sent another payload for {}, which may be a correction: {}. That payload never takes \
+                 effect either. To use it, open the dead letter first.",
+                counted(self.resent.len() as u64, "dead letter"),
+                listed(&self.resent)
+            ));
         }
         if !self.effects.is_empty() {
             warnings.push(format!(
@@ -221,18 +237,38 @@ impl<DB: Backend> Actions<DB> {
                 break;
             }
         }
-        let filter = filter.clone().up_to(last_id(&letters));
-        let mut plan = LetterPlan::of(action, letters, filter.names_one);
+        let planned = filter.clone().up_to(last_id(&letters));
+        let mut plan = LetterPlan::of(action, letters, planned.names_one);
         if let LetterAction::Replay(_) = action {
-            plan.undone = self.undone_among(&filter).await?;
+            plan.undone = self.undone_among(&planned).await?;
         } else {
-            match DeadLetters::new(&self.pool).effects(&filter).await {
+            let selected = format!(
+                "SELECT id FROM idem_dead_letters WHERE {}",
+                filter.condition(DB::SYNTAX)
+            );
+            let copies = self.copies_of(&selected).await?.unwrap_or_default();
+            for letter in &mut plan.letters {
+                letter.copies = copies.get(&letter.id).copied().unwrap_or(0);
+            }
+            plan.resent = copies.into_keys().collect();
+            match DeadLetters::new(&self.pool).effects(&planned).await {
                 Ok(effects) => plan.effects = effects,
                 Err(error) => plan.unread = Some(error.to_string()),
             }
             plan.effects.retain(|entry| entry.status.is_unsettled());
         }
         Ok(plan)
+    }
+
+    /// How many other payloads were sent for each of these letters. `None` if the history cannot be read.
+    pub(super) async fn copies_of(&self, letters: &str) -> Result<Option<BTreeMap<i64, u32>>, Error> {
+        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let Some(result) = autonomous::run_if_possible(&mut guard, &HISTORY_TABLE, &count_copies(letters)).await?
+        else {
+            return Ok(None);
+        };
+        let copies = read_all(&result, |row| Ok((row.number(0)?, row.count(1)?)))?;
+        Ok(Some(copies.into_iter().collect()))
     }
 
     /// The ids of the letters that the filter selects, and that have an undone effect.

@@ -4,6 +4,7 @@ use crate::backend::Backend;
 use crate::backend::query::Row;
 use crate::backend::syntax::one_of;
 use crate::dead_letters::entry::{Letter, State};
+use crate::history::entry::Action;
 use crate::history::recorder::Subject;
 use crate::operator::actions::outcome::stamp;
 
@@ -20,6 +21,8 @@ pub(crate) struct Planned {
     /// Changes when the letter fails again, or is corrected. The revision would not do, because it also rises each time
     /// that a replay is put off.
     pub(crate) stamp: String,
+    /// How many other payloads its producer has sent. Only a plan that discards letters counts them.
+    pub(crate) copies: u32,
 }
 
 impl Planned {
@@ -33,13 +36,31 @@ impl Planned {
             state: State::named(&row.text(2)?),
             last_at: row.number(3)?,
             stamp: stamp(&[&row.number(3)?.to_le_bytes(), &corrected]),
+            copies: 0,
         })
     }
 
     /// A word that stands for this letter in this condition.
     pub(crate) fn word(&self) -> String {
-        format!("{}-{}-{}", self.id, self.state, self.stamp)
+        format!("{}-{}-{}", self.id, self.state, self.full_stamp())
     }
+
+    /// The stamp, followed by the number of copies if there are any.
+    pub(crate) fn full_stamp(&self) -> String {
+        match self.copies {
+            0 => self.stamp.clone(),
+            copies => format!("{}x{copies}", self.stamp),
+        }
+    }
+}
+
+/// Selects each of these letters for which a producer has sent other payloads, and their number.
+pub(crate) fn count_copies(letters: &str) -> String {
+    format!(
+        "SELECT letter, count(*) FROM idem_history WHERE letter IN ({letters}) AND action = '{}' \
+           AND replacement IS NOT NULL GROUP BY letter ORDER BY letter",
+        Action::Copy.name()
+    )
 }
 
 /// Locks the letters that still exist, and returns how they are now, and what the history says about them.

@@ -1,0 +1,103 @@
+//! The overview's card of handlers, with the rate of each.
+
+use std::collections::BTreeSet;
+
+use idem::Backend;
+use idem::inbox::{Group, State};
+use idem::operator::{Operator, Rate};
+use idem::replicas::Replicas;
+use maud::{Markup, html};
+use sqlx::Pool;
+
+use crate::cache::Reading;
+use crate::problem::Problem;
+use crate::summary::waiting::Total;
+use crate::text::number;
+use crate::view::chart;
+use crate::view::parts::{Tone, empty, loading, name, time};
+
+const MINUTES: u16 = 30;
+const MOST_CONSUMERS: usize = 100;
+
+/// Adds up the two tables of claims, since a consumer may be moving from one to the other.
+pub(super) async fn read_rates<DB: Backend>(pool: Pool<DB>) -> Result<Vec<Rate>, Problem> {
+    let (operator, mut all) = (Operator::new(&pool), Vec::<Rate>::new());
+    for table in operator.shape().await?.tables() {
+        for rate in operator.rates(table, MOST_CONSUMERS, MINUTES).await? {
+            match all.iter_mut().find(|known| known.consumer == rate.consumer) {
+                Some(known) => {
+                    let sums = known.claims.iter_mut().chain(&mut known.given_up);
+                    sums.zip(rate.claims.iter().chain(&rate.given_up))
+                        .for_each(|(sum, more)| *sum += more);
+                }
+                None => all.push(rate),
+            }
+        }
+    }
+    Ok(all)
+}
+
+pub(super) fn card(rates: Option<&Reading<Vec<Rate>>>, replicas: Option<&Replicas>, inbox: &[Group]) -> Markup {
+    html! {
+        section.card id="rates" {
+            div.head {
+                h2 { "Handlers" }
+                span.faint { "messages per minute, last " (MINUTES) " minutes" }
+                @if let Some(rates) = rates { span.faint.end { (time(rates.at)) } }
+            }
+            @match rates.map(|rates| &rates.result) {
+                None => { (loading("Counting claims…")) }
+                Some(Err(problem)) => { p.pad.faint { (problem.title) "." } }
+                Some(Ok(rates)) => { (list(rates, replicas, inbox)) }
+            }
+        }
+    }
+}
+
+fn list(rates: &[Rate], replicas: Option<&Replicas>, inbox: &[Group]) -> Markup {
+    // A handler that has never succeeded has no claims, and is known only from the reports and the inbox.
+    let mut handlers: BTreeSet<&String> = rates.iter().map(|rate| &rate.consumer).collect();
+    let consumers = replicas
+        .into_iter()
+        .flat_map(Replicas::live)
+        .flat_map(|process| &process.consumers);
+    handlers.extend(
+        consumers
+            .flat_map(|consumer| &consumer.handlers)
+            .map(|handler| &handler.consumer),
+    );
+    handlers.extend(inbox.iter().filter_map(|group| group.handler.as_ref()));
+    html! {
+        @if handlers.is_empty() {
+            (empty(Tone::Info, "No claims yet", "A handler appears here once a service runs it, or it has processed a message."))
+        } @else {
+            ul.rows {
+                @for handler in handlers.iter().take(MOST_CONSUMERS) {
+                    (row(handler, rates.iter().find(|rate| rate.consumer == **handler), inbox))
+                }
+            }
+            @if handlers.len() >= MOST_CONSUMERS { p.pad.faint { "Only the first " (MOST_CONSUMERS) " are shown." } }
+        }
+    }
+}
+
+fn row(handler: &str, rate: Option<&Rate>, inbox: &[Group]) -> Markup {
+    let idle = vec![0; MINUTES.into()];
+    let claims = rate.map_or(&idle, |rate| &rate.claims);
+    let given_up = rate.map_or(&idle, |rate| &rate.given_up);
+    let [all, failed] = [claims, given_up].map(|minutes| minutes.last().copied().unwrap_or(0));
+    let to_retry = Total::new(inbox, |group| {
+        group.handler.as_deref() == Some(handler) && matches!(group.state, State::Failed | State::Outage)
+    });
+    html! {
+        li.rate {
+            strong { (name(handler)) }
+            (chart::bars(claims, given_up))
+            span.figure {
+                (number(all.saturating_sub(failed))) small { " applied" }
+                @if failed > 0 { br; small.failed { (number(failed)) " failed" } }
+                @if to_retry.messages > 0 { br; small.failed { (to_retry) " to retry" } }
+            }
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Counts the messages in the inbox, and finds those that need attention.
+
+use std::fmt;
+use std::time::Duration;
+
+use idem::Backend;
+use idem::inbox::{Filter, Group, State};
+use idem::replicas::Replicas;
+use sqlx::Pool;
+
+use crate::summary::concern::Concern;
+use crate::text::{self, at_least};
+
+/// All rows, as far as a page reads them.
+pub(crate) fn first_rows() -> Filter {
+    Filter::all().reading_at_most(Filter::OVERVIEW_ROWS)
+}
+
+/// How many messages some groups have.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Total {
+    pub(crate) messages: u64,
+    pub(crate) may_be_more: bool,
+}
+
+impl Total {
+    pub(crate) fn new(groups: &[Group], counts: impl Fn(&Group) -> bool) -> Self {
+        let mut total = Self::default();
+        for group in groups.iter().filter(|group| counts(group)) {
+            total.messages += group.messages;
+            total.may_be_more |= group.may_be_more;
+        }
+        total
+    }
+}
+
+impl fmt::Display for Total {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{}{}",
+            text::number(self.messages),
+            if self.may_be_more { "+" } else { "" }
+        )
+    }
+}
+
+/// What waits in all inboxes.
+#[derive(Default)]
+pub(crate) struct Waiting {
+    pub(crate) groups: Vec<Group>,
+    /// An error of each group that waits for an outage.
+    errors: Vec<Option<String>>,
+}
+
+impl Waiting {
+    pub(super) async fn read<DB: Backend>(pool: &Pool<DB>) -> Result<Self, idem::Error> {
+        let groups = first_rows().groups(pool).await?;
+        let mut errors = Vec::new();
+        for group in &groups {
+            let mut entries = Vec::new();
+            if let (Some(handler), State::Outage) = (&group.handler, group.state) {
+                let filter = first_rows().queue(&group.queue).handler(handler);
+                entries = filter.state(group.state).list(pool, 20).await?;
+            }
+            errors.push(entries.into_iter().find_map(|entry| entry.error));
+        }
+        Ok(Self { groups, errors })
+    }
+
+    /// Leaves out the groups that a pause or a missing handler explains.
+    pub(super) fn concerns(&self, replicas: &Replicas) -> Vec<Concern> {
+        let groups = self.groups.iter().zip(&self.errors);
+        groups
+            .filter(|(group, _)| !is_explained(group, replicas))
+            .filter_map(|(group, error)| Some(self.concern(group)?.because(error.clone())))
+            .collect()
+    }
+
+    /// Whether one of the [concerns](Self::concerns) is the outage that has stalled this part of a service.
+    pub(super) fn explains_stall(&self, replicas: &Replicas, part: &str, reason: &str) -> bool {
+        self.groups.iter().any(|group| {
+            let handler = group.handler.as_deref().unwrap_or_default();
+            group.state == State::Outage
+                && part.strip_prefix("consumer ") == Some(&group.queue)
+                && reason.starts_with(&format!("`{handler}` waits for an outage"))
+                && !is_explained(group, replicas)
+        })
+    }
+
+    fn concern(&self, group: &Group) -> Option<Concern> {
+        let whose = group.handler.as_ref().unwrap_or(&group.queue);
+        let is_sibling = |other: &Group| other.queue == group.queue && other.handler == group.handler;
+        let has_outage = |other: &Group| is_sibling(other) && other.state == State::Outage;
+        // An outage stops its handler, so it delays all that wait for the handler, whatever their own state.
+        let total = Total::new(&self.groups, |other| match group.state {
+            State::Outage => is_sibling(other) && other.state != State::Delayed,
+            state => is_sibling(other) && other.state == state,
+        });
+        let messages = at_least(total.messages, total.may_be_more, "message");
+        let concern = match group.state {
+            State::Outage => Concern::new(
+                "inbox_outage",
+                format!("An outage is delaying {messages} for `{whose}`"),
+                "Check the error. Processing resumes automatically once the outage is over.",
+            ),
+            State::Ready if group.overdue > Duration::from_mins(1) && !self.groups.iter().any(has_outage) => {
+                Concern::new(
+                    "inbox_lag",
+                    format!(
+                        "`{whose}` is {} behind, with {messages} pending",
+                        text::duration(group.overdue)
+                    ),
+                    "Start your service, or check its health. If it is only busy, run more processes.",
+                )
+            }
+            State::Future => Concern::new(
+                "inbox_clock",
+                format!("The database's clock has gone back, which holds up {messages} for `{whose}`"),
+                "Correct the clock. If it is right now, release them with `idem inbox run --state future`.",
+            ),
+            _ => return None,
+        };
+        let concern = concern.counting(total.messages, total.may_be_more);
+        Some(concern.shown_by("idem inbox status", "/inbox", "See the inbox"))
+    }
+}
+
+fn is_explained(group: &Group, replicas: &Replicas) -> bool {
+    let is_unhandled = group.handler.is_some() && replicas.lacks_process(&group.queue, group.handler.as_deref());
+    is_unhandled || replicas.pauses_group(group)
+}

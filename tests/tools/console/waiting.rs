@@ -1,0 +1,212 @@
+//! What the overview, the inbox's page, `idem` and the health routes say about waiting messages.
+
+use std::time::{Duration, SystemTime};
+
+use idem::error::Marked;
+use idem::inbox::{Filter, State};
+use idem::{Event, Tx, idempotent};
+use idem_console::{Access, Console};
+use idem_consume::service::MessageId;
+use idem_consume::{Inbox, Service};
+use sqlx::{PgPool, Postgres};
+
+use crate::fronts::has;
+use crate::http::{Site, TOKEN};
+use crate::run::run;
+use crate::store::Store;
+use crate::until;
+
+#[idempotent(key = "id", consumer = "postcards", attempts = 5, retain = "forever")]
+async fn post(tx: &mut Tx<'_, Postgres>, MessageId(id): MessageId) -> anyhow::Result<()> {
+    sqlx::query("SELECT 1").execute(&mut **tx).await?;
+    // With the delay, the copy that has met the outage is not taken again while a test looks at it.
+    let outage = Marked::outage("no answer for ann@example.org");
+    Err(outage.retry_after(Duration::from_hours(1)).into())
+}
+
+async fn store() -> Store<Postgres> {
+    let store = Store::<Postgres>::new().await;
+    Inbox::new(&store.pool, "post").migrate().await.unwrap();
+    store
+}
+
+async fn send(store: &Store<Postgres>, id: &str, event: Event) {
+    let mut tx = store.pool.begin().await.unwrap();
+    Inbox::new(&store.pool, "post").send(&mut tx, id, event).await.unwrap();
+    tx.commit().await.unwrap();
+}
+
+fn tomorrow() -> Event {
+    Event::new("card", &()).not_before(SystemTime::now() + Duration::from_hours(24))
+}
+
+/// Runs a service whose only handler meets an outage, and visits its admin port and its console.
+async fn during_an_outage(store: &Store<Postgres>, console: Console<Postgres>, visit: impl AsyncFnOnce(Site, Site)) {
+    for number in 0..6 {
+        let event = Event::new("card", &()).key(number % 3);
+        send(store, &format!("card-{number}"), event).await;
+    }
+    let service = Service::new(&store.pool, "test")
+        .consume(Inbox::new(&store.pool, "post").consumer().on("card", post))
+        .waive("durability")
+        // Services that name the same address share a server, and another test has `127.0.0.1:0`.
+        .admin("localhost:0")
+        .console(console, Access::token(TOKEN).unwrap());
+    let monitor = service.monitor();
+    let visit = async {
+        let copies = Filter::all().handler("postcards");
+        until("six copies, and no message", async || {
+            let all = Filter::all().list(&store.pool, 100).await.unwrap();
+            let has_message = all
+                .iter()
+                .any(|entry| entry.handler.is_none() && entry.state != State::Delayed);
+            !has_message && copies.list(&store.pool, 100).await.unwrap().len() == 6
+        })
+        .await;
+        let origin = format!("http://{}", monitor.admin_address().unwrap());
+        visit(Site::at(origin.clone()), Site::at(origin + "/console")).await;
+    };
+    Box::pin(service.run_until(visit)).await.unwrap();
+}
+
+#[tokio::test]
+async fn p20_an_outage_is_one_concern_and_every_page_counts_the_same_messages() {
+    let store = store().await;
+    for id in ["delayed", "orphan-1", "orphan-2"] {
+        send(&store, id, tomorrow()).await;
+    }
+    let orphans = "UPDATE idem_inbox SET handler = 'removed', state = 'ready', due_at = 1, waits_from = 1 WHERE id > 1";
+    store.execute(orphans).await;
+    during_an_outage(&store, Console::new(&store.pool), async |_, console| {
+        // The process has reported its stall by then.
+        console.wait_for("/", "waits for an outage to end").await;
+        let overview = console.wait_for("/", "8 messages waiting").await;
+        overview.has(200, &["An outage is delaying 6 messages", "1 delayed"]);
+        assert!(!overview.body.contains("has been stalled"), "{overview:?}");
+        let handlers = console.wait_for("/", " to retry").await;
+        handlers.has(200, &["<li class=\"rate\"><strong><bdi>postcards"]);
+
+        let inbox = console.get("/inbox").await;
+        inbox.has(200, &["8 waiting · 1 delayed"]);
+        for page in ["/inbox?handler=removed", "/message?id=orphan-1"] {
+            console.get(page).await.has(200, &["no process has this handler"]);
+        }
+        let status = store.idem("status --json").json();
+        let concerns = status["attention"].as_array().unwrap().iter();
+        let kinds = concerns.map(|concern| concern["kind"].as_str().unwrap());
+        let kinds: Vec<&str> = kinds.filter(|kind| *kind != "doctor").collect();
+        assert_eq!(kinds, ["unhandled", "inbox_outage"]);
+        assert_eq!(status["consumers"][0]["backlog"], 8);
+        for line in ["inbox status", "inbox list"] {
+            has(&store.idem(line).done(), &["ready (no process)"]);
+        }
+        store.idem("pause post --handler postcards").done();
+        has(&store.idem("inbox status").done(), &["(paused)"]);
+        console.get("/inbox").await.has(200, &[">paused<"]);
+    })
+    .await;
+}
+
+/// Two of the switches apply to a whole process, so the next test runs this one in processes of their own.
+#[tokio::test]
+async fn hiding_scenario() {
+    let Ok(switch) = std::env::var("IDEM_TEST_HIDE") else {
+        return;
+    };
+    let store = store().await;
+    let mut console = Console::new(&store.pool);
+    match switch.as_str() {
+        "all" => idem::observe::hide_data(),
+        "keys" => idem::observe::hide_keys(),
+        "console" => console = console.hide_data(),
+        _ => {}
+    }
+    during_an_outage(&store, console, async |admin, console| {
+        let health = admin.get("/healthz").await;
+        health.has(503, &[]);
+        assert_eq!(health.body.contains("ann@"), switch == "none", "{health:?}");
+        let inbox = console.get("/inbox").await;
+        let shows_data = ["none", "keys"].contains(&switch.as_str());
+        assert_eq!(inbox.body.contains("ann@"), shows_data, "{inbox:?}");
+    })
+    .await;
+}
+
+#[test]
+fn each_switch_hides_data_on_the_health_routes_and_one_hides_it_everywhere() {
+    for (switch, is_logged) in [("none", true), ("all", false), ("keys", false), ("console", true)] {
+        let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+        let command = command.args(["--exact", "waiting::hiding_scenario"]);
+        let output = command.env("IDEM_TEST_HIDE", switch).output().unwrap();
+        assert!(output.status.success(), "{switch}: {output:?}");
+        let log = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(log.contains("ann@"), is_logged, "{switch}: {log}");
+    }
+}
+
+#[tokio::test]
+async fn no_page_reads_all_delayed_messages_or_fails_with_its_count() {
+    const COLUMNS: &str = "version, queue, handler, message_id, topic, is_fresh, is_redelivered, state, attempt, \
+        due_at, sent_at, waits_from, size, headers, payload";
+    let store = store().await;
+    send(&store, "due", Event::new("card", &())).await;
+    send(&store, "reminder", tomorrow()).await;
+    // Reading a row beyond this id fails, as under a statement timeout.
+    let fail_after =
+        |id: u32| format!("CREATE OR REPLACE VIEW idem_inbox AS SELECT * FROM stored WHERE is_readable(id, {id})");
+    let fill = format!(
+        "INSERT INTO idem_inbox ({COLUMNS}) SELECT {COLUMNS} FROM idem_inbox, generate_series(1, 30000) WHERE id = 2; \
+         ALTER TABLE idem_inbox RENAME TO stored; ANALYZE stored; \
+         CREATE FUNCTION is_readable(id bigint, last bigint) RETURNS boolean LANGUAGE sql AS 'SELECT 1 / (id <= last)::int IS NOT NULL'; \
+         {}",
+        fail_after(11_000)
+    );
+    store.execute(&fill).await;
+    // The planner would sort so small a table, and reads a large one in the index's order.
+    let url = format!("{}&options[enable_sort]=off", store.url());
+    let pool = PgPool::connect(&url).await.unwrap();
+    let site = Site::of(Console::new(&pool)).await;
+    site.get("/inbox").await.has(200, &["1 waiting · 10,000+ delayed"]);
+    site.get("/inbox?inbox=post&state=ready").await.has(200, &["id=due"]);
+    site.get("/inbox/drop?state=ready").await.has(200, &["Drop 1 message"]);
+    assert_eq!(idem_console::concerns(&pool).await, []);
+    has(
+        &run(&["inbox", "status", "--url", &url]).done(),
+        &["10,000+", "--exact"],
+    );
+
+    store.execute(&fail_after(1000)).await;
+    site.get("/inbox").await.has(200, &["could not be counted", "id=due"]);
+    store.idem("status").done();
+    store.execute(&fail_after(100_000)).await;
+    has(&store.idem("inbox status --exact").done(), &["30,001"]);
+}
+
+#[tokio::test]
+async fn the_status_is_estimated_if_the_server_cuts_its_count_off() {
+    let store = store().await;
+    // The first query that reads a claim is cancelled.
+    let slow = "INSERT INTO processed_messages (consumer, message_id) VALUES ('billing', 'a'); \
+        CREATE SEQUENCE reads; \
+        CREATE FUNCTION substr(key text, first int, length int) RETURNS text LANGUAGE plpgsql AS $$ BEGIN \
+          IF nextval('reads') = 1 THEN RAISE query_canceled; END IF; \
+          RETURN pg_catalog.substr(key, first, length); END $$";
+    store.execute(slow).await;
+    let path = format!("[search_path]={}", store.name());
+    let url = store.url().replace(&path, &format!("{path},pg_catalog"));
+    let status = run(&["status", "--json", "--url", &url]).json();
+    assert_eq!(status["tables"][0]["is_estimate"], true);
+}
+
+#[tokio::test]
+async fn p16_a_message_that_was_written_under_a_fast_clock_needs_attention_until_it_is_released() {
+    let store = store().await;
+    send(&store, "card", tomorrow()).await;
+    store.execute("UPDATE idem_inbox SET state = 'ready'").await;
+    has(
+        &store.idem("status").done(),
+        &["clock has gone back", "idem inbox run --state future"],
+    );
+    store.idem("inbox run --state future --yes").done();
+    assert_eq!(idem_console::concerns(&store.pool).await, []);
+}
