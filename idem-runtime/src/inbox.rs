@@ -11,6 +11,7 @@ mod ids;
 mod order;
 pub(crate) mod queue;
 mod ranges;
+mod reasons;
 mod row;
 mod search;
 mod sleepers;
@@ -25,8 +26,9 @@ pub use crate::inbox::queue::Queue;
 pub use crate::inbox::{
     order::{FirstCopy, Occupied},
     queue::listen,
+    reasons::held_up_by,
     row::{NewRow, Taken, lane},
     subscription::{Settled, Subscription},
     ticks::{Expression, Ticks},
-    wait::{Wait, held_up_by},
+    wait::Wait,
 };

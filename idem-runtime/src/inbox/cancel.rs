@@ -9,7 +9,8 @@ use crate::error::Error;
 use crate::inbox::queue::Queue;
 use crate::inbox::statements::{id_lists, numbers};
 
-const IS_CANCELLABLE: &str = "state = 'delayed' AND is_fresh = 1";
+/// The condition for a delayed message that no process has taken.
+pub(super) const IS_UNTAKEN: &str = "state = 'delayed' AND is_fresh = 1";
 
 impl<DB: Backend> Queue<DB> {
     /// Removes the delayed message with this id, in your transaction. Returns `true` if that was in time: no handler has
@@ -25,9 +26,8 @@ impl<DB: Backend> Queue<DB> {
     pub async fn cancel(&self, transaction: &mut DB::Connection, id: &str) -> Result<bool, Error> {
         let sql = DB::SYNTAX;
         let of_id = format!("SELECT id FROM idem_inbox WHERE message_id = {}", sql.text(id));
-        // The expression keeps the planner from reading the whole queue by its other index.
-        let in_queue = format!("coalesce(queue, '') = {}", sql.text(self.name()));
-        let cancellable = format!("{in_queue} AND {IS_CANCELLABLE}");
+        let in_queue = self.is_in_queue();
+        let cancellable = format!("{in_queue} AND {IS_UNTAKEN}");
 
         let found = select::<DB>(transaction, format!("{of_id} AND {cancellable}")).await?;
         let mut removed = delete::<DB>(transaction, &found, &cancellable).await?;

@@ -11,9 +11,10 @@ use crate::backend::syntax::{Conditions, Syntax, one_of};
 use crate::backend::tables::INBOX_TABLE;
 use crate::error::Error;
 use crate::inbox::ranges;
-use crate::inbox::statements::{MOST_IDS, numbers, read, run};
-use crate::inbox::wait::{MISSING_ROW, holder};
+use crate::inbox::reasons::{MISSING_ROW, holder};
+use crate::inbox::statements::{MOST_IDS, numbers, read, run, run_by_index};
 use crate::message::tombstone::time_of;
+use crate::protocol::connection::ConnectionGuard;
 
 /// What a row waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -171,11 +172,11 @@ pub struct Group {
 }
 
 impl Group {
-    pub(super) fn select(sql: &Syntax, filter: &Filter) -> String {
+    fn select(sql: &Syntax, filter: &Filter) -> String {
         Self::select_from(sql, "idem_inbox", "0", &filter.condition(sql))
     }
 
-    fn select_from(sql: &Syntax, table: &str, is_cut: &str, condition: &str) -> String {
+    pub(super) fn select_from(sql: &Syntax, table: &str, is_cut: &str, condition: &str) -> String {
         let now = sql.now;
         format!(
             "SELECT queue, handler, present, count(*), {now} - min(waits_from), {now} - min(due_at), max(is_cut) \
@@ -268,7 +269,7 @@ impl Filter {
         let mut positions = Vec::new();
         for table in self.first_rows(pool, most_read).await? {
             let query = format!("SELECT id FROM {table} WHERE {}", self.has_state(sql));
-            positions.extend(numbers(&run(pool, &[query]).await?.rows)?);
+            positions.extend(numbers(&run_by_index(pool, &[query]).await?.rows)?);
         }
         positions.sort_unstable();
         positions.truncate(limit);
@@ -297,7 +298,7 @@ impl Filter {
         let mut groups = Vec::new();
         for table in self.first_rows(pool, most_read).await? {
             let query = Group::select_from(sql, &table, "is_cut", &self.has_state(sql));
-            groups.extend(select(pool, query, Group::read).await?);
+            groups.extend(read(&run_by_index(pool, &[query]).await?.rows, Group::read)?);
         }
         Ok(groups)
     }
@@ -305,8 +306,10 @@ impl Filter {
     /// For each queue and handler, a table of the first rows that meet all conditions but the state.
     async fn first_rows<DB: Backend>(&self, pool: &Pool<DB>, limit: u32) -> Result<Vec<String>, Error> {
         let sql = DB::SYNTAX;
-        let table = |rows| ranges::first_rows(sql, &self.conditions.with(sql, rows), limit);
-        Ok(ranges::handlers(pool).await?.into_iter().map(table).collect())
+        let mut guard = ConnectionGuard::of_pool(pool).await?;
+        let handlers = guard.run(ranges::handlers::<DB>).await.map_err(Error::at_inbox)?;
+        let table = |rows| ranges::first_rows::<DB>(&self.conditions.with(sql, rows), limit);
+        Ok(handlers.into_iter().map(table).collect())
     }
 
     fn with(mut self, column: &'static str, text: String) -> Self {

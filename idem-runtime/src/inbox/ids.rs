@@ -6,6 +6,7 @@ use crate::backend::Backend;
 use crate::backend::syntax::milliseconds;
 use crate::error::Error;
 use crate::event::draft::Event;
+use crate::inbox::cancel::IS_UNTAKEN;
 use crate::inbox::queue::{Queue, wake};
 use crate::message::key::EncodedKey;
 use crate::protocol::letter::locked::claim_row;
@@ -26,7 +27,6 @@ impl<DB: Backend> Queue<DB> {
         id: &str,
         time: SystemTime,
     ) -> Result<bool, Error> {
-        const IS_UNTAKEN: &str = "state = 'delayed' AND is_fresh = 1";
         let now = DB::SYNTAX.now;
         let time = i64::try_from(milliseconds(time)).unwrap_or(i64::MAX);
         let due = format!("CASE WHEN {now} < {time} THEN {time} ELSE {now} END");
@@ -93,11 +93,5 @@ impl<DB: Backend> Queue<DB> {
 
     fn has_id(&self, id: &str) -> String {
         format!("message_id = {} AND {}", DB::SYNTAX.text(id), self.is_in_queue())
-    }
-
-    /// The condition for this queue's rows, in a search by id. The expression keeps the planner from reading the whole
-    /// queue by its other index.
-    pub(super) fn is_in_queue(&self) -> String {
-        format!("coalesce(queue, '') = {}", DB::SYNTAX.text(self.name()))
     }
 }

@@ -4,9 +4,9 @@ use crate::backend::Backend;
 use crate::error::Error;
 use crate::inbox::entry::State;
 use crate::inbox::queue::Queue;
+use crate::inbox::reasons::MISSING_ROW;
 use crate::inbox::row::Taken;
 use crate::inbox::statements::{MOST_IDS, id_lists, of_first, read, run_by_index};
-use crate::inbox::wait::MISSING_ROW;
 
 /// The first row of a lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -83,6 +83,12 @@ impl<DB: Backend> Queue<DB> {
         ))
     }
 
+    /// The condition for this queue's rows, in a search by id. The expression keeps the planner from reading the whole
+    /// queue by its other index.
+    pub(super) fn is_in_queue(&self) -> String {
+        format!("coalesce(queue, '') = {}", DB::SYNTAX.text(self.name()))
+    }
+
     /// The condition for this handler's copies, or for the messages if the name is empty.
     pub(super) fn rows_of(&self, handler: &str) -> String {
         let [queue, handler] = [&self.name, handler].map(|text| DB::SYNTAX.text(text));
