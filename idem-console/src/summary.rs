@@ -21,7 +21,8 @@ use crate::summary::waiting::Waiting;
 use crate::text::{self, MOST_COUNTED, at_least, count};
 
 /// What needs attention among the processes, the effects, the dead letters, the inbox and the outbox. Letters and waiting
-/// messages are counted up to 10,000 for each consumer. The doctor is not asked, since that can take long: see [`Concern::of_report`].
+/// messages are counted up to 10,000 for each consumer. The doctor is not asked, since that can take long:
+/// see [`Concern::of_report`].
 ///
 /// A feature whose tables do not exist has no concerns. A failure to read is itself a concern.
 pub async fn concerns<DB: Backend>(pool: &Pool<DB>) -> Vec<Concern> {

@@ -282,7 +282,8 @@ impl Filter {
         Ok(entries)
     }
 
-    /// Counts these rows, for which it reads them all, unless you [limit](Self::reading_at_most) that. There are none without the table.
+    /// Counts these rows, for which it reads them all, unless you [limit](Self::reading_at_most) that. There are none
+    /// without the table.
     ///
     /// # Errors
     ///
