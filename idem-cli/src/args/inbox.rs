@@ -16,11 +16,7 @@ Examples:
 #[derive(Debug, Subcommand)]
 pub(crate) enum InboxAction {
     /// Show how many messages are waiting, for which handlers, and why
-    Status {
-        /// Count every message, instead of stopping at 10,000 of a kind
-        #[arg(long)]
-        exact: bool,
-    },
+    Status,
 
     /// List messages with their due times and last errors, oldest first
     List {

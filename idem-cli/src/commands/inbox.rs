@@ -28,12 +28,8 @@ struct Changed {
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, action: InboxAction) -> Result<Report, Failure> {
     let explain = database.explain(RIGHTS);
     match action {
-        InboxAction::Status { exact } => {
-            let mut filter = Filter::all();
-            if !exact {
-                filter = filter.reading_at_most(Filter::OVERVIEW_ROWS);
-            }
-            let groups = filter.groups(&database.pool).await.map_err(explain)?;
+        InboxAction::Status => {
+            let groups = Filter::all().groups(&database.pool).await.map_err(explain)?;
             status(&groups, &replicas(database).await)
         }
         InboxAction::List { limit, filter } => {
@@ -94,7 +90,7 @@ fn status(groups: &[Group], replicas: &Replicas) -> Result<Report, Failure> {
             text::shown(&group.queue),
             handler(group.handler.as_deref()),
             state(group.state, obstacle),
-            text::number(group.messages) + if group.may_be_more { "+" } else { "" },
+            text::number(group.messages),
             text::age(group.oldest.as_secs().cast_signed()),
         ]);
         document.push(json!({
@@ -103,14 +99,11 @@ fn status(groups: &[Group], replicas: &Replicas) -> Result<Report, Failure> {
             "state": group.state.name(),
             "obstacle": obstacle,
             "messages": group.messages,
-            "may_be_more": group.may_be_more,
             "oldest_seconds": group.oldest.as_secs(),
         }));
     }
     let text = if groups.is_empty() {
         "no messages are waiting".to_owned()
-    } else if groups.iter().any(|group| group.may_be_more) {
-        format!("{table}+ counting stopped early; `--exact` counts every message")
     } else {
         table.to_string()
     };

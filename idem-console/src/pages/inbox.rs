@@ -65,7 +65,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
         @if let Err(problem) = &counted { (banner(Tone::Warn, &format!("The messages could not be counted. {}.", problem.title))) }
         @if waiting.may_be_more || delayed.may_be_more {
             (banner(Tone::Info, &format!("Counts and filters only cover the next {} messages of each kind. \
-                `idem inbox status --exact` and `idem inbox list` read them all.", number(Filter::OVERVIEW_ROWS.into()))))
+                `idem inbox status` and `idem inbox list` read them all.", number(Filter::OVERVIEW_ROWS.into()))))
         }
         @if counted.is_ok() && groups.is_empty() {
             section.card { (empty(Tone::Good, "No messages are waiting", "Messages appear here while they wait in an `Inbox`, or under `wait_in_inbox`.")) }

@@ -92,6 +92,7 @@ struct WaitsState {
     left_until: BTreeMap<String, Instant>,
     copies: u64,
     full: Option<Impairment>,
+    future: Option<Impairment>,
 }
 
 impl<DB: Backend> Waits<DB> {
@@ -154,7 +155,7 @@ impl<DB: Backend> Waits<DB> {
         self.state().left_until.insert(handler.to_owned(), until);
     }
 
-    /// Counts the copies, and looks for old snapshots. This runs beside the loop that delivers the copies, because a count
+    /// Counts the copies, and looks for a wrong clock and for old snapshots. This runs beside the loop that delivers the copies, because a count
     /// of millions may be slow, or exceed the database's time limit.
     pub(crate) async fn watch(&self, stop: &CancellationToken) {
         const EVERY: Duration = Duration::from_secs(5);
@@ -168,6 +169,9 @@ impl<DB: Backend> Waits<DB> {
             if let Err(error) = counted.and_then(|counted| counted.map_err(Error::cannot(COUNT))) {
                 self.status.report(&error);
             }
+            if let Ok(Ok(has_future_rows)) = timeout(DEADLINE, self.queue.has_future_rows(&self.handlers)).await {
+                self.note_future_rows(has_future_rows);
+            }
             // Some servers hide their sessions, which only costs the warning.
             if let Ok(Ok(oldest)) = timeout(DEADLINE, self.queue.oldest_snapshot()).await {
                 if oldest != snapshot {
@@ -180,6 +184,18 @@ impl<DB: Backend> Waits<DB> {
             // Only the pause is cut short. Dropping a query may close its connection, and with it a database in memory.
             let pause = (began.elapsed() * 10).clamp(EVERY, DEADLINE);
             timeout(pause, stop.cancelled()).await.ok();
+        }
+    }
+
+    /// Such rows never look due to the loop, so nothing else would show that they are stuck.
+    fn note_future_rows(&self, has_future_rows: bool) {
+        const REASON: &str = "messages were written while the database's clock was ahead, and wait until it gets there \
+            again; correct the clock or, if it is right now, run `idem inbox run --state future`";
+        let mut state = self.state();
+        if !has_future_rows {
+            state.future = None;
+        } else if state.future.is_none() {
+            state.future = Some(self.status.impair(REASON));
         }
     }
 

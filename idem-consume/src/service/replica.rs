@@ -4,7 +4,7 @@ mod hazards;
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
@@ -64,6 +64,8 @@ pub(super) struct Reporter<DB: Backend> {
 /// When a report has last been answered, and why a later one was not.
 struct Contact {
     at: SystemTime,
+    /// The same moment, on a clock that cannot be set back.
+    instant: Instant,
     error: String,
 }
 
@@ -78,6 +80,7 @@ impl<DB: Backend> Reporter<DB> {
         identity.version = clipped(&settings.version.clone().unwrap_or_else(hash));
         let contact = Contact {
             at: SystemTime::now(),
+            instant: Instant::now(),
             error: "the database has not responded".to_owned(),
         };
         Self {
@@ -130,7 +133,11 @@ impl<DB: Backend> Reporter<DB> {
             Err(_) => Err("the database did not respond in time".to_owned()),
         };
         match &answer {
-            Ok(_) => lock(&self.contact).at = SystemTime::now(),
+            Ok(_) => {
+                let mut contact = lock(&self.contact);
+                contact.at = SystemTime::now();
+                contact.instant = Instant::now();
+            }
             Err(error) => lock(&self.contact).error.clone_from(error),
         }
         if let Ok(None) = answer {
@@ -234,8 +241,8 @@ impl<DB: Backend> Loop for Reporter<DB> {
     fn probe(&self) -> Probe {
         let contact = Arc::clone(&self.contact);
         Probe::Stall(Box::new(move || {
-            let Contact { at, error } = &*lock(&contact);
-            let is_stalled = at.elapsed().is_ok_and(|silence| silence >= STALL_AFTER);
+            let Contact { at, instant, error } = &*lock(&contact);
+            let is_stalled = instant.elapsed() >= STALL_AFTER;
             is_stalled.then(|| Condition::new(format!("the process cannot report: {error}"), *at))
         }))
     }

@@ -1,7 +1,8 @@
-//! What a service asks about the table as a whole: whether it exists, how many copies wait, and what keeps its dead rows.
+//! What a service asks about the table as a whole: whether it exists, how many copies wait, and what holds it back.
 
 use crate::backend::Backend;
 use crate::error::Error;
+use crate::inbox::entry::State;
 use crate::inbox::queue::Queue;
 use crate::inbox::statements::{numbers, read, run, run_by_index};
 
@@ -23,6 +24,23 @@ impl<DB: Backend> Queue<DB> {
         );
         let rows = run_by_index(&self.pool, &[select]).await?.rows;
         read(&rows, |row| Ok((row.text(0)?, row.number(1)?.unsigned_abs())))
+    }
+
+    /// Whether one of the rows that will be due next, for these handlers or for all, is in the state [`State::Future`].
+    pub async fn has_future_rows(&self, handlers: &[&str]) -> Result<bool, Error> {
+        let sql = DB::SYNTAX;
+        let select = |handler: &&str| {
+            format!(
+                "SELECT 1 FROM (SELECT waits_from, state FROM idem_inbox {} WHERE {} AND due_at > (SELECT {}) \
+                   ORDER BY due_at, id LIMIT 1000) AS next_rows WHERE {} LIMIT 1",
+                DB::INBOX.due_index,
+                self.rows_of(handler),
+                sql.now,
+                State::is_future(sql)
+            )
+        };
+        let selects: Vec<String> = [""].iter().chain(handlers).map(select).collect();
+        Ok(!run_by_index(&self.pool, &[selects.join("; ")]).await?.rows.is_empty())
     }
 
     /// A number that stands for the oldest snapshot, if the table has many dead rows, and the database tells.

@@ -73,12 +73,18 @@ impl State {
     /// A row's present state. Its column has the reason for its last wait, which a paused handler makes last.
     fn expression(sql: &Syntax) -> String {
         format!(
-            "CASE WHEN waits_from > {now} + 60000 AND state <> 'delayed' THEN 'future' \
+            "CASE WHEN {} THEN 'future' \
              WHEN due_at IS NULL THEN 'behind' WHEN due_at > {now} THEN \
                CASE WHEN owner <> 0 THEN 'taken' WHEN state = '{MISSING_ROW}' THEN 'failed' ELSE state END \
              WHEN state = 'outage' THEN state ELSE 'ready' END",
+            Self::is_future(sql),
             now = sql.now
         )
+    }
+
+    /// The condition for the state [`Future`](Self::Future). A clock that has gone back by less than a minute is ignored.
+    pub(super) fn is_future(sql: &Syntax) -> String {
+        format!("waits_from > {} + 60000 AND state <> 'delayed'", sql.now)
     }
 
     fn read(row: &dyn Row, column: usize) -> sqlx::Result<Self> {

@@ -208,7 +208,6 @@ async fn p17_the_outbox_has_every_released_field() {
     script.run(0, "dismiss");
     script.run(0, "inbox status");
     script.run(0, "inbox list");
-    script.run(0, "inbox status --exact");
     script.run(0, "inbox run 1 --yes");
     script.run(0, "inbox drop --all --yes");
     assert_kept("outbox.txt", &script.seen);

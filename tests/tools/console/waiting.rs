@@ -170,16 +170,12 @@ async fn no_page_reads_all_delayed_messages_or_fails_with_its_count() {
     site.get("/inbox?inbox=post&state=ready").await.has(200, &["id=due"]);
     site.get("/inbox/drop?state=ready").await.has(200, &["Drop 1 message"]);
     assert_eq!(idem_console::concerns(&pool).await, []);
-    has(
-        &run(&["inbox", "status", "--url", &url]).done(),
-        &["10,000+", "--exact"],
-    );
 
     store.execute(&fail_after(1000)).await;
     site.get("/inbox").await.has(200, &["could not be counted", "id=due"]);
     store.idem("status").done();
     store.execute(&fail_after(100_000)).await;
-    has(&store.idem("inbox status --exact").done(), &["30,001"]);
+    has(&store.idem("inbox status").done(), &["30,001"]);
 }
 
 #[tokio::test]

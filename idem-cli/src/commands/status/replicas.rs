@@ -3,7 +3,7 @@
 use std::fmt::{self, Write as _};
 
 use idem::Backend;
-use idem::inbox::Filter;
+use idem::inbox::{Filter, Group, State};
 use idem::replicas::{Note, Pause, Process, Replicas, Summary};
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
@@ -25,10 +25,7 @@ impl Reported {
         let replicas = Replicas::read(&database.pool).await.unwrap_or_default();
         let mut consumers = Vec::new();
         if !replicas.processes.is_empty() {
-            let inbox = Filter::all()
-                .reading_at_most(Filter::OVERVIEW_ROWS)
-                .groups(&database.pool)
-                .await;
+            let inbox = waiting(database).await;
             consumers = replicas.consumers(inbox.as_deref().unwrap_or_default());
             for consumer in consumers.iter_mut().filter(|_| inbox.is_err()) {
                 consumer.backlog = None;
@@ -187,4 +184,17 @@ fn pause(pause: &Pause) -> Value {
         "who": pause.who,
         "why": pause.why,
     })
+}
+
+/// Counts the rows of the inbox. Delayed messages are no backlog, so they alone are no reason to read the whole table.
+async fn waiting<DB: Backend>(database: &Database<DB>) -> Result<Vec<Group>, idem::Error> {
+    let first_rows = Filter::all().reading_at_most(Filter::OVERVIEW_ROWS);
+    let groups = first_rows.groups(&database.pool).await?;
+    if groups
+        .iter()
+        .any(|group| group.may_be_more && group.state != State::Delayed)
+    {
+        return Filter::all().groups(&database.pool).await;
+    }
+    Ok(groups)
 }
