@@ -168,7 +168,7 @@ async fn examine<DB: Backend>(
     features.await.map_err(failed())?;
     if has_table {
         let mut windows = recorded::windows(&mut guard, windows).await?;
-        let inbox = autonomous::run_if_possible(&mut guard, &INBOX_TABLE, "SELECT id FROM idem_inbox WHERE id < 0");
+        let inbox = autonomous::run_if_possible(&mut guard, &INBOX_TABLE, "SELECT id FROM idem_inbox WHERE 1 = 0");
         windows.has_inbox = matches!(inbox.await, Ok(Some(_)));
         let recorded = examine_records(&mut guard, &windows, &mut findings).await?;
         age::<DB>(&mut guard, &windows, &recorded, &mut findings).await;

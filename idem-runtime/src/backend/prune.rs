@@ -150,9 +150,8 @@ impl Bounds {
                 let escaped = sql.text(&format!("\\{character}"));
                 format!("replace({id}, {escaped}, {})", sql.text(character))
             });
-            // With NOT EXISTS, a planner might read the whole inbox for each chunk.
-            condition =
-                format!("AND (SELECT 1 FROM idem_inbox AS waiting WHERE waiting.message_id = {id} LIMIT 1) IS NULL");
+            // With NOT EXISTS or a LIMIT, a planner might scan the inbox instead of using its index.
+            condition = format!("AND (SELECT count(*) FROM idem_inbox AS waiting WHERE waiting.message_id = {id}) = 0");
         }
         AssertSqlSafe(statement.replace("{unless_waiting}", &condition))
     }

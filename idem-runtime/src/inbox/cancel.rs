@@ -39,7 +39,7 @@ impl<DB: Backend> Queue<DB> {
         if removed == 0 {
             return Ok(false);
         }
-        let others = select::<DB>(transaction, format!("{of_id} AND {in_queue} LIMIT 1")).await?;
+        let others = select::<DB>(transaction, format!("{of_id} AND {in_queue}")).await?;
         Ok(others.is_empty())
     }
 }

@@ -102,7 +102,9 @@ impl Transactions for Postgres {
             None => packet.execute(&SEAL, &tx_state.seal(nonce)),
         }
         let sealing = packet.len();
-        events.iter().for_each(|statement| packet.push(statement));
+        if let Some(statement) = &events {
+            packet.push(statement);
+        }
         let before = packet.len();
         packet.push(commit);
         let mut result = packet.send(conn).await;

@@ -19,14 +19,15 @@ async fn act(world: &World, action: InboxAction, filter: Filter) -> u64 {
 }
 
 #[tokio::test]
-async fn p19_an_outage_of_the_mail_provider_holds_up_no_payment() {
+async fn p19_an_outage_of_a_lagging_mail_handler_holds_up_no_payment() {
     for world in World::both().await {
         world.script.fail("mail", Fault::Outage);
         world
             .send("mail", (0..200).map(|it| format!("{}/{}", it % 50, it / 50)))
             .await;
         world.send("paid", (0..10).map(|it| format!("{it}/4"))).await;
-        let running = world.start();
+        let routes = world.consumer(Waiting::new()).on_lagging("*", mail).on("paid", book);
+        let running = Running::start(world.service(routes));
         world.until_applied("book", 10).await;
         running
             .until_health_says("`mails` waits for an outage to end: the provider is down")
