@@ -71,6 +71,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "consumer/hazards message",
         "delivery",
         "replicas inbox/statement",
+        "inbox/order",
         "inbox/waits",
         "consumer/run",
         "consumer",
