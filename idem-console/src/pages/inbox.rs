@@ -112,7 +112,7 @@ pub(super) fn holder(visit: &Visit, entry: &Entry) -> Markup {
 
 fn state_badge(state: State) -> Markup {
     let (tone, label) = match state {
-        State::Future => (Tone::Bad, "written while the clock was ahead"),
+        State::Postdated => (Tone::Bad, "written while the clock was ahead"),
         State::Failed => (Tone::Bad, "failed, will be retried"),
         State::Outage => (Tone::Bad, "waiting for an outage to end"),
         State::Behind => (Tone::Info, "behind an earlier message"),

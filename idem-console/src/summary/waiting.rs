@@ -114,10 +114,10 @@ impl Waiting {
                     "Start your service, or check its health. If it is only busy, run more processes.",
                 )
             }
-            State::Future => Concern::new(
+            State::Postdated => Concern::new(
                 "inbox_clock",
                 format!("The database's clock has gone back, which holds up {messages} for `{whose}`"),
-                "Correct the clock. If it is right now, release them with `idem inbox run --state future`.",
+                "Correct the clock. If it is right now, release them with `idem inbox run --state postdated`.",
             ),
             _ => return None,
         };

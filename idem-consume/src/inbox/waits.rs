@@ -92,7 +92,7 @@ struct WaitsState {
     left_until: BTreeMap<String, Instant>,
     copies: u64,
     full: Option<Impairment>,
-    future: Option<Impairment>,
+    postdated: Option<Impairment>,
 }
 
 impl<DB: Backend> Waits<DB> {
@@ -169,8 +169,8 @@ impl<DB: Backend> Waits<DB> {
             if let Err(error) = counted.and_then(|counted| counted.map_err(Error::cannot(COUNT))) {
                 self.status.report(&error);
             }
-            if let Ok(Ok(has_future_rows)) = timeout(DEADLINE, self.queue.has_future_rows(&self.handlers)).await {
-                self.note_future_rows(has_future_rows);
+            if let Ok(Ok(has_postdated_rows)) = timeout(DEADLINE, self.queue.has_postdated_rows(&self.handlers)).await {
+                self.note_postdated_rows(has_postdated_rows);
             }
             // Some servers hide their sessions, which only costs the warning.
             if let Ok(Ok(oldest)) = timeout(DEADLINE, self.queue.oldest_snapshot()).await {
@@ -188,14 +188,14 @@ impl<DB: Backend> Waits<DB> {
     }
 
     /// Such rows never look due to the loop, so nothing else would show that they are stuck.
-    fn note_future_rows(&self, has_future_rows: bool) {
+    fn note_postdated_rows(&self, has_postdated_rows: bool) {
         const REASON: &str = "messages were written while the database's clock was ahead, and wait until it gets there \
-            again; correct the clock or, if it is right now, run `idem inbox run --state future`";
+            again; correct the clock or, if it is right now, run `idem inbox run --state postdated`";
         let mut state = self.state();
-        if !has_future_rows {
-            state.future = None;
-        } else if state.future.is_none() {
-            state.future = Some(self.status.impair(REASON));
+        if !has_postdated_rows {
+            state.postdated = None;
+        } else if state.postdated.is_none() {
+            state.postdated = Some(self.status.impair(REASON));
         }
     }
 

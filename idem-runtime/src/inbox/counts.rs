@@ -26,8 +26,8 @@ impl<DB: Backend> Queue<DB> {
         read(&rows, |row| Ok((row.text(0)?, row.number(1)?.unsigned_abs())))
     }
 
-    /// Whether one of the rows that will be due next, for these handlers or for all, is in the state [`State::Future`].
-    pub async fn has_future_rows(&self, handlers: &[&str]) -> Result<bool, Error> {
+    /// Whether one of the rows that will be due next, for these handlers or for all, is in the state [`State::Postdated`].
+    pub async fn has_postdated_rows(&self, handlers: &[&str]) -> Result<bool, Error> {
         let sql = DB::SYNTAX;
         let select = |handler: &&str| {
             format!(
@@ -36,7 +36,7 @@ impl<DB: Backend> Queue<DB> {
                 DB::INBOX.due_index,
                 self.rows_of(handler),
                 sql.now,
-                State::is_future(sql)
+                State::is_postdated(sql)
             )
         };
         let selects: Vec<String> = [""].iter().chain(handlers).map(select).collect();

@@ -37,7 +37,7 @@ pub enum State {
     /// Another delivery of the message, or a call to a provider, is under way.
     InFlight,
     /// It was written while the database's clock was ahead, and waits until the clock gets there again.
-    Future,
+    Postdated,
 }
 
 impl State {
@@ -51,7 +51,7 @@ impl State {
         Self::Outage,
         Self::Early,
         Self::InFlight,
-        Self::Future,
+        Self::Postdated,
     ];
 
     /// The variant's name in snake case.
@@ -66,24 +66,24 @@ impl State {
             Self::Outage => "outage",
             Self::Early => "early",
             Self::InFlight => "in_flight",
-            Self::Future => "future",
+            Self::Postdated => "postdated",
         }
     }
 
     /// A row's present state. Its column has the reason for its last wait, which a paused handler makes last.
     fn expression(sql: &Syntax) -> String {
         format!(
-            "CASE WHEN {} THEN 'future' \
+            "CASE WHEN {} THEN 'postdated' \
              WHEN due_at IS NULL THEN 'behind' WHEN due_at > {now} THEN \
                CASE WHEN owner <> 0 THEN 'taken' WHEN state = '{MISSING_ROW}' THEN 'failed' ELSE state END \
              WHEN state = 'outage' THEN state ELSE 'ready' END",
-            Self::is_future(sql),
+            Self::is_postdated(sql),
             now = sql.now
         )
     }
 
-    /// The condition for the state [`Future`](Self::Future). A clock that has gone back by less than a minute is ignored.
-    pub(super) fn is_future(sql: &Syntax) -> String {
+    /// The condition for the state [`Postdated`](Self::Postdated). A clock that has gone back by less than a minute is ignored.
+    pub(super) fn is_postdated(sql: &Syntax) -> String {
         format!("waits_from > {} + 60000 AND state <> 'delayed'", sql.now)
     }
 

@@ -258,10 +258,10 @@ async fn p19_messages_that_were_written_under_a_fast_clock_are_shown_and_release
     world.execute(&fast).await;
     world.send("book", ["k/2"]).await;
     let states: Vec<Waits> = world.entries().await.iter().map(|entry| entry.state).collect();
-    assert_eq!(states, [Waits::Future, Waits::Future, Waits::Ready]);
+    assert_eq!(states, [Waits::Postdated, Waits::Postdated, Waits::Ready]);
     let running = world.start();
     running.until_health_says("while the database's clock was ahead").await;
-    world.run_early(Waits::Future).await;
+    world.run_early(Waits::Postdated).await;
     world.finish([running]).await;
     assert_eq!(world.applied("").await, ["book k/0", "book k/1", "book k/2"]);
 }

@@ -201,8 +201,8 @@ async fn p16_a_message_that_was_written_under_a_fast_clock_needs_attention_until
     store.execute("UPDATE idem_inbox SET state = 'ready'").await;
     has(
         &store.idem("status").done(),
-        &["clock has gone back", "idem inbox run --state future"],
+        &["clock has gone back", "idem inbox run --state postdated"],
     );
-    store.idem("inbox run --state future --yes").done();
+    store.idem("inbox run --state postdated --yes").done();
     assert_eq!(idem_console::concerns(&store.pool).await, []);
 }
