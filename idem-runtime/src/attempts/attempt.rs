@@ -173,12 +173,15 @@ impl<DB: Backend> Attempt<DB> {
             (self.run, self.entry) = (Some(run), Some(entry));
             return Ok(guard);
         }
+        // A cancelled run's end may be recorded right after the statement has read the row. The process then forgets the run,
+        // which would look like a crash.
+        let ours_before = run::ours();
         let Some(count) = Count::of(&autonomous::run(&mut guard, &counts.start(run_id)).await?)? else {
             return Ok(guard);
         };
         match count.run.filter(|earlier| *earlier != run_id) {
             None => self.entry = Some(entry).filter(|_| count.failures == 0),
-            Some(earlier) if run::is_ours(earlier) => return Ok(guard),
+            Some(earlier) if ours_before.contains(&earlier) || run::is_ours(earlier) => return Ok(guard),
             Some(_) if count.crashes >= self.limit => {
                 let error = "the process crashed or panicked each time this message ran alone";
                 let given_up = self.give_up(&mut guard, message, Why::Crashed, error, count).await?;

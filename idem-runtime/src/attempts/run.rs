@@ -37,6 +37,11 @@ pub(crate) fn is_ours(run_id: i64) -> bool {
     unrecorded().contains(&run_id)
 }
 
+/// All runs for which [`is_ours`] holds now.
+pub(crate) fn ours() -> BTreeSet<i64> {
+    unrecorded().clone()
+}
+
 impl<DB: Backend> Drop for Run<DB> {
     fn drop(&mut self) {
         match self.pending.take().filter(|_| !std::thread::panicking()) {
