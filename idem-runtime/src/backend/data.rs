@@ -20,6 +20,10 @@ pub(crate) fn text(text: &str) -> String {
     format!("{MARK}t{}{MARK}", hex::encode(storable(text)))
 }
 
+#[cfg_attr(
+    not(any(feature = "effects", feature = "outbox")),
+    allow(dead_code, reason = "only those features need it")
+)]
 pub(crate) fn text_or_null(value: Option<&str>) -> String {
     value.map_or_else(|| "NULL".to_owned(), text)
 }
