@@ -17,7 +17,7 @@ pub struct FirstCopy {
     pub is_row_missing: bool,
 }
 
-/// What [`Queue::look_up`] has found.
+/// The lanes and handlers for which a lookup has found copies.
 #[derive(Debug)]
 pub struct Occupied {
     /// The lanes that have rows, each with its first.
