@@ -24,6 +24,89 @@ pub use idem_runtime::{Event, Outbox, publish};
 #[doc(hidden)]
 pub use idem_runtime::*;
 
+pub mod prelude;
+
+/// A whole service: routes, extractors, the inbox, health and the test harness. Start with [`Service`](service::Service).
+#[cfg(feature = "service")]
+pub mod service {
+    pub use idem_consume::Error;
+    pub use idem_consume::inbox::{Inbox, Split, Waiting};
+    pub use idem_consume::service::*;
+}
+
+/// The loop that reads one queue, for when a [`Service`](crate::service::Service)'s defaults do not fit.
+#[cfg(feature = "service")]
+pub mod consumer {
+    #[cfg(feature = "contract")]
+    pub use idem_consume::contract;
+    pub use idem_consume::{
+        Arrival, Broker, Consumer, Control, Error, Finding, Health, Id, IdFn, Limit, Message, Order, custom, testing,
+    };
+}
+
+/// Receives signed webhooks. Start with [`Webhook`](webhook::Webhook).
+#[cfg(feature = "webhooks")]
+pub mod webhook {
+    pub use idem_consume::inbox::{Acceptance, Rejection, Verified, Webhook};
+    pub use idem_consume::service::TenantId;
+}
+
+/// `Idempotency-Key` for axum: a repeated request gets the first one's response.
+#[cfg(feature = "http")]
+pub mod http {
+    pub use idem_axum::*;
+}
+
+/// The web console, to serve on a service's admin port or in your own router.
+#[cfg(feature = "console")]
+pub mod console {
+    pub use idem_console::*;
+}
+
+/// SeaORM on a handler's transaction.
+#[cfg(any(feature = "sea-orm-postgres", feature = "sea-orm-mysql", feature = "sea-orm-sqlite"))]
+pub mod sea_orm {
+    pub use idem_sea_orm::*;
+}
+
+/// Consumes from Kafka, and publishes to it. [The reference](idem_consume::kafka) has the details.
+#[cfg(feature = "kafka")]
+pub mod kafka {
+    pub use idem_consume::kafka::*;
+    pub use idem_outbox::Kafka;
+}
+
+/// Consumes from NATS JetStream, and publishes to it. [The reference](idem_consume::nats) has the details.
+#[cfg(feature = "nats")]
+pub mod nats {
+    pub use idem_consume::async_nats;
+    pub use idem_consume::nats::*;
+    pub use idem_outbox::Nats;
+}
+
+/// Consumes from RabbitMQ, and publishes to it. [The reference](idem_consume::rabbitmq) has the details.
+#[cfg(feature = "rabbitmq")]
+pub mod rabbitmq {
+    pub use idem_consume::rabbitmq::*;
+    pub use idem_outbox::RabbitMq;
+}
+
+/// Consumes from Redis Streams, and publishes to them. [The reference](idem_consume::redis) has the details.
+#[cfg(feature = "redis")]
+pub mod redis {
+    pub use idem_consume::redis::*;
+    pub use idem_consume::redis_client;
+    pub use idem_outbox::Redis;
+}
+
+/// Consumes from Amazon SQS, and publishes to it. [The reference](idem_consume::sqs) has the details.
+#[cfg(feature = "sqs")]
+pub mod sqs {
+    pub use idem_consume::aws_sdk_sqs;
+    pub use idem_consume::sqs::*;
+    pub use idem_outbox::Sqs;
+}
+
 /// Declares a module whose documentation is the guide's chapter of the same name. Only rustdoc reads the chapter.
 macro_rules! chapter {
     ($name:ident $(, $($item:item)+)?) => {
@@ -43,11 +126,13 @@ macro_rules! merged {
     )+};
 }
 
+// A released program may get these modules' items through a feature of `idem-consume` or `idem-axum`, which only reaches
+// the runtime. So their re-exports do not depend on this crate's features.
 chapter!(arguments);
 chapter!(clusters);
 chapter! {
     effects,
-    #[cfg(feature = "effects")]
+    #[allow(unused_imports, reason = "the module is empty without its feature")]
     pub use idem_runtime::effects::*;
 }
 chapter! {
@@ -56,17 +141,17 @@ chapter! {
 }
 chapter! {
     inbox,
-    #[cfg(feature = "outbox")]
+    #[allow(unused_imports, reason = "the module is empty without its feature")]
     pub use idem_runtime::inbox::*;
 }
 chapter! {
     outbox,
-    #[cfg(feature = "outbox")]
+    #[allow(unused_imports, reason = "the module is empty without its feature")]
     pub use idem_runtime::outbox::*;
 }
 chapter! {
     replicas,
-    #[cfg(feature = "outbox")]
+    #[allow(unused_imports, reason = "the module is empty without its feature")]
     pub use idem_runtime::replicas::*;
 }
 chapter! {

@@ -39,3 +39,5 @@ mod sandbox;
 mod tenants;
 #[rustfmt::skip]
 mod throughput;
+#[rustfmt::skip]
+mod webhooks;

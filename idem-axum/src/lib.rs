@@ -1,5 +1,8 @@
 #![doc = include_str!("../README.md")]
 
+// The code names the runtime's items by the paths that users know.
+extern crate idem_runtime as idem;
+
 mod body;
 mod detach;
 mod endpoint;
@@ -23,8 +26,12 @@ pub use crate::response::MAX_RESPONSE_BYTES;
 pub use crate::service::Idempotency;
 pub use crate::transaction::Transaction;
 
+/// What [`consumer!`] needs of the crate `idem`, which depends on this one.
 #[doc(hidden)]
-pub use idem as __idem;
+pub mod __idem {
+    pub use idem_macros::idempotent;
+    pub use idem_runtime::{Backend, Error, Tx, expansion as __private};
+}
 
 /// Declares a consumer and its windows, and returns its name for [`IdempotencyLayer::atomic`].
 ///

@@ -16,6 +16,9 @@
 //! }
 //! ```
 
+// The code names the runtime's items by the paths that users know.
+extern crate idem_runtime as idem;
+
 mod access;
 mod app;
 mod cache;

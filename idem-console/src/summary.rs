@@ -4,6 +4,7 @@ mod concern;
 mod declarations;
 pub(crate) mod replicas;
 pub(crate) mod waiting;
+pub(crate) mod webhooks;
 
 use std::time::Duration;
 

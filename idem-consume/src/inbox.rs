@@ -32,7 +32,7 @@ pub(crate) mod statement;
 pub(crate) mod store;
 pub(crate) mod waits;
 #[cfg(feature = "webhooks")]
-mod webhook;
+pub(crate) mod webhook;
 mod window;
 
 use std::fmt;
@@ -49,7 +49,7 @@ pub use crate::inbox::session::Source;
 use crate::inbox::statement::SharedStatement;
 pub use crate::inbox::waits::Waiting;
 #[cfg(feature = "webhooks")]
-pub use crate::inbox::webhook::{Rejection, Verified, Webhook};
+pub use crate::inbox::webhook::{Acceptance, Rejection, Verified, Webhook};
 use crate::message::id::Id;
 use crate::message::pattern::Pattern;
 
@@ -139,6 +139,10 @@ impl<DB: Backend> Publisher for Inbox<DB> {
     fn isolates_refusals(&self) -> bool {
         true
     }
+
+    fn inbox(&self) -> Option<&str> {
+        Some(self.name())
+    }
 }
 
 /// The publisher that [`Inbox::topics_or`] returns.
@@ -166,6 +170,10 @@ impl<DB: Backend, P: Publisher> Publisher for Split<DB, P> {
 
     fn is_in_memory(&self) -> bool {
         self.broker.is_in_memory()
+    }
+
+    fn inbox(&self) -> Option<&str> {
+        Some(self.inbox.name())
     }
 }
 

@@ -13,6 +13,9 @@
     allow(dead_code, reason = "each feature uses some of it")
 )]
 
+// The code names the runtime's items by the paths that users know.
+extern crate idem_runtime as idem;
+
 mod brokers;
 mod consumer;
 mod delivery;

@@ -71,7 +71,7 @@ impl FailureLog {
     }
 
     /// Returns how many failures were omitted before this one, or `None` if this one has to be omitted too.
-    fn admit(&self) -> Option<u64> {
+    pub(crate) fn admit(&self) -> Option<u64> {
         let mut allowance = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         if allowance.period_ends.is_none_or(|end| now >= end) {

@@ -1,5 +1,5 @@
 //! A whole service: consumers with routes, the relay, the pruner and the replayer, which start, report their health and
-//! stop together. The guide has [a chapter](idem::guide::service) on it.
+//! stop together. The guide has [a chapter](https://docs.rs/idem-sqlx/latest/idem/guide/service/index.html) on it.
 //!
 //! # Testing a service
 //!
@@ -99,6 +99,7 @@ mod id_change;
 mod lifecycle;
 mod log;
 mod loops;
+mod own_inbox;
 mod replica;
 mod router;
 mod routes;
@@ -110,6 +111,8 @@ mod server;
 mod settled;
 mod start;
 mod waiting;
+#[cfg(feature = "webhooks")]
+mod webhooks;
 
 pub use builder::Service;
 pub use content::{Content, RouteBy};
@@ -123,3 +126,5 @@ pub use hook::{Call, Finished};
 #[cfg(feature = "console")]
 pub use idem_console::{Access, Console};
 pub use router::{IntoRouter, Router};
+#[cfg(feature = "webhooks")]
+pub use webhooks::TenantId;

@@ -3,7 +3,7 @@
 use proc_macro2::{Delimiter, Group, Ident, Span, TokenStream};
 use quote::{ToTokens, quote, quote_spanned};
 use syn::spanned::Spanned;
-use syn::{AttrStyle, ItemFn, ReturnType, Type, parse_quote};
+use syn::{AttrStyle, FnArg, ItemFn, ReturnType, Type, parse_quote};
 
 use crate::args::Args;
 use crate::check::batch::Batch;
@@ -89,7 +89,8 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
 
 /// The statements that encode the message, deliver it, and return the outcome.
 fn steps(delivery: &Delivery<'_>) -> TokenStream {
-    let (args, result, runtime) = (delivery.args, delivery.result, &delivery.runtime);
+    let args = delivery.args;
+    let runtime = &delivery.runtime;
     let message = match (&args.key, delivery.batch) {
         (Some(key), Some(batch)) => message::batch(args, &key.expression, batch, runtime),
         (Some(key), None) => message::one(args, &key.expression, runtime),
@@ -106,13 +107,7 @@ fn steps(delivery: &Delivery<'_>) -> TokenStream {
     } else {
         delivery.once()
     };
-    let count = args.has("attempts").then(|| {
-        let (message, view) = (
-            delivery.message(),
-            body::about_error("view", &quote!(, _), result, runtime),
-        );
-        quote!(let #ended = #runs.count(&#message, #ended, #view).await;)
-    });
+    let count = delivery.count();
     quote! {
         #message
         #deliver
@@ -149,6 +144,37 @@ impl Delivery<'_> {
 
     fn is_in_steps(&self) -> bool {
         self.args.has("retries") || self.args.has("coalesce") || !self.handler.effects.is_empty()
+    }
+
+    /// Whether a service may ask the handler to count attempts that it does not declare. A service can only call a function
+    /// whose first parameter is the transaction, and which owns all others.
+    fn may_be_asked_to_count(&self) -> bool {
+        let is_owned = |input: &FnArg| matches!(input, FnArg::Typed(typed) if !matches!(*typed.ty, Type::Reference(_)));
+        let has_obstacle = ["attempts", "pool", "time"].into_iter().any(|name| self.args.has(name));
+        !has_obstacle
+            && self.transaction.index == 0
+            && self.item.sig.inputs.iter().skip(1).all(is_owned)
+            && !body::error_borrows(self.result)
+    }
+
+    /// The statement that counts the attempt, if there may be one to count.
+    fn count(&self) -> Option<TokenStream> {
+        let [runs, ended, view] = ["runs", "ended", "view"].map(own);
+        let message = self.message();
+        if self.args.has("attempts") {
+            let view = body::about_error("view", &quote!(, _), self.result, &self.runtime);
+            return Some(quote!(let #ended = #runs.count(&#message, #ended, #view).await;));
+        }
+        if !self.may_be_asked_to_count() {
+            return None;
+        }
+        let private = self.runtime.path();
+        Some(quote! {
+            let #ended = match #view {
+                #private::Some(#view) => #runs.count(&#message, #ended, #view).await,
+                #private::None => #ended,
+            };
+        })
     }
 
     /// The code that begins a delivery, runs the body, and finishes the delivery.
@@ -256,6 +282,13 @@ impl Delivery<'_> {
         if let Some(attempts) = &self.args.attempts {
             statements.extend(quote!(let #counted = #runs.counting(#source, #attempts);));
             source = counted.into_token_stream();
+        } else if self.may_be_asked_to_count() {
+            let [view, failed] = ["view", "failed"].map(own);
+            let message = self.message();
+            statements.extend(quote! {
+                let #view = #runs.counting_if_asked(&#source, #private::viewer(#failed).view());
+                let #message = #message.with_letters_if(#view.is_some());
+            });
         }
         (statements, source)
     }

@@ -1,6 +1,9 @@
 #![doc = include_str!("../README.md")]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+// The code names the runtime's items by the paths that users know.
+extern crate idem_runtime as idem;
+
 #[cfg(any(
     feature = "rabbitmq",
     feature = "kafka",

@@ -172,6 +172,7 @@ async fn examine<DB: Backend>(
         windows.has_inbox = matches!(inbox.await, Ok(Some(_)));
         let recorded = examine_records(&mut guard, &windows, &mut findings).await?;
         age::<DB>(&mut guard, &windows, &recorded, &mut findings).await;
+        weigh_growth(&mut guard, &mut findings).await;
     }
     drop(guard);
     findings.extend(DB::find_pooler(&pool.connect_options()).await);
@@ -290,6 +291,21 @@ pub async fn left_by_migrate<DB: Backend>(pool: &Pool<DB>) -> Result<Vec<Finding
     Ok(findings)
 }
 
+/// Turns the notes about claims that are kept forever into warnings, once the table has a million claims.
+async fn weigh_growth<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, findings: &mut [Finding]) {
+    const MILLIONTH: &str = "SELECT 1 FROM processed_messages LIMIT 1 OFFSET 999999";
+    if !findings.iter().any(|finding| finding.check == "growth") {
+        return;
+    }
+    // If the claims cannot be read, another finding says why.
+    let millionth = autonomous::run(guard, MILLIONTH).await;
+    if millionth.is_ok_and(|result| !result.rows.is_empty()) {
+        for finding in findings.iter_mut().filter(|finding| finding.check == "growth") {
+            finding.severity = Severity::Warning;
+        }
+    }
+}
+
 /// Finds claims that a pruner should have removed, and those that no pruner ever will.
 async fn age<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
@@ -321,7 +337,7 @@ async fn age<DB: Backend>(
         if handlers().any(|handler| handler.consumer == consumer) {
             continue;
         }
-        findings.push(Finding::warning(
+        findings.push(Finding::note(
             "growth",
             format!(
                 "the claims of the consumer `{consumer}` have no window, so they are kept forever and the table grows"

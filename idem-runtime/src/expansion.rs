@@ -21,6 +21,7 @@ mod probe;
 mod run;
 #[cfg(debug_assertions)]
 mod sequence;
+mod viewer;
 
 pub use core::option::Option::{None, Some};
 pub use core::result::Result::{Err, Ok};
@@ -60,6 +61,7 @@ pub use crate::expansion::coalesce::lane;
 pub use crate::expansion::ended::{Ended, Failed, Retries, Unit, reusable};
 pub use crate::expansion::probe::{Opaque, opaque, probe};
 pub use crate::expansion::run::{DatabaseOf, Runs, TransactionParameter};
+pub use crate::expansion::viewer::viewer;
 pub use crate::protocol::received::ReceivedSource;
 pub use crate::protocol::source::Source;
 pub use crate::registry::retain::Retain;

@@ -84,6 +84,17 @@ pub mod test_support;
 pub mod testing;
 mod verdict;
 
+// `idem-sqlx` re-exports these modules' items whatever its own features are.
+#[cfg(not(feature = "outbox"))]
+#[doc(hidden)]
+pub mod inbox {}
+#[cfg(not(feature = "outbox"))]
+#[doc(hidden)]
+pub mod outbox {}
+#[cfg(not(feature = "outbox"))]
+#[doc(hidden)]
+pub mod replicas {}
+
 pub use backend::Backend;
 pub use backend::options::InFlight;
 pub use backend::options::Isolation;

@@ -108,6 +108,13 @@ impl EffectFacts {
 }
 
 impl Handler {
+    /// Whether the attribute would accept `attempts` beside this handler's other arguments.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn can_count_attempts(&self) -> bool {
+        self.time.is_none() && self.effect_facts.iter().all(|effect| effect.has_ledger)
+    }
+
     pub(crate) fn needs_side_tables(&self) -> bool {
         self.attempts.is_some() || !self.effects.is_empty()
     }

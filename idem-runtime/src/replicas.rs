@@ -11,5 +11,7 @@ mod survey;
 #[doc(hidden)]
 pub use crate::replicas::member::{Knowledge, LEASE, Member};
 pub use crate::replicas::pause::{Address, Pause};
-pub use crate::replicas::report::{Consumer, Handler, Load, Note, Part, Presence, Process, Report};
+pub use crate::replicas::report::{
+    Consumer, Handler, Load, Note, Part, Presence, Process, Report, Requests, WebhookRoute,
+};
 pub use crate::replicas::survey::{Replicas, Summary, Unhandled};

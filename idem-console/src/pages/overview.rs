@@ -4,6 +4,7 @@ mod declarations;
 mod handlers;
 pub(crate) mod pause;
 mod replicas;
+mod webhooks;
 
 use idem::Backend;
 use idem::doctor::{Report, Severity};
@@ -62,6 +63,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
             div.columns {
                 div {
                     (handlers::card(rates.as_deref(), known, inbox.unwrap_or_default()))
+                    @if let Some(known) = known { (webhooks::card(known)) }
                     @if let Some(tables) = tables { (declarations::card(&tables.records)) }
                     (doctor(report.as_deref()))
                 }

@@ -6,12 +6,14 @@ use idem::replicas::{Note, Pause, Process, Replicas, Unhandled};
 
 use crate::summary::concern::Concern;
 use crate::summary::waiting::Waiting;
+use crate::summary::webhooks;
 use crate::text::{count, duration};
 
 pub(super) fn concerns(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
     let mut all = absences(replicas);
     all.extend(stalls(replicas, inbox));
     all.extend(losses(replicas));
+    all.extend(webhooks::concerns(replicas));
     let silent = replicas.processes.iter().filter(|process| process.is_missed());
     if let Some(last) = silent.clone().min_by_key(|process| process.silence) {
         let silent = silent.count() as u64;

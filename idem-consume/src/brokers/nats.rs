@@ -1,4 +1,4 @@
-//! NATS JetStream, through [`async_nats`]. Start with [the guide](idem::guide::brokers); this page has the details.
+//! NATS JetStream, through [`async_nats`]. Start with [the guide](https://docs.rs/idem-sqlx/latest/idem/guide/brokers/index.html); this page has the details.
 //!
 //! # Connecting
 //!

@@ -1,4 +1,4 @@
-//! RabbitMQ, through [`lapin`]. Start with [the guide](idem::guide::brokers); this page has the details.
+//! RabbitMQ, through [`lapin`]. Start with [the guide](https://docs.rs/idem-sqlx/latest/idem/guide/brokers/index.html); this page has the details.
 //!
 //! # Queues
 //!

@@ -1,4 +1,4 @@
-//! Redis Streams, through [`redis`](https://docs.rs/redis). Start with [the guide](idem::guide::brokers); this page has
+//! Redis Streams, through [`redis`](https://docs.rs/redis). Start with [the guide](https://docs.rs/idem-sqlx/latest/idem/guide/brokers/index.html); this page has
 //! the details.
 //!
 //! # Entry ids

@@ -1,4 +1,4 @@
-//! Amazon SQS, through [`aws_sdk_sqs`]. Start with [the guide](idem::guide::brokers); this page has the details.
+//! Amazon SQS, through [`aws_sdk_sqs`]. Start with [the guide](https://docs.rs/idem-sqlx/latest/idem/guide/brokers/index.html); this page has the details.
 //!
 //! # Visibility
 //!

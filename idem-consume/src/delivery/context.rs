@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use idem::failures::ID_HEADER;
-use idem::{Backend, Policy, Received};
+use idem::{Backend, Received};
 use tokio::sync::{SemaphorePermit, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::brokers::Incoming;
 use crate::brokers::budget::Reservation;
+use crate::brokers::{INBOX, Incoming};
 use crate::consumer::control::{Impairment, Status};
 use crate::consumer::meters::Counted;
 use crate::consumer::progress::Tracked;
@@ -102,9 +102,15 @@ pub(super) struct DeliveryCount {
 }
 
 impl DeliveryCount {
-    fn received(&self, policy: &Policy, payload: Vec<u8>, headers: Vec<(String, Vec<u8>)>) -> Received {
+    fn received<DB: Backend>(
+        &self,
+        shared: &Shared<DB>,
+        payload: Vec<u8>,
+        headers: Vec<(String, Vec<u8>)>,
+    ) -> Received {
         let received = Received::new(payload)
-            .policy(policy)
+            .read_from_database(shared.system == INBOX)
+            .policy(&shared.policy)
             .attempt(self.attempt)
             .redelivered(self.is_redelivered)
             .age(self.sent.elapsed().unwrap_or_default());
@@ -132,7 +138,7 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
         let mut delivery = Self {
             shared,
             id: Arc::default(),
-            received: count.received(&shared.policy, incoming.payload, incoming.headers),
+            received: count.received(shared, incoming.payload, incoming.headers),
             opened: None,
             count,
             copy_for: incoming.origin.copy_for,
@@ -215,7 +221,7 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
     pub(super) fn received_anew(&self) -> Received {
         let payload = self.received.payload().to_vec();
         let headers = self.received.headers().to_vec();
-        self.count.received(&self.shared.policy, payload, headers)
+        self.count.received(self.shared, payload, headers)
     }
 
     /// Logs a failure. `next` says what happens to the message.

@@ -14,7 +14,7 @@ use crate::gather::{Bounds, Gatherer};
 /// How long a request may take, including its wait for earlier ones.
 const DEADLINE: Duration = Duration::from_secs(15);
 const LATE: &str = "the database did not respond in time";
-const MOST_REQUESTS: usize = 500;
+pub(crate) const MOST_REQUESTS: usize = 500;
 
 /// All requests that share one run of the statement get the same answer.
 pub(crate) struct SharedStatement<T, R>(Arc<Gatherer<T, Result<R, String>>>);

@@ -37,6 +37,11 @@ impl<DB: Backend> DatabaseStore<DB> {
         NewRow::copy(parcel.handler, shown, content, lane, wait).has_waited(self.reads_inbox)
     }
 
+    /// A message from the inbox has been stored once, so its copy fits too.
+    fn fits(&self, copy: &NewRow) -> bool {
+        self.reads_inbox || copy.bytes() <= NewRow::MAX_BYTES
+    }
+
     async fn hand_over(
         &self,
         parcel: &Parcel<'_>,
@@ -52,11 +57,11 @@ impl<DB: Backend> DatabaseStore<DB> {
         if has_inbox {
             let wait = stored_form(Wait::for_other_version(Duration::ZERO, 1), None);
             let copy = self.copy(parcel, &headers, wait);
-            if copy.bytes() <= NewRow::MAX_BYTES {
+            if self.fits(&copy) {
                 return Queue::new(&self.pool, &self.consumer).put(&[copy]).await;
             }
         }
-        let mut letter = Received::new(parcel.message.payload());
+        let mut letter = Received::new(parcel.message.payload()).read_from_database(self.reads_inbox);
         for (name, value) in headers {
             letter = letter.header(name, value);
         }
@@ -80,6 +85,9 @@ impl<DB: Backend> Store for DatabaseStore<DB> {
             match parcel.purpose {
                 Purpose::Wait { wait, error } => {
                     let copy = self.copy(&parcel, parcel.message.headers(), stored_form(wait, error));
+                    if !self.fits(&copy) {
+                        return Err("the message is too large to wait in the inbox".to_owned());
+                    }
                     self.waits()?.store(copy).await
                 }
                 Purpose::HandOver { has_inbox, offered_to } => {

@@ -118,9 +118,6 @@ impl<DB: Backend> Waits<DB> {
     }
 
     pub(crate) async fn store(&self, row: NewRow) -> Result<(), String> {
-        if row.bytes() > NewRow::MAX_BYTES {
-            return Err("the message is too large to wait in the inbox".to_owned());
-        }
         self.reserve()?;
         let stored = self.inserts.submit(row).await;
         self.stored.notify_one();

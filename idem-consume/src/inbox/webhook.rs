@@ -1,55 +1,92 @@
-//! The axum route that verifies a webhook, and stores it in an inbox.
+//! The settings of a webhook: how its requests are verified, and how their messages are named.
 
+mod body;
+mod message;
+mod route;
+mod secrets;
 mod senders;
+pub(crate) mod traffic;
 mod verified;
 
 use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::Request;
-use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER};
-use axum::http::{HeaderMap, StatusCode};
-use axum::response::{IntoResponse as _, Response};
-use axum::routing::{MethodRouter, post};
-use http_body_util::{BodyExt as _, LengthLimitError, Limited};
-use idem::inbox::NewRow;
-use idem::{Backend, Event};
+use axum::body::Bytes;
+use axum::http::{HeaderMap, Request};
+use futures_util::future::BoxFuture;
 
 use crate::error::Error;
-use crate::inbox::Inbox;
 use crate::inbox::webhook::senders::Sender;
-pub use crate::inbox::webhook::verified::{Rejection, Verified};
-use crate::log::announce;
-use crate::message::id::{Id, check_pointer};
+pub use crate::inbox::webhook::verified::{Acceptance, Rejection, Verified};
+use crate::message::id::check_pointer;
 
-/// The most that a message holds, less room for its id, type and key.
-const MOST_BYTES: usize = 990_000;
-/// How long a sender may take to send the body.
-const UPLOAD: Duration = Duration::from_secs(30);
+/// The default limit of a body. Every database stores this much.
+pub(crate) const DEFAULT_MAX_BYTES: usize = 990_000;
+/// GitHub caps its payloads at 25 MB.
+const GITHUB_MAX_BYTES: usize = 25 << 20;
+const LONGEST_NAME: usize = 64;
+/// The header in which a message carries its [tenant](Verified::tenant).
+pub(crate) const TENANT_HEADER: &str = "webhook-tenant";
 
-type Verify = Box<dyn Fn(&HeaderMap, &[u8]) -> Result<Verified, Rejection> + Send + Sync>;
+type Verifier = Box<dyn Fn(Request<Bytes>) -> BoxFuture<'static, Result<Acceptance, Rejection>> + Send + Sync>;
 
-/// How one sender's webhooks are verified, and what identifies them. Pass it to [`Inbox::webhook`].
+/// How one sender's webhooks are verified, and what identifies them.
+///
+/// Pass it to [`Service::webhook`](crate::Service::webhook), or make a route for your own router with
+/// [`Inbox::webhook`](crate::Inbox::webhook), whose documentation lists the responses.
+///
+/// ```
+/// use idem::prelude::*;
+///
+/// #[idempotent(key = "id", consumer = "payments")]
+/// async fn book(tx: &mut Tx<Postgres>, id: MessageId) -> anyhow::Result<()> {
+///     sqlx::query("INSERT INTO payments (event) VALUES ($1)").bind(&id.0).execute(tx).await?;
+///     Ok(())
+/// }
+///
+/// async fn run(pool: sqlx::PgPool, secret: &str) -> anyhow::Result<()> {
+///     let stripe = Webhook::stripe(secret)?.livemode(true)?;
+///     let service = Service::new(&pool, "shop")
+///         .webhook("/stripe", stripe)
+///         .on("stripe:invoice.paid", book)
+///         .serve("0.0.0.0:8080", ());
+///     Ok(service.run().await?)
+/// }
+/// ```
 #[must_use]
 pub struct Webhook {
     check: Check,
+    naming: Naming,
     tolerance: Duration,
     max_bytes: usize,
     key: Option<&'static str>,
+    /// The only mode of Stripe's events that is stored.
+    livemode: Option<bool>,
+    /// What looks wrong about the secrets. These texts never quote one.
+    doubts: Vec<&'static str>,
 }
 
 enum Check {
     /// A known sender, and the keys of its secrets.
     Signed(Sender, Vec<Vec<u8>>),
-    Custom(Verify),
+    Custom(Verifier),
+}
+
+enum Naming {
+    /// A service gives the sender its usual name, and a plain route gives it none.
+    Default,
+    Named(String),
+    Unnamed,
 }
 
 #[allow(clippy::missing_errors_doc, reason = "each says when it fails")]
 impl Webhook {
-    /// A sender that follows [Standard Webhooks](https://www.standardwebhooks.com), or uses Svix's headers. The id is the
-    /// header `webhook-id`, and the type is the payload's `type`, or `webhook` if it has none. Fails unless the secret is
-    /// Base64, with or without `whsec_` before it.
+    /// Verifies a sender that follows [Standard Webhooks](https://www.standardwebhooks.com), or uses Svix's headers.
+    /// Fails unless the secret is Base64, with or without `whsec_` before it.
+    ///
+    /// The id is the header `webhook-id`. The type is the first of these fields that the payload has: `type`,
+    /// `event_type`, `eventType`, `event`, `event_name` and `eventName`. Without any, it is `webhook`. A message of an
+    /// [unnamed](Self::unnamed) sender that lacks `type` always matches the route `webhook` as well.
     pub fn standard(secret: &str) -> Result<Self, Error> {
         Self::new(Check::Signed(Sender::Standard, Vec::new())).or_secret(secret)
     }
@@ -65,37 +102,121 @@ impl Webhook {
     ///
     /// GitHub signs neither these headers nor a time, so anyone who has seen a request can replay it under a new id.
     pub fn github(secret: &str) -> Result<Self, Error> {
-        Self::new(Check::Signed(Sender::GitHub, Vec::new())).or_secret(secret)
+        let webhook = Self::new(Check::Signed(Sender::GitHub, Vec::new()));
+        webhook.max_bytes(GITHUB_MAX_BYTES).or_secret(secret)
     }
 
-    /// Verifies the webhooks of any other sender. The closure gets the headers and the raw body. It has to check the
-    /// signature, in constant time, and the request's age.
+    /// Verifies the webhooks of any other sender with your own function.
+    ///
+    /// The function gets the whole request, with the path as the client has sent it. It has to check the signature, in
+    /// constant time, and the request's age. It returns the request's messages, and may choose the response. If it takes
+    /// over 30 seconds, the sender gets a 503. The guide has recipes for Shopify, Slack and Twilio.
+    ///
+    /// ```
+    /// use idem::webhook::{Acceptance, Rejection, Verified, Webhook};
+    /// # async fn is_authentic(_: &axum::http::Request<axum::body::Bytes>) -> bool { false }
+    ///
+    /// // This sender posts an array of events, and expects a 200.
+    /// let webhook = Webhook::from_fn(async |request| {
+    ///     if !is_authentic(&request).await {
+    ///         return Err(Rejection::Unauthorized("the signature is wrong"));
+    ///     }
+    ///     let events: Vec<serde_json::Value> = serde_json::from_slice(request.body()).map_err(Rejection::malformed)?;
+    ///     let messages = events.iter().map(|event| {
+    ///         let text = |field: &str| event[field].as_str().unwrap_or_default();
+    ///         Verified::new(text("id"), text("event")).payload("application/json", event.to_string())
+    ///     });
+    ///     Ok(Acceptance::new(messages).response("accepted"))
+    /// });
+    /// ```
+    pub fn from_fn<F>(verify: impl Fn(Request<Bytes>) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<Acceptance, Rejection>> + Send + 'static,
+    {
+        Self::new(Check::Custom(Box::new(move |request| Box::pin(verify(request)))))
+    }
+
+    /// Like [`from_fn`](Self::from_fn), for a function that gets the headers and the raw body, and returns one message.
+    #[deprecated(note = "use `Webhook::from_fn`, and return `Acceptance::new([verified])`; the ids stay the same")]
     pub fn custom(verify: impl Fn(&HeaderMap, &[u8]) -> Result<Verified, Rejection> + Send + Sync + 'static) -> Self {
-        Self::new(Check::Custom(Box::new(verify)))
+        Self::from_fn(move |request| {
+            let verified = verify(request.headers(), request.body());
+            std::future::ready(verified.map(|message| Acceptance::new([message])))
+        })
     }
 
     fn new(check: Check) -> Self {
         Self {
             check,
+            naming: Naming::Default,
             tolerance: Duration::from_mins(5),
-            max_bytes: MOST_BYTES,
+            max_bytes: DEFAULT_MAX_BYTES,
             key: None,
+            livemode: None,
+            doubts: Vec::new(),
         }
     }
 
-    /// Also accepts this secret, during a rotation. Fails if it is invalid, or if the webhook is [`custom`](Self::custom).
+    /// Also accepts this secret, during a rotation. Fails if it is invalid, or if the webhook has your own function.
+    ///
+    /// A secret that cannot be right, such as an API key or one in quotes, causes a warning at startup.
     pub fn or_secret(mut self, secret: &str) -> Result<Self, Error> {
         let Check::Signed(sender, keys) = &mut self.check else {
             return Err(Error::Settings(
                 "a custom webhook has no secrets; try each in its closure".to_owned(),
             ));
         };
-        keys.push(sender.key(secret).map_err(|fault| Error::Settings(fault.to_owned()))?);
+        keys.extend(secrets::keys(*sender, secret).map_err(|fault| Error::Settings(fault.to_owned()))?);
+        self.doubts.extend(secrets::doubt(*sender, secret));
         Ok(self)
     }
 
-    /// Orders messages by the string or integer at this JSON pointer, such as `/data/object/customer`. A message without
-    /// one has no order. Fails unless this is a pointer.
+    /// Names the sender. Its ids and types then begin with the name and a colon, as in `stripe:invoice.paid`, so it can
+    /// neither suppress another source's messages nor reach that source's routes. Fails unless the name has 1 to 64
+    /// letters, digits, `-` and `_`.
+    ///
+    /// In [`Service::webhook`](crate::Service::webhook), the default is `stripe`, `github`, `standard` or `custom`. In
+    /// [`Inbox::webhook`](crate::Inbox::webhook), a sender has no name by default.
+    ///
+    /// The name is part of each id, so a message that is sent before and after a change of name takes effect twice. A
+    /// service refuses to start with such a change until you accept it.
+    pub fn name(mut self, name: impl Into<String>) -> Result<Self, Error> {
+        let name = name.into();
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        if !(1..=LONGEST_NAME).contains(&name.len()) || !name.bytes().all(is_allowed) {
+            return Err(Error::Settings(format!(
+                "{name:?} cannot be a sender's name; use 1 to {LONGEST_NAME} letters, digits, `-` and `_`"
+            )));
+        }
+        self.naming = Naming::Named(name);
+        Ok(self)
+    }
+
+    /// Stores ids and types as the sender gives them. Use this to move a deployed route from
+    /// [`Inbox::webhook`](crate::Inbox::webhook) to [`Service::webhook`](crate::Service::webhook).
+    pub fn unnamed(mut self) -> Self {
+        self.naming = Naming::Unnamed;
+        self
+    }
+
+    /// Stores only Stripe's live events, or with `false` only its test events. The others get a 204, and are counted.
+    /// Fails for any other sender.
+    ///
+    /// Without this, both are stored, and the route warns once it has seen both.
+    pub fn livemode(mut self, is_live: bool) -> Result<Self, Error> {
+        if !matches!(self.check, Check::Signed(Sender::Stripe, _)) {
+            return Err(Error::Settings(
+                "only Stripe's events have a `livemode`; leave that call out".to_owned(),
+            ));
+        }
+        self.livemode = Some(is_live);
+        Ok(self)
+    }
+
+    /// Handles messages with the same string or integer at this JSON pointer, such as `/data/object/customer`, one after
+    /// the other. A message without one has no order. Fails unless this is a pointer.
+    ///
+    /// The order is that of **arrival**, which for most senders is not the order in which things have happened.
     pub fn key(mut self, pointer: &'static str) -> Result<Self, Error> {
         check_pointer(pointer)?;
         self.key = Some(pointer);
@@ -108,91 +229,49 @@ impl Webhook {
         self
     }
 
-    /// The maximum size of the body. The default is also the upper limit: 990,000 bytes.
+    /// The maximum size of a body. Default: 25 MiB for GitHub, and otherwise 990,000 bytes.
+    ///
+    /// A message of that size can also wait for a retry, and become a dead letter. PostgreSQL and SQLite take 128 MiB.
+    /// MySQL takes a little less than 16 MiB, or than its `max_allowed_packet`. A service warns at startup if its database
+    /// takes less than this setting.
+    ///
+    /// Bodies have to be read before they can be verified. Beyond the first 64 KiB of each, a route holds four times this
+    /// size, or 64 MiB if that is more. Further large requests get a 503.
     pub fn max_bytes(mut self, bytes: usize) -> Self {
-        self.max_bytes = bytes.min(MOST_BYTES);
+        self.max_bytes = bytes;
         self
     }
 
-    /// Of the request's headers, only the content type is kept, so that no credential is stored.
-    fn message(&self, inbox: &str, headers: &HeaderMap, body: &[u8]) -> Result<NewRow, Rejection> {
-        let verified = match &self.check {
-            Check::Signed(sender, keys) => sender.verify(keys, self.tolerance, headers, body)?,
-            Check::Custom(verify) => verify(headers, body)?,
-        };
-        let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-        let content_type = content_type.filter(|it| (1..256).contains(&it.len()) && !it.contains('\t'));
-        let mut event = Event::bytes(verified.kind, content_type.unwrap_or("application/octet-stream"), body);
-        let of_body = || Id::Field(self.key?).value(body, &[]).ok();
-        if let Some(key) = verified.key.or_else(of_body) {
-            event = event.key(key);
+    /// Gives the sender its usual name, unless the program has decided otherwise.
+    pub(crate) fn named_by_default(mut self) -> Self {
+        if matches!(self.naming, Naming::Default) {
+            self.naming = Naming::Named(self.kind().to_owned());
         }
-        NewRow::message(inbox, &verified.id, event).map_err(|error| Rejection::Malformed(error.to_string()))
+        self
+    }
+
+    pub(crate) fn sender_name(&self) -> Option<&str> {
+        match &self.naming {
+            Naming::Named(name) => Some(name),
+            Naming::Default | Naming::Unnamed => None,
+        }
+    }
+
+    fn kind(&self) -> &'static str {
+        match self.check {
+            Check::Signed(Sender::Standard, _) => "standard",
+            Check::Signed(Sender::Stripe, _) => "stripe",
+            Check::Signed(Sender::GitHub, _) => "github",
+            Check::Custom(_) => "custom",
+        }
     }
 }
 
 impl fmt::Debug for Webhook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Webhook")
+            .field("name", &self.sender_name())
             .field("key", &self.key)
             .finish_non_exhaustive()
-    }
-}
-
-impl<DB: Backend> Inbox<DB> {
-    /// A POST route that verifies each request, and adds it to this inbox.
-    ///
-    /// | Answer | Means |
-    /// |---|---|
-    /// | 204 | The message is committed. A duplicate gets this too, and its handlers skip it. |
-    /// | 400 | The request has no usable id or type, or its body was cut off. |
-    /// | 401 | The signature is missing, wrong or too old. |
-    /// | 413 | The body is over the limit. |
-    /// | 503 | The database has not confirmed the message, so the sender has to try again. |
-    pub fn webhook<S: Clone + Send + Sync + 'static>(&self, webhook: Webhook) -> MethodRouter<S> {
-        let shared = Arc::new((self.clone(), webhook));
-        post(move |request: Request| async move {
-            let (inbox, webhook) = &*shared;
-            inbox.receive(webhook, request).await
-        })
-    }
-
-    async fn receive(&self, webhook: &Webhook, request: Request) -> Response {
-        let (request, body) = request.into_parts();
-        let limit = webhook.max_bytes;
-        let too_large = || (StatusCode::PAYLOAD_TOO_LARGE, format!("the body is over {limit} bytes")).into_response();
-        let length = request.headers.get(CONTENT_LENGTH);
-        if length.and_then(|it| it.to_str().ok()?.parse::<u64>().ok()) > Some(limit as u64) {
-            return too_large();
-        }
-        let body = match tokio::time::timeout(UPLOAD, Limited::new(body, limit).collect()).await {
-            Ok(Ok(body)) => body.to_bytes(),
-            Ok(Err(error)) if error.is::<LengthLimitError>() => return too_large(),
-            _ => return (StatusCode::BAD_REQUEST, "the body is incomplete").into_response(),
-        };
-        let inbox = self.name();
-        let stored = match webhook.message(inbox, &request.headers, &body) {
-            Ok(message) => self.inserts.submit(message).await,
-            Err(Rejection::Unauthorized(why)) => return (StatusCode::UNAUTHORIZED, why).into_response(),
-            Err(Rejection::Malformed(why)) => {
-                announce!(WARN, "an authentic webhook cannot be stored", inbox, why);
-                return (StatusCode::BAD_REQUEST, why).into_response();
-            }
-        };
-        let Err(error) = stored else {
-            return StatusCode::NO_CONTENT.into_response();
-        };
-        announce!(
-            WARN,
-            "a webhook was not stored, and its sender has to repeat it",
-            inbox,
-            error
-        );
-        (
-            StatusCode::SERVICE_UNAVAILABLE,
-            [(RETRY_AFTER, "10")],
-            "try again later",
-        )
-            .into_response()
     }
 }

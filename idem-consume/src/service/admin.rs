@@ -3,7 +3,7 @@
 //! | Route | Answer |
 //! |---|---|
 //! | `/healthz` | 200 if every service [is healthy](super::Health::is_healthy), and otherwise 503, with each part's reason as JSON |
-//! | `/readyz` | The same. But a service that [serves](crate::Service::serve) requests is ready from its start until its stop |
+//! | `/readyz` | The same. But a service that [serves](crate::Service::serve) requests or has [its own routes](crate::Service::on) is ready from its start until its stop |
 //! | `/livez` | 200 for as long as the process answers |
 //! | `/metrics` | the metrics, for Prometheus |
 //!
@@ -146,7 +146,9 @@ fn health(monitors: &Monitors, question: Question) -> Response {
         } else {
             *options
         };
-        let serves = options.is_ready_once_started || health.parts.iter().any(|part| part.name == server::PART);
+        let serves = options.is_ready_once_started
+            || monitor.is_ready_once_started()
+            || health.parts.iter().any(|part| part.name == server::PART);
         is_healthy &= health.is_healthy();
         is_ready &= health.is_healthy() || serves && monitor.has_started();
         let parts: Vec<Value> = health.parts.iter().map(|it| part(it, options)).collect();

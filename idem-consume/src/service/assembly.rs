@@ -47,6 +47,8 @@ pub(super) struct Assembly<DB: Backend, S> {
     peers: Vec<Arc<Peers>>,
     reporter: Reporter<DB>,
     program: Program,
+    #[cfg(feature = "webhooks")]
+    webhooks: Option<super::webhooks::Watcher<DB>>,
     #[cfg(feature = "schedule")]
     schedules: Vec<super::schedule::Schedule<DB>>,
 }
@@ -67,6 +69,8 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
         Ok(Self {
             #[cfg(feature = "schedule")]
             schedules: super::schedule::Schedule::all(&settings.pool, &all, &settings.schedules)?,
+            #[cfg(feature = "webhooks")]
+            webhooks: super::webhooks::Watcher::new(settings, &all),
             peers,
             reporter,
             program,
@@ -84,6 +88,10 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
         let record = prepare_database(settings, &self.loops, &self.program).await?;
         self.workers.watchdog().note_server().await;
         clock::compare(&settings.pool, &settings.monitor).await;
+        #[cfg(feature = "webhooks")]
+        if let Some(webhooks) = &self.webhooks {
+            webhooks.check().await;
+        }
         let checks = (self.loops.iter()).map(|checked| timeout(BROKERS_TIMEOUT, checked.check()));
         for checked in join_all(checks).await {
             if let Ok(Err(Ended::Refused(error))) = checked {
@@ -110,6 +118,10 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
         #[cfg(feature = "schedule")]
         for schedule in self.schedules {
             running.start(schedule, &settings.monitor);
+        }
+        #[cfg(feature = "webhooks")]
+        if let Some(webhooks) = self.webhooks {
+            running.start(webhooks, &settings.monitor);
         }
         if let Events::Relay(relay) = &settings.events {
             running.start(Arc::clone(relay), &settings.monitor);
@@ -196,6 +208,7 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
             waiting.push(copies);
         } else {
             attach(&runner, &peers, None);
+            Judge::new(settings).warn(&without_inbox(&routes.name));
         }
         reported.push(Reported { peers, statuses });
         let handlers = routes.entries.iter().map(|entry| entry.declared).collect();
@@ -203,6 +216,15 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
         all.push(routes);
     }
     Ok((loops, waiting, all, reported))
+}
+
+fn without_inbox(consumer: &str) -> Finding {
+    let what = format!(
+        "the messages of `{consumer}` wait at their broker, so one handler's outage holds up all others, and a late \
+         migration makes dead letters"
+    );
+    let remedy = "call `wait_in_inbox(Waiting::new())` on the consumer, or use `Service::broker`";
+    Finding::warning("wait-in-inbox", what, remedy)
 }
 
 /// Warns of each handler whose call to a provider may take longer than a stop waits for it.

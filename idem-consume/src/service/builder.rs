@@ -12,14 +12,55 @@ use idem::{Backend, Outbox, Pruner, Tenant};
 use sqlx::Pool;
 use tokio_util::sync::CancellationToken;
 
+use crate::inbox::Inbox;
 use crate::service::health::Monitor;
 use crate::service::hook::{Call, Hook, HookResult};
 use crate::service::router::{IntoRouter, Router};
 #[cfg(feature = "serve")]
 use crate::service::server::{Listen, Served};
 
-/// A service runs consumers with their routes, together with the relay, the pruner and the replayer that they need. Any
-/// number of processes may run the same service. `S` is the [state](Self::state).
+/// Routes messages to handlers, and runs everything that they need: retries, dead letters, the outbox's relay, the pruner,
+/// health checks and a graceful shutdown. Any number of processes may run the same service.
+///
+/// ```
+/// use idem::prelude::*;
+///
+/// #[derive(serde::Deserialize)]
+/// struct Payment {
+///     account: String,
+///     amount: i64,
+/// }
+///
+/// #[idempotent(key = "id", consumer = "credits")]
+/// async fn credit(tx: &mut Tx<Postgres>, id: MessageId, Json(payment): Json<Payment>) -> anyhow::Result<()> {
+///     let update = sqlx::query("UPDATE accounts SET credits = credits + $1 WHERE name = $2");
+///     update.bind(payment.amount).bind(payment.account).execute(tx).await?;
+///     Ok(())
+/// }
+///
+/// async fn run(pool: sqlx::PgPool, secret: &str, app: axum::Router) -> anyhow::Result<()> {
+///     let service = Service::new(&pool, "shop")
+///         .webhook("/bank", Webhook::standard(secret)?.name("bank")?)
+///         .on("bank:payment.received", credit)
+///         .serve("0.0.0.0:8080", app);
+///     Ok(service.run().await?)
+/// }
+/// ```
+///
+/// | To | Call |
+/// |---|---|
+/// | route messages | [`on`](Self::on), after [`state`](Self::state) if a handler takes one; `S` is its type |
+/// | receive them | `webhook`, `schedule` or [`broker`](Self::broker) |
+/// | send published events to a broker | [`publish_to`](Self::publish_to) |
+/// | serve your API, and health checks | `serve` and `admin` |
+/// | give each queue its own routes and settings | [`consume`](Self::consume) |
+///
+/// # Failures
+///
+/// The builder's methods do not fail. [`run`](Self::run) reports settings that cannot work, and changes to handlers that
+/// would repeat messages, before it takes a message. From then on, it retries a handler that fails with a transient error,
+/// and stores a dead letter for any other. While the database or a broker is down, the service waits, and its
+/// [health](Self::monitor) is false.
 #[must_use = "a service does nothing until it is run"]
 pub struct Service<DB: Backend, S = ()> {
     pub(super) state: S,
@@ -33,6 +74,14 @@ pub(super) struct Settings<DB: Backend> {
     pub(super) namespace: String,
     pub(super) tenant: Option<Tenant>,
     pub(super) events: Events,
+    /// The inbox of `Service::on`.
+    pub(super) own_inbox: Option<Inbox<DB>>,
+    /// The webhooks that are not yet among the server's routes, with their paths.
+    #[cfg(feature = "webhooks")]
+    pub(super) webhooks: Vec<(String, crate::inbox::Webhook)>,
+    /// The names of those webhooks' senders.
+    #[cfg(feature = "webhooks")]
+    pub(super) sender_names: std::collections::BTreeSet<String>,
     pub(super) pruner: Option<Pruner<DB>>,
     pub(super) workers: u32,
     pub(super) reserve: Option<u32>,
@@ -85,6 +134,11 @@ impl<DB: Backend> Service<DB> {
             version: None,
             tenant: None,
             events: Events::Nobody,
+            own_inbox: None,
+            #[cfg(feature = "webhooks")]
+            webhooks: Vec::new(),
+            #[cfg(feature = "webhooks")]
+            sender_names: std::collections::BTreeSet::new(),
             pruner: Some(Pruner::new(pool)),
             workers: u32::MAX,
             reserve: None,
@@ -124,7 +178,7 @@ impl<DB: Backend> Service<DB> {
 }
 
 impl<DB: Backend, S> Service<DB, S> {
-    /// Adds a consumer with its routes. Consumers without a [`limit`](crate::Consumer::limit) share one: the pool's
+    /// Adds a consumer that has its own routes, and none of the defaults of [`on`](Self::on). Consumers without a [`limit`](crate::Consumer::limit) share one: the pool's
     /// size less its [reserve](Self::reserve).
     pub fn consume(mut self, router: impl IntoRouter<DB, S>) -> Self {
         self.routers.push(router.into_router());
@@ -306,6 +360,8 @@ pub(super) trait AnyRelay: Send + Sync {
     fn doctor(&self) -> BoxFuture<'_, Result<Report, idem::Error>>;
     fn monitor(&self) -> idem::health::Monitor;
     fn is_in_memory(&self) -> bool;
+    #[cfg(feature = "webhooks")]
+    fn inbox(&self) -> Option<&str>;
     /// The same relay, which also keeps a copy of each event that it sends. `None` if the relay is shared.
     #[cfg(feature = "testing")]
     fn keeping_sent(self: Arc<Self>) -> Option<Arc<dyn AnyRelay>>;
@@ -330,6 +386,11 @@ impl<DB: Backend, P: Publisher + 'static> AnyRelay for Relay<DB, P> {
 
     fn is_in_memory(&self) -> bool {
         self.publisher().is_in_memory()
+    }
+
+    #[cfg(feature = "webhooks")]
+    fn inbox(&self) -> Option<&str> {
+        self.publisher().inbox()
     }
 
     #[cfg(feature = "testing")]

@@ -1,5 +1,6 @@
 //! What a routed message says once its envelope is off: its type, its payload and its headers.
 
+use std::any::Any;
 use std::error::Error as StdError;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -20,7 +21,11 @@ const CLOUD_EVENTS_TYPES: [&str; 4] = ["ce-type", "ce_type", "cloudEvents_type",
 pub struct Content {
     pub(super) id: Arc<str>,
     pub(super) inner: Arrival,
+    pub(super) own_inbox: Option<AnyInbox>,
 }
+
+/// An `Inbox` without the type of its database.
+pub(super) type AnyInbox = Arc<dyn Any + Send + Sync>;
 
 impl Content {
     /// The id, from where the consumer's [`Id`] says.
@@ -33,6 +38,7 @@ impl Content {
         Self {
             id: Arc::clone(&self.id),
             inner: Arrival(self.inner.0.clone()),
+            own_inbox: self.own_inbox.clone(),
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::consumer::hazards;
 use crate::message::Message;
 use crate::message::reader::Reader;
 use crate::service::batches::Batcher;
-use crate::service::content::{Content, inner};
+use crate::service::content::{AnyInbox, Content, inner};
 use crate::service::handler::{Erased, HandlerError, Ran};
 use crate::service::health::Monitor;
 use crate::service::hook::{self, Hook};
@@ -21,6 +21,7 @@ pub(super) struct Context<S> {
     /// Whether anything sends the events that handlers publish.
     pub(super) has_relay: bool,
     pub(super) hooks: Vec<Hook>,
+    pub(super) own_inbox: Option<AnyInbox>,
 }
 
 impl<S> Context<S> {
@@ -38,7 +39,8 @@ impl<S> Context<S> {
         let opened = opening.map_err(|fault| HandlerError::new(Marked::permanent(fault)))?;
         let inner = inner(message, opened.as_deref());
         let id = Arc::clone(&message.id);
-        let content = Content { id, inner };
+        let own_inbox = self.own_inbox.clone();
+        let content = Content { id, inner, own_inbox };
         let delivery = match batcher {
             Some(batcher) => {
                 let member = Arc::new((content.share(), message.received.clone()));

@@ -1,5 +1,7 @@
 //! Describes a service to the record of declarations, which may refuse to let it start.
 
+use std::collections::BTreeSet;
+
 use idem::declarations::{Address, DeclareError, Program, Route, Started, Switch};
 use idem::doctor::{Finding, Severity};
 use idem::retention::{Handler as Declared, handlers};
@@ -25,7 +27,7 @@ pub(super) enum RecordState {
 
 impl<DB: Backend, S> Service<DB, S> {
     /// Accepts a change to a handler that startup would otherwise refuse, or a shorter `retain`. The refusal shows the name
-    /// to pass, and what can go wrong. See [deploying your changes](idem::guide::deploying).
+    /// to pass, and what can go wrong. See [deploying your changes](https://docs.rs/idem-sqlx/latest/idem/guide/deploying/index.html).
     ///
     /// The name stands for the new declaration, so it fits every environment, and accepts no other change. A rollback to the
     /// earlier declaration is accepted too. Once each environment has started with this call, you can remove it.
@@ -69,13 +71,17 @@ pub(super) fn program<DB: Backend, S>(routers: &[Router<DB, S>], settings: &Sett
     let mut all = Vec::new();
     for router in routers {
         router.check()?;
-        all.extend(routes_of(router, &service));
+        all.extend(routes_of(router, &service, &sender_names(router, settings)));
     }
     let mut program = Program::new(&settings.namespace, handlers().collect());
     program.tenant = settings.tenant.as_ref().map(|tenant| tenant.name().to_owned());
     program.routes = Some(all);
     program.overlap = overlap;
-    program.relays = matches!(settings.events, Events::Relay(_));
+    program.relays = match settings.events {
+        Events::Relay(_) => true,
+        Events::Nobody => settings.own_inbox.is_some(),
+        Events::Elsewhere => false,
+    };
     program.accepted.clone_from(&settings.accepted);
     program.waives_id_change = settings.waived.iter().any(|check| check == "id-change");
     Ok(program)
@@ -99,7 +105,30 @@ fn explain(error: DeclareError, result: &str) -> Error {
     }
 }
 
-fn routes_of<DB: Backend, S>(source: &Router<DB, S>, service: &str) -> Vec<(&'static Declared, Route)> {
+/// The names of the webhooks' senders whose messages this router gets.
+#[cfg(feature = "webhooks")]
+fn sender_names<DB: Backend, S>(router: &Router<DB, S>, settings: &Settings<DB>) -> BTreeSet<String> {
+    if router.consumer.inbox_pool.is_none() {
+        return BTreeSet::new();
+    }
+    if router.is_own {
+        return settings.sender_names.clone();
+    }
+    let routes = crate::inbox::webhook::traffic::Traffic::all(&settings.pool);
+    let of_inbox = routes.iter().filter(|route| route.inbox == router.routes.name);
+    of_inbox.filter_map(|route| route.sender.clone()).collect()
+}
+
+#[cfg(not(feature = "webhooks"))]
+fn sender_names<DB: Backend, S>(_: &Router<DB, S>, _: &Settings<DB>) -> BTreeSet<String> {
+    BTreeSet::new()
+}
+
+fn routes_of<DB: Backend, S>(
+    source: &Router<DB, S>,
+    service: &str,
+    senders: &BTreeSet<String>,
+) -> Vec<(&'static Declared, Route)> {
     let Router { routes, consumer, .. } = source;
     // This cuts long names in the way in which the tables of reports and pauses do.
     let address = replicas::Address::new(service, &routes.name, &queue(consumer));
@@ -121,6 +150,16 @@ fn routes_of<DB: Backend, S>(source: &Router<DB, S>, service: &str) -> Vec<(&'st
     for entry in &routes.entries {
         let mut own = common.clone();
         own.patterns = entry.patterns.iter().map(|pattern| pattern.text.clone()).collect();
+        // A pattern that begins with a wildcard also matches the types of named senders. The record has to show that,
+        // because a sender's name changes the ids of its messages.
+        for pattern in entry
+            .patterns
+            .iter()
+            .filter(|pattern| pattern.text.starts_with(['*', '#', '>']))
+        {
+            own.patterns
+                .extend(senders.iter().map(|sender| format!("{sender}:{}", pattern.text)));
+        }
         all.push((entry.declared, own));
     }
     all

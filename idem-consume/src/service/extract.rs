@@ -54,6 +54,8 @@ pub enum Scope {
     Message,
     Batch,
     Service,
+    /// Like `Service`, for a value that only a service with its own inbox has.
+    Inbox,
 }
 
 /// The messages of a handler with `each`, in their order: `Vec<Json<Order>>`, or `Vec<(MessageId, Json<Order>)>` for

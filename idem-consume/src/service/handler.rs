@@ -186,8 +186,17 @@ pub(super) type Erased<DB, S> =
 
 pub(super) type Delivering = BoxFuture<'static, Result<Ran, HandlerError>>;
 
-pub(super) fn erase<DB: Backend, S, P: Parameters<S>, Kind>(handler: impl Handler<DB, P, Kind>) -> Erased<DB, S> {
-    Arc::new(move |source, messages, state| Ok(handler.call(source, P::take(messages, state)?)))
+/// With `counts_attempts`, a handler without `attempts` gets those of the consumer's policy.
+pub(super) fn erase<DB: Backend, S, P: Parameters<S>, Kind>(
+    handler: impl Handler<DB, P, Kind>,
+    counts_attempts: bool,
+) -> Erased<DB, S> {
+    Arc::new(move |mut source, messages, state| {
+        if counts_attempts {
+            source = source.counting_attempts();
+        }
+        Ok(handler.call(source, P::take(messages, state)?))
+    })
 }
 
 /// Whether the handler takes several messages at a time. Refuses parameters that would give it the values of other messages

@@ -40,23 +40,20 @@ const LONGEST: Duration = Duration::from_hours(24 * 365 * 30);
 /// ```standalone_crate
 /// use std::time::{Duration, SystemTime};
 ///
-/// use idem::{Event, Tx, idempotent};
-/// use idem_consume::service::{Harness, MessageId};
-/// use idem_consume::{Inbox, Service};
-/// use sqlx::{Sqlite, SqlitePool};
+/// use idem::prelude::*;
+/// use idem::service::Harness;
+/// use sqlx::SqlitePool;
 ///
 /// const DAY: Duration = Duration::from_hours(24);
 ///
-/// #[idempotent(key = "id", consumer = "trials", attempts = 5, retain = "forever")]
-/// async fn start_trial(tx: &mut Tx<'_, Sqlite>, MessageId(id): MessageId) -> anyhow::Result<()> {
+/// #[idempotent(key = "id", consumer = "trials")]
+/// async fn start_trial(tx: &mut Tx<Sqlite>, MessageId(id): MessageId) -> anyhow::Result<()> {
 ///     tx.publish(Event::new("trial.ended", &id).not_before(SystemTime::now() + 14 * DAY))?;
 ///     Ok(())
 /// }
 ///
 /// fn trials(pool: &SqlitePool) -> Service<Sqlite> {
-///     let inbox = Inbox::new(pool, "trials");
-///     let routes = inbox.consumer().on("signed.up", start_trial).ignore("trial.ended");
-///     Service::new(pool, "trials-production").consume(routes).publish_to(inbox)
+///     Service::new(pool, "trials").on("signed.up", start_trial).ignore("trial.ended")
 /// }
 ///
 /// #[tokio::main]
@@ -97,6 +94,8 @@ pub struct Harness<DB: Backend, S = ()> {
     router: Option<axum::Router>,
     /// Each consumer's name, and its broker unless that is an inbox.
     consumers: Vec<(String, Option<InMemory>)>,
+    /// The name of the service's own inbox.
+    own_inbox: Option<String>,
     workload: Workload<DB>,
     schedules: Vec<Schedule<DB>>,
     /// The time of the schedules, which only `advance` moves.
@@ -129,7 +128,7 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
             state,
             routers,
             mut settings,
-        } = service();
+        } = require("start", service().connect_own_inbox());
         let pool = settings.pool.clone();
         settings.settles = true;
         require("name its store", name_the_store(&settings));
@@ -150,6 +149,7 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
         let mut harness = Self {
             make: Box::new(service),
             state,
+            own_inbox: settings.own_inbox.map(|inbox| inbox.name().to_owned()),
             router: settings.server.map(|(_, router)| router),
             workload: Workload {
                 pool: pool.clone(),
@@ -170,12 +170,14 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
         harness
     }
 
-    /// Sends a message with this id to the service's only consumer. The event's name is the message's type.
+    /// Sends a message with this id to the service's own inbox, or to its only consumer. The event's name is the
+    /// message's type, which for a webhook begins with the sender's name, as in `stripe:invoice.paid`.
     pub async fn send(&mut self, id: &str, event: Event) {
-        let [(consumer, _)] = &self.consumers[..] else {
-            panic!("the service has {} consumers; use `send_to`", self.consumers.len());
+        let consumer = match (&self.own_inbox, &self.consumers[..]) {
+            (Some(name), _) | (None, [(name, _)]) => name.clone(),
+            (None, all) => panic!("the service has {} consumers; use `send_to`", all.len()),
         };
-        self.send_to(&consumer.clone(), id, event).await;
+        self.send_to(&consumer, id, event).await;
     }
 
     /// Like [`send`](Self::send), for the consumer or the inbox with this name.
@@ -310,8 +312,9 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
     }
 
     fn next_service(&self) -> Service<DB, S> {
+        let service = require("start", (self.make)().connect_own_inbox());
         // Moving the time makes messages overdue.
-        let mut service = (self.make)().pruner(None).without_migrations().waive("inbox-lag");
+        let mut service = service.pruner(None).without_migrations().waive("inbox-lag");
         service.state = self.state.clone();
         for (router, (_, broker)) in service.routers.iter_mut().zip(&self.consumers) {
             router.consumer.waiting.get_or_insert_with(Waiting::new);

@@ -33,6 +33,7 @@ struct State {
     /// Whether the service's console hides data.
     #[cfg(feature = "admin")]
     hides_data: bool,
+    is_ready_once_started: bool,
 }
 
 struct Watched {
@@ -187,6 +188,16 @@ impl Monitor {
         other.name == name && other.idle.as_ref().is_some_and(|idle| idle.reason == NOT_RUNNING)
     }
 
+    /// Makes `/readyz` ignore stalls.
+    pub(super) fn set_ready_once_started(&self) {
+        self.state().is_ready_once_started = true;
+    }
+
+    #[cfg(feature = "admin")]
+    pub(super) fn is_ready_once_started(&self) -> bool {
+        self.state().is_ready_once_started
+    }
+
     pub(super) fn has_started(&self) -> bool {
         self.state().idle.is_none()
     }
@@ -204,6 +215,7 @@ impl Monitor {
             console_link: None,
             #[cfg(feature = "admin")]
             hides_data: false,
+            is_ready_once_started: false,
         })))
     }
 

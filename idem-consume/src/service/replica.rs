@@ -52,6 +52,8 @@ pub(super) struct Reported {
 
 pub(super) struct Reporter<DB: Backend> {
     member: Member<DB>,
+    #[cfg(feature = "webhooks")]
+    pool: sqlx::Pool<DB>,
     consumers: Vec<Reported>,
     monitor: Monitor,
     /// The fields of the report that never change.
@@ -85,6 +87,8 @@ impl<DB: Backend> Reporter<DB> {
         };
         Self {
             member,
+            #[cfg(feature = "webhooks")]
+            pool: settings.pool.clone(),
             consumers,
             monitor: settings.monitor.clone(),
             identity,
@@ -190,6 +194,10 @@ impl<DB: Backend> Reporter<DB> {
         report.is_declared = self.record.get() != Some(&RecordState::Missing);
         report.parts = parts.collect();
         report.loads = self.consumers.iter().map(Reported::load).collect();
+        #[cfg(feature = "webhooks")]
+        for route in crate::inbox::webhook::traffic::Traffic::all(&self.pool) {
+            report.webhooks.push(route.report());
+        }
         report
     }
 }

@@ -12,6 +12,7 @@ use crate::message::reader::Switch;
 use crate::service::content::RouteBy;
 use crate::service::envelope::Envelope;
 use crate::service::envelope::json::seconds;
+use crate::service::extract::Scope;
 use crate::service::handler::{Handler, Parameters, declared, erase, takes_batches};
 use crate::service::routes::{Entry, Routes};
 
@@ -23,6 +24,10 @@ pub struct Router<DB: Backend, S = ()> {
     pub(super) routes: Routes<DB, S>,
     /// The first function or setting that could not be added, which the service's start reports.
     pub(super) fault: Option<String>,
+    /// Whether these are the routes of `Service::on`, which the service's inbox and its brokers share.
+    pub(super) is_own: bool,
+    /// Whether a handler takes the service's inbox as a parameter.
+    pub(super) takes_inbox: bool,
 }
 
 /// What [`Service::consume`](crate::Service::consume) takes: a [`Router`] for the service's database and state.
@@ -68,6 +73,8 @@ impl Consumer {
             routes: Routes::new(&self),
             consumer: self,
             fault: None,
+            is_own: false,
+            takes_inbox: false,
         }
     }
 }
@@ -84,24 +91,30 @@ impl<DB: Backend, S> Router<DB, S> {
     /// Handlers without `attempts` share the broker's count.
     ///
     /// A handler with `each` takes a `Vec` of extractors, and gets up to 128 messages that are waiting: see
-    /// [batches](idem::guide::throughput#batch-handlers).
+    /// [batches](https://docs.rs/idem-sqlx/latest/idem/guide/throughput/index.html#batch-handlers).
     pub fn on<H, P, Kind>(mut self, pattern: &str, handler: H) -> Self
     where
         H: Handler<DB, P, Kind>,
         P: Parameters<S>,
     {
         let pattern = Pattern::new(pattern);
+        self.takes_inbox |= P::SCOPES.contains(&Scope::Inbox);
         let entries = &mut self.routes.entries;
         match declared::<H>().and_then(|declared| Ok((declared, takes_batches(declared, P::SCOPES)?))) {
             Ok((declared, takes_batches)) => match entries.iter_mut().find(|it| std::ptr::eq(it.declared, declared)) {
                 Some(entry) => entry.patterns.push(pattern),
-                None => entries.push(Entry {
-                    patterns: vec![pattern],
-                    declared,
-                    takes_batches,
-                    is_lagging: false,
-                    call: erase(handler),
-                }),
+                None => {
+                    // A handler whose `each` goes through the parts of one message has no attempts to count.
+                    let counts_attempts =
+                        self.is_own && declared.can_count_attempts() && declared.is_batch == takes_batches;
+                    entries.push(Entry {
+                        patterns: vec![pattern],
+                        declared,
+                        takes_batches,
+                        is_lagging: false,
+                        call: erase(handler, counts_attempts),
+                    });
+                }
             },
             Err(fault) => _ = self.fault.get_or_insert(fault),
         }
@@ -210,6 +223,28 @@ impl<DB: Backend, S> Router<DB, S> {
         self
     }
 
+    /// The routes of `Service::on`, still empty.
+    pub(super) fn own(consumer: Consumer) -> Self {
+        Self {
+            is_own: true,
+            ..consumer.into_routes()
+        }
+    }
+
+    /// The same routes of `Service::on`, for another consumer.
+    pub(super) fn own_routes_for(&self, consumer: Consumer) -> Self {
+        let mut router = Self::own(consumer);
+        router.copy_routes(self);
+        router
+    }
+
+    pub(super) fn copy_routes(&mut self, other: &Self) {
+        self.routes.entries = other.routes.entries.iter().map(Entry::share).collect();
+        self.routes.ignored.clone_from(&other.routes.ignored);
+        self.fault.clone_from(&other.fault);
+        self.takes_inbox = other.takes_inbox;
+    }
+
     /// Refuses routes that are wrong whatever the messages are.
     pub(super) fn check(&self) -> Result<(), Error> {
         if let Some(fault) = &self.fault {
@@ -236,6 +271,8 @@ impl<DB: Backend> Router<DB> {
             consumer: self.consumer,
             routes: self.routes.with_any_state(),
             fault: self.fault,
+            is_own: self.is_own,
+            takes_inbox: self.takes_inbox,
         }
     }
 }

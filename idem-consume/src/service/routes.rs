@@ -56,6 +56,15 @@ pub(super) struct Entry<DB: Backend, S> {
 }
 
 impl<DB: Backend, S> Entry<DB, S> {
+    /// The same handler and patterns, for another consumer.
+    pub(super) fn share(&self) -> Self {
+        Self {
+            patterns: self.patterns.clone(),
+            call: Arc::clone(&self.call),
+            ..*self
+        }
+    }
+
     /// Whether the handler's calls wait in a queue, to share transactions.
     pub(super) fn has_queue(&self) -> bool {
         self.declared.coalesces || self.takes_batches

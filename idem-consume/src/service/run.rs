@@ -42,7 +42,8 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
     /// the service waits for it, and its health says so.
     pub async fn run_until(self, stop: impl Future) -> Result<(), Error> {
         let monitor = self.monitor();
-        self.run_with_admin(stop).await.inspect_err(|error| {
+        let ended = async { self.connect_own_inbox()?.run_with_admin(stop).await };
+        ended.await.inspect_err(|error| {
             let service = monitor.health().name;
             let error = describe(error);
             announce!(ERROR, "the service cannot run", service, error);
@@ -78,6 +79,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
             monitor: settings.monitor.clone(),
             has_relay: !matches!(settings.events, Events::Nobody),
             hooks: std::mem::take(&mut settings.hooks),
+            own_inbox: settings.own_inbox.clone().map(|inbox| Arc::new(inbox) as _),
         });
         let assembly = Assembly::new(self.routers, &settings, context)?;
         #[cfg(feature = "serve")]

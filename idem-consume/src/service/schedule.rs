@@ -106,7 +106,7 @@ impl<DB: Backend> Schedule<DB> {
             .filter(|it| it.reader.system == INBOX && it.has_route(kind));
         let (Some(inbox), None) = (inboxes.next(), inboxes.next()) else {
             return Err(refuse(format!(
-                "exactly one inbox needs a route for it, as in `inbox.consumer().on(\"{kind}\", handler)`"
+                "exactly one inbox needs a route for it, as in `.on(\"{kind}\", handler)`"
             )));
         };
         let stored = |settings: &ScheduleSettings| settings.cron[..settings.cron.floor_char_boundary(400)].to_owned();

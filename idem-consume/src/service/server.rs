@@ -41,6 +41,14 @@ impl Served for axum::Router {
     }
 }
 
+/// No routes of your own, for a service that only receives webhooks.
+#[diagnostic::do_not_recommend]
+impl Served for () {
+    fn router(self) -> axum::Router {
+        axum::Router::new()
+    }
+}
+
 pub(super) enum Listen {
     At(String),
     On(TcpListener),

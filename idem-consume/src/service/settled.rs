@@ -26,13 +26,15 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
     ///
     /// As for [`run_until`](Self::run_until).
     pub async fn run_until_settled(self, broker: &InMemory) -> Result<(), Error> {
-        let (pool, monitor) = (self.settings.pool.clone(), self.monitor());
-        let with_inbox = self.routers.iter().filter(|it| it.consumer.waiting.is_some());
+        let service = self.connect_own_inbox()?;
+        let pool = service.settings.pool.clone();
+        let monitor = service.monitor();
+        let with_inbox = service.routers.iter().filter(|it| it.consumer.waiting.is_some());
         let workload = Workload {
             pool: pool.clone(),
             queues: with_inbox.map(|it| it.routes.name.clone()).collect(),
             brokers: vec![broker.clone()],
-            relays: matches!(self.settings.events, Events::Relay(_)),
+            relays: matches!(service.settings.events, Events::Relay(_)),
         };
         let settled = async {
             let is_done = |agenda: Agenda| !agenda.is_busy && agenda.next_retry.is_none();
@@ -41,7 +43,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
             }
         };
         let keeper = open_for_test(&pool).await;
-        let ended = self.for_test().run_until(settled).await;
+        let ended = service.for_test().run_until(settled).await;
         drop(pool.acquire().await);
         drop(keeper);
         ended
@@ -49,7 +51,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
 
     pub(super) fn for_test(mut self) -> Self {
         self.settings.settles = true;
-        self.waive("durability").replay_every(PAUSE)
+        self.waive("durability").waive("wait-in-inbox").replay_every(PAUSE)
     }
 }
 

@@ -68,6 +68,20 @@ impl Judge {
         self.waived.iter().any(|waived| waived == check)
     }
 
+    /// Warns of a finding, unless its check is waived.
+    pub(super) fn warn(&self, finding: &doctor::Finding) {
+        if self.waives(finding.check) {
+            self.note(finding);
+        } else {
+            self.monitor.warn(finding);
+        }
+    }
+
+    /// Shows a finding in the health, without a warning in the log.
+    pub(super) fn note(&self, finding: &doctor::Finding) {
+        self.monitor.add_finding(finding.to_string(), false);
+    }
+
     /// Takes each finding with its check and its severity. Fails with all errors that are not waived, and shows the other
     /// findings in the health.
     fn judge(&self, findings: impl Iterator<Item = (&'static str, Severity, impl Display)>) -> Result<(), Error> {
@@ -233,11 +247,7 @@ async fn check_memory<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoop
          stop or a crash is gone, including committed events that have left the outbox",
         "use a real broker; in a test, call `run_until_settled`, or `waive(\"in-memory\")`",
     );
-    if Judge::new(settings).waives(finding.check) {
-        settings.monitor.add_finding(finding.to_string(), false);
-    } else {
-        settings.monitor.warn(&finding);
-    }
+    Judge::new(settings).warn(&finding);
     Ok(())
 }
 

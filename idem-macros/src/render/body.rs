@@ -56,13 +56,18 @@ pub(super) fn about_error(function: &str, others: &TokenStream, result: &Type, r
 /// The function that inspects the error type. A type that borrows is left alone: `Box<dyn Error + 'a>` would be taken
 /// for its `'static` form, and fail to compile.
 pub(super) fn probe(result: &Type) -> TokenStream {
-    let error = types::error_of_result(result).unwrap_or(result);
-    let text = error.to_token_stream().to_string();
-    if text.replace("'static", "").contains('\'') {
+    if error_borrows(result) {
         quote!(opaque)
     } else {
         quote!(probe)
     }
+}
+
+/// Whether the error type names a lifetime other than `'static`.
+pub(super) fn error_borrows(result: &Type) -> bool {
+    let error = types::error_of_result(result).unwrap_or(result);
+    let text = error.to_token_stream().to_string();
+    text.replace("'static", "").contains('\'')
 }
 
 /// The type of the handler's value.

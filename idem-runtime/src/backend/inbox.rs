@@ -30,6 +30,8 @@ pub struct InboxSql {
     /// Selects a number that stands for the oldest snapshot, if the table has many dead rows. `None` if an ordinary user
     /// cannot find that out.
     pub(crate) oldest_snapshot: Option<&'static str>,
+    /// Selects the most bytes that a column and a statement hold. `None` if that is more than a message may have.
+    pub(crate) largest_value: Option<&'static str>,
 }
 
 /// Makes a query a transaction of its own that follows the indexes.

@@ -93,7 +93,7 @@ impl Contents {
         let mut payload = row.optional_bytes(13)?.unwrap_or_default();
         let corrected = row.optional_bytes(14)?;
         let original = corrected.map(|corrected| std::mem::replace(&mut payload, corrected));
-        let mut received = Received::new(payload);
+        let mut received = Received::new(payload).read_from_database(true);
         let (headers, progress) = Progress::decode(&row.optional_bytes(12)?.unwrap_or_default());
         for (name, value) in headers {
             received = received.header(name, value);

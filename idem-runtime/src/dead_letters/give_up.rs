@@ -95,8 +95,10 @@ impl<'a> GiveUp<'a> {
         guard: &'a mut ConnectionGuard<'_, DB>,
     ) -> BoxFuture<'a, Result<Decided, Error>> {
         Box::pin(async move {
-            let size = self.received.payload().len() + encode_headers(self.received.headers()).len();
-            check_size(size, self.error)?;
+            if !self.received.0.is_from_database {
+                let size = self.received.payload().len() + encode_headers(self.received.headers()).len();
+                check_size(size, self.error)?;
+            }
             let headers = self.progress(guard).await?.encode(self.received.headers());
             let nesting = autonomous::begin(guard).await?;
             let claims = self.claim::<DB>(guard.connection()).await;

@@ -5,5 +5,6 @@ pub(super) mod arrivals;
 pub(super) mod ids;
 pub(super) mod keys;
 pub(super) mod owners;
+mod senders;
 pub(super) mod transfers;
 pub(super) mod windows;

@@ -104,6 +104,12 @@ impl<'a> Batch<'a> {
         self
     }
 
+    /// For the attribute: [`with_letters`](Self::with_letters), if the source has asked to count the attempts.
+    #[doc(hidden)]
+    pub fn with_letters_if(self, counts_attempts: bool) -> Self {
+        if counts_attempts { self.with_letters() } else { self }
+    }
+
     /// For the attribute, after all other arguments: the handler has `attempts`.
     #[doc(hidden)]
     pub fn with_letters(mut self) -> Self {

@@ -229,6 +229,12 @@ impl<'a> Delivery<'a> {
         once::run(source, delivery.request()?, body, Some(Codec::new())).await
     }
 
+    /// For the attribute: [`with_letters`](Self::with_letters), if the source has asked to count the attempts.
+    #[doc(hidden)]
+    pub fn with_letters_if(self, counts_attempts: bool) -> Self {
+        if counts_attempts { self.with_letters() } else { self }
+    }
+
     /// Says that the message may be dead-lettered, as it may under `attempts`.
     #[doc(hidden)]
     pub fn with_letters(self) -> Self {

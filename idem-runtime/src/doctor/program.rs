@@ -43,7 +43,7 @@ fn handlers_without_window<'h>(
         if handler.has_version || windows.retain_of(handler.consumer).is_some() {
             continue;
         }
-        findings.push(Finding::warning(
+        findings.push(Finding::note(
             "growth",
             format!(
                 "the handler `{}` ({}:{}) has no window, so the claims of its consumer `{}` are kept forever and the table grows",

@@ -2,7 +2,7 @@
 
 use crate::error::cause::Cause;
 
-/// The most that a dead letter holds, payload and headers together: 4 MiB.
+/// The most that a dead letter holds, payload and headers together: 4 MiB. A message from the inbox has no such limit.
 pub const MAX_LETTER_BYTES: usize = 4 << 20;
 
 /// Why a dead letter could not be stored or replayed. Nothing was changed.

@@ -18,6 +18,7 @@ use crate::expansion::run::Runs;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::received::ReceivedSource;
 use crate::protocol::request::{MessageRequest, Request};
+use crate::protocol::source::Source;
 use crate::verdict::blame::Failure;
 use crate::verdict::group::describe;
 use crate::verdict::kind::{Reason, Verdict};
@@ -25,7 +26,7 @@ use crate::verdict::received::hash;
 use futures_util::future::BoxFuture;
 
 /// Lends a handler's error as a standard one.
-type View<E> = fn(&E) -> &(dyn StdError + 'static);
+pub(super) type View<E> = fn(&E) -> &(dyn StdError + 'static);
 
 /// The error of a handler with `attempts`.
 #[diagnostic::on_unimplemented(
@@ -70,6 +71,19 @@ impl<'c, DB: Backend> Runs<'c, DB> {
     pub fn counting<S: ReceivedSource<'c, Database = DB>>(&mut self, source: S, attempts: u32) -> S {
         self.attempt = Some(Box::new(Attempt::new(source.parts(), attempts)));
         source
+    }
+
+    /// For a handler without `attempts`: counts the delivery all the same, if its source asks for that and its error can be
+    /// examined. Returns the view for [`count`](Self::count) if it does.
+    pub fn counting_if_asked<S, E>(&mut self, source: &S, view: Option<View<E>>) -> Option<View<E>>
+    where
+        S: Source<'c, Database = DB>,
+    {
+        let view = view?;
+        let (received, pool) = source.asks_to_count()?;
+        let attempts = received.0.policy.attempts.max(1);
+        self.attempt = Some(Box::new(Attempt::new((received, pool), attempts)));
+        Some(view)
     }
 
     /// Records how the delivery ended, and leaves its verdict with what was received. A replayer records for itself.

@@ -7,6 +7,7 @@ use crate::backend::Backend;
 use crate::error::Error;
 use crate::event::draft::{Event, label};
 use crate::inbox::row::NewRow;
+use crate::inbox::statements::numbers;
 use crate::protocol::autonomous;
 
 static WAKEUP: event_listener::Event = event_listener::Event::new();
@@ -100,6 +101,26 @@ impl<DB: Backend> Queue<DB> {
 #[doc(hidden)]
 #[allow(clippy::missing_errors_doc, reason = "each method fails if the database does")]
 impl<DB: Backend> Queue<DB> {
+    /// The pool that the queue writes through.
+    #[must_use]
+    pub fn pool(&self) -> &Pool<DB> {
+        &self.pool
+    }
+
+    /// The most bytes in a message that the database can also keep as a waiting copy and as a dead letter.
+    pub async fn largest_message(&self) -> Result<usize, Error> {
+        // Statements carry their data as hexadecimal text, and PostgreSQL holds several copies of that.
+        const MOST_BYTES: usize = 128 << 20;
+        /// Room for the headers that a delivery adds, and for an error's text.
+        const RESERVE: usize = 32 << 10;
+        let Some(select) = DB::INBOX.largest_value else {
+            return Ok(MOST_BYTES);
+        };
+        let result = autonomous::run_on_or(&self.pool, select, Error::at_inbox).await?;
+        let bytes = numbers(&result.rows)?.pop().unwrap_or_default();
+        Ok(usize::try_from(bytes).unwrap_or_default().saturating_sub(RESERVE))
+    }
+
     /// Inserts and commits the rows, in this order.
     pub async fn put(&self, rows: &[NewRow]) -> Result<(), Error> {
         autonomous::run_on_or(&self.pool, &self.insert(rows)?, Error::at_inbox).await?;

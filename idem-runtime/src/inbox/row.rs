@@ -48,7 +48,7 @@ enum Timing {
 }
 
 impl NewRow {
-    /// The most bytes in a row, so that it fits into a dead letter, and its data into a packet of MySQL.
+    /// The most bytes in a row that every database takes. Only webhooks and their copies may be larger.
     pub const MAX_BYTES: usize = MAX_LETTER_BYTES - (128 << 10);
 
     pub(super) const COLUMNS: &str = "version, queue, handler, message_id, topic, lane, is_fresh, state, attempt, \
@@ -116,6 +116,12 @@ impl NewRow {
     #[must_use]
     pub fn has_waited(self, has_waited: bool) -> Self {
         Self { has_waited, ..self }
+    }
+
+    /// Replaces the payload. Compare a large row with [`largest_message`](super::Queue::largest_message).
+    #[must_use]
+    pub fn with_payload(self, payload: Vec<u8>) -> Self {
+        Self { payload, ..self }
     }
 
     /// The size of the payload and the headers.

@@ -23,6 +23,8 @@ impl InboxQueries for sqlx::MySql {
             format!("{ALLOW} DELETE i FROM idem_inbox AS i FORCE INDEX (PRIMARY) WHERE {rows} AND i.size >= 0")
         },
         oldest_snapshot: None,
+        // Payloads are in `mediumblob` columns.
+        largest_value: Some("SELECT CAST(LEAST(@@max_allowed_packet, 16777215) AS SIGNED) LIMIT 1"),
     };
 }
 

@@ -48,6 +48,12 @@ pub trait Publisher: Send + Sync {
     fn is_in_memory(&self) -> bool {
         false
     }
+
+    /// The name of the inbox that gets some of the events.
+    #[doc(hidden)]
+    fn inbox(&self) -> Option<&str> {
+        None
+    }
 }
 
 impl<P: Publisher> Publisher for &P {
@@ -62,6 +68,10 @@ impl<P: Publisher> Publisher for &P {
     fn is_in_memory(&self) -> bool {
         P::is_in_memory(self)
     }
+
+    fn inbox(&self) -> Option<&str> {
+        P::inbox(self)
+    }
 }
 
 impl<P: Publisher> Publisher for Arc<P> {
@@ -75,6 +85,10 @@ impl<P: Publisher> Publisher for Arc<P> {
 
     fn is_in_memory(&self) -> bool {
         P::is_in_memory(self)
+    }
+
+    fn inbox(&self) -> Option<&str> {
+        P::inbox(self)
     }
 }
 
@@ -93,6 +107,10 @@ impl<A: Publisher, B: Publisher> Publisher for (A, B) {
 
     fn is_in_memory(&self) -> bool {
         self.0.is_in_memory() || self.1.is_in_memory()
+    }
+
+    fn inbox(&self) -> Option<&str> {
+        self.0.inbox().or(self.1.inbox())
     }
 }
 

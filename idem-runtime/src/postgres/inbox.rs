@@ -25,6 +25,7 @@ impl InboxQueries for sqlx::Postgres {
         delete_unlocked: |rows| change_unlocked("DELETE FROM idem_inbox", rows),
         delete: |rows| format!("DELETE FROM idem_inbox WHERE {rows}"),
         oldest_snapshot: Some(OLDEST_SNAPSHOT),
+        largest_value: None,
     };
 }
 

@@ -21,6 +21,7 @@ impl Received {
         On {
             received: self.clone(),
             source,
+            counts_attempts: false,
         }
     }
 
@@ -92,6 +93,17 @@ impl Received {
 pub struct On<S> {
     received: Received,
     source: S,
+    counts_attempts: bool,
+}
+
+impl<S> On<S> {
+    /// Makes a handler without `attempts` behave as if it had those of the policy. It has to be one that
+    /// [can](crate::retention::Handler::can_count_attempts).
+    #[doc(hidden)]
+    pub fn counting_attempts(mut self) -> Self {
+        self.counts_attempts = true;
+        self
+    }
 }
 
 /// A source that can replace a broken connection: a pool, a [`Worker`](crate::Worker) or a `Memory`, also within
@@ -154,6 +166,13 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
 
     fn shared_pool(&self) -> Option<&Pool<S::Database>> {
         self.source.shared_pool()
+    }
+
+    fn asks_to_count(&self) -> Option<(&Received, &Pool<S::Database>)> {
+        if !self.counts_attempts {
+            return None;
+        }
+        Some((&self.received, self.source.shared_pool()?))
     }
 
     /// A replay, and a handler after one that has given the message up, run statements before their claim.

@@ -83,6 +83,12 @@ pub trait Source<'c>: Send {
         None
     }
 
+    /// What was received, and the pool, if the attempts of a handler without `attempts` are to be counted too.
+    #[doc(hidden)]
+    fn asks_to_count(&self) -> Option<(&Received, &Pool<Self::Database>)> {
+        None
+    }
+
     /// Looks the request up in memory, before the connection is taken.
     #[doc(hidden)]
     fn look_up(&self, request: Request<'_>) -> Cached {

@@ -132,6 +132,36 @@ pub struct Report {
     pub parts: Vec<Part>,
     /// The figures of each of its consumers.
     pub loads: Vec<Load>,
+    /// The routes on which it receives webhooks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub webhooks: Vec<WebhookRoute>,
+}
+
+/// What one webhook route of a process has seen.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct WebhookRoute {
+    /// Its path. Before its first request, the name or the kind of its sender.
+    pub route: String,
+    /// The inbox that gets its messages.
+    pub inbox: String,
+    /// Its requests since the start, by their outcome.
+    pub requests: Vec<Requests>,
+}
+
+/// The requests to a webhook route that have ended in the same way.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Requests {
+    /// `accepted`, `other_mode`, or why they were refused: `no_signature`, `wrong_signature`, `too_old`, `malformed`,
+    /// `too_large`, `incomplete`, `busy` or `unavailable`.
+    pub outcome: String,
+    /// How many there were.
+    pub count: u64,
+    /// How long before the report the last one came.
+    pub seconds: u64,
 }
 
 /// The health of one loop.

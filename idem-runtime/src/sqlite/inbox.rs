@@ -12,6 +12,7 @@ impl InboxQueries for sqlx::Sqlite {
         delete_unlocked: delete,
         delete,
         oldest_snapshot: None,
+        largest_value: None,
     };
 }
 

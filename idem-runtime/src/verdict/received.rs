@@ -39,6 +39,8 @@ pub(crate) struct Inner {
     headers: Vec<(String, Vec<u8>)>,
     attempt: Option<u32>,
     is_redelivered: bool,
+    /// Whether the message was read from the database, which shows that a dead letter can hold it.
+    pub(crate) is_from_database: bool,
     pub(crate) age: Duration,
     pub(crate) arrived: Moment,
     pub(crate) policy: Policy,
@@ -98,6 +100,7 @@ impl Received {
             headers: Vec::new(),
             attempt: None,
             is_redelivered: false,
+            is_from_database: false,
             age: Duration::ZERO,
             arrived: Moment::now(),
             policy: DEFAULT.clone(),
@@ -119,6 +122,13 @@ impl Received {
     #[doc(hidden)]
     pub fn of_batch(members: Vec<Self>) -> Self {
         Self::new([]).with(|inner| inner.members = members)
+    }
+
+    /// Says whether the message was read from the inbox or from a dead letter. Such a message becomes a dead letter
+    /// whatever its size.
+    #[doc(hidden)]
+    pub fn read_from_database(self, is_from_database: bool) -> Self {
+        self.with(|inner| inner.is_from_database = is_from_database)
     }
 
     /// Says that a handler with `each` gets a batch of just this message.

@@ -20,8 +20,10 @@ mod postgres {
     mod logs;
     mod order;
     mod queue;
+    mod short_form;
     mod trips;
     mod waits;
+    mod webhook_edges;
     mod webhooks;
     mod world;
 }
@@ -37,8 +39,10 @@ mod mysql {
     mod logs;
     mod order;
     mod queue;
+    mod short_form;
     mod trips;
     mod waits;
+    mod webhook_edges;
     mod webhooks;
     mod world;
 }
@@ -54,7 +58,9 @@ mod sqlite {
     mod logs;
     mod order;
     mod queue;
+    mod short_form;
     mod waits;
+    mod webhook_edges;
     mod webhooks;
     mod world;
 }

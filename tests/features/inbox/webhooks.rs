@@ -1,5 +1,6 @@
 //! Webhooks. The senders' own libraries made the signatures: `stripe` 17.2.0 and `standardwebhooks` 1.4.2 for Python, and
 //! `@octokit/webhooks-methods` 6.0.0.
+#![allow(deprecated, reason = "released programs use `Webhook::custom`")]
 
 use std::time::Duration;
 

@@ -1,15 +1,23 @@
 //! The signatures, ids and types of the senders that are built in. All three sign with HMAC-SHA256.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::http::HeaderMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use hmac::{Hmac, KeyInit as _, Mac as _};
+use serde_json::value::RawValue;
 use sha2::Sha256;
 
-use crate::inbox::webhook::verified::{Rejection, Verified};
+use crate::inbox::webhook::traffic::{Outcome, Refusal};
+use crate::inbox::webhook::verified::Verified;
 use crate::message::id::Id;
+
+/// Standard Webhooks only recommends the field `type`, and many senders have one of the others.
+const OTHER_TYPE_FIELDS: [&str; 5] = ["/event_type", "/eventType", "/event", "/event_name", "/eventName"];
+/// The type of a Standard Webhook that names none.
+const UNKNOWN_TYPE: &str = "webhook";
 
 #[derive(Clone, Copy)]
 pub(super) enum Sender {
@@ -31,18 +39,8 @@ struct Signed<'a> {
 }
 
 impl Sender {
-    pub(super) fn key(self, secret: &str) -> Result<Vec<u8>, &'static str> {
-        // A secret from a file often ends with a line break.
-        let secret = secret.trim_end_matches(['\r', '\n']);
-        let key = match self {
-            Self::Standard => base64(secret.strip_prefix("whsec_").unwrap_or(secret))
-                .ok_or("the webhook's secret is not Base64; copy it as the sender shows it")?,
-            Self::Stripe | Self::GitHub => secret.into(),
-        };
-        if key.is_empty() {
-            return Err("the webhook's secret is empty, so anyone could sign a request; set it");
-        }
-        Ok(key)
+    pub(super) fn require_signature(self, headers: &HeaderMap) -> Result<(), Refusal> {
+        self.signed(headers).map(drop).ok_or_else(no_signature)
     }
 
     pub(super) fn verify(
@@ -51,12 +49,10 @@ impl Sender {
         tolerance: Duration,
         headers: &HeaderMap,
         body: &[u8],
-    ) -> Result<Verified, Rejection> {
-        let signed = self
-            .signed(headers)
-            .ok_or(Rejection::Unauthorized("the signature is missing"))?;
+    ) -> Result<Verified, Refusal> {
+        let signed = self.signed(headers).ok_or_else(no_signature)?;
         if !keys.iter().any(|key| signed.matches(key, body)) {
-            return Err(Rejection::Unauthorized("the signature is wrong"));
+            return Err(Refusal::new(Outcome::WrongSignature, "the signature is wrong"));
         }
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
@@ -64,9 +60,13 @@ impl Sender {
             .as_secs();
         let is_recent = |time: &str| time.parse().is_ok_and(|time| now.abs_diff(time) <= tolerance.as_secs());
         if !signed.time.is_none_or(is_recent) {
-            return Err(Rejection::Unauthorized("the signed time is too far from the present"));
+            return Err(Refusal::new(
+                Outcome::TooOld,
+                "the signed time is too far from the present",
+            ));
         }
-        self.identify(headers, body).map_err(Rejection::Malformed)
+        let identified = self.identify(headers, body);
+        identified.map_err(|why| Refusal::new(Outcome::Malformed, why))
     }
 
     fn signed(self, headers: &HeaderMap) -> Option<Signed<'_>> {
@@ -77,7 +77,7 @@ impl Sender {
                 Signed {
                     prefix: format!("{}.{time}.", standard_header(headers, "id")?),
                     time: Some(time),
-                    signatures: all.filter_map(|it| base64(it.strip_prefix("v1,")?)).collect(),
+                    signatures: all.filter_map(|part| base64(part.strip_prefix("v1,")?)).collect(),
                 }
             }
             Self::Stripe => {
@@ -87,7 +87,7 @@ impl Sender {
                     prefix: format!("{time}."),
                     time: Some(time),
                     signatures: parts
-                        .filter_map(|it| hex::decode(it.strip_prefix("v1=")?).ok())
+                        .filter_map(|part| hex::decode(part.strip_prefix("v1=")?).ok())
                         .collect(),
                 }
             }
@@ -110,10 +110,7 @@ impl Sender {
         };
         let named = |name| header(headers, name).ok_or_else(|| format!("the header `{name}` is missing"));
         Ok(match self {
-            Self::Standard => Verified::new(
-                standard_header(headers, "id").unwrap_or_default(),
-                field("/type").unwrap_or_else(|_| "webhook".to_owned()),
-            ),
+            Self::Standard => standard_message(standard_header(headers, "id").unwrap_or_default(), body),
             Self::Stripe => Verified::new(field("/id")?, field("/type")?),
             Self::GitHub if body.starts_with(b"payload=") => {
                 return Err("the body is a form; set the webhook's content type to `application/json`".to_owned());
@@ -129,6 +126,32 @@ impl Sender {
     }
 }
 
+fn standard_message(id: &str, body: &[u8]) -> Verified {
+    let field = |pointer: &'static str| Id::Field(pointer).value(body, &[]).ok();
+    if let Some(kind) = field("/type") {
+        return Verified::new(id, kind);
+    }
+    // These fields may hold something else, which must not get the request refused.
+    let can_be_type = |text: &String| text.len() <= 128 && !text.contains(char::is_control);
+    match OTHER_TYPE_FIELDS.into_iter().filter_map(field).find(can_be_type) {
+        Some(kind) => Verified {
+            released_kind: Some(UNKNOWN_TYPE),
+            ..Verified::new(id, kind)
+        },
+        None => Verified::new(id, UNKNOWN_TYPE),
+    }
+}
+
+/// The field `livemode` of an event from Stripe.
+pub(super) fn livemode(body: &[u8]) -> Option<bool> {
+    let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(body).ok()?;
+    fields.get("livemode")?.get().parse().ok()
+}
+
+fn no_signature() -> Refusal {
+    Refusal::new(Outcome::NoSignature, "the signature is missing")
+}
+
 impl Signed<'_> {
     fn matches(&self, key: &[u8], body: &[u8]) -> bool {
         let Ok(mac) = Hmac::<Sha256>::new_from_slice(key) else {
@@ -136,7 +159,9 @@ impl Signed<'_> {
         };
         let mac = mac.chain_update(&self.prefix).chain_update(body);
         // `verify_slice` compares in constant time.
-        self.signatures.iter().any(|it| mac.clone().verify_slice(it).is_ok())
+        self.signatures
+            .iter()
+            .any(|signature| mac.clone().verify_slice(signature).is_ok())
     }
 }
 

@@ -4,6 +4,7 @@ use crate::declarations::comparison::{Comparison, Recorded};
 use crate::declarations::declaration::{Route, Switch};
 use crate::declarations::hazard::{Hazard, Kind, change_name};
 use crate::declarations::program::Declared;
+use crate::declarations::rules::senders;
 
 const KEEP_THE_ID: &str = "restore the old `Id`; or let the producers send the same value in both places, and accept the \
     change once no message without the new one can arrive again";
@@ -12,6 +13,9 @@ const SWITCH_LATER: &str = "keep the earlier settings, and change ids with `swit
     check for one start if no key changes, or if no earlier message can come again";
 
 const KEEP_THE_ENVELOPE: &str = "restore the old envelope; or accept the change if each key still has the same value";
+
+const KEEP_THE_SENDER: &str = "give the webhook its earlier name, or `unnamed()` if it had none; or accept the change if the \
+    sender is a new one, or once it has no earlier message left to repeat";
 
 pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
     let mut hazards = Vec::new();
@@ -27,15 +31,22 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
                 old.entry.last_start,
             )
         });
-        if reference.is_none_or(|(_, before)| agree(before, route, new, comparison.now)) {
+        if reference.is_none_or(|(_, before)| agree(before, route, new, comparison)) {
             continue;
         }
         // An id that a mere switch has ended must not come back, so only an accepted change can be rolled back.
         let earlier = all
             .iter()
-            .find(|(old, before)| old.is_replaced() && agree(before, route, new, comparison.now));
-        for (old, before) in in_force.filter(|(_, before)| !agree(before, route, new, comparison.now)) {
-            let (what, remedy, kind) = if before.id == route.id && before.switch == route.switch {
+            .find(|(old, before)| old.is_replaced() && agree(before, route, new, comparison));
+        for (old, before) in in_force.filter(|(_, before)| !agree(before, route, new, comparison)) {
+            let mut change = name(route);
+            let (what, remedy, kind) = if senders::is_renamed(before, route, comparison.program.overlap) {
+                change = change_name(
+                    &route.address.name,
+                    ["senders"].into_iter().chain(senders::names(route)),
+                );
+                ("a sender under another name", KEEP_THE_SENDER, Kind::Replaces)
+            } else if before.id == route.id && before.switch == route.switch {
                 ("another envelope", KEEP_THE_ENVELOPE, Kind::Replaces)
             } else if reads_envelope(before) || reads_envelope(route) {
                 ("another `Id` or `switch_id`", SWITCH_LATER, Kind::ReplacesEnvelopeId)
@@ -43,7 +54,7 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
                 ("another `Id`", KEEP_THE_ID, Kind::Replaces)
             };
             hazards.push(Hazard {
-                change: name(route),
+                change,
                 what: format!(
                     "the consumer `{}` has {what}, so a message that is delivered again could get another key, and take \
                      effect twice",
@@ -77,7 +88,11 @@ fn predecessors<'a>(comparison: &Comparison<'a>, new: &Declared, route: &Route) 
 }
 
 /// Whether both routes give the handler the same key for each message that can exist by now.
-fn agree(one: &Route, other: &Route, new: &Declared, now: i64) -> bool {
+fn agree(one: &Route, other: &Route, new: &Declared, comparison: &Comparison<'_>) -> bool {
+    if senders::is_renamed(one, other, comparison.program.overlap) {
+        return false;
+    }
+    let now = comparison.now;
     let passed = |route: &Route| -> Option<Switch> { route.switch.clone().filter(|switch| switch.from <= now / 1000) };
     let keys = &new.declaration.keys;
     // An envelope changes what `Json` reads. It leaves an id from outside the envelope as it is.

@@ -111,7 +111,9 @@ class Listing:
                             continue
                         if "module" in self.json(target)["inner"]:
                             modules.append((path, target))
-                        self.names.setdefault(target, path)
+                        # The facade also re-exports the crates above the runtime, whose items keep their own names.
+                        if crate != "idem" or target.crate in ("idem", "idem_runtime"):
+                            self.names.setdefault(target, path)
                     self.paths.append((path, target))
 
     def is_promised(self, printed: str) -> bool:

@@ -1,0 +1,213 @@
+//! The chapter on webhooks. The signatures of Slack and Twilio were made with their libraries for Python, `slack_sdk` 3.53.0
+//! and `twilio` 9.14.1, and Shopify's with OpenSSL.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::UNIX_EPOCH;
+
+use axum::{body::Bytes, http::Request};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use hmac::{Hmac, KeyInit as _, Mac as _};
+use idem::prelude::*;
+use idem::service::Harness;
+use idem::webhook::{Acceptance, Rejection, Verified};
+use serde_json::{Value, json};
+use sha1::Sha1;
+use sha2::Sha256;
+
+const WRONG: Rejection = Rejection::Unauthorized("the signature is wrong");
+
+fn header<'r>(request: &'r Request<Bytes>, name: &str) -> &'r str {
+    request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+async fn shopify(request: Request<Bytes>, secret: String) -> Result<Acceptance, Rejection> {
+    let signature = STANDARD.decode(header(&request, "x-shopify-hmac-sha256")).map_err(|_| WRONG)?;
+    let mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).map_err(Rejection::unavailable)?;
+    mac.chain_update(request.body()).verify_slice(&signature).map_err(|_| WRONG)?;
+
+    let message = Verified::new(header(&request, "x-shopify-webhook-id"), header(&request, "x-shopify-topic"));
+    let message = message.tenant(header(&request, "x-shopify-shop-domain"));
+    Ok(Acceptance::new([message]).response(()))
+}
+
+async fn slack(request: Request<Bytes>, secret: String) -> Result<Acceptance, Rejection> {
+    let time = header(&request, "x-slack-request-timestamp");
+    let signature = hex::decode(header(&request, "x-slack-signature").trim_start_matches("v0=")).map_err(|_| WRONG)?;
+    let mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).map_err(Rejection::unavailable)?;
+    let mac = mac.chain_update(format!("v0:{time}:")).chain_update(request.body());
+    mac.verify_slice(&signature).map_err(|_| WRONG)?;
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    if now.abs_diff(time.parse().unwrap_or_default()) > 300 {
+        return Err(Rejection::Unauthorized("the request is too old"));
+    }
+
+    let body: Value = serde_json::from_slice(request.body()).map_err(Rejection::malformed)?;
+    let text = |pointer| body.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
+    if text("/type") == "url_verification" {
+        return Ok(Acceptance::new([]).response(text("/challenge")));
+    }
+    Ok(Acceptance::new([Verified::new(text("/event_id"), text("/event/type"))]).response(()))
+}
+
+async fn twilio(request: Request<Bytes>, token: String) -> Result<Acceptance, Rejection> {
+    let form: BTreeMap<String, String> = serde_urlencoded::from_bytes(request.body()).map_err(|_| WRONG)?;
+    let mut mac = Hmac::<Sha1>::new_from_slice(token.as_bytes()).map_err(Rejection::unavailable)?;
+    // Twilio signs the public URL, which a proxy may have changed on the way here.
+    mac.update(format!("https://example.org{}", request.uri()).as_bytes());
+    for (name, value) in &form {
+        mac.update(format!("{name}{value}").as_bytes());
+    }
+    let signature = STANDARD.decode(header(&request, "x-twilio-signature")).map_err(|_| WRONG)?;
+    mac.verify_slice(&signature).map_err(|_| WRONG)?;
+
+    let sid = form.get("MessageSid").ok_or_else(|| Rejection::malformed("the form has no `MessageSid`"))?;
+    let status = form.get("MessageStatus").map_or("received", String::as_str);
+    let message = Verified::new(format!("{sid}.{status}"), format!("message.{status}"));
+    let message = message.payload("application/json", json!(form).to_string());
+    Ok(Acceptance::new([message]).response(([("content-type", "text/xml")], "<Response/>")))
+}
+
+#[idempotent(key = "id", consumer = "senders")]
+async fn keep(tx: &mut Tx<Sqlite>, MessageId(id): MessageId, Json(payload): Json<Value>) -> anyhow::Result<()> {
+    sqlx::query("INSERT INTO kept VALUES (?)").bind(format!("{id} {payload}")).execute(&mut **tx).await?;
+    Ok(())
+}
+
+fn senders(pool: &sqlx::SqlitePool, secret: String) -> anyhow::Result<Service<Sqlite>> {
+    let slack_secret = secret.clone();
+    let shop = Webhook::from_fn(move |request| shopify(request, secret.clone())).name("shopify")?;
+    Ok(Service::new(pool, "guide")
+        .webhook("/shopify", shop)
+        .webhook("/slack", Webhook::from_fn(move |request| slack(request, slack_secret.clone())).name("slack")?)
+        .webhook("/twilio", Webhook::from_fn(|request| twilio(request, "token".to_owned())).name("twilio")?)
+        .on("shopify:orders/paid", keep)
+        .on("slack:app_mention", keep)
+        .on("twilio:message.sent", keep)
+        .serve("127.0.0.1:0", ())
+        .waive("shared-consumer"))
+}
+
+fn from_shopify(body: &str) -> Request<String> {
+    let request = Request::post("/shopify").header("x-shopify-hmac-sha256", "A971iWIMgT8Zj9A9eWfikrFj7wQ16/Qwcc4OlRl2PLc=");
+    let request = request.header("x-shopify-webhook-id", "w1").header("x-shopify-topic", "orders/paid");
+    request.header("x-shopify-shop-domain", "a.myshopify.com").body(body.to_owned()).unwrap()
+}
+
+fn from_slack(time: u64, body: &str) -> Request<String> {
+    let mac = Hmac::<Sha256>::new_from_slice(b"secret").unwrap().chain_update(format!("v0:{time}:{body}"));
+    let request = Request::post("/slack").header("x-slack-request-timestamp", time);
+    let signature = format!("v0={}", hex::encode(mac.finalize().into_bytes()));
+    request.header("x-slack-signature", signature).body(body.to_owned()).unwrap()
+}
+
+fn from_twilio(uri: &str) -> Request<String> {
+    let form = "MessageSid=SM1&Body=a+%C3%A9%26b&From=%2B15550100&MessageStatus=sent";
+    Request::post(uri).header("x-twilio-signature", "aXm9MrggNKYQJ36vwrnC6HZmyqM=").body(form.to_owned()).unwrap()
+}
+
+#[test]
+fn the_recipes_accept_their_senders_once_and_refuse_forgeries() -> anyhow::Result<()> {
+    crate::sandbox::in_own_process(post_as_each_sender)
+}
+
+#[tokio::main]
+async fn post_as_each_sender() -> anyhow::Result<()> {
+    const CHALLENGE: &str = r#"{"type":"url_verification","challenge":"c1"}"#;
+    const MENTION: &str = r#"{"event":{"type":"app_mention"},"event_id":"Ev1"}"#;
+    let pool = sqlx::SqlitePool::connect("sqlite::memory:").await?;
+    sqlx::raw_sql("CREATE TABLE kept (message text)").execute(&pool).await?;
+    let of_service = pool.clone();
+    let mut app = Harness::new(move || senders(&of_service, "secret".to_owned()).unwrap()).await;
+
+    let old = from_slack(1_700_000_000, CHALLENGE);
+    assert_eq!(old.headers()["x-slack-signature"], "v0=2fe322c3fffbc8a05ebc839b20954b1267b8aa2fcbdcb17b8ea7c07bfc4ee5a6");
+    let now = UNIX_EPOCH.elapsed()?.as_secs();
+    let cases = [
+        (from_shopify(r#"{"id":1}"#), "200 "),
+        (from_shopify(r#"{"id":2}"#), "401 the signature is wrong"),
+        (from_slack(now, CHALLENGE), "200 c1"),
+        (from_slack(now, MENTION), "200 "),
+        (from_slack(now, MENTION).map(|body| body.replace("Ev1", "Ev2")), "401 the signature is wrong"),
+        (old, "401 the request is too old"),
+        (from_twilio("/twilio?tenant=1"), "200 <Response/>"),
+        (from_twilio("/twilio?tenant=2"), "401 the signature is wrong"),
+    ];
+    for (request, expected) in cases.iter().chain(&cases) {
+        let response = app.request(request.clone()).await;
+        assert_eq!(format!("{} {}", response.status().as_u16(), str::from_utf8(response.body())?), *expected);
+    }
+    app.settle().await;
+    let kept: Vec<String> = sqlx::query_scalar("SELECT message FROM kept ORDER BY 1").fetch_all(&pool).await?;
+    let [shopify, slack, twilio] = kept.try_into().unwrap();
+    assert_eq!(shopify, r#"shopify/a.myshopify.com:w1 {"id":1}"#);
+    assert!(slack.starts_with("slack:Ev1 "), "{slack}");
+    assert!(twilio.starts_with("twilio:SM1.sent ") && twilio.contains(r#""Body":"a é&b""#), "{twilio}");
+    Ok(())
+}
+
+/// Stands in for Stripe's API, which knows each subscription's present status.
+#[derive(Clone, Default)]
+struct Stripe(Arc<Mutex<BTreeMap<String, String>>>);
+
+impl Stripe {
+    async fn subscription_status(&self, id: &str) -> anyhow::Result<String> {
+        Ok(self.0.lock().unwrap()[id].clone())
+    }
+}
+
+#[idempotent(key = "id", consumer = "subscriptions")]
+async fn sync(tx: &mut Tx<Sqlite>, MessageId(id): MessageId, Json(event): Json<Value>, State(stripe): State<Stripe>) -> anyhow::Result<()> {
+    let subscription = event["data"]["object"]["id"].as_str().unwrap_or_default();
+    // Lock the row first, so that an older response can never overwrite a newer one.
+    let lock = "INSERT INTO subscriptions (id) VALUES ($1) ON CONFLICT (id) DO UPDATE SET id = excluded.id";
+    sqlx::query(lock).bind(subscription).execute(&mut **tx).await?;
+    let status = stripe.subscription_status(subscription).await?;
+    let update = sqlx::query("UPDATE subscriptions SET status = $1 WHERE id = $2");
+    update.bind(status).bind(subscription).execute(&mut **tx).await?;
+    Ok(())
+}
+
+fn subscriptions(pool: &sqlx::SqlitePool, stripe: Stripe, secret: &str) -> anyhow::Result<Service<Sqlite, Stripe>> {
+    let service = Service::new(pool, "shop")
+        .state(stripe)
+        .webhook("/stripe", Webhook::stripe(secret)?.livemode(true)?.key("/data/object/id")?)
+        .on("stripe:customer.subscription.*", sync)
+        .ignore("stripe:#")
+        .serve("0.0.0.0:8080", ());
+    Ok(service.waive("shared-consumer"))
+}
+
+#[test]
+fn a_subscription_ends_in_its_last_state_in_whatever_order_its_events_arrive() -> anyhow::Result<()> {
+    crate::sandbox::in_own_process(post_in_every_order)
+}
+
+#[tokio::main]
+async fn post_in_every_order() -> anyhow::Result<()> {
+    const HISTORY: [&str; 3] = ["incomplete", "past_due", "active"];
+    let pool = sqlx::SqlitePool::connect("sqlite::memory:").await?;
+    sqlx::raw_sql("CREATE TABLE subscriptions (id text PRIMARY KEY, status text)").execute(&pool).await?;
+    let stripe = Stripe::default();
+    let (of_service, client) = (pool.clone(), stripe.clone());
+    let mut app = Harness::new(move || subscriptions(&of_service, client.clone(), "whsec_secret").unwrap()).await;
+
+    let now = UNIX_EPOCH.elapsed()?.as_secs();
+    for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        let id = format!("sub_{order:?}");
+        stripe.0.lock().unwrap().insert(id.clone(), HISTORY[2].to_owned());
+        for step in order {
+            let object = json!({"id": id, "status": HISTORY[step]});
+            let kind = "customer.subscription.updated";
+            let event = json!({"id": format!("{id} {step}"), "type": kind, "created": now, "livemode": true, "data": {"object": object}});
+            let mac = Hmac::<Sha256>::new_from_slice(b"whsec_secret")?.chain_update(format!("{now}.{event}"));
+            let signature = format!("t={now},v1={}", hex::encode(mac.finalize().into_bytes()));
+            let request = Request::post("/stripe").header("stripe-signature", signature).body(event.to_string())?;
+            assert_eq!(app.request(request).await.status(), 204);
+        }
+    }
+    app.settle().await;
+    let statuses: Vec<String> = sqlx::query_scalar("SELECT status FROM subscriptions").fetch_all(&pool).await?;
+    assert_eq!(statuses, ["active"; 6]);
+    Ok(())
+}

@@ -1,0 +1,83 @@
+//! Makes the inbox's row of a verified message, with its id and type in the sender's scope.
+
+use axum::http::HeaderMap;
+use axum::http::header::CONTENT_TYPE;
+use idem::Event;
+use idem::inbox::NewRow;
+use idem::message::InvalidEvent;
+use sha2::{Digest as _, Sha256};
+
+use crate::inbox::webhook::verified::{Payload, Verified};
+use crate::inbox::webhook::{TENANT_HEADER, Webhook};
+use crate::message::id::Id;
+
+const LONGEST_ID: usize = 255;
+
+/// What a message has for its payload, unless it brings its own.
+pub(super) struct RequestBody<'a> {
+    content_type: &'a str,
+    bytes: &'a [u8],
+}
+
+impl<'a> RequestBody<'a> {
+    pub(super) fn new(headers: &'a HeaderMap, bytes: &'a [u8]) -> Self {
+        let given = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        let usable = given.filter(|text| (1..256).contains(&text.len()) && !text.contains('\t'));
+        Self {
+            content_type: usable.unwrap_or("application/octet-stream"),
+            bytes,
+        }
+    }
+}
+
+pub(super) fn row(webhook: &Webhook, inbox: &str, message: Verified, body: &RequestBody<'_>) -> Result<NewRow, String> {
+    if message.id.is_empty() || message.kind.is_empty() {
+        return Err("the id or the type of a message is empty".to_owned());
+    }
+    let payload = message.payload.unwrap_or_else(|| Payload {
+        content_type: body.content_type.to_owned(),
+        bytes: body.bytes.to_vec(),
+    });
+    let sender = webhook.sender_name();
+    let kind = match sender {
+        Some(sender) => format!("{sender}:{}", message.kind),
+        None => message.kind,
+    };
+    // The payload is added to the row, because an event's is limited to what brokers take.
+    let mut event = Event::bytes(kind, payload.content_type, []);
+    if let (None, Some(topic)) = (sender, message.released_kind) {
+        event = event.topic(topic);
+    }
+    let key_in_payload = || Id::Field(webhook.key?).value(&payload.bytes, &[]).ok();
+    if let Some(key) = message.key.or_else(key_in_payload) {
+        event = event.key(key);
+    }
+    for (name, value) in message.headers {
+        // Only `Verified::tenant` sets this header, so that forwarding a request's headers cannot forge it.
+        if name.eq_ignore_ascii_case(TENANT_HEADER) {
+            return Err(InvalidEvent::Reserved(name).to_string());
+        }
+        event = event.header(name, value);
+    }
+    if let Some(tenant) = &message.tenant {
+        event = event.header(TENANT_HEADER, tenant);
+    }
+    let id = scoped_id(sender, message.tenant.as_deref(), &message.id);
+    let row = NewRow::message(inbox, &id, event).map_err(|error| error.to_string())?;
+    Ok(row.with_payload(payload.bytes))
+}
+
+/// `SENDER:ID`, or `SENDER/TENANT:ID`. Claims are stored under these ids, so the form must never change.
+fn scoped_id(sender: Option<&str>, tenant: Option<&str>, id: &str) -> String {
+    let name = sender.unwrap_or_default();
+    let scoped = match (sender, tenant) {
+        (None, None) => return id.to_owned(),
+        (Some(_), None) => format!("{name}:{id}"),
+        // With its colons escaped, the tenant ends at the first one, so no two messages get the same text.
+        (_, Some(tenant)) => format!("{name}/{}:{id}", tenant.replace('%', "%25").replace(':', "%3A")),
+    };
+    if scoped.len() <= LONGEST_ID {
+        return scoped;
+    }
+    format!("{name}#{}", hex::encode(Sha256::digest(scoped)))
+}

@@ -1,0 +1,216 @@
+//! The axum route that verifies a webhook, and stores it in an inbox.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Bytes;
+use axum::extract::{MatchedPath, OriginalUri, Request};
+use axum::http::StatusCode;
+use axum::http::header::{CONTENT_LENGTH, RETRY_AFTER};
+use axum::http::request::Parts;
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::{MethodRouter, post};
+use idem::Backend;
+use idem::inbox::NewRow;
+use tokio::time::timeout;
+
+use crate::consumer::doctor::Finding;
+use crate::inbox::Inbox;
+use crate::inbox::statement::{MOST_REQUESTS, bounded};
+use crate::inbox::webhook::body::{BodyBudget, too_large};
+use crate::inbox::webhook::message::{self, RequestBody};
+use crate::inbox::webhook::senders::{self, Sender};
+use crate::inbox::webhook::traffic::{Outcome, Refusal, Traffic};
+use crate::inbox::webhook::verified::{Acceptance, Rejection};
+use crate::inbox::webhook::{Check, DEFAULT_MAX_BYTES, Webhook};
+
+/// How long the function of [`Webhook::from_fn`] may take.
+const VERIFICATION: Duration = Duration::from_secs(30);
+
+impl<DB: Backend> Inbox<DB> {
+    /// A POST route that verifies each request, and adds it to this inbox.
+    ///
+    /// | Response | Means |
+    /// |---|---|
+    /// | 204 | The message is committed. A duplicate gets this too, and its handlers skip it. |
+    /// | 400 | The request has no usable id or type, or its body was cut off. |
+    /// | 401 | The signature is missing, wrong or too old. |
+    /// | 413 | The body is over the [limit](Webhook::max_bytes). |
+    /// | 503 | The message may not have been stored, so the sender has to try again. |
+    ///
+    /// Refusals are logged at a bounded rate, and counted in the metrics. A service on the same pool shows them in the
+    /// console, and is unhealthy while messages wait in an inbox that no process reads.
+    pub fn webhook<S: Clone + Send + Sync + 'static>(&self, webhook: Webhook) -> MethodRouter<S> {
+        let route = Arc::new(Route::new(self.clone(), webhook));
+        post(move |request: Request| async move { route.respond(request).await })
+    }
+}
+
+struct Route<DB: Backend> {
+    inbox: Inbox<DB>,
+    webhook: Webhook,
+    bodies: BodyBudget,
+    traffic: Arc<Traffic>,
+}
+
+impl<DB: Backend> Route<DB> {
+    fn new(inbox: Inbox<DB>, webhook: Webhook) -> Self {
+        let sender = webhook.sender_name();
+        let traffic = Traffic::register(inbox.pool(), inbox.name(), sender, webhook.kind(), webhook.max_bytes);
+        for doubt in &webhook.doubts {
+            let what = format!(
+                "a secret of the webhook `{}` {doubt}, so the sender's requests are likely to be refused",
+                traffic.label()
+            );
+            let remedy = "copy the endpoint's signing secret exactly as the sender shows it";
+            traffic.warn(Finding::warning("webhook-secret", what, remedy));
+        }
+        Self {
+            bodies: BodyBudget::new(webhook.max_bytes),
+            inbox,
+            webhook,
+            traffic,
+        }
+    }
+
+    async fn respond(&self, request: Request) -> Response {
+        if let Some(path) = request.extensions().get::<MatchedPath>() {
+            self.traffic.note_path(path.as_str());
+        }
+        let refusal = match self.receive(request).await {
+            Ok(response) => return response,
+            Err(refusal) => refusal,
+        };
+        self.traffic.refuse(&refusal);
+        let status = match refusal.outcome {
+            Outcome::NoSignature | Outcome::WrongSignature | Outcome::TooOld => StatusCode::UNAUTHORIZED,
+            Outcome::Malformed | Outcome::Incomplete => StatusCode::BAD_REQUEST,
+            Outcome::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            // The reason may quote the database's error, which is not for strangers.
+            _ => {
+                return (
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    [(RETRY_AFTER, "10")],
+                    "try again later",
+                )
+                    .into_response();
+            }
+        };
+        (status, refusal.why).into_response()
+    }
+
+    async fn receive(&self, request: Request) -> Result<Response, Refusal> {
+        let (head, body) = request.into_parts();
+        self.check_head(&head)?;
+        let upload = self.bodies.read(body, self.webhook.max_bytes).await?;
+        let acceptance = self.verify(&head, &upload.bytes).await?;
+        if self.is_other_mode(&upload.bytes) {
+            self.traffic.count(Outcome::OtherMode);
+            return Ok(StatusCode::NO_CONTENT.into_response());
+        }
+        let body = RequestBody::new(&head.headers, &upload.bytes);
+        let mut rows = Vec::new();
+        for verified in acceptance.messages {
+            let row = message::row(&self.webhook, self.inbox.name(), verified, &body);
+            rows.push(row.map_err(|why| Refusal::new(Outcome::Malformed, why))?);
+        }
+        self.check_size(&rows).await?;
+        self.store(rows).await.map_err(unavailable)?;
+        self.traffic.count(Outcome::Accepted);
+        let default = || StatusCode::NO_CONTENT.into_response();
+        Ok(acceptance.response.unwrap_or_else(default))
+    }
+
+    /// Refuses what it can without reading the body.
+    fn check_head(&self, head: &Parts) -> Result<(), Refusal> {
+        let length = head.headers.get(CONTENT_LENGTH);
+        let length = length.and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
+        if length > Some(self.webhook.max_bytes as u64) {
+            return Err(too_large(self.webhook.max_bytes));
+        }
+        match &self.webhook.check {
+            Check::Signed(sender, _) => sender.require_signature(&head.headers),
+            Check::Custom(_) => Ok(()),
+        }
+    }
+
+    async fn verify(&self, head: &Parts, body: &Bytes) -> Result<Acceptance, Refusal> {
+        let verifier = match &self.webhook.check {
+            Check::Signed(sender, keys) => {
+                let message = sender.verify(keys, self.webhook.tolerance, &head.headers, body)?;
+                return Ok(Acceptance::new([message]));
+            }
+            Check::Custom(verifier) => verifier,
+        };
+        let mut request = Request::from_parts(head.clone(), body.clone());
+        // A nested router has stripped its prefix from the path, but some senders sign the URL.
+        if let Some(OriginalUri(uri)) = head.extensions.get() {
+            *request.uri_mut() = uri.clone();
+        }
+        match timeout(VERIFICATION, verifier(request)).await {
+            Ok(Ok(acceptance)) => Ok(acceptance),
+            Ok(Err(Rejection::Unauthorized(why))) => Err(Refusal::new(Outcome::WrongSignature, why)),
+            Ok(Err(Rejection::Malformed(why))) => Err(Refusal::new(Outcome::Malformed, why)),
+            Ok(Err(Rejection::Unavailable(why))) => Err(unavailable(why)),
+            Err(_) => Err(unavailable("the verification took too long".to_owned())),
+        }
+    }
+
+    /// Whether this is an event of Stripe that `livemode` leaves out. Without that filter, notes the event's mode.
+    fn is_other_mode(&self, body: &[u8]) -> bool {
+        let Check::Signed(Sender::Stripe, _) = self.webhook.check else {
+            return false;
+        };
+        match (senders::livemode(body), self.webhook.livemode) {
+            (Some(is_live), Some(wanted)) => is_live != wanted,
+            (Some(is_live), None) => {
+                self.traffic.note_mode(is_live);
+                false
+            }
+            (None, _) => false,
+        }
+    }
+
+    /// Refuses a row that the database cannot hold. MySQL would drop the connection or, outside its strict mode, cut the
+    /// payload short.
+    async fn check_size(&self, rows: &[NewRow]) -> Result<(), Refusal> {
+        let largest = rows.iter().map(NewRow::bytes).max().unwrap_or_default();
+        if largest <= DEFAULT_MAX_BYTES {
+            return Ok(());
+        }
+        let limit = bounded(self.inbox.largest_message()).await.map_err(unavailable)?;
+        if largest > limit {
+            return Err(too_large(limit));
+        }
+        Ok(())
+    }
+
+    /// Commits the rows in their order. If that fails halfway, the sender repeats them all, and the first are duplicates.
+    async fn store(&self, mut rows: Vec<NewRow>) -> Result<(), String> {
+        if rows.len() == 1 {
+            // A single message shares its statement with those of other requests.
+            return self.inbox.inserts.submit(rows.remove(0)).await;
+        }
+        let mut rest = rows.as_slice();
+        while !rest.is_empty() {
+            let (chunk, later) = rest.split_at(chunk_length(rest));
+            bounded(self.inbox.put(chunk)).await?;
+            rest = later;
+        }
+        Ok(())
+    }
+}
+
+/// How many of these rows fit into one statement. A large row gets one to itself.
+fn chunk_length(rows: &[NewRow]) -> usize {
+    let mut bytes = 0;
+    let fitting = rows.iter().take(MOST_REQUESTS).take_while(|row| {
+        bytes += row.bytes();
+        bytes <= NewRow::MAX_BYTES
+    });
+    fitting.count().max(1)
+}
+
+fn unavailable(why: String) -> Refusal {
+    Refusal::new(Outcome::Unavailable, why)
+}

@@ -1,0 +1,249 @@
+//! What each webhook route has seen, for the log, the metrics, the health and the console.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Instant;
+
+use idem::Backend;
+use idem::delivery::shared_by_pool;
+use idem::replicas::{Requests, WebhookRoute};
+use sqlx::Pool;
+
+use crate::consumer::doctor::Finding;
+use crate::log::{FailureLog, announce, shown};
+
+/// How a request has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Outcome {
+    Accepted,
+    /// The request is authentic, and `livemode` leaves it out.
+    OtherMode,
+    NoSignature,
+    WrongSignature,
+    TooOld,
+    Malformed,
+    TooLarge,
+    Incomplete,
+    Busy,
+    Unavailable,
+}
+
+impl Outcome {
+    /// The value of the metrics' label, and of the reports' field.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Accepted => "accepted",
+            Self::OtherMode => "other_mode",
+            Self::NoSignature => "no_signature",
+            Self::WrongSignature => "wrong_signature",
+            Self::TooOld => "too_old",
+            Self::Malformed => "malformed",
+            Self::TooLarge => "too_large",
+            Self::Incomplete => "incomplete",
+            Self::Busy => "busy",
+            Self::Unavailable => "unavailable",
+        }
+    }
+}
+
+/// Why a request was not stored.
+pub(super) struct Refusal {
+    pub(super) outcome: Outcome,
+    pub(super) why: String,
+}
+
+impl Refusal {
+    pub(super) fn new(outcome: Outcome, why: impl Into<String>) -> Self {
+        Self {
+            outcome,
+            why: why.into(),
+        }
+    }
+}
+
+/// The part of a route that services read.
+pub(crate) struct Traffic {
+    pub(crate) inbox: String,
+    pub(crate) sender: Option<String>,
+    pub(crate) max_bytes: usize,
+    /// The sender's name or kind, which stands for the route until its path is known.
+    label: String,
+    /// axum tells a route its path only with a request.
+    path: OnceLock<String>,
+    state: Mutex<TrafficState>,
+}
+
+#[derive(Default)]
+struct TrafficState {
+    tallies: BTreeMap<Outcome, Tally>,
+    /// The `livemode` of the first event that had one.
+    first_mode: Option<bool>,
+    findings: Vec<Finding>,
+}
+
+struct Tally {
+    requests: u64,
+    last: Instant,
+    /// Each outcome has its own allowance, so that strangers' requests do not crowd a sender's out of the log.
+    log: FailureLog,
+}
+
+/// The routes that store their messages through one pool.
+#[derive(Default)]
+struct Registry(Mutex<Vec<Weak<Traffic>>>);
+
+impl Traffic {
+    /// Lists a new route with its pool. A service finds it there, whichever router serves it.
+    pub(super) fn register<DB: Backend>(
+        pool: &Pool<DB>,
+        inbox: &str,
+        sender: Option<&str>,
+        kind: &str,
+        max_bytes: usize,
+    ) -> Arc<Self> {
+        let traffic = Arc::new(Self {
+            inbox: inbox.to_owned(),
+            sender: sender.map(str::to_owned),
+            max_bytes,
+            label: sender.unwrap_or(kind).to_owned(),
+            path: OnceLock::new(),
+            state: Mutex::default(),
+        });
+        let registry = shared_by_pool(pool, Registry::default);
+        let mut routes = lock(&registry.0);
+        routes.retain(|route| route.strong_count() > 0);
+        routes.push(Arc::downgrade(&traffic));
+        traffic
+    }
+
+    /// The routes on this pool that have not been dropped.
+    pub(crate) fn all<DB: Backend>(pool: &Pool<DB>) -> Vec<Arc<Self>> {
+        let registry = shared_by_pool(pool, Registry::default);
+        let routes = lock(&registry.0);
+        routes.iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// The sender's name, or else its kind.
+    pub(crate) fn label(&self) -> &str {
+        &self.label
+    }
+
+    pub(super) fn note_path(&self, path: &str) {
+        self.path.get_or_init(|| path.to_owned());
+    }
+
+    fn route(&self) -> &str {
+        self.path.get().unwrap_or(&self.label)
+    }
+
+    /// Counts a request. Returns how many lines of its kind the log has omitted, or `None` if it has to omit this one too.
+    pub(super) fn count(&self, outcome: Outcome) -> Option<u64> {
+        #[cfg(feature = "metrics")]
+        record(self.route(), outcome);
+        let mut state = lock(&self.state);
+        let tally = state.tallies.entry(outcome).or_insert_with(|| Tally {
+            requests: 0,
+            last: Instant::now(),
+            log: FailureLog::default(),
+        });
+        tally.requests += 1;
+        tally.last = Instant::now();
+        tally.log.admit()
+    }
+
+    /// Counts a refusal, and logs it at a bounded rate.
+    pub(super) fn refuse(&self, refusal: &Refusal) {
+        let Some(omitted) = self.count(refusal.outcome) else {
+            return;
+        };
+        let inbox = &self.inbox;
+        let route = self.route();
+        let reason = refusal.outcome.name();
+        let why = shown(&refusal.why);
+        match refusal.outcome {
+            Outcome::Malformed => {
+                announce!(
+                    WARN,
+                    "an authentic webhook cannot be stored",
+                    inbox,
+                    route,
+                    reason,
+                    why,
+                    omitted
+                );
+            }
+            Outcome::Unavailable => {
+                let error = why;
+                announce!(
+                    WARN,
+                    "a webhook was not stored, and its sender has to repeat it",
+                    inbox,
+                    route,
+                    reason,
+                    error,
+                    omitted
+                );
+            }
+            _ => announce!(WARN, "a webhook was refused", inbox, route, reason, why, omitted),
+        }
+    }
+
+    /// Warns once the route has stored both live events and test events.
+    pub(super) fn note_mode(&self, is_live: bool) {
+        let first_mode = *lock(&self.state).first_mode.get_or_insert(is_live);
+        if first_mode != is_live {
+            let what = format!(
+                "the webhook `{}` stores both live events and test events, so a test payment may be booked as money",
+                self.route()
+            );
+            self.warn(Finding::warning(
+                "webhook-mode",
+                what,
+                "call `livemode(true)` on the webhook",
+            ));
+        }
+    }
+
+    /// Logs a finding the first time, and keeps it for a service's health.
+    pub(super) fn warn(&self, finding: Finding) {
+        let findings = &mut lock(&self.state).findings;
+        if !findings.contains(&finding) {
+            finding.announce();
+            findings.push(finding);
+        }
+    }
+
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        lock(&self.state).findings.clone()
+    }
+
+    pub(crate) fn report(&self) -> WebhookRoute {
+        let mut report = WebhookRoute::default();
+        self.route().clone_into(&mut report.route);
+        report.inbox.clone_from(&self.inbox);
+        for (outcome, tally) in &lock(&self.state).tallies {
+            let mut requests = Requests::default();
+            outcome.name().clone_into(&mut requests.outcome);
+            requests.count = tally.requests;
+            requests.seconds = tally.last.elapsed().as_secs();
+            report.requests.push(requests);
+        }
+        report
+    }
+}
+
+/// The alerts use the time, because a burst of refusals may be over before the first scrape of its counter.
+#[cfg(feature = "metrics")]
+fn record(route: &str, outcome: Outcome) {
+    const REQUESTS: &str = "idem.webhook.requests";
+    const LAST: &str = "idem.webhook.last_request.timestamp.seconds";
+    metrics::describe_counter!(REQUESTS, metrics::Unit::Count, "Requests to a webhook's route.");
+    metrics::describe_gauge!(LAST, metrics::Unit::Count, "Unix time of the last such request.");
+    let labels = [("route", route.to_owned()), ("outcome", outcome.name().to_owned())];
+    metrics::counter!(REQUESTS, &labels).increment(1);
+    metrics::gauge!(LAST, &labels).set(std::time::UNIX_EPOCH.elapsed().unwrap_or_default());
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,199 @@
+//! The short form of a service: routes, webhooks and brokers around an inbox that the service owns.
+
+use std::any::Any;
+
+use idem::Backend;
+
+use crate::brokers::Broker;
+use crate::consumer::Consumer;
+use crate::error::Error;
+#[cfg(feature = "webhooks")]
+use crate::inbox::Webhook;
+use crate::inbox::{Inbox, Waiting};
+use crate::message::id::Id;
+use crate::service::builder::{Events, Service};
+use crate::service::content::Content;
+use crate::service::extract::{FromMessage, Scope};
+use crate::service::handler::{Handler, Parameters};
+use crate::service::router::Router;
+
+const NO_INBOX: &str = "the service has no inbox of its own on this database; add its routes with `Service::on`, or pass \
+    your `Inbox` as a `State`";
+
+impl<DB: Backend, S> Service<DB, S> {
+    /// Calls this handler for each message whose type matches the [pattern](Router::on). If the handler takes a `State`,
+    /// call [`state`](Self::state) first.
+    ///
+    /// The messages come from the service's own [inbox](Self::inbox), and from each [`broker`](Self::broker). Compared
+    /// with a [`Consumer`] that you build yourself, these routes have safer defaults:
+    ///
+    /// - A message that has failed waits in the inbox, under [`Policy::patient`](idem::Policy::patient). So an outage or
+    ///   a late migration holds up no other handler, and makes no dead letter.
+    /// - A handler without `attempts` gets ten, which are counted in the database. So a message that kills its process
+    ///   becomes a dead letter too. This does not apply with `time` or `no_ledger`, or if `each` goes through the parts
+    ///   of one message.
+    /// - Published events go to the inbox, unless you call [`publish_to`](Self::publish_to).
+    /// - `/readyz` means that the service has started and is not stopping.
+    ///
+    /// ```
+    /// use idem::prelude::*;
+    ///
+    /// #[idempotent(key = "id", consumer = "welcome")]
+    /// async fn welcome(tx: &mut Tx<Sqlite>, id: MessageId, Json(user): Json<String>) -> anyhow::Result<()> {
+    ///     sqlx::query("INSERT INTO gifts (name) VALUES (?)").bind(user).execute(tx).await?;
+    ///     Ok(())
+    /// }
+    ///
+    /// async fn run(pool: sqlx::SqlitePool) -> anyhow::Result<()> {
+    ///     Ok(Service::new(&pool, "shop").on("user.created", welcome).run().await?)
+    /// }
+    /// ```
+    pub fn on<H, P, Kind>(self, pattern: &str, handler: H) -> Self
+    where
+        H: Handler<DB, P, Kind>,
+        P: Parameters<S>,
+    {
+        self.with_own_routes(|router| router.on(pattern, handler))
+    }
+
+    /// Like [`on`](Self::on), for a handler that no other handler has to wait for: see [`Router::on_lagging`].
+    pub fn on_lagging<H, P, Kind>(self, pattern: &str, handler: H) -> Self
+    where
+        H: Handler<DB, P, Kind>,
+        P: Parameters<S>,
+    {
+        self.with_own_routes(|router| router.on_lagging(pattern, handler))
+    }
+
+    /// Drops the messages that match this pattern and no route of [`on`](Self::on), as `stripe:#` does for the rest of a
+    /// sender's events. Any other message without a route becomes a dead letter.
+    pub fn ignore(self, pattern: &str) -> Self {
+        self.with_own_routes(|router| router.ignore(pattern))
+    }
+
+    /// Names the service's own inbox. Default: its namespace. The name is stored with each message, so a deployed service
+    /// that moves from [`consume`](Self::consume) to [`on`](Self::on) has to keep the name that it gave [`Inbox::new`].
+    ///
+    /// Handlers and axum's handlers reach this inbox by taking an [`Inbox`] as a parameter.
+    pub fn inbox(mut self, name: impl Into<String>) -> Self {
+        let inbox = Inbox::new(&self.settings.pool, name);
+        let consumer = inbox.consumer();
+        self.settings.own_inbox = Some(inbox);
+        match self.routers.iter_mut().find(|router| router.is_own) {
+            Some(router) => *router = router.own_routes_for(consumer),
+            None => self.routers.push(Router::own(consumer)),
+        }
+        self
+    }
+
+    /// Also takes the messages of this queue, topic or stream, with the routes of [`on`](Self::on). `id` says where a
+    /// message's id is: [`Id::Event`] for the events of idem's outbox.
+    ///
+    /// The consumer's name is the namespace and the kind of broker, as in `shop-nats`. For a second queue on the same
+    /// kind of broker, or for other settings, use [`broker_with`](Self::broker_with).
+    pub fn broker(self, broker: impl Broker, id: Id) -> Self {
+        let name = format!("{}-{}", self.settings.namespace, broker.capabilities().system);
+        self.broker_with(Consumer::new(name, broker, id))
+    }
+
+    /// Like [`broker`](Self::broker), for a consumer with your own name and settings.
+    pub fn broker_with(mut self, mut consumer: Consumer) -> Self {
+        if consumer.waiting.is_none() {
+            consumer = consumer.wait_in_inbox(Waiting::new());
+        }
+        self = self.with_own_routes(|router| router);
+        let own = self.routers.iter().find(|router| router.is_own);
+        let router = own.map(|own| own.own_routes_for(consumer));
+        self.routers.extend(router);
+        self
+    }
+
+    /// Receives a sender's webhooks at this path of the address that the service [serves](Self::serve), and stores them in
+    /// its [inbox](Self::inbox). [`Inbox::webhook`] lists the responses.
+    ///
+    /// The sender has a [name](Webhook::name), such as `stripe`, so its routes are `stripe:invoice.paid` and so on. The
+    /// service does not start if two webhooks have the same name or the same path.
+    ///
+    /// # Panics
+    ///
+    /// At startup, as [`axum::Router::route`] does: if the path is invalid, or if your router has a POST route for it.
+    #[cfg(feature = "webhooks")]
+    pub fn webhook(mut self, path: impl Into<String>, webhook: Webhook) -> Self {
+        let webhook = webhook.named_by_default();
+        self.settings
+            .sender_names
+            .extend(webhook.sender_name().map(str::to_owned));
+        self.settings.webhooks.push((path.into(), webhook));
+        self.with_own_routes(|router| router)
+    }
+
+    /// Changes the routes of the service's inbox, and gives each of its brokers the result.
+    fn with_own_routes(mut self, change: impl FnOnce(Router<DB, S>) -> Router<DB, S>) -> Self {
+        let Some(first) = self.routers.iter().position(|router| router.is_own) else {
+            let name = self.settings.namespace.clone();
+            return self.inbox(name).with_own_routes(change);
+        };
+        let changed = change(self.routers.remove(first));
+        for other in self.routers.iter_mut().filter(|router| router.is_own) {
+            other.copy_routes(&changed);
+        }
+        self.routers.insert(first, changed);
+        self
+    }
+
+    /// Connects the service's own inbox to its relay and its server. This waits until the service is about to run, so that
+    /// the order of the builder's calls does not matter. A second call changes nothing.
+    pub(super) fn connect_own_inbox(mut self) -> Result<Self, Error> {
+        let Some(inbox) = self.settings.own_inbox.clone() else {
+            if self.routers.iter().any(|router| router.takes_inbox) {
+                return Err(Error::Settings(format!("a handler takes an `Inbox`, but {NO_INBOX}")));
+            }
+            return Ok(self);
+        };
+        if self
+            .routers
+            .iter()
+            .any(|router| router.is_own && router.routes.entries.is_empty())
+        {
+            return Err(Error::Settings(format!(
+                "the service has the inbox `{}`, but no route for its messages; add one with `.on(\"TYPE\", handler)`",
+                inbox.name()
+            )));
+        }
+        self.settings.monitor.set_ready_once_started();
+        #[cfg(feature = "webhooks")]
+        super::webhooks::mount(&mut self.settings, &inbox)?;
+        #[cfg(feature = "serve")]
+        if let Some((_, router)) = &mut self.settings.server {
+            *router = std::mem::take(router).layer(axum::Extension(inbox.clone()));
+        }
+        if matches!(self.settings.events, Events::Nobody) {
+            self = self.publish_to(inbox);
+        }
+        Ok(self)
+    }
+}
+
+/// The service's [own inbox](Service::inbox), to send messages and to cancel them in the handler's transaction.
+impl<S, DB: Backend> FromMessage<S> for Inbox<DB> {
+    const SCOPE: Scope = Scope::Inbox;
+
+    fn from_message(message: &Content, _: &S) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
+        let inbox = message
+            .own_inbox
+            .as_deref()
+            .and_then(<dyn Any + Send + Sync>::downcast_ref::<Self>);
+        Ok(inbox.ok_or(NO_INBOX)?.clone())
+    }
+}
+
+/// The [own inbox](Service::inbox) of the service that serves the request. Without one, the response is a 500.
+#[cfg(feature = "serve")]
+impl<S: Sync, DB: Backend> axum::extract::FromRequestParts<S> for Inbox<DB> {
+    type Rejection = (axum::http::StatusCode, &'static str);
+
+    async fn from_request_parts(parts: &mut axum::http::request::Parts, _: &S) -> Result<Self, Self::Rejection> {
+        let inbox = parts.extensions.get::<Self>().cloned();
+        inbox.ok_or((axum::http::StatusCode::INTERNAL_SERVER_ERROR, NO_INBOX))
+    }
+}

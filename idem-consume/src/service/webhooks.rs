@@ -1,0 +1,240 @@
+//! Mounts a service's webhooks, and watches every webhook route on its pool.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::BoxFuture;
+use idem::Backend;
+use idem::health::Condition;
+use idem::inbox::{Filter, Queue, State};
+use idem::replicas::Replicas;
+use sqlx::Pool;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::brokers::INBOX;
+use crate::consumer::doctor::Finding;
+use crate::error::Error;
+use crate::inbox::Inbox;
+use crate::inbox::statement::bounded;
+use crate::inbox::webhook::traffic::Traffic;
+use crate::inbox::webhook::{DEFAULT_MAX_BYTES, TENANT_HEADER};
+use crate::service::builder::{Events, Settings};
+use crate::service::content::Content;
+use crate::service::extract::FromMessage;
+use crate::service::health::Probe;
+use crate::service::lifecycle::{Ended, Loop, Stop};
+use crate::service::routes::Routes;
+use crate::service::start::Judge;
+
+const EVERY: Duration = Duration::from_secs(2);
+/// How long a message may be due before its inbox counts as unread, if the processes cannot report.
+const OVERDUE: Duration = Duration::from_mins(1);
+
+/// The [tenant](crate::inbox::Verified::tenant) that a webhook was verified for. A message without one becomes a dead
+/// letter.
+#[derive(Debug, Clone)]
+pub struct TenantId(pub String);
+
+impl<S> FromMessage<S> for TenantId {
+    fn from_message(message: &Content, _: &S) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
+        let tenant = idem::decode::exact_header(message.headers(), TENANT_HEADER);
+        let tenant = tenant.ok_or("the message has no tenant; set it with `Verified::tenant` in `Webhook::from_fn`")?;
+        Ok(Self(str::from_utf8(tenant)?.to_owned()))
+    }
+}
+
+/// Adds the routes of `Service::webhook` to the router that the service serves.
+pub(super) fn mount<DB: Backend>(settings: &mut Settings<DB>, inbox: &Inbox<DB>) -> Result<(), Error> {
+    let mut paths = BTreeSet::new();
+    let mut names = BTreeSet::new();
+    for (path, webhook) in std::mem::take(&mut settings.webhooks) {
+        let refuse = |fault: &str| Err(Error::Settings(format!("the webhook at `{path}` {fault}")));
+        let Some((_, router)) = &mut settings.server else {
+            return refuse("has no address; call `.serve(\"0.0.0.0:8080\", app)`, or pass `()` if you have no routes");
+        };
+        if !path.starts_with('/') {
+            return refuse("needs a path that begins with `/`");
+        }
+        if !paths.insert(path.clone()) {
+            return refuse("has the same path as another; give each its own, or rotate secrets with `or_secret`");
+        }
+        if let Some(name) = webhook.sender_name()
+            && !names.insert(name.to_owned())
+        {
+            return refuse(&format!(
+                "has the same name as another, `{name}`, so one sender's message could be taken for the other's; give \
+                 each its own with `Webhook::name`"
+            ));
+        }
+        *router = std::mem::take(router).route(&path, inbox.webhook(webhook));
+    }
+    Ok(())
+}
+
+/// Shows the routes' findings in the health, and finds an inbox that gets webhooks although no process reads it.
+pub(super) struct Watcher<DB: Backend> {
+    pool: Pool<DB>,
+    judge: Judge,
+    /// The inboxes that this service reads.
+    consumed: BTreeSet<String>,
+    /// The inboxes that this service's relay or schedules write to.
+    written: BTreeSet<String>,
+    unread: watch::Sender<Option<Condition>>,
+}
+
+impl<DB: Backend> Watcher<DB> {
+    /// Returns `None` if the pool has no webhook route.
+    pub(super) fn new<S>(settings: &Settings<DB>, all_routes: &[Arc<Routes<DB, S>>]) -> Option<Self> {
+        if Traffic::all(&settings.pool).is_empty() {
+            return None;
+        }
+        let mut consumed = BTreeSet::new();
+        let mut written = BTreeSet::new();
+        for routes in all_routes.iter().filter(|routes| routes.reader.system == INBOX) {
+            consumed.insert(routes.name.clone());
+            #[cfg(feature = "schedule")]
+            if settings
+                .schedules
+                .iter()
+                .any(|schedule| routes.has_route(&schedule.kind))
+            {
+                written.insert(routes.name.clone());
+            }
+        }
+        if let Events::Relay(relay) = &settings.events {
+            written.extend(relay.inbox().map(str::to_owned));
+        }
+        Some(Self {
+            pool: settings.pool.clone(),
+            judge: Judge::new(settings),
+            consumed,
+            written,
+            unread: watch::Sender::new(None),
+        })
+    }
+
+    /// Warns of settings that can lose a message.
+    pub(super) async fn check(&self) {
+        let routes = Traffic::all(&self.pool);
+        for route in &routes {
+            if let Some(finding) = self.check_scope(route, &routes) {
+                self.judge.warn(&finding);
+            }
+            if let Some(finding) = self.check_size(route).await {
+                self.judge.warn(&finding);
+            }
+        }
+        self.adopt_findings(&routes);
+    }
+
+    fn check_scope(&self, route: &Traffic, all: &[Arc<Traffic>]) -> Option<Finding> {
+        let mut of_inbox = all.iter().filter(|other| other.inbox == route.inbox);
+        let fault = match &route.sender {
+            Some(_) if of_inbox.clone().filter(|other| other.sender == route.sender).count() > 1 => {
+                "has the same name as another"
+            }
+            None if of_inbox.nth(1).is_some() || self.written.contains(&route.inbox) => "has no name",
+            _ => return None,
+        };
+        let what = format!(
+            "the webhook `{}` {fault}, and is not the only source of the inbox `{}`; its sender can run the handlers of the \
+             other sources, and if two messages have the same id, one is lost",
+            route.label(),
+            route.inbox
+        );
+        let remedy =
+            "give each sender its own name with `Webhook::name`, and begin its routes with that name and a colon";
+        Some(Finding::warning("webhook-sender", what, remedy))
+    }
+
+    async fn check_size(&self, route: &Traffic) -> Option<Finding> {
+        if route.max_bytes <= DEFAULT_MAX_BYTES {
+            return None;
+        }
+        let limit = bounded(Queue::new(&self.pool, &route.inbox).largest_message())
+            .await
+            .ok()?;
+        if route.max_bytes <= limit {
+            return None;
+        }
+        let what = format!(
+            "the webhook `{}` takes bodies of {} bytes, but the database stores only {limit}, so larger ones get a 413",
+            route.label(),
+            route.max_bytes
+        );
+        let remedy = "lower `Webhook::max_bytes`; on MySQL, a larger `max_allowed_packet` helps up to 16 MiB";
+        Some(Finding::warning("webhook-size", what, remedy))
+    }
+
+    /// A route has logged its findings itself.
+    fn adopt_findings(&self, routes: &[Arc<Traffic>]) {
+        for finding in routes.iter().flat_map(|route| route.findings()) {
+            self.judge.note(&finding);
+        }
+    }
+
+    /// The first of these routes' inboxes in which messages wait for nobody.
+    async fn find_unread(&self, routes: &[Arc<Traffic>]) -> Result<Option<String>, idem::Error> {
+        let inboxes: BTreeSet<&String> = routes.iter().map(|route| &route.inbox).collect();
+        for inbox in inboxes.into_iter().filter(|inbox| !self.consumed.contains(*inbox)) {
+            let due = Filter::all().queue(inbox).state(State::Ready).reading_at_most(1);
+            let groups = due.groups(&self.pool).await?;
+            let Some(overdue) = groups.iter().map(|group| group.overdue).max() else {
+                continue;
+            };
+            let replicas = Replicas::read(&self.pool).await.unwrap_or_default();
+            let queue = format!("{INBOX} {inbox}");
+            let mut consumers = replicas.live().flat_map(|process| &process.consumers);
+            // This process is among the reports, unless their table cannot be used.
+            let is_unread = if replicas.processes.is_empty() {
+                overdue > OVERDUE
+            } else {
+                !consumers.any(|consumer| consumer.queue == queue)
+            };
+            if is_unread {
+                return Ok(Some(inbox.clone()));
+            }
+        }
+        Ok(None)
+    }
+
+    fn note_unread(&self, inbox: Option<String>) {
+        let since = self.unread.borrow().as_ref().map(|condition| condition.since);
+        let condition = inbox.map(|inbox| {
+            let reason = format!(
+                "webhooks wait in the inbox `{inbox}`, which no running process reads; start its service, or correct the \
+                 inbox's name"
+            );
+            Condition::new(reason, since.unwrap_or_else(SystemTime::now))
+        });
+        self.unread.send_replace(condition);
+    }
+}
+
+impl<DB: Backend> Loop for Watcher<DB> {
+    fn name(&self) -> String {
+        "webhooks".to_owned()
+    }
+
+    fn probe(&self) -> Probe {
+        let unread = self.unread.subscribe();
+        Probe::Stall(Box::new(move || unread.borrow().clone()))
+    }
+
+    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>> {
+        Box::pin(async move {
+            while !stop.token.is_cancelled() {
+                let routes = Traffic::all(&self.pool);
+                self.adopt_findings(&routes);
+                // If the database fails, the last result stands. The reporter's health tells of that failure.
+                if let Ok(inbox) = bounded(self.find_unread(&routes)).await {
+                    self.note_unread(inbox);
+                }
+                timeout(EVERY, stop.token.cancelled()).await.ok();
+            }
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,49 @@
+//! Tells from a handler's patterns whether a webhook's sender has got, lost or changed its name.
+//!
+//! The name precedes both the types and the ids of the sender's messages. So a route that changes from `invoice.paid` to
+//! `stripe:invoice.paid` gets the same messages under other ids.
+
+use std::collections::BTreeSet;
+
+use crate::declarations::declaration::Route;
+
+/// A pattern, split at the colon after a sender's name. The name is empty if there is none.
+struct ScopedPattern<'a> {
+    sender: &'a str,
+    types: &'a str,
+}
+
+fn patterns(route: &Route) -> impl Iterator<Item = ScopedPattern<'_>> {
+    let is_name = |text: &str| {
+        text.bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    route.patterns.iter().map(move |pattern| match pattern.split_once(':') {
+        Some((sender, types)) if is_name(sender) => ScopedPattern { sender, types },
+        _ => ScopedPattern {
+            sender: "",
+            types: pattern,
+        },
+    })
+}
+
+pub(super) fn names(route: &Route) -> BTreeSet<&str> {
+    patterns(route).map(|pattern| pattern.sender).collect()
+}
+
+/// Whether `after` gets types from a new sender that `before` got from one without a name, or from one that has gone. A
+/// sender that merely joins other named senders is no change.
+pub(super) fn is_renamed(before: &Route, after: &Route, overlap: fn(&str, &str) -> bool) -> bool {
+    if !after.address.queue.starts_with("idem_inbox ") {
+        return false;
+    }
+    let old_names = names(before);
+    let new_names = names(after);
+    let mut arrivals = patterns(after).filter(|new| !old_names.contains(new.sender));
+    arrivals.any(|new| {
+        patterns(before).any(|old| {
+            let may_be_replaced = old.sender.is_empty() || !new_names.contains(old.sender);
+            may_be_replaced && overlap(old.types, new.types)
+        })
+    })
+}

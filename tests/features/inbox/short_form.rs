@@ -1,0 +1,263 @@
+//! A service that owns its inbox: its defaults, its refusals, and the move to it from a consumer of one's own.
+
+use std::time::{Duration, SystemTime};
+
+use axum::body::Body;
+use axum::http::Request;
+use idem::error::Marked;
+use idem::inbox::State as Waits;
+use idem::{Event, Tenant, Tx, idempotent};
+use idem_consume::inbox::{Waiting, Webhook};
+use idem_consume::service::{Harness, Json, MessageId, State};
+use idem_consume::testing::InMemory;
+use idem_consume::{Consumer, Id, Inbox, Service};
+use idem_tests::consuming::until;
+use tower::ServiceExt as _;
+
+use super::Db;
+use super::webhook_edges::{stripe, stripe_event};
+use super::world::{Fault, Running, Script, World, book, mail, refusal};
+
+#[idempotent(key = "id", consumer = "orders")]
+async fn order(
+    tx: &mut Tx<'_, Db>,
+    MessageId(id): MessageId,
+    inbox: Inbox<Db>,
+    State(script): State<Script>,
+) -> anyhow::Result<()> {
+    let reminder = Event::new("remind", &()).not_before(SystemTime::now() + Duration::from_hours(24));
+    inbox.send(tx, &format!("remind {id}"), reminder).await?;
+    tx.publish(Event::new("ordered", &()))?;
+    script.perform(tx, format!("order {id}")).await
+}
+
+async fn cancel(inbox: Inbox<Db>, id: String) -> String {
+    let mut tx = idem::begin(inbox.pool()).await.unwrap();
+    let was_in_time = inbox.cancel(&mut tx, &id).await.unwrap();
+    tx.commit().await.unwrap();
+    was_in_time.to_string()
+}
+
+#[derive(Debug, thiserror::Error)]
+enum OwnError {
+    #[error(transparent)]
+    Delivery(#[from] idem::Error),
+    #[error("not yet")]
+    NotYet(#[source] Marked),
+}
+
+fn not_yet() -> Marked {
+    Marked::transient("not yet").retry_after(Duration::from_hours(1))
+}
+
+#[idempotent(key = "id", consumer = "own-errors")]
+async fn with_own_error(_tx: &mut Tx<'_, Db>, MessageId(id): MessageId) -> Result<(), OwnError> {
+    Err(OwnError::NotYet(not_yet()))
+}
+
+#[idempotent(key = "id", consumer = "any-errors")]
+async fn with_any_error(_tx: &mut Tx<'_, Db>, MessageId(id): MessageId) -> anyhow::Result<()> {
+    Err(not_yet().into())
+}
+
+#[idempotent(key = "id.0", consumer = "batch-errors", each = "id in ids")]
+async fn with_a_batch(_tx: &mut Tx<'_, Db>, ids: Vec<MessageId>) -> anyhow::Result<()> {
+    anyhow::ensure!(ids.is_empty(), not_yet());
+    Ok(())
+}
+
+#[idempotent(key = "line", consumer = "lines", each = "line in lines")]
+async fn with_parts(_tx: &mut Tx<'_, Db>, Json(lines): Json<Vec<u32>>) -> anyhow::Result<()> {
+    anyhow::ensure!(lines.is_empty(), not_yet());
+    Ok(())
+}
+
+/// A service without routes, whose own inbox would be `billing`.
+fn short(world: &World) -> Service<Db, Script> {
+    let service = Service::new(&world.pool, "tests").tenant(&Tenant::new(world.fixture.name()).unwrap());
+    let service = service.state(world.script.clone()).inbox("billing").pruner(None);
+    let waived = ["durability", "in-memory", "shared-consumer"];
+    waived.into_iter().fold(service, Service::waive)
+}
+
+/// Runs the service until it has started, and returns its findings.
+async fn start_and_stop(service: Service<Db, Script>) -> String {
+    let running = Running::start(service);
+    until("the start", async || running.monitor.health().is_healthy()).await;
+    let findings = running.monitor.health().findings.concat();
+    running.stop().await;
+    findings
+}
+
+#[tokio::test]
+async fn p19_webhooks_events_handlers_and_requests_all_reach_the_services_own_inbox() {
+    let world = World::new().await;
+    let pool = world.pool.clone();
+    let script = world.script.clone();
+    let mut app = Harness::new(move || {
+        Service::new(&pool, "tests")
+            .state(script.clone())
+            .serve(
+                "127.0.0.1:0",
+                axum::Router::new().route("/cancel", axum::routing::post(cancel)),
+            )
+            .webhook("/stripe", stripe())
+            .on("stripe:order", order)
+            .on("ordered", book)
+            .on_lagging("remind", mail)
+            .ignore("stripe:#")
+            .waive("shared-consumer")
+    })
+    .await;
+    for (id, kind) in [("a", "order"), ("b", "order"), ("a", "order"), ("c", "remind")] {
+        assert_eq!(app.request(stripe_event("/stripe", id, kind)).await.status(), 204);
+    }
+    app.settle().await;
+    assert_eq!(world.applied("order").await.len(), 2);
+    assert_eq!(world.applied("book").await.len(), 2);
+    assert!(world.entries().await.iter().all(|entry| entry.queue == "tests"));
+
+    let request = Request::post("/cancel").body(Body::from("remind stripe:a")).unwrap();
+    assert_eq!(app.request(request).await.body(), "true");
+    app.advance(Duration::from_hours(25)).await;
+    assert_eq!(world.applied("mail").await, ["mail remind stripe:b"]);
+}
+
+#[tokio::test]
+async fn p16_a_broker_gets_the_same_routes_and_an_outage_there_holds_up_only_its_handler() {
+    let world = World::new().await;
+    let broker = InMemory::new();
+    world.script.fail("mail", Fault::Outage);
+    let service = short(&world).on("paid", mail).broker(broker.clone(), Id::Producer);
+    let running = Running::start(service.on("paid", book).admin("127.0.0.1:0"));
+    for number in 0..10 {
+        broker.publish_to("paid", &format!("m{number}"), &[], "{}");
+    }
+    world.send("paid", ["local"]).await;
+    broker.settled().await;
+    world.until_applied("book", 11).await;
+
+    running.until_health_says("the provider is down").await;
+    let admin = idem_consume::service::admin::router::<()>([running.monitor.clone()]);
+    for (path, status) in [("/healthz", 503), ("/readyz", 200)] {
+        let response = admin.clone().oneshot(Request::get(path).body(Body::empty()).unwrap());
+        assert_eq!(response.await.unwrap().status(), status, "{path}");
+    }
+    assert!(!running.monitor.health().findings.concat().contains("wait-in-inbox"));
+    world.script.fix();
+    world.until_applied("mail", 11).await;
+    world.finish([running]).await;
+}
+
+#[tokio::test]
+async fn p18_a_consumer_whose_messages_wait_at_the_broker_gets_a_finding_that_names_the_option() {
+    let world = World::new().await;
+    let consumer = || Consumer::new("events", InMemory::new(), Id::Producer);
+    let findings = start_and_stop(world.service(consumer().on("book", book))).await;
+    assert!(findings.contains("call `wait_in_inbox(Waiting::new())`"), "{findings}");
+    let waiting = consumer().wait_in_inbox(Waiting::new());
+    let findings = start_and_stop(world.service(waiting.on("book", book))).await;
+    assert!(!findings.contains("wait_in_inbox"), "{findings}");
+}
+
+#[tokio::test]
+async fn p15_the_services_own_routes_count_attempts_in_the_database_without_being_told() {
+    let counted = async |world: &World, service| {
+        let mut tx = idem::begin(&world.pool).await.unwrap();
+        world
+            .inbox
+            .send(&mut tx, "m", Event::new("fail", &[1, 2]))
+            .await
+            .unwrap();
+        tx.commit().await.unwrap();
+        let running = Running::start(service);
+        world.until_waiting(&[("m", Waits::Failed); 4]).await;
+        running.stop().await;
+        let select = sqlx::query_scalar("SELECT failures FROM idem_attempts WHERE failures > 0");
+        let failures: Vec<i64> = select.fetch_all(&world.pool).await.unwrap();
+        failures
+    };
+    let world = World::new().await;
+    let service = short(&world).on("fail", with_own_error).on("fail", with_any_error);
+    let service = service.on("fail", with_a_batch).on("fail", with_parts);
+    assert_eq!(counted(&world, service).await, [1, 1, 1]);
+
+    let world = World::new().await;
+    let routes = world
+        .inbox
+        .consumer()
+        .on("fail", with_own_error)
+        .on("fail", with_any_error);
+    let routes = routes.on("fail", with_a_batch).on("fail", with_parts);
+    assert_eq!(counted(&world, world.service(routes)).await, [0; 0]);
+}
+
+#[tokio::test]
+async fn settings_that_cannot_work_are_refused_with_their_remedy() {
+    let world = World::new().await;
+    let routed = || short(&world).on("book", book);
+    let served = || routed().serve("127.0.0.1:0", ()).webhook("/a", stripe());
+    let github = || Webhook::github("secret").unwrap();
+    let cases = [
+        (served().webhook("/b", stripe()), "same name as another, `stripe`"),
+        (served().webhook("/a", github()), "same path as another"),
+        (served().webhook("b", github()), "begins with `/`"),
+        (routed().webhook("/a", stripe()), "call `.serve("),
+        (short(&world).webhook("/a", stripe()), "no route for its messages"),
+        (
+            world.service(world.inbox.consumer().on("order", order)),
+            "no inbox of its own",
+        ),
+    ];
+    for (service, remedy) in cases {
+        let refusal = refusal(service).await;
+        assert!(refusal.contains(remedy), "{refusal}");
+    }
+    assert!(stripe().name("a:b").is_err() && stripe().name("").is_err());
+}
+
+#[tokio::test]
+async fn p21_a_deployed_service_moves_to_the_short_form_without_repeating_a_message() {
+    let world = World::new().await;
+    let long_form = axum::Router::new().route("/", world.inbox.webhook(stripe()));
+    let deliver = async |app: &axum::Router, id| {
+        let response = app.clone().oneshot(stripe_event("/", id, "paid")).await.unwrap();
+        assert_eq!(response.status(), 204);
+    };
+    deliver(&long_form, "done").await;
+    let routes = world.inbox.consumer().on("paid", book).on("#", mail);
+    world.finish([Running::start(world.service(routes))]).await;
+    deliver(&long_form, "waiting").await;
+    drop(long_form);
+
+    // With its default name, the sender's ids would change, for an exact pattern and for a wildcard alike.
+    let named = || short(&world).serve("127.0.0.1:0", ()).webhook("/", stripe());
+    for pattern in ["stripe:paid", "paid"] {
+        let refusal = refusal(named().on(pattern, book).on("#", mail)).await;
+        assert!(refusal.contains("a sender under another name"), "{refusal}");
+        assert!(refusal.contains("`unnamed()`"), "{refusal}");
+        assert_eq!(refusal.contains("::book("), pattern != "paid", "{refusal}");
+    }
+
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let moved = short(&world).serve_on(listener, ()).webhook("/", stripe().unnamed());
+    let running = Running::start(moved.on("paid", book).on("#", mail));
+    let unnamed = axum::Router::new().route("/", world.inbox.webhook(stripe().unnamed()));
+    for id in ["done", "waiting", "new"] {
+        deliver(&unnamed, id).await;
+    }
+    world.finish([running]).await;
+    let mut booked = world.applied("book").await;
+    booked.sort();
+    assert_eq!(booked, ["book done", "book new", "book waiting"]);
+}
+
+#[tokio::test]
+async fn p21_a_named_sender_may_join_another_but_not_replace_it() {
+    let world = World::new().await;
+    world.send("eu:paid", ["eu:1"]).await;
+    world.finish([Running::start(short(&world).on("eu:paid", book))]).await;
+    let renamed = refusal(short(&world).on("europe:paid", book)).await;
+    assert!(renamed.contains("a sender under another name"), "{renamed}");
+    start_and_stop(short(&world).on("eu:paid", book).on("us:paid", book)).await;
+}
