@@ -51,7 +51,14 @@ const PERIOD: Duration = Duration::from_secs(10);
 
 /// Logs the failures of handlers, at a bounded rate.
 #[derive(Default)]
-pub(crate) struct FailureLog(Mutex<Allowance>);
+pub(crate) struct FailureLog {
+    retries: Limiter,
+    /// Dead letters have their own limit, so that a flood of retries cannot hide one.
+    letters: Limiter,
+}
+
+#[derive(Default)]
+struct Limiter(Mutex<Allowance>);
 
 #[derive(Default)]
 struct Allowance {
@@ -64,12 +71,50 @@ struct Allowance {
 impl FailureLog {
     /// `next` says what happens to the message.
     pub(crate) fn write(&self, consumer: &str, id: &str, error: &str, next: &str) {
-        if let Some(omitted) = self.admit() {
+        if let Some(omitted) = self.retries.admit() {
             let [id, error] = [id, error].map(shown);
             announce!(WARN, "a message has failed", consumer, id, error, next, omitted);
         }
     }
 
+    /// Like [`write`](Self::write), for a message that is a dead letter. `letter` is its id, if it has one yet.
+    pub(crate) fn write_letter(&self, consumer: &str, id: &str, error: &str, next: &str, letter: Option<i64>) {
+        if let Some(omitted) = self.letters.admit() {
+            let show = show_command(consumer, id, letter);
+            let [id, error] = [id, error].map(shown);
+            announce!(ERROR, "a message has failed", consumer, id, error, next, show, omitted);
+        }
+    }
+}
+
+/// The command that shows a message's dead letter.
+fn show_command(consumer: &str, id: &str, letter: Option<i64>) -> String {
+    if let Some(letter) = letter {
+        return format!("idem dead show {letter}");
+    }
+    let mut command = "idem dead list".to_owned();
+    command.extend(filter("handler", consumer));
+    if shown(id) == id {
+        command.extend(filter("key", id));
+    }
+    command
+}
+
+/// An option that is safe to paste into a shell. It is left out if the log would escape its value, which a producer may
+/// have chosen.
+fn filter(option: &str, value: &str) -> Option<String> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:/@".contains(c);
+    let is_quotable = |c: char| c.escape_debug().len() == 1;
+    if value.is_empty() || !value.chars().all(is_quotable) {
+        None
+    } else if value.chars().all(is_plain) {
+        Some(format!(" --{option}={value}"))
+    } else {
+        Some(format!(" --{option}='{value}'"))
+    }
+}
+
+impl Limiter {
     /// Returns how many failures were omitted before this one, or `None` if this one has to be omitted too.
     fn admit(&self) -> Option<u64> {
         let mut allowance = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -93,7 +138,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_flood_of_failures_is_counted_instead_of_logged() {
-        let log = FailureLog::default();
+        let log = Limiter::default();
         assert_eq!((0..1000).filter_map(|_| log.admit()).count(), 10);
         tokio::time::advance(PERIOD).await;
         assert_eq!([log.admit(), log.admit()], [Some(990), Some(0)]);

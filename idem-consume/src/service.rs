@@ -77,9 +77,13 @@
 //! and no id changes, and earlier dead letters replay through the routes. A dead letter from release `d53229e` has no
 //! topic, so it matches only a route by a header or a field, or `#`.
 
+#[cfg(feature = "serve")]
+mod address;
 #[cfg(feature = "admin")]
 pub mod admin;
 mod assembly;
+#[cfg(feature = "serve")]
+mod axum_extract;
 mod batches;
 mod builder;
 mod clock;
@@ -88,6 +92,7 @@ mod console;
 mod content;
 mod context;
 mod declarations;
+mod duplicates;
 mod envelope;
 mod extract;
 mod handler;
@@ -109,8 +114,11 @@ mod schedule;
 mod server;
 mod settled;
 mod start;
+mod transparent;
 mod waiting;
 
+#[cfg(feature = "serve")]
+pub use address::ListenAddress;
 pub use builder::Service;
 pub use content::{Content, RouteBy};
 pub use envelope::Envelope;

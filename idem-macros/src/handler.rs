@@ -7,6 +7,7 @@ use syn::{Attribute, FnArg, Ident, ItemFn, ReturnType, Signature, Token, TraitIt
 use crate::errors::Errors;
 use crate::types::{find_impl_trait, future_output, is_not_a_result, returns_boxed_future, text};
 
+mod body;
 mod effects;
 pub(crate) mod misplaced;
 mod transaction;
@@ -58,6 +59,9 @@ impl Handler {
         let before = errors.count();
         check_kind(&item.sig, errors);
         let transaction = transaction::find(&mut item.sig, errors);
+        if let Some(transaction) = &transaction {
+            body::refuse_wrong_calls(&mut item.block, transaction);
+        }
         Self {
             item,
             is_sound: errors.count() == before,

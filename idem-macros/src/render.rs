@@ -74,8 +74,13 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
         .and_then(|at| by_day(at.span(), &transaction.ty, runtime));
     let pools = pools::warnings(handler, args, runtime);
     let steps = steps(&delivery);
+    let mut lints = TokenStream::new();
+    if types::lacks_lifetime(&transaction.ty) {
+        // The delivery chooses the lifetime, so there is nothing for the user to write.
+        lints = quote!(#[allow(elided_lifetimes_in_paths)]);
+    }
     quote! {
-        #(#attrs)* #vis #outer {
+        #(#attrs)* #lints #vis #outer {
             #register
             #(#proofs)*
             let #failed = #convert;

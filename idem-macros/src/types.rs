@@ -26,6 +26,19 @@ pub(crate) fn is_transaction(ty: &Type) -> bool {
     is_one_of(segment, &CONNECTIONS) || (is_tx || is_one_of(segment, &TRANSACTIONS)) && is_of_sqlx(segment)
 }
 
+/// A type named `Tx`.
+pub(crate) fn is_tx(ty: &Type) -> bool {
+    last_segment(ty).is_some_and(|segment| segment.ident == "Tx")
+}
+
+/// `Tx<DB>` or `Transaction<DB>`, with a database but without a lifetime.
+pub(crate) fn lacks_lifetime(ty: &Type) -> bool {
+    last_segment(ty).is_some_and(|segment| {
+        is_one_of(segment, &["Tx", "Transaction"])
+            && arguments(segment).is_some_and(|all| all.len() == 1 && generic_types(segment).count() == 1)
+    })
+}
+
 /// A payment may also be called `Transaction`, but it has no lifetime and no database.
 fn is_of_sqlx(transaction: &PathSegment) -> bool {
     const DATABASES: [&str; 4] = ["Postgres", "MySql", "Sqlite", "Any"];

@@ -104,6 +104,7 @@ fn announce(finding: &Finding) {
 
     #[cfg(feature = "tracing")]
     if tracing::event_enabled!(target: "idem", tracing::Level::WARN) {
+        let finding = crate::finding::one_line(&finding.to_string());
         tracing::warn!(target: "idem", %finding, "the program starts despite a finding");
         return;
     }

@@ -7,6 +7,7 @@ pub(crate) mod claim;
 #[cfg(feature = "sea-orm")]
 #[doc(hidden)]
 pub mod detached;
+mod executor;
 pub(crate) mod fallback;
 pub(crate) mod once;
 pub(crate) mod outcome;

@@ -15,6 +15,8 @@ use crate::backend::tables::{EFFECTS, INBOX_TABLE, LEASES, LETTERS};
 use crate::error::Error;
 use crate::error::step::Step;
 use crate::finding::counted;
+#[doc(hidden)]
+pub use crate::finding::one_line;
 pub use crate::finding::{Finding, Report, Severity};
 #[cfg(feature = "outbox")]
 use crate::outbox::{self, Relay};

@@ -289,6 +289,22 @@ impl fmt::Display for Severity {
     }
 }
 
+/// A text with findings as one line. A log would show each line break as `\n`, or split the event at it.
+#[doc(hidden)]
+#[must_use]
+pub fn one_line(text: &str) -> String {
+    let mut joined = String::new();
+    for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
+        if joined.ends_with([':', ';', ',', '.']) {
+            joined.push(' ');
+        } else if !joined.is_empty() {
+            joined.push_str("; ");
+        }
+        joined.push_str(line);
+    }
+    joined
+}
+
 /// `1 claim`, `2 claims`
 pub(crate) fn counted(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })

@@ -1,4 +1,6 @@
-//! Everything that idem uses of sqlx beyond its stable API. A new version of sqlx can break only this file.
+//! Everything that idem uses of sqlx beyond its stable API. A new version of sqlx can break only this module.
+
+pub(crate) mod features;
 
 pub(crate) use sqlx_core::rt::{sleep, spawn, timeout};
 pub(crate) use sqlx_core::sync::AsyncSemaphore;

@@ -43,7 +43,8 @@ impl Finding {
     pub(crate) fn announce(&self) {
         #[cfg(feature = "tracing")]
         if tracing::event_enabled!(target: "idem", tracing::Level::WARN) {
-            tracing::warn!(target: "idem", finding = %self, "messages are at risk");
+            let finding = idem::doctor::one_line(&self.to_string());
+            tracing::warn!(target: "idem", %finding, "messages are at risk");
             return;
         }
         crate::log::to_stderr(self);

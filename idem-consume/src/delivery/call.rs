@@ -120,6 +120,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         meters.failed.fetch_add(1, Relaxed);
         self.log(
             target.consumer(),
+            message,
             message.last_failure().as_deref().unwrap_or(&judged.error),
             next,
         );

@@ -218,12 +218,18 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
         self.count.received(&self.shared.policy, payload, headers)
     }
 
-    /// Logs a failure. `next` says what happens to the message.
-    pub(super) fn log(&self, consumer: Option<&str>, error: &str, next: &str) {
+    /// Logs the failure of what was received. `next` says what happens to the message.
+    pub(super) fn log(&self, consumer: Option<&str>, received: &Received, error: &str, next: &str) {
         let status = self.status();
-        if let Some(failures) = status.failures.get() {
-            let id = origin::text(&self.received, ID_HEADER).unwrap_or_default();
-            failures.write(consumer.unwrap_or(&status.consumer), id, error, next);
+        let Some(failures) = status.failures.get() else { return };
+        // The loop may yet store a dead letter for it, which needs no second line.
+        received.mark_as_logged();
+        let consumer = consumer.unwrap_or(&status.consumer);
+        let id = origin::text(&self.received, ID_HEADER).unwrap_or_default();
+        if next == DEAD_LETTER {
+            failures.write_letter(consumer, id, error, next, received.stored_letter());
+        } else {
+            failures.write(consumer, id, error, next);
         }
     }
 

@@ -43,12 +43,12 @@ impl<DB: Backend> Delivery<'_, DB> {
             self.send_acknowledgement().await;
             return Ok(());
         }
-        self.log(None, &reason, DEAD_LETTER);
         let letter = Unstored {
             consumer: self.copy_for.clone(),
             received: self.received_for_letter(),
             reason: reason.clone(),
         };
+        self.log(letter.consumer.as_deref(), &letter.received, &reason, DEAD_LETTER);
         self.settle_as_dead(&reason, &[letter]).await
     }
 

@@ -94,6 +94,10 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
         Ok(())
     }
 
+    pub(super) fn version(&self) -> String {
+        self.reporter.version()
+    }
+
     pub(super) fn describe_routes(&self) -> String {
         let described: Vec<String> = self.routes.iter().map(|routes| log::routes(routes)).collect();
         described.join("; ")

@@ -102,6 +102,8 @@ impl<DB: Backend> Batcher<DB> {
         let members: Vec<&Member> = batch.messages().collect();
         let contents: Vec<&Content> = members.iter().map(|member| &member.0).collect();
         let received = Received::of_batch(members.iter().map(|member| member.1.clone()).collect());
+        // If the batch fails, each message logs its own failure.
+        received.mark_as_logged();
         (self.deliver)(&received, (contents[0], &contents[1..])).map_err(|(index, _)| Arc::clone(members[index]))
     }
 }

@@ -12,6 +12,9 @@ use idem::{Backend, Outbox, Pruner, Tenant};
 use sqlx::Pool;
 use tokio_util::sync::CancellationToken;
 
+use crate::consumer::doctor::Finding;
+#[cfg(feature = "serve")]
+use crate::service::address::ListenAddress;
 use crate::service::health::Monitor;
 use crate::service::hook::{Call, Hook, HookResult};
 use crate::service::router::{IntoRouter, Router};
@@ -131,7 +134,7 @@ impl<DB: Backend, S> Service<DB, S> {
         self
     }
 
-    /// Runs a relay that hands the outbox's events to this publisher.
+    /// Runs a relay that hands the outbox's events to this publisher. A second call replaces the first, with a warning.
     pub fn publish_to(self, publisher: impl Publisher + 'static) -> Self {
         let relay = Outbox::new(&self.settings.pool).relay(publisher);
         self.relay(relay)
@@ -139,13 +142,13 @@ impl<DB: Backend, S> Service<DB, S> {
 
     /// Like [`publish_to`](Self::publish_to), for a relay with your own settings.
     pub fn relay(mut self, relay: Relay<DB, impl Publisher + 'static>) -> Self {
-        self.settings.events = Events::Relay(Arc::new(relay));
+        self.settings.set_events(Events::Relay(Arc::new(relay)));
         self
     }
 
     /// Declares that handlers publish events, and that another program sends them.
     pub fn relay_elsewhere(mut self) -> Self {
-        self.settings.events = Events::Elsewhere;
+        self.settings.set_events(Events::Elsewhere);
         self
     }
 
@@ -247,7 +250,7 @@ impl<DB: Backend, S> Service<DB, S> {
     }
 
     /// Serves your application's routes on this address, such as `0.0.0.0:8080`, for as long as the service runs.
-    /// Handlers can extract `ConnectInfo<SocketAddr>`. A second call replaces the first.
+    /// Handlers can extract `ConnectInfo<SocketAddr>`. A second call replaces the first, with a warning.
     ///
     /// - **At startup**, only GET, HEAD, OPTIONS and TRACE reach the router. Other requests get a 503 until the service
     ///   has created its tables and passed its checks.
@@ -257,29 +260,30 @@ impl<DB: Backend, S> Service<DB, S> {
     ///   and the relay sends the events of both. Requests get a head start of a tenth of the [grace](Self::grace). Slower
     ///   ones continue beside the last deliveries, and are cancelled when the grace ends.
     #[cfg(feature = "serve")]
-    pub fn serve(mut self, address: impl Into<String>, router: impl Served) -> Self {
-        self.settings.server = Some((Listen::At(address.into()), router.router()));
+    pub fn serve<Kind>(mut self, address: impl ListenAddress<Kind>, router: impl Served) -> Self {
+        self.settings
+            .set_server(Listen::At(address.into_text()), router.router());
         self
     }
 
     /// Like [`serve`](Self::serve), on a listener that you have bound yourself.
     #[cfg(feature = "serve")]
     pub fn serve_on(mut self, listener: tokio::net::TcpListener, router: impl Served) -> Self {
-        self.settings.server = Some((Listen::On(listener), router.router()));
+        self.settings.set_server(Listen::On(listener), router.router());
         self
     }
 
     /// Serves the [admin routes](super::admin) on this address, such as `127.0.0.1:9090`. Services of one process that
     /// name the same address share the server.
     #[cfg(feature = "admin")]
-    pub fn admin(self, address: impl Into<String>) -> Self {
+    pub fn admin<Kind>(self, address: impl ListenAddress<Kind>) -> Self {
         self.admin_with(address, super::admin::Options::new())
     }
 
     /// Like [`admin`](Self::admin), with options for this service's readiness and for what its health shows.
     #[cfg(feature = "admin")]
-    pub fn admin_with(mut self, address: impl Into<String>, options: super::admin::Options) -> Self {
-        self.settings.admin = Some((address.into(), options));
+    pub fn admin_with<Kind>(mut self, address: impl ListenAddress<Kind>, options: super::admin::Options) -> Self {
+        self.settings.set_admin(address.into_text(), options);
         self
     }
 
@@ -287,6 +291,43 @@ impl<DB: Backend, S> Service<DB, S> {
     #[must_use]
     pub fn monitor(&self) -> Monitor {
         self.settings.monitor.clone()
+    }
+}
+
+/// The settings whose second call looks as if it added to the first.
+impl<DB: Backend> Settings<DB> {
+    fn set_events(&mut self, events: Events) {
+        if let Events::Relay(_) = std::mem::replace(&mut self.events, events) {
+            self.warn_of_replacement(
+                "a later `publish_to`, `relay` or `relay_elsewhere` has replaced the service's publisher, which gets no events",
+                "keep one call; pass `(first, second)` to send each event to both, or `inbox.topics_or(..)` to choose by topic",
+            );
+        }
+    }
+
+    #[cfg(feature = "serve")]
+    fn set_server(&mut self, listen: Listen, router: axum::Router) {
+        if self.server.replace((listen, router)).is_some() {
+            self.warn_of_replacement(
+                "a later `serve` or `serve_on` has replaced an earlier one, whose address and routes are not served",
+                "keep one call, and pass it `first.merge(second)`",
+            );
+        }
+    }
+
+    #[cfg(feature = "admin")]
+    fn set_admin(&mut self, address: String, options: super::admin::Options) {
+        if self.admin.replace((address, options)).is_some() {
+            self.warn_of_replacement(
+                "a later `admin` or `admin_with` has replaced the address and the options of an earlier one",
+                "keep one call",
+            );
+        }
+    }
+
+    fn warn_of_replacement(&self, what: &str, remedy: &str) {
+        let finding = Finding::warning("replaced", what, remedy);
+        self.monitor.add_finding(finding.to_string(), true);
     }
 }
 

@@ -10,6 +10,7 @@ use crate::message::Message;
 use crate::message::reader::Reader;
 use crate::service::batches::Batcher;
 use crate::service::content::{Content, inner};
+use crate::service::duplicates::DuplicateWatch;
 use crate::service::handler::{Erased, HandlerError, Ran};
 use crate::service::health::Monitor;
 use crate::service::hook::{self, Hook};
@@ -21,6 +22,8 @@ pub(super) struct Context<S> {
     /// Whether anything sends the events that handlers publish.
     pub(super) has_relay: bool,
     pub(super) hooks: Vec<Hook>,
+    /// Whether the program has waived the warning about duplicates.
+    pub(super) expects_duplicates: bool,
 }
 
 impl<S> Context<S> {
@@ -31,6 +34,7 @@ impl<S> Context<S> {
         reader: &Reader,
         message: &Message<DB>,
     ) -> Result<Ran, HandlerError> {
+        message.mark_as_logged();
         let opening = match message.opened.clone() {
             None => reader.open(message.payload(), message.headers()),
             kept => Ok(kept),
@@ -53,6 +57,21 @@ impl<S> Context<S> {
         }
         self.inspect(name, &result);
         result
+    }
+
+    /// Warns if the handler takes most new messages for duplicates.
+    pub(super) fn watch_duplicates<DB: Backend>(
+        &self,
+        watch: &DuplicateWatch,
+        message: &Message<DB>,
+        result: &Result<Ran, HandlerError>,
+    ) {
+        if !self.expects_duplicates
+            && let Ok(ran) = result
+            && let Some(finding) = watch.note(message, ran.has_run)
+        {
+            self.monitor.warn(&finding);
+        }
     }
 
     /// Warns if the handler has ended its own transaction. The retry may be a duplicate, which would leave no trace of the

@@ -26,7 +26,8 @@ type Extracted<T> = Result<T, Fault>;
     message = "a handler's parameter of the type `{Self}` cannot be taken from a message",
     label = "expected `MessageId`, `Json<T>`, `Bytes`, `Headers`, `Key` or `State<T>`",
     note = "write the parameter as in `Json(order): Json<Order>`, or implement `FromMessage` for its type",
-    note = "import these from `idem_consume::service`; axum's types of the same names do not work here"
+    note = "a batch takes an extractor for each message, as in `orders: Vec<Json<Order>>` with `each = \"order in orders\"`",
+    note = "of axum's extractors, `Json`, `State` and `Bytes` work here, with the feature `serve`; a message has no path, query or extensions"
 )]
 pub trait FromMessage<S>: Sized {
     /// Takes the value, without blocking.

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
+use idem::doctor::one_line;
 use idem::health::Condition;
 use tokio::sync::watch;
 
@@ -231,12 +232,13 @@ impl Monitor {
     pub(super) fn add_finding(&self, finding: String, is_warning: bool) {
         let findings = &mut self.state().findings;
         if !findings.contains(&finding) {
+            findings.push(finding.clone());
+            let finding = one_line(&finding);
             if is_warning {
                 announce!(WARN, "the service starts despite a finding", finding);
             } else {
                 tracing::info!(target: "idem", finding, "the service starts despite a finding");
             }
-            findings.push(finding);
         }
     }
 
@@ -316,7 +318,7 @@ impl Reporter {
             let since = watched.failure.as_ref().map_or_else(SystemTime::now, |it| it.since);
             watched.failure = Some(Condition::new(reason, since));
             watched.last_failure = Some(now(reason));
-            let reason = loop_error(reason);
+            let reason = one_line(loop_error(reason));
             announce!(ERROR, "a loop of the service is started again", part, reason);
         }
     }

@@ -1,10 +1,12 @@
-//! Logs a service's routes, and the changes of its health.
+//! Logs a service's start, and the changes of its health.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use idem::Backend;
+use idem::doctor::one_line;
 
 use crate::log::{announce, shown};
 use crate::service::health::Monitor;
@@ -12,6 +14,24 @@ use crate::service::routes::Routes;
 
 /// How often the health is read. A stall is logged once it has been seen twice, which a quick reconnect is not.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// `version` is the program's, and `address` is where its own routes are served.
+pub(super) fn started(monitor: &Monitor, version: &str, address: Option<SocketAddr>, routes: &str) {
+    #[cfg(feature = "admin")]
+    let admin = monitor.admin_address();
+    #[cfg(not(feature = "admin"))]
+    let admin: Option<SocketAddr> = None;
+    tracing::info!(
+        target: "idem",
+        service = monitor.health().name,
+        version,
+        idem_version = env!("CARGO_PKG_VERSION"),
+        address = address.map(tracing::field::display),
+        admin = admin.map(tracing::field::display),
+        routes,
+        "the service has started"
+    );
+}
 
 /// A consumer's routes, as in `shop: orders.paid -> bill, orders.* -> count`.
 pub(super) fn routes<DB: Backend, S>(routes: &Routes<DB, S>) -> String {
@@ -35,7 +55,7 @@ pub(super) async fn health(monitor: &Monitor) -> Infallible {
                 let seen = stalled.entry(part.clone()).or_default();
                 *seen = seen.saturating_add(1);
                 if *seen == 2 {
-                    let reason = shown(&stall.reason);
+                    let reason = one_line(shown(&stall.reason));
                     announce!(WARN, "the service is unhealthy", service, part, reason);
                 }
             } else if stalled.remove(part).is_some_and(|seen| seen >= 2) {

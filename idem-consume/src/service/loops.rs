@@ -124,7 +124,8 @@ impl<DB: Backend> Replays<DB> {
                         .as_deref()
                         .or(letter.message_id.as_deref())
                         .unwrap_or_default();
-                    failures.write(&letter.consumer, id, &describe(error.as_error()), "stays a dead letter");
+                    let error = describe(error.as_error());
+                    failures.write_letter(&letter.consumer, id, &error, "stays a dead letter", Some(letter.id));
                 })
             }
         };

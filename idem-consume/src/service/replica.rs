@@ -97,6 +97,11 @@ impl<DB: Backend> Reporter<DB> {
         self.member.id()
     }
 
+    /// The program's version, as the console shows it.
+    pub(super) fn version(&self) -> String {
+        self.identity.version.clone()
+    }
+
     /// Makes the process known. If a replica has other routes, waits until none can act on what it has read before.
     pub(super) async fn join(&self, record: RecordState) {
         self.record.get_or_init(|| record);

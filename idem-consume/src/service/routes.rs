@@ -25,6 +25,7 @@ use crate::replicas::Peers;
 use crate::service::batches::Batcher;
 use crate::service::content::RouteBy;
 use crate::service::context::Context;
+use crate::service::duplicates::DuplicateWatch;
 use crate::service::envelope::Envelope;
 use crate::service::handler::{Erased, HandlerError, Messages};
 
@@ -219,13 +220,15 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
         };
         let target = |entry: &Entry<DB, S>| {
             let (call, batcher) = (Arc::clone(&entry.call), entry.takes_batches.then(|| batcher(entry)));
-            let shared = Arc::new((Arc::clone(context), call, batcher, self.reader.clone()));
+            let watch = DuplicateWatch::new(entry.declared);
+            let shared = Arc::new((Arc::clone(context), call, batcher, self.reader.clone(), watch));
             let name = entry.declared.name;
             let handler = move |message: Message<DB>| {
                 let shared = Arc::clone(&shared);
                 async move {
-                    let (context, call, batcher, reader) = &*shared;
+                    let (context, call, batcher, reader, watch) = &*shared;
                     let result = context.call(name, (call, batcher.as_ref()), reader, &message).await;
+                    context.watch_duplicates(watch, &message, &result);
                     Judged::new(message.verdict_of_handler(&result), &result)
                 }
             };

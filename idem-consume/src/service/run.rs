@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use idem::Backend;
+use idem::doctor::one_line;
 use idem::duration::write;
 
 use crate::error::{Error, describe};
@@ -44,7 +45,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         let monitor = self.monitor();
         self.run_with_admin(stop).await.inspect_err(|error| {
             let service = monitor.health().name;
-            let error = describe(error);
+            let error = one_line(&describe(error));
             announce!(ERROR, "the service cannot run", service, error);
         })
     }
@@ -78,6 +79,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
             monitor: settings.monitor.clone(),
             has_relay: !matches!(settings.events, Events::Nobody),
             hooks: std::mem::take(&mut settings.hooks),
+            expects_duplicates: settings.waived.iter().any(|check| check == super::duplicates::CHECK),
         });
         let assembly = Assembly::new(self.routers, &settings, context)?;
         #[cfg(feature = "serve")]
@@ -91,13 +93,18 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         }
         let service = settings.monitor.health().name;
         let routes = assembly.describe_routes();
+        let version = assembly.version();
         let mut running = assembly.start(&mut settings);
         #[cfg(feature = "serve")]
         if let Some(server) = &server {
             running.start(server.requests.clone(), &settings.monitor);
         }
         settings.monitor.set_idle(None);
-        tracing::info!(target: "idem", service, routes, "the service has started");
+        #[cfg(feature = "serve")]
+        let address = server.as_ref().and_then(|server| server.address);
+        #[cfg(not(feature = "serve"))]
+        let address = None;
+        log::started(&settings.monitor, &version, address, &routes);
         let ended = tokio::select! {
             _ = &mut stop => Ok(()),
             () = settings.pool.close_event() => Err(Error::Settings(POOL_CLOSED.to_owned())),

@@ -49,6 +49,7 @@ pub(super) enum Listen {
 /// A running server. Dropping it closes the port, and cancels the requests.
 pub(super) struct Server {
     pub(super) requests: Requests,
+    pub(super) address: Option<SocketAddr>,
     closing: CancellationToken,
     _cancel: DropGuard,
 }
@@ -86,7 +87,8 @@ impl Server {
                 ))
             })?,
         };
-        if let Ok(address) = listener.local_addr() {
+        let address = listener.local_addr().ok();
+        if let Some(address) = address {
             tracing::info!(target: "idem", %address, "the service listens");
         }
         let (running, counted) = watch::channel(());
@@ -107,6 +109,7 @@ impl Server {
         Ok(Self {
             _cancel: requests.cancelled.clone().drop_guard(),
             requests,
+            address,
             closing,
         })
     }

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use idem::declarations::Program;
-use idem::doctor::Severity;
+use idem::doctor::{Severity, one_line};
 use idem::operator::{Operator, Refusal};
 use idem::outbox::Filter;
 use idem::retention::Handler as Declared;
@@ -133,7 +133,7 @@ pub(super) async fn prepare_database<DB: Backend>(
                 "the database did not respond in time".to_owned()
             }
         };
-        let reason = format!("the service is waiting for its database: {reason}");
+        let reason = format!("the service is waiting for its database: {}", one_line(&reason));
         announce!(WARN, "the service cannot start yet", reason);
         settings.monitor.set_idle(Some(&reason));
         sleep(next_pause(&mut pauses)).await;

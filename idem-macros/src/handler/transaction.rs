@@ -2,10 +2,12 @@
 
 use proc_macro2::TokenStream;
 use quote::quote;
-use syn::{Attribute, FnArg, ItemFn, Pat, PatType, Signature, Type};
+use syn::{Attribute, FnArg, GenericArgument, ItemFn, Lifetime, Pat, PatType, PathArguments, Signature, Type};
 
 use crate::errors::Errors;
-use crate::types::{bindings, is_pool, is_transaction, mutable_reference, referent, text, unsupported};
+use crate::types::{
+    bindings, is_pool, is_transaction, is_tx, lacks_lifetime, mutable_reference, referent, text, unsupported,
+};
 
 /// `tx: &mut PgConnection`, without its `#[tx]`.
 pub(crate) struct Transaction {
@@ -24,6 +26,9 @@ impl Transaction {
 
 /// Finds the transaction parameter, and removes its `#[tx]`.
 pub(super) fn find(signature: &mut Signature, errors: &mut Errors) -> Option<Transaction> {
+    if !is_among(signature) {
+        add_lifetime(signature);
+    }
     let mut found = Vec::new();
     let mut is_reported = false;
     for (index, input) in signature.inputs.iter_mut().enumerate() {
@@ -59,6 +64,24 @@ pub(super) fn find(signature: &mut Signature, errors: &mut Errors) -> Option<Tra
         pattern: (*first.pat).clone(),
         ty: mutable_reference(&first.ty)?.clone(),
     })
+}
+
+/// Turns `&mut Tx<Db>` into `&mut Tx<'_, Db>`, where `Db` is an alias or a type parameter. This is the last resort, because
+/// beside a transaction, such a parameter may be anything, such as the sender of a channel.
+fn add_lifetime(signature: &mut Signature) {
+    for input in &mut signature.inputs {
+        if let FnArg::Typed(input) = input
+            && let Type::Reference(reference) = &mut *input.ty
+            && is_tx(&reference.elem)
+            && lacks_lifetime(&reference.elem)
+            && let Type::Path(path) = &mut *reference.elem
+            && let Some(segment) = path.path.segments.last_mut()
+            && let PathArguments::AngleBracketed(arguments) = &mut segment.arguments
+        {
+            let lifetime = Lifetime::new("'_", segment.ident.span());
+            return arguments.args.insert(0, GenericArgument::Lifetime(lifetime));
+        }
+    }
 }
 
 /// An attribute sees parameters before `#[cfg]` has removed any. If a transaction has a condition, this returns the

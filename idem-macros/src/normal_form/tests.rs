@@ -28,6 +28,7 @@ const GOLDEN_KEYS: &[(&str, &[Spelling])] = &[
                 "State(app): State<App>, MessageId(other): service::MessageId",
             ),
             ("key = id.0.as_str()", "id: MessageId"),
+            ("key = id", "id: MessageId"),
             ("key = r#type.to_string()", "MessageId(r#type): MessageId"),
             (
                 "key = id, each = (MessageId(id), _) in all",
@@ -45,6 +46,8 @@ const GOLDEN_KEYS: &[(&str, &[Spelling])] = &[
             ("key = order.id", "Json(order): Json<Order>"),
             ("key = (*paid).id.clone()", "Json(paid): Json<Renamed>"),
             ("key = order.0.id", "order: Json<Order>"),
+            ("key = order.id", "order: Json<Order>"),
+            ("key = order.id", "order: axum::Json<Order>"),
             ("key = number", "Json(Order { id: number, .. }): Json<Order>"),
             ("key = order.id", "Json(first): Json<Head>, Json(order): Json<Order>"),
             ("key = order.0.id, each = order in orders", "orders: Vec<Json<Order>>"),

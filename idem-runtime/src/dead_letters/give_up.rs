@@ -317,9 +317,11 @@ impl<'a> GiveUp<'a> {
             Why::Put => "put",
             Why::HandedOver => return,
         };
-        telemetry::given_up(self.message, &letter, reason, attempts);
+        self.received.trail().stored_letter = Some(id);
+        let is_detail = self.received.trail().is_logged_by_service;
+        telemetry::given_up(self.message, &letter, reason, attempts, is_detail);
         if is_first {
-            telemetry::new_group(&letter);
+            telemetry::new_group(&letter, is_detail);
             if let Some(hook) = &self.received.0.policy.on_new_group {
                 hook(&letter);
             }

@@ -21,23 +21,38 @@ pub(crate) fn shown(text: &str) -> Option<&str> {
     (shows_keys() && !text.is_empty()).then_some(text)
 }
 
-pub(crate) fn given_up(message: &MessageRequest<'_>, letter: &FirstLetter<'_>, reason: &'static str, attempts: u32) {
+/// `is_detail` says that a service logs the dead letter too.
+pub(crate) fn given_up(
+    message: &MessageRequest<'_>,
+    letter: &FirstLetter<'_>,
+    reason: &'static str,
+    attempts: u32,
+    is_detail: bool,
+) {
     let (id, consumer, group, error) = (letter.id, letter.consumer, letter.group, letter.error);
     #[cfg(feature = "metrics")]
     LETTERS_STORED.series(&[label(consumer), reason]).counter().increment(1);
     #[cfg(feature = "tracing")]
     {
         let (key, error) = (shown(message.name()), shown(error));
-        tracing::error!(target: "idem", consumer, key, letter = id, group, reason, attempts, error, "message given up");
+        if is_detail {
+            tracing::info!(target: "idem", consumer, key, letter = id, group, reason, attempts, error, "message given up");
+        } else {
+            tracing::error!(target: "idem", consumer, key, letter = id, group, reason, attempts, error, "message given up");
+        }
     }
 }
 
-pub(crate) fn new_group(letter: &FirstLetter<'_>) {
+pub(crate) fn new_group(letter: &FirstLetter<'_>, is_detail: bool) {
     let (id, consumer, group, error) = (letter.id, letter.consumer, letter.group, letter.error);
     #[cfg(feature = "metrics")]
     LETTER_GROUPS.series(&[label(consumer)]).counter().increment(1);
     #[cfg(feature = "tracing")]
-    tracing::warn!(target: "idem", consumer, letter = id, group, error = shown(error), "new group of letters");
+    if is_detail {
+        tracing::info!(target: "idem", consumer, letter = id, group, error = shown(error), "new group of letters");
+    } else {
+        tracing::warn!(target: "idem", consumer, letter = id, group, error = shown(error), "new group of letters");
+    }
 }
 
 pub(crate) fn replayed(consumer: &str, letter: i64, outcome: &'static str, error: Option<&str>) {

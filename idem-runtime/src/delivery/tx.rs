@@ -13,11 +13,14 @@ use crate::protocol::connection::{ConnectionGuard, Held};
 use crate::protocol::source::{Connecting, Source, ready};
 use crate::verdict::received::Received;
 
-/// A handler's transaction that also knows its delivery. A handler under the attribute may declare `tx: &mut Tx<'_,
-/// Postgres>`.
+/// A handler's transaction that also knows its delivery. A handler under the attribute may declare
+/// `tx: &mut Tx<Postgres>`.
 ///
-/// A `Tx` derefs to the connection, so queries run on `&mut **tx`. A call to another system belongs in an `#[effect]`.
-/// With the feature `outbox`, it publishes events.
+/// `&mut Tx` is an [`Executor`](sqlx::Executor), so a query runs on `&mut *tx`, and the last one also on `tx`. A `Tx` derefs
+/// to the connection, so you can pass `tx` to a function that takes one. A call to another system belongs in an
+/// `#[effect]`. With the feature `outbox`, a `Tx` publishes events.
+///
+/// If you enable sqlx's feature `derive` without `macros`, `&mut Tx` is not an executor, and queries run on `&mut **tx`.
 pub struct Tx<'t, DB: Backend> {
     pub(crate) transaction: Held<'t, DB>,
     pub(crate) consumer: &'t str,

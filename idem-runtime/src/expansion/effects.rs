@@ -26,7 +26,6 @@ use crate::protocol::failpoints;
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::slot::ConnectionSlot;
 use crate::protocol::source::Source;
-use crate::protocol::trace::Trace;
 use crate::registry::handlers;
 use futures_util::future::BoxFuture;
 
@@ -135,14 +134,14 @@ impl<'c, DB: Backend> Runs<'c, DB> {
                 },
             },
             Ok(Got::Decided(decision)) => {
-                return Err(Ended::new(failed).with(Outcome::of(&decision, codec, Trace::start(request))));
+                return Err(Ended::new(failed).with(Outcome::of(&decision, codec, self.trace(request))));
             }
             Err(error) => error,
         };
         if let Some(attempt) = &mut self.attempt {
             attempt.has_failed_effect = error.is_of_effect();
         }
-        Trace::start(request).failed(&error);
+        self.trace(request).failed(&error);
         Err(Ended::new(failed).with(Err(error)))
     }
 }

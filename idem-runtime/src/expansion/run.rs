@@ -46,6 +46,7 @@ pub struct Runs<'c, DB: Backend> {
     number: u32,
     /// Whether the handler can do without a `sqlx::Transaction`, which a pipelined BEGIN does not make.
     pipelines: bool,
+    is_logged_by_service: bool,
     /// One for each effect that was skipped.
     #[cfg(feature = "effects")]
     pub(super) fences: Vec<Fence>,
@@ -60,6 +61,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             member: None,
             number: 0,
             pipelines: TypeId::of::<P>() != TypeId::of::<Transaction<'static, DB>>(),
+            is_logged_by_service: false,
             #[cfg(feature = "effects")]
             fences: Vec::new(),
         }
@@ -129,7 +131,8 @@ impl<'c, DB: Backend> Runs<'c, DB> {
     async fn start<'l>(&'l mut self, taken: Taken<'c, 'c, DB>, request: Request<'l>) -> Result<Open<'l, DB>, Stopped> {
         let (taken, trace) = match (self.member.as_deref_mut(), request) {
             (Some(member), Request::Message(message)) => {
-                let (mut trace, nests) = (member.trace(request), !self.pipelines);
+                let mut trace = member.trace(request).logged_by_service(self.is_logged_by_service);
+                let nests = !self.pipelines;
                 let parts = (&mut self.driver, self.attempt.as_deref_mut());
                 match Box::pin(member.join(parts, taken, message, nests, &mut trace)).await {
                     Ok(Joined::Alone(taken)) => (taken, trace),
@@ -144,7 +147,10 @@ impl<'c, DB: Backend> Runs<'c, DB> {
                     }
                 }
             }
-            _ => (taken, Trace::start(request)),
+            _ => (
+                taken,
+                Trace::start(request).logged_by_service(self.is_logged_by_service),
+            ),
         };
         self.number += 1;
         if self.number > 1 {
@@ -163,6 +169,11 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         Ok(Open::new(fresh, request, self.number, None))
     }
 
+    #[cfg(feature = "effects")]
+    pub(super) fn trace(&self, request: Request<'_>) -> Trace {
+        Trace::start(request).logged_by_service(self.is_logged_by_service)
+    }
+
     /// Looks the request up, unless an earlier run or an effect has taken the source.
     pub(super) fn take<S: Source<'c, Database = DB>>(
         &mut self,
@@ -170,6 +181,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         request: Request<'_>,
     ) -> Taken<'c, 'c, DB> {
         source.map_or(Taken::Nothing, |source| {
+            self.is_logged_by_service = source.is_logged_by_service();
             if let Some(member) = &mut self.member {
                 member.sharing = source.sharing();
             }

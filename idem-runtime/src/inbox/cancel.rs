@@ -23,7 +23,13 @@ impl<DB: Backend> Queue<DB> {
     /// # Errors
     ///
     /// [`Error::Database`]
-    pub async fn cancel(&self, transaction: &mut DB::Connection, id: &str) -> Result<bool, Error> {
+    // rustc quotes the next line to whoever passes a pool, as it does for `send`.
+    #[rustfmt::skip]
+    pub async fn cancel( // With a pool, write `let mut tx = idem::begin(&pool).await?;`, pass `&mut tx`, and commit.
+        &self,
+        transaction: &mut DB::Connection,
+        id: &str,
+    ) -> Result<bool, Error> {
         let sql = DB::SYNTAX;
         let of_id = format!("SELECT id FROM idem_inbox WHERE message_id = {}", sql.text(id));
         let in_queue = self.is_in_queue();

@@ -65,7 +65,15 @@ impl<DB: Backend> Queue<DB> {
     ///
     /// [`Error::InvalidEvent`] before anything is written, [`Error::OuterTransaction`] if no transaction is open, and
     /// [`Error::Database`].
-    pub async fn send(&self, transaction: &mut DB::Connection, id: &str, event: Event) -> Result<(), Error> {
+    // rustc quotes the next line to whoever passes a pool. A trait could give better advice, but would move the caller's
+    // `tx` instead of reborrowing it.
+    #[rustfmt::skip]
+    pub async fn send( // With a pool, write `let mut tx = idem::begin(&pool).await?;`, pass `&mut tx`, and commit.
+        &self,
+        transaction: &mut DB::Connection,
+        id: &str,
+        event: Event,
+    ) -> Result<(), Error> {
         let insert = self.insert(&[NewRow::message(&self.name, id, event)?])?;
         let written = Box::pin(DB::write_if_open(transaction, insert)).await;
         wake();

@@ -74,6 +74,19 @@ impl Received {
         self.trail().failure.clone()
     }
 
+    /// Says that the caller logs this delivery's failure. The runtime then logs its own events about it at INFO.
+    #[doc(hidden)]
+    pub fn mark_as_logged(&self) {
+        self.trail().is_logged_by_service = true;
+    }
+
+    /// The id of the dead letter that a handler has stored during this delivery.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stored_letter(&self) -> Option<i64> {
+        self.trail().stored_letter
+    }
+
     pub(crate) fn admission(&self) -> Option<Arc<dyn Admission>> {
         self.trail().admission.as_ref()?.upgrade()
     }
@@ -154,6 +167,10 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
 
     fn shared_pool(&self) -> Option<&Pool<S::Database>> {
         self.source.shared_pool()
+    }
+
+    fn is_logged_by_service(&self) -> bool {
+        self.received.trail().is_logged_by_service
     }
 
     /// A replay, and a handler after one that has given the message up, run statements before their claim.

@@ -83,6 +83,12 @@ pub trait Source<'c>: Send {
         None
     }
 
+    /// Whether a service logs the delivery's failure.
+    #[doc(hidden)]
+    fn is_logged_by_service(&self) -> bool {
+        false
+    }
+
     /// Looks the request up in memory, before the connection is taken.
     #[doc(hidden)]
     fn look_up(&self, request: Request<'_>) -> Cached {

@@ -52,6 +52,15 @@ impl Trace {
         }
     }
 
+    /// Lowers the level of a failure's event, if a service logs that failure with its error.
+    pub(crate) fn logged_by_service(mut self, is_logged: bool) -> Self {
+        #[cfg(feature = "tracing")]
+        {
+            self.log.is_detail = is_logged;
+        }
+        self
+    }
+
     pub(crate) fn share(&self) -> SharedSpan {
         SharedSpan {
             #[cfg(feature = "tracing")]
@@ -125,7 +134,7 @@ impl Trace {
     /// Reports a failure that has no consumer, such as that of an outer transaction.
     pub(crate) fn failed_outside(error: &Error) {
         #[cfg(feature = "tracing")]
-        log::failed(None, None, ErrorFields::of(error));
+        log::failed(None, None, ErrorFields::of(error), false);
         #[cfg(feature = "metrics")]
         meter::failed(ErrorFields::of(error));
     }

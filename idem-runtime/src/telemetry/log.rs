@@ -32,6 +32,8 @@ pub(crate) struct Log {
     /// event through may have disabled the span.
     names: String,
     key_at: usize,
+    /// Whether a failure is only a detail of one that a service logs.
+    pub(crate) is_detail: bool,
 }
 
 impl Log {
@@ -43,6 +45,7 @@ impl Log {
             span,
             names: [consumer, key].concat(),
             key_at: consumer.len(),
+            is_detail: false,
         }
     }
 
@@ -53,7 +56,7 @@ impl Log {
         if let Some(failure) = failure {
             let names = [self.names.get(..self.key_at), self.names.get(self.key_at..)];
             let [consumer, key] = names.map(|name| name.filter(|name| !name.is_empty()));
-            self.span.in_scope(|| failed(consumer, key, failure));
+            self.span.in_scope(|| failed(consumer, key, failure, self.is_detail));
         } else if ending != Ending::Processed {
             tracing::debug!(target: "idem", parent: &self.span, "{outcome} delivery: an earlier one has committed");
         }
@@ -61,10 +64,12 @@ impl Log {
 }
 
 /// Logs a failure in the current span.
-pub(crate) fn failed(consumer: Option<&str>, key: Option<&str>, failure: ErrorFields<'_>) {
+pub(crate) fn failed(consumer: Option<&str>, key: Option<&str>, failure: ErrorFields<'_>, is_detail: bool) {
     let ErrorFields { kind, transient, error } = failure;
     let error = error.filter(|_| shows_keys()).map(display);
-    if transient == Some(true) {
+    if is_detail {
+        tracing::info!(target: "idem", consumer, key, kind, transient, error, "delivery failed");
+    } else if transient == Some(true) {
         tracing::warn!(target: "idem", consumer, key, kind, transient, error, "delivery failed");
     } else {
         tracing::error!(target: "idem", consumer, key, kind, transient, error, "delivery failed");

@@ -69,6 +69,10 @@ pub(crate) struct Trail {
     pub(crate) was_fresh: bool,
     /// The text of the last failure under `attempts`. The caller gets another error if that gave the message up.
     pub(crate) failure: Option<String>,
+    /// Whether a service logs the delivery's failure, so that the runtime's own events about it are only details.
+    pub(crate) is_logged_by_service: bool,
+    /// The id of the last dead letter that was stored for the delivery.
+    pub(crate) stored_letter: Option<i64>,
     pub(crate) admission: Option<Weak<dyn Admission>>,
     pub(crate) deadline: Option<Arc<dyn Deadline>>,
     pub(crate) current_span: Option<CurrentSpan>,

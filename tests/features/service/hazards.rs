@@ -164,3 +164,26 @@ async fn p18_a_handler_that_ends_its_transaction_is_named() {
         );
     }
 }
+
+#[test]
+fn p18_a_setting_that_replaces_an_earlier_one_warns() {
+    type Change = fn(Service<Sqlite>) -> Service<Sqlite>;
+    let publish: Change = |service| service.publish_to(InMemory::new());
+    let elsewhere: Change = Service::relay_elsewhere;
+    let serve: Change = |service| service.serve("127.0.0.1:0", axum::Router::new());
+    let admin: Change = |service| service.admin("127.0.0.1:0");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _entered = runtime.enter();
+    let pool = sqlx::SqlitePool::connect_lazy("sqlite::memory:").unwrap();
+    let findings = |first: Change, second: Change| {
+        let service = second(first(Service::new(&pool, "tests")));
+        service.monitor().health().findings.concat()
+    };
+    assert_has(&findings(publish, publish), "has replaced the service's publisher");
+    assert_has(&findings(publish, elsewhere), "has replaced the service's publisher");
+    assert_has(&findings(serve, serve), "`first.merge(second)`");
+    assert_has(&findings(admin, admin), "a later `admin`");
+    assert_eq!(findings(publish, serve), "");
+    assert_eq!(findings(serve, admin), "");
+    assert_eq!(findings(elsewhere, publish), "");
+}

@@ -94,6 +94,112 @@ fn p18_failures_go_to_stderr_if_nothing_listens() {
     assert!(!log.contains("has started"), "{log}");
 }
 
+/// Has one message fail for good on the route that `IDEM_TEST_LOG` names, and prints its dead letter's id.
+#[tokio::test]
+async fn letter_scenario() {
+    let route = std::env::var("IDEM_TEST_LOG");
+    if route.is_ok() {
+        let subscriber = tracing_subscriber::fmt().with_ansi(false);
+        subscriber.with_writer(std::io::stderr).init();
+    }
+    let route = route.unwrap_or_else(|_| "bill".to_owned());
+    let (topic, id) = route.split_once(' ').unwrap_or((&route, "m-1"));
+    let test = Test::new().await;
+    for call in [format!("bill {id}"), format!("audit {id}"), id.to_owned()] {
+        test.script.fail(&call, Fault::Permanent);
+    }
+    test.send(topic, id, r#"{"key": "a"}"#);
+    let routes = test.consumer().on("bill", bill).on("audit", audit).on("other", echo);
+    let routes = routes.on("batch", super::backlog::batched);
+    test.settle(routes.on("group", super::backlog::grouped)).await;
+    assert_eq!(letters(&test.pool).await[0].letter.id, 1);
+}
+
+/// The lines at WARN or above, between the service's start and its stop.
+fn alarms(log: &str) -> Vec<&str> {
+    let running = log.lines().skip_while(|line| !line.contains("the service has started"));
+    running
+        .filter(|line| line.contains(" WARN ") || line.contains(" ERROR "))
+        .collect()
+}
+
+#[test]
+fn a_permanent_failure_is_one_line_with_its_error_and_the_command_for_its_letter() {
+    for (route, error, show) in [
+        ("bill", "never", "idem dead show 1"),
+        ("batch", "never", "idem dead show 1"),
+        ("group", "never", "idem dead show 1"),
+        ("audit", "never", "idem dead list --handler=audit --key=m-1"),
+        ("audit a;$(b)", "never", "idem dead list --handler=audit --key='a;$(b)'"),
+        ("audit it's", "never", "idem dead list --handler=audit"),
+        ("unknown", "no route", "idem dead list --handler=orders --key=m-1"),
+    ] {
+        let log = stderr_of("logs::letter_scenario", route);
+        let [line] = alarms(&log)[..] else {
+            panic!("not one line for `{route}`: {log}");
+        };
+        assert_has(line, " ERROR ");
+        assert_has(line, &format!(r#"error="{error}"#));
+        assert_has(line, &format!(r#"show="{show}""#));
+        assert_has(&log, "message given up");
+        assert_has(&log, "new group of letters");
+        assert_eq!(log.contains("delivery failed"), route != "unknown", "{log}");
+    }
+}
+
+/// Starts a service that has addresses, and findings of several lines.
+#[tokio::test]
+async fn start_scenario() {
+    if std::env::var("IDEM_TEST_LOG").is_ok_and(|listener| !listener.is_empty()) {
+        let subscriber = tracing_subscriber::fmt().with_ansi(false);
+        subscriber.with_writer(std::io::stderr).init();
+    }
+    let test = Test::new().await;
+    let service = || {
+        let service = Service::new(&test.pool, "tests").tenant(&Tenant::new(test.fixture.name()).unwrap());
+        service
+            .state(test.script.clone())
+            .consume(test.consumer().on("#", bill))
+    };
+    idem::migrate(&test.pool).await.unwrap();
+    let alter = async |sql: &'static str| sqlx::raw_sql(sql).execute(&test.pool).await.unwrap();
+    alter("ALTER TABLE processed_messages SET UNLOGGED").await;
+    assert_has(&refusal(service()).await, "\n  remedy: ");
+    alter("ALTER TABLE processed_messages SET LOGGED").await;
+    let service = service().waive("durability").version("1.2.3").admin("127.0.0.1:0");
+    let service = service.publish_to(InMemory::new()).publish_to(InMemory::new());
+    let running = Running::start(service.serve("127.0.0.1:0", axum::Router::new()));
+    running.until_healthy().await;
+    running.stop().await;
+}
+
+#[test]
+fn the_start_names_the_versions_and_the_bound_addresses() {
+    let log = stderr_of("logs::start_scenario", "subscriber");
+    let line = log
+        .lines()
+        .find(|line| line.contains("the service has started"))
+        .unwrap();
+    assert_has(line, r#" version="1.2.3""#);
+    assert_has(line, concat!("idem_version=\"", env!("CARGO_PKG_VERSION")));
+    for field in [" address=127.0.0.1:", " admin=127.0.0.1:"] {
+        assert_has(line, field);
+        assert!(!line.contains(&format!("{field}0")), "{line}");
+    }
+}
+
+#[test]
+fn a_finding_is_one_line_without_an_escaped_line_break() {
+    for listener in ["subscriber", ""] {
+        let log = stderr_of("logs::start_scenario", listener);
+        assert!(!log.contains(r"\n"), "{log}");
+        for event in ["the service cannot run", "warning [replaced]"] {
+            let line = log.lines().find(|line| line.contains(event)).unwrap();
+            assert_has(line, " remedy: ");
+        }
+    }
+}
+
 /// Has the first message of a key fail, while 39 healthy ones follow it into its queue.
 #[tokio::test]
 async fn followers_scenario() {

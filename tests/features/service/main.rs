@@ -8,6 +8,7 @@
 
 mod backlog;
 mod batches;
+mod duplicates;
 mod envelopes;
 mod followers;
 mod handlers;

@@ -1,0 +1,63 @@
+//! Lets the handlers of messages take axum's extractors, so that one module can hold them and endpoints.
+
+use std::error::Error as StdError;
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::{FromRef, State};
+
+use crate::service::content::Content;
+use crate::service::extract::{FromMessage, Payload, Scope};
+
+type Extracted<T> = Result<T, Box<dyn StdError + Send + Sync>>;
+
+/// The payload, as for [`Json`](super::Json). The message needs no content type.
+impl<S, T: Payload> FromMessage<S> for Json<T> {
+    fn from_message(message: &Content, _: &S) -> Extracted<Self> {
+        T::decode(message).map(Self)
+    }
+}
+
+/// `None` for an empty payload.
+impl<S, T: Payload> FromMessage<S> for Option<Json<T>> {
+    fn from_message(message: &Content, state: &S) -> Extracted<Self> {
+        if message.payload().is_empty() {
+            return Ok(None);
+        }
+        Json::from_message(message, state).map(Some)
+    }
+}
+
+/// The payload's bytes.
+impl<S> FromMessage<S> for Bytes {
+    fn from_message(message: &Content, _: &S) -> Extracted<Self> {
+        Ok(Self::copy_from_slice(message.payload()))
+    }
+}
+
+/// A clone of the service's [state](crate::Service::state), or a part of it that implements axum's [`FromRef`].
+impl<S, T: StatePart<S>> FromMessage<S> for State<T> {
+    const SCOPE: Scope = Scope::Service;
+
+    fn from_message(_: &Content, state: &S) -> Extracted<Self> {
+        Ok(Self(T::from_state(state)))
+    }
+}
+
+/// axum's [`FromRef`], with advice for a type that lacks it.
+#[diagnostic::on_unimplemented(
+    message = "`State<{Self}>` is neither a `Clone` of the service's state nor a part of it",
+    label = "this handler takes a `State<{Self}>`",
+    note = "if `{Self}` is the state, pass it to `Service::state` before you add the handler, and add `#[derive(Clone)]` to it or put it into an `Arc`",
+    note = "if it is a part of the state, implement `axum::extract::FromRef<YourState>` for it"
+)]
+pub trait StatePart<S> {
+    fn from_state(state: &S) -> Self;
+}
+
+#[diagnostic::do_not_recommend]
+impl<S, T: FromRef<S>> StatePart<S> for T {
+    fn from_state(state: &S) -> Self {
+        T::from_ref(state)
+    }
+}

@@ -1,0 +1,120 @@
+//! Refuses calls on the transaction for which rustc's own advice would be wrong, or missing.
+
+use proc_macro2::{TokenStream, TokenTree};
+use syn::visit::{self, Visit};
+use syn::visit_mut::{self, VisitMut};
+use syn::{Block, Expr, ExprMethodCall, Item, Macro, PatIdent, UnOp};
+
+use crate::handler::Transaction;
+use crate::types::is_tx;
+
+const COMMIT: &str = "the handler's transaction is committed together with its claim, once the body returns `Ok`; \
+                      remove this `commit()`, and end the body with `Ok(..)`";
+const ROLLBACK: &str = "the handler's transaction is rolled back once the body returns `Err`; return an error instead \
+                        of calling `rollback()`, or use `idem::savepoint` to undo only some writes";
+
+/// Replaces each wrong call with its error. The call has to go, or rustc would report it again.
+pub(super) fn refuse_wrong_calls(body: &mut Block, transaction: &Transaction) {
+    let Some(name) = transaction.name() else { return };
+    let mut shadowing = Shadowing {
+        name: &name,
+        is_possible: false,
+    };
+    shadowing.visit_block(body);
+    // The name may then stand for a nested transaction, which the body does have to commit.
+    if shadowing.is_possible {
+        return;
+    }
+    let mut calls = Calls {
+        name: &name,
+        is_tx: is_tx(&transaction.ty),
+    };
+    calls.visit_block_mut(body);
+}
+
+/// Finds out whether a body may give a name another meaning.
+struct Shadowing<'a> {
+    name: &'a str,
+    is_possible: bool,
+}
+
+impl Visit<'_> for Shadowing<'_> {
+    fn visit_pat_ident(&mut self, binding: &PatIdent) {
+        self.is_possible |= binding.ident == self.name;
+        visit::visit_pat_ident(self, binding);
+    }
+
+    fn visit_macro(&mut self, call: &Macro) {
+        self.is_possible |= mentions(call.tokens.clone(), self.name);
+    }
+}
+
+fn mentions(tokens: TokenStream, name: &str) -> bool {
+    tokens.into_iter().any(|token| match token {
+        TokenTree::Group(group) => mentions(group.stream(), name),
+        TokenTree::Ident(ident) => ident == name,
+        _ => false,
+    })
+}
+
+struct Calls<'a> {
+    name: &'a str,
+    /// Whether the transaction is a `Tx`. On a connection, `publish` can only be the user's own method.
+    is_tx: bool,
+}
+
+impl Calls<'_> {
+    fn fault(&self, expression: &Expr) -> Option<syn::Error> {
+        if let Expr::Await(awaited) = expression {
+            let call = self.call(&awaited.base)?;
+            if !self.is_tx || call.method != "publish" {
+                return None;
+            }
+            let text = format!(
+                "`publish` is not async: it keeps the event, which is written when the handler commits; remove this \
+                 `.await`, as in `{}.publish(event)?;`",
+                self.name
+            );
+            return Some(syn::Error::new_spanned(awaited.await_token, text));
+        }
+        let call = self.call(expression).filter(|call| call.args.is_empty())?;
+        let text = match call.method.to_string().as_str() {
+            "commit" => COMMIT,
+            "rollback" => ROLLBACK,
+            _ => return None,
+        };
+        Some(syn::Error::new_spanned(&call.method, text))
+    }
+
+    /// The expression as the call of a method on the transaction.
+    fn call<'e>(&self, expression: &'e Expr) -> Option<&'e ExprMethodCall> {
+        match expression {
+            Expr::MethodCall(call) if self.is_transaction(&call.receiver) => Some(call),
+            Expr::Try(tried) => self.call(&tried.expr).filter(|call| call.method == "publish"),
+            _ => None,
+        }
+    }
+
+    fn is_transaction(&self, expression: &Expr) -> bool {
+        match expression {
+            Expr::Path(path) => path.path.is_ident(self.name),
+            Expr::Paren(paren) => self.is_transaction(&paren.expr),
+            Expr::Reference(reference) => self.is_transaction(&reference.expr),
+            Expr::Unary(unary) => matches!(unary.op, UnOp::Deref(_)) && self.is_transaction(&unary.expr),
+            _ => false,
+        }
+    }
+}
+
+impl VisitMut for Calls<'_> {
+    fn visit_expr_mut(&mut self, expression: &mut Expr) {
+        let Some(error) = self.fault(expression) else {
+            return visit_mut::visit_expr_mut(self, expression);
+        };
+        // The parentheses keep the macro's call an expression at the start of a statement.
+        let error = error.into_compile_error();
+        *expression = Expr::Verbatim(quote::quote!((#error)));
+    }
+
+    fn visit_item_mut(&mut self, _: &mut Item) {}
+}
