@@ -4,7 +4,10 @@
 
 #[cfg(feature = "service")]
 #[doc(no_inline)]
-pub use axum::{Json, extract::State};
+pub use axum::{
+    Json,
+    extract::{FromRef, State},
+};
 #[cfg(feature = "mysql")]
 pub use idem_runtime::expansion::MySql;
 #[cfg(feature = "postgres")]

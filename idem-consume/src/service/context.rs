@@ -10,6 +10,7 @@ use crate::message::Message;
 use crate::message::reader::Reader;
 use crate::service::batches::Batcher;
 use crate::service::content::{AnyInbox, Content, inner};
+use crate::service::duplicates::DuplicateWatch;
 use crate::service::handler::{Erased, HandlerError, Ran};
 use crate::service::health::Monitor;
 use crate::service::hook::{self, Hook};
@@ -22,6 +23,8 @@ pub(super) struct Context<S> {
     pub(super) has_relay: bool,
     pub(super) hooks: Vec<Hook>,
     pub(super) own_inbox: Option<AnyInbox>,
+    /// Whether the program has waived the warning about duplicates.
+    pub(super) expects_duplicates: bool,
 }
 
 impl<S> Context<S> {
@@ -32,6 +35,7 @@ impl<S> Context<S> {
         reader: &Reader,
         message: &Message<DB>,
     ) -> Result<Ran, HandlerError> {
+        message.mark_as_logged();
         let opening = match message.opened.clone() {
             None => reader.open(message.payload(), message.headers()),
             kept => Ok(kept),
@@ -55,6 +59,21 @@ impl<S> Context<S> {
         }
         self.inspect(name, &result);
         result
+    }
+
+    /// Warns if the handler takes most new messages for duplicates.
+    pub(super) fn watch_duplicates<DB: Backend>(
+        &self,
+        watch: &DuplicateWatch,
+        message: &Message<DB>,
+        result: &Result<Ran, HandlerError>,
+    ) {
+        if !self.expects_duplicates
+            && let Ok(ran) = result
+            && let Some(finding) = watch.note(message, ran.has_run)
+        {
+            self.monitor.warn(&finding);
+        }
     }
 
     /// Warns if the handler has ended its own transaction. The retry may be a duplicate, which would leave no trace of the
