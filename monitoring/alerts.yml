@@ -230,3 +230,26 @@ groups:
         annotations:
           summary: "No process of {{ $labels.job }} runs {{ $labels.consumer }} any more"
           description: Start the service again, unless you have removed the consumer.
+
+      # Strangers can cause these too, so the alert ends when the route accepts a request, or after an hour.
+      - alert: IdemWebhooksRefused
+        expr: |
+          time() - 3600
+            < max by (job, route) (max_over_time(idem_webhook_last_request_timestamp_seconds{outcome=~"wrong_signature|too_old|too_large|busy"}[1h]))
+            unless (
+              max by (job, route) (max_over_time(idem_webhook_last_request_timestamp_seconds{outcome="accepted"}[1h]))
+                > max by (job, route) (max_over_time(idem_webhook_last_request_timestamp_seconds{outcome=~"wrong_signature|too_old|too_large|busy"}[1h]))
+            )
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.route }} of {{ $labels.job }} refuses signed webhooks, and has accepted none since"
+          description: Run `idem status`. Fix the secret, the clock or the limit, and have the sender deliver them again.
+
+      - alert: IdemWebhooksUnreadable
+        expr: time() - max by (job, route) (max_over_time(idem_webhook_last_request_timestamp_seconds{outcome="malformed"}[1h])) < 3600
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.route }} of {{ $labels.job }} has refused an authentic webhook"
+          description: Read the event "an authentic webhook cannot be stored". Fix the cause, and have the sender deliver it again.

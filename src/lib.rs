@@ -184,6 +184,7 @@ pub mod guide {
     chapter!(production);
     chapter!(proving);
     chapter!(quick_start);
+    chapter!(receiving);
     chapter!(recipes);
     chapter!(service);
     chapter!(speed);

@@ -3,32 +3,31 @@
 
 use std::time::{Duration, SystemTime};
 
-use idem::{Event, Tx, idempotent};
-use idem_consume::inbox::{Waiting, Webhook};
-use idem_consume::service::{Json, MessageId, State};
-use idem_consume::{Broker, Consumer, Id, Inbox, Service};
-use sqlx::{PgPool, Postgres};
+use idem::consumer::{Broker, Consumer};
+use idem::prelude::*;
+use idem::service::Waiting;
+use sqlx::PgPool;
 
 #[derive(serde::Deserialize)]
 struct Invoice { id: String }
 
-#[idempotent(key = "invoice.id", consumer = "reminders", attempts = 5, retain = "forever")]
-async fn issued(tx: &mut Tx<'_, Postgres>, Json(invoice): Json<Invoice>, State(inbox): State<Inbox<Postgres>>) -> anyhow::Result<()> {
+#[idempotent(key = "invoice.id", consumer = "reminders")]
+async fn issued(tx: &mut Tx<Postgres>, Json(invoice): Json<Invoice>, inbox: Inbox<Postgres>) -> anyhow::Result<()> {
     let reminder = Event::new("remind", &invoice.id).not_before(SystemTime::now() + Duration::from_hours(72));
     inbox.send(tx, &format!("remind-{}", invoice.id), reminder).await?;
     Ok(())
 }
 
-#[idempotent(key = "invoice.id", consumer = "books", attempts = 5, retain = "forever")]
-async fn book(tx: &mut Tx<'_, Postgres>, Json(invoice): Json<Invoice>, State(inbox): State<Inbox<Postgres>>) -> anyhow::Result<()> {
+#[idempotent(key = "invoice.id", consumer = "books")]
+async fn book(tx: &mut Tx<Postgres>, Json(invoice): Json<Invoice>, inbox: Inbox<Postgres>) -> anyhow::Result<()> {
     let was_in_time = inbox.cancel(tx, &format!("remind-{}", invoice.id)).await?;
     tracing::info!(was_in_time);
     Ok(())
 }
 
-#[idempotent(key = "id", consumer = "mails", attempts = 5, retain = "forever")]
-async fn mail(tx: &mut Tx<'_, Postgres>, MessageId(id): MessageId) -> anyhow::Result<()> {
-    sqlx::query("INSERT INTO mails VALUES ($1)").bind(&id).execute(&mut **tx).await?;
+#[idempotent(key = "id", consumer = "mails")]
+async fn mail(tx: &mut Tx<Postgres>, MessageId(id): MessageId) -> anyhow::Result<()> {
+    sqlx::query("INSERT INTO mails VALUES ($1)").bind(&id).execute(tx).await?;
     Ok(())
 }
 
@@ -40,19 +39,34 @@ async fn postpone(tx: &mut sqlx::PgConnection, inbox: &Inbox<Postgres>, id: Stri
     Ok(())
 }
 
-async fn without_a_broker(pool: PgPool, secret: String) -> anyhow::Result<()> {
-    let inbox = Inbox::new(&pool, "billing");
-    let routes = inbox.consumer().on("invoice.paid", book).on_lagging("invoice.paid", mail).on("nightly", mail);
+async fn without_a_broker(pool: PgPool) -> anyhow::Result<()> {
     let service = Service::new(&pool, "billing-production")
-        .state(inbox.clone())
-        .consume(routes)
-        .publish_to(inbox.clone())
+        .on("invoice.issued", issued)
+        .on("invoice.paid", book)
+        .on_lagging("invoice.paid", mail)
+        .on("nightly", mail)
         .schedule("nightly", "CRON_TZ=Europe/Berlin 0 3 * * *");
+    Ok(service.run().await?)
+}
 
-    let stripe = Webhook::stripe(&secret)?.key("/data/object/customer")?;
+fn long_form(pool: &PgPool, stripe: Webhook, queue: impl Broker) -> Service<Postgres> {
+    let inbox = Inbox::new(pool, "payments");
     let app = axum::Router::new().route("/stripe", inbox.webhook(stripe));
-    service.serve("0.0.0.0:8080", app).run().await?;
-    Ok(())
+    Service::new(pool, "shop")
+        .consume(inbox.consumer().on("invoice.paid", book))
+        .consume(Consumer::new("orders", queue, Id::Producer).on("invoice.issued", mail))
+        .publish_to(inbox)
+        .serve("0.0.0.0:8080", app)
+}
+
+fn short_form(pool: &PgPool, stripe: Webhook, queue: impl Broker) -> Service<Postgres> {
+    Service::new(pool, "shop")
+        .inbox("payments")
+        .webhook("/stripe", stripe.unnamed())
+        .broker_with(Consumer::new("orders", queue, Id::Producer))
+        .on("invoice.paid", book)
+        .on("invoice.issued", mail)
+        .serve("0.0.0.0:8080", ())
 }
 
 fn behind(queue: impl Broker) -> Consumer {

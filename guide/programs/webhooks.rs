@@ -70,7 +70,7 @@ async fn twilio(request: Request<Bytes>, token: String) -> Result<Acceptance, Re
 
 #[idempotent(key = "id", consumer = "senders")]
 async fn keep(tx: &mut Tx<Sqlite>, MessageId(id): MessageId, Json(payload): Json<Value>) -> anyhow::Result<()> {
-    sqlx::query("INSERT INTO kept VALUES (?)").bind(format!("{id} {payload}")).execute(&mut **tx).await?;
+    sqlx::query("INSERT INTO kept VALUES (?)").bind(format!("{id} {payload}")).execute(tx).await?;
     Ok(())
 }
 
@@ -157,14 +157,14 @@ impl Stripe {
 }
 
 #[idempotent(key = "id", consumer = "subscriptions")]
-async fn sync(tx: &mut Tx<Sqlite>, MessageId(id): MessageId, Json(event): Json<Value>, State(stripe): State<Stripe>) -> anyhow::Result<()> {
+async fn sync(tx: &mut Tx<Sqlite>, id: MessageId, Json(event): Json<Value>, State(stripe): State<Stripe>) -> anyhow::Result<()> {
     let subscription = event["data"]["object"]["id"].as_str().unwrap_or_default();
     // Lock the row first, so that an older response can never overwrite a newer one.
     let lock = "INSERT INTO subscriptions (id) VALUES ($1) ON CONFLICT (id) DO UPDATE SET id = excluded.id";
-    sqlx::query(lock).bind(subscription).execute(&mut **tx).await?;
+    sqlx::query(lock).bind(subscription).execute(&mut *tx).await?;
     let status = stripe.subscription_status(subscription).await?;
     let update = sqlx::query("UPDATE subscriptions SET status = $1 WHERE id = $2");
-    update.bind(status).bind(subscription).execute(&mut **tx).await?;
+    update.bind(status).bind(subscription).execute(tx).await?;
     Ok(())
 }
 

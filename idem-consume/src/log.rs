@@ -57,8 +57,9 @@ pub(crate) struct FailureLog {
     letters: Limiter,
 }
 
+/// Bounds the rate of one kind of line in the log.
 #[derive(Default)]
-struct Limiter(Mutex<Allowance>);
+pub(crate) struct Limiter(Mutex<Allowance>);
 
 #[derive(Default)]
 struct Allowance {

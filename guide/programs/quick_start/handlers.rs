@@ -1,9 +1,7 @@
 //! The handlers of the tutorial's service, for either database.
 
-use axum::extract::{Path, State};
-use axum::http::StatusCode;
-use idem::{Event, Tx, idempotent};
-use idem_consume::service::{Json, MessageId};
+use axum::{extract::Path, http::StatusCode};
+use idem::prelude::*;
 
 use super::Db;
 
@@ -15,19 +13,19 @@ pub const TABLES: &str = "
 pub struct Payment { account: String, amount: i64 }
 
 /// Handles the webhook: credits the account, and publishes an event.
-#[idempotent(key = "id", consumer = "credits", attempts = 5, retain = "forever")]
-pub async fn credit(tx: &mut Tx<'_, Db>, MessageId(id): MessageId, Json(payment): Json<Payment>) -> anyhow::Result<()> {
+#[idempotent(key = "id", consumer = "credits")]
+pub async fn credit(tx: &mut Tx<Db>, id: MessageId, Json(payment): Json<Payment>) -> anyhow::Result<()> {
     let updated = sqlx::query("UPDATE accounts SET credits = credits + $1 WHERE name = $2")
-        .bind(payment.amount).bind(&payment.account).execute(&mut **tx).await?;
+        .bind(payment.amount).bind(&payment.account).execute(&mut *tx).await?;
     anyhow::ensure!(updated.rows_affected() == 1, "no such account");
     tx.publish(Event::new("payment.credited", &payment))?;
     Ok(())
 }
 
 /// Handles that event.
-#[idempotent(key = "id", consumer = "receipts", attempts = 5, retain = "forever")]
-pub async fn receipt(tx: &mut Tx<'_, Db>, MessageId(id): MessageId, Json(payment): Json<Payment>) -> anyhow::Result<()> {
-    sqlx::query("INSERT INTO receipts VALUES ($1, $2)").bind(&id).bind(&payment.account).execute(&mut **tx).await?;
+#[idempotent(key = "id", consumer = "receipts")]
+pub async fn receipt(tx: &mut Tx<Db>, MessageId(id): MessageId, Json(payment): Json<Payment>) -> anyhow::Result<()> {
+    sqlx::query("INSERT INTO receipts VALUES ($1, $2)").bind(&id).bind(&payment.account).execute(tx).await?;
     Ok(())
 }
 

@@ -4,21 +4,18 @@
 mod handlers;
 
 use axum::{Router, routing::get};
-use idem_consume::{Inbox, Service, inbox::Webhook};
+use idem::prelude::*;
 use sqlx::sqlite::SqlitePoolOptions;
 
-type Db = sqlx::Sqlite;
+type Db = Sqlite;
 
 fn service(pool: &sqlx::Pool<Db>, secret: &str) -> anyhow::Result<Service<Db>> {
-    let inbox = Inbox::new(pool, "payments");
-    let http = Router::new()
-        .route("/webhooks", inbox.webhook(Webhook::standard(secret)?))
-        .route("/accounts/{name}", get(handlers::account))
-        .with_state(pool.clone());
-    let routes = inbox.consumer()
-        .on("payment.received", handlers::credit)
-        .on("payment.credited", handlers::receipt);
-    Ok(Service::new(pool, "tutorial").consume(routes).publish_to(inbox).serve("127.0.0.1:8080", http))
+    let app = Router::new().route("/accounts/{name}", get(handlers::account)).with_state(pool.clone());
+    Ok(Service::new(pool, "tutorial")
+        .webhook("/webhooks", Webhook::standard(secret)?.name("bank")?)
+        .on("bank:payment.received", handlers::credit)
+        .on("payment.credited", handlers::receipt)
+        .serve("127.0.0.1:8080", app))
 }
 
 #[tokio::main]
@@ -37,7 +34,7 @@ fn credits_once_and_writes_one_receipt() -> anyhow::Result<()> {
 
 #[tokio::main]
 async fn send_twice() -> anyhow::Result<()> {
-    use idem_consume::service::Harness;
+    use idem::service::Harness;
 
     let pool = sqlx::SqlitePool::connect("sqlite::memory:").await?;
     sqlx::raw_sql(handlers::TABLES).execute(&pool).await?;
@@ -45,7 +42,7 @@ async fn send_twice() -> anyhow::Result<()> {
 
     let payment = r#"{"account": "alice", "amount": 100}"#;
     for _ in 0..2 {
-        app.send("msg-1", idem::Event::bytes("payment.received", "application/json", payment)).await;
+        app.send("msg-1", Event::bytes("bank:payment.received", "application/json", payment)).await;
         app.settle().await;
     }
 

@@ -17,7 +17,7 @@ fn p17_every_released_metric_is_there() {
     }
     // This package does not build `idem-consume`. The suite `consumers` compares that crate with this table.
     let rows = include_str!("../../../monitoring/README.md").lines();
-    for row in rows.filter(|row| row.starts_with("| `idem.consumer.")) {
+    for row in rows.filter(|row| row.starts_with("| `idem.consumer.") || row.starts_with("| `idem.webhook.")) {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         let labels = cells[4].split('`').skip(1).step_by(2);
         today.extend(promises(cells[1].trim_matches('`'), cells[2], cells[3], labels));

@@ -12,7 +12,7 @@ mod engines;
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use idem::doctor::Finding;
+use idem::doctor::{Finding, Severity};
 use idem::retention::{Archive, PruneError};
 use idem::{Pruner, idempotent};
 use idem_tests::findings::{self, Place, Suite, steps};
@@ -115,6 +115,10 @@ async fn wrong_handlers() -> [Place; 2] {
     assert!(shared.remedy.starts_with("give each its own consumer"), "{shared}");
     let growth = find(&pool, "growth").await;
     assert_eq!(steps(&growth), ["retain", "redelivery", "retain = \"forever\""]);
+    assert_eq!(growth.severity, Severity::Note);
+    let million = "INSERT INTO processed_messages (consumer, message_id) SELECT 'orders', generate_series(1, 999999)";
+    run(&pool, million).await;
+    assert_eq!(find(&pool, "growth").await.severity, Severity::Warning);
     let mut mended = Command::new(env!("CARGO_BIN_EXE_mended"));
     let output = mended.args([&fixture.url, "evt-1"]).output().unwrap();
     assert_eq!(

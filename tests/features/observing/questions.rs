@@ -9,8 +9,10 @@ use std::io::{BufRead, BufReader, Write as _};
 use std::net::{SocketAddr, TcpListener};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use idem_consume::inbox::{Acceptance, Inbox, Rejection, Webhook};
 use idem_tests::own::Prometheus;
 use serde_json::Value;
+use tower::ServiceExt as _;
 
 use crate::postgres::events::set_up;
 use crate::settings::{REFERENCE, read};
@@ -24,6 +26,7 @@ async fn prometheus_answers_the_reference_the_dashboard_and_the_alerts() {
     let is_stalled = || watch.count("idem_background_stalled", "replayer") == 1;
     let _replayer = workload::stall_a_loop(&pool, is_stalled).await;
     for number in 0..5 {
+        send_webhooks(&pool).await;
         rounds.push(Box::pin(workload::round(&pool, number)).await);
         idem::operator::measure(&pool).await.unwrap();
         pages.push(watch.exporter.render() + &of_a_loop(number));
@@ -33,6 +36,40 @@ async fn prometheus_answers_the_reference_the_dashboard_and_the_alerts() {
     check_reference(&prometheus, now, &rounds, started.elapsed());
     check_dashboard(&prometheus, now);
     check_alerts(&prometheus, now);
+    check_alerts_of_webhooks(&prometheus, now);
+}
+
+/// Each route gets requests that end as its path says, in that order.
+async fn send_webhooks(pool: &sqlx::PgPool) {
+    let inbox = Inbox::new(pool, "hooks");
+    for path in ["/wrong", "/wrong-right", "/right-wrong", "/unreadable-right"] {
+        let webhook = Webhook::from_fn(async |request| match &request.body()[..] {
+            b"right" => Ok(Acceptance::new([])),
+            b"wrong" => Err(Rejection::Unauthorized("the signature is wrong")),
+            _ => Err(Rejection::malformed("there is no id")),
+        });
+        let app = axum::Router::new().route(path, inbox.webhook(webhook));
+        for body in path[1..].split('-') {
+            let request = axum::http::Request::post(path).body(body.to_owned()).unwrap();
+            app.clone().oneshot(request).await.unwrap();
+        }
+    }
+}
+
+fn check_alerts_of_webhooks(prometheus: &Prometheus, now: u64) {
+    let loaded = prometheus.get("rules");
+    let rules = loaded["groups"][0]["rules"].as_array().unwrap();
+    for (name, expected) in [
+        ("IdemWebhooksRefused", "shop /right-wrong, shop /wrong"),
+        ("IdemWebhooksUnreadable", "shop /unreadable-right"),
+    ] {
+        let rule = rules.iter().find(|rule| rule["name"] == name).unwrap();
+        let active = [now, now + 7200].map(|time| {
+            let answer = ask(prometheus, rule["query"].as_str().unwrap(), time);
+            answer.into_keys().collect::<Vec<_>>().join(", ")
+        });
+        assert_eq!(active, [expected, ""], "{name}");
+    }
 }
 
 /// The workload has no consumer's loop, so these stand in for the series that the alerts use. The suite `consumers`

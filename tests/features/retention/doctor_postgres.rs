@@ -312,13 +312,13 @@ async fn windows_lag_and_growth_are_found() {
         found,
         [
             (Severity::Error, "windows"),
-            (Severity::Warning, "growth"),
-            (Severity::Warning, "prune-lag")
+            (Severity::Warning, "prune-lag"),
+            (Severity::Note, "growth")
         ],
         "{report}"
     );
-    assert!(report.findings[1].what.contains("`mail`"));
-    assert!(report.findings[2].what.contains("1 claim of the consumer `billing`"));
+    assert!(report.findings[2].what.contains("`mail`"));
+    assert!(report.findings[1].what.contains("1 claim of the consumer `billing`"));
     // Claims that have only just passed their window are not a lag.
     let (_fixture, pool) = table(1).await;
     claim(&pool, "billing", "due", 7.5 * DAY).await;

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use idem::DeadLetters;
-use idem::replicas::{Consumer, Handler, Load, Member, Note, Part, Presence, Report};
+use idem::replicas::{Consumer, Handler, Load, Member, Note, Part, Presence, Report, Requests, WebhookRoute};
 use idem_console::Console;
 use idem_tests::Fixture;
 use sqlx::{PgPool, Postgres};
@@ -145,4 +145,45 @@ async fn p21_the_overview_shows_declarations_and_changes_as_text() {
     ] {
         site.wait_for("/", words).await;
     }
+}
+
+#[tokio::test]
+async fn p16_refused_webhooks_need_attention_until_their_route_accepts_one() {
+    let fixture = Fixture::<Postgres>::new().await;
+    let pool = fixture.pool(3).await;
+    DeadLetters::new(&pool).migrate().await.unwrap();
+    let site = Site::of(Console::new(&pool)).await;
+    let member = member(&pool);
+    let concerns_after = async |outcomes: &[(&str, u64)]| {
+        let mut route = WebhookRoute::default();
+        route.route = "/<b>stripe".into();
+        for &(outcome, seconds) in outcomes {
+            let mut requests = Requests::default();
+            requests.outcome = outcome.into();
+            requests.count = 100;
+            requests.seconds = seconds;
+            route.requests.push(requests);
+        }
+        let mut report = report(|_, _| {});
+        report.webhooks.push(route);
+        member.report(Presence::Running, &report).await.unwrap();
+        let concerns = idem_console::concerns(&pool).await;
+        concerns
+            .iter()
+            .filter(|concern| concern.kind == "refused_webhooks")
+            .count()
+    };
+    assert_eq!(concerns_after(&[("no_signature", 5)]).await, 0);
+    assert_eq!(concerns_after(&[("wrong_signature", 4000)]).await, 0);
+    assert_eq!(concerns_after(&[("wrong_signature", 60), ("accepted", 5)]).await, 0);
+    assert_eq!(concerns_after(&[("malformed", 60), ("accepted", 5)]).await, 1);
+    assert_eq!(concerns_after(&[("wrong_signature", 5), ("accepted", 60)]).await, 1);
+
+    let page = site.wait_for("/", "100 requests with a wrong signature").await;
+    page.has(
+        200,
+        &["id=\"webhooks\"", "/&lt;b&gt;stripe", "wrong signature", "accepted"],
+    );
+    let status = command(&["status", "--url", &fixture.url]).output().unwrap();
+    has(&Answer::from(status).done(), &["has refused 100 requests"]);
 }

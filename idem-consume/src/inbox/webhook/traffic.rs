@@ -10,7 +10,7 @@ use idem::replicas::{Requests, WebhookRoute};
 use sqlx::Pool;
 
 use crate::consumer::doctor::Finding;
-use crate::log::{FailureLog, announce, shown};
+use crate::log::{Limiter, announce, shown};
 
 /// How a request has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,7 +85,7 @@ struct Tally {
     requests: u64,
     last: Instant,
     /// Each outcome has its own allowance, so that strangers' requests do not crowd a sender's out of the log.
-    log: FailureLog,
+    log: Limiter,
 }
 
 /// The routes that store their messages through one pool.
@@ -144,7 +144,7 @@ impl Traffic {
         let tally = state.tallies.entry(outcome).or_insert_with(|| Tally {
             requests: 0,
             last: Instant::now(),
-            log: FailureLog::default(),
+            log: Limiter::default(),
         });
         tally.requests += 1;
         tally.last = Instant::now();
