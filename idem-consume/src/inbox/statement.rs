@@ -13,7 +13,7 @@ use crate::gather::{Bounds, Gatherer};
 
 /// How long a request may take, including its wait for earlier ones.
 const DEADLINE: Duration = Duration::from_secs(15);
-const LATE: &str = "the database did not respond in time";
+pub(crate) const LATE: &str = "the database did not respond in time";
 pub(crate) const MOST_REQUESTS: usize = 500;
 
 /// All requests that share one run of the statement get the same answer.

@@ -12,12 +12,22 @@ const MARK: char = '\0';
 
 /// Stands for these bytes in a statement.
 pub(crate) fn bytes(bytes: &[u8]) -> String {
-    format!("{MARK}b{}{MARK}", hex::encode(bytes))
+    marked(b'b', bytes)
 }
 
 /// Stands for this text in a statement. A NUL, which PostgreSQL cannot store, is replaced.
 pub(crate) fn text(text: &str) -> String {
-    format!("{MARK}t{}{MARK}", hex::encode(storable(text)))
+    marked(b't', storable(text).as_bytes())
+}
+
+/// The functions of `hex` that fill a slice are several times as fast as those that allocate.
+fn marked(kind: u8, value: &[u8]) -> String {
+    let end = 2 + value.len() * 2;
+    let mut text = vec![MARK as u8; end + 1];
+    text[1] = kind;
+    // Neither call can fail: the slice has the right length, and the digits are ASCII.
+    hex::encode_to_slice(value, &mut text[2..end]).ok();
+    String::from_utf8(text).unwrap_or_default()
 }
 
 #[cfg_attr(
@@ -52,8 +62,10 @@ pub(crate) fn take(statements: &str, mut refer: impl FnMut(Value) -> String) -> 
     while let Some((before, marked)) = rest.split_once(MARK) {
         let (value, after) = marked.split_once(MARK).ok_or_else(malformed)?;
         let (kind, digits) = value.split_at_checked(1).ok_or_else(malformed)?;
+        let mut bytes = vec![0; digits.len() / 2];
+        hex::decode_to_slice(digits, &mut bytes).map_err(|_| malformed())?;
         let value = Value {
-            bytes: hex::decode(digits).map_err(|_| malformed())?,
+            bytes,
             is_text: kind == "t",
         };
         result.push_str(before);

@@ -208,7 +208,7 @@ async fn p17_a_standard_webhooks_type_is_found_in_other_fields_and_its_released_
 async fn p19_a_large_webhook_waits_for_its_retry_becomes_a_dead_letter_and_is_replayed() {
     let world = World::new().await;
     let app = app(&world, Webhook::github(SECRET).unwrap());
-    let body = format!(r#"{{"diff": "{}"}}"#, "x".repeat(5 * MIB));
+    let body = format!(r#"{{"diff": "{}"}}"#, "x".repeat(idem::failures::MAX_LETTER_BYTES));
     assert_eq!(status(&app, from_github("/", SECRET, "large", &body)).await, 204);
 
     world.script.fail("book", Fault::Later);

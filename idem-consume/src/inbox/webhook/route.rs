@@ -15,8 +15,9 @@ use idem::inbox::NewRow;
 use tokio::time::timeout;
 
 use crate::consumer::doctor::Finding;
+use crate::error::describe;
 use crate::inbox::Inbox;
-use crate::inbox::statement::{MOST_REQUESTS, bounded};
+use crate::inbox::statement::{LATE, MOST_REQUESTS, bounded};
 use crate::inbox::webhook::body::{BodyBudget, too_large};
 use crate::inbox::webhook::message::{self, RequestBody};
 use crate::inbox::webhook::senders::{self, Sender};
@@ -26,6 +27,8 @@ use crate::inbox::webhook::{Check, DEFAULT_MAX_BYTES, Webhook};
 
 /// How long the function of [`Webhook::from_fn`] may take.
 const VERIFICATION: Duration = Duration::from_secs(30);
+/// How long one statement of a batch, or of a large message, may take.
+const STORAGE: Duration = Duration::from_mins(1);
 
 impl<DB: Backend> Inbox<DB> {
     /// A POST route that verifies each request, and adds it to this inbox.
@@ -187,14 +190,15 @@ impl<DB: Backend> Route<DB> {
 
     /// Commits the rows in their order. If that fails halfway, the sender repeats them all, and the first are duplicates.
     async fn store(&self, mut rows: Vec<NewRow>) -> Result<(), String> {
-        if rows.len() == 1 {
-            // A single message shares its statement with those of other requests.
+        if rows.len() == 1 && rows[0].bytes() <= NewRow::MAX_BYTES {
+            // A single message shares its statement with those of other requests, unless its size would hold them up.
             return self.inbox.inserts.submit(rows.remove(0)).await;
         }
         let mut rest = rows.as_slice();
         while !rest.is_empty() {
             let (chunk, later) = rest.split_at(chunk_length(rest));
-            bounded(self.inbox.put(chunk)).await?;
+            let stored = timeout(STORAGE, self.inbox.put(chunk)).await;
+            stored.map_err(|_| LATE.to_owned())?.map_err(|error| describe(&error))?;
             rest = later;
         }
         Ok(())
