@@ -292,18 +292,35 @@ pub(crate) enum Command {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ClaimArgs {
-    /// The name of the consumer, as in `consumer = "billing"`
-    pub(crate) consumer: String,
+    /// The handler's name, as in `consumer = "billing"`
+    // With `--handler`, this is the key.
+    #[arg(value_name = "HANDLER")]
+    first: String,
 
     /// The key, as it is stored
     ///
     /// Text is stored as it is, with a `\` before each `|` or `\` in it. Numbers are decimal, bytes are lower-case
     /// hexadecimal. The parts of a composite key are joined with `|`, so the shell needs quotes: 'shop|4711'.
-    pub(crate) key: String,
+    #[arg(required_unless_present = "handler", conflicts_with = "handler")]
+    key: Option<String>,
+
+    /// The handler's name, instead of the first argument
+    #[arg(long, visible_alias = "consumer", value_name = "NAME")]
+    handler: Option<String>,
 
     /// The key is a business key (stored with a leading `|`)
     #[arg(long)]
     pub(crate) business: bool,
+}
+
+impl ClaimArgs {
+    pub(crate) fn consumer(&self) -> &str {
+        self.handler.as_ref().unwrap_or(&self.first)
+    }
+
+    pub(crate) fn key(&self) -> &str {
+        self.key.as_ref().unwrap_or(&self.first)
+    }
 }
 
 #[derive(Debug, Args)]
@@ -312,8 +329,8 @@ pub(crate) struct EraseArgs {
     #[arg(required = true, value_name = "KEY")]
     pub(crate) keys: Vec<String>,
 
-    /// Only this consumer's data, if other consumers use the same keys for other messages
-    #[arg(long)]
+    /// Only this handler's data, if other handlers use the same keys for other messages
+    #[arg(long, visible_alias = "handler", value_name = "NAME")]
     pub(crate) consumer: Option<String>,
 
     /// Show what would be erased, and change nothing

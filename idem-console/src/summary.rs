@@ -150,7 +150,7 @@ async fn of_letters<DB: Backend>(letters: &DeadLetters<DB>, backlogs: &[Backlog]
         let owners = backlogs.iter().filter(|backlog| backlog.dead + backlog.waiting > 0);
         let owners = match &owners.collect::<Vec<_>>()[..] {
             [only] => format!("`{}`", only.consumer),
-            several => count(several.len() as u64, "consumer"),
+            several => count(several.len() as u64, "handler"),
         };
         let what = format!("{} in {owners}", at_least(dead, may_be_more, "dead letter"));
         let concern = Concern::new(

@@ -10,7 +10,7 @@ use super::time::{self, Moment};
 pub(super) const EXAMPLES: &str = "\
 Examples:
   idem dead groups
-  idem dead list --consumer billing --since 2h
+  idem dead list --handler billing --since 2h
   idem dead show 17
   idem dead replay --group 3fa9c01b7e --rate 50
   idem dead replay 17 --payload corrected.json
@@ -31,7 +31,7 @@ pub(crate) enum DeadAction {
         filter: FilterArgs,
     },
 
-    /// Show one line for each consumer and kind of error, the largest group first
+    /// Show one line for each handler and kind of error, the largest group first
     ///
     /// Errors are grouped together if they differ only in numbers, ids and quoted values, which are shown as `?`. An HTTP
     /// status is kept.
@@ -104,7 +104,7 @@ pub(crate) struct ShowArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ReplayArgs {
-    /// Replay at most this many dead letters per second for each consumer
+    /// Replay at most this many dead letters per second for each handler
     #[arg(long, value_name = "LETTERS", value_parser = value_parser!(u32).range(1..))]
     pub(crate) rate: Option<u32>,
 
@@ -155,8 +155,8 @@ pub(crate) struct FilterArgs {
     #[arg(value_name = "ID")]
     pub(crate) ids: Vec<i64>,
 
-    /// Only dead letters of this consumer
-    #[arg(long)]
+    /// Only dead letters of this handler, by the `consumer` of its attribute
+    #[arg(long, visible_alias = "handler", value_name = "NAME")]
     pub(crate) consumer: Option<String>,
 
     /// Only dead letters whose message has this key, as it is stored, or this id if they have no key

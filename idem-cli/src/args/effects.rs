@@ -33,8 +33,8 @@ pub(crate) struct ListArgs {
     #[arg(long, value_enum)]
     pub(crate) status: Option<EffectStatus>,
 
-    /// Only effects of this consumer
-    #[arg(long)]
+    /// Only effects of this handler, by the `consumer` of its attribute
+    #[arg(long, visible_alias = "handler", value_name = "NAME")]
     pub(crate) consumer: Option<String>,
 
     /// Only effects of the message with this key, as it is stored; a business key follows a `|`

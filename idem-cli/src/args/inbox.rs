@@ -78,7 +78,7 @@ pub(crate) struct MessageFilterArgs {
     inbox: Option<String>,
 
     /// Only the copies that wait for the handler with this `consumer`
-    #[arg(long, value_name = "CONSUMER")]
+    #[arg(long, value_name = "NAME")]
     handler: Option<String>,
 
     /// Only messages in this state

@@ -73,14 +73,14 @@ impl Serialize for OfClaim<'_> {
 /// Refuses names and keys that cannot be stored. "No such claim" would hide the mistake.
 pub(super) fn check(args: &ClaimArgs) -> Result<(), Failure> {
     let stored = key(args);
-    let problem = if args.consumer.is_empty() {
+    let problem = if args.consumer().is_empty() {
         "the consumer's name is empty".to_owned()
-    } else if args.key.is_empty() {
+    } else if args.key().is_empty() {
         "the key is empty".to_owned()
-    } else if args.consumer.len() > idem::message::MAX_CONSUMER_BYTES {
+    } else if args.consumer().len() > idem::message::MAX_CONSUMER_BYTES {
         format!(
             "the consumer's name is {} bytes long, over the limit of {}",
-            args.consumer.len(),
+            args.consumer().len(),
             idem::message::MAX_CONSUMER_BYTES
         )
     } else if stored.len() > idem::message::MAX_KEY_BYTES {
@@ -97,10 +97,10 @@ pub(super) fn check(args: &ClaimArgs) -> Result<(), Failure> {
 
 /// The key, as it is stored. A business key that already has its leading `|` does not get another.
 fn key(args: &ClaimArgs) -> String {
-    if args.business && !args.key.starts_with('|') {
-        format!("|{}", args.key)
+    if args.business && !args.key().starts_with('|') {
+        format!("|{}", args.key())
     } else {
-        args.key.clone()
+        args.key().to_owned()
     }
 }
 
@@ -108,7 +108,7 @@ pub(super) async fn find<DB: Backend>(database: &Database<DB>, args: &ClaimArgs)
     let shape = database.require_claims().await?;
     let (operator, explain) = (&database.operator, database.explain(READ_CLAIMS));
     let mut found = Found {
-        consumer: args.consumer.clone(),
+        consumer: args.consumer().to_owned(),
         key: key(args),
         claims: Vec::new(),
         hints: Vec::new(),
@@ -269,7 +269,7 @@ fn states(claim: &Claim) -> Vec<String> {
 
 /// The command that lists a claim's letters. There is no filter for business keys.
 pub(super) fn list_letters(claim: &Claim) -> String {
-    let command = format!("idem dead list --consumer={}", shell_word(&claim.consumer));
+    let command = format!("idem dead list --handler={}", shell_word(&claim.consumer));
     if claim.key.starts_with('|') {
         command
     } else {

@@ -38,7 +38,7 @@ pub(super) fn check(action: &DeadAction, is_json: bool) -> Result<(), Failure> {
     };
     if change.filter.is_empty() && !change.all {
         return Err(Failure::usage(format!("no dead letters were selected to {verb}"))
-            .remedy("name their ids, or add a filter such as --group or --consumer, or `--all`"));
+            .remedy("name their ids, or add a filter such as --group or --handler, or `--all`"));
     }
     let hints = [(ObjectionKind::Invalid, "`idem dead list --state archived` lists them")];
     let checked = planned.check(change.filter.state.map(Into::into));

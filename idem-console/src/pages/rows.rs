@@ -116,7 +116,7 @@ pub(super) fn event(visit: &Visit, entry: &outbox::Entry) -> Markup {
 /// The links to the messages that an event has become.
 pub(super) fn became(visit: &Visit, id: &str, consumers: &[&str]) -> Markup {
     html! {
-        @if consumers.is_empty() { span.faint { "No consumer in this database has a claim under its id." } }
+        @if consumers.is_empty() { span.faint { "No handler in this database has a claim under its id." } }
         @else {
             "Became " a href=(visit.url_with("/message", &Params::of("id", id))) { "a message" } " of "
             @for (index, consumer) in consumers.iter().enumerate() { @if index > 0 { ", " } strong { (name(consumer)) } }

@@ -42,6 +42,14 @@ async fn show_tells_what_is_stored(db: Db) {
     }
     let json = db.idem(&["show", "billing", "evt-1", "--json"]).json();
     assert_eq!((&json["consumer"], &json["key"]), (&json!("billing"), &json!("evt-1")));
+    for line in [
+        "show --handler billing evt-1 --json",
+        "show evt-1 --handler billing --json",
+    ] {
+        assert_eq!(db.line(line).json()["claims"][0]["version"], 7, "{line}");
+    }
+    db.line("forget --handler billing mail evt-1 --yes")
+        .fails(2, &["--handler"]);
     let claim = &json["claims"][0];
     assert_eq!(claim["table"], "processed_messages");
     assert_eq!(claim["version"], 7);

@@ -53,7 +53,7 @@ async fn status_says_what_needs_attention(db: Db) {
     db.three_letters().await;
     db.charge("evt-9", None).await;
     let parts = [
-        "3 dead letters in 2 consumers",
+        "3 dead letters in 2 handlers",
         "idem dead groups",
         "1 effect may or may not have happened",
     ];

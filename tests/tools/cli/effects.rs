@@ -51,6 +51,7 @@ async fn an_uncertain_effect_is_settled_and_its_letter_marked(db: Db) {
         &db.line("effects list --consumer mail --status too_old").done(),
         &["no effect matches"],
     );
+    has(&db.line("effects list --handler nobody").done(), &["no effects"]);
     has(&db.line("dead show 1").done(), &[&format!("charge {key}: uncertain")]);
 
     let settle = format!("effects settle {key} --done \"ch_1\"");

@@ -68,7 +68,7 @@ pub(super) fn facts(visit: &Visit, entry: &Entry) -> Markup {
             dl.facts {
                 (fact("Idempotency key", &html! { span.mono { (entry.key) } }))
                 (fact("As a UUID", &html! { span.mono { (entry.key.uuid()) } }))
-                (fact("Consumer", &name(&entry.consumer)))
+                (fact("Handler", &name(&entry.consumer)))
                 (fact("Message", &message_link(visit, &entry.message)))
                 (fact("First call", &exact_time(entry.first_at)))
             }

@@ -117,7 +117,7 @@ fn about(visit: &Visit, plan: &LetterPlan, total: u64) -> Markup {
                 }
             }
             @if plan.action != LetterAction::Drop {
-                label.field { "Dead letters per second, for each consumer"
+                label.field { "Dead letters per second, for each handler"
                     input type="number" name="rate" min="1" max="1000000" placeholder="No limit" inputmode="numeric";
                 }
             }

@@ -89,7 +89,7 @@ fn filters(visit: &Visit, fields: &Params, consumers: &[String]) -> Markup {
     html! {
         form.filters action=(visit.url("/letters")) {
             (hidden_fields(&fields.only(&["group", "up_to"])))
-            (select(visit, "Consumer", "consumer", &names))
+            (select(visit, "Handler", "consumer", &names))
             (select(visit, "State", "state", &states))
             (select(visit, "Last failure", "within", &times.map(|(value, label)| option(value, label))))
             button { "Filter" }
@@ -137,7 +137,7 @@ fn by_error(visit: &Visit, fields: &Params, groups: &[Group], is_partial: bool) 
                 }
             }
             @if groups.len() > MOST_GROUPS {
-                p.pad.faint { "And " (count((groups.len() - MOST_GROUPS) as u64, "smaller group")) ". Choose a consumer to see them." }
+                p.pad.faint { "And " (count((groups.len() - MOST_GROUPS) as u64, "smaller group")) ". Choose a handler to see them." }
             }
         }
     }

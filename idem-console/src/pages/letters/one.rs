@@ -130,7 +130,7 @@ fn facts(visit: &Visit, contents: &Contents) -> Markup {
         section.card {
             h2 { "Details" }
             dl.facts {
-                (fact("Consumer", &name(&letter.consumer)))
+                (fact("Handler", &name(&letter.consumer)))
                 @if let Some(key) = letter.key.as_ref().or(letter.message_id.as_ref()) { (fact("Message", &message_link(visit, key))) }
                 @if let Some(key) = &letter.business_key { (fact("Business key", &message_link(visit, key))) }
                 @if let Some(version) = letter.version { (fact("Version", &html! { (version) })) }

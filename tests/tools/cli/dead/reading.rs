@@ -46,6 +46,7 @@ async fn filters_and_pages_select_letters(db: Db) {
     for (options, ids) in [
         ("3 1 9", &[1, 3][..]),
         ("--consumer mail", &[3]),
+        ("--handler mail", &[3]),
         ("--key evt-1", &[1, 3]),
         ("--key evt-1 --consumer billing", &[1]),
         ("--key \\'OR''='", &[]),

@@ -58,7 +58,7 @@ async fn forget_refuses_a_claim_until_its_letter_is_dropped(db: Db) {
     db.line(forget).fails(
         1,
         &[
-            r"`idem dead list --consumer=billing --key='it'\''s;$(x)'`",
+            r"`idem dead list --handler=billing --key='it'\''s;$(x)'`",
             "idem dead drop ID",
         ],
     );
