@@ -12,6 +12,7 @@ mod expression;
 mod names;
 mod pool;
 mod received;
+pub(crate) mod route;
 mod scope;
 pub(crate) mod state;
 mod windows;
@@ -40,6 +41,7 @@ pub(crate) fn check(args: &Args, handler: &Handler, errors: &mut Errors) -> Opti
     combinations::check(args, &scope, errors);
     effects::check(args, handler, errors);
     received::check(args, handler, errors);
+    route::check(args, handler, errors);
     windows::check(args, errors);
     batch
 }

@@ -6,7 +6,7 @@ use syn::spanned::Spanned as _;
 use syn::{ItemFn, ReturnType, Type};
 
 use crate::args;
-use crate::check::check;
+use crate::check::{check, route};
 use crate::errors::Errors;
 use crate::handler::{self, Handler};
 use crate::render;
@@ -32,6 +32,10 @@ pub(crate) fn idempotent(args: TokenStream, item: &TokenStream) -> TokenStream {
     let args = if errors.is_empty() { args } else { args.of_signature() };
     if !errors.is_empty() {
         handler.stub_effects();
+        handler
+            .item
+            .attrs
+            .retain(|attribute| !route::is_debug_handler(attribute));
     }
     let errors = errors.into_compile_error();
     // Even if the arguments are wrong, callers of a valid handler see its final signature, which avoids follow-up
@@ -58,6 +62,7 @@ fn repaired(mut function: ItemFn) -> TokenStream {
     if !returns_future {
         function.sig.asyncness.get_or_insert_with(Default::default);
     }
+    handler::add_lifetime(&mut function.sig, types::is_transaction);
     quote!(#function)
 }
 

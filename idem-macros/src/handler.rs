@@ -13,7 +13,7 @@ pub(crate) mod misplaced;
 mod transaction;
 
 pub(crate) use crate::handler::effects::Effect;
-pub(crate) use crate::handler::transaction::{Transaction, by_cfg};
+pub(crate) use crate::handler::transaction::{Transaction, add_lifetime, by_cfg};
 use crate::types::bindings;
 
 /// The function under the attribute, as far as it could be parsed.

@@ -79,7 +79,9 @@ mod types;
 /// | expected `T`, found `Outcome<T>` | The result says whether the handler ran: match the outcome, or call `.value()`. |
 /// | lifetime may not live long enough (in `once`) | Write an async closure, `async \|tx: &mut PgConnection\| { … }`, not a closure that returns an async block. |
 /// | type annotations needed (in `once`, `replay`, `savepoint`, `retry`, or the closures of a `Proof`) | Name the error: `Ok::<_, sqlx::Error>(())`. |
-/// | the trait bound `&mut Tx<…>: Executor` is not satisfied | Dereference once more: `&mut **tx`. |
+/// | the trait bound `&mut Tx<…>: Executor` is not satisfied | sqlx has its feature `derive` without `macros`. Enable `macros`, or write `&mut **tx`. |
+/// | no method named `publish` found for `&mut PgConnection` | Only a `Tx` publishes: declare `tx: &mut Tx<Postgres>`. |
+/// | axum's `Handler<_, _>` is not satisfied | A handler is not a route. Write `post(endpoint(&pool, handler))` for requests, or pass it to `on` for messages and webhooks. |
 /// | patterns `Replayed(_)` and `Stale` not covered | They only occur with `replay` and `version`. `_ =>` acknowledges them like a duplicate. |
 /// | method has 1 type parameter but its trait declaration has 0 | The transaction parameter is generic for callers; `pool = "self.pool"` removes it. |
 /// | a suggestion by rustc that replaces a whole quoted expression | To rustc a string is one token. Written bare (`key = event.id`), it points into the expression. |

@@ -285,7 +285,10 @@ impl Delivery<'_> {
             &self.transaction.pattern,
             lifetimes::replaced(&self.transaction.ty, "'_"),
         );
+        // rustc suggests `&mut *tx` for a second use only if `tx` is a variable of the body itself.
+        let transaction = own("transaction");
         let body = body::body(
+            &quote!(let #pattern = #transaction;),
             &self.item.block,
             self.result,
             self.runs_again().is_some(),
@@ -314,7 +317,7 @@ impl Delivery<'_> {
                     #fresh
                     let #span = #delivery.span();
                     #new_watch
-                    let #pattern: &mut #ty = #delivery.transaction();
+                    let #transaction: &mut #ty = #delivery.transaction();
                     #steps
                 }
             }

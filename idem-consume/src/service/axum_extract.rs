@@ -7,18 +7,20 @@ use axum::body::Bytes;
 use axum::extract::{FromRef, State};
 
 use crate::service::content::Content;
-use crate::service::extract::{FromMessage, Payload, Scope};
+use crate::service::extract::{self, FromMessage, Payload, Scope};
 
 type Extracted<T> = Result<T, Box<dyn StdError + Send + Sync>>;
 
 /// The payload, as for [`Json`](super::Json). The message needs no content type.
 impl<S, T: Payload> FromMessage<S> for Json<T> {
-    fn from_message(message: &Content, _: &S) -> Extracted<Self> {
-        T::decode(message).map(Self)
+    fn from_message(message: &Content, state: &S) -> Extracted<Self> {
+        let extract::Json(payload) = extract::Json::from_message(message, state)?;
+        Ok(Self(payload))
     }
 }
 
 /// `None` for an empty payload.
+#[diagnostic::do_not_recommend]
 impl<S, T: Payload> FromMessage<S> for Option<Json<T>> {
     fn from_message(message: &Content, state: &S) -> Extracted<Self> {
         if message.payload().is_empty() {

@@ -89,7 +89,7 @@ macro_rules! tuples {
 tuples!((A, B)(A, B, C)(A, B, C, D));
 
 /// The message's id, from where the consumer's [`Id`](crate::Id) says.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct MessageId(pub String);
 
 impl<S> FromMessage<S> for MessageId {

@@ -232,8 +232,9 @@ impl Monitor {
     pub(super) fn add_finding(&self, finding: String, is_warning: bool) {
         let findings = &mut self.state().findings;
         if !findings.contains(&finding) {
-            findings.push(finding.clone());
-            let finding = one_line(&finding);
+            let line = one_line(&finding);
+            findings.push(finding);
+            let finding = line;
             if is_warning {
                 announce!(WARN, "the service starts despite a finding", finding);
             } else {

@@ -53,6 +53,12 @@ impl AsRef<str> for MessageId {
     }
 }
 
+impl PartialEq<&str> for MessageId {
+    fn eq(&self, other: &&str) -> bool {
+        self.0 == *other
+    }
+}
+
 impl From<MessageId> for String {
     fn from(id: MessageId) -> Self {
         id.0

@@ -5,7 +5,7 @@ use syn::{FnArg, Pat, PatIdent, PatType, Type};
 use crate::args::Each;
 use crate::errors::{Errors, nearest};
 use crate::handler::{Handler, Transaction};
-use crate::types::{bare, bindings, referent, text, vec_item};
+use crate::types::{bare, bindings, last_segment, referent, text, vec_item};
 
 /// The parts of the handler that `each` refers to.
 pub(crate) struct Batch {
@@ -50,6 +50,15 @@ impl Batch {
             let (name, item) = (&messages.ident, item(ty));
             let text = format!(
                 "the handler takes the messages by value, because it gets only the fresh ones: write `{name}: Vec<{item}>`, or `{name}: Vec<&{item}>` for a slice, which callers pass as `.iter().collect()`"
+            );
+            errors.at(ty, text);
+            return None;
+        }
+        if is_whole && last_segment(ty).is_some_and(|segment| segment.ident == "Json") {
+            let name = &messages.ident;
+            let text = format!(
+                "`each` goes through a `Vec`; for a batch of messages, write `{name}: Vec<Json<Order>>`, and for the parts of one message, `Json({name}): {}`",
+                text(ty)
             );
             errors.at(ty, text);
             return None;

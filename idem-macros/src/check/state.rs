@@ -15,8 +15,8 @@ use syn::{
     Attribute, Block, Expr, ExprAwait, ExprMethodCall, FnArg, Item, Local, Macro, Member, Pat, PatIdent, Stmt, Token,
 };
 
-use crate::handler::{Effect, Handler};
-use crate::types::{bindings, is_orm_pool};
+use crate::handler::{Effect, Handler, Transaction};
+use crate::types::{bindings, is_orm_pool, text};
 
 /// The methods of sqlx's queries that take an executor.
 const OF_SQLX: [&str; 4] = ["execute", "fetch_all", "fetch_one", "fetch_optional"];
@@ -36,6 +36,7 @@ pub(crate) enum Suspect {
 
 pub(crate) fn suspects(handler: &Handler) -> Vec<Suspect> {
     let mut finder = finder(handler.parameters());
+    finder.transaction = handler.transaction.as_ref().and_then(Transaction::name);
     finder.visit_block(&handler.item.block);
     finder.found
 }
@@ -71,6 +72,8 @@ fn finder<'a>(parameters: impl Iterator<Item = &'a FnArg>) -> Finder {
 struct Finder {
     /// The names that still mean parameters, and whether their type is written as SeaORM's pool.
     names: HashMap<String, bool>,
+    /// The name of the transaction parameter.
+    transaction: Option<String>,
     is_under_attribute: bool,
     found: Vec<Suspect>,
     consumed: Vec<Expr>,
@@ -106,6 +109,8 @@ impl Finder {
     fn takes_pool(&self, call: &ExprMethodCall, argument: &Expr) -> bool {
         let is_of = |methods: &[&str]| methods.iter().any(|method| call.method == method);
         match argument {
+            // `&tx` is a mistake that rustc explains by itself.
+            Expr::Reference(reference) if self.transaction == Some(text(&reference.expr)) => false,
             // Of sqlx's executors, only a pool is passed by shared reference.
             Expr::Reference(it) => {
                 it.mutability.is_none() && self.place(&it.expr).is_none() && is_of(&OF_SQLX) && is_query(&call.receiver)

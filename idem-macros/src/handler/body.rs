@@ -1,9 +1,10 @@
 //! Refuses calls on the transaction for which rustc's own advice would be wrong, or missing.
 
 use proc_macro2::{TokenStream, TokenTree};
+use quote::quote;
 use syn::visit::{self, Visit};
 use syn::visit_mut::{self, VisitMut};
-use syn::{Block, Expr, ExprMethodCall, Item, Macro, PatIdent, UnOp};
+use syn::{Block, Expr, ExprAwait, ExprMethodCall, Item, Macro, PatIdent, UnOp};
 
 use crate::handler::Transaction;
 use crate::types::is_tx;
@@ -45,14 +46,19 @@ impl Visit<'_> for Shadowing<'_> {
     }
 
     fn visit_macro(&mut self, call: &Macro) {
-        self.is_possible |= mentions(call.tokens.clone(), self.name);
+        self.is_possible |= may_bind(call.tokens.clone(), self.name);
     }
 }
 
-fn mentions(tokens: TokenStream, name: &str) -> bool {
-    tokens.into_iter().any(|token| match token {
-        TokenTree::Group(group) => mentions(group.stream(), name),
-        TokenTree::Ident(ident) => ident == name,
+/// Whether a macro could bind the name in these tokens. A name before a dot or after a `*` is only used.
+fn may_bind(tokens: TokenStream, name: &str) -> bool {
+    let tokens: Vec<TokenTree> = tokens.into_iter().collect();
+    let is_mark = |index: Option<usize>, mark: char| matches!(index.and_then(|index| tokens.get(index)), Some(TokenTree::Punct(punct)) if punct.as_char() == mark);
+    tokens.iter().enumerate().any(|(index, token)| match token {
+        TokenTree::Group(group) => may_bind(group.stream(), name),
+        TokenTree::Ident(ident) => {
+            ident == name && !is_mark(Some(index + 1), '.') && !is_mark(index.checked_sub(1), '*')
+        }
         _ => false,
     })
 }
@@ -111,9 +117,15 @@ impl VisitMut for Calls<'_> {
         let Some(error) = self.fault(expression) else {
             return visit_mut::visit_expr_mut(self, expression);
         };
-        // The parentheses keep the macro's call an expression at the start of a statement.
         let error = error.into_compile_error();
-        *expression = Expr::Verbatim(quote::quote!((#error)));
+        // The parentheses keep it an expression at the start of a statement.
+        let replacement = if let Expr::Await(ExprAwait { base, .. }) = expression {
+            // The call of `publish` stays, so that the names in it are still used.
+            quote!(({ let _ = #base; #error }))
+        } else {
+            quote!((#error))
+        };
+        *expression = Expr::Verbatim(replacement);
     }
 
     fn visit_item_mut(&mut self, _: &mut Item) {}

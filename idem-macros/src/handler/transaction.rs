@@ -26,8 +26,10 @@ impl Transaction {
 
 /// Finds the transaction parameter, and removes its `#[tx]`.
 pub(super) fn find(signature: &mut Signature, errors: &mut Errors) -> Option<Transaction> {
+    // The database of a `Tx` may be an alias or a type parameter. But beside a transaction, a `Tx<Event>` may be anything,
+    // such as the sender of a channel.
     if !is_among(signature) {
-        add_lifetime(signature);
+        add_lifetime(signature, |_| true);
     }
     let mut found = Vec::new();
     let mut is_reported = false;
@@ -66,15 +68,18 @@ pub(super) fn find(signature: &mut Signature, errors: &mut Errors) -> Option<Tra
     })
 }
 
-/// Turns `&mut Tx<Db>` into `&mut Tx<'_, Db>`, where `Db` is an alias or a type parameter. This is the last resort, because
-/// beside a transaction, such a parameter may be anything, such as the sender of a channel.
-fn add_lifetime(signature: &mut Signature) {
+/// Turns the first `Tx<Db>` that is `wanted` into `Tx<'_, Db>`.
+pub(crate) fn add_lifetime(signature: &mut Signature, wanted: fn(&Type) -> bool) {
     for input in &mut signature.inputs {
-        if let FnArg::Typed(input) = input
-            && let Type::Reference(reference) = &mut *input.ty
-            && is_tx(&reference.elem)
-            && lacks_lifetime(&reference.elem)
-            && let Type::Path(path) = &mut *reference.elem
+        let FnArg::Typed(input) = input else { continue };
+        let ty = match &mut *input.ty {
+            Type::Reference(reference) => &mut *reference.elem,
+            owned => owned,
+        };
+        if is_tx(ty)
+            && lacks_lifetime(ty)
+            && wanted(ty)
+            && let Type::Path(path) = ty
             && let Some(segment) = path.path.segments.last_mut()
             && let PathArguments::AngleBracketed(arguments) = &mut segment.arguments
         {
@@ -150,6 +155,9 @@ fn missing(signature: &Signature) -> String {
         _ => None,
     });
     match alias {
+        Some(alias) if alias.ends_with("&mut Tx") => format!(
+            "`Tx` needs its database; write `{alias}<Postgres>` (or `MySql`, `Sqlite`), or if this type is your own alias, mark it: `#[tx] {alias}`"
+        ),
         Some(alias) => format!(
             "cannot tell which parameter is the transaction; if the type is an alias, mark it: `#[tx] {alias}`; \
              otherwise add `tx: &mut PgConnection`"

@@ -10,8 +10,14 @@ use crate::types;
 
 /// The body as an async block, which starts by telling the type checker what it returns. An async closure could do that
 /// in its signature, but then rustc reports a wrong `Ok(..)` as a mismatch of two async blocks. A body that may run
-/// again only borrows the parameters.
-pub(super) fn body(block: &Block, result: &Type, runs_again: bool, runtime: &RuntimePath) -> TokenStream {
+/// again only borrows the parameters. `first` goes before the user's statements.
+pub(super) fn body(
+    first: &TokenStream,
+    block: &Block,
+    result: &Type,
+    runs_again: bool,
+    runtime: &RuntimePath,
+) -> TokenStream {
     let private = runtime.path();
     let items = block
         .stmts
@@ -27,6 +33,7 @@ pub(super) fn body(block: &Block, result: &Type, runs_again: bool, runtime: &Run
             if false {
                 return #private::returns::<#result>();
             }
+            #first
             #(#statements)*
         },
     );

@@ -78,6 +78,7 @@ fn a_service_logs_its_start_its_failures_its_health_and_its_stop() {
 fn hidden_keys_hide_the_text_of_failures_too() {
     let log = stderr_with("hiding");
     assert_has(&log, "a message has failed");
+    assert_has(&log, "idem dead show 1");
     for data in ["secret", "never", "the provider is away"] {
         assert!(!log.contains(data), "{data}: {log}");
     }
@@ -98,6 +99,9 @@ fn p18_failures_go_to_stderr_if_nothing_listens() {
 #[tokio::test]
 async fn letter_scenario() {
     let route = std::env::var("IDEM_TEST_LOG");
+    if route.as_ref().is_ok_and(|route| route.contains("secret")) {
+        idem::observe::hide_keys();
+    }
     if route.is_ok() {
         let subscriber = tracing_subscriber::fmt().with_ansi(false);
         subscriber.with_writer(std::io::stderr).init();
@@ -132,6 +136,7 @@ fn a_permanent_failure_is_one_line_with_its_error_and_the_command_for_its_letter
         ("audit", "never", "idem dead list --handler=audit --key=m-1"),
         ("audit a;$(b)", "never", "idem dead list --handler=audit --key='a;$(b)'"),
         ("audit it's", "never", "idem dead list --handler=audit"),
+        ("audit secret", "(hidden)", "idem dead list --handler=audit"),
         ("unknown", "no route", "idem dead list --handler=orders --key=m-1"),
     ] {
         let log = stderr_of("logs::letter_scenario", route);

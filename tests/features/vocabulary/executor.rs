@@ -74,3 +74,10 @@ macro_rules! on_database {
 on_database!(postgres, Postgres);
 on_database!(mysql, MySql);
 on_database!(sqlite, Sqlite);
+
+/// The attribute refuses `tx.commit()`, but not on a nested transaction of the same name.
+#[idem::idempotent(key = "id", consumer = "nested")]
+async fn nested(tx: &mut sqlx::PgConnection, id: u32) -> sqlx::Result<()> {
+    let tx = sqlx::Connection::begin(tx).await?;
+    tx.commit().await
+}

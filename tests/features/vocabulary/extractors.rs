@@ -134,6 +134,7 @@ async fn p17_a_handler_that_moves_to_the_short_spelling_repeats_nothing() {
 async fn a_message_id_is_text_in_a_query_and_in_json() {
     #[idempotent(key = "id", consumer = "texts")]
     async fn store(tx: &mut Tx<Postgres>, id: MessageId) -> anyhow::Result<()> {
+        assert_eq!(id, "m-1");
         let insert = sqlx::query("INSERT INTO effects (id) VALUES ($1), ($2)");
         insert
             .bind(&id)

@@ -108,12 +108,13 @@ fn retries_are_a_loop() {
                     P::Err(ended) => ended,
                     P::Ok(mut delivery) => {
                         let span = delivery.span();
-                        let tx: &mut PgConnection = delivery.transaction();
+                        let transaction: &mut PgConnection = delivery.transaction();
                         let result = span
                             .within(async {
                                 if false {
                                     return P::returns::<Result<i64, Error> >();
                                 }
+                                let tx = transaction;
                                 Ok(1)
                             })
                             .await;
@@ -202,7 +203,7 @@ fn with_a_pool_the_parameter_vanishes() {
                 failed,
                 P::None
             )),
-            quote!(let tx: &mut PgConnection = delivery.transaction();),
+            quote!(let transaction: &mut PgConnection = delivery.transaction();),
         ],
     );
     // The pool that the transaction comes from is allowed; another one is not.
@@ -244,6 +245,8 @@ fn the_library_may_be_elsewhere() {
 fn tx_is_a_transaction() {
     for (ty, database) in [
         ("Tx<'_, Postgres>", quote!(P::Postgres)),
+        ("Tx<Postgres>", quote!(P::Postgres)),
+        ("Tx<DB>", quote!(P::DatabaseOf<Tx<'static, DB>>)),
         ("idem::Tx<'_, sqlx::MySql>", quote!(P::MySql)),
         ("Tx<'t, DB>", quote!(P::DatabaseOf<Tx<'static, DB>>)),
     ] {

@@ -35,7 +35,10 @@ fn a_lifetime_of_the_transaction_alone_goes() {
     );
     let text = pretty(&expanded);
     assert!(text.contains("fn add<'e, T>("), "{text}");
-    assert!(text.contains("let tx: &mut Transaction<'_, Postgres>"), "{text}");
+    assert!(
+        text.contains("let transaction: &mut Transaction<'_, Postgres>"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -66,5 +69,5 @@ fn without_a_name_the_source_gets_one() {
         text.contains("source: impl ::idem::__private::Source<'_, Database = ::idem::__private::MySql>"),
         "{text}"
     );
-    assert!(text.contains("let _: &mut MySqlConnection ="), "{text}");
+    assert!(text.contains("let _ = transaction;"), "{text}");
 }

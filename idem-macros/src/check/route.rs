@@ -1,0 +1,29 @@
+//! Explains why a handler is not a route of axum.
+//!
+//! The error for `post(handler)` is axum's own, and only suggests `#[debug_handler]`. So the advice is given to whoever
+//! follows that suggestion.
+
+use syn::Attribute;
+
+use crate::args::Args;
+use crate::errors::Errors;
+use crate::handler::Handler;
+
+pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
+    // With `pool`, callers pass no transaction, so the function may well be a route.
+    if args.has("pool") {
+        return;
+    }
+    if let Some(attribute) = handler.item.attrs.iter().find(|attribute| is_debug_handler(attribute)) {
+        let name = &handler.item.sig.ident;
+        let text = format!(
+            "axum cannot call `{name}`, because it has no transaction to pass; remove this attribute, and write `post(endpoint(&pool, {name}))` for requests, or `.on(\"TYPE\", {name})` for messages and webhooks"
+        );
+        errors.at(attribute, text);
+    }
+}
+
+pub(crate) fn is_debug_handler(attribute: &Attribute) -> bool {
+    let name = attribute.path().segments.last();
+    name.is_some_and(|segment| segment.ident == "debug_handler")
+}

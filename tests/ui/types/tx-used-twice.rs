@@ -1,0 +1,11 @@
+use idem::{Tx, idempotent};
+use sqlx::Postgres;
+
+#[idempotent(key = "order", consumer = "shipping")]
+async fn ship(tx: &mut Tx<Postgres>, order: i64) -> anyhow::Result<()> {
+    sqlx::query("DELETE FROM carts").execute(tx).await?;
+    sqlx::query("DELETE FROM carts").execute(tx).await?;
+    Ok(())
+}
+
+fn main() {}
