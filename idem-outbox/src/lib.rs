@@ -21,6 +21,8 @@ mod reconnecting;
 mod redis;
 #[cfg(feature = "sqs")]
 mod sqs;
+#[cfg(feature = "rabbitmq")]
+mod throttle;
 
 /// The client that [`Redis`] takes, in the version that this crate uses.
 #[cfg(feature = "redis")]

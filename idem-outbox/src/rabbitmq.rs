@@ -14,6 +14,7 @@ use tokio::sync::Semaphore;
 
 use crate::headers;
 use crate::reconnecting::{Failure, Reconnecting};
+use crate::throttle::Throttle;
 
 const PERSISTENT: u8 = 2;
 
@@ -29,8 +30,9 @@ const FRAME_OVERHEAD: usize = 1100;
 /// write to that topic. A missing or forbidden exchange is an outage. So is a memory or disk alarm, during which the
 /// publisher keeps its connection.
 ///
-/// A queue that is full or has no leader is an outage too, since the broker gives the same answer for both. The relay
-/// then sends the event until that queue takes it, and the other queues with its routing key get a copy each time.
+/// A queue that is full or has no leader is an outage too, since the broker gives the same answer for both. The other
+/// queues with its routing key get a copy at each try. So the publisher then probes that routing key with one event at a
+/// time, after pauses that grow to 30 seconds, and sends more at once as they are confirmed.
 ///
 /// Use durable queues, because a confirm from any other means nothing after a restart. Each event in flight has its own
 /// channel: up to 256 with the relay's default `concurrency`, and never more than half of `channel_max`.
@@ -40,6 +42,7 @@ pub struct RabbitMq {
     servers: Servers,
     exchange: String,
     channels: Reconnecting<Channels>,
+    throttle: Throttle,
 }
 
 /// Each event in flight has a channel to itself. On a shared one, lapin attaches a returned message to whichever confirm
@@ -61,6 +64,7 @@ impl RabbitMq {
             servers: Servers::new(url.into()),
             exchange: exchange.into(),
             channels: Reconnecting::new(),
+            throttle: Throttle::default(),
         }
     }
 
@@ -124,10 +128,7 @@ impl RabbitMq {
                 self.exchange,
                 event.topic()
             ))),
-            Confirmation::Nack(_) => Err(PublishError::unavailable(format!(
-                "a queue for `{}` is full or has no leader; check its length and the cluster's nodes",
-                event.topic()
-            ))),
+            Confirmation::Nack(_) => Err(rejection(event)),
             Confirmation::NotRequested => Err(PublishError::unavailable("the channel has no confirms")),
         }
     }
@@ -135,16 +136,27 @@ impl RabbitMq {
 
 impl Publisher for RabbitMq {
     async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
+        let turn = self
+            .throttle
+            .admit(event.topic())
+            .await
+            .ok_or_else(|| rejection(event))?;
         let is_blocked = |channels: &Channels| channels.connection.alarm().is_some();
         let open = self.channels.open_or_keep(is_blocked, || self.connect()).await?;
         if let Some(alarm) = open.connection.alarm() {
             return Err(PublishError::unavailable(alarm));
         }
-        tokio::select! {
+        let confirmation = tokio::select! {
             // A nack leaves the connection in use, because other topics share it.
-            answer = open.watch(self.send(&open, event)) => self.judge(&answer?, event),
-            alarm = open.connection.lasting_alarm() => Err(PublishError::unavailable(alarm)),
+            answer = open.watch(self.send(&open, event)) => answer?,
+            alarm = open.connection.lasting_alarm() => return Err(PublishError::unavailable(alarm)),
+        };
+        if confirmation.is_nack() {
+            turn.reject();
+        } else {
+            turn.confirm();
         }
+        self.judge(&confirmation, event)
     }
 
     /// Each event has its own channel, and a lost connection is an outage.
@@ -166,6 +178,13 @@ impl Channels {
     fn idle(&self) -> MutexGuard<'_, Vec<Channel>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn rejection(event: &Outgoing) -> PublishError {
+    PublishError::unavailable(format!(
+        "a queue for `{}` is full or has no leader; check its length and the cluster's nodes",
+        event.topic()
+    ))
 }
 
 fn properties(event: &Outgoing, frame_max: usize) -> Result<BasicProperties, PublishError> {

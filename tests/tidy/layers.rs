@@ -80,7 +80,7 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "brokers/contract service",
     ]),
     ("idem-outbox", &[
-        "headers reconnecting",
+        "headers reconnecting throttle",
         "kafka nats rabbitmq redis sqs",
     ]),
     ("idem-axum", &[

@@ -4,6 +4,7 @@ mod batches;
 mod blame;
 mod contract;
 pub(crate) mod example;
+mod full_queue;
 mod soak;
 mod traps;
 

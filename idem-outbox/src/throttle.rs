@@ -1,0 +1,106 @@
+//! Limits how often RabbitMQ gets the events of a topic for which a queue is full.
+//!
+//! The broker rejects such an event, but still gives it to the topic's other queues, so each try leaves them a duplicate.
+//! After a rejection, the topic therefore rests, and then a single event probes it. Each confirm admits one more event at a
+//! time, because a queue that drains slowly would reject most of a burst.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+
+const SHORTEST_REST: Duration = Duration::from_millis(100);
+const LONGEST_REST: Duration = Duration::from_secs(30);
+
+/// After this many confirms in a row, a topic is no longer limited.
+const RECOVERED: usize = 256;
+
+/// After this long without a rejection, a topic that has had too few events to recover may be forgotten.
+const MEMORY: Duration = Duration::from_mins(10);
+
+/// The topics that have lately had a rejection.
+#[derive(Default)]
+pub(crate) struct Throttle(Mutex<HashMap<String, Limit>>);
+
+struct Limit {
+    /// The events in flight hold its permits. The next rejection closes it.
+    window: Arc<Semaphore>,
+    rejected_at: Instant,
+    rest: Duration,
+    confirms: usize,
+}
+
+/// The permission to send one event.
+pub(crate) struct Turn<'t> {
+    throttle: &'t Throttle,
+    topic: &'t str,
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Throttle {
+    /// Waits until an event of this topic may be sent. Returns `None` while the topic rests.
+    pub(crate) async fn admit<'t>(&'t self, topic: &'t str) -> Option<Turn<'t>> {
+        let window = match self.limits().get(topic) {
+            Some(limit) if limit.rejected_at.elapsed() < limit.rest => return None,
+            Some(limit) => Some(Arc::clone(&limit.window)),
+            None => None,
+        };
+        let permit = match window {
+            Some(window) => Some(window.acquire_owned().await.ok()?),
+            None => None,
+        };
+        Some(Turn {
+            throttle: self,
+            topic,
+            permit,
+        })
+    }
+
+    fn limits(&self) -> MutexGuard<'_, HashMap<String, Limit>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Turn<'_> {
+    pub(crate) fn confirm(self) {
+        let mut limits = self.throttle.limits();
+        let Some(limit) = limits.get_mut(self.topic).filter(|limit| self.is_under(limit)) else {
+            return;
+        };
+        limit.confirms += 1;
+        if limit.confirms < RECOVERED {
+            limit.window.add_permits(1);
+        } else {
+            // Events may still be waiting for the window.
+            limit.window.add_permits(usize::from(u16::MAX));
+            limits.remove(self.topic);
+        }
+    }
+
+    pub(crate) fn reject(self) {
+        let mut limits = self.throttle.limits();
+        let rest = match limits.get(self.topic) {
+            // The event was in flight beside the one whose rejection has started the rest.
+            Some(limit) if !self.is_under(limit) => return,
+            Some(limit) if limit.confirms == 0 => (limit.rest * 2).min(LONGEST_REST),
+            _ => SHORTEST_REST,
+        };
+        let limit = Limit {
+            window: Arc::new(Semaphore::new(1)),
+            rejected_at: Instant::now(),
+            rest,
+            confirms: 0,
+        };
+        match limits.insert(self.topic.to_owned(), limit) {
+            Some(earlier) => earlier.window.close(),
+            None => limits.retain(|_, limit| limit.rejected_at.elapsed() < MEMORY),
+        }
+    }
+
+    fn is_under(&self, limit: &Limit) -> bool {
+        let window = self.permit.as_ref().map(OwnedSemaphorePermit::semaphore);
+        window.is_some_and(|window| Arc::ptr_eq(window, &limit.window))
+    }
+}
