@@ -7,10 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
-use redis::sentinel::{SentinelClient, SentinelNodeConnectionInfo, SentinelServerType};
-use redis::{
-    AsyncConnectionConfig, Client, FromRedisValue as _, IntoConnectionInfo as _, RedisError, TlsMode, Value, cmd,
-};
+use redis::sentinel::SentinelClient;
+use redis::{AsyncConnectionConfig, Client, FromRedisValue as _, RedisError, Value, cmd};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -90,16 +88,34 @@ pub fn explain(error: RedisError) -> BoxError {
     }
 }
 
-/// Refuses a replica, which is what a failover leaves at the old address. It would answer reads, and deliver nothing.
 async fn connect(server: &Server, config: &AsyncConnectionConfig) -> Result<MultiplexedConnection, BoxError> {
     let client = match server {
         Server::Url(url) => match url.split_once("+sentinel://") {
-            Some((scheme @ ("redis" | "rediss"), rest)) => sentinels(scheme, rest)?.async_get_client().await?,
+            Some((scheme @ ("redis" | "rediss"), rest)) => {
+                return Sentinels::parse(scheme, rest)?.connect(config).await;
+            }
             _ => Client::open(url.as_str())?,
         },
         Server::Client(client) => Client::clone(client),
-        Server::Sentinels(sentinels) => sentinels.lock().await.async_get_client().await?,
+        Server::Sentinels(sentinels) => sentinels.lock().await.async_get_client().await.map_err(explain_role)?,
     };
+    connect_to_primary(&client, config).await
+}
+
+/// The client checks each server with `ROLE`, which `-@dangerous` forbids.
+fn explain_role(error: RedisError) -> BoxError {
+    if error.code() == Some("NOPERM") {
+        format!("{error}; a `SentinelClient` needs a user with `+role`, unlike the URL `{SENTINEL_URL}`").into()
+    } else {
+        error.into()
+    }
+}
+
+/// Refuses a replica, which is what a failover leaves at the old address. It would answer reads, and deliver nothing.
+async fn connect_to_primary(
+    client: &Client,
+    config: &AsyncConnectionConfig,
+) -> Result<MultiplexedConnection, BoxError> {
     let mut connection = client.get_multiplexed_async_connection_with_config(config).await?;
     // Every user may send `HELLO`, unlike `ROLE` and `INFO`, but a proxy may not know it.
     let hello: HashMap<String, Value> = match cmd("HELLO").query_async(&mut connection).await {
@@ -117,38 +133,97 @@ async fn connect(server: &Server, config: &AsyncConnectionConfig) -> Result<Mult
     }
 }
 
-/// Reads what follows the scheme in a URL of Sentinels. No error repeats the URL, since it may have a password.
-fn sentinels(scheme: &str, url: &str) -> Result<SentinelClient, BoxError> {
-    let (url, query) = url.split_once('?').unwrap_or((url, ""));
-    let (credentials, url) = url.rsplit_once('@').unwrap_or(("", url));
-    let (hosts, path) = url.split_once('/').unwrap_or((url, ""));
-    let (name, database) = path.split_once('/').unwrap_or((path, ""));
-    if name.is_empty() {
-        return Err(format!("the URL lacks the name that the Sentinels monitor; write `{SENTINEL_URL}`").into());
-    }
-    let (mut user, mut password) = ("", "");
-    for parameter in query.split_terminator('&') {
-        match parameter.split_once('=') {
-            Some(("sentinel_username", value)) => user = value,
-            Some(("sentinel_password", value)) => password = value,
-            _ => return Err("a URL of Sentinels only takes `sentinel_username` and `sentinel_password`".into()),
+/// What a URL of Sentinels says. The client's own discovery is not used, because it needs the right to `ROLE` or `INFO`.
+struct Sentinels<'u> {
+    clients: Vec<Client>,
+    /// The name that the Sentinels monitor.
+    name: &'u str,
+    scheme: &'u str,
+    credentials: &'u str,
+    database: &'u str,
+}
+
+impl<'u> Sentinels<'u> {
+    /// Reads what follows the scheme. No error repeats the URL, since it may have a password.
+    fn parse(scheme: &'u str, url: &'u str) -> Result<Self, BoxError> {
+        let (url, query) = url.split_once('?').unwrap_or((url, ""));
+        let (credentials, url) = url.rsplit_once('@').unwrap_or(("", url));
+        let (hosts, path) = url.split_once('/').unwrap_or((url, ""));
+        let (name, database) = path.split_once('/').unwrap_or((path, ""));
+        if name.is_empty() {
+            return Err(format!("the URL lacks the name that the Sentinels monitor; write `{SENTINEL_URL}`").into());
         }
+        let mut user = "";
+        let mut password = "";
+        for parameter in query.split_terminator('&') {
+            match parameter.split_once('=') {
+                Some(("sentinel_username", value)) => user = value,
+                Some(("sentinel_password", value)) => password = value,
+                _ => return Err("a URL of Sentinels only takes `sentinel_username` and `sentinel_password`".into()),
+            }
+        }
+        let mut clients = Vec::new();
+        for host in hosts.split(',').map(str::trim) {
+            let has_port = host.contains(':') && !host.ends_with(']');
+            let port = if has_port { "" } else { ":26379" };
+            clients.push(Client::open(format!("{scheme}://{user}:{password}@{host}{port}"))?);
+        }
+        Ok(Self {
+            clients,
+            name,
+            scheme,
+            credentials,
+            database,
+        })
     }
-    let urls = hosts.split(',').map(str::trim).map(|host| {
-        let has_port = host.contains(':') && !host.ends_with(']');
-        format!(
-            "{scheme}://{user}:{password}@{host}{}",
-            if has_port { "" } else { ":26379" }
-        )
-    });
-    // The client decodes the credentials and the database. The Sentinels will name the host.
-    let primary = format!("redis://{credentials}@primary/{database}").into_connection_info()?;
-    let mut node = SentinelNodeConnectionInfo::default().set_redis_connection_info(primary.redis_settings().clone());
-    if scheme == "rediss" {
-        node = node.set_tls_mode(TlsMode::Secure);
+
+    /// Asks the Sentinels in turn, until one names a server that is the primary. That server's error says more than a
+    /// Sentinel's, so it is preferred.
+    async fn connect(&self, config: &AsyncConnectionConfig) -> Result<MultiplexedConnection, BoxError> {
+        let mut sentinel_error = None;
+        let mut primary_error = None;
+        for sentinel in &self.clients {
+            match self.ask(sentinel).await {
+                Ok(primary) => match connect_to_primary(&primary, config).await {
+                    Ok(connection) => return Ok(connection),
+                    Err(error) => primary_error = Some(error),
+                },
+                Err(error) => sentinel_error = Some(error),
+            }
+        }
+        Err(primary_error
+            .or(sentinel_error)
+            .unwrap_or_else(|| "the URL has no Sentinel".into()))
     }
-    // Without the client's feature for rustls, the name has to be a `String`.
-    let name = name.to_owned();
-    let client = SentinelClient::build(urls.collect(), name, Some(node), SentinelServerType::Master);
-    Ok(client?)
+
+    /// Uses the client's short timeouts, so that a silent Sentinel leaves time for the others.
+    async fn ask(&self, sentinel: &Client) -> Result<Client, BoxError> {
+        let Self {
+            name,
+            scheme,
+            credentials,
+            database,
+            ..
+        } = self;
+        let mut connection = sentinel.get_multiplexed_async_connection().await?;
+        let primaries: Vec<HashMap<String, String>> =
+            cmd("SENTINEL").arg("MASTERS").query_async(&mut connection).await?;
+        let primary = primaries
+            .iter()
+            .find(|primary| primary.get("name").is_some_and(|found| found == name));
+        let primary = primary.ok_or_else(|| format!("the name `{name}` was not found by the Sentinel"))?;
+        let field = |key: &str| primary.get(key).map_or("", String::as_str);
+        if field("flags")
+            .split(',')
+            .any(|flag| matches!(flag, "s_down" | "o_down"))
+        {
+            return Err(format!("the Sentinel reports that the primary `{name}` is down").into());
+        }
+        let address = match field("ip") {
+            ip if ip.contains(':') => format!("[{ip}]:{}", field("port")),
+            host => format!("{host}:{}", field("port")),
+        };
+        // The client decodes the credentials and the database.
+        Ok(Client::open(format!("{scheme}://{credentials}@{address}/{database}"))?)
+    }
 }

@@ -50,7 +50,7 @@ impl Redis {
     }
 
     /// Like [`new`](Self::new), for the primary that this client's Sentinels name. `SentinelClientBuilder` takes a
-    /// private CA or a client certificate.
+    /// private CA or a client certificate. Unlike with a URL, the user needs the right to `ROLE`.
     #[must_use]
     pub fn from_sentinel(client: SentinelClient) -> Self {
         Self {

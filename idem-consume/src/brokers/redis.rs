@@ -106,7 +106,7 @@ impl Stream {
     }
 
     /// Like [`new`](Self::new), on the primary that this client's Sentinels name. `SentinelClientBuilder` takes a
-    /// private CA or a client certificate.
+    /// private CA or a client certificate. Unlike with a URL, the user needs the right to `ROLE`.
     pub fn from_sentinel(client: SentinelClient, key: impl Into<String>, group: impl Into<String>) -> Self {
         Self::on(client.into(), key.into(), group.into())
     }

@@ -9,11 +9,12 @@ use idem_outbox::Redis;
 use idem_tests::consuming::{database, until};
 use idem_tests::own::MessageServer;
 use idem_tests::{Fixture, Gateway};
-use redis::sentinel::{SentinelClient, SentinelServerType};
+use redis::sentinel::{SentinelClient, SentinelNodeConnectionInfo, SentinelServerType};
 use redis::streams::StreamPendingReply;
-use redis::{Client, FromRedisValue, InfoDict, ToRedisArgs, cmd};
+use redis::{Client, FromRedisValue, InfoDict, RedisConnectionInfo, ToRedisArgs, cmd};
 use sqlx::{PgPool, Postgres};
 use tokio::task::block_in_place;
+use tokio_util::sync::CancellationToken;
 
 use crate::trial::Trial;
 
@@ -89,6 +90,36 @@ async fn a_url_of_sentinels_takes_credentials_and_a_database_and_its_faults_are_
         let error = doctor(Stream::new(url, KEY, "trial")).await.unwrap_err();
         assert!(error.contains(words) && !error.contains("secret"), "{error}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_user_without_dangerous_commands_works_through_a_url_of_sentinels() {
+    let primary = block_in_place(MessageServer::redis);
+    let sentinel = block_in_place(|| MessageServer::sentinel(&primary, ""));
+    let rights = ("SETUSER", "app", "on", ">secret", "~*", "+@all", "-@dangerous");
+    ask::<()>(primary.url(), "ACL", rights);
+    let url = format!("redis+sentinel://app:secret@{}/main", host(&sentinel));
+    let event = event().await;
+    Redis::new(&url).publish(&event).await.unwrap();
+
+    let (_database, pool) = database().await;
+    let consumer = Trial::<Postgres>::consumer(Stream::new(&url, KEY, "trial").declare());
+    let received = CancellationToken::new();
+    let note = received.clone();
+    let handler = move |_| {
+        note.cancel();
+        std::future::ready(anyhow::Ok(()))
+    };
+    let done = until("the entry", async || received.is_cancelled());
+    consumer.run(&pool, done, handler).await.unwrap();
+
+    let login = RedisConnectionInfo::default()
+        .set_username("app")
+        .set_password("secret");
+    let node = SentinelNodeConnectionInfo::default().set_redis_connection_info(login);
+    let client = SentinelClient::build(vec![sentinel.url()], "main", Some(node), SentinelServerType::Master);
+    let error = Redis::from_sentinel(client.unwrap()).publish(&event).await.unwrap_err();
+    assert!(error.to_string().contains("needs a user with `+role`"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
