@@ -89,6 +89,8 @@ pub struct RedeliveryInfo {
     pub(crate) is_undeclared: bool,
     /// The settings behind these times.
     pub(crate) because: String,
+    /// How to limit the age of messages on this broker.
+    pub(crate) to_limit_age: Option<&'static str>,
     /// After how many redeliveries the broker gives up by itself.
     pub(crate) delivery_limit: Option<u32>,
     /// Other ways in which the broker drops messages.
@@ -180,7 +182,10 @@ fn window(handler: &Handler, most_attempts: u32, policy: &Policy, info: &Redeliv
         ),
         None => (
             "forever".to_owned(),
-            "write `retain = \"forever\"`; or limit the age of messages on the broker".to_owned(),
+            format!(
+                "write `retain = \"forever\"`; or {}",
+                info.to_limit_age.unwrap_or("limit the age of messages on the broker")
+            ),
         ),
     };
     let what = format!("the broker may redeliver {time} ({because}), but `{name}` {declared}");

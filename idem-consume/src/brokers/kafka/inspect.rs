@@ -65,6 +65,7 @@ async fn retention(admin: &Admin) -> Result<RedeliveryInfo, Error> {
     let known = |redelivery, because: String| RedeliveryInfo {
         redelivery,
         because,
+        to_limit_age: Some("give the topic a `retention.ms`, and a `cleanup.policy` with `delete`"),
         ..RedeliveryInfo::default()
     };
     // A segment is deleted when its newest record has expired.

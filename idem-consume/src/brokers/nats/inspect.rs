@@ -41,6 +41,10 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
             || "the stream has no `MaxAge`".to_owned(),
             |age| format!("a `MaxAge` of {}", write(age)),
         ),
+        to_limit_age: Some(
+            "limit the age of messages to the handler's `redelivery`: with `Stream::max_age` if `declare` is yet to \
+             create the stream, and otherwise with `nats stream edit --max-age`",
+        ),
         delivery_limit: max_deliver(&consumer).map(|deliveries| deliveries - 1),
         losses,
         ..RedeliveryInfo::default()

@@ -50,6 +50,7 @@ fn stated(topology: &Topology) -> RedeliveryInfo {
             || "the queue has no TTL".to_owned(),
             |ttl| format!("a TTL of {}, which starts again after each delayed attempt", write(ttl)),
         ),
+        to_limit_age: Some("give the queue a TTL, and state it with `Queue::ttl`"),
         delivery_limit: Some(topology.delivery_limit()),
         with_order: overtaking.into_iter().collect(),
         ..RedeliveryInfo::default()

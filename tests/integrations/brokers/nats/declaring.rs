@@ -53,3 +53,13 @@ async fn with_a_max_age_what_is_declared_passes_the_doctor() {
     assert_eq!(running.stop().await.findings, []);
     assert_findings(world.setup.nats(), &[]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_a_max_age_the_error_about_a_handlers_windows_names_the_method() {
+    let world = World::new(Kind::Nats).await;
+    let findings = world.setup.consumer().doctor().await.unwrap();
+    assert!(
+        matches!(&findings[..], [finding] if finding.remedy.contains("`Stream::max_age`")),
+        "{findings:?}"
+    );
+}
