@@ -1,4 +1,4 @@
-//! The recipes: Protobuf, a tagged enum, and a process of several steps.
+//! The recipes: Protobuf, the Schema Registry, a tagged enum, and a process of several steps.
 
 use std::time::Duration;
 
@@ -6,6 +6,7 @@ use idem::effects::{EffectKey, Failed, Provider};
 use idem::{Event, Tx, idempotent};
 use idem_consume::service::{Content, FromMessage, Harness, Json, MessageId, State};
 use idem_consume::{Inbox, Service};
+use serde::de::DeserializeOwned;
 use sqlx::{Sqlite, SqliteConnection, SqlitePool};
 
 struct Proto<T>(T);
@@ -19,6 +20,23 @@ impl<S, T: prost::Message + Default> FromMessage<S> for Proto<T> {
 /// To prost, an `i64` is the message `google.protobuf.Int64Value`.
 #[idempotent(key = "id", consumer = "protobuf", attempts = 5, retain = "forever")]
 async fn add(tx: &mut SqliteConnection, MessageId(id): MessageId, Proto(cents): Proto<i64>) -> sqlx::Result<()> {
+    sqlx::query("UPDATE totals SET cents = cents + $1").bind(cents).execute(tx).await?;
+    Ok(())
+}
+
+struct Registered<T>(T);
+
+impl<S, T: DeserializeOwned> FromMessage<S> for Registered<T> {
+    fn from_message(message: &Content, _: &S) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
+        match message.payload() {
+            [0, _, _, _, _, json @ ..] => Ok(Self(idem::Received::new(json).json()?)),
+            _ => Err("the payload lacks the Schema Registry's prefix".into()),
+        }
+    }
+}
+
+#[idempotent(key = "id", consumer = "registered", attempts = 5, retain = "forever")]
+async fn add_registered(tx: &mut SqliteConnection, MessageId(id): MessageId, Registered(cents): Registered<i64>) -> sqlx::Result<()> {
     sqlx::query("UPDATE totals SET cents = cents + $1").bind(cents).execute(tx).await?;
     Ok(())
 }
@@ -88,7 +106,7 @@ fn service(pool: &SqlitePool) -> Service<Sqlite, Cards> {
         .on("order.declined", release)
         .ignore("order.paid")
         .ignore("order.sold_out");
-    let routes = routes.on("protobuf", add).on("account.*", apply);
+    let routes = routes.on("protobuf", add).on("registered", add_registered).on("account.*", apply);
     Service::new(pool, "recipes").state(Cards { limit: 1000 }).consume(routes).publish_to(inbox)
 }
 
@@ -107,6 +125,7 @@ async fn run_all() -> anyhow::Result<()> {
 
     let encoded = prost::Message::encode_to_vec(&500_i64);
     app.send("m-1", Event::bytes("protobuf", "application/x-protobuf", encoded)).await;
+    app.send("m-4", Event::bytes("registered", "application/octet-stream", &b"\0\0\0\0\x2a4000"[..])).await;
     for (id, json) in [("m-2", r#"{"type": "deposited", "cents": 70}"#), ("m-3", r#"{"type": "withdrawn", "cents": 20}"#)] {
         app.send(id, Event::bytes("account.changed", "application/json", json)).await;
     }
@@ -116,6 +135,6 @@ async fn run_all() -> anyhow::Result<()> {
     app.settle().await;
 
     let state: (i64, i64) = sqlx::query_as("SELECT cents, items FROM totals, stock").fetch_one(&pool).await?;
-    assert_eq!(state, (550, 1));
+    assert_eq!(state, (4550, 1));
     Ok(())
 }

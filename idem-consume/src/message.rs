@@ -38,9 +38,9 @@ use crate::message::reader::Opened;
 /// | is UTF-16, UTF-32, or not valid UTF-8 | Have the producer send UTF-8, or convert `payload()`. |
 /// | has `NaN`, `Infinity` or a comment | Have the producer send standard JSON. |
 /// | is empty | Check `payload()` before you decode. |
-/// | is a Kafka tombstone | Check `is_tombstone()` before you decode, and do not use `Id::Field`. |
+/// | is a Kafka tombstone | Check `is_tombstone()` before you decode, or take `Option<Json<T>>` in a service. Do not use `Id::Field`. |
 /// | is missing from a Redis entry | Name its field with `payload_field`. The letter has the entry's fields as headers. |
-/// | has the five-byte prefix of Confluent's Schema Registry | Decode what follows the prefix by its schema. |
+/// | has the five-byte prefix of Confluent's Schema Registry | Decode what follows the prefix by its schema, as [the guide](idem::guide::recipes) does. |
 /// | is in an SNS envelope | Turn on the subscription's `RawMessageDelivery`, or use the service's `Envelope::Sns`. |
 /// | is JSON inside a JSON string, XML, an Avro file, zlib, Zstandard, LZ4, gzip in Base64, or other text | Decode `payload()` yourself. |
 ///

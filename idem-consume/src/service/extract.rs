@@ -97,13 +97,30 @@ impl<S> FromMessage<S> for MessageId {
     }
 }
 
-/// The payload, decoded as by [`Received::json`](idem::Received::json).
+/// The payload, decoded as by [`Received::json`](idem::Received::json). To accept Kafka's tombstones too, take an
+/// `Option<Json<T>>`.
 #[derive(Debug, Clone)]
 pub struct Json<T>(pub T);
 
 impl<S, T: Payload> FromMessage<S> for Json<T> {
     fn from_message(message: &Content, _: &S) -> Extracted<Self> {
+        if message.is_tombstone() {
+            return Err(
+                "the message is a Kafka tombstone, which has no value; to accept it, take `Option<Json<T>>`".into(),
+            );
+        }
         T::decode(message).map(Self)
+    }
+}
+
+/// `None` for a Kafka tombstone. Any other payload has to decode, even an empty one.
+#[diagnostic::do_not_recommend]
+impl<S, T: Payload> FromMessage<S> for Option<Json<T>> {
+    fn from_message(message: &Content, state: &S) -> Extracted<Self> {
+        if message.is_tombstone() {
+            return Ok(None);
+        }
+        Json::from_message(message, state).map(Some)
     }
 }
 
