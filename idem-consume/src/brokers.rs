@@ -97,6 +97,12 @@ pub trait Session: Send {
     /// while. An error ends the session, so this also finds a dead connection and a missing queue.
     fn backlog(&self) -> BoxFuture<'static, Result<u64, Error>>;
 
+    /// How many more messages the broker has, but may not deliver yet. They count as backlog for operators, but a new
+    /// session would not get them either, so the session itself has to tell the health if they wait for too long.
+    fn withheld(&self) -> u64 {
+        0
+    }
+
     /// Sends the acknowledgements that are left, and disconnects.
     fn close(self: Box<Self>) -> BoxFuture<'static, Result<(), Error>>;
 }

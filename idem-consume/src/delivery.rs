@@ -19,6 +19,7 @@ mod park;
 pub(crate) mod place;
 pub(crate) mod replicas;
 pub(crate) mod routing;
+pub(crate) mod session;
 mod settle;
 pub(crate) mod settlement;
 pub(crate) mod shared;

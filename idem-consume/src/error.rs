@@ -35,9 +35,9 @@ pub enum Error {
     Database(#[source] idem::Error),
 }
 
-/// Ends a session that only needs to be replaced by one with other settings. The loop counts no failure.
+/// Ends a session that only needs to be replaced, for example by one with other settings. The loop counts no failure.
 #[derive(Debug, thiserror::Error)]
-#[error("the session needs other settings")]
+#[error("that needs a new session")]
 pub(crate) struct Resubscribe;
 
 impl Error {

@@ -38,6 +38,8 @@ pub(crate) struct View {
     knowledge: Option<Arc<Knowledge>>,
     /// The versions whose routes differ from this one's.
     pub(crate) others: Vec<Arc<Table>>,
+    /// How often `others` has gained a version.
+    generation: u64,
     pub(crate) is_paused: bool,
     /// The consumers of the handlers that are paused.
     pub(crate) paused_handlers: BTreeSet<String>,
@@ -148,8 +150,11 @@ impl Peers {
             }
         }
         let pauses = || knowledge.pauses.iter().filter(|pause| pause.address == self.address);
+        let previous = self.view();
+        let is_new = |other: &Arc<Table>| previous.others.iter().all(|known| known.consumer != other.consumer);
         View {
             knowledge: Some(Arc::clone(knowledge)),
+            generation: previous.generation + u64::from(others.iter().any(is_new)),
             others,
             is_paused: pauses().any(|pause| pause.handler.is_none()),
             paused_handlers: pauses().filter_map(|pause| pause.handler.clone()).collect(),
@@ -261,6 +266,10 @@ impl Replicas for Peers {
 
     fn is_routed_to(&self, message: &Received, handler: &str) -> bool {
         self.leads_to(message, Some(handler)) == Some(true)
+    }
+
+    fn generation(&self) -> u64 {
+        self.view.borrow().generation
     }
 
     fn recipients(&self, message: &Received) -> Vec<Recipient> {

@@ -26,9 +26,19 @@
 //! `enable.auto.commit`, with which librdkafka would commit records that it has only handed out.
 //!
 //! Kafka has no flag for a redelivery, and without one, a record that kills its process would never be dead-lettered. Only
-//! the first [`ahead`](Topic::ahead) records after an assignment can have started before, so these get the flag. Under
-//! `attempts`, each of them costs two more round trips. Raise `ahead` if handlers are fast and the broker is far away, and
-//! keep it above twice the size of your batches.
+//! a partition's first [`ahead`](Topic::ahead) records after an assignment can have started before, and only if the
+//! partition already had them, so these get the flag. Under `attempts`, each of them costs two more round trips. Raise
+//! `ahead` if handlers are fast and the broker is far away, and keep it above twice the size of your batches.
+//!
+//! # Where a group starts
+//!
+//! A new group starts at the earliest offset. With `auto.offset.reset = latest`, it starts where the topic ended when its
+//! first consumer connected. That consumer commits the ends of all partitions before it reads any. In the classic
+//! protocol, it is not healthy until then.
+//!
+//! From then on, `latest` skips nothing. A partition that is added later is read from its beginning, and one whose offset is
+//! out of range from its earliest record. Only a group whose offsets have expired or were deleted starts at the end again.
+//! To recognize added partitions, the commits carry the initial number of partitions as their metadata.
 //!
 //! # Memory
 //!
@@ -62,7 +72,8 @@
 //! deliveries finish, but commit no offset, even if the partition comes back. If the new owner meets such a record, the
 //! claim makes it wait for the result. A partition that is lost with an expired session gets no last commit.
 //!
-//! A consumer that is paused leaves the group, so its partitions go to the other members.
+//! A consumer that is paused leaves the group, so its partitions go to the other members. Partitions that are added to the
+//! topic cause a rebalance within about five seconds.
 //!
 //! # Health
 //!
@@ -75,17 +86,21 @@
 //! | The group or the topic is forbidden, or a batch cannot be decoded | at once, and for 10 s after the last refusal |
 //! | A broker is silent, a partition has no leader, or commits fail | after 10 to 15 s |
 //! | The topic is deleted | after 6 to 9 s; `declare` creates it again |
-//! | The member does not get to join its group | after `session.timeout.ms` and 15 s |
+//! | The member waits to join its group, as all do while a rebalance waits for a killed process | after 6 s, or two heartbeats |
+//! | Records wait behind a transaction that a producer has left open | after half of the consumer's `stall_after` |
 //! | Its partitions have records, and none arrives | as the consumer's `stall_after` says |
 //!
+//! The backlog includes the records behind an open transaction.
+//!
 //! `Health::last_loss` reports that the broker no longer has the offset to be read next, that a topic was deleted, or
-//! that its offsets went back. The consumer then goes on where `auto.offset.reset` says. Kafka deletes a group's
+//! that its offsets went back. The consumer then goes on at the earliest record that is left. Kafka deletes a group's
 //! offsets with their topic, so a topic that is created again **while no consumer runs** leaves nothing to report.
 //!
 //! # What is not tested
 //!
 //! The tests run on Tansu and on librdkafka's mock cluster, where most faults are injected error codes. Apache Kafka,
-//! compaction, TLS and Amazon MSK are untested. For OAuth, a proxy answers in the broker's place.
+//! compaction, TLS and Amazon MSK are untested. For OAuth, a proxy answers in the broker's place. Neither server can
+//! add partitions or fence a static member, so a proxy hides partitions at first, and static membership is untested.
 //!
 //! Of cooperative rebalancing and the group protocol of Kafka 4, only joining and committing are tested. To avoid
 //! faults of Tansu, the tests produce one record per batch, let members expire instead of leaving their group, and
@@ -97,10 +112,12 @@ mod connection;
 mod consume;
 mod faults;
 mod inspect;
+mod instance;
 mod member;
 mod offsets;
 mod partition;
 mod probe;
+mod start;
 mod state;
 mod topology;
 
@@ -112,14 +129,19 @@ use idem_connect::kafka::TokenSource;
 use rdkafka::ClientConfig;
 
 use self::connection::Settings;
+use self::instance::InstanceGuard;
+use self::start::Ends;
 use crate::brokers::{Broker, Capabilities, Session, SessionOptions};
 use crate::consumer::doctor::RedeliveryInfo;
 use crate::error::Error;
 
 /// A Kafka topic as a consumer group reads it, for [`Consumer::new`](crate::Consumer::new).
-#[derive(Clone)]
 #[must_use]
-pub struct Topic(Settings);
+pub struct Topic {
+    settings: Settings,
+    instance: InstanceGuard,
+    ends: Ends,
+}
 
 impl Topic {
     /// The topic with this name on these bootstrap servers, such as `a:9092,b:9092`. It has to exist, unless you
@@ -127,7 +149,7 @@ impl Topic {
     pub fn new(servers: impl Into<String>, name: impl Into<String>, group: impl Into<String>) -> Self {
         let mut client = ClientConfig::new();
         client.set("bootstrap.servers", servers);
-        Self(Settings {
+        Self::with_settings(Settings {
             client,
             oauth: None,
             topic: name.into(),
@@ -138,10 +160,28 @@ impl Topic {
         })
     }
 
-    /// Sets one of librdkafka's properties. `auto.offset.reset` defaults to `earliest`. The loop commits for itself, so
-    /// it overrides `enable.auto.commit`, `enable.auto.offset.store`, and also `enable.partition.eof`.
+    fn with_settings(settings: Settings) -> Self {
+        Self {
+            settings,
+            instance: InstanceGuard::default(),
+            ends: Ends::default(),
+        }
+    }
+
+    /// Sets one of librdkafka's properties. The loop commits for itself, so it overrides `enable.auto.commit`,
+    /// `enable.auto.offset.store`, and also `enable.partition.eof`. These defaults differ from librdkafka's:
+    ///
+    /// | Property | Default | Why |
+    /// |---|---|---|
+    /// | `auto.offset.reset` | `earliest` | A new group [skips nothing](self#where-a-group-starts). |
+    /// | `session.timeout.ms` | 15 s, or three heartbeats up to 45 s; 45 s with a `group.instance.id` | The group waits this long for a process that was killed. |
+    /// | `topic.metadata.refresh.interval.ms` | 5 s | New partitions are noticed at a refresh. |
+    /// | `statistics.interval.ms` | 3 s, also in place of 0 | The statistics show open transactions. They are only logged if you set this. |
+    ///
+    /// Each consumer is a member of its own. One that shares its group and its `group.instance.id` with another consumer
+    /// of the process refuses to start.
     pub fn set(mut self, property: impl Into<String>, value: impl Into<String>) -> Self {
-        self.0.client.set(property, value);
+        self.settings.client.set(property, value);
         self
     }
 
@@ -157,14 +197,14 @@ impl Topic {
         F: Future<Output = Result<(String, SystemTime), E>> + Send + 'static,
         E: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
-        self.0.oauth = Some(TokenSource::new(&mut self.0.client, fetch));
+        self.settings.oauth = Some(TokenSource::new(&mut self.settings.client, fetch));
         self
     }
 
     /// Creates the topic, and the topic for dead letters, unless they exist. The doctor warns if the topic exists with
     /// other numbers. Partitions are never added, since that would move keys and break their order.
     pub fn declare(mut self, partitions: u16, replicas: u8) -> Self {
-        self.0.declared = Some((partitions.into(), replicas.into()));
+        self.settings.declared = Some((partitions.into(), replicas.into()));
         self
     }
 
@@ -173,14 +213,15 @@ impl Topic {
     /// That many records may come again after a crash, so that many count as redelivered after each assignment. The
     /// number is also how far a partition gets past a record that is slow, or waits for its next attempt.
     pub fn ahead(mut self, records: usize) -> Self {
-        self.0.ahead = records.max(1);
+        self.settings.ahead = records.max(1);
         self
     }
 
     /// Also produces each dead letter to this topic, once the table has it, with its key, its headers, and the header
-    /// `idem-reason`. Without such a topic, a letter that is too large for the table stops its partition.
+    /// `idem-reason`. A tombstone stays one. Without such a topic, a letter that is too large for the table stops its
+    /// partition.
     pub fn copy_dead_letters(mut self, topic: impl Into<String>) -> Self {
-        self.0.dead_letters = Some(topic.into());
+        self.settings.dead_letters = Some(topic.into());
         self
     }
 }
@@ -188,19 +229,20 @@ impl Topic {
 impl Broker for Topic {
     fn connect(&self, options: SessionOptions) -> BoxFuture<'_, Result<Box<dyn Session>, Error>> {
         Box::pin(async move {
-            topology::prepare(&self.0).await?;
-            consume::open(&self.0, &options)
+            self.instance.acquire(&self.settings)?;
+            topology::prepare(&self.settings).await?;
+            consume::open(&self.settings, &self.ends, &options)
         })
     }
 
     fn examine(&self) -> BoxFuture<'_, Result<RedeliveryInfo, Error>> {
-        Box::pin(inspect::examine(&self.0))
+        Box::pin(inspect::examine(&self.settings))
     }
 
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             system: "kafka",
-            queue: format!("{}/{}", self.0.topic, self.0.group),
+            queue: format!("{}/{}", self.settings.topic, self.settings.group),
             producer_id: false,
             position: true,
             order: true,
@@ -208,12 +250,19 @@ impl Broker for Topic {
     }
 }
 
+/// A clone is for another consumer, so it only shares the settings.
+impl Clone for Topic {
+    fn clone(&self) -> Self {
+        Self::with_settings(self.settings.clone())
+    }
+}
+
 /// Leaves out the properties, which may have a password.
 impl fmt::Debug for Topic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Topic")
-            .field("name", &self.0.topic)
-            .field("group", &self.0.group)
+            .field("name", &self.settings.topic)
+            .field("group", &self.settings.group)
             .finish_non_exhaustive()
     }
 }

@@ -26,6 +26,7 @@ use crate::delivery::admission::next_pause;
 use crate::delivery::context::{CopyPlace, Delivery, Identity};
 use crate::delivery::deliver;
 use crate::delivery::lanes::Lanes;
+use crate::delivery::session::SessionLink;
 use crate::delivery::shared::Shared;
 use crate::error::{Error, describe};
 use crate::log::announce;
@@ -191,7 +192,9 @@ impl<DB: Backend> Runner<DB> {
         const ACTION: &str = "ask the broker for its backlog";
         let (progress, deadline) = (&self.status().progress, self.shared.settlement.deadline);
         let period = (self.stall_after / 6).clamp(Duration::from_millis(50), LONGEST_PROBE_PERIOD);
-        let (opened, (failures, mut failed)) = (Instant::now(), mpsc::unbounded_channel());
+        let opened = Instant::now();
+        let (failures, mut failed) = mpsc::unbounded_channel();
+        let link = Arc::new(SessionLink::new(open.guard.0.clone(), failures));
         let mut probation = pin!(self.probation(opened).fuse());
         let mut ticks = interval_at(opened + period / 10, period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -213,11 +216,12 @@ impl<DB: Backend> Runner<DB> {
                     }
                 }
                 backlog = &mut count, if !count.is_terminated() => {
-                    self.status().set_backlog(backlog.ok().and_then(Result::ok));
+                    let backlog = backlog.ok().and_then(Result::ok);
+                    self.status().set_backlog(backlog.map(|ready| ready.saturating_add(open.session.withheld())));
                 }
                 incoming = open.session.next() => {
                     match incoming {
-                        Ok(incoming) => self.start(incoming, work, &open.guard.0, &failures),
+                        Ok(incoming) => self.start(incoming, work, &link),
                         Err(error) => return error,
                     }
                     // A message makes the request for the backlog unnecessary.
@@ -226,7 +230,7 @@ impl<DB: Backend> Runner<DB> {
                 backlog = &mut probe, if !probe.is_terminated() => {
                     let has_backlog = match backlog.map_err(Error::cannot(ACTION)).flatten() {
                         Ok(backlog) => {
-                            self.status().set_backlog(Some(backlog));
+                            self.status().set_backlog(Some(backlog.saturating_add(open.session.withheld())));
                             backlog > 0
                         }
                         Err(error) => return error,
@@ -253,13 +257,7 @@ impl<DB: Backend> Runner<DB> {
         timeout(STABLE.min(self.stall_after), settled).await.ok();
     }
 
-    fn start(
-        &self,
-        mut incoming: Incoming,
-        work: &mut Work,
-        session: &CancellationToken,
-        failures: &mpsc::UnboundedSender<Error>,
-    ) {
+    fn start(&self, mut incoming: Incoming, work: &mut Work, session: &Arc<SessionLink>) {
         // A waiting copy has been through these steps, and the inbox keeps its order.
         let is_new = incoming.origin.copy_for.is_none();
         if is_new {
@@ -278,7 +276,8 @@ impl<DB: Backend> Runner<DB> {
             self.status().progress.track(lane, incoming.sent),
             key.zip(lane).map(|(key, hash)| work.lanes.join(key, hash)),
         );
-        let (shared, session, failures) = (Arc::clone(&self.shared), session.clone(), failures.clone());
+        let shared = Arc::clone(&self.shared);
+        let session = Arc::clone(session);
         work.deliveries.spawn(async move {
             let delivery = pin!(async {
                 let identity = identify(&reader, &mut incoming, opening, &shared.settlement.status);
@@ -289,7 +288,7 @@ impl<DB: Backend> Runner<DB> {
                     tracked,
                     &mut key_permit,
                     copy_place,
-                    failures.clone(),
+                    Arc::clone(&session),
                 );
                 // An interrupted message is back where it came from, or will be once its session has ended.
                 deliver(&mut delivery).await.ok();
@@ -298,9 +297,7 @@ impl<DB: Backend> Runner<DB> {
             if AssertUnwindSafe(delivery).catch_unwind().await.is_err() {
                 // Cancel the other messages before this one gives up its key's permit. Otherwise its successor would
                 // overtake it.
-                session.cancel();
-                let error = Error::cannot("settle a message")("its task has panicked");
-                failures.send(error).ok();
+                session.end(Error::cannot("settle a message")("its task has panicked"));
             }
         });
         while work.deliveries.try_join_next().is_some() {}

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use idem::failures::ID_HEADER;
 use idem::{Backend, Policy, Received};
-use tokio::sync::{SemaphorePermit, mpsc};
+use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -19,10 +19,10 @@ use crate::delivery::calls::HandlerCall;
 use crate::delivery::decide::{Facts, Inbox, Order};
 use crate::delivery::lanes::KeyPermit;
 use crate::delivery::place::Place;
+use crate::delivery::session::SessionLink;
 use crate::delivery::settlement::Upstream;
 use crate::delivery::shared::Shared;
 use crate::delivery::state::CallState;
-use crate::error::Error;
 use crate::message::origin;
 use crate::message::reader::Opened;
 
@@ -114,7 +114,7 @@ impl DeliveryCount {
 }
 
 impl<'a, DB: Backend> Delivery<'a, DB> {
-    /// Routes a message that has arrived. An error sent to `failures` ends the session.
+    /// Routes a message that has arrived.
     pub(crate) fn new(
         shared: &'a Shared<DB>,
         incoming: Incoming,
@@ -122,7 +122,7 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
         tracked: Tracked,
         key_permit: &'a mut Option<KeyPermit>,
         copy_place: Option<CopyPlace>,
-        failures: mpsc::UnboundedSender<Error>,
+        session: Arc<SessionLink>,
     ) -> Self {
         let count = DeliveryCount {
             attempt: incoming.attempt,
@@ -150,7 +150,7 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
             cancelled: incoming.cancelled,
             upstream: Upstream {
                 handle: incoming.handle,
-                failures,
+                session,
             },
             tracked,
             key_permit,

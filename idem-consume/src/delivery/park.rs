@@ -6,10 +6,10 @@ use tokio::time::{sleep, timeout};
 use crate::consumer::progress::Phase;
 use crate::delivery::admission::next_pause;
 use crate::delivery::context::{Delivery, Interruption};
-use crate::delivery::replicas::{Need, Recipient};
+use crate::delivery::replicas::{Need, Recipient, Replicas};
 use crate::delivery::state::{Blocker, CallState, Wait};
 use crate::delivery::store::{Parcel, Purpose, Store};
-use crate::error::{Error, describe};
+use crate::error::{Error, Resubscribe, describe};
 
 /// Why one try to store something has not succeeded.
 pub(super) enum NotStored {
@@ -66,7 +66,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         };
         self.tracked.enter(Phase::Settling);
         self.until_known(Need::Routes).await;
-        let mut recipients = service.replicas.recipients(&self.received);
+        let mut recipients = self.recipients_in_order(&*service.replicas)?;
         let is_theirs = recipients.iter().any(|recipient| recipient.offered_to.is_none());
         for call in &self.calls {
             if let (CallState::Blocked(Blocker::Paused), Some(handler)) = (call.state(), call.target.consumer()) {
@@ -82,6 +82,24 @@ impl<DB: Backend> Delivery<'_, DB> {
             Box::pin(self.until_stored(|_| self.hand_over_once(&*service.store, recipient))).await?;
         }
         Ok(is_theirs && service.replicas.has_no_route(&self.received))
+    }
+
+    /// Finds the other versions' handlers for the message, unless one of them could get it ahead of an earlier message.
+    ///
+    /// A message that was acknowledged before the handler was known can still come again: Kafka's offset may be stuck behind
+    /// a slow record, and any broker may miss an acknowledgement. The handler has no claim for that message, and would apply
+    /// it late. So the session ends first. The next one gets all such messages again, and hands them over in their order.
+    fn recipients_in_order(&self, replicas: &dyn Replicas) -> Result<Vec<Recipient>, Interruption> {
+        let session = &self.upstream.session;
+        // The routes may change at any time, so their generation is read both before and after them.
+        session.note_generation(replicas.generation());
+        let recipients = replicas.recipients(&self.received);
+        let is_ordered = self.key.is_some() && recipients.iter().any(|recipient| recipient.has_inbox);
+        if is_ordered && session.has_settled_before(replicas.generation()) {
+            session.end(Error::cannot("hand a message over to a new handler")(Resubscribe));
+            return Err(Interruption::Cancelled);
+        }
+        Ok(recipients)
     }
 
     async fn hand_over_once(&self, store: &dyn Store, recipient: &Recipient) -> Result<(), NotStored> {

@@ -27,6 +27,9 @@ pub(crate) trait Replicas: Send + Sync {
     /// Whether a route of this process leads the message to this handler.
     fn is_routed_to(&self, message: &Received, handler: &str) -> bool;
 
+    /// A number that rises whenever the process learns of a version with other routes.
+    fn generation(&self) -> u64;
+
     /// The handlers to which another version would lead this message, and this one does not.
     fn recipients(&self, message: &Received) -> Vec<Recipient>;
 

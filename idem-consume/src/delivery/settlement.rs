@@ -6,11 +6,11 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use idem::error::LetterError;
 use idem::{Backend, DeadLetters, Received};
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::brokers::{Letter, Settle};
 use crate::consumer::control::Status;
+use crate::delivery::session::SessionLink;
 use crate::error::Error;
 
 /// How long a server may take to answer. The brokers' own deadlines are shorter, and give better errors.
@@ -26,8 +26,7 @@ pub(crate) struct Settlement {
 /// How a delivery reaches the broker and its session.
 pub(crate) struct Upstream {
     pub(crate) handle: Box<dyn Settle>,
-    /// An error sent here ends the session, so that the broker delivers its messages again.
-    pub(crate) failures: mpsc::UnboundedSender<Error>,
+    pub(crate) session: Arc<SessionLink>,
 }
 
 /// A dead letter that the loop has to store, because no handler has.
@@ -43,10 +42,7 @@ impl Settlement {
     pub(crate) async fn acknowledge(&self, upstream: &Upstream) -> bool {
         let sent = timeout(self.deadline, upstream.handle.acknowledge()).await;
         let is_sent = sent.unwrap_or_else(|late| {
-            upstream
-                .failures
-                .send(Error::cannot("acknowledge a message")(late))
-                .ok();
+            upstream.session.end(Error::cannot("acknowledge a message")(late));
             false
         });
         if !is_sent {

@@ -1,10 +1,13 @@
 //! Kafka's own traps.
 
 mod bounds;
+mod group;
 mod losses;
 mod oauth;
+mod records;
 mod setup;
 mod stalls;
+mod starting;
 
 use std::time::Duration;
 

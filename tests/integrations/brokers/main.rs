@@ -12,6 +12,7 @@
 //! | `IDEM_OUTAGE=300` | `an_outage_makes_no_letter` | Five minutes without the database. |
 //! | `IDEM_EVENTS=400000 IDEM_SEED=11` | `soak_on_nats`, and likewise | Relays that are killed, frozen and cut off. |
 //! | `IDEM_MESSAGES=3000 IDEM_PAIRS=4` | `the_loop_does` | The speed against `program/by_hand.rs`; add `--release`. |
+//! | | `processor_time_for_each_record --ignored` | The cost of a Kafka record with 4 and 128 partitions. |
 //! | `IDEM_BY_HAND=1` | `promises::on_rabbitmq::`, and likewise | The contract on that hand-written loop. |
 //!
 //! Tansu slows down as a topic grows, and moto is slow throughout, so give them several runs of 10,000 messages. No
@@ -24,6 +25,7 @@
 )]
 
 mod contract;
+mod deploys;
 mod examples;
 mod getters;
 mod ids;

@@ -1,6 +1,7 @@
 //! A database, a broker and consumers for one test.
 
 mod kafka;
+mod kafka_proxy;
 mod line;
 mod mock_kafka;
 mod nats;
@@ -20,6 +21,7 @@ use sqlx::{PgPool, Postgres};
 
 pub(crate) use idem_tests::consuming::{database, effects, letters, setting, until};
 pub(crate) use kafka::Kafka;
+pub(crate) use kafka_proxy::KafkaProxy;
 pub(crate) use line::Line;
 pub(crate) use mock_kafka::MockKafka;
 pub(crate) use nats::Nats;

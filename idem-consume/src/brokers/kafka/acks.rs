@@ -1,6 +1,7 @@
 //! How a record is settled: it is marked as done in its partition's window, or copied to the topic for dead letters.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::Thread;
 
@@ -16,6 +17,7 @@ use crate::brokers::budget::Budget;
 use crate::brokers::{Letter, Settle};
 use crate::consumer::control::Status;
 use crate::error::Error;
+use crate::message::origin;
 
 /// What all partitions of a session share.
 pub(super) struct Common {
@@ -23,6 +25,10 @@ pub(super) struct Common {
     pub(super) budget: Budget,
     pub(super) status: Arc<Status>,
     pub(super) dead_letters: Option<(FutureProducer<Tokens>, String)>,
+    /// The bytes of all records that wait or are unsettled.
+    pub(super) held_bytes: AtomicUsize,
+    /// Whether a commit or a settled record may have made room, since the poller last looked at all partitions.
+    pub(super) has_new_room: AtomicBool,
     pub(super) poller: OnceLock<Thread>,
     pub(super) committer: OnceLock<Thread>,
 }
@@ -30,6 +36,11 @@ pub(super) struct Common {
 impl Common {
     pub(super) fn wake_poller(&self) {
         self.poller.get().into_iter().for_each(Thread::unpark);
+    }
+
+    pub(super) fn announce_room(&self) {
+        self.has_new_room.store(true, Release);
+        self.wake_poller();
     }
 }
 
@@ -64,8 +75,9 @@ pub(super) struct AckHandle {
 impl Drop for AckHandle {
     fn drop(&mut self) {
         self.assignment.started_bytes.fetch_sub(self.size, Relaxed);
+        self.assignment.common.held_bytes.fetch_sub(self.size, Relaxed);
         if self.assignment.is_paused.load(Relaxed) {
-            self.assignment.common.wake_poller();
+            self.assignment.common.announce_room();
         }
     }
 }
@@ -102,8 +114,11 @@ async fn produce(common: &Common, key: Option<&[u8]>, letter: Letter<'_>) -> Res
         let value = Some(value);
         headers = headers.insert(Header { key, value });
     }
-    let mut record = FutureRecord::to(topic).payload(letter.received.payload());
-    (record.headers, record.key) = (Some(headers), key);
+    let mut record = FutureRecord::to(topic).headers(headers);
+    record.key = key;
+    if !origin::is_tombstone(letter.received) {
+        record = record.payload(letter.received.payload());
+    }
     let sent = producer.send(record, REQUEST_TIMEOUT).await.map_err(|(error, _)| error);
     let Err(error) = sent else { return Ok(()) };
     let is_too_large = error.rdkafka_error_code() == Some(RDKafkaErrorCode::MessageSizeTooLarge);

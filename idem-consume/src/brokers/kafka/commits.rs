@@ -38,7 +38,7 @@ pub(super) fn run(client: &BaseConsumer<impl ConsumerContext>, state: &MemberSta
             }
         }
         last = Instant::now();
-        state.common.wake_poller();
+        state.common.announce_room();
     }
 }
 
@@ -60,6 +60,9 @@ pub(super) fn commit(
         .iter()
         .map(|&(number, (_, offset))| (number, Offset::Offset(offset)));
     let mut list = state.list(offsets).map_err(Error::cannot(ACTION))?;
+    if let Some(start) = &state.start {
+        start.label(&mut list);
+    }
     client.commit(&list, CommitMode::Sync).map_err(Error::cannot(ACTION))?;
     // A commit of several partitions succeeds if any of them does, so the offsets are read back.
     if due.len() > 1 {

@@ -29,16 +29,36 @@ impl Settings {
     pub(super) fn consumer(&self, max_bytes: usize) -> ClientConfig {
         let mut config = self.client.clone();
         let queue = (client_queue_bytes(max_bytes) / 1024).clamp(1, 65_536).to_string();
-        for (property, value) in [
-            // Starting at the end would make a new group skip whatever was sent before its first commit.
+        let session = self.session_timeout().as_millis().to_string();
+        let mut defaults = vec![
+            // A new group that started at the end would skip whatever was sent before it.
             ("auto.offset.reset", "earliest"),
             ("queued.max.messages.kbytes", queue.as_str()),
             // The member empties the queue at once, and the client would wait for a second whenever it was full.
             ("fetch.queue.backoff.ms", "10"),
-        ] {
+            // The member learns from these which records an open transaction withholds.
+            ("statistics.interval.ms", "3000"),
+        ];
+        if self.is_classic() {
+            defaults.push(("session.timeout.ms", session.as_str()));
+        }
+        // The group only notices new partitions at a refresh, by default every five minutes. The cache keeps its usual
+        // lifetime, which would otherwise shrink with the interval.
+        if config.get("topic.metadata.refresh.interval.ms").is_none() {
+            defaults.push(("topic.metadata.refresh.interval.ms", "5000"));
+            defaults.push(("metadata.max.age.ms", "900000"));
+        }
+        if !self.logs_statistics() {
+            config.remove("statistics.interval.ms");
+        }
+        for (property, value) in defaults {
             if config.get(property).is_none() {
                 config.set(property, value);
             }
+        }
+        // The member commits the ends itself, so a partition without an offset is one that was added later.
+        if self.starts_at_end() {
+            config.set("auto.offset.reset", "earliest");
         }
         // The client tells of lost records only in a warning.
         if (config.log_level as i32) < (RDKafkaLogLevel::Warning as i32) {
@@ -53,22 +73,59 @@ impl Settings {
         config
     }
 
-    /// How long joining the group may take: a rebalance waits until the session of a dead member has expired. `None` in
-    /// the protocol of Kafka 4, which has no such step.
-    pub(super) fn join_time(&self) -> Option<Duration> {
+    /// Whether the group uses the protocol in which all members join together, and not that of Kafka 4.
+    pub(super) fn is_classic(&self) -> bool {
         let protocol = self.client.get("group.protocol");
-        let is_classic = protocol.is_none_or(|protocol| protocol.eq_ignore_ascii_case("classic"));
-        is_classic.then(|| self.millis("session.timeout.ms", 45_000) + Duration::from_secs(15))
+        protocol.is_none_or(|protocol| protocol.eq_ignore_ascii_case("classic"))
+    }
+
+    /// How long the group waits for a member that has died, in the classic protocol.
+    pub(super) fn session_timeout(&self) -> Duration {
+        const CLIENTS_DEFAULT: Duration = Duration::from_secs(45);
+        // A static member has to restart within its session. Any other only has to get a few heartbeats through.
+        let default = match self.instance_id() {
+            Some(_) => CLIENTS_DEFAULT,
+            None => (3 * self.heartbeat()).clamp(Duration::from_secs(15), CLIENTS_DEFAULT),
+        };
+        self.millis("session.timeout.ms").unwrap_or(default)
+    }
+
+    /// How long a rebalance may take if all members are alive. Each hears of it with its next heartbeat.
+    pub(super) fn join_time(&self) -> Duration {
+        (2 * self.heartbeat()).max(Duration::from_secs(6))
+    }
+
+    fn heartbeat(&self) -> Duration {
+        self.millis("heartbeat.interval.ms").unwrap_or(Duration::from_secs(3))
+    }
+
+    pub(super) fn instance_id(&self) -> Option<&str> {
+        self.client.get("group.instance.id").filter(|id| !id.is_empty())
+    }
+
+    /// Whether a new group skips the records that the topic already has.
+    pub(super) fn starts_at_end(&self) -> bool {
+        let reset = self.client.get("auto.offset.reset").unwrap_or_default();
+        ["latest", "largest", "end"]
+            .iter()
+            .any(|name| reset.eq_ignore_ascii_case(name))
+    }
+
+    /// Whether the user has asked for the client's statistics.
+    pub(super) fn logs_statistics(&self) -> bool {
+        self.client
+            .get("statistics.interval.ms")
+            .is_some_and(|interval| interval != "0")
     }
 
     /// How long a broker holds a fetch that finds nothing.
     pub(super) fn fetch_wait(&self) -> Duration {
-        self.millis("fetch.wait.max.ms", 500)
+        self.millis("fetch.wait.max.ms").unwrap_or(Duration::from_millis(500))
     }
 
-    fn millis(&self, property: &str, default: u32) -> Duration {
-        let value = self.client.get(property).and_then(|value| value.parse().ok());
-        Duration::from_millis(value.unwrap_or(default).into())
+    fn millis(&self, property: &str) -> Option<Duration> {
+        let millis: u32 = self.client.get(property)?.parse().ok()?;
+        Some(Duration::from_millis(millis.into()))
     }
 
     /// The context for a new client.

@@ -1,5 +1,6 @@
 //! The bridge between the loop and the member's threads.
 
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use super::acks::Common;
 use super::connection::{Settings, cannot_create};
 use super::member::Member;
 use super::partition::Partition;
+use super::start::{Ends, Start};
 use super::state::MemberState;
 use crate::brokers::{Incoming, Session, SessionOptions};
 use crate::error::Error;
@@ -20,7 +22,7 @@ use crate::error::Error;
 /// How long closing waits for the member while no broker answers.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub(super) fn open(settings: &Settings, options: &SessionOptions) -> Result<Box<dyn Session>, Error> {
+pub(super) fn open(settings: &Settings, ends: &Ends, options: &SessionOptions) -> Result<Box<dyn Session>, Error> {
     let with_producer = |topic| settings.create(settings.tokens()).map(|producer| (producer, topic));
     let dead_letters = settings.dead_letters.clone().map(with_producer);
     let config = settings.consumer(options.budget.limit());
@@ -29,10 +31,17 @@ pub(super) fn open(settings: &Settings, options: &SessionOptions) -> Result<Box<
         budget: options.budget.clone(),
         status: Arc::clone(&options.status),
         dead_letters: dead_letters.transpose()?,
+        held_bytes: AtomicUsize::new(0),
+        has_new_room: AtomicBool::new(false),
         poller: OnceLock::new(),
         committer: OnceLock::new(),
     };
-    let state = Arc::new(MemberState::new(settings.topic.clone(), common));
+    let start = if settings.starts_at_end() {
+        Some(Start::new(settings.topic.clone(), Arc::clone(ends)))
+    } else {
+        None
+    };
+    let state = Arc::new(MemberState::new(settings.topic.clone(), common, start));
     let member = Member::new(settings.clone(), Arc::clone(&state), options);
     let mut client: BaseConsumer<_> = config.create_with_context(member).map_err(cannot_create)?;
     let ((sender, incoming), (end, ended)) = (mpsc::unbounded_channel(), oneshot::channel());
@@ -87,6 +96,12 @@ impl Session for Subscription {
         let partitions = self.state.partitions();
         let backlog = partitions.values().map(Partition::backlog).fold(0, u64::saturating_add);
         Box::pin(async move { Ok(backlog) })
+    }
+
+    fn withheld(&self) -> u64 {
+        let partitions = self.state.partitions();
+        let withheld = partitions.values().map(|partition| partition.lag.withheld());
+        withheld.fold(0, u64::saturating_add)
     }
 
     fn close(mut self: Box<Self>) -> BoxFuture<'static, Result<(), Error>> {

@@ -19,6 +19,8 @@ pub(super) enum Step {
     Commit,
     /// The loop cannot see that one partition stands still while others move.
     Advance,
+    /// To the client, a partition ends where its first open transaction begins.
+    Transaction,
 }
 
 struct Fault {

@@ -1,18 +1,21 @@
 //! The group's member. One thread polls and handles rebalances. That thread never waits for a handler, so a slow one
-//! cannot exceed `max.poll.interval.ms`, and it waits for a broker only when it gives up partitions.
+//! cannot exceed `max.poll.interval.ms`, and it waits for a broker only in a rebalance.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use idem::duration::write;
 use idem_connect::kafka::Tokens;
 use rdkafka::client::{DefaultClientContext, OAuthToken};
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext, Rebalance};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::topic_partition_list::TopicPartitionListElem;
-use rdkafka::{ClientContext, Message as _, Offset, TopicPartitionList};
+use rdkafka::{ClientContext, Message as _, Offset, Statistics, TopicPartitionList};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio_util::sync::CancellationToken;
 
@@ -24,7 +27,7 @@ use super::{commits, probe};
 use crate::brokers::{Incoming, SessionOptions};
 use crate::error::{Error, describe};
 
-/// How long the thread sleeps if nothing wakes it.
+/// How long the thread sleeps if nothing wakes it, and how often it looks at the partitions that have no new records.
 const TICK: Duration = Duration::from_millis(100);
 
 const RECEIVE: &str = "receive from Kafka";
@@ -38,6 +41,8 @@ pub(super) struct Member {
     stall_after: Duration,
     /// A poll returns nothing if the queue is empty, but also after an event that has gone to a callback.
     was_called: AtomicBool,
+    /// Why an assignment could not be taken. That ends the session.
+    failure: Mutex<Option<Error>>,
 }
 
 type Client = BaseConsumer<Member>;
@@ -47,12 +52,19 @@ type Client = BaseConsumer<Member>;
 struct Round {
     is_idle: bool,
     is_forbidden: bool,
-    /// The partitions that the client has read to their end.
-    ended: Vec<i32>,
+    /// Whether a partition has used up its share of the budget.
+    is_full: bool,
+    /// The partitions that have got records.
+    received: BTreeSet<i32>,
 }
 
 impl Member {
     pub(super) fn new(settings: Settings, state: Arc<MemberState>, options: &SessionOptions) -> Self {
+        // Until the start is committed, a crash would move it. So whoever waits for the health may produce afterwards.
+        if settings.is_classic() && state.start.is_some() {
+            state.faults.set_deadline(Step::Join, Duration::ZERO, NOT_JOINED);
+            state.faults.review();
+        }
         Self {
             tokens: settings.tokens(),
             settings,
@@ -60,6 +72,7 @@ impl Member {
             cancelled: options.cancelled.clone(),
             stall_after: options.stall_after,
             was_called: AtomicBool::new(false),
+            failure: Mutex::default(),
         }
     }
 
@@ -82,9 +95,10 @@ impl Member {
             let prober = prober.map_err(Error::cannot("start a thread"))?;
 
             let mut served = Ok(());
+            let mut last_tick = Instant::now();
             while served.is_ok() && !(state.stop.is_cancelled() || prober.is_finished() || committer.is_finished()) {
                 let was_down = state.faults.is_down();
-                served = self.serve(client, &incoming);
+                served = self.serve(client, &incoming, &mut last_tick);
                 if state.faults.is_down() && !was_down {
                     prober.thread().unpark();
                 }
@@ -108,14 +122,38 @@ impl Member {
         })
     }
 
-    fn serve(&self, client: &Client, incoming: &UnboundedSender<Result<Incoming, Error>>) -> Result<(), Error> {
+    /// Polls, and hands out what may start. As a rule, it only visits the partitions that have got records, so that the
+    /// work for one record does not grow with their number.
+    fn serve(
+        &self,
+        client: &Client,
+        incoming: &UnboundedSender<Result<Incoming, Error>>,
+        last_tick: &mut Instant,
+    ) -> Result<(), Error> {
         let round = self.poll(client)?;
-        if !round.ended.is_empty() {
-            self.note_ends(client, &round.ended)?;
+        if let Some(error) = self.failure.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            return Err(error);
         }
+        let is_tick = last_tick.elapsed() >= TICK;
+        if is_tick {
+            *last_tick = Instant::now();
+            self.pass_markers(client)?;
+            self.look_for_stalls();
+        }
+        let has_new_room = self.state.common.has_new_room.swap(false, Acquire);
         let mut partitions = self.state.partitions();
-        let (shares, mut pausing, mut resuming) = (self.state.shares(&partitions), Vec::new(), Vec::new());
-        for (&number, partition) in &mut *partitions {
+        let visited = if is_tick || has_new_room || round.is_full || round.is_forbidden {
+            partitions.keys().copied().collect()
+        } else {
+            round.received
+        };
+        let shares = self.state.shares(&partitions);
+        let mut pausing = Vec::new();
+        let mut resuming = Vec::new();
+        for number in visited {
+            let Some(partition) = partitions.get_mut(&number) else {
+                continue;
+            };
             while let Some(record) = partition.start() {
                 incoming.send(Ok(record)).ok();
             }
@@ -129,13 +167,6 @@ impl Member {
                 }
                 _ => {}
             }
-        }
-        match partitions.iter().find(|(_, it)| it.is_blocked(self.stall_after)) {
-            Some((number, _)) => {
-                let reason = format!("partition {number} waits behind a record that is not settled");
-                self.state.faults.set_deadline(Step::Advance, Duration::ZERO, &reason);
-            }
-            None => self.state.faults.clear(Step::Advance),
         }
         drop(partitions);
         self.pause(client, &pausing, true)?;
@@ -167,12 +198,17 @@ impl Member {
                         partition.forget_offsets();
                     }
                     shares.used += partition.push(&message);
-                    round.ended.retain(|ended| *ended != number);
+                    round.received.insert(number);
                     if !shares.admit(partition.held()) {
+                        round.is_full = true;
                         break;
                     }
                 }
-                Some(Err(KafkaError::PartitionEOF(number))) => round.ended.push(number),
+                Some(Err(KafkaError::PartitionEOF(number))) => {
+                    if let Some(partition) = state.partitions().get_mut(&number) {
+                        partition.note_meeting_end();
+                    }
+                }
                 Some(Err(error @ KafkaError::MessageConsumptionFatal(_))) => return Err(Error::cannot(RECEIVE)(error)),
                 Some(Err(error)) => {
                     round.is_forbidden |= error.rdkafka_error_code() == Some(Code::TopicAuthorizationFailed);
@@ -183,20 +219,50 @@ impl Member {
         Ok(round)
     }
 
-    /// Notes the partitions that are read to their end. The client's position also moves past the markers of
-    /// transactions, which it does not hand out.
-    fn note_ends(&self, client: &Client, ended: &[i32]) -> Result<(), Error> {
+    /// The client's position also moves past the markers of transactions, which it does not hand out.
+    fn pass_markers(&self, client: &Client) -> Result<(), Error> {
+        if !self.state.partitions().values().any(Partition::may_follow_markers) {
+            return Ok(());
+        }
         let positions = client.position().map_err(Error::cannot(RECEIVE))?;
         let mut partitions = self.state.partitions();
-        for position in positions.elements().iter().filter(|it| ended.contains(&it.partition())) {
+        for position in positions.elements() {
             if let Some(partition) = partitions.get_mut(&position.partition()) {
-                if let Offset::Offset(offset) = position.offset() {
-                    partition.pass_to(offset);
-                }
-                partition.lag.note_meeting_end();
+                partition.pass_markers(position.offset());
             }
         }
         Ok(())
+    }
+
+    fn look_for_stalls(&self) {
+        let mut behind_record = None;
+        let mut behind_transaction = None;
+        for (number, partition) in &*self.state.partitions() {
+            if partition.is_blocked(self.stall_after) {
+                behind_record
+                    .get_or_insert_with(|| format!("partition {number} waits behind a record that is not settled"));
+            }
+            // A paused partition is not fetched, so its watermarks are out of date.
+            if let Some(offset) = partition.lag.blocking_transaction(self.stall_after / 2)
+                && !partition.is_paused()
+            {
+                behind_transaction.get_or_insert_with(|| {
+                    format!(
+                        "partition {number} waits behind a transaction that a producer has left open at offset \
+                         {offset}; restart that producer, or wait for its `transaction.timeout.ms`"
+                    )
+                });
+            }
+        }
+        let faults = &self.state.faults;
+        for (step, reason) in [(Step::Advance, behind_record), (Step::Transaction, behind_transaction)] {
+            if let Some(reason) = reason {
+                faults.set_deadline(step, Duration::ZERO, &reason);
+                faults.explain(step, reason);
+            } else {
+                faults.clear(step);
+            }
+        }
     }
 
     fn pause(&self, client: &Client, partitions: &[i32], pauses: bool) -> Result<(), Error> {
@@ -207,6 +273,23 @@ impl Member {
         let list = self.state.list(partitions.iter().map(|&it| (it, Offset::Invalid)));
         let changed = list.and_then(|list| change(client, &list));
         changed.map_err(Error::cannot("pause or resume a partition"))
+    }
+
+    /// The client reads the offsets after this has returned. Records of partitions that were not taken are dropped.
+    fn assign(&self, client: &Client, assigned: &TopicPartitionList) -> Result<(), Error> {
+        let state = &self.state;
+        if state.stop.is_cancelled() {
+            return Ok(());
+        }
+        if let Some(start) = &state.start {
+            start.commit(client)?;
+        }
+        state.faults.clear(Step::Join);
+        for assigned in assigned.elements() {
+            let partition = Partition::new(&state.common, self.cancelled.child_token());
+            state.partitions().insert(assigned.partition(), partition);
+        }
+        Ok(())
     }
 
     fn revoke(&self, client: &Client, revoked: &TopicPartitionList) {
@@ -229,8 +312,14 @@ impl Member {
 
     /// In the classic protocol, each join ends with an assignment, which is empty for a standby.
     fn start_joining(&self) {
-        if let Some(time) = self.settings.join_time() {
-            self.state.faults.set_deadline(Step::Join, time, NOT_JOINED);
+        if self.settings.is_classic() {
+            let reason = format!(
+                "{NOT_JOINED}, and receives nothing; a rebalance waits up to {} for a member that has died",
+                write(self.settings.session_timeout())
+            );
+            self.state
+                .faults
+                .set_deadline(Step::Join, self.settings.join_time(), &reason);
         }
     }
 }
@@ -251,9 +340,18 @@ impl ClientContext for Member {
         DefaultClientContext.log(level, facility, message);
     }
 
-    fn stats_raw(&self, statistics: &[u8]) {
+    fn stats(&self, statistics: Statistics) {
         self.was_called.store(true, Relaxed);
-        DefaultClientContext.stats_raw(statistics);
+        if let Some(topic) = statistics.topics.get(&self.state.topic) {
+            for (number, partition) in &mut *self.state.partitions() {
+                if let Some(fetched) = topic.partitions.get(number) {
+                    partition.lag.note_watermarks(fetched.ls_offset, fetched.hi_offset);
+                }
+            }
+        }
+        if self.settings.logs_statistics() {
+            DefaultClientContext.stats(statistics);
+        }
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
@@ -269,10 +367,8 @@ impl ConsumerContext for Member {
         let state = &self.state;
         match rebalance {
             Rebalance::Assign(assigned) => {
-                state.faults.clear(Step::Join);
-                for assigned in assigned.elements() {
-                    let partition = Partition::new(&state.common, self.cancelled.child_token());
-                    state.partitions().insert(assigned.partition(), partition);
+                if let Err(error) = self.assign(client, assigned) {
+                    *self.failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
                 }
             }
             Rebalance::Revoke(revoked) => {
@@ -298,6 +394,7 @@ fn note_error(state: &MemberState, tokens: &Tokens, error: KafkaError) {
         Some(Code::AllBrokersDown) => return faults.set_down(true),
         Some(Code::GroupAuthorizationFailed) => "allow this client to read the group",
         Some(Code::TopicAuthorizationFailed) => "allow this client to read the topic",
+        Some(Code::InvalidSessionTimeout) => "set a `session.timeout.ms` within the broker's limits",
         Some(Code::Authentication) => "check its credentials",
         Some(Code::NotImplemented | Code::UnsupportedCompressionType) => {
             "link a librdkafka that has the records' compression codec"

@@ -1,7 +1,7 @@
 //! A partition's offsets: which may be committed, and how far the client is behind the end.
 
 use std::collections::VecDeque;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The records that have started and are not committed. Records are numbered as they are received, because offsets have
 /// holes: compaction removes records, and the markers of transactions take offsets too.
@@ -83,6 +83,14 @@ pub(super) struct Lag {
     end: i64,
     /// Whether the client has met the end since `end` was asked for.
     has_met_end: bool,
+    transaction: Option<OpenTransaction>,
+}
+
+/// A producer's transaction that is neither committed nor aborted. The broker withholds all records from its first one on.
+struct OpenTransaction {
+    first_offset: i64,
+    high_watermark: i64,
+    since: Instant,
 }
 
 impl Lag {
@@ -98,6 +106,35 @@ impl Lag {
         self.end = end;
         if std::mem::take(&mut self.has_met_end) {
             self.reached = self.reached.max(Some(end));
+        }
+    }
+
+    /// Takes the offsets from the last answer to a fetch. They are negative until there has been one.
+    pub(super) fn note_watermarks(&mut self, last_stable: i64, high_watermark: i64) {
+        let earlier = self.transaction.take();
+        if (0..high_watermark).contains(&last_stable) {
+            let same = earlier.filter(|earlier| earlier.first_offset == last_stable);
+            self.transaction = Some(OpenTransaction {
+                first_offset: last_stable,
+                high_watermark,
+                since: same.map_or_else(Instant::now, |same| same.since),
+            });
+        }
+    }
+
+    /// How many offsets an open transaction withholds.
+    pub(super) fn withheld(&self) -> u64 {
+        let transaction = self.transaction.as_ref();
+        transaction.map_or(0, |open| open.high_watermark.abs_diff(open.first_offset))
+    }
+
+    /// The first offset of a transaction that has been open for this long, once all records before it have been received.
+    pub(super) fn blocking_transaction(&self, time: Duration) -> Option<i64> {
+        let open = self.transaction.as_ref()?;
+        if open.since.elapsed() >= time && self.offsets() == 0 {
+            Some(open.first_offset)
+        } else {
+            None
         }
     }
 

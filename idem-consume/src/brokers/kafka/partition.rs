@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use rdkafka::Offset;
 use rdkafka::message::{BorrowedMessage, Headers as _, Message as _};
 use tokio_util::sync::CancellationToken;
 
@@ -34,6 +35,10 @@ pub(super) struct Partition {
     passed: Option<i64>,
     /// The number of the first record whose offset may be committed.
     first_of_log: u64,
+    /// The records from this offset on were produced after the assignment, so no earlier owner can have started them.
+    first_fresh: Option<i64>,
+    /// Whether the client has met the end, and has not been asked for its position since.
+    may_follow_markers: bool,
     pub(super) lag: Lag,
 }
 
@@ -54,6 +59,8 @@ impl Partition {
             next: None,
             passed: None,
             first_of_log: 0,
+            first_fresh: None,
+            may_follow_markers: false,
             lag: Lag::default(),
         }
     }
@@ -70,16 +77,39 @@ impl Partition {
         let reservation = self.assignment.common.budget.reserve(&record.payload, &record.headers);
         (self.next, self.passed) = (Some(next), None);
         self.lag.note_position(next);
+        self.may_follow_markers = false;
         self.waiting_bytes += size;
+        self.assignment.common.held_bytes.fetch_add(size, Relaxed);
         self.waiting.push_back((record, reservation));
         size
     }
 
-    /// Notes that no record is left before this offset. A commit that stayed before the marker of a transaction would
-    /// be out of range once the marker expires, and look like a loss.
-    pub(super) fn pass_to(&mut self, offset: i64) {
-        if self.next < Some(offset) {
-            (self.next, self.passed) = (Some(offset), Some(offset));
+    /// Notes where the broker says that the partition ends.
+    pub(super) fn note_end(&mut self, end: i64) {
+        self.first_fresh.get_or_insert(end);
+        self.lag.note_end(end);
+    }
+
+    /// Notes that the client has handed out all records that the partition has.
+    pub(super) fn note_meeting_end(&mut self) {
+        self.first_fresh.get_or_insert(self.next.unwrap_or(0));
+        self.may_follow_markers = true;
+        self.lag.note_meeting_end();
+    }
+
+    pub(super) fn may_follow_markers(&self) -> bool {
+        self.may_follow_markers
+    }
+
+    /// Takes the client's position at the end, before which no record is left. A commit that stayed before the marker of a
+    /// transaction would be out of range once the marker expires, and look like a loss.
+    pub(super) fn pass_markers(&mut self, position: Offset) {
+        if std::mem::take(&mut self.may_follow_markers)
+            && let Offset::Offset(offset) = position
+            && self.next < Some(offset)
+        {
+            self.next = Some(offset);
+            self.passed = Some(offset);
         }
     }
 
@@ -88,6 +118,7 @@ impl Partition {
     pub(super) fn forget_offsets(&mut self) {
         self.first_of_log = self.assignment.window().next_number() + self.waiting.len() as u64;
         self.passed = None;
+        self.may_follow_markers = false;
         self.lag.forget_position();
     }
 
@@ -102,6 +133,7 @@ impl Partition {
         self.waiting_bytes -= size;
         self.assignment.started_bytes.fetch_add(size, Relaxed);
         let number = window.start(record.offset);
+        let is_fresh = self.first_fresh.is_some_and(|first| record.offset >= first);
         Some(Incoming {
             reservation,
             payload: record.payload,
@@ -112,7 +144,7 @@ impl Partition {
             origin: record.origin,
             attempt: 1,
             // The previous owner cannot have started more than one window of records.
-            is_redelivered: number < ahead as u64,
+            is_redelivered: number < ahead as u64 && !is_fresh,
             sent: record.sent,
             cancelled: self.cancelled.clone(),
             handle: Box::new(AckHandle {
@@ -186,6 +218,7 @@ impl Drop for Partition {
     fn drop(&mut self) {
         self.cancel();
         self.assignment.is_revoked.store(true, Relaxed);
+        self.assignment.common.held_bytes.fetch_sub(self.waiting_bytes, Relaxed);
     }
 }
 

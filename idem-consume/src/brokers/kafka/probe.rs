@@ -76,6 +76,9 @@ fn ask(
     if !has_topic(&metadata?)? {
         return Ok(false);
     }
+    if let Some(start) = &state.start {
+        start.note_ends(client)?;
+    }
     let own = state.list(state.partitions().keys().map(|&number| (number, Offset::End)))?;
     if own.count() > 0 && !state.stop.is_cancelled() {
         for end in client.offsets_for_times(own, timeout)?.elements() {
@@ -86,7 +89,7 @@ fn ask(
         }
     }
     // In the classic protocol, a join shows whether the group works, and this request would wait behind the join.
-    if settings.join_time().is_none() {
+    if !settings.is_classic() {
         client.committed_offsets(state.list([(0, Offset::Invalid)])?, timeout)?;
     }
     Ok(true)
@@ -101,6 +104,6 @@ fn note_end(state: &MemberState, ends: &mut BTreeMap<i32, i64>, number: i32, end
         if before.is_some() {
             partition.forget_offsets();
         }
-        partition.lag.note_end(end);
+        partition.note_end(end);
     }
 }

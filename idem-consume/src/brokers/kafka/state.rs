@@ -1,6 +1,7 @@
 //! What a member's threads share, above all its partitions.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rdkafka::error::KafkaResult;
@@ -10,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::acks::Common;
 use super::faults::Faults;
 use super::partition::{Partition, Shares};
+use super::start::Start;
 
 pub(super) type Partitions = BTreeMap<i32, Partition>;
 
@@ -17,6 +19,8 @@ pub(super) struct MemberState {
     pub(super) topic: String,
     pub(super) common: Arc<Common>,
     pub(super) faults: Faults,
+    /// Only set if a new group starts at the end of the topic.
+    pub(super) start: Option<Start>,
     /// Ends the member's threads.
     pub(super) stop: CancellationToken,
     partitions: Mutex<Partitions>,
@@ -24,9 +28,10 @@ pub(super) struct MemberState {
 }
 
 impl MemberState {
-    pub(super) fn new(topic: String, common: Common) -> Self {
+    pub(super) fn new(topic: String, common: Common, start: Option<Start>) -> Self {
         Self {
             topic,
+            start,
             faults: Faults::new(&common.status),
             common: Arc::new(common),
             stop: CancellationToken::new(),
@@ -47,8 +52,8 @@ impl MemberState {
 
     pub(super) fn shares(&self, partitions: &Partitions) -> Shares {
         let budget = &self.common.budget;
-        // The budget also knows the deliveries of earlier assignments. The partitions also know each record's overhead.
-        let held: usize = partitions.values().map(Partition::held).sum();
+        // The budget also knows the deliveries of earlier sessions. The session's count includes each record's overhead.
+        let held = self.common.held_bytes.load(Relaxed);
         let used = held.max(budget.limit() - budget.room());
         Shares::new(budget.limit(), partitions.len(), used)
     }

@@ -175,6 +175,11 @@ impl Replicas for World {
         self.topic(message).handlers().contains(&handler)
     }
 
+    /// All deploys bring the same version, so one generation stands for them.
+    fn generation(&self) -> u64 {
+        u64::from(self.state().has(Fault::Deploy))
+    }
+
     fn recipients(&self, message: &Received) -> Vec<Recipient> {
         let is_known = self.is_known(Need::Routes);
         let is_audited = self.topic(message).is_audited();

@@ -96,7 +96,7 @@ async fn a_service_that_may_not_describe_its_topic_names_the_waiver() {
     let tenant = idem::Tenant::new(&world.setup.name).unwrap();
     let service = || {
         let routes = Consumer::new("undescribed", kafka.topic(), Id::Header("id")).on("#", ignore);
-        let service = Service::new(&world.pool, "kafka").tenant(&tenant);
+        let service = Service::new(&world.pool, "consumers").tenant(&tenant);
         // Other tests in this process have databases without a tenant.
         service.consume(routes).waive("durability").waive("tenants")
     };

@@ -181,7 +181,7 @@ async fn carry(
 }
 
 /// A request or an answer of Kafka, with its length.
-async fn frame(from: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Vec<u8>> {
+pub(super) async fn frame(from: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Vec<u8>> {
     let length = from.read_u32().await?;
     let mut frame = length.to_be_bytes().to_vec();
     frame.resize(4 + length as usize, 0);
@@ -233,16 +233,22 @@ async fn authenticate(client: &mut TcpStream, server: &mut TcpStream, tokens: &T
 pub(super) const UNTIL_REPLACED: Duration = Duration::from_mins(4);
 
 fn shorten_session(request: &mut [u8]) {
+    if let Some(at) = session_timeout_at(request)
+        && request[at..at + 4] == u32::try_from(UNTIL_REPLACED.as_millis()).unwrap().to_be_bytes()
+    {
+        request[at..at + 4].copy_from_slice(&3000_u32.to_be_bytes());
+    }
+}
+
+/// Where a request to join a group has its session timeout. Any other request has none.
+pub(super) fn session_timeout_at(request: &[u8]) -> Option<usize> {
     const JOIN_GROUP: [u8; 2] = 11_u16.to_be_bytes();
     if request[..2] != JOIN_GROUP {
-        return;
+        return None;
     }
     // Up to version 5, the timeout follows eight bytes of header, the client's name and the group's name.
     let after_string = |at: usize| at + 2 + usize::from(u16::from_be_bytes([request[at], request[at + 1]]));
-    let at = after_string(after_string(8));
-    if request[at..at + 4] == u32::try_from(UNTIL_REPLACED.as_millis()).unwrap().to_be_bytes() {
-        request[at..at + 4].copy_from_slice(&3000_u32.to_be_bytes());
-    }
+    Some(after_string(after_string(8)))
 }
 
 fn address(url: &str) -> &str {

@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_mins(1);
 pub(crate) struct MockKafka {
     producer: FutureProducer,
     pub(crate) cluster: MockCluster<'static, DefaultProducerContext>,
-    pool: PgPool,
+    pub(crate) pool: PgPool,
     _database: Fixture<Postgres>,
 }
 
@@ -45,7 +45,11 @@ impl MockKafka {
     }
 
     pub(crate) fn topic(&self) -> Topic {
-        Topic::new(self.cluster.bootstrap_servers(), "orders", "billing")
+        Self::topic_at(&self.cluster.bootstrap_servers())
+    }
+
+    pub(crate) fn topic_at(servers: &str) -> Topic {
+        Topic::new(servers, "orders", "billing")
             .set("session.timeout.ms", "6000")
             .set("heartbeat.interval.ms", "500")
             .set("reconnect.backoff.max.ms", "500")

@@ -1,0 +1,57 @@
+//! Keeps two consumers of one process from using the same `group.instance.id` in one group. Each consumer is a member of its
+//! own, so the broker would fence whichever of them has joined first, again and again.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use super::connection::Settings;
+use crate::error::Error;
+
+static IN_USE: Mutex<BTreeSet<Instance>> = Mutex::new(BTreeSet::new());
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Instance {
+    servers: String,
+    group: String,
+    id: String,
+}
+
+/// One consumer's hold on its id, from its first connection until it is dropped.
+#[derive(Default)]
+pub(super) struct InstanceGuard(Mutex<Option<Instance>>);
+
+impl InstanceGuard {
+    /// Fails if another consumer has the id.
+    pub(super) fn acquire(&self, settings: &Settings) -> Result<(), Error> {
+        let mut held = lock(&self.0);
+        let (None, Some(id)) = (&*held, settings.instance_id()) else {
+            return Ok(());
+        };
+        let instance = Instance {
+            servers: settings.client.get("bootstrap.servers").unwrap_or_default().to_owned(),
+            group: settings.group.clone(),
+            id: id.to_owned(),
+        };
+        if !lock(&IN_USE).insert(instance.clone()) {
+            let Settings { group, topic, .. } = settings;
+            return Err(Error::Settings(format!(
+                "two consumers of this process have the `group.instance.id` `{id}` in the group `{group}`, so Kafka \
+                 would fence one of them; give each its own, such as `{id}-{topic}`"
+            )));
+        }
+        *held = Some(instance);
+        Ok(())
+    }
+}
+
+impl Drop for InstanceGuard {
+    fn drop(&mut self) {
+        if let Some(instance) = &*lock(&self.0) {
+            lock(&IN_USE).remove(instance);
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

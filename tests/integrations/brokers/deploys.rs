@@ -1,0 +1,168 @@
+//! A handler is added while the broker still has messages that the old version has finished.
+
+use std::time::Duration;
+
+use idem::idempotent;
+use idem_consume::inbox::Waiting;
+use idem_consume::service::{MessageId, State};
+use idem_consume::{Consumer, Id, Order, Service};
+use idem_consume_tests::{Act, Kind};
+use sqlx::{PgConnection, PgPool, Postgres};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use crate::kafka::in_one_partition;
+use crate::stage::{Sent, World, effects, ids, sent, until};
+
+#[derive(Clone, Copy, PartialEq)]
+enum Version {
+    Old,
+    New,
+}
+
+async fn log(tx: &mut PgConnection, effect: String) -> sqlx::Result<()> {
+    sqlx::query("INSERT INTO effects (id) VALUES ($1)")
+        .bind(effect)
+        .execute(tx)
+        .await?;
+    Ok(())
+}
+
+#[idempotent(key = "id", consumer = "existing", attempts = 50, retain = "forever")]
+async fn existing(tx: &mut PgConnection, MessageId(id): MessageId, State(version): State<Version>) -> sqlx::Result<()> {
+    if id == "slow" && version == Version::Old {
+        std::future::pending::<()>().await;
+    }
+    log(tx, format!("existing {id}")).await
+}
+
+#[idempotent(key = "id", consumer = "added", attempts = 50, retain = "forever")]
+async fn added(tx: &mut PgConnection, MessageId(id): MessageId) -> sqlx::Result<()> {
+    log(tx, format!("added {id}")).await
+}
+
+struct Deployment {
+    world: World,
+    pool: PgPool,
+}
+
+struct Replica {
+    stop: CancellationToken,
+    task: JoinHandle<Result<(), idem_consume::Error>>,
+}
+
+impl Replica {
+    async fn stop(self) {
+        self.stop.cancel();
+        self.task.await.unwrap().unwrap();
+    }
+}
+
+impl Deployment {
+    async fn new(kind: Kind) -> Self {
+        let world = World::new(kind).await;
+        world.declare().await;
+        let pool = world.database.pool(16).await;
+        Self { world, pool }
+    }
+
+    fn consumer(&self) -> Consumer {
+        let setup = &self.world.setup;
+        let consumer = match setup.kind {
+            Kind::Kafka => Consumer::new("orders", setup.topic(), Id::Header("id")),
+            _ => Consumer::new("orders", setup.queue(), Id::Producer),
+        };
+        let consumer = consumer.order(Order::Key).wait_in_inbox(Waiting::new());
+        consumer.grace(Duration::from_secs(1))
+    }
+
+    async fn start(&self, version: Version, consumer: Consumer) -> Replica {
+        let mut routes = consumer.on("#", existing);
+        if version == Version::New {
+            routes = routes.on("#", added);
+        }
+        let tenant = idem::Tenant::new(&self.world.setup.name).unwrap();
+        let service: Service<Postgres, Version> = Service::new(&self.pool, "consumers").state(version);
+        // Other tests in this process have databases without a tenant.
+        let service = service
+            .tenant(&tenant)
+            .waive("durability")
+            .waive("tenants")
+            .consume(routes);
+        let monitor = service.monitor();
+        let stop = CancellationToken::new();
+        let task = tokio::spawn(service.run_until(stop.clone().cancelled_owned()));
+        until("the start", async || {
+            monitor.health().is_healthy() || task.is_finished()
+        })
+        .await;
+        assert!(!task.is_finished(), "{:?}", task.await);
+        Replica { stop, task }
+    }
+
+    /// Makes the new routes known, without taking a message or causing a rebalance.
+    async fn announce_new_version(&self) {
+        let consumer = self.consumer();
+        consumer.control().pause();
+        self.start(Version::New, consumer).await.stop().await;
+    }
+
+    /// The numbered messages that the handler has applied, in that order.
+    async fn applied_by(&self, handler: &str) -> Vec<String> {
+        let effects = effects(&self.world.pool).await;
+        let ids = effects.iter().filter_map(|effect| effect.strip_prefix(handler));
+        ids.map(|id| id.trim().to_owned()).filter(|id| id != "slow").collect()
+    }
+
+    async fn until_applied(&self, handler: &str, count: usize) {
+        until(handler, async || self.applied_by(handler).await.len() >= count).await;
+    }
+
+    async fn finish(&self, old: Replica, messages: &[Sent]) {
+        self.until_applied("existing", messages.len()).await;
+        old.stop().await;
+        let new = self.start(Version::New, self.consumer()).await;
+        self.until_applied("added", messages.len()).await;
+        new.stop().await;
+        assert_eq!(self.applied_by("existing").await, ids(messages));
+        assert_eq!(self.applied_by("added").await, ids(messages));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p19_a_new_handler_gets_its_records_in_order_while_a_slow_one_holds_back_the_offset() {
+    let deployment = Deployment::new(Kind::Kafka).await;
+    let messages = in_one_partition(36);
+    // Its key differs, but its partition does not.
+    let slow = Sent {
+        key: 4,
+        ..sent("slow", Act::Pay)
+    };
+    let old = deployment.start(Version::Old, deployment.consumer()).await;
+    deployment.world.publish(&[slow]).await;
+    deployment.world.publish(&messages[..20]).await;
+    deployment.until_applied("existing", 20).await;
+    deployment.announce_new_version().await;
+    deployment.world.publish(&messages[20..]).await;
+    deployment.finish(old, &messages).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p19_a_new_handler_gets_its_messages_in_order_when_rabbitmq_has_missed_acknowledgements() {
+    const BASIC_ACK: &[u8] = b"\x00\x00\x00\x0d\x00\x3c\x00\x50";
+    let deployment = Deployment::new(Kind::Rabbit).await;
+    let world = &deployment.world;
+    let messages = in_one_partition(36);
+    let old = deployment.start(Version::Old, deployment.consumer()).await;
+    let held = world.to_broker.hold(BASIC_ACK);
+    world.publish(&messages[..20]).await;
+    let _release = held.await.unwrap();
+    deployment.until_applied("existing", 20).await;
+    deployment.announce_new_version().await;
+    world.publish(&messages[20..]).await;
+    deployment.until_applied("existing", 21).await;
+    // A hand-over that is under way gets the time to finish, since only that could break the order.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    world.to_broker.up();
+    deployment.finish(old, &messages).await;
+}

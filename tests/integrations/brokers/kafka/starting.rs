@@ -1,0 +1,122 @@
+//! Where a group starts to read a partition: at its first start, after a restart, and when partitions are added.
+
+use idem_consume::Health;
+use idem_consume::kafka::Topic;
+use rdkafka::consumer::{CommitMode, Consumer as _};
+use rdkafka::types::RDKafkaApiKey::{Fetch, OffsetCommit};
+use rdkafka::types::RDKafkaRespErr::RD_KAFKA_RESP_ERR_OFFSET_METADATA_TOO_LARGE as TOO_LARGE;
+use rdkafka::{Offset, TopicPartitionList};
+use tokio::task::block_in_place;
+
+use crate::stage::{KafkaProxy, MockKafka, Running, until};
+
+async fn run_from_the_end(kafka: &MockKafka, topic: Topic) -> Running {
+    let topic = topic.set("auto.offset.reset", "latest");
+    kafka.run(MockKafka::consumer(topic)).await
+}
+
+/// Waits for these records, which have to be the only ones.
+async fn finish_with(running: Running, expected: &[&str]) {
+    for id in expected {
+        running.until_seen(id).await;
+    }
+    let mut seen = running.seen();
+    seen.sort();
+    assert_eq!(seen, expected);
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p16_with_latest_a_quiet_partition_keeps_what_it_gets_during_a_restart() {
+    let kafka = MockKafka::new(1, 3).await;
+    kafka.send(1, "before the group", 1).await;
+    let proxy = KafkaProxy::before(&kafka.cluster.bootstrap_servers()).await;
+    let running = run_from_the_end(&kafka, MockKafka::topic_at(&proxy.address)).await;
+    until("a fetch", async || proxy.count(Fetch) > 0).await;
+    finish_with(running, &[]).await;
+
+    for (partition, id) in (0..).zip(["a", "b", "c"]) {
+        kafka.send(partition, id, 1).await;
+    }
+    finish_with(run_from_the_end(&kafka, kafka.topic()).await, &["a", "b", "c"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p16_with_latest_a_healthy_consumer_has_committed_its_start_in_each_protocol() {
+    let start = async |property, value| {
+        let kafka = MockKafka::new(1, 2).await;
+        kafka.send(1, "before the group", 1).await;
+        let topic = Topic::new(kafka.cluster.bootstrap_servers(), "orders", "billing");
+        let running = run_from_the_end(&kafka, topic.set(property, value)).await;
+        if property == "group.protocol" {
+            kafka.until_committed(&[0, 1]).await;
+        }
+        running.until("health", Health::is_healthy).await;
+        kafka.send(0, "a", 1).await;
+        kafka.send(1, "b", 1).await;
+        finish_with(running, &["a", "b"]).await;
+    };
+    tokio::join!(
+        start("partition.assignment.strategy", "range"),
+        start("partition.assignment.strategy", "cooperative-sticky"),
+        start("group.protocol", "consumer"),
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p16_with_latest_a_start_that_cannot_be_committed_reads_nothing_and_does_not_move() {
+    let kafka = MockKafka::new(1, 1).await;
+    kafka.send(0, "before the group", 1).await;
+    kafka.refuse(OffsetCommit, TOO_LARGE);
+    let running = run_from_the_end(&kafka, kafka.topic()).await;
+    let is_named = |error: &String| error.contains("at which the group starts");
+    let shows = |health: &Health| !health.is_healthy() && health.last_error.as_ref().is_some_and(is_named);
+    running.until("the error", shows).await;
+    kafka.send(0, "meanwhile", 1).await;
+    kafka.cluster.clear_request_errors(OffsetCommit);
+    finish_with(running, &["meanwhile"]).await;
+}
+
+/// An earlier release only committed the partitions from which it had read.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p17_with_latest_a_partition_that_never_got_an_offset_is_not_read_from_its_beginning() {
+    let kafka = MockKafka::new(1, 2).await;
+    kafka.send(0, "done", 1).await;
+    kafka.send(0, "a", 1).await;
+    kafka.send(1, "before the group", 1).await;
+    let mut list = TopicPartitionList::new();
+    list.add_partition_offset("orders", 0, Offset::Offset(1)).unwrap();
+    block_in_place(|| kafka.observer().commit(&list, CommitMode::Sync)).unwrap();
+    let running = run_from_the_end(&kafka, kafka.topic()).await;
+    kafka.until_committed(&[2, 1]).await;
+    kafka.send(1, "b", 1).await;
+    finish_with(running, &["a", "b"]).await;
+}
+
+/// librdkafka's own interval between two refreshes is longer than the test waits.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p16_a_partition_that_is_added_under_a_running_consumer_is_read() {
+    let kafka = MockKafka::new(1, 2).await;
+    let proxy = KafkaProxy::before(&kafka.cluster.bootstrap_servers()).await;
+    proxy.hide_partitions(1);
+    kafka.send(1, "added", 1).await;
+    let running = kafka.warm(MockKafka::topic_at(&proxy.address)).await;
+    assert_eq!(running.seen(), ["first"]);
+    proxy.hide_partitions(0);
+    finish_with(running, &["added", "first"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p16_with_latest_a_partition_that_is_added_during_a_restart_is_read_from_its_beginning() {
+    let kafka = MockKafka::new(1, 2).await;
+    let proxy = KafkaProxy::before(&kafka.cluster.bootstrap_servers()).await;
+    proxy.hide_partitions(1);
+    let running = run_from_the_end(&kafka, MockKafka::topic_at(&proxy.address)).await;
+    until("a fetch", async || proxy.count(Fetch) > 0).await;
+    kafka.send(0, "first", 1).await;
+    kafka.until_committed(&[1]).await;
+    running.stop().await;
+
+    kafka.send(1, "added", 1).await;
+    finish_with(run_from_the_end(&kafka, kafka.topic()).await, &["added"]).await;
+}
