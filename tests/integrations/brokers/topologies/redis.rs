@@ -98,6 +98,7 @@ async fn a_user_without_dangerous_commands_works_through_a_url_of_sentinels() {
     let sentinel = block_in_place(|| MessageServer::sentinel(&primary, ""));
     let rights = ("SETUSER", "app", "on", ">secret", "~*", "+@all", "-@dangerous");
     ask::<()>(primary.url(), "ACL", rights);
+    ask::<()>(primary.url(), "XGROUP", ("CREATE", KEY, "trial", 0, "MKSTREAM"));
     let url = format!("redis+sentinel://app:secret@{}/main", host(&sentinel));
     let event = event().await;
     Redis::new(&url).publish(&event).await.unwrap();
