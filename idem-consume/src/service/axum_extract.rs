@@ -19,14 +19,12 @@ impl<S, T: Payload> FromMessage<S> for Json<T> {
     }
 }
 
-/// `None` for an empty payload.
+/// `None` for a Kafka tombstone. Any other payload has to decode, even an empty one.
 #[diagnostic::do_not_recommend]
 impl<S, T: Payload> FromMessage<S> for Option<Json<T>> {
     fn from_message(message: &Content, state: &S) -> Extracted<Self> {
-        if message.payload().is_empty() {
-            return Ok(None);
-        }
-        Json::from_message(message, state).map(Some)
+        let payload = Option::<extract::Json<T>>::from_message(message, state)?;
+        Ok(payload.map(|extract::Json(payload)| Json(payload)))
     }
 }
 

@@ -193,7 +193,7 @@ async fn a_batch_takes_axums_json_and_a_part_of_the_state() {
 }
 
 #[tokio::test]
-async fn an_optional_payload_may_be_empty_but_not_wrong() {
+async fn an_optional_payload_that_is_empty_or_wrong_becomes_a_dead_letter() {
     #[idempotent(key = "id", consumer = "options")]
     async fn note(
         tx: &mut Tx<Postgres>,
@@ -208,17 +208,10 @@ async fn an_optional_payload_may_be_empty_but_not_wrong() {
     test.pay("full", "p", 5);
     test.broker.publish("empty", "");
     test.broker.publish("wrong", r#"{"id": "p", "amount": "five"}"#);
-    assert_eq!(
-        test.settle(test.consumer().on("#", note)).await,
-        ["empty None 0", "full Some(5) 24"]
-    );
+    assert_eq!(test.settle(test.consumer().on("#", note)).await, ["full Some(5) 24"]);
     let letters = letters(&test.pool).await;
-    assert_eq!(letters.len(), 1);
-    assert!(
-        letters[0].letter.error.contains("amount"),
-        "{}",
-        letters[0].letter.error
-    );
+    assert_eq!(letters.len(), 2);
+    assert!(letters.iter().any(|shown| shown.letter.error.contains("amount")));
 }
 
 #[tokio::test]
