@@ -193,13 +193,23 @@ groups:
           description: Run `idem status` and `idem inbox status`.
 
       - alert: IdemEffectsUnsettled
-        expr: max by (job, status) (idem_effects_unsettled) > 0
-        for: 15m
+        expr: max by (job, status) (idem_effects_unsettled{status!="unanswered"}) > 0
+        for: 3m
         labels:
           severity: critical
         annotations:
           summary: "{{ $value }} effects of {{ $labels.job }} are {{ $labels.status }}"
           description: A customer may have been charged for nothing. Run `idem effects list`, and settle them.
+
+      # The gauge counts a call once nobody has repeated it for two minutes.
+      - alert: IdemEffectsUnanswered
+        expr: max by (job) (idem_effects_unsettled{status="unanswered"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} calls of {{ $labels.job }} got no answer, and nobody has repeated them"
+          description: A customer may have been charged without a record. Run `idem effects list --status unanswered`.
 
       - alert: IdemPaused
         expr: max by (job, consumer) (idem_consumer_paused) > 0

@@ -79,7 +79,7 @@ fn commits<DB: Backend>(layer: &IdempotencyLayer<DB>, status: StatusCode, intent
 
 /// Whether a status asks the client to repeat the request, which would be useless if the response were stored. A
 /// timeout around the endpoint answers 408, and may have cut it off between two writes.
-fn invites_retry(status: StatusCode) -> bool {
+pub(crate) fn invites_retry(status: StatusCode) -> bool {
     status.is_server_error() || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS)
 }
 

@@ -1,25 +1,24 @@
 //! Turns an `#[idempotent]` function into an axum handler.
 
-use std::error::Error as StdError;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{FromRequest, Request};
-use axum::http::HeaderValue;
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use idem::delivery::HttpSource;
+use idem::delivery::{Exchange, HttpSource};
 use idem::error::AsError;
-use idem::failures::{Deadline, describe};
+use idem::failures::Deadline;
 use idem::{Backend, Outcome};
 use sqlx::Pool;
 
-use crate::detach;
+use crate::answer::Draft;
 use crate::problem::Problem;
-use crate::reply::Refusal;
+use crate::running::{EndpointGate, Running};
+use crate::{detach, nesting};
 
 /// How long a handler may go on after its client has hung up. Each of its effects has a timeout of its own.
 const FINISH_WITHIN: Duration = Duration::from_mins(10);
@@ -61,6 +60,7 @@ const FINISH_WITHIN: Duration = Duration::from_mins(10);
 /// | `key` | Usually [`IdempotencyKey::of`](crate::IdempotencyKey::of) the client. Extractors also run for a repeated request, so one can authenticate it. |
 /// | `fingerprint` | Required: everything in the request that decides the result. Without it, each request gets a 500. |
 /// | `replay` | Stores the `Ok` value, such as a [`Reply`](crate::Reply), of up to 64 KiB. Without it, a repeated request gets a 500. |
+/// | `business_key` | Optional: the action, which succeeds once under any number of keys. Include the client if its ids are its own. Only a status below 400 takes it. |
 /// | `redelivery`, `retain` | How long clients may retry, and when the pruner removes the claim. |
 ///
 /// The handler has its pool's [`Tenant`](idem::Tenant). It cannot have `attempts`, because it is the client that retries.
@@ -70,14 +70,21 @@ const FINISH_WITHIN: Duration = Duration::from_mins(10);
 /// | the handler returns `Ok` | that value, after the commit, whatever its status |
 /// | the request is repeated | the stored value, with `Idempotent-Replayed: true` |
 /// | the first request is still running after the handler's `in_flight`, or the service has no time left for an effect | 409, with `Retry-After` |
-/// | the key was used with another fingerprint | 422 |
-/// | the error is or wraps a [`Refusal`] | that refusal |
+/// | the key was used with another fingerprint, or is in use for another business key | 422, before any call |
+/// | the same client has used the business key, with another key | that response |
+/// | another client has used the business key | 409, and a warning in the log |
+/// | the error is or wraps a [`Refusal`](crate::Refusal) | that refusal. It is stored for the key if a call was declined with it |
 /// | the error is transient, or an effect's outcome is unknown | 503, with `Retry-After` |
+/// | an effect is uncertain or too old | 500, which says that it needs an operator |
 /// | the handler fails in another way, or panics | 500 |
 ///
 /// After an error, the writes and events are rolled back, and a retry runs the body again. An effect that has succeeded is
-/// not called again, but **stays stranded unless the client retries**. So validate the request in an extractor, before
-/// any effect, and let the body record what has happened. The causes of a 500 or 503 are logged with `tracing`.
+/// not called again, but **stays unrecorded unless the client retries**, or the handler of the provider's webhook claims
+/// the same business key. So validate the request in an extractor, before any effect, and let the body record what has
+/// happened. The causes of a 500 or 503 are logged with `tracing`.
+///
+/// Requests for one action take turns, and wait without a connection. Endpoints and layers together leave a quarter of the
+/// pool free, and on SQLite use one connection at a time. A request holds none while its provider is called.
 ///
 /// If the client hangs up, the handler continues in a task of its own for up to ten minutes, so that no call to a
 /// provider is cut off. `Service::serve` waits for that task when it stops.
@@ -88,18 +95,26 @@ where
     P: Extractors<S, Via>,
     S: Send + Sync + 'static,
 {
-    let shared = Arc::new((pool.clone(), handler));
+    let shared = Arc::new((pool.clone(), Running::on(pool), handler));
     Endpoint(Arc::new(move |request, state| {
         let shared = Arc::clone(&shared);
         Box::pin(async move {
+            let (pool, running, handler) = &*shared;
+            let gate = EndpointGate {
+                running: Arc::clone(running),
+                needs_permit: !nesting::is_behind_layer(request.extensions(), running),
+            };
             let deadline = request.extensions().get::<Arc<dyn Deadline>>().cloned();
-            let (pool, handler) = &*shared;
-            let answer = match P::take(request, &state).await {
-                Ok(parameters) => handler.answer(HttpSource::new(pool.clone(), deadline), parameters),
+            let exchange = Arc::new(Exchange::new(pool.clone(), Box::new(gate), deadline));
+            let delivery = match P::take(request, &state).await {
+                Ok(parameters) => handler.answer(HttpSource::new(&exchange), parameters),
                 Err(rejection) => return rejection,
             };
-            let answer = AssertUnwindSafe(answer).catch_unwind();
-            let answer = answer.map(|answer| answer.map_err(|_| Problem::Handler { is_transient: false }));
+            let answer = async move {
+                let draft = AssertUnwindSafe(delivery).catch_unwind().await;
+                let draft = draft.unwrap_or_else(|_| Draft::from_problem(Problem::Handler { is_transient: false }));
+                draft.conclude(&exchange).await
+            };
             let answer = detach::on_drop(FINISH_WITHIN, Box::pin(answer)).await;
             answer.unwrap_or_else(|problem| problem.respond(None))
         })
@@ -119,7 +134,7 @@ pub struct Endpoint<S>(Arc<dyn Fn(Request, S) -> BoxFuture<'static, Response> + 
 pub trait EndpointFn<DB: Backend, P, Kind>: Send + Sync + 'static {
     /// Runs one delivery.
     #[doc(hidden)]
-    fn answer(&self, source: HttpSource<DB>, parameters: P) -> BoxFuture<'static, Response>;
+    fn answer(&self, source: HttpSource<DB>, parameters: P) -> BoxFuture<'static, Draft>;
 }
 
 /// The function's shape, its future and its result have separate bounds, so that rustc reports the one that does not fit.
@@ -128,7 +143,7 @@ where
     DB: Backend,
     F: Function<DB, P, Future: Send + 'static + Future<Output: Answer<Kind>>> + Send + Sync + 'static,
 {
-    fn answer(&self, source: HttpSource<DB>, parameters: P) -> BoxFuture<'static, Response> {
+    fn answer(&self, source: HttpSource<DB>, parameters: P) -> BoxFuture<'static, Draft> {
         let delivery = self.start(source, parameters);
         Box::pin(async { delivery.await.respond() })
     }
@@ -148,15 +163,15 @@ pub trait Function<DB: Backend, P> {
     note = "return `anyhow::Result<idem_axum::Reply<T>>`, as in `Ok(Reply(StatusCode::CREATED, value))`"
 )]
 pub trait Answer<Kind> {
-    fn respond(self) -> Response;
+    fn respond(self) -> Draft;
 }
 
 #[diagnostic::do_not_recommend]
 impl<T: IntoResponse, E: AsError<Kind>, Kind> Answer<Kind> for Result<Outcome<T>, E> {
-    fn respond(self) -> Response {
+    fn respond(self) -> Draft {
         match self {
-            Ok(outcome) => of_outcome(outcome.map(IntoResponse::into_response)),
-            Err(error) => of_error(error.as_error()),
+            Ok(outcome) => Draft::from_outcome(outcome.map(IntoResponse::into_response)),
+            Err(error) => Draft::from_error(error.as_error()),
         }
     }
 }
@@ -205,37 +220,6 @@ impl<S: 'static> axum::handler::Handler<(), S> for Endpoint<S> {
     fn call(self, request: Request, state: S) -> Self::Future {
         (self.0)(request, state)
     }
-}
-
-fn of_outcome(outcome: Outcome<Response>) -> Response {
-    match outcome {
-        Outcome::Processed(response) => response,
-        Outcome::Replayed(mut response) => {
-            let replayed = HeaderValue::from_static("true");
-            response.headers_mut().insert("idempotent-replayed", replayed);
-            response
-        }
-        Outcome::Duplicate | Outcome::Stale => {
-            tracing::error!("an endpoint has stored no response for a repeated request; give its handler `replay`");
-            Problem::NoStoredResponse.respond(None)
-        }
-    }
-}
-
-fn of_error(error: &(dyn StdError + 'static)) -> Response {
-    let mut chain = std::iter::successors(Some(error), |&error| error.source());
-    let problem = match (idem::Error::find(error), chain.find_map(<dyn StdError>::downcast_ref)) {
-        (Some(idem::Error::InFlight(_)), _) => Problem::InFlight,
-        (Some(idem::Error::Mismatch), _) => Problem::Mismatch,
-        // A refusal would tell the client that nothing has happened, although an earlier call may have acted.
-        (Some(idem::Error::EffectFailed { is_unknown: true, .. }), _) | (_, None) => {
-            tracing::error!(error = describe(error), "an endpoint has failed");
-            let is_transient = idem::is_transient(error);
-            Problem::Handler { is_transient }
-        }
-        (_, Some(refusal)) => Problem::Refused(Refusal::clone(refusal)),
-    };
-    problem.respond(None)
 }
 
 impl<S> Clone for Endpoint<S> {

@@ -124,7 +124,7 @@ impl<DB: Backend> IdempotencyLayer<DB> {
 
     /// Lets this layer's transactions take every connection. Use it only if no endpoint also uses the pool itself.
     ///
-    /// By default, the layers of a pool together leave a quarter of its connections free, rounded up, and on SQLite run
+    /// By default, the layers and endpoints of a pool together leave a quarter of its connections free, rounded up, and on SQLite run
     /// one request at a time. Further requests wait for up to the pool's `acquire_timeout`, and then get a 503.
     #[must_use]
     pub fn use_whole_pool(mut self) -> Self {

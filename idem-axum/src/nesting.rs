@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::http::request::Parts;
+use axum::http::{Extensions, request::Parts};
 use idem::Backend;
 
 use crate::layer::IdempotencyLayer;
@@ -30,6 +30,12 @@ struct Settings {
     key: Option<String>,
     is_atomic: bool,
     has_fingerprint: bool,
+}
+
+/// Whether the request has passed a layer of this pool.
+pub(crate) fn is_behind_layer(extensions: &Extensions, pool: &Arc<Running>) -> bool {
+    let outer = extensions.get::<Outer>();
+    outer.is_some_and(|Outer(running, _)| Arc::ptr_eq(running, pool))
 }
 
 /// Compares this layer with the one outside it, and records it for the next.

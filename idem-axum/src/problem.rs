@@ -33,6 +33,12 @@ pub(crate) enum Problem {
         is_transient: bool,
     },
     Refused(Refusal),
+    /// The business key is taken, and not by this client.
+    OtherClient,
+    /// An earlier refusal still held the business key.
+    NotRun,
+    /// An effect may have happened, and no repetition can find that out.
+    NeedsOperator,
 }
 
 impl From<idem::Error> for Problem {
@@ -50,7 +56,7 @@ impl Problem {
         match self {
             Self::MissingKey | Self::MalformedKey | Self::UnreadableRequest => StatusCode::BAD_REQUEST,
             Self::NoScope => StatusCode::FORBIDDEN,
-            Self::InFlight => StatusCode::CONFLICT,
+            Self::InFlight | Self::OtherClient | Self::NotRun => StatusCode::CONFLICT,
             Self::LargeRequest { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             Self::Mismatch => StatusCode::UNPROCESSABLE_ENTITY,
             Self::Delivery(error) if error.is_transient() => StatusCode::SERVICE_UNAVAILABLE,
@@ -94,8 +100,20 @@ impl Problem {
                 "The endpoint failed, and nothing was applied. It probably waited for the pool's only connection, which its own transaction holds. Run its queries on the Transaction, or give the pool more connections."
             }
             // The error's own text is not for clients, and after a lost COMMIT it is unknown what was applied.
-            Self::Delivery(_) | Self::Handler { .. } => {
+            Self::Delivery(_) | Self::Handler { is_transient: true } => {
                 "The request could not be completed. Repeat it later with the same Idempotency-Key."
+            }
+            Self::Handler { is_transient: false } => {
+                "The request has failed, and will probably fail until the cause is fixed. It is safe to repeat it with the same Idempotency-Key."
+            }
+            Self::NeedsOperator => {
+                "The request may have taken effect, and cannot go on until an operator has looked into it. Contact the service's support, and do not send it with a new Idempotency-Key."
+            }
+            Self::OtherClient => {
+                "This action has been taken or begun by another request, whose response is not available to you. This request has had no effect."
+            }
+            Self::NotRun => {
+                "This request has not run, because an earlier one for the same action was still being refused. Repeat it."
             }
             Self::Refused(refusal) => &refusal.to_string(),
         };
@@ -106,7 +124,11 @@ impl Problem {
     pub(crate) fn respond(self, documentation: Option<&str>) -> Response {
         let status = self.status();
         // These are faults of the application, whose developers do not see the response.
-        if status.is_server_error() && !matches!(self, Self::Delivery(_) | Self::Handler { .. } | Self::Refused(_)) {
+        let has_cause = matches!(
+            self,
+            Self::Delivery(_) | Self::Handler { .. } | Self::NeedsOperator | Self::Refused(_)
+        );
+        if status.is_server_error() && !has_cause {
             tracing::error!("{}", self.detail());
         }
         let body = serde_json::json!({
@@ -117,7 +139,7 @@ impl Problem {
         });
         let content_type = [(header::CONTENT_TYPE, "application/problem+json")];
         let mut response = (status, content_type, body.to_string()).into_response();
-        if matches!(self, Self::InFlight) || status == StatusCode::SERVICE_UNAVAILABLE {
+        if matches!(self, Self::InFlight | Self::NotRun) || status == StatusCode::SERVICE_UNAVAILABLE {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(1));
         }
         if let Self::Delivery(error) = self {

@@ -9,8 +9,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// A status and a JSON body, which `replay` can store for the handler of an [`endpoint`](crate::endpoint()).
 ///
-/// The handler's writes commit whatever the status is. So use this also for a refusal that is final, such as a declined
-/// card. If you need headers, return a type of your own that implements `Serialize`, `Deserialize` and `IntoResponse`.
+/// The handler's writes commit whatever the status is, and a repeated request gets the same reply. So use this also for a
+/// refusal that you want to record, such as a declined card. If you need headers, return a type of your own that
+/// implements `Serialize`, `Deserialize` and `IntoResponse`.
+///
+/// A status of 400 or above leaves the handler's `business_key` free, so a request with a new key runs, and calls its
+/// effects again. **After a charge that has gone through, reply with a status below 400.**
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply<T>(pub StatusCode, pub T);
 
@@ -40,7 +44,8 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Reply<T> {
 /// An error for the client of an [`endpoint`](crate::endpoint()), which gets it as problem details (RFC 9457).
 ///
 /// The handler's writes are rolled back, and nothing is stored, so a retry runs again. An effect's call can return it
-/// too, as in `Failed::declined(refusal)`.
+/// too. In `Failed::declined(refusal)`, a 4xx other than 408 and 429 is stored: the same key gets it again, and only a new
+/// key calls the provider again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     pub(crate) status: StatusCode,
@@ -52,6 +57,16 @@ impl Refusal {
     pub fn new(status: StatusCode, detail: impl Into<String>) -> Self {
         let detail = detail.into();
         Self { status, detail }
+    }
+
+    /// The stored form, which is that of a [`Reply`] with the text.
+    pub(crate) fn encode(&self) -> String {
+        serde_json::json!([self.status.as_u16(), self.detail]).to_string()
+    }
+
+    pub(crate) fn decode(json: &str) -> Option<Self> {
+        let Reply(status, detail) = serde_json::from_str(json).ok()?;
+        Some(Self { status, detail })
     }
 }
 

@@ -1,4 +1,4 @@
-//! The requests that are running on a pool in this process, whichever layer they came through.
+//! The requests that are running on a pool in this process, whichever layer or endpoint they came through.
 //!
 //! The database alone decides whether a request runs. This list only protects the pool's connections: from a burst of
 //! identical requests that would all wait for one lock, and from endpoints that would all wait for a second connection.
@@ -6,11 +6,12 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use futures_util::future::BoxFuture;
 use sqlx::{Database, Pool};
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 
-/// A consumer, a scope and a key.
-type FullKey = (&'static str, String, String);
+/// A consumer, a scope and a key. An endpoint's key includes its scope, so it has an empty one here, which no layer has.
+type FullKey = (String, String, String);
 
 /// Requests with one key lock this in turn while they claim. It points to the marker of the one whose claim was fresh.
 type Gate = Arc<tokio::sync::Mutex<Weak<()>>>;
@@ -96,6 +97,33 @@ impl Drop for Entry {
     }
 }
 
+/// The way of an endpoint's request into the list.
+pub(crate) struct EndpointGate {
+    pub(crate) running: Arc<Running>,
+    /// False behind a layer, because the request could wait for the permit that it already holds.
+    pub(crate) needs_permit: bool,
+}
+
+impl idem::delivery::Gate for EndpointGate {
+    fn turn(&self, consumer: &str, key: &str) -> BoxFuture<'static, Box<dyn Send + Sync>> {
+        let entry = self.running.enter((consumer.to_owned(), String::new(), key.to_owned()));
+        Box::pin(async move {
+            // The request keeps its turn until it has its answer, so copies wait here, and are then replayed.
+            let turn = entry.turn().await;
+            Box::new((turn, entry)) as Box<dyn Send + Sync>
+        })
+    }
+
+    fn permit(&self) -> BoxFuture<'static, Box<dyn Send + Sync>> {
+        let running = Arc::clone(&self.running);
+        let needs_permit = self.needs_permit;
+        Box::pin(async move {
+            let permit = if needs_permit { running.permit().await } else { None };
+            Box::new(permit) as Box<dyn Send + Sync>
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -103,7 +131,7 @@ mod tests {
     #[test]
     fn a_key_leaves_the_list_with_its_last_request() {
         let running = Arc::new(Running::new(1));
-        let [first, second] = [(); 2].map(|()| running.enter(("api", "ann".to_owned(), "k1".to_owned())));
+        let [first, second] = [(); 2].map(|()| running.enter(("api".to_owned(), "ann".to_owned(), "k1".to_owned())));
         drop(first);
         assert_eq!(running.gates.lock().unwrap_or_else(PoisonError::into_inner).len(), 1);
         drop(second);

@@ -123,7 +123,7 @@ async fn answer_once<DB: Backend>(
         .in_flight(in_flight)
         .replaying();
 
-    let entry = layer.running.enter((layer.consumer, scope, key));
+    let entry = layer.running.enter((layer.consumer.to_owned(), scope, key));
     let admitted = async { Some((entry.turn().await?, permit(layer, nesting).await)) };
     let (turn, permit) = in_time(layer, admitted).await?.ok_or(Problem::InFlight)?;
     let open = match delivery.claim(&layer.pool).await? {

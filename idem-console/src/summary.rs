@@ -45,7 +45,8 @@ impl Tables {
         let mut tables = Self::default();
         match Operator::new(pool).shape().await {
             Ok(shape) if shape.missing_columns.is_empty() => {
-                let effects = Ledger::new(pool).counts().await.map(|counts| of_effects(&counts));
+                let effects = Ledger::new(pool).needing_attention().await;
+                let effects = effects.map(|counts| of_effects(&counts));
                 let letters = tables.read_letters(&DeadLetters::new(pool)).await;
                 let jobs = Actions::new(pool, "").open_jobs().await;
                 let jobs = jobs.map(|jobs| jobs.iter().filter_map(of_job).collect());
@@ -103,6 +104,15 @@ fn of_effects(counts: &[(Status, u64)]) -> Vec<Concern> {
     let all = [
         (
             (
+                Status::Unanswered,
+                "unanswered_effects",
+                "got no answer, and nobody has repeated the call",
+                "Repeat the request or replay the message, or ask the provider and settle the effect.",
+            ),
+            ("idem effects list --status unanswered", "/effects?status=unanswered"),
+        ),
+        (
+            (
                 Status::Uncertain,
                 "uncertain_effects",
                 "may or may not have happened",
@@ -119,7 +129,7 @@ fn of_effects(counts: &[(Status, u64)]) -> Vec<Concern> {
                 Status::Stranded,
                 "stranded_effects",
                 "happened, but the message was not processed",
-                "Replay the message to finish it, or undo the effect at the provider and record that.",
+                "Replay the message or repeat the request to finish it, or undo the effect at the provider and record that.",
             ),
             ("idem effects list --status stranded", "/effects?status=stranded"),
         ),

@@ -83,6 +83,8 @@ mod assembly;
 mod batches;
 mod builder;
 mod clock;
+#[cfg(feature = "serve")]
+mod connections;
 #[cfg(feature = "console")]
 mod console;
 mod content;

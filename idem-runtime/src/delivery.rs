@@ -31,7 +31,11 @@ pub use crate::delivery::workers::Workers;
 #[doc(hidden)]
 pub use crate::message::fingerprint::CompareStored;
 #[doc(hidden)]
-pub use crate::protocol::http_source::HttpSource;
+pub use crate::protocol::http::{
+    exchange::{Conclusion, Ending, Exchange},
+    gate::Gate,
+    source::HttpSource,
+};
 pub use crate::protocol::tenant::OfTenant;
 #[doc(hidden)]
 pub use crate::protocol::watchdog::{Abandoned, Watchdog};

@@ -70,6 +70,7 @@ use crate::{dead_letters, effects, engines, format};
 /// | `letter-window` | dead letters that are kept forever, or should have been discarded |
 /// | `letter-replay`, `letter-claim` | dead letters without a handler, without a worker although they are marked for replay, or without their claim |
 /// | `effect-outcome`, `effect-stranded` | effects that may have happened, or have happened for a message that is not processed |
+/// | `effect-unanswered` | calls that got no answer, and that nobody has repeated for two minutes |
 /// | `effect-name` | effects under way whose name no handler has any more |
 /// | `outbox-lag`, `outbox-owner` | events that have been due for over five minutes, or for over a minute while some keys have no relay |
 /// | `outbox-schemas` | on PostgreSQL, events in the outboxes of other schemas, where no relay runs |

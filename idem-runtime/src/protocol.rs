@@ -7,7 +7,7 @@ pub(crate) mod decide;
 pub(crate) mod driver;
 pub(crate) mod failpoints;
 pub(crate) mod first_use;
-pub(crate) mod http_source;
+pub(crate) mod http;
 pub(crate) mod letter;
 pub(crate) mod quota;
 pub(crate) mod received;

@@ -5,6 +5,7 @@ pub(crate) mod blame;
 pub(crate) mod breaker;
 pub(crate) mod circuit;
 pub(crate) mod group;
+pub(crate) mod http_trail;
 pub(crate) mod judge;
 pub(crate) mod kind;
 pub(crate) mod policy;

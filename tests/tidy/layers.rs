@@ -88,8 +88,9 @@ const LAYERS: [(&str, &[&str]); 9] = [
         "response",
         "problem",
         "body detach key layer transaction",
-        "endpoint handler nesting",
-        "service",
+        "endpoint nesting",
+        "answer",
+        "handler service",
     ]),
     ("idem-sea-orm", &[
         "driver",

@@ -224,12 +224,7 @@ impl Server {
         let consoles = Consoles::default();
         #[cfg(feature = "console")]
         let routes = routes.fallback_service(any(to_console).with_state(Arc::clone(&consoles)));
-        let serving = axum::serve(listener, routes);
-        tokio::spawn(
-            serving
-                .with_graceful_shutdown(stop.clone().cancelled_owned())
-                .into_future(),
-        );
+        tokio::spawn(super::connections::serve(listener, routes, stop.clone()));
         Ok(Self {
             address,
             monitors,

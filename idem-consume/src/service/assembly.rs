@@ -127,7 +127,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
         running.start(replays, &settings.monitor);
         running.start(self.reporter, &settings.monitor);
         #[cfg(feature = "metrics")]
-        running.start_unwatched(super::loops::measure(settings.pool.clone()));
+        running.start_unwatched(super::loops::measure(settings.pool.clone(), settings.monitor.clone()));
         running
     }
 }
@@ -176,7 +176,8 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
         }
         let grace = time_for_work(settings.grace).min(consumer.grace.unwrap_or(Duration::MAX));
         consumer.grace = Some(grace);
-        warn_of_long_calls(&routes, grace, &settings.monitor);
+        let handlers = routes.entries.iter().map(|entry| entry.declared);
+        warn_of_long_calls(handlers, grace, &settings.monitor);
         let limit = match consumer.limit.take() {
             Some(limit) => limit,
             None if routes.entries.iter().any(Entry::has_queue) => coalesced.clone(),
@@ -206,8 +207,12 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
 }
 
 /// Warns of each handler whose call to a provider may take longer than a stop waits for it.
-fn warn_of_long_calls<DB: Backend, S>(routes: &Routes<DB, S>, grace: Duration, monitor: &Monitor) {
-    for handler in routes.entries.iter().map(|entry| entry.declared) {
+pub(super) fn warn_of_long_calls(
+    handlers: impl Iterator<Item = &'static idem::retention::Handler>,
+    grace: Duration,
+    monitor: &Monitor,
+) {
+    for handler in handlers {
         if handler.longest_call > grace {
             let what = format!(
                 "`{}` calls a provider whose timeout is {}, but a stop waits only {} for it, so a deploy can leave the \

@@ -253,6 +253,9 @@ impl<DB: Backend, S> Service<DB, S> {
     ///   has created its tables and passed its checks.
     /// - **`/readyz`** means that the service has started and is not stopping. So a provider's outage shows in `/healthz`,
     ///   but does not take your API off the load balancer.
+    /// - **A client that stalls** for ten seconds within a request's headers or body loses its connection.
+    /// - **After SIGTERM**, the port stays open for a fifth of the grace, and ten seconds at most, so that a load balancer
+    ///   can notice `/readyz`. So it does under [`run_until`](Self::run_until), except on a loopback address or in a terminal.
     /// - **At shutdown**, the port closes, and running requests finish while deliveries go on. Then the deliveries finish,
     ///   and the relay sends the events of both. Requests get a head start of a tenth of the [grace](Self::grace). Slower
     ///   ones continue beside the last deliveries, and are cancelled when the grace ends.

@@ -25,6 +25,8 @@ struct State {
     idle: Option<Condition>,
     lacks_relay: Option<Condition>,
     findings: Vec<String>,
+    /// The finding about effects that need attention, which ends when they no longer do.
+    effects_finding: Option<String>,
     parts: Vec<Watched>,
     #[cfg(feature = "admin")]
     admin_address: Option<std::net::SocketAddr>,
@@ -124,6 +126,7 @@ impl Monitor {
             findings: state
                 .findings
                 .iter()
+                .chain(&state.effects_finding)
                 .cloned()
                 .chain(state.parts.iter().flat_map(Watched::findings))
                 .collect(),
@@ -197,6 +200,7 @@ impl Monitor {
             idle: Some(now(NOT_RUNNING)),
             lacks_relay: None,
             findings: Vec::new(),
+            effects_finding: None,
             parts: Vec::new(),
             #[cfg(feature = "admin")]
             admin_address: None,
@@ -237,6 +241,16 @@ impl Monitor {
                 tracing::info!(target: "idem", finding, "the service starts despite a finding");
             }
             findings.push(finding);
+        }
+    }
+
+    #[cfg(feature = "metrics")]
+    pub(super) fn set_effects_finding(&self, finding: Option<String>) {
+        let earlier = std::mem::replace(&mut self.state().effects_finding, finding.clone());
+        if let Some(finding) = finding
+            && earlier.as_ref() != Some(&finding)
+        {
+            announce!(WARN, "effects need attention", finding);
         }
     }
 

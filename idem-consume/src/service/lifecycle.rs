@@ -66,6 +66,21 @@ impl From<Error> for Ended {
     }
 }
 
+/// Why a service stops.
+#[derive(Clone, Copy)]
+pub(super) enum StopCause {
+    /// SIGTERM, as a platform sends it.
+    #[cfg_attr(not(unix), allow(dead_code, reason = "only Unix has that signal"))]
+    Terminated,
+    /// Ctrl-C.
+    Interrupted,
+    /// The program's own future has completed.
+    Requested,
+    /// The service cannot go on.
+    #[cfg_attr(not(feature = "serve"), allow(dead_code, reason = "only the server needs it"))]
+    Failed,
+}
+
 /// Tells the loops of one stage to stop, and by when.
 #[derive(Clone, Default)]
 pub(super) struct Stop {

@@ -180,9 +180,9 @@ impl<DB: Backend, S> Holds<DB> for Holding<DB, S> {
     }
 }
 
-/// Keeps the gauges that come from the tables up to date. It reads less often the longer that takes.
+/// Keeps the gauges that come from the tables up to date, and the finding about effects. It reads less often the longer that takes.
 #[cfg(feature = "metrics")]
-pub(super) async fn measure<DB: Backend>(pool: sqlx::Pool<DB>) {
+pub(super) async fn measure<DB: Backend>(pool: sqlx::Pool<DB>, monitor: super::health::Monitor) {
     use std::time::Duration;
     use tokio::time::{Instant, sleep, timeout};
     const MINUTE: Duration = Duration::from_mins(1);
@@ -192,8 +192,29 @@ pub(super) async fn measure<DB: Backend>(pool: sqlx::Pool<DB>) {
         let began = Instant::now();
         // The other loops report a database that fails.
         timeout(MINUTE, Box::pin(idem::operator::measure(&pool))).await.ok();
-        sleep((began.elapsed() * 200).clamp(MINUTE, 10 * MINUTE)).await;
+        let pause = (began.elapsed() * 200).clamp(MINUTE, 10 * MINUTE);
+        let ledger = idem::effects::Ledger::new(&pool);
+        if let Ok(Ok(counts)) = timeout(MINUTE, Box::pin(ledger.needing_attention())).await {
+            monitor.set_effects_finding(effects_finding(&counts));
+        }
+        sleep(pause).await;
     }
+}
+
+#[cfg(feature = "metrics")]
+fn effects_finding(counts: &[(idem::effects::Status, u64)]) -> Option<String> {
+    if counts.is_empty() {
+        return None;
+    }
+    let mut counts: Vec<String> = counts
+        .iter()
+        .map(|(status, count)| format!("{count} {status}"))
+        .collect();
+    counts.sort();
+    Some(format!(
+        "effects may have happened without being recorded ({}); run `idem effects list`",
+        counts.join(", ")
+    ))
 }
 
 async fn replay<DB: Backend, S: Send + Sync + 'static>(

@@ -3,6 +3,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use idem::Backend;
 use idem::duration::write;
 
@@ -12,6 +13,7 @@ use crate::service::assembly::Assembly;
 use crate::service::builder::{Events, Service, Settings};
 use crate::service::context::Context;
 use crate::service::health::{Monitor, NOT_RUNNING};
+use crate::service::lifecycle::StopCause;
 use crate::service::log;
 #[cfg(feature = "serve")]
 use crate::service::server::Server;
@@ -29,7 +31,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
     /// As for [`run_until`](Self::run_until).
     pub async fn run(self) -> Result<(), Error> {
         let signal = signal().map_err(|error| Error::Settings(format!("cannot listen for signals: {error}")))?;
-        self.run_until(signal).await
+        self.run_and_report(signal).await
     }
 
     /// Migrates, declares and checks, and then runs until `stop` completes. Within the [grace period](Self::grace), it
@@ -41,6 +43,10 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
     /// If the configuration cannot work, with the remedy; or if the pool is closed. An unavailable server is not an error:
     /// the service waits for it, and its health says so.
     pub async fn run_until(self, stop: impl Future) -> Result<(), Error> {
+        self.run_and_report(stop.map(|_| StopCause::Requested)).await
+    }
+
+    async fn run_and_report(self, stop: impl Future<Output = StopCause>) -> Result<(), Error> {
         let monitor = self.monitor();
         self.run_with_admin(stop).await.inspect_err(|error| {
             let service = monitor.health().name;
@@ -49,7 +55,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         })
     }
 
-    async fn run_with_admin(self, stop: impl Future) -> Result<(), Error> {
+    async fn run_with_admin(self, stop: impl Future<Output = StopCause>) -> Result<(), Error> {
         let monitor = self.monitor();
         #[cfg(feature = "admin")]
         let admin = self.settings.admin.as_ref();
@@ -69,7 +75,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         ended
     }
 
-    async fn start_and_run(self, stop: impl Future) -> Result<(), Error> {
+    async fn start_and_run(self, stop: impl Future<Output = StopCause>) -> Result<(), Error> {
         let mut settings = self.settings;
         let mut stop = pin!(stop);
         name_the_store(&settings)?;
@@ -95,11 +101,15 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         #[cfg(feature = "serve")]
         if let Some(server) = &server {
             running.start(server.requests.clone(), &settings.monitor);
+            // A router does not say which handlers it calls, but those of endpoints have no `attempts`.
+            let endpoints = idem::retention::handlers().filter(|handler| handler.attempts.is_none());
+            let grace = super::lifecycle::time_for_work(settings.grace);
+            super::assembly::warn_of_long_calls(endpoints, grace, &settings.monitor);
         }
         settings.monitor.set_idle(None);
         tracing::info!(target: "idem", service, routes, "the service has started");
         let ended = tokio::select! {
-            _ = &mut stop => Ok(()),
+            cause = &mut stop => Ok(cause),
             () = settings.pool.close_event() => Err(Error::Settings(POOL_CLOSED.to_owned())),
             error = running.refusal() => Err(error),
             never = log::health(&settings.monitor) => match never {},
@@ -108,7 +118,8 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         tracing::info!(target: "idem", service, grace = write(settings.grace), "the service is stopping");
         #[cfg(feature = "serve")]
         if let Some(server) = &server {
-            settings.grace = server.drain(settings.grace).await;
+            let cause = *ended.as_ref().unwrap_or(&StopCause::Failed);
+            settings.grace = server.drain(settings.grace, cause).await;
         }
         if running.stop(settings.grace).await {
             tracing::info!(target: "idem", service, "the service has stopped");
@@ -119,7 +130,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
                 service
             );
         }
-        ended
+        ended.map(drop)
     }
 }
 
@@ -133,20 +144,20 @@ impl Drop for Running {
 }
 
 /// Listens at once, so that a signal during the start is not lost.
-fn signal() -> std::io::Result<impl Future> {
+fn signal() -> std::io::Result<impl Future<Output = StopCause>> {
     #[cfg(unix)]
     {
         use tokio::signal::unix::{SignalKind, signal};
         let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         Ok(async move {
             tokio::select! {
-                _ = terminate.recv() => {}
-                _ = interrupt.recv() => {}
+                _ = terminate.recv() => StopCause::Terminated,
+                _ = interrupt.recv() => StopCause::Interrupted,
             }
         })
     }
     #[cfg(not(unix))]
-    Ok(tokio::signal::ctrl_c())
+    Ok(tokio::signal::ctrl_c().map(|_| StopCause::Interrupted))
 }
 
 /// Sets what goes into the keys of effects and the ids of events.

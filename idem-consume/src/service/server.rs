@@ -1,28 +1,32 @@
 //! Serves the application's own routes, and drains their requests when the service stops.
 
-use std::net::SocketAddr;
+use std::io::IsTerminal as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Request, State};
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::consumer::progress::later;
 use crate::consumer::stop::Deadline;
 use crate::error::Error;
 use crate::log::announce;
+use crate::service::connections;
 use crate::service::health::{Monitor, Probe};
-use crate::service::lifecycle::{Ended, Loop, Stop, time_for_work};
+use crate::service::lifecycle::{Ended, Loop, Stop, StopCause, time_for_work};
 
 /// The server's name in the health.
 pub(super) const PART: &str = "server";
+
+/// The longest time for which the port stays open after the service has turned unready.
+const LONGEST_DRAIN: Duration = Duration::from_secs(10);
 
 /// What a service can serve: an [`axum::Router`] that has its state.
 #[diagnostic::on_unimplemented(
@@ -50,6 +54,7 @@ pub(super) enum Listen {
 pub(super) struct Server {
     pub(super) requests: Requests,
     closing: CancellationToken,
+    is_loopback: bool,
     _cancel: DropGuard,
 }
 
@@ -86,7 +91,9 @@ impl Server {
                 ))
             })?,
         };
+        let mut is_loopback = false;
         if let Ok(address) = listener.local_addr() {
+            is_loopback = address.ip().is_loopback();
             tracing::info!(target: "idem", %address, "the service listens");
         }
         let (running, counted) = watch::channel(());
@@ -98,25 +105,41 @@ impl Server {
         };
         let closing = requests.cancelled.child_token();
         let router = router.layer(from_fn_with_state(requests.clone(), admit));
-        let serving = axum::serve(listener, router.into_make_service_with_connect_info::<SocketAddr>());
-        let serving = serving.with_graceful_shutdown(closing.clone().cancelled_owned());
+        let serving = connections::serve(listener, router, closing.clone());
         tokio::spawn(async move {
-            serving.await.ok();
+            serving.await;
             drop(counted);
         });
         Ok(Self {
             _cancel: requests.cancelled.clone().drop_guard(),
             requests,
             closing,
+            is_loopback,
         })
     }
 
-    /// Closes the port, gives the requests their head start, and returns what is left of the grace. The head start is
-    /// short because deliveries still begin calls meanwhile, which the rest has to cover.
-    pub(super) async fn drain(&self, grace: Duration) -> Duration {
+    /// Has the port closed, gives the requests their head start, and returns what is left of the grace. The head start is
+    /// short because deliveries still begin calls meanwhile, which the rest has to cover. So the port may still be open
+    /// when this returns, and [`Requests`] then waits for it.
+    pub(super) async fn drain(&self, grace: Duration, cause: StopCause) -> Duration {
         let now = Instant::now();
         self.requests.deadline.set(Some(later(now, time_for_work(grace))));
-        self.closing.cancel();
+        // A load balancer goes on sending requests until it has noticed that the service is not ready.
+        let may_have_balancer = match cause {
+            StopCause::Terminated => true,
+            StopCause::Requested => !self.is_loopback && !std::io::stdin().is_terminal(),
+            StopCause::Interrupted | StopCause::Failed => false,
+        };
+        if may_have_balancer {
+            let closing = self.closing.clone();
+            let drained = sleep((grace / 5).min(LONGEST_DRAIN));
+            tokio::spawn(async move {
+                closing.run_until_cancelled(drained).await;
+                closing.cancel();
+            });
+        } else {
+            self.closing.cancel();
+        }
         timeout(grace / 10, self.requests.running.closed()).await.ok();
         grace.saturating_sub(now.elapsed())
     }
@@ -129,12 +152,18 @@ async fn admit(State(requests): State<Requests>, mut request: Request, next: Nex
         return unavailable("the service has not started yet");
     }
     let running: Arc<dyn idem::failures::Deadline> = Arc::new(Running {
-        deadline: requests.deadline,
+        deadline: Arc::clone(&requests.deadline),
         _counted: requests.running.subscribe(),
     });
     request.extensions_mut().insert(running);
     let response = requests.cancelled.run_until_cancelled(next.run(request)).await;
-    response.unwrap_or_else(|| unavailable("the service has stopped"))
+    let mut response = response.unwrap_or_else(|| unavailable("the service has stopped"));
+    if requests.deadline.get().is_some() {
+        // The client's next request should go to another replica.
+        let close = HeaderValue::from_static("close");
+        response.headers_mut().entry(header::CONNECTION).or_insert(close);
+    }
+    response
 }
 
 /// Keeps the relay running until the last request has ended.

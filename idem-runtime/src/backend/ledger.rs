@@ -13,6 +13,9 @@ pub(crate) const APPLIED_BUSINESS: u8 = 2;
 /// The error of a declined row whose effect has happened and was undone.
 pub(crate) const UNDONE: &str = "it was undone";
 
+/// How the column `fingerprint` starts if the call was made for an HTTP request.
+pub(crate) const CLIENT: &str = "client:";
+
 /// The condition for the row of a key that a newer one has replaced. Its effect is the name, a space and the key, which
 /// no name can be. The row is declined, unless the provider has turned out to have acted under that key after all.
 pub(crate) const REPLACED: &str = "effect LIKE '% %'";
@@ -90,6 +93,12 @@ impl LedgerSql {
                WHEN e.age + {now} - e.seen_at >= e.max_age THEN 'too_old' \
                ELSE 'unanswered' END"
         )
+    }
+
+    /// The condition that nothing has been sent for two minutes. By then, an unanswered call would usually have been
+    /// repeated, so nobody may be coming back for it.
+    pub(crate) fn is_quiet(self) -> String {
+        format!("e.ends_at < {} - 120000", self.sql.now)
     }
 
     /// The condition that the message has a claim that is neither dead-lettered nor discarded.

@@ -11,7 +11,15 @@ pub(crate) async fn examine<DB: Backend>(conn: &mut DB::Connection, findings: &m
     if DB::query(conn, any.to_owned()).await?.rows.is_empty() {
         return Ok(false);
     }
-    let status = LedgerSql::of::<DB>(conn).await?.status();
+    let ledger = LedgerSql::of::<DB>(conn).await?;
+    let status = ledger.status();
+    for group in groups::<DB>(conn, &format!("{status} = 'unanswered' AND {}", ledger.is_quiet())).await? {
+        findings.push(Finding::warning(
+            "effect-unanswered",
+            format!("{} that got no answer, and that nobody has repeated for two minutes", group.text),
+            "repeat each request, or deliver or replay each message; or check with the provider, and record the outcome with `idem effects settle`",
+        ));
+    }
     for group in groups::<DB>(conn, &format!("{status} IN ('uncertain', 'too_old')")).await? {
         findings.push(Finding::warning(
             "effect-outcome",

@@ -6,6 +6,7 @@ use std::time::SystemTime;
 use crate::backend::ledger::{UNDONE, is_replaced, name_of};
 use crate::backend::query::Row;
 use crate::effects::key::EffectKey;
+use crate::effects::record::Content;
 use crate::message::tombstone::time_of;
 
 /// One effect of one message, as the [`Ledger`](crate::effects::Ledger) has it.
@@ -32,6 +33,8 @@ pub struct Entry {
     pub first_at: SystemTime,
     /// Whether a newer key has taken the place of this one.
     pub is_replaced: bool,
+    /// Whether the call is known to be for an HTTP request, which nobody but its client delivers again.
+    pub is_for_request: bool,
 }
 
 impl Entry {
@@ -42,10 +45,11 @@ impl Entry {
     }
 
     /// The columns that [`read`](Self::read) expects before the status.
-    pub(crate) const COLUMNS: &str = "effect_key, consumer, message_id, effect, request, result, error, first_at";
+    pub(crate) const COLUMNS: &str =
+        "effect_key, consumer, message_id, effect, request, result, error, first_at, fingerprint";
 
     pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
-        let (key, effect, status) = (EffectKey::read(row, 0)?, row.text(3)?, row.text(8)?);
+        let (key, effect, status) = (EffectKey::read(row, 0)?, row.text(3)?, row.text(9)?);
         Ok(Self {
             key,
             consumer: row.text(1)?,
@@ -57,6 +61,7 @@ impl Entry {
             error: row.optional_text(6)?,
             first_at: time_of(row.number(7)?),
             is_replaced: is_replaced(&effect),
+            is_for_request: !Content::read(row.optional_text(8)?.as_deref()).origin.is_empty(),
         })
     }
 }
@@ -67,7 +72,8 @@ impl Entry {
 pub enum Status {
     /// A worker is calling the provider, or has just got its result.
     InFlight,
-    /// A call got no answer. The next delivery repeats it with the same key.
+    /// A call got no answer. The next delivery repeats it with the same key. If none comes within two minutes, it
+    /// needs attention.
     Unanswered,
     /// The effect may have happened, and cannot safely be called again. Only `find`, a webhook or an operator can tell.
     Uncertain,

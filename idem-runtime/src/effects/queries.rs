@@ -88,6 +88,7 @@ impl Statements {
             claims: format!("FROM processed_messages WHERE consumer = {consumer} AND message_id IN ({keys}){unless}"),
             fingerprint,
             content: Content {
+                origin: Vec::new(),
                 fingerprint: fingerprint.map(|digest| hex::encode(digest.bytes)),
                 correction: None,
             },
@@ -109,6 +110,12 @@ impl Statements {
     pub(crate) fn fence(&self, token: i64) -> String {
         let row = &self.row;
         format!("UPDATE idem_effects SET token = token + 1 WHERE {row} AND token = {token}")
+    }
+
+    /// Changes the row if it still has the result of the call with this key.
+    pub(crate) fn fence_result(&self, key: EffectKey) -> String {
+        let row = &self.row;
+        format!("UPDATE idem_effects SET token = token + 1 WHERE {row} AND state = 'done' AND effect_key = '{key}'")
     }
 
     pub(crate) fn holds(&self, record: &Record) -> bool {

@@ -19,7 +19,8 @@ pub trait Reads<DB: Backend>: Send + Sync {
     fn read<'t>(&'t self, conn: &'t mut DB::Connection) -> BoxFuture<'t, Answer<Option<Json>>>;
 }
 
-/// What the handler's transaction has to run before its body is told that an effect was skipped.
+/// What the handler's transaction has to run before its body is told that an effect was skipped, or gets a result that
+/// another request may use up first.
 #[derive(Clone)]
 pub(crate) struct Fence {
     pub(super) effect: String,

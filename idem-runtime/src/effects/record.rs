@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 
-use crate::backend::ledger::UNDONE;
+use crate::backend::ledger::{CLIENT, UNDONE};
 use crate::backend::letters::span;
 use crate::backend::query::Row;
 use crate::effects::effect::Json;
@@ -137,13 +137,18 @@ impl Record {
 ///
 /// This is the ledger's column `fingerprint`. It has up to three words: the fingerprint in hexadecimal, the payload
 /// after [`PAYLOAD`] unless it is the original one, and the payload of the last refused delivery after [`REFUSED`].
+/// The two words of an HTTP request come before these. Earlier releases take the last word that they do not know for the
+/// fingerprint, so they ignore them.
 #[derive(Default)]
 pub(crate) struct Content {
+    /// For an HTTP request, the digests of its scope after [`CLIENT`] and of its key after [`REQUEST`].
+    pub(crate) origin: Vec<String>,
     pub(crate) fingerprint: Option<String>,
     /// The digest of a corrected payload.
     pub(crate) correction: Option<String>,
 }
 
+pub(crate) const REQUEST: &str = "request:";
 const PAYLOAD: &str = "payload:";
 const REFUSED: &str = "refused:";
 const ORIGINAL: &str = "original";
@@ -154,6 +159,8 @@ impl Content {
         for word in column.into_iter().flat_map(|column| column.split(' ')) {
             if let Some(payload) = word.strip_prefix(PAYLOAD) {
                 content.correction = (payload != ORIGINAL).then(|| payload.to_owned());
+            } else if word.starts_with(CLIENT) || word.starts_with(REQUEST) {
+                content.origin.push(word.to_owned());
             } else if !word.starts_with(REFUSED) {
                 content.fingerprint = Some(word.to_owned());
             }
@@ -166,7 +173,7 @@ impl Content {
         let payload = self.correction.as_ref().map(|digest| format!("{PAYLOAD}{digest}"));
         let refused = refused.map(|other| format!("{REFUSED}{}", other.correction.as_deref().unwrap_or(ORIGINAL)));
         let words = [self.fingerprint.clone(), payload, refused];
-        let words: Vec<String> = words.into_iter().flatten().collect();
+        let words: Vec<String> = self.origin.iter().cloned().chain(words.into_iter().flatten()).collect();
         (!words.is_empty()).then(|| words.join(" "))
     }
 

@@ -4,6 +4,7 @@ mod call;
 mod changes;
 mod deadline;
 mod next;
+pub(crate) mod request;
 mod skip;
 
 use std::time::{Duration, Instant};
@@ -23,6 +24,7 @@ use crate::effects::read::{Fence, Reads};
 use crate::effects::record::{Other, Record, State, digest};
 use crate::effects::resolve::deadline::{Deadline, TimedCall};
 use crate::effects::resolve::next::{Next, next, pause};
+use crate::effects::resolve::request::HttpRequest;
 use crate::effects::{names, telemetry};
 use crate::error::Error;
 use crate::error::mark::Marked;
@@ -38,7 +40,7 @@ use crate::sqlx_internals::timeout;
 use crate::verdict::received::Moment;
 
 pub(crate) enum Resolved {
-    Done(EffectKey, Json),
+    Done(EffectKey, Json, Option<Fence>),
     /// The message has these claims, so nothing was called.
     Claimed(Vec<Stored>),
     /// The message's claim is not fresh, so nothing was called.
@@ -51,12 +53,14 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
     message: &'a MessageRequest<'a>,
     calls: Calls<'e>,
     read: Option<&'a dyn Reads<DB>>,
+    http: Option<HttpRequest>,
 ) -> BoxFuture<'a, Result<Resolved, Error>> {
     const NO_NAMESPACE: &str =
         "its key needs a namespace; call `idem::effects::set_namespace(\"shop-production\")` at start-up";
     Box::pin(async move {
         let mut statements = Statements::new(DB::SYNTAX, message, &calls, slot.letter());
         statements.content.correction = correction(slot).await?;
+        statements.content.origin = http.as_ref().map(HttpRequest::origin).unwrap_or_default();
         let name = calls.name;
         let ready = match (namespace(), calls.request) {
             (Some(namespace), Ok(request)) => Ok((namespace, request)),
@@ -95,6 +99,7 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
             statements,
             others: Vec::new(),
             can_find: calls.find.is_some(),
+            http,
         };
         if calls.has_ledger {
             resolver.with_ledger(calls.call, calls.find).await
@@ -147,6 +152,7 @@ struct Resolver<'a, 'c, DB: Backend> {
     /// The message's other rows, as the last statement saw them.
     others: Vec<Other>,
     can_find: bool,
+    http: Option<HttpRequest>,
 }
 
 impl<DB: Backend> Resolver<'_, '_, DB> {
@@ -231,6 +237,8 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         let wait = Duration::from_millis(wait.unwrap_or(10_000).unsigned_abs().into());
         let deadline = Deadline(Moment::now(), wait);
         let (mut has_request, mut backoff) = (self.read.is_none(), Retries::new(u32::MAX));
+        self.require_time()?;
+        self.reserve().await?;
         loop {
             self.require_time()?;
             let start = if has_request {
@@ -244,11 +252,12 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
                 return Ok(Err(Resolved::Claimed(claims)));
             }
             if let Some(record) = &record {
+                self.check_client(record)?;
                 self.statements.compare(record)?;
             }
             let lease = match record {
                 Some(record) if record.state == State::Done => return self.done(record).await.map(Err),
-                Some(record) => match record.leased_for().filter(|_| !self.statements.holds(&record)) {
+                Some(record) => match self.wait_for_other(&record) {
                     Some(lease) => lease,
                     None => return Ok(Ok((requested, record))),
                 },
@@ -267,6 +276,30 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             }
             self.slot.release();
             timeout(deadline.left(), backoff.wait()).await.ok();
+            self.reserve().await?;
+        }
+    }
+
+    /// For how long another worker may still be busy with the record.
+    fn wait_for_other(&self, record: &Record) -> Option<Duration> {
+        if self.statements.holds(record) {
+            return None;
+        }
+        let lease = record.leased_for();
+        lease.or_else(|| self.http.as_ref()?.wait_for_answer(record))
+    }
+
+    async fn reserve(&mut self) -> Result<(), Error> {
+        match &self.http {
+            Some(http) => http.reserve(self.slot, self.name).await,
+            None => Ok(()),
+        }
+    }
+
+    fn check_client(&self, record: &Record) -> Result<(), Error> {
+        match &self.http {
+            Some(http) => http.check_client(self.slot, record),
+            None => Ok(()),
         }
     }
 

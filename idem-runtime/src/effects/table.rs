@@ -5,7 +5,7 @@ use std::fmt;
 use sqlx::Pool;
 
 use crate::backend::Backend;
-use crate::backend::ledger::{NOT_APPLIED, UNSETTLED};
+use crate::backend::ledger::{LedgerSql, NOT_APPLIED, UNSETTLED};
 use crate::backend::letters::{ACTION, is_of_others};
 use crate::backend::query::Row;
 use crate::backend::syntax::one_of;
@@ -41,7 +41,8 @@ use crate::protocol::connection::ConnectionGuard;
 /// ```
 ///
 /// Settling an effect as done or not done marks its message's dead letter for replay, unless another of its effects
-/// was undone. Without a letter, the next delivery goes on from there. Settling fails with [`Error::Unfit`] if the tables have a newer
+/// was undone. Without a letter, the next delivery goes on from there: settling runs no handler, so an HTTP request stays
+/// unrecorded until it is repeated. Settling fails with [`Error::Unfit`] if the tables have a newer
 /// [format](crate::sql::FORMAT).
 ///
 /// # What an operator's actions do
@@ -117,13 +118,32 @@ impl<DB: Backend> Ledger<DB> {
     ///
     /// Those of [`list`](Self::list).
     pub async fn counts(&self) -> Result<Vec<(Status, u64)>, Error> {
-        let status = self.status().await?;
-        let query =
-            format!("SELECT {status}, count(*) FROM idem_effects AS e WHERE applied = {NOT_APPLIED} GROUP BY 1");
-        let read = |row: &dyn Row| Ok((Status::named(&row.text(0)?), row.number(1)?.unsigned_abs()));
-        let mut counts = select(&self.pool, &query, read).await?;
+        let mut counts = self.counts_where(&self.status().await?, "1 = 1").await?;
         counts.retain(|(status, _)| !matches!(status, Status::Applied | Status::Replaced));
         Ok(counts)
+    }
+
+    /// Like [`counts`](Self::counts), for the entries that need attention: those that are uncertain, too old or
+    /// stranded, and those that have been [unanswered](Status::Unanswered) for two minutes.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`list`](Self::list).
+    pub async fn needing_attention(&self) -> Result<Vec<(Status, u64)>, Error> {
+        let ledger = self.sql().await?;
+        let status = ledger.status();
+        let condition = format!("({} OR {status} <> 'unanswered')", ledger.is_quiet());
+        let mut counts = self.counts_where(&status, &condition).await?;
+        counts.retain(|(status, _)| status.is_unsettled() && *status != Status::InFlight);
+        Ok(counts)
+    }
+
+    async fn counts_where(&self, status: &str, condition: &str) -> Result<Vec<(Status, u64)>, Error> {
+        let query = format!(
+            "SELECT {status}, count(*) FROM idem_effects AS e WHERE applied = {NOT_APPLIED} AND {condition} GROUP BY 1"
+        );
+        let read = |row: &dyn Row| Ok((Status::named(&row.text(0)?), row.number(1)?.unsigned_abs()));
+        select(&self.pool, &query, read).await
     }
 
     /// The first hundred entries that any consumer has for the message with this key, whatever their status. The key is
@@ -201,8 +221,12 @@ impl<DB: Backend> Ledger<DB> {
 
     /// The expression for a row's status.
     pub(crate) async fn status(&self) -> Result<String, Error> {
+        Ok(self.sql().await?.status())
+    }
+
+    async fn sql(&self) -> Result<LedgerSql, Error> {
         let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
-        Ok(autonomous::ledger(&mut guard).await?.status())
+        autonomous::ledger(&mut guard).await
     }
 
     async fn entries(&self, status: &str, condition: &str, limit: u32) -> Result<Vec<Entry>, Error> {

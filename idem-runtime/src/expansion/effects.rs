@@ -1,6 +1,7 @@
 //! The effects of a delivery, which come before its transaction.
 
 pub use core::assert;
+use std::time::Duration;
 
 pub use crate::effects::effect::Effect;
 pub use crate::effects::provider::Provider;
@@ -15,6 +16,7 @@ use crate::effects::effect::{Calls, Json, unfit};
 use crate::effects::key::EffectKey;
 use crate::effects::names;
 use crate::effects::read::{Fence, Reads};
+use crate::effects::resolve::request::HttpRequest;
 use crate::effects::resolve::{Resolved, resolve, try_claim};
 use crate::error::Error;
 use crate::expansion::ended::{Ended, Failed};
@@ -126,8 +128,11 @@ impl<'c, DB: Backend> Runs<'c, DB> {
                 self.fences.push(fence);
                 return Ok(None);
             }
-            Ok(Got::Done(key, json)) => match json.and_then(|json| decode(&json).map_err(unfit)) {
-                Ok(value) => return Ok(Some(value)),
+            Ok(Got::Done(key, json, fence)) => match json.and_then(|json| decode(&json).map_err(unfit)) {
+                Ok(value) => {
+                    self.fences.extend(fence);
+                    return Ok(Some(value));
+                }
                 Err(reason) => Error::EffectResult {
                     effect: name.to_owned(),
                     key: key.to_string(),
@@ -135,6 +140,9 @@ impl<'c, DB: Backend> Runs<'c, DB> {
                 },
             },
             Ok(Got::Decided(decision)) => {
+                if let Some(received) = &self.driver.slot.received {
+                    received.note_duplicate(&decision);
+                }
                 return Err(Ended::new(failed).with(Outcome::of(&decision, codec, Trace::start(request))));
             }
             Err(error) => error,
@@ -148,7 +156,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
 }
 
 enum Got {
-    Done(EffectKey, Json),
+    Done(EffectKey, Json, Option<Fence>),
     Skipped(Fence),
     /// The message needs no result.
     Decided(Decision),
@@ -164,6 +172,13 @@ fn result<'a, 'e: 'a, DB: Backend>(
     Box::pin(async move {
         check(message, &calls).map_err(Error::Combination)?;
         failpoints::uses(EFFECTS.name, Request::Message(message));
+        let http = if calls.has_ledger {
+            HttpRequest::find(slot, message)
+        } else {
+            None
+        };
+        let is_request = http.is_some();
+        let name = calls.name;
         // Only a real claim knows whether a day has expired, or a letter is still this worker's.
         if is_first && (message.day.is_some() || slot.is_replay()) {
             let decision = failpoints::spared(try_claim(slot.outside_transaction().await?, message)).await?;
@@ -171,8 +186,8 @@ fn result<'a, 'e: 'a, DB: Backend>(
                 return Ok(Got::Decided(decision));
             }
         }
-        let claims = match resolve(slot, message, calls, read).await? {
-            Resolved::Done(key, json) => return Ok(Got::Done(key, json)),
+        let claims = match resolve(slot, message, calls, read, http).await? {
+            Resolved::Done(key, json, fence) => return Ok(Got::Done(key, json, fence)),
             Resolved::Skipped(fence) => return Ok(Got::Skipped(fence)),
             Resolved::Decided(decision) => return Ok(Got::Decided(decision)),
             Resolved::Claimed(claims) => claims,
@@ -190,6 +205,8 @@ fn result<'a, 'e: 'a, DB: Backend>(
         }
         // There is something to write: the key of a message whose action another has done, or the end of a letter.
         match try_claim(slot.guard().await?, message).await? {
+            // A request that was refused has just freed the business key.
+            Decision::Fresh if is_request => Err(Error::effect_in_flight(name, Duration::ZERO)),
             Decision::Fresh => Err(Error::transaction_lost()),
             decision => Ok(Got::Decided(decision)),
         }

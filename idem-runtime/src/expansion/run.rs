@@ -46,7 +46,7 @@ pub struct Runs<'c, DB: Backend> {
     number: u32,
     /// Whether the handler can do without a `sqlx::Transaction`, which a pipelined BEGIN does not make.
     pipelines: bool,
-    /// One for each effect that was skipped.
+    /// One for each effect that was skipped, or whose result another request may use up.
     #[cfg(feature = "effects")]
     pub(super) fences: Vec<Fence>,
 }

@@ -19,8 +19,9 @@ use crate::telemetry::catalog::{EFFECTS_UNSETTLED, INBOX_MESSAGES, INBOX_OVERDUE
 /// If the database fails.
 pub async fn measure<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
     let value = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
-    let effects = Ledger::new(pool).counts().await?;
+    let effects = Ledger::new(pool).needing_attention().await?;
     for (status, name) in [
+        (Status::Unanswered, "unanswered"),
         (Status::Uncertain, "uncertain"),
         (Status::TooOld, "too_old"),
         (Status::Stranded, "stranded"),

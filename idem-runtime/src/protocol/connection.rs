@@ -45,7 +45,12 @@ pub struct ConnectionGuard<'c, DB: Backend> {
     origin: Option<(Pool<DB>, Instant)>,
     /// Counts the connection among those that deliveries may hold.
     pub(crate) place: Option<Place>,
+    /// Counts the connection among those that HTTP requests may hold.
+    pub(crate) permit: Option<Pass>,
 }
+
+/// A permit or a turn of another crate, which ends when it is dropped.
+pub(crate) type Pass = Box<dyn Send + Sync>;
 
 /// A source that is better than its pool at replacing a connection that was released.
 pub(crate) trait Lender<DB: Backend>: Send + Sync {
@@ -132,6 +137,7 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
             lender: None,
             origin: None,
             place: None,
+            permit: None,
         }
     }
 
@@ -182,6 +188,7 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
             lender: guard.lender.take(),
             origin: guard.origin.take(),
             place: guard.place.take(),
+            permit: guard.permit.take(),
         })
     }
 

@@ -276,13 +276,11 @@ fn copy(from: &[bool], to: &mut [bool]) {
 
 /// Checks a duplicate against its claims, and returns the stored value if the duplicate asks for it.
 pub(crate) fn earlier_value(message: &MessageRequest<'_>, mut stored: Vec<Stored>) -> Result<Option<String>, Error> {
-    // If the message has a letter, the claim of its action may be that of another message, with other content.
+    // If the message has a letter or a value of its own, the claim of its action may be that of another message, with
+    // other content.
     let own = message.key.as_ref().map(EncodedKey::as_str);
     let is_own = |claim: &Stored| own == Some(claim.key.as_str());
-    if stored
-        .iter()
-        .any(|claim| is_own(claim) && !tombstones(claim).is_empty())
-    {
+    if stored.iter().any(|claim| is_own(claim) && claim.result.is_some()) {
         stored.retain(is_own);
     }
     for claim in &stored {

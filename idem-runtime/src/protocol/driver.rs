@@ -138,7 +138,12 @@ impl<'c, DB: Backend> Driver<'c, DB> {
         let messages = match decision {
             Decision::Fresh => Vec::new(),
             Decision::FreshOf(messages) if messages.contains(&true) => messages,
-            decision => return Err(Stopped::Skipped(decision, trace)),
+            decision => {
+                if let Some(received) = received {
+                    received.note_duplicate(&decision);
+                }
+                return Err(Stopped::Skipped(decision, trace));
+            }
         };
         trace.claimed(&messages);
         if let Some(replayed) = received.as_ref().filter(|received| received.0.letter.is_some()) {

@@ -9,6 +9,7 @@ use crate::backend::letters::mark_went_on;
 use crate::error::Error;
 use crate::error::letter::LetterError;
 use crate::protocol::autonomous;
+use crate::protocol::decide::Decision;
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::{Cached, Connecting, EffectSource, Sharing, Source, Unprepared};
 use crate::verdict::admission::{Admission, Deadline};
@@ -76,6 +77,16 @@ impl Received {
 
     pub(crate) fn admission(&self) -> Option<Arc<dyn Admission>> {
         self.trail().admission.as_ref()?.upgrade()
+    }
+
+    /// Notes what the duplicate of an HTTP request has found.
+    pub(crate) fn note_duplicate(&self, decision: &Decision) {
+        if let Decision::Duplicate(earlier) = decision
+            && let Some(http) = &mut self.trail().http
+        {
+            http.replayed.clone_from(&earlier.value);
+            http.has_new_claim = earlier.is_kept;
+        }
     }
 
     /// Notes that this message has a letter, which must learn of any handler that is called next.

@@ -10,6 +10,7 @@ use crate::error::Error;
 use crate::protocol::connection::{ConnectionGuard, Lending};
 use crate::protocol::stores::Deriving;
 use crate::sqlx_internals::nesting;
+use crate::verdict::http_trail::HttpTrail;
 use crate::verdict::received::Received;
 
 /// Holds a delivery's connection, which can be released while an effect is called and then taken again.
@@ -19,7 +20,7 @@ pub(crate) struct ConnectionSlot<'c, DB: Backend> {
     pub(crate) pool: Option<Pool<DB>>,
     lender: Option<Lending<DB>>,
     persistent: bool,
-    pub(super) received: Option<Received>,
+    pub(crate) received: Option<Received>,
     pub(crate) route: Route,
     /// Whether the connection is known to have no transaction that sqlx does not count.
     is_checked: bool,
@@ -88,6 +89,11 @@ impl<'c, DB: Backend> ConnectionSlot<'c, DB> {
     #[cfg(feature = "effects")]
     pub(crate) fn time_left(&self) -> Option<std::time::Duration> {
         self.received.as_ref()?.trail().deadline.as_ref()?.time_left()
+    }
+
+    /// Works on the trail of the HTTP request that the delivery answers, if there is one.
+    pub(crate) fn with_http<T>(&self, work: impl FnOnce(&mut HttpTrail) -> T) -> Option<T> {
+        self.received.as_ref()?.trail().http.as_deref_mut().map(work)
     }
 
     pub(crate) fn is_replay(&self) -> bool {

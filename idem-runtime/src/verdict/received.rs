@@ -10,6 +10,7 @@ use crate::error::convert::AsError;
 use crate::message::fingerprint;
 use crate::verdict::admission::{Admission, Deadline};
 use crate::verdict::blame::Failure;
+use crate::verdict::http_trail::HttpTrail;
 use crate::verdict::judge::Standing;
 use crate::verdict::kind::{Reason, Verdict};
 use crate::verdict::policy::Policy;
@@ -72,6 +73,8 @@ pub(crate) struct Trail {
     pub(crate) admission: Option<Weak<dyn Admission>>,
     pub(crate) deadline: Option<Arc<dyn Deadline>>,
     pub(crate) current_span: Option<CurrentSpan>,
+    /// Set if the delivery answers an HTTP request.
+    pub(crate) http: Option<Box<HttpTrail>>,
 }
 
 /// Returns the `traceparent` and the `tracestate` of the current span, if that belongs to a trace.

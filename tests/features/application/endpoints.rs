@@ -22,7 +22,7 @@ pub(super) fn serving(world: &World) -> Service<Db, Bank> {
 }
 
 #[track_caller]
-fn assert_problem(response: &Response<Bytes>, status: u16, detail: &str) {
+pub(super) fn assert_problem(response: &Response<Bytes>, status: u16, detail: &str) {
     let problem: serde_json::Value = serde_json::from_slice(response.body()).unwrap();
     assert!(response.status() == status && problem["status"] == status, "{problem}");
     assert!(problem["detail"].as_str().unwrap().contains(detail), "{problem}");
@@ -58,7 +58,7 @@ async fn a_failed_request_leaves_no_writes_and_no_events() {
     let faults = [
         (Fault::Declined, 402, "No funds."),
         (Fault::Outage, 503, "Repeat it later"),
-        (Fault::Panic, 500, "Repeat it later"),
+        (Fault::Panic, 500, "until the cause is fixed"),
     ];
     for (fault, status, detail) in faults {
         world.bank.set(fault);

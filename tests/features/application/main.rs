@@ -14,7 +14,11 @@ mod postgres {
     mod endpoints;
     mod harness;
     mod hook;
+    mod payments;
+    mod released;
+    mod running;
     mod server;
+    mod slow_requests;
     mod stores;
     mod world;
 }
@@ -25,6 +29,7 @@ mod mysql {
     const SERIAL: &str = "bigint AUTO_INCREMENT PRIMARY KEY";
     mod endpoints;
     mod harness;
+    mod payments;
     mod world;
 }
 
@@ -34,5 +39,9 @@ mod sqlite {
     const SERIAL: &str = "integer PRIMARY KEY";
     mod endpoints;
     mod harness;
+    mod payments;
+    mod released;
+    mod running;
+    mod slow_requests;
     mod world;
 }

@@ -1,89 +1,18 @@
 //! The application's own server under the service's start and stop, and the health routes beside it.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use axum::routing::get;
-use idem::{Event, Tenant};
-use idem_consume::Service;
-use idem_consume::service::{Monitor, admin};
+use idem::Event;
+use idem_consume::service::admin;
 use idem_consume::testing::InMemory;
 use idem_tests::consuming::until;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::Db;
 use super::endpoints::{payment, serving};
-use super::world::{Bank, Fault, HOUR, World};
-
-const PAY: &str =
-    "POST /ann/payments HTTP/1.0\r\nidempotency-key: k\r\ncontent-type: application/json\r\ncontent-length: 1\r\n\r\n5";
-
-struct Running {
-    address: SocketAddr,
-    monitor: Monitor,
-    stop: CancellationToken,
-    task: JoinHandle<Result<(), idem_consume::Error>>,
-}
-
-impl Running {
-    /// Runs the service, which serves the router if there is one.
-    async fn start(world: &World, service: Service<Db, Bank>, router: Option<axum::Router>) -> Self {
-        let tenant = Tenant::new(world.fixture.name()).unwrap();
-        let mut service = service.tenant(&tenant).waive("durability").waive("in-memory");
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, monitor, stop) = (
-            listener.local_addr().unwrap(),
-            service.monitor(),
-            CancellationToken::new(),
-        );
-        if let Some(router) = router {
-            service = service.serve_on(listener, router.merge(admin::router([monitor.clone()])));
-        }
-        Self {
-            task: tokio::spawn(service.run_until(stop.clone().cancelled_owned())),
-            address,
-            monitor,
-            stop,
-        }
-    }
-
-    async fn started(self) -> Self {
-        until("the start", async || self.monitor.health().is_healthy()).await;
-        self
-    }
-
-    async fn begin_stop(&self) {
-        self.stop.cancel();
-        until("a closed port", async || {
-            TcpStream::connect(self.address).await.is_err()
-        })
-        .await;
-    }
-
-    async fn end(self) {
-        self.stop.cancel();
-        self.task.await.unwrap().unwrap();
-    }
-}
-
-async fn send(address: SocketAddr, request: &str) -> TcpStream {
-    let mut stream = TcpStream::connect(address).await.unwrap();
-    stream.write_all(request.as_bytes()).await.unwrap();
-    stream
-}
-
-async fn answer(mut stream: TcpStream) -> (u16, String) {
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    (answer[9..12].parse().unwrap(), answer)
-}
-
-async fn fetch(address: SocketAddr, path: &str) -> (u16, String) {
-    answer(send(address, &format!("GET {path} HTTP/1.0\r\n\r\n")).await).await
-}
+use super::running::{PAY, Running, answer, fetch, send};
+use super::world::{Fault, HOUR, World};
 
 async fn add_message(world: &World, id: &str) {
     let mut tx = world.pool.begin().await.unwrap();

@@ -1,6 +1,6 @@
 //! A database, a bank whose failures a test sets, and handlers that use both.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -28,10 +28,12 @@ pub(super) enum Fault {
     Retry(Duration),
     /// The bank charges, but its answer is lost.
     Lost(Duration),
+    /// The bank refuses the call, and does not remember that.
     Declined,
+    /// The bank declines the card, and gives this key the same answer from now on.
+    BadCard,
     Panic,
     /// The call waits until the fault is gone.
-    #[allow(dead_code, reason = "only the tests of the server need it")]
     Hang,
 }
 
@@ -40,6 +42,7 @@ pub(super) struct Books {
     pub(super) fault: Option<Fault>,
     pub(super) calls: usize,
     pub(super) charges: BTreeMap<EffectKey, u32>,
+    declined: BTreeSet<EffectKey>,
 }
 
 #[derive(Clone, Default)]
@@ -54,14 +57,14 @@ impl Bank {
         self.books().fault = fault.into();
     }
 
-    async fn call(&self) -> Result<(), Marked> {
+    pub(super) async fn call(&self) -> Result<(), Marked> {
         self.books().calls += 1;
         while matches!(self.books().fault, Some(Fault::Hang)) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         let fault = self.books().fault;
         match fault {
-            None | Some(Fault::Hang) => Ok(()),
+            None | Some(Fault::Hang | Fault::BadCard) => Ok(()),
             Some(Fault::Outage) => Err(Marked::outage("the bank is down for ann@example.org")),
             Some(Fault::Retry(time) | Fault::Lost(time)) => Err(Marked::transient("no answer").retry_after(time)),
             Some(Fault::Declined) => Err(Marked::permanent(Refusal::new(
@@ -75,6 +78,11 @@ impl Bank {
     pub(super) async fn charge(&self, key: &EffectKey, cents: u32) -> Result<String, Failed> {
         let answer = self.call().await;
         let mut books = self.books();
+        if matches!(books.fault, Some(Fault::BadCard)) || books.declined.contains(key) {
+            books.declined.insert(*key);
+            let refusal = Refusal::new(StatusCode::PAYMENT_REQUIRED, "The card was declined.");
+            return Err(Failed::declined(refusal));
+        }
         if answer.is_ok() || matches!(books.fault, Some(Fault::Lost(_))) {
             books.charges.insert(*key, cents);
             return Ok(answer.map(|()| key.to_string())?);
@@ -123,7 +131,6 @@ pub(super) async fn pay(
 
 #[derive(Clone)]
 pub(super) struct World {
-    #[allow(dead_code, reason = "it keeps the database, and only some tests need its name")]
     pub(super) fixture: Arc<Fixture<Db>>,
     pub(super) pool: Pool<Db>,
     pub(super) inbox: Inbox<Db>,

@@ -70,6 +70,20 @@ pub(crate) async fn walk() -> BTreeSet<Place> {
     pool.execute("UPDATE idem_effects SET effect = 'mail'").await.unwrap();
     let [] = finds(pool, "effect-name").await;
 
+    // A provider with keys has not answered, and the message has not come again.
+    let keyed = Provider::keyed(std::time::Duration::from_hours(24));
+    let lost = Effect::new("charge", keyed, &(), async |call| send(&call.key).await);
+    Delivery::of("billing", "c").effect(pool, lost).await.unwrap_err();
+    let [] = finds(pool, "effect-unanswered").await;
+    pool.execute("UPDATE idem_effects SET ends_at = ends_at - 120001")
+        .await
+        .unwrap();
+    let [unanswered] = finds(pool, "effect-unanswered").await;
+    assert_eq!(steps(&unanswered), ["idem effects settle"]);
+    let again = Effect::new("charge", keyed, &(), async |_| anyhow::Ok(()));
+    Delivery::of("billing", "c").effect(pool, again).await.unwrap();
+    let [] = finds(pool, "effect-unanswered").await;
+
     let lose_commits = match Db::NAME {
         "PostgreSQL" => Some("SET synchronous_commit = off"),
         "SQLite" => Some("PRAGMA synchronous = OFF"),
@@ -88,5 +102,8 @@ pub(crate) async fn walk() -> BTreeSet<Place> {
             "{finding}"
         );
     }
-    [uncertain, stranded, renamed].iter().map(Finding::place).collect()
+    [uncertain, stranded, renamed, unanswered]
+        .iter()
+        .map(Finding::place)
+        .collect()
 }

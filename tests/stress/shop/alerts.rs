@@ -111,11 +111,17 @@ async fn p20_what_has_happened_before_the_first_scrape_raises_its_alert() {
         .await
         .unwrap();
 
+    // A customer's request got no answer from the provider, long ago.
+    let unanswered = "INSERT INTO idem_effects (consumer, message_id, effect, state, effect_key, max_age, ends_at, seen_at, first_at) \
+        SELECT 'payments', 'ann|k1', effect, 'started', repeat('0', 26), 82800000, 0, seen_at, 0 FROM idem_effects LIMIT 1";
+    sqlx::raw_sql(unanswered).execute(&pool).await.unwrap();
+
     let (_troubled, prometheus) = block_in_place(|| start(&database.url, &nats));
     let expected = [
         "IdemDeadLettersRemain",
         "IdemBrokerDroppedMessages",
         "IdemEffectsUnsettled",
+        "IdemEffectsUnanswered",
         "IdemPaused",
         "IdemReplicaProblem",
     ];

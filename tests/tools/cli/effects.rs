@@ -10,6 +10,7 @@ use crate::dead::program::{has, with_pool};
 on_each_database! {
     an_uncertain_effect_is_settled_and_its_letter_marked
     only_what_fits_the_status_is_settled
+    a_requests_unanswered_call_needs_attention_and_settling_says_what_follows
     prune_removes_effects_with_their_claims
 }
 
@@ -90,6 +91,23 @@ async fn only_what_fits_the_status_is_settled(db: Db) {
     has(
         &db.line("effects list --status replaced").done(),
         &[&stranded, "1 effect"],
+    );
+}
+
+async fn a_requests_unanswered_call_needs_attention_and_settling_says_what_follows(db: Db) {
+    let db = db.with_letters();
+    let key = db.charge("ann", None).await;
+    // This is how an endpoint leaves a call to a provider with keys.
+    db.sql("UPDATE idem_effects SET max_age = 82800000, fingerprint = 'client:0 request:0 01'")
+        .await;
+    has(
+        &db.line("status").done(),
+        &["1 effect got no answer", "idem effects list --status unanswered"],
+    );
+    has(&db.line(&format!("effects show {key}")).done(), &["only its client"]);
+    has(
+        &db.line(&format!("effects settle {key} --yes --done 1")).done(),
+        &["until the request is repeated"],
     );
 }
 

@@ -50,7 +50,7 @@ pub(super) fn describe(entry: &Entry) -> String {
     line("consumer", &entry.consumer);
     line("message", &entry.message);
     line("effect", &entry.effect);
-    line("status", &status(entry.status));
+    line("status", &status(entry));
     line("started", &text::time(&text::rfc3339(entry.first_at)));
     line("request", &entry.request);
     for (name, value) in [("result", &entry.result), ("error", &entry.error)] {
@@ -62,8 +62,11 @@ pub(super) fn describe(entry: &Entry) -> String {
 }
 
 /// The status with its meaning.
-fn status(status: Status) -> String {
+fn status(entry: &Entry) -> String {
+    let status = entry.status;
     let meaning = match status {
+        Status::Unanswered if entry.is_for_request => "it may have happened, and only its client repeats the request",
+        Status::Stranded if entry.is_for_request => "the effect happened, but its request has to be repeated",
         Status::InFlight => "a worker is calling the provider, or has just received the result",
         Status::Unanswered => "the next delivery repeats the call with the same key",
         Status::Stranded => "the effect happened, but its message has not been processed",

@@ -51,7 +51,9 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs)
     }
     let applied = actions.apply_settlement(&plan, &settlement).await.map_err(&explain)?;
     let mut text = format!("settled {key} as {settlement}{}", action::unrecorded(&applied));
-    if settlement != Settlement::Undone {
+    if settlement != Settlement::Undone && plan.entry.is_for_request {
+        text = format!("{text}\n{}", plan.consequences(&settlement).join("\n"));
+    } else if settlement != Settlement::Undone {
         // The effect is settled by now, so a failure to read the letters must not fail the command.
         let letters = DeadLetters::new(&database.pool)
             .list(&Filter::all().effect(&key), 10)
@@ -70,7 +72,8 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs)
 /// Settling marks only letters with the effect's consumer and key. Any other may belong to another message.
 fn goes_on(letters: &[Letter]) -> String {
     if letters.is_empty() {
-        return "The message's next delivery continues from there; no dead letter with its key is waiting for a replay."
+        return "The message's next delivery continues from there; no dead letter with its key is waiting for a replay. \
+                An HTTP request continues only when it is repeated."
             .to_owned();
     }
     let lines = letters.iter().map(|Letter { id, state, .. }| match state {

@@ -78,6 +78,15 @@ pub(super) fn facts(visit: &Visit, entry: &Entry) -> Markup {
 
 fn meaning(entry: &Entry) -> &'static str {
     match entry.status {
+        _ if entry.is_undone() && entry.is_for_request => {
+            "The call's result was undone, or the endpoint has recorded it and refused the request."
+        }
+        Status::Unanswered if entry.is_for_request => {
+            "A call got no response, and may have gone through. It is only retried if the client repeats its request."
+        }
+        Status::Stranded if entry.is_for_request => {
+            "The call went through, but its request was not processed. Repeat the request, or undo the effect."
+        }
         _ if entry.is_undone() => "The effect happened, and was undone.",
         Status::InFlight => "A worker is calling the provider, or has just received the result.",
         Status::Unanswered => "A call got no response. The next delivery retries it with the same key, which is safe.",

@@ -141,6 +141,6 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         telemetry::called(self.message.consumer, self.name, key, &answer, started);
         let result = answer.map_err(|failed| failed.into_error(self.name))?;
         failpoints::stage(Stage::Answered).await;
-        Ok(Resolved::Done(key, result))
+        Ok(Resolved::Done(key, result, None))
     }
 }

@@ -7,7 +7,9 @@ use crate::backend::ledger::{is_replaced, name_of};
 use crate::effects::effect::NO_REQUEST;
 use crate::effects::key::EffectKey;
 use crate::effects::names;
+use crate::effects::read::Fence;
 use crate::effects::record::{Other, Record};
+use crate::effects::resolve::request::HttpRequest;
 use crate::effects::resolve::{Resolved, Resolver};
 use crate::error::Error;
 
@@ -21,8 +23,17 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
 
     /// Hands on a stored result.
     pub(super) async fn done(&mut self, record: Record) -> Result<Resolved, Error> {
+        self.check_client(&record)?;
         self.check_payload(&record).await?;
-        Ok(Resolved::Done(record.key, record.result))
+        // Another request may apply this result in a refusal, and free the business key before this one claims it.
+        let mut fence = None;
+        if self.http.as_ref().is_some_and(HttpRequest::has_business_key) {
+            fence = Some(Fence {
+                effect: self.name.to_owned(),
+                statement: self.statements.fence_result(record.key),
+            });
+        }
+        Ok(Resolved::Done(record.key, record.result, fence))
     }
 
     /// Fails if the body would see another payload than the call was made for.

@@ -66,6 +66,8 @@ impl Settlement {
             (Self::Done(_) | Self::Replace(_), _)
             | (Self::NotDone, Status::Uncertain | Status::TooOld)
             | (Self::Undone, Status::Stranded) => return Ok(()),
+            // A client may never repeat its request, so only an operator can close such a call.
+            (Self::NotDone, Status::Unanswered) if entry.is_for_request => return Ok(()),
             // In any other status, a request may still be on its way.
             (Self::NotDone, _) => (
                 ObjectionKind::Conflict,
@@ -90,6 +92,14 @@ impl Settlement {
             Self::Done(_) | Self::Replace(_) if entry.is_replaced => {
                 "A newer key has replaced this one, so the handler never gets the result. The effect becomes stranded, \
                  and its message makes no further call until you have undone it."
+            }
+            Self::Done(_) | Self::Replace(_) if entry.is_for_request => {
+                "The provider is not called again. If the request is repeated, the handler gets your result, in place \
+                 of any earlier answer."
+            }
+            Self::NotDone if entry.is_for_request => {
+                "If the request is repeated, the provider is called again, with a new key. If the earlier call did act, \
+                 or still does, the effect then happens twice."
             }
             Self::Replace(_) => {
                 "The provider is not called again, and the handler gets your result in place of the earlier answer. \
@@ -165,9 +175,17 @@ impl SettlementPlan {
             _ if self.letters.iter().any(is_own) => {
                 "The message's dead letter is marked for replay, unless another of its effects was undone."
             }
+            Settlement::Done(_) | Settlement::Replace(_) if self.entry.is_for_request => {
+                "This call was made for an HTTP request, which nobody redelivers, and settling runs no handler. Your \
+                 tables get no record of it until the request is repeated, or another handler claims its business key. \
+                 Meanwhile the effect is stranded."
+            }
+            Settlement::NotDone if self.entry.is_for_request => {
+                "This call was made for an HTTP request, so nothing more happens unless its client repeats it."
+            }
             _ => {
-                "No dead letter is marked. The message continues on its next delivery, or when you replay its dead \
-                letter."
+                "No dead letter is marked, and settling runs no handler. The message continues on its next delivery, or \
+                 when you replay its dead letter. An HTTP request continues only when it is repeated."
             }
         };
         vec![settlement.consequence(&self.entry).to_owned(), next.to_owned()]
@@ -220,7 +238,7 @@ fn query(key: EffectKey, status: &str) -> String {
 /// An entry and its stamp. Each change raises the token, and a delivery that only reads the result sets `seen_at`.
 fn read(row: &dyn Row) -> sqlx::Result<(Entry, String)> {
     let entry = Entry::read(row)?;
-    let seen = format!("{} {} {}", entry.status, row.number(9)?, row.number(10)?);
+    let seen = format!("{} {} {}", entry.status, row.number(10)?, row.number(11)?);
     Ok((entry, stamp(&[seen.as_bytes()])))
 }
 

@@ -1,0 +1,115 @@
+//! Turns the result of an endpoint's handler into what its client is told.
+
+use std::error::Error as StdError;
+
+use axum::http::HeaderValue;
+use axum::response::Response;
+use idem::delivery::{Conclusion, Ending, Exchange};
+use idem::failures::describe;
+use idem::{Backend, Error, Outcome};
+
+use crate::endpoint::invites_retry;
+use crate::problem::Problem;
+use crate::reply::Refusal;
+
+/// A response that must not be sent before its exchange is [concluded](Self::conclude).
+pub struct Draft {
+    response: Response,
+    ending: Ending,
+}
+
+impl Draft {
+    pub(crate) fn from_outcome(outcome: Outcome<Response>) -> Self {
+        let response = match outcome {
+            Outcome::Processed(response) => response,
+            Outcome::Replayed(response) => replayed(response),
+            Outcome::Duplicate | Outcome::Stale => {
+                tracing::error!("an endpoint has stored no response for a repeated request; give its handler `replay`");
+                return Self::from_problem(Problem::NoStoredResponse);
+            }
+        };
+        let status = response.status();
+        let ending = if status.is_client_error() || status.is_server_error() {
+            Ending::Refusal
+        } else {
+            Ending::Success
+        };
+        Self { response, ending }
+    }
+
+    pub(crate) fn from_error(error: &(dyn StdError + 'static)) -> Self {
+        let mut chain = std::iter::successors(Some(error), |&error| error.source());
+        let refusal: Option<&Refusal> = chain.find_map(<dyn StdError>::downcast_ref);
+        let problem = match (Error::find(error), refusal) {
+            (Some(Error::InFlight(_)), _) => Problem::InFlight,
+            (Some(Error::Mismatch), _) => Problem::Mismatch,
+            (
+                Some(
+                    Error::EffectUncertain { .. }
+                    | Error::EffectTooOld { .. }
+                    | Error::EffectResult { .. }
+                    | Error::GivenUp { .. },
+                ),
+                _,
+            ) => {
+                tracing::error!(error = describe(error), "an endpoint has failed");
+                Problem::NeedsOperator
+            }
+            (Some(Error::EffectFailed { is_declined: true, .. }), Some(refusal)) if is_final(refusal) => {
+                return Self {
+                    response: Problem::Refused(refusal.clone()).respond(None),
+                    ending: Ending::Declined(refusal.encode()),
+                };
+            }
+            // A refusal would tell the client that nothing has happened, although an earlier call may have acted.
+            (Some(Error::EffectFailed { is_unknown: true, .. }), _) | (_, None) => failed(error),
+            (_, Some(refusal)) => Problem::Refused(refusal.clone()),
+        };
+        Self::from_problem(problem)
+    }
+
+    pub(crate) fn from_problem(problem: Problem) -> Self {
+        let ending = match problem {
+            Problem::Mismatch => Ending::Mismatch,
+            _ => Ending::Failure,
+        };
+        let response = problem.respond(None);
+        Self { response, ending }
+    }
+
+    pub(crate) async fn conclude<DB: Backend>(self, exchange: &Exchange<DB>) -> Result<Response, Problem> {
+        match exchange.conclude(self.ending).await {
+            Ok(Conclusion::Unchanged) => Ok(self.response),
+            Ok(Conclusion::Declined(stored)) => {
+                let refusal = Refusal::decode(&stored).ok_or(Problem::NoStoredResponse)?;
+                Ok(replayed(Problem::Refused(refusal).respond(None)))
+            }
+            Ok(Conclusion::OtherClient { consumer }) => {
+                tracing::warn!(
+                    consumer,
+                    "a request was refused because its business key was used by another client, or by a request whose \
+                     key has been pruned; if each client has its own ids, add the client to `business_key`"
+                );
+                Ok(Problem::OtherClient.respond(None))
+            }
+            Ok(Conclusion::Repeat) => Ok(Problem::NotRun.respond(None)),
+            Err(error) => Err(failed(&error)),
+        }
+    }
+}
+
+fn is_final(refusal: &Refusal) -> bool {
+    refusal.status.is_client_error() && !invites_retry(refusal.status)
+}
+
+fn failed(error: &(dyn StdError + 'static)) -> Problem {
+    tracing::error!(error = describe(error), "an endpoint has failed");
+    let is_transient = idem::is_transient(error);
+    Problem::Handler { is_transient }
+}
+
+fn replayed(mut response: Response) -> Response {
+    let value = HeaderValue::from_static("true");
+    response.headers_mut().insert("idempotent-replayed", value);
+    response
+}

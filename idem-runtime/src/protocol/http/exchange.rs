@@ -1,0 +1,233 @@
+//! One request's delivery, and what has to be checked and stored between its end and the answer.
+
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::backend::pool::lock;
+use crate::backend::query::QueryResult;
+use crate::error::Error;
+use crate::protocol::autonomous;
+use crate::protocol::connection::{ConnectionGuard, Lender as _, Pass};
+use crate::protocol::http::gate::{Gate, GatedPool};
+use crate::protocol::http::keys::{RequestKeys, scope_of};
+use crate::sqlx_internals::timeout;
+use crate::verdict::admission::Deadline;
+use crate::verdict::http_trail::HttpTrail;
+use crate::verdict::received::Received;
+
+/// How long an answer waits for the removal of its reservation. The pruner removes one that is left.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How a request's handler has ended.
+#[derive(Debug)]
+pub enum Ending {
+    /// With a value, its own or a stored one, whose status is below 400.
+    Success,
+    /// With a value whose status is 400 or above.
+    Refusal,
+    /// With a declined call. The text is the answer to store.
+    Declined(String),
+    /// With [`Error::Mismatch`].
+    Mismatch,
+    /// In any other way.
+    Failure,
+}
+
+/// What the client has to be told.
+#[derive(Debug)]
+pub enum Conclusion {
+    /// What the handler has returned.
+    Unchanged,
+    /// The answer that was stored when this key's call was declined.
+    Declined(String),
+    /// That the business key is taken, and not known to be this client's.
+    OtherClient {
+        /// The handler's consumer.
+        consumer: String,
+    },
+    /// That the request has not run, because a refusal still held its business key. That key is free now.
+    Repeat,
+}
+
+/// One request and its answer.
+pub struct Exchange<DB: Backend> {
+    pub(super) pool: Arc<GatedPool<DB>>,
+    pub(super) received: Received,
+    pub(super) keys: OnceLock<RequestKeys>,
+    /// The turn lasts until the conclusion is stored, so the next request for the action finds that.
+    pub(super) turn: Mutex<Option<Pass>>,
+}
+
+impl<DB: Backend> Exchange<DB> {
+    /// An exchange whose handler begins no call that the deadline could cut off.
+    #[must_use]
+    pub fn new(pool: Pool<DB>, gate: Box<dyn Gate>, deadline: Option<Arc<dyn Deadline>>) -> Self {
+        let received = Received::new([]);
+        received.trail().deadline = deadline;
+        received.trail().http = Some(Box::default());
+        Self {
+            pool: Arc::new(GatedPool { pool, gate }),
+            received,
+            keys: OnceLock::new(),
+            turn: Mutex::default(),
+        }
+    }
+
+    /// Decides what the client may be told, and stores what its next request has to find.
+    ///
+    /// # Errors
+    ///
+    /// If the database fails. The handler's answer must not be sent then, but the request can be repeated.
+    pub async fn conclude(&self, ending: Ending) -> Result<Conclusion, Error> {
+        let _turn = lock(&self.turn).take();
+        let trail = self.received.trail().http.take().unwrap_or_default();
+        let Some(keys) = self.keys.get() else {
+            return Ok(Conclusion::Unchanged);
+        };
+        if let Some(answer) = &trail.declined {
+            return Ok(Conclusion::Declined(answer.clone()));
+        }
+        if let (Ending::Declined(answer), Some(ledger)) = (&ending, &trail.ledger) {
+            self.run(&keys.decline(&ledger.content, answer)).await?;
+            return Ok(Conclusion::Unchanged);
+        }
+        let conclusion = match ending {
+            _ if keys.business.is_none() => return Ok(Conclusion::Unchanged),
+            _ if trail.has_met_other_client => other_client(keys),
+            Ending::Success => self.check_replay(keys, &trail).await?,
+            Ending::Refusal => self.end_refusal(keys, &trail).await?,
+            Ending::Mismatch => self.explain_mismatch(keys, &trail).await?,
+            Ending::Failure if trail.has_new_claim && trail.replayed.is_none() => self.explain_silence(keys).await?,
+            Ending::Declined(_) | Ending::Failure => Conclusion::Unchanged,
+        };
+        if let Some(ledger) = &trail.ledger
+            && trail.has_reservation
+        {
+            let is_over = matches!(ending, Ending::Success | Ending::Refusal)
+                || matches!(conclusion, Conclusion::OtherClient { .. });
+            let end = if is_over {
+                keys.end_reservation(&ledger.content)
+            } else {
+                keys.end_unused_reservation(&ledger.content)
+            };
+            timeout(CLEANUP_TIMEOUT, self.run(&end)).await.ok();
+        }
+        Ok(conclusion)
+    }
+
+    /// Lets a stored response through only if it is this client's.
+    async fn check_replay(&self, keys: &RequestKeys, trail: &HttpTrail) -> Result<Conclusion, Error> {
+        let Some(response) = &trail.replayed else {
+            return Ok(Conclusion::Unchanged);
+        };
+        let is_own = self.response(&keys.own_response()).await?.as_ref() == Some(response);
+        if is_own || self.is_clients_action(keys, trail, response).await? {
+            return Ok(Conclusion::Unchanged);
+        }
+        if trail.has_new_claim {
+            self.run(&keys.forget_own()).await?;
+        }
+        Ok(other_client(keys))
+    }
+
+    /// Frees the business key, which a value has claimed whatever its status. This follows the commit, because only the
+    /// caller can tell a value's status. If the process dies in between, the action's next request does it.
+    async fn end_refusal(&self, keys: &RequestKeys, trail: &HttpTrail) -> Result<Conclusion, Error> {
+        match &trail.replayed {
+            None => {
+                let response = self.response(&keys.own_response()).await?;
+                self.free_action(keys, trail, response.as_deref()).await?;
+                Ok(Conclusion::Unchanged)
+            }
+            Some(response) if trail.has_new_claim => {
+                // An earlier release let a refusal keep the business key, and a program may have relied on that to
+                // prevent a second charge.
+                if trail.ledger.is_some() && !self.run(&keys.calls_without_client()).await?.rows.is_empty() {
+                    return self.check_replay(keys, trail).await;
+                }
+                self.run(&keys.forget_own()).await?;
+                self.free_action(keys, trail, Some(response)).await?;
+                Ok(Conclusion::Repeat)
+            }
+            Some(_) => self.check_replay(keys, trail).await,
+        }
+    }
+
+    /// Tells a client that has reused its key from one whose business key another client has used for other content.
+    async fn explain_mismatch(&self, keys: &RequestKeys, trail: &HttpTrail) -> Result<Conclusion, Error> {
+        if self.run(&keys.own_response()).await?.rows.is_empty()
+            && let Some(response) = self.response(&keys.action_response()).await?
+            && !self.is_clients_action(keys, trail, &response).await?
+        {
+            return Ok(other_client(keys));
+        }
+        Ok(Conclusion::Unchanged)
+    }
+
+    /// Handles a duplicate that has found no response. A refusal may have freed the business key between the claim that
+    /// met it and the read of its response.
+    async fn explain_silence(&self, keys: &RequestKeys) -> Result<Conclusion, Error> {
+        if let Some(claim) = self.run(&keys.action_response()).await?.rows.pop()
+            && claim.optional_bytes(0).map_err(Error::at_claim)?.is_none()
+        {
+            return Ok(Conclusion::Unchanged);
+        }
+        self.run(&keys.forget_own()).await?;
+        Ok(Conclusion::Repeat)
+    }
+
+    /// Whether the action's call was made for this client, or one of the client's keys has the action's response. The
+    /// second also holds for what earlier releases have stored, but only until that key is pruned.
+    async fn is_clients_action(&self, keys: &RequestKeys, trail: &HttpTrail, response: &str) -> Result<bool, Error> {
+        if keys.scope().is_empty() {
+            return Ok(true);
+        }
+        if let Some(ledger) = &trail.ledger
+            && !self.run(&keys.calls_for(&ledger.client)).await?.rows.is_empty()
+        {
+            return Ok(true);
+        }
+        let found = self.run(&keys.keys_with_response(response)).await?;
+        for row in &found.rows {
+            if scope_of(&row.text(0).map_err(Error::at_claim)?) == keys.scope() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn free_action(&self, keys: &RequestKeys, trail: &HttpTrail, response: Option<&str>) -> Result<(), Error> {
+        let mut guard = self.connect().await?;
+        let nesting = autonomous::begin(&mut guard).await?;
+        let mut changed = DB::query(guard.connection(), keys.free_action(response)).await;
+        if trail.ledger.is_some() && changed.as_ref().is_ok_and(|result| result.changed > 0) {
+            changed = DB::query(guard.connection(), keys.retire_calls()).await;
+        }
+        autonomous::end(&mut guard, nesting, changed.map(drop).map_err(Error::at_letters)).await
+    }
+
+    async fn response(&self, select: &str) -> Result<Option<String>, Error> {
+        match self.run(select).await?.rows.pop() {
+            Some(row) => row.optional_text(0).map_err(Error::at_claim),
+            None => Ok(None),
+        }
+    }
+
+    async fn run(&self, statement: &str) -> Result<QueryResult, Error> {
+        let mut guard = self.connect().await?;
+        autonomous::run(&mut guard, statement).await
+    }
+
+    pub(super) async fn connect<'c>(&self) -> Result<ConnectionGuard<'c, DB>, Error> {
+        Arc::clone(&self.pool).lend(false).await
+    }
+}
+
+fn other_client(keys: &RequestKeys) -> Conclusion {
+    Conclusion::OtherClient {
+        consumer: keys.consumer.clone(),
+    }
+}

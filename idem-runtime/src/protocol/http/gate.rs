@@ -1,0 +1,41 @@
+//! Makes requests wait in memory, so that they do not wait on the pool's connections.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use sqlx::Pool;
+
+use crate::backend::Backend;
+use crate::error::Error;
+use crate::error::step::Step;
+use crate::protocol::connection::{ConnectionGuard, Lender, Pass};
+use crate::protocol::source::Source as _;
+use crate::sqlx_internals::timeout;
+
+/// The requests that are running on a pool in this process.
+pub trait Gate: Send + Sync {
+    /// Waits until no other request has the turn for this key.
+    fn turn(&self, consumer: &str, key: &str) -> BoxFuture<'static, Pass>;
+
+    /// Waits until requests may take one more of the pool's connections.
+    fn permit(&self) -> BoxFuture<'static, Pass>;
+}
+
+/// A pool whose connections each need a permit. A request holds none while its provider is called.
+pub(super) struct GatedPool<DB: Backend> {
+    pub(super) pool: Pool<DB>,
+    pub(super) gate: Box<dyn Gate>,
+}
+
+impl<DB: Backend> Lender<DB> for GatedPool<DB> {
+    fn lend<'c>(self: Arc<Self>, pipelines: bool) -> BoxFuture<'c, Result<ConnectionGuard<'c, DB>, Error>> {
+        Box::pin(async move {
+            let permit = timeout(self.pool.options().get_acquire_timeout(), self.gate.permit()).await;
+            let permit = permit.map_err(|_| Error::database(Step::Acquire)(sqlx::Error::PoolTimedOut))?;
+            let mut guard = (&self.pool).connect().await?;
+            guard.permit = Some(permit);
+            guard.lender = Some((self, pipelines));
+            Ok(guard)
+        })
+    }
+}

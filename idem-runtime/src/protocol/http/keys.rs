@@ -1,0 +1,199 @@
+//! The keys of a request, and the statements on its rows.
+//!
+//! A request with an effect has a *reservation* until it ends: a row in the table of claims that binds its key to its
+//! content before any call. The reservation's key is the request's with a `|` after it, which no encoded key can be, so
+//! earlier releases never read it, and their pruners remove it. If the call is declined, the row stays, with the answer.
+
+use crate::backend::data;
+use crate::backend::ledger::{CLIENT, NOT_APPLIED, REPLACED, UNDONE};
+use crate::backend::syntax::Syntax;
+use crate::message::fingerprint;
+use crate::protocol::request::MessageRequest;
+
+/// A request's keys in their stored form.
+pub(crate) struct RequestKeys {
+    sql: &'static Syntax,
+    pub(crate) consumer: String,
+    pub(crate) own: String,
+    pub(crate) business: Option<String>,
+    /// The table that has the claim of the request's own key.
+    table: &'static str,
+}
+
+impl RequestKeys {
+    /// Returns `None` if the request has only a business key.
+    pub(crate) fn new(sql: &'static Syntax, message: &MessageRequest<'_>) -> Option<Self> {
+        Some(Self {
+            sql,
+            consumer: message.consumer.to_owned(),
+            own: message.key.as_ref()?.as_str().to_owned(),
+            business: message.business_key.as_ref().map(|key| key.as_str().to_owned()),
+            table: match message.day {
+                Some(_) => "processed_messages_by_day",
+                None => "processed_messages",
+            },
+        })
+    }
+
+    /// The request's client. It is empty if the key has only one part.
+    pub(crate) fn scope(&self) -> &str {
+        scope_of(&self.own)
+    }
+
+    /// The key under which the request's effects are recorded.
+    pub(crate) fn action(&self) -> &str {
+        self.business.as_ref().unwrap_or(&self.own)
+    }
+
+    fn row(&self, key: &str) -> String {
+        let (consumer, key) = (self.sql.text(&self.consumer), self.sql.text(key));
+        format!("consumer = {consumer} AND message_id = {key}")
+    }
+
+    fn reservation(&self) -> String {
+        format!("{}|", self.own)
+    }
+
+    /// Selects the action's calls that may have acted.
+    fn open_calls(&self) -> String {
+        let row = self.row(self.action());
+        format!("SELECT 1 FROM idem_effects WHERE {row} AND state NOT IN ('rejected', 'declined')")
+    }
+
+    /// Inserts the reservation if the condition holds. `update` is assigned if it exists.
+    fn insert_reservation(&self, content: &fingerprint::Bytes, answer: &str, condition: &str, update: &str) -> String {
+        let sql = self.sql;
+        format!(
+            "INSERT INTO processed_messages (consumer, message_id, processed_at, fingerprint, result) \
+             SELECT {}, {}, {}, {}, {answer} {} WHERE {condition} {} {update}",
+            sql.text(&self.consumer),
+            sql.text(&self.reservation()),
+            sql.timestamp,
+            (sql.fingerprint)(content),
+            sql.no_table,
+            (sql.or_update)("consumer, message_id"),
+        )
+    }
+
+    /// Reserves the key, unless it has a reservation or a claim.
+    #[cfg(feature = "effects")]
+    pub(crate) fn reserve(&self, content: &fingerprint::Bytes) -> String {
+        let is_new = format!(
+            "NOT EXISTS (SELECT 1 FROM {} AS c WHERE {})",
+            self.table,
+            self.row(&self.own)
+        );
+        self.insert_reservation(content, "NULL", &is_new, "version = processed_messages.version")
+    }
+
+    /// Selects the reservation's content and answer, after the nonce.
+    #[cfg(feature = "effects")]
+    pub(crate) fn read_reservation(&self, nonce: impl std::fmt::Display) -> String {
+        let row = self.row(&self.reservation());
+        format!("SELECT {nonce}, fingerprint, result FROM processed_messages WHERE {row}")
+    }
+
+    /// Stores the answer to a declined request. Without a business key, only this key can finish an earlier effect that
+    /// has acted, so it must not be closed then.
+    pub(super) fn decline(&self, content: &fingerprint::Bytes, answer: &str) -> String {
+        let condition = match self.business {
+            Some(_) => "1 = 1".to_owned(),
+            None => format!("NOT EXISTS ({})", self.open_calls()),
+        };
+        let answer = data::text(answer);
+        let update = format!("result = coalesce(processed_messages.result, {answer})");
+        self.insert_reservation(content, &answer, &condition, &update)
+    }
+
+    pub(super) fn end_reservation(&self, content: &fingerprint::Bytes) -> String {
+        let (row, content) = (self.row(&self.reservation()), (self.sql.fingerprint)(content));
+        format!("DELETE FROM processed_messages WHERE {row} AND fingerprint = {content} AND result IS NULL")
+    }
+
+    /// Like [`end_reservation`](Self::end_reservation), unless a call may have acted.
+    pub(super) fn end_unused_reservation(&self, content: &fingerprint::Bytes) -> String {
+        format!(
+            "{} AND NOT EXISTS ({})",
+            self.end_reservation(content),
+            self.open_calls()
+        )
+    }
+
+    /// Selects the response that is stored with the request's own claim.
+    pub(super) fn own_response(&self) -> String {
+        format!("SELECT result FROM {} WHERE {}", self.table, self.row(&self.own))
+    }
+
+    /// Selects the response that is stored with the business key's claim.
+    pub(super) fn action_response(&self) -> String {
+        let row = self.row(self.action());
+        format!("SELECT result FROM processed_messages WHERE {row}")
+    }
+
+    /// Selects the action's calls that may have acted, and whose fingerprint starts with this word.
+    pub(super) fn calls_for(&self, client: &str) -> String {
+        format!("{} AND fingerprint LIKE '{client} %'", self.open_calls())
+    }
+
+    /// Selects the action's calls that may have acted, and that were not recorded as a request's.
+    pub(super) fn calls_without_client(&self) -> String {
+        format!(
+            "{} AND coalesce(fingerprint, '') NOT LIKE '{CLIENT}%'",
+            self.open_calls()
+        )
+    }
+
+    /// Selects the keys that start with the request's scope, and have this response. `}` is the character after `|`.
+    pub(super) fn keys_with_response(&self, response: &str) -> String {
+        let (sql, scope) = (self.sql, self.scope());
+        format!(
+            "SELECT message_id FROM {} WHERE consumer = {} AND message_id > {} AND message_id < {} AND result = {}",
+            self.table,
+            sql.text(&self.consumer),
+            sql.text(&format!("{scope}|")),
+            sql.text(&format!("{scope}}}")),
+            data::text(response),
+        )
+    }
+
+    /// Removes the claim that a request has got only because its action was taken.
+    pub(super) fn forget_own(&self) -> String {
+        let row = self.row(&self.own);
+        format!("DELETE FROM {} WHERE {row} AND result IS NULL", self.table)
+    }
+
+    /// Removes the business key's claim if it still has this response.
+    pub(super) fn free_action(&self, response: Option<&str>) -> String {
+        let has_response = match response {
+            Some(response) => format!("result = {}", data::text(response)),
+            None => "result IS NULL".to_owned(),
+        };
+        let row = self.row(self.action());
+        format!("DELETE FROM processed_messages WHERE {row} AND {has_response}")
+    }
+
+    /// Has the action's next request call its providers with new keys. The results have been applied, so they count as
+    /// undone, which keeps a late answer or a webhook from bringing them back.
+    pub(super) fn retire_calls(&self) -> String {
+        format!(
+            "UPDATE idem_effects SET state = 'declined', result = NULL, error = '{UNDONE}', token = token + 1, \
+               applied = {NOT_APPLIED}, seen_at = {} WHERE {} AND state = 'done' AND NOT ({REPLACED})",
+            self.sql.now,
+            self.row(self.action()),
+        )
+    }
+}
+
+/// An encoded key without its last part, which is the one that the client has chosen.
+pub(super) fn scope_of(key: &str) -> &str {
+    let mut end = 0;
+    let mut characters = key.char_indices();
+    while let Some((at, character)) = characters.next() {
+        if character == '\\' {
+            characters.next();
+        } else if character == '|' {
+            end = at;
+        }
+    }
+    key.get(..end).unwrap_or_default()
+}
