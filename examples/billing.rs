@@ -13,12 +13,16 @@
 //! api() { curl -i -X POST -H 'Authorization: Bearer demo' -H 'Idempotency-Key: k1' "127.0.0.1:8080/$@"; }
 //! api invoices --json '{"id": "in-1", "email": "ann@example.org", "cents": 500}'
 //!
-//! body='{"id": "evt-1", "type": "transfer.received", "invoice": "in-1", "cents": 200}' time=$(date +%s)
+//! body='{"id": "evt-1", "type": "transfer.received", "client": "api", "invoice": "in-1", "cents": 200}'
+//! time=$(date +%s)
 //! signature=$(printf %s "$time.$body" | openssl dgst -sha256 -hmac demo -r | cut -c -64)
 //! curl -i 127.0.0.1:8080/webhooks -H "Stripe-Signature: t=$time,v1=$signature" --json "$body"
 //!
 //! api invoices/in-1/payments    # charges the other 300 cents
 //! ```
+//!
+//! The provider declines a charge of over 100,000 cents, and its answer to one of 999 cents is lost: the request gets a 503,
+//! and the provider's webhook records the charge. For several clients, set `API_TOKEN=acme:secret1,globex:secret2`.
 //!
 //! You would write `api.rs`, `handlers.rs`, `service.rs` and `tests.rs` in `billing`. `world.rs` has the tables, and plays
 //! the providers. `LISTEN` is the address of the API, and `ADMIN` that of `/readyz` and `/metrics`. If your PostgreSQL does

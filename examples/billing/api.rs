@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use axum::extract::{Json, Path, Request, State};
+use axum::extract::{Extension, Json, Path, Request, State};
 use axum::http::{StatusCode, header};
 use idem::{Event, Tx, idempotent};
 use idem_axum::{IdempotencyKey, Refusal, Reply};
@@ -11,7 +11,11 @@ use sha2::{Digest as _, Sha256};
 
 use super::Db;
 use super::handlers::{record_payment, unpaid};
-use super::world::{CARDS, Charge, Providers};
+use super::world::{CARDS, Charge, InvoiceId, Providers};
+
+/// Who has sent the request. Each client chooses its own keys and its own invoice numbers.
+#[derive(Clone)]
+pub(super) struct Client(String);
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Invoice {
@@ -21,7 +25,7 @@ pub(super) struct Invoice {
 }
 
 #[idempotent(
-    key = "idempotency.of(\"api\")",
+    key = "idempotency.of(&client.0)",
     consumer = "invoices",
     fingerprint = "invoice",
     replay,
@@ -31,23 +35,26 @@ pub(super) struct Invoice {
 pub(super) async fn issue(
     tx: &mut Tx<'_, Db>,
     idempotency: IdempotencyKey,
+    Extension(client): Extension<Client>,
     Json(invoice): Json<Invoice>,
 ) -> anyhow::Result<Reply<String>> {
-    let insert = sqlx::query("INSERT INTO invoices (id, email, due) VALUES ($1, $2, $3) ON CONFLICT DO NOTHING");
+    let insert = "INSERT INTO invoices (client, id, email, due) VALUES ($1, $2, $3, $4) ON CONFLICT DO NOTHING";
+    let insert = sqlx::query(insert).bind(&client.0);
     let due = i64::from(invoice.cents);
     let insert = insert.bind(&invoice.id).bind(&invoice.email).bind(due);
     if insert.execute(&mut **tx).await?.rows_affected() == 0 {
         return Err(Refusal::new(StatusCode::CONFLICT, "This invoice exists.").into());
     }
+    let id = InvoiceId::new(&client.0, &invoice.id);
     let in_three_days = SystemTime::now() + Duration::from_hours(72);
-    tx.publish(Event::new("reminder.due", &invoice.id).not_before(in_three_days))?;
+    tx.publish(Event::new("reminder.due", &id).not_before(in_three_days))?;
     Ok(Reply(StatusCode::CREATED, invoice.id.clone()))
 }
 
 /// Charges the customer's card. Because of the business key, two requests with different keys also charge it only once.
 #[idempotent(
-    key = "idempotency.of(\"api\")",
-    business_key = "invoice",
+    key = "idempotency.of(&client.0)",
+    business_key = "(&client.0, &invoice)",
     consumer = "card-payments",
     fingerprint = "invoice",
     replay,
@@ -58,24 +65,33 @@ pub(super) async fn issue(
 pub(super) async fn pay(
     tx: &mut Tx<'_, Db>,
     idempotency: IdempotencyKey,
+    Extension(client): Extension<Client>,
     Path(invoice): Path<String>,
     State(providers): State<Providers>,
     #[effect(
         via = "CARDS",
-        read = "unpaid(tx, &invoice)",
+        read = "unpaid(tx, &InvoiceId::new(&client.0, &invoice))",
         call = "providers.charge(key, request)"
     )]
     charge: Option<Charge>,
 ) -> anyhow::Result<Reply<Charge>> {
     let charge = charge.ok_or(Refusal::new(StatusCode::CONFLICT, "Nothing is due."))?;
-    record_payment(tx, &invoice, &charge.id, charge.cents).await?;
+    record_payment(tx, &InvoiceId::new(&client.0, &invoice), &charge.id, charge.cents).await?;
     Ok(Reply(StatusCode::CREATED, charge))
 }
 
-pub(super) async fn authenticate(State(token): State<String>, request: Request) -> Result<Request, StatusCode> {
+/// `tokens` is a list such as `acme:secret1,globex:secret2`. A token without a name is that of the client `api`.
+pub(super) async fn authenticate(State(tokens): State<String>, mut request: Request) -> Result<Request, StatusCode> {
     let sent = request.headers().get(header::AUTHORIZATION);
     let sent = sent.and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
-    // Comparing digests does not tell an attacker how many bytes of the token are right.
-    let is_known = sent.map(Sha256::digest) == Some(Sha256::digest(token));
-    is_known.then_some(request).ok_or(StatusCode::UNAUTHORIZED)
+    // Comparing digests does not tell an attacker how many bytes of a token are right.
+    let sent = sent.map(Sha256::digest);
+    for entry in tokens.split(',') {
+        let (client, token) = entry.split_once(':').unwrap_or(("api", entry));
+        if !token.is_empty() && sent == Some(Sha256::digest(token)) {
+            request.extensions_mut().insert(Client(client.to_owned()));
+            return Ok(request);
+        }
+    }
+    Err(StatusCode::UNAUTHORIZED)
 }

@@ -1,17 +1,20 @@
 //! The handlers of messages. Their extractors are the service's.
 
+use axum::http::StatusCode;
 use idem::{Tx, idempotent};
+use idem_axum::Reply;
 use idem_consume::service::{Json, MessageId, State};
 use serde::Deserialize;
 
 use super::Db;
-use super::world::{Debt, MAIL, Providers};
+use super::world::{Charge, Charged, Debt, InvoiceId, MAIL, Providers};
 
 type Connection = <Db as sqlx::Database>::Connection;
 
 #[derive(Deserialize)]
 pub(super) struct Transfer {
-    invoice: String,
+    #[serde(flatten)]
+    to: InvoiceId,
     cents: u32,
 }
 
@@ -21,18 +24,45 @@ pub(super) async fn book(
     MessageId(id): MessageId,
     Json(transfer): Json<Transfer>,
 ) -> sqlx::Result<()> {
-    record_payment(tx, &transfer.invoice, &id, transfer.cents.into()).await
+    record_payment(tx, &transfer.to, &id, transfer.cents.into()).await
 }
 
-#[idempotent(key = "invoice", consumer = "reminders", attempts = 5, retain = "forever")]
+/// Records a charge that the provider reports, in case `api::pay` got no answer and its client never returned. The two
+/// have the same consumer and business key, so only the first to commit records it, and the client gets either's reply.
+#[idempotent(
+    key = "id",
+    business_key = "(&event.paid.client, &event.paid.invoice)",
+    consumer = "card-payments",
+    replay,
+    attempts = 5,
+    redelivery = "3d",
+    retain = "7d",
+    business_retain = "forever"
+)]
+pub(super) async fn charged(
+    tx: &mut Tx<'_, Db>,
+    MessageId(id): MessageId,
+    Json(event): Json<Charged>,
+) -> sqlx::Result<Reply<Charge>> {
+    record_payment(tx, &event.paid, &event.charge.id, event.charge.cents).await?;
+    Ok(Reply(StatusCode::CREATED, event.charge.clone()))
+}
+
+#[idempotent(
+    key = "(&id.client, &id.invoice)",
+    consumer = "reminders",
+    attempts = 5,
+    retain = "forever"
+)]
 pub(super) async fn remind(
     tx: &mut Tx<'_, Db>,
-    Json(invoice): Json<String>,
+    Json(id): Json<InvoiceId>,
     State(providers): State<Providers>,
-    #[effect(via = "MAIL", read = "unpaid(tx, &invoice)", call = "providers.remind(key, request)")] mail: Option<()>,
+    #[effect(via = "MAIL", read = "unpaid(tx, &id)", call = "providers.remind(key, request)")] mail: Option<()>,
 ) -> sqlx::Result<()> {
-    let update = sqlx::query("UPDATE invoices SET is_reminded = $1 WHERE id = $2");
-    update.bind(mail.is_some()).bind(&invoice).execute(&mut **tx).await?;
+    let update = sqlx::query("UPDATE invoices SET is_reminded = $1 WHERE client = $2 AND id = $3");
+    let update = update.bind(mail.is_some()).bind(&id.client).bind(&id.invoice);
+    update.execute(&mut **tx).await?;
     Ok(())
 }
 
@@ -43,17 +73,20 @@ pub(super) async fn report(tx: &mut Tx<'_, Db>, Json(night): Json<String>) -> sq
     Ok(())
 }
 
-pub(super) async fn unpaid(conn: &mut Connection, invoice: &str) -> sqlx::Result<Option<Debt>> {
-    let select = sqlx::query_as("SELECT id, email, due FROM invoices WHERE id = $1 AND due > 0");
-    let row = select.bind(invoice).fetch_optional(conn).await?;
-    Ok(row.map(|(invoice, email, cents)| Debt { invoice, email, cents }))
+pub(super) async fn unpaid(conn: &mut Connection, id: &InvoiceId) -> sqlx::Result<Option<Debt>> {
+    let select = sqlx::query_as("SELECT email, due FROM invoices WHERE client = $1 AND id = $2 AND due > 0");
+    let row = select.bind(&id.client).bind(&id.invoice).fetch_optional(conn).await?;
+    let id = id.clone();
+    Ok(row.map(|(email, cents)| Debt { id, email, cents }))
 }
 
-pub(super) async fn record_payment(tx: &mut Connection, invoice: &str, source: &str, cents: i64) -> sqlx::Result<()> {
+pub(super) async fn record_payment(tx: &mut Connection, id: &InvoiceId, source: &str, cents: i64) -> sqlx::Result<()> {
     // A transfer may arrive before its invoice is issued. `fetch_one` then fails, and the message is tried again.
-    let update = sqlx::query("UPDATE invoices SET due = due - $1 WHERE id = $2 RETURNING id");
-    update.bind(cents).bind(invoice).fetch_one(&mut *tx).await?;
-    let insert = sqlx::query("INSERT INTO payments (invoice, source, cents) VALUES ($1, $2, $3)");
-    insert.bind(invoice).bind(source).bind(cents).execute(tx).await?;
+    let update = sqlx::query("UPDATE invoices SET due = due - $1 WHERE client = $2 AND id = $3 RETURNING id");
+    let update = update.bind(cents).bind(&id.client).bind(&id.invoice);
+    update.fetch_one(&mut *tx).await?;
+    let insert = sqlx::query("INSERT INTO payments (client, invoice, source, cents) VALUES ($1, $2, $3, $4)");
+    let insert = insert.bind(&id.client).bind(&id.invoice).bind(source).bind(cents);
+    insert.execute(tx).await?;
     Ok(())
 }

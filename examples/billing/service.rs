@@ -19,10 +19,12 @@ pub(crate) fn billing(pool: &Pool<Db>, config: &Config) -> anyhow::Result<Servic
     let routes = inbox
         .consumer()
         .on("transfer.received", handlers::book)
+        .on("charge.succeeded", handlers::charged)
         .on("reminder.due", handlers::remind)
         .on("night", handlers::report);
     Ok(Service::new(pool, "billing-example")
         .state(providers)
+        .waive("shared-consumer") // `pay` and `charged` share theirs on purpose
         .consume(routes)
         .publish_to(inbox)
         .schedule("night", "0 3 * * *")

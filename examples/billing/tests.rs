@@ -23,7 +23,7 @@ async fn start(pool: &Pool<Db>) -> anyhow::Result<Harness<Db, Providers>> {
     let config = Config {
         listen: String::new(),
         admin: String::new(),
-        api_token: "token".to_owned(),
+        api_token: "token,globex:other".to_owned(),
         webhook_secret: "secret".to_owned(),
     };
     let pool = pool.clone();
@@ -59,6 +59,11 @@ async fn provider(pool: &Pool<Db>, action: &str) -> sqlx::Result<Vec<String>> {
     select.bind(action).fetch_all(pool).await
 }
 
+async fn payments(pool: &Pool<Db>) -> sqlx::Result<Vec<i64>> {
+    let select = sqlx::query_scalar("SELECT cents FROM payments ORDER BY cents");
+    select.fetch_all(pool).await
+}
+
 #[tokio::test]
 async fn only_an_unpaid_invoice_gets_a_reminder_after_three_days() -> anyhow::Result<()> {
     let (_database, pool) = database().await?;
@@ -67,7 +72,7 @@ async fn only_an_unpaid_invoice_gets_a_reminder_after_three_days() -> anyhow::Re
         assert_eq!(app.request(invoice(id, 500)?).await.status(), 201);
     }
     app.advance(2 * DAY).await;
-    let transfer = json!({"invoice": "paid", "cents": 500});
+    let transfer = json!({"client": "api", "invoice": "paid", "cents": 500});
     app.send("evt-1", Event::new("transfer.received", &transfer)).await;
     app.settle().await;
     assert!(provider(&pool, "reminder").await?.is_empty());
@@ -99,10 +104,48 @@ async fn a_card_is_charged_once_whatever_the_client_repeats() -> anyhow::Result<
 }
 
 #[tokio::test]
+async fn two_clients_each_pay_their_own_invoice_with_the_same_number() -> anyhow::Result<()> {
+    let (_database, pool) = database().await?;
+    let mut app = start(&pool).await?;
+    for (token, cents) in [("Bearer token", 500), ("Bearer other", 700)] {
+        let pay = post("/invoices/1001/payments", "k1", &Value::Null)?;
+        for mut request in [invoice("1001", cents)?, pay] {
+            request.headers_mut().insert("authorization", token.parse()?);
+            assert_eq!(app.request(request).await.status(), 201);
+        }
+    }
+    app.advance(DAY).await;
+    assert_eq!(payments(&pool).await?, [500, 700]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_charge_whose_answer_was_lost_is_recorded_from_its_webhook() -> anyhow::Result<()> {
+    let (_database, pool) = database().await?;
+    let mut app = start(&pool).await?;
+    app.request(invoice("lost", 999)?).await;
+    let pay = || post("/invoices/lost/payments", "k1", &Value::Null);
+    assert_eq!(app.request(pay()?).await.status(), 503);
+    app.advance(2 * DAY).await;
+    assert_eq!(payments(&pool).await?, [999]);
+    assert_eq!(app.request(pay()?).await.status(), 201);
+
+    // The provider reports the charge once more, under another id.
+    let charge = json!({"id": "ch-1", "cents": 999});
+    let event =
+        json!({"id": "evt-2", "type": "charge.succeeded", "client": "api", "invoice": "lost", "charge": charge});
+    assert_eq!(app.request(webhook("secret", &event)?).await.status(), 204);
+    app.settle().await;
+    assert_eq!(payments(&pool).await?, [999]);
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_transfer_is_booked_once_even_before_its_invoice_and_shows_in_the_report() -> anyhow::Result<()> {
     let (_database, pool) = database().await?;
     let mut app = start(&pool).await?;
-    let transfer = json!({"id": "evt-1", "type": "transfer.received", "invoice": "in-1", "cents": 200});
+    let transfer =
+        json!({"id": "evt-1", "type": "transfer.received", "client": "api", "invoice": "in-1", "cents": 200});
     for (secret, status) in [("secret", 204), ("secret", 204), ("wrong", 401)] {
         assert_eq!(app.request(webhook(secret, &transfer)?).await.status(), status);
     }
@@ -120,7 +163,7 @@ async fn a_transfer_for_no_invoice_becomes_a_dead_letter() -> anyhow::Result<()>
     let (_database, pool) = database().await?;
     let mut app = start(&pool).await?;
     app.allow_letters(1);
-    let transfer = json!({"invoice": "unknown", "cents": 500});
+    let transfer = json!({"client": "api", "invoice": "unknown", "cents": 500});
     app.send("evt-1", Event::new("transfer.received", &transfer)).await;
     app.advance(DAY).await;
     assert_eq!(app.letters().await[0].attempts, 5);

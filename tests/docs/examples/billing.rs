@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
+use idem::effects::{Filter, Ledger};
 use idem_tests::Fixture;
 use idem_tests::consuming::until;
 use idem_tests::examples::{PATIENCE, Process, build, outside_cargo, text};
@@ -18,8 +19,12 @@ use serde_json::json;
 use sqlx::{PgPool, Postgres};
 
 fn start(program: &Path, url: Option<&str>, name: &str) -> (Process, SocketAddr) {
+    start_with_admin(program, url, name, "127.0.0.1:0")
+}
+
+fn start_with_admin(program: &Path, url: Option<&str>, name: &str, admin: &str) -> (Process, SocketAddr) {
     let mut command = Command::new(program);
-    command.env("LISTEN", "127.0.0.1:0").env("ADMIN", "127.0.0.1:0");
+    command.env("LISTEN", "127.0.0.1:0").env("ADMIN", admin);
     for name in ["DATABASE_URL", "API_TOKEN", "WEBHOOK_SECRET", "WAIVE"] {
         command.env_remove(name);
     }
@@ -69,7 +74,8 @@ fn pay(id: &str) -> String {
 }
 
 fn transfer(id: &str, invoice: &str) -> String {
-    let body = json!({"id": id, "type": "transfer.received", "invoice": invoice, "cents": 1}).to_string();
+    let body = json!({"id": id, "type": "transfer.received", "client": "api", "invoice": invoice, "cents": 1});
+    let body = body.to_string();
     let time = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
     let mac = Hmac::<sha2::Sha256>::new_from_slice(b"demo").unwrap();
     let mut header = format!("stripe-signature: t={time},v1=");
@@ -80,16 +86,34 @@ fn transfer(id: &str, invoice: &str) -> String {
 }
 
 #[test]
-fn it_needs_no_server_and_stops_at_sigterm() {
+fn it_needs_no_server_and_stops_at_ctrl_c() {
     let (mut billing, address) = start(&build("billing"), None, "billing");
     let requests = [issue("a"), issue("a"), pay("a"), pay("a"), transfer("t", "a")];
     let statuses = requests.map(|request| send(address, &request).unwrap());
     assert_eq!(statuses, [201, 201, 201, 201, 204]);
     assert_eq!(send(address, &pay("a").replace("demo", "guess")), Some(401));
-    billing.signal("TERM");
+    billing.signal("INT");
     let lines = billing.wait();
     assert_eq!(lines.iter().filter(|line| line.contains("made a charge")).count(), 1);
     assert!(!lines.iter().any(|line| line.contains("WARN")), "{lines:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p16_after_sigterm_it_is_unready_and_still_answers() {
+    let (program, fixture) = (build("billing"), Fixture::<Postgres>::new().await);
+    for url in [None, Some(fixture.url.as_str())] {
+        let admin = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let (mut billing, address) = start_with_admin(&program, url, "billing", &admin.to_string());
+        let readiness = || send(admin, "GET /readyz HTTP/1.0\r\n\r\n");
+        assert_eq!(readiness(), Some(200));
+        billing.signal("TERM");
+        billing.wait_for("the stop", |line| line.contains("the service is stopping"));
+        assert_eq!(readiness(), Some(503));
+        for request in [issue("a"), pay("a"), transfer("t", "a")] {
+            assert!(matches!(send(address, &request), Some(201 | 204)), "{request}");
+        }
+        assert!(billing.wait().last().unwrap().contains("the service has stopped"));
+    }
 }
 
 #[test]
@@ -148,6 +172,15 @@ impl Traffic {
         }
     }
 
+    /// Asks for each payment once, and never returns for its answer.
+    fn buy_and_leave(&self, client: usize) {
+        for number in (0..).take_while(|_| !self.is_over.load(SeqCst)) {
+            let id = format!("gone-{client}-{number}");
+            self.repeat_until_created(&issue(&id));
+            self.send(&pay(&id));
+        }
+    }
+
     /// Sends every other webhook twice, whatever the answers are.
     fn notify(&self, client: usize) {
         for number in (0..).take_while(|_| !self.is_over.load(SeqCst)) {
@@ -159,6 +192,10 @@ impl Traffic {
         }
     }
 }
+
+/// Selects the invoices whose charge has been without an answer for longer than the provider takes, or was called again.
+const CUT_OFF: &str = "SELECT p.invoice FROM provider_actions AS p JOIN idem_effects AS e ON e.effect_key = p.key \
+    WHERE p.calls > 1 OR e.state = 'started' AND e.first_at < date_part('epoch', now()) * 1000 - 1000";
 
 async fn column(pool: &PgPool, select: &'static str) -> Vec<String> {
     let mut column: Vec<String> = sqlx::query_scalar(select).fetch_all(pool).await.unwrap();
@@ -185,11 +222,10 @@ async fn p19_replicas_that_are_stopped_and_killed_book_each_webhook_and_charge_e
         std::thread::spawn(move || work(&traffic, client))
     });
 
-    // The faults go on until a kill has fallen between a charge and its answer, so that the call was repeated.
-    let repeated = "SELECT key FROM provider_actions WHERE calls > 1";
+    // The faults go on until a kill has fallen between a charge and its answer.
     for round in 0.. {
         assert!(round < 100, "no kill has cut a call off");
-        if round >= 6 && !column(&pool, repeated).await.is_empty() {
+        if round >= 6 && !column(&pool, CUT_OFF).await.is_empty() {
             break;
         }
         let progress = || {
@@ -208,7 +244,8 @@ async fn p19_replicas_that_are_stopped_and_killed_book_each_webhook_and_charge_e
         if round % 2 == 0 {
             replicas[index].kill();
         } else {
-            replicas[index].signal("TERM");
+            // After SIGTERM, each round would wait for the drain.
+            replicas[index].signal("INT");
             let lines = replicas[index].wait();
             assert!(lines.last().unwrap().contains("the service has stopped"));
         }
@@ -232,4 +269,69 @@ async fn p19_replicas_that_are_stopped_and_killed_book_each_webhook_and_charge_e
     assert!(lost.is_empty(), "{lost:?}");
     assert_eq!(column(&pool, "SELECT consumer FROM idem_dead_letters").await, [""; 0]);
     println!("{} cards, {} webhooks", paid.len(), accepted.len());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p13_each_charge_is_recorded_once_although_replicas_are_killed_and_clients_never_return() {
+    let (program, fixture) = (build("billing"), Fixture::<Postgres>::new().await);
+    let (pool, traffic) = (fixture.pool(1).await, Arc::new(Traffic::default()));
+    let launch = |index: usize| {
+        let (process, address) = start(&program, Some(&fixture.url), &format!("replica {index}"));
+        traffic.replicas.lock().unwrap()[index] = Some(address);
+        process
+    };
+    let mut replicas = [0, 1, 2].map(launch);
+    let mut clients = Vec::new();
+    for client in 0..9 {
+        let traffic = Arc::clone(&traffic);
+        clients.push(std::thread::spawn(move || match client % 3 {
+            0 => traffic.buy_and_leave(client),
+            _ => traffic.buy(client),
+        }));
+    }
+
+    // The kills go on until they have cut off several charges that no client comes back for.
+    let charged = "SELECT invoice FROM provider_actions WHERE action = 'charge'";
+    for round in 0.. {
+        assert!(round < 100, "too few kills have cut a call off");
+        let cut_off = column(&pool, CUT_OFF).await;
+        if round >= 9 && cut_off.iter().filter(|id| id.starts_with("gone-")).count() >= 3 {
+            break;
+        }
+        let before = column(&pool, charged).await.len();
+        until("traffic", async || column(&pool, charged).await.len() > before + 10).await;
+        let index = round % 3;
+        replicas[index].kill();
+        traffic.replicas.lock().unwrap()[index] = None;
+        replicas[index] = launch(index);
+    }
+    traffic.is_over.store(true, SeqCst);
+    for client in clients {
+        client.join().unwrap();
+    }
+    let waiting = "SELECT message_id FROM idem_inbox";
+    until("an empty inbox", async || column(&pool, waiting).await.is_empty()).await;
+
+    let invoices = column(&pool, charged).await;
+    assert!(invoices.is_sorted_by(|a, b| a < b), "a card was charged twice");
+    let charges = column(&pool, "SELECT invoice || ' ch-' || key FROM provider_actions").await;
+    let payments = column(&pool, "SELECT invoice || ' ' || source FROM payments").await;
+    assert_eq!(payments, charges);
+    assert_eq!(
+        column(&pool, "SELECT id FROM invoices WHERE due <> 500").await,
+        invoices
+    );
+    assert_eq!(column(&pool, "SELECT consumer FROM idem_dead_letters").await, [""; 0]);
+    // A call that was cut off before it reached the provider stays open, but no charge does.
+    let open = Ledger::new(&pool).list(&Filter::all(), 1000).await.unwrap();
+    for entry in &open {
+        let key = entry.key.to_string();
+        assert!(!charges.iter().any(|charge| charge.ends_with(&key)), "{entry:?}");
+    }
+    let cut_off = column(&pool, CUT_OFF).await.len();
+    println!(
+        "{} charges, {cut_off} cut off, {} never sent",
+        charges.len(),
+        open.len()
+    );
 }
