@@ -79,7 +79,7 @@ pub(crate) async fn walk() -> BTreeSet<Place> {
         .await
         .unwrap();
     let [unanswered] = finds(pool, "effect-unanswered").await;
-    assert_eq!(steps(&unanswered), ["idem effects settle"]);
+    assert!(unanswered.remedy.contains("deliver or replay"), "{unanswered}");
     let again = Effect::new("charge", keyed, &(), async |_| anyhow::Ok(()));
     Delivery::of("billing", "c").effect(pool, again).await.unwrap();
     let [] = finds(pool, "effect-unanswered").await;

@@ -9,7 +9,7 @@ use crate::backend::Backend;
 use crate::error::Error;
 use crate::error::step::Step;
 use crate::protocol::connection::{ConnectionGuard, Lender, Pass};
-use crate::protocol::source::Source as _;
+use crate::protocol::source::Source;
 use crate::sqlx_internals::timeout;
 
 /// The requests that are running on a pool in this process.
@@ -32,7 +32,7 @@ impl<DB: Backend> Lender<DB> for GatedPool<DB> {
         Box::pin(async move {
             let permit = timeout(self.pool.options().get_acquire_timeout(), self.gate.permit()).await;
             let permit = permit.map_err(|_| Error::database(Step::Acquire)(sqlx::Error::PoolTimedOut))?;
-            let mut guard = (&self.pool).connect().await?;
+            let mut guard = Source::connect(&self.pool).await?;
             guard.permit = Some(permit);
             guard.lender = Some((self, pipelines));
             Ok(guard)

@@ -68,7 +68,7 @@ impl Unfinished {
 struct Wanted<'a, DB: Backend> {
     pool: &'a Pool<DB>,
     keys: &'a [&'a str],
-    /// Each key, and each as a business key.
+    /// Each key, each as a business key, and each as that of a request's reservation, which may hold a decline.
     stored: Vec<String>,
     consumer: Option<&'a str>,
 }
@@ -127,7 +127,9 @@ impl Search {
         keys: &[&str],
         consumer: Option<&str>,
     ) -> Result<Self, Error> {
-        let stored = keys.iter().flat_map(|key| [(*key).to_owned(), format!("|{key}")]);
+        let stored = keys
+            .iter()
+            .flat_map(|key| [(*key).to_owned(), format!("|{key}"), format!("{key}|")]);
         let wanted = Wanted {
             pool,
             keys,
