@@ -3,6 +3,7 @@
 // The code names the runtime's items by the paths that users know.
 extern crate idem_runtime as idem;
 
+mod answer;
 mod body;
 mod detach;
 mod endpoint;

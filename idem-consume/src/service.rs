@@ -87,6 +87,8 @@ mod axum_extract;
 mod batches;
 mod builder;
 mod clock;
+#[cfg(feature = "serve")]
+mod connections;
 #[cfg(feature = "console")]
 mod console;
 mod content;

@@ -47,7 +47,7 @@ pub struct Runs<'c, DB: Backend> {
     /// Whether the handler can do without a `sqlx::Transaction`, which a pipelined BEGIN does not make.
     pipelines: bool,
     is_logged_by_service: bool,
-    /// One for each effect that was skipped.
+    /// One for each effect that was skipped, or whose result another request may use up.
     #[cfg(feature = "effects")]
     pub(super) fences: Vec<Fence>,
 }
