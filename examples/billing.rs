@@ -7,7 +7,7 @@
 //! DATABASE_URL=postgres://… API_TOKEN=… WEBHOOK_SECRET=… cargo run --example billing    # any number of replicas
 //! ```
 //!
-//! Without a `DATABASE_URL`, the token and the secret are `demo`. Send each of these requests twice:
+//! Without a `DATABASE_URL`, the token is `demo`, and the secret `whsec_demo`. Send each of these requests twice:
 //!
 //! ```text
 //! api() { curl -i -X POST -H 'Authorization: Bearer demo' -H 'Idempotency-Key: k1' "127.0.0.1:8080/$@"; }
@@ -15,7 +15,7 @@
 //!
 //! body='{"id": "evt-1", "type": "transfer.received", "client": "api", "invoice": "in-1", "cents": 200}'
 //! time=$(date +%s)
-//! signature=$(printf %s "$time.$body" | openssl dgst -sha256 -hmac demo -r | cut -c -64)
+//! signature=$(printf %s "$time.$body" | openssl dgst -sha256 -hmac whsec_demo -r | cut -c -64)
 //! curl -i 127.0.0.1:8080/webhooks -H "Stripe-Signature: t=$time,v1=$signature" --json "$body"
 //!
 //! api invoices/in-1/payments    # charges the other 300 cents
@@ -32,7 +32,7 @@
 use std::env;
 
 use anyhow::Context as _;
-use idem_consume::Service;
+use idem::service::Service;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions};
 use sqlx::{PgPool, SqlitePool};
 
@@ -71,16 +71,16 @@ struct Config {
 async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt().with_ansi(false).init();
     let url = env::var("DATABASE_URL").ok();
-    let secret = |name: &str| {
-        let value = env::var(name).ok().filter(|value| !value.is_empty());
-        let demo = url.is_none().then(|| "demo".to_owned());
-        value.or(demo).with_context(|| format!("set {name}"))
+    let secret = |name: &str, demo: &str| match env::var(name) {
+        Ok(value) if !value.is_empty() => Ok(value),
+        _ if url.is_none() => Ok(demo.to_owned()),
+        _ => Err(anyhow::anyhow!("set {name}")),
     };
     let config = Config {
         listen: env::var("LISTEN").unwrap_or_else(|_| "127.0.0.1:8080".to_owned()),
         admin: env::var("ADMIN").unwrap_or_else(|_| "127.0.0.1:9090".to_owned()),
-        api_token: secret("API_TOKEN")?,
-        webhook_secret: secret("WEBHOOK_SECRET")?,
+        api_token: secret("API_TOKEN", "demo")?,
+        webhook_secret: secret("WEBHOOK_SECRET", "whsec_demo")?,
     };
     if let Some(url) = url {
         let pool = PgPool::connect(&url).await.context("cannot connect to DATABASE_URL")?;

@@ -1,4 +1,4 @@
-//! A Kafka consumer with `idem-consume`. It gets a payment, its duplicate, and one that becomes a dead letter, and
+//! A Kafka consumer. It gets a payment, its duplicate, and one that becomes a dead letter, and
 //! runs until Ctrl-C. On a database that has seen them, both copies of the payment are duplicates.
 //!
 //! ```text
@@ -13,8 +13,9 @@ mod billing;
 
 use std::time::Duration;
 
+use idem::consumer::{Consumer, Control, Id};
 use idem::idempotent;
-use idem_consume::{Consumer, Control, Id, kafka::Topic};
+use idem::kafka::Topic;
 use rdkafka::ClientConfig;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};

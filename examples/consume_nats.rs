@@ -1,4 +1,4 @@
-//! A NATS JetStream consumer with `idem-consume`. It gets a payment, its duplicate, and one that becomes a dead
+//! A NATS JetStream consumer. It gets a payment, its duplicate, and one that becomes a dead
 //! letter, and runs until Ctrl-C.
 //!
 //! ```text
@@ -12,8 +12,9 @@
 mod billing;
 
 use async_nats::{HeaderMap, jetstream};
+use idem::consumer::{Consumer, Control, Id};
 use idem::idempotent;
-use idem_consume::{Consumer, Control, Id, nats::Stream};
+use idem::nats::Stream;
 use sqlx::PgConnection;
 use tokio::signal::ctrl_c;
 

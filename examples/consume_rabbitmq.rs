@@ -1,4 +1,4 @@
-//! A RabbitMQ consumer with `idem-consume`. It gets a payment, its duplicate, and one that becomes a dead letter, and
+//! A RabbitMQ consumer. It gets a payment, its duplicate, and one that becomes a dead letter, and
 //! runs until Ctrl-C. On a database that has seen them, both copies of the payment are duplicates.
 //!
 //! ```text
@@ -11,8 +11,9 @@
 #[path = "consume/billing.rs"]
 mod billing;
 
+use idem::consumer::{Consumer, Control, Id};
 use idem::idempotent;
-use idem_consume::{Consumer, Control, Id, rabbitmq::Queue};
+use idem::rabbitmq::Queue;
 use lapin::options::{BasicPublishOptions, ConfirmSelectOptions};
 use lapin::{BasicProperties, Connection, ConnectionProperties};
 use sqlx::PgConnection;

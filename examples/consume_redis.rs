@@ -1,4 +1,4 @@
-//! A Redis Streams consumer with `idem-consume`. It gets a payment, its duplicate, and one that becomes a dead
+//! A Redis Streams consumer. It gets a payment, its duplicate, and one that becomes a dead
 //! letter, and runs until Ctrl-C.
 //!
 //! ```text
@@ -11,8 +11,9 @@
 #[path = "consume/billing.rs"]
 mod billing;
 
+use idem::consumer::{Consumer, Control, Id};
 use idem::idempotent;
-use idem_consume::{Consumer, Control, Id, redis::Stream};
+use idem::redis::Stream;
 use sqlx::PgConnection;
 use tokio::signal::ctrl_c;
 

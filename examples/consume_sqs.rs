@@ -1,4 +1,4 @@
-//! An Amazon SQS consumer with `idem-consume`. It gets a payment, its duplicate, and one that becomes a dead
+//! An Amazon SQS consumer. It gets a payment, its duplicate, and one that becomes a dead
 //! letter, and runs until Ctrl-C.
 //!
 //! ```text
@@ -14,8 +14,9 @@ mod billing;
 use aws_sdk_sqs::config::{BehaviorVersion, Credentials, Region};
 use aws_sdk_sqs::types::MessageAttributeValue;
 use aws_sdk_sqs::{Client, Config};
+use idem::consumer::{Consumer, Control, Id};
 use idem::idempotent;
-use idem_consume::{Consumer, Control, Id, sqs::Queue};
+use idem::sqs::Queue;
 use sqlx::PgConnection;
 use tokio::signal::ctrl_c;
 

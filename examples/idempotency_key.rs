@@ -14,7 +14,7 @@ use anyhow::Context as _;
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::{Extension, Json, Router, middleware, routing::post};
-use idem_axum::{IdempotencyLayer, Transaction};
+use idem::http::{IdempotencyLayer, Transaction};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use sqlx::{Sqlite, sqlite::SqlitePoolOptions};
@@ -70,7 +70,7 @@ async fn main() -> anyhow::Result<()> {
         INSERT INTO accounts VALUES (1, 100)";
     sqlx::raw_sql(accounts).execute(&pool).await?;
 
-    let consumer = idem_axum::consumer!("debits", retain = "2d", redelivery = "24h");
+    let consumer = idem::http::consumer!("debits", retain = "2d", redelivery = "24h");
     let once = IdempotencyLayer::atomic(&pool, consumer, |request| Some(request.extensions.get::<Client>()?.0));
     let router = Router::new()
         .route("/debits", post(debit))

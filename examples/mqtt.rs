@@ -1,4 +1,4 @@
-//! A broker of your own: MQTT 5 with `idem_consume::custom`. It passes the contract, and then a consumer gets a payment
+//! A broker of your own: MQTT 5 with `idem::consumer::custom`. It passes the contract, and then a consumer gets a payment
 //! and its duplicate.
 //!
 //! ```text
@@ -14,10 +14,10 @@ mod broker;
 #[path = "mqtt/fixture.rs"]
 mod fixture;
 
+use idem::consumer::contract::{self, Fixture as _};
+use idem::consumer::custom::BoxError;
+use idem::consumer::{Consumer, Id};
 use idem::idempotent;
-use idem_consume::contract::{self, Fixture as _};
-use idem_consume::custom::BoxError;
-use idem_consume::{Consumer, Id};
 use sqlx::sqlite::{SqliteConnectOptions, SqlitePoolOptions};
 use sqlx::{SqliteConnection, SqlitePool};
 use tokio::sync::watch;

@@ -8,7 +8,7 @@
 //! of `idem-sea-orm`.
 
 use idem::idempotent;
-use idem_sea_orm::{Orm, pool};
+use idem::sea_orm::{Orm, pool};
 use sea_orm::{ActiveModelTrait, ConnectionTrait, Database, DbErr, EntityTrait, Schema, Set};
 use sqlx::{Sqlite, SqliteConnection};
 

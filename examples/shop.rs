@@ -17,8 +17,7 @@ mod trouble;
 #[path = "shop/world.rs"]
 mod world;
 
-use idem_consume::service::{Access, Console};
-use idem_consume::{Inbox, Service};
+use idem::service::{Access, Console, Inbox, Service};
 use sqlx::Pool;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions};
 
@@ -64,13 +63,14 @@ async fn without_servers() -> anyhow::Result<()> {
 
 #[cfg(feature = "shop")]
 async fn on_servers(url: &str) -> anyhow::Result<()> {
-    use idem_consume::{Consumer, Id, nats, rabbitmq};
+    use idem::consumer::{Consumer, Id};
+    use idem::{nats, rabbitmq};
 
     let pool = sqlx::PgPool::connect(&setting("DATABASE_URL", "postgres://postgres@127.0.0.1:5432/postgres")).await?;
     let name = setting("STREAM", "orders");
     let shop = if url.starts_with("amqp") {
         let queue = rabbitmq::Queue::new(url, name).declare().bind("amq.topic", "orders.#");
-        let publisher = idem_outbox::RabbitMq::new(url, "amq.topic");
+        let publisher = idem::rabbitmq::RabbitMq::new(url, "amq.topic");
         on_postgres::shop(
             &pool,
             Consumer::new("shop", queue.single_active_consumer(), Id::Event),
@@ -81,7 +81,7 @@ async fn on_servers(url: &str) -> anyhow::Result<()> {
         on_postgres::shop(
             &pool,
             Consumer::new("shop", stream, Id::Event),
-            idem_outbox::Nats::new(url),
+            idem::nats::Nats::new(url),
         )
     };
     sqlx::raw_sql(TABLES).execute(&pool).await?;

@@ -1,11 +1,11 @@
-//! The endpoints. Their extractors are axum's.
+//! The endpoints.
 
 use std::time::{Duration, SystemTime};
 
-use axum::extract::{Extension, Json, Path, Request, State};
+use axum::extract::{Extension, Path, Request};
 use axum::http::{StatusCode, header};
-use idem::{Event, Tx, idempotent};
-use idem_axum::{IdempotencyKey, Refusal, Reply};
+use idem::http::Refusal;
+use idem::prelude::*;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -33,7 +33,7 @@ pub(super) struct Invoice {
     retain = "7d"
 )]
 pub(super) async fn issue(
-    tx: &mut Tx<'_, Db>,
+    tx: &mut Tx<Db>,
     idempotency: IdempotencyKey,
     Extension(client): Extension<Client>,
     Json(invoice): Json<Invoice>,
@@ -42,7 +42,7 @@ pub(super) async fn issue(
     let insert = sqlx::query(insert).bind(&client.0);
     let due = i64::from(invoice.cents);
     let insert = insert.bind(&invoice.id).bind(&invoice.email).bind(due);
-    if insert.execute(&mut **tx).await?.rows_affected() == 0 {
+    if insert.execute(tx).await?.rows_affected() == 0 {
         return Err(Refusal::new(StatusCode::CONFLICT, "This invoice exists.").into());
     }
     let id = InvoiceId::new(&client.0, &invoice.id);
@@ -63,7 +63,7 @@ pub(super) async fn issue(
     business_retain = "forever"
 )]
 pub(super) async fn pay(
-    tx: &mut Tx<'_, Db>,
+    tx: &mut Tx<Db>,
     idempotency: IdempotencyKey,
     Extension(client): Extension<Client>,
     Path(invoice): Path<String>,

@@ -1,9 +1,7 @@
-//! The handlers of messages. Their extractors are the service's.
+//! The handlers of messages.
 
 use axum::http::StatusCode;
-use idem::{Tx, idempotent};
-use idem_axum::Reply;
-use idem_consume::service::{Json, MessageId, State};
+use idem::prelude::*;
 use serde::Deserialize;
 
 use super::Db;
@@ -18,9 +16,9 @@ pub(super) struct Transfer {
     cents: u32,
 }
 
-#[idempotent(key = "id", consumer = "transfers", attempts = 5, redelivery = "3d", retain = "30d")]
+#[idempotent(key = "id", consumer = "transfers", redelivery = "3d", retain = "30d")]
 pub(super) async fn book(
-    tx: &mut Tx<'_, Db>,
+    tx: &mut Tx<Db>,
     MessageId(id): MessageId,
     Json(transfer): Json<Transfer>,
 ) -> sqlx::Result<()> {
@@ -34,13 +32,12 @@ pub(super) async fn book(
     business_key = "(&event.paid.client, &event.paid.invoice)",
     consumer = "card-payments",
     replay,
-    attempts = 5,
     redelivery = "3d",
     retain = "7d",
     business_retain = "forever"
 )]
 pub(super) async fn charged(
-    tx: &mut Tx<'_, Db>,
+    tx: &mut Tx<Db>,
     MessageId(id): MessageId,
     Json(event): Json<Charged>,
 ) -> sqlx::Result<Reply<Charge>> {
@@ -48,28 +45,23 @@ pub(super) async fn charged(
     Ok(Reply(StatusCode::CREATED, event.charge.clone()))
 }
 
-#[idempotent(
-    key = "(&id.client, &id.invoice)",
-    consumer = "reminders",
-    attempts = 5,
-    retain = "forever"
-)]
+#[idempotent(key = "(&id.client, &id.invoice)", consumer = "reminders")]
 pub(super) async fn remind(
-    tx: &mut Tx<'_, Db>,
+    tx: &mut Tx<Db>,
     Json(id): Json<InvoiceId>,
     State(providers): State<Providers>,
     #[effect(via = "MAIL", read = "unpaid(tx, &id)", call = "providers.remind(key, request)")] mail: Option<()>,
 ) -> sqlx::Result<()> {
     let update = sqlx::query("UPDATE invoices SET is_reminded = $1 WHERE client = $2 AND id = $3");
     let update = update.bind(mail.is_some()).bind(&id.client).bind(&id.invoice);
-    update.execute(&mut **tx).await?;
+    update.execute(tx).await?;
     Ok(())
 }
 
-#[idempotent(key = "night", consumer = "reports", attempts = 5, retain = "forever")]
-pub(super) async fn report(tx: &mut Tx<'_, Db>, Json(night): Json<String>) -> sqlx::Result<()> {
+#[idempotent(key = "night", consumer = "reports")]
+pub(super) async fn report(tx: &mut Tx<Db>, Json(night): Json<String>) -> sqlx::Result<()> {
     let insert = sqlx::query("INSERT INTO reports SELECT $1, coalesce(sum(due), 0) FROM invoices");
-    insert.bind(&night).execute(&mut **tx).await?;
+    insert.bind(&night).execute(tx).await?;
     Ok(())
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use axum::http::Request;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use idem::Event;
-use idem_consume::service::Harness;
+use idem::service::Harness;
 use serde_json::{Value, json};
 use sqlx::Pool;
 
@@ -24,7 +24,7 @@ async fn start(pool: &Pool<Db>) -> anyhow::Result<Harness<Db, Providers>> {
         listen: String::new(),
         admin: String::new(),
         api_token: "token,globex:other".to_owned(),
-        webhook_secret: "secret".to_owned(),
+        webhook_secret: "whsec_secret".to_owned(),
     };
     let pool = pool.clone();
     let app = Harness::new(move || billing(&pool, &config).expect("a valid secret")).await;
@@ -73,7 +73,8 @@ async fn only_an_unpaid_invoice_gets_a_reminder_after_three_days() -> anyhow::Re
     }
     app.advance(2 * DAY).await;
     let transfer = json!({"client": "api", "invoice": "paid", "cents": 500});
-    app.send("evt-1", Event::new("transfer.received", &transfer)).await;
+    app.send("evt-1", Event::new("stripe:transfer.received", &transfer))
+        .await;
     app.settle().await;
     assert!(provider(&pool, "reminder").await?.is_empty());
     app.advance(DAY).await;
@@ -134,7 +135,7 @@ async fn a_charge_whose_answer_was_lost_is_recorded_from_its_webhook() -> anyhow
     let charge = json!({"id": "ch-1", "cents": 999});
     let event =
         json!({"id": "evt-2", "type": "charge.succeeded", "client": "api", "invoice": "lost", "charge": charge});
-    assert_eq!(app.request(webhook("secret", &event)?).await.status(), 204);
+    assert_eq!(app.request(webhook("whsec_secret", &event)?).await.status(), 204);
     app.settle().await;
     assert_eq!(payments(&pool).await?, [999]);
     Ok(())
@@ -146,7 +147,7 @@ async fn a_transfer_is_booked_once_even_before_its_invoice_and_shows_in_the_repo
     let mut app = start(&pool).await?;
     let transfer =
         json!({"id": "evt-1", "type": "transfer.received", "client": "api", "invoice": "in-1", "cents": 200});
-    for (secret, status) in [("secret", 204), ("secret", 204), ("wrong", 401)] {
+    for (secret, status) in [("whsec_secret", 204), ("whsec_secret", 204), ("wrong", 401)] {
         assert_eq!(app.request(webhook(secret, &transfer)?).await.status(), status);
     }
     app.settle().await;
@@ -164,7 +165,8 @@ async fn a_transfer_for_no_invoice_becomes_a_dead_letter() -> anyhow::Result<()>
     let mut app = start(&pool).await?;
     app.allow_letters(1);
     let transfer = json!({"client": "api", "invoice": "unknown", "cents": 500});
-    app.send("evt-1", Event::new("transfer.received", &transfer)).await;
+    app.send("evt-1", Event::new("stripe:transfer.received", &transfer))
+        .await;
     app.advance(DAY).await;
     assert_eq!(app.letters().await[0].attempts, 5);
     Ok(())

@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 use axum::http::StatusCode;
 use idem::Event;
 use idem::effects::{EffectKey, Failed, Provider};
-use idem_axum::Refusal;
-use idem_consume::Inbox;
+use idem::http::Refusal;
+use idem::service::Inbox;
 use serde::{Deserialize, Serialize};
 use sqlx::Pool;
 
@@ -112,9 +112,9 @@ impl Providers {
         if is_first && let Some(webhook) = webhook {
             // A real provider posts this to `/webhooks` until it is accepted, which puts it into the same inbox.
             let soon = SystemTime::now() + Duration::from_secs(2);
-            let event = Event::new("charge.succeeded", &webhook).not_before(soon);
-            let inbox = Inbox::new(&self.0, "billing");
-            inbox.send(&mut tx, &format!("evt-{key}"), event).await?;
+            let event = Event::new("stripe:charge.succeeded", &webhook).not_before(soon);
+            let inbox = Inbox::new(&self.0, "billing-example");
+            inbox.send(&mut tx, &format!("stripe:evt-{key}"), event).await?;
         }
         tx.commit().await?;
         if is_first {

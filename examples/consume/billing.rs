@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use idem_consume::Control;
+use idem::consumer::Control;
 use sqlx::{PgConnection, PgPool};
 
 #[derive(serde::Deserialize)]

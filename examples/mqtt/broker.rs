@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use idem_consume::custom::{BoxError, Capabilities, CustomBroker, Incoming, Options, Redelivery, Session};
+use idem::consumer::custom::{BoxError, Capabilities, CustomBroker, Incoming, Options, Redelivery, Session};
 use rumqttc::v5::mqttbytes::QoS;
 use rumqttc::v5::mqttbytes::v5::{Filter, Packet, Publish, RetainForwardRule, SubscribeReasonCode};
 use rumqttc::v5::{AsyncClient, Event, EventLoop, MqttOptions};

@@ -1,8 +1,8 @@
 //! The producer's side of MQTT, as the contract needs it. A queue is a client id, and the topics under that name.
 
-use idem_consume::Id;
-use idem_consume::contract::{Fixture, Sample};
-use idem_consume::custom::{BoxError, Session as _};
+use idem::consumer::Id;
+use idem::consumer::contract::{Fixture, Sample};
+use idem::consumer::custom::{BoxError, Session as _};
 use rumqttc::v5::mqttbytes::QoS;
 use rumqttc::v5::mqttbytes::v5::{Packet, PubAckReason, PublishProperties};
 use rumqttc::v5::{AsyncClient, Event, MqttOptions};

@@ -3,8 +3,8 @@
 use idem::effects::Provider;
 use idem::outbox::Publisher;
 use idem::{Event, Tx, idempotent};
-use idem_consume::service::{Json, MessageId, State};
-use idem_consume::{Consumer, Order, Service};
+use idem::consumer::{Consumer, Order};
+use idem::service::{Json, MessageId, Service, State};
 use sqlx::Pool;
 
 use crate::world::{Payments, Purchase};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use idem::effects::{EffectKey, Failed};
 use idem::error::Marked;
+use idem::service::Monitor;
 use idem::{Backend, Event};
-use idem_consume::service::Monitor;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sqlx::Pool;

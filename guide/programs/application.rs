@@ -2,7 +2,7 @@
 //! such services.
 #![expect(dead_code, reason = "these programs run until they get a signal")]
 
-use idem_consume::Service;
+use idem::service::Service;
 use sqlx::Postgres;
 use tokio::net::TcpListener;
 use tracing::Instrument as _;

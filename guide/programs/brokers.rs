@@ -1,7 +1,7 @@
 //! The handler of the chapter "Brokers", and the loop that calls it.
 
 use idem::idempotent;
-use idem_consume::Consumer;
+use idem::consumer::Consumer;
 use sqlx::{PgConnection, PgPool};
 
 #[derive(serde::Deserialize)]
@@ -28,11 +28,11 @@ async fn consume(consumer: Consumer, pool: &PgPool, stop: impl Future) -> anyhow
 
 #[tokio::test]
 async fn a_payment_that_arrives_twice_is_booked_once() -> anyhow::Result<()> {
-    let (db, broker) = (crate::sandbox::open().await?, idem_consume::testing::InMemory::new());
+    let (db, broker) = (crate::sandbox::open().await?, idem::consumer::testing::InMemory::new());
     for _ in 0..2 {
         broker.publish("pay-1", r#"{"account": 1, "amount": 100}"#);
     }
-    let consumer = Consumer::new("billing", broker.clone(), idem_consume::Id::Producer);
+    let consumer = Consumer::new("billing", broker.clone(), idem::consumer::Id::Producer);
     Box::pin(consume(consumer, &db.pool, broker.settled())).await?;
     db.close_with(100).await
 }

@@ -2,8 +2,7 @@
 #![expect(dead_code, reason = "the suite `declarations` runs such programs in two builds")]
 
 use idem::{Event, Tx, idempotent};
-use idem_consume::service::{Json, MessageId, Router};
-use idem_consume::{Inbox, Service};
+use idem::service::{Inbox, Json, MessageId, Router, Service};
 use sqlx::{PgPool, Postgres};
 
 fn accepting(service: Service<Postgres>) -> Service<Postgres> {

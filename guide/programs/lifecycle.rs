@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use idem::Policy;
-use idem_consume::{Consumer, Service};
+use idem::consumer::Consumer;
+use idem::service::Service;
 use sqlx::{PgPool, Postgres};
 
 fn with_other_delays(consumer: Consumer) -> Consumer {

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use idem::effects::{EffectKey, Failed, Provider};
 use idem::{Event, Tx, idempotent};
-use idem_consume::service::{Content, FromMessage, Harness, Json, MessageId, State};
-use idem_consume::{Inbox, Service};
+use idem::service::{Content, FromMessage, Harness, Inbox, Json, MessageId, Service, State};
 use serde::de::DeserializeOwned;
 use sqlx::{Sqlite, SqliteConnection, SqlitePool};
 

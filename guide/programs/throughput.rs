@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use idem::{Outcome, idempotent};
-use idem_consume::service::{Json, MessageId};
-use idem_consume::testing::InMemory;
-use idem_consume::{Consumer, Id, Service};
+use idem::consumer::{Consumer, Id};
+use idem::consumer::testing::InMemory;
+use idem::service::{Json, MessageId, Service};
 use sqlx::PgConnection;
 
 #[derive(serde::Deserialize)]

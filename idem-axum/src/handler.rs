@@ -28,7 +28,7 @@ const FINISH_WITHIN: Duration = Duration::from_mins(10);
 ///
 /// ```no_run
 /// use axum::{Router, extract::Path, http::StatusCode, routing::post};
-/// use idem_axum::{IdempotencyKey, Refusal, Reply, endpoint};
+/// use idem::http::{IdempotencyKey, Refusal, Reply, endpoint};
 /// # use sqlx::{SqliteConnection, SqlitePool};
 ///
 /// #[idem::idempotent(
@@ -160,7 +160,7 @@ pub trait Function<DB: Backend, P> {
 #[diagnostic::on_unimplemented(
     message = "an endpoint cannot answer with this handler's result, a `{Self}`",
     label = "its `Ok` value has to implement `IntoResponse`, and its error has to expose its sources",
-    note = "return `anyhow::Result<idem_axum::Reply<T>>`, as in `Ok(Reply(StatusCode::CREATED, value))`"
+    note = "return `anyhow::Result<idem::http::Reply<T>>`, as in `Ok(Reply(StatusCode::CREATED, value))`"
 )]
 pub trait Answer<Kind> {
     fn respond(self) -> Draft;

@@ -93,7 +93,7 @@ impl<DB: Backend> IdempotencyLayer<DB> {
     /// change what it returns, retries of earlier requests get a 422.
     ///
     /// ```
-    /// # fn example<DB: idem::Backend>(layer: idem_axum::IdempotencyLayer<DB>) {
+    /// # fn example<DB: idem::Backend>(layer: idem::http::IdempotencyLayer<DB>) {
     /// // Clients put the time of each attempt into the body.
     /// let layer = layer.fingerprint(|_, body| {
     ///     let Ok(serde_json::Value::Object(mut json)) = serde_json::from_slice(body) else {

@@ -40,7 +40,7 @@ pub mod __idem {
 /// them. `redelivery` is how long clients may repeat a request. A request that is repeated after `retain` runs again.
 ///
 /// ```
-/// let consumer = idem_axum::consumer!("payments", retain = "2d", redelivery = "24h");
+/// let consumer = idem::http::consumer!("payments", retain = "2d", redelivery = "24h");
 /// assert_eq!(consumer, "payments");
 /// ```
 #[macro_export]

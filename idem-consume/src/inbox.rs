@@ -2,8 +2,7 @@
 //!
 //! ```
 //! use idem::{Event, idempotent};
-//! use idem_consume::service::{Json, MessageId};
-//! use idem_consume::{Inbox, Service};
+//! use idem::service::{Inbox, Json, MessageId, Service};
 //! use sqlx::{SqliteConnection, SqlitePool};
 //!
 //! #[idempotent(key = "id", consumer = "billing", attempts = 5, retain = "forever")]

@@ -8,8 +8,9 @@
 //!
 //! ```standalone_crate
 //! use idem::{Event, Tx, idempotent};
-//! use idem_consume::service::{Json, MessageId, State};
-//! use idem_consume::{Consumer, Id, Service, testing::InMemory};
+//! use idem::consumer::{Consumer, Id};
+//! use idem::consumer::testing::InMemory;
+//! use idem::service::{Json, MessageId, Service, State};
 //! use sqlx::{Sqlite, sqlite::SqlitePoolOptions};
 //!
 //! #[derive(Clone)]

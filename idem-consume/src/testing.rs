@@ -1,7 +1,8 @@
 //! A broker in memory, to test a consumer's closure and handler with the real loop.
 //!
 //! ```
-//! use idem_consume::{Consumer, Id, testing::InMemory};
+//! use idem::consumer::{Consumer, Id};
+//! use idem::consumer::testing::InMemory;
 //! use sqlx::{SqliteConnection, sqlite::SqlitePoolOptions};
 //!
 //! #[idem::idempotent(key = "id", consumer = "billing", attempts = 5)]

@@ -94,7 +94,7 @@ impl Id {
     /// id, the message becomes a dead letter.
     ///
     /// ```
-    /// let id = idem_consume::Id::with(|message| {
+    /// let id = idem::consumer::Id::with(|message| {
     ///     let guid = message.header("id").ok_or("the header `id` is missing")?;
     ///     Ok(format!("{:032x}", u128::from_be_bytes(guid.try_into()?)))
     /// });

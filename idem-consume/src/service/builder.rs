@@ -274,7 +274,7 @@ impl<DB: Backend, S> Service<DB, S> {
     /// error reports, spans and task-local values.
     ///
     /// ```
-    /// # use idem_consume::Service;
+    /// # use idem::service::Service;
     /// # fn example(service: Service<sqlx::Sqlite>) -> Service<sqlx::Sqlite> {
     /// service.around(async |call| {
     ///     let (handler, id) = (call.handler(), call.message().id().to_owned());

@@ -40,7 +40,7 @@ impl<DB: Backend, S> Service<DB, S> {
     /// nothing. A pipeline can use this to ask production before it deploys. It needs no right but SELECT.
     ///
     /// ```
-    /// # async fn example(service: idem_consume::Service<sqlx::Sqlite>) -> Result<(), idem_consume::Error> {
+    /// # async fn example(service: idem::service::Service<sqlx::Sqlite>) -> Result<(), idem::consumer::Error> {
     /// if std::env::args().any(|argument| argument == "--check") {
     ///     for warning in service.check_declarations().await? {
     ///         eprintln!("{warning}");
@@ -114,8 +114,8 @@ fn sender_names<DB: Backend, S>(router: &Router<DB, S>, settings: &Settings<DB>)
     if router.is_own {
         return settings.sender_names.clone();
     }
-    let routes = crate::inbox::webhook::traffic::Traffic::all(&settings.pool);
-    let of_inbox = routes.iter().filter(|route| route.inbox == router.routes.name);
+    let webhooks = crate::inbox::webhook::traffic::Traffic::all(&settings.pool);
+    let of_inbox = webhooks.iter().filter(|route| route.inbox == router.routes.name);
     of_inbox.filter_map(|route| route.sender.clone()).collect()
 }
 

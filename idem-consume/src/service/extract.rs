@@ -12,7 +12,7 @@ type Extracted<T> = Result<T, Fault>;
 /// A parameter of a routed handler. `S` is the service's state.
 ///
 /// ```
-/// use idem_consume::service::{Content, FromMessage};
+/// use idem::service::{Content, FromMessage};
 ///
 /// struct Csv(Vec<String>);
 ///
@@ -206,7 +206,7 @@ impl<S: Clone> State<S> {
 /// A part of the service's state `S`, which a handler can take as a [`State`]. It works like axum's trait of this name.
 ///
 /// ```
-/// use idem_consume::service::FromRef;
+/// use idem::service::FromRef;
 ///
 /// #[derive(Clone)]
 /// struct Mailer;
@@ -226,7 +226,7 @@ impl<S: Clone> State<S> {
     message = "`State<{Self}>` is neither a `Clone` of the service's state nor a part of it",
     label = "this handler takes a `State<{Self}>`",
     note = "if `{Self}` is the state, pass it to `Service::state` before `consume`, and add `#[derive(Clone)]` to it or put it into an `Arc`",
-    note = "if it is a part of the state, implement `idem_consume::service::FromRef<YourState>` for it"
+    note = "if it is a part of the state, implement `idem::service::FromRef<YourState>` for it"
 )]
 pub trait FromRef<S> {
     /// Takes the part, for each call of a handler.

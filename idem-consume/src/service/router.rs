@@ -99,26 +99,34 @@ impl<DB: Backend, S> Router<DB, S> {
     {
         let pattern = Pattern::new(pattern);
         self.takes_inbox |= P::SCOPES.contains(&Scope::Inbox);
-        let entries = &mut self.routes.entries;
-        match declared::<H>().and_then(|declared| Ok((declared, takes_batches(declared, P::SCOPES)?))) {
-            Ok((declared, takes_batches)) => match entries.iter_mut().find(|it| std::ptr::eq(it.declared, declared)) {
-                Some(entry) => entry.patterns.push(pattern),
-                None => {
-                    // A handler whose `each` goes through the parts of one message has no attempts to count.
-                    let counts_attempts =
-                        self.is_own && declared.can_count_attempts() && declared.is_batch == takes_batches;
-                    entries.push(Entry {
-                        patterns: vec![pattern],
-                        declared,
-                        takes_batches,
-                        is_lagging: false,
-                        call: erase(handler, counts_attempts),
-                    });
-                }
-            },
-            Err(fault) => _ = self.fault.get_or_insert(fault),
+        if let Err(fault) = self.add_route(pattern, handler) {
+            self.fault.get_or_insert(fault);
         }
         self
+    }
+
+    fn add_route<H, P, Kind>(&mut self, pattern: Pattern, handler: H) -> Result<(), String>
+    where
+        H: Handler<DB, P, Kind>,
+        P: Parameters<S>,
+    {
+        let declared = declared::<H>()?;
+        let takes_batches = takes_batches(declared, P::SCOPES)?;
+        let entries = &mut self.routes.entries;
+        if let Some(entry) = entries.iter_mut().find(|entry| std::ptr::eq(entry.declared, declared)) {
+            entry.patterns.push(pattern);
+            return Ok(());
+        }
+        // A handler whose `each` goes through the parts of one message has no attempts to count.
+        let counts_attempts = self.is_own && declared.can_count_attempts() && declared.is_batch == takes_batches;
+        entries.push(Entry {
+            patterns: vec![pattern],
+            declared,
+            takes_batches,
+            is_lagging: false,
+            call: erase(handler, counts_attempts),
+        });
+        Ok(())
     }
 
     /// Like [`on`](Self::on), for a handler that no other handler depends on, such as one that sends mail.
@@ -130,12 +138,12 @@ impl<DB: Backend, S> Router<DB, S> {
     ///
     /// ```
     /// # use idem::idempotent;
-    /// # use idem_consume::{Inbox, service::MessageId};
+    /// # use idem::service::{Inbox, MessageId};
     /// # #[idempotent(key = "id", consumer = "books")]
     /// # async fn book(_tx: &mut sqlx::SqliteConnection, MessageId(id): MessageId) -> sqlx::Result<()> { Ok(()) }
     /// # #[idempotent(key = "id", consumer = "mails")]
     /// # async fn mail(_tx: &mut sqlx::SqliteConnection, MessageId(id): MessageId) -> sqlx::Result<()> { Ok(()) }
-    /// # fn routes(inbox: Inbox<sqlx::Sqlite>) -> idem_consume::service::Router<sqlx::Sqlite> {
+    /// # fn routes(inbox: Inbox<sqlx::Sqlite>) -> idem::service::Router<sqlx::Sqlite> {
     /// // A customer's payment is booked even if the mail about the invoice has not gone out yet.
     /// inbox.consumer().on("invoice.paid", book).on_lagging("invoice.created", mail)
     /// # }
@@ -179,8 +187,8 @@ impl<DB: Backend, S> Router<DB, S> {
     /// messages keep the consumer's own [`Id`], and with it their claims, dead letters and the keys of their effects.
     ///
     /// ```
-    /// # use idem_consume::service::{Envelope, Router};
-    /// # use idem_consume::Id;
+    /// # use idem::consumer::Id;
+    /// # use idem::service::{Envelope, Router};
     /// # fn switch(routes: Router<sqlx::Postgres>) -> Router<sqlx::Postgres> {
     /// routes.envelope(Envelope::CloudEvents).switch_id(Id::Envelope, "2030-06-01T03:00:00Z")
     /// # }

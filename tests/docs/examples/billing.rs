@@ -30,7 +30,7 @@ fn start_with_admin(program: &Path, url: Option<&str>, name: &str, admin: &str) 
     }
     if let Some(url) = url {
         command.env("DATABASE_URL", url).env("WAIVE", "durability");
-        command.env("API_TOKEN", "demo").env("WEBHOOK_SECRET", "demo");
+        command.env("API_TOKEN", "demo").env("WEBHOOK_SECRET", "whsec_demo");
     }
     let mut process = Process::start(&mut command, name);
     let line = process.wait_for("the address", |line| line.contains("the service listens"));
@@ -77,7 +77,7 @@ fn transfer(id: &str, invoice: &str) -> String {
     let body = json!({"id": id, "type": "transfer.received", "client": "api", "invoice": invoice, "cents": 1});
     let body = body.to_string();
     let time = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
-    let mac = Hmac::<sha2::Sha256>::new_from_slice(b"demo").unwrap();
+    let mac = Hmac::<sha2::Sha256>::new_from_slice(b"whsec_demo").unwrap();
     let mut header = format!("stripe-signature: t={time},v1=");
     for byte in mac.chain_update(format!("{time}.{body}")).finalize().into_bytes() {
         write!(header, "{byte:02x}").unwrap();
@@ -186,7 +186,7 @@ impl Traffic {
         for number in (0..).take_while(|_| !self.is_over.load(SeqCst)) {
             let id = format!("evt-{client}-{}", number * 2 / 3);
             if self.send(&transfer(&id, "account")) == Some(204) {
-                self.accepted.lock().unwrap().insert(id);
+                self.accepted.lock().unwrap().insert(format!("stripe:{id}"));
             }
             std::thread::sleep(Duration::from_millis(20));
         }
