@@ -118,7 +118,7 @@ macro_rules! chapter {
     };
 }
 
-/// Keeps the paths of chapters that have become part of another one.
+/// Keeps the paths of chapters that have been renamed, or have become part of another one.
 macro_rules! merged {
     ($($name:ident)+ => $target:ident) => {$(
         #[doc = concat!("See [`", stringify!($target), "`](mod@crate::chapters::", stringify!($target), ").")]
@@ -129,7 +129,6 @@ macro_rules! merged {
 // A released program may get these modules' items through a feature of `idem-consume` or `idem-axum`, which only reaches
 // the runtime. So their re-exports do not depend on this crate's features.
 chapter!(arguments);
-chapter!(clusters);
 chapter! {
     effects,
     #[allow(unused_imports, reason = "the module is empty without its feature")]
@@ -161,6 +160,7 @@ chapter! {
     #[cfg(feature = "postgres")]
     pub use idem_runtime::retention::{DayTable, Days};
 }
+merged!(clusters => databases);
 merged!(frameworks => existing_code);
 
 #[doc = include_str!("limits.md")]
@@ -173,24 +173,25 @@ pub mod guide {
     chapter!(brokers);
     chapter!(comparison);
     chapter!(console);
+    chapter!(databases);
     chapter!(deploying);
     chapter!(existing_code);
+    chapter!(fault_injection);
     chapter!(features);
+    chapter!(going_faster);
     chapter!(how_it_works);
+    chapter!(idempotency_keys);
     chapter!(keys);
     chapter!(lifecycle);
+    chapter!(measurements);
     chapter!(observing);
     chapter!(other_brokers);
     chapter!(production);
-    chapter!(proving);
     chapter!(quick_start);
-    chapter!(receiving);
     chapter!(recipes);
     chapter!(service);
-    chapter!(speed);
     chapter!(tenants);
     chapter!(testing);
-    chapter!(throughput);
     chapter!(upgrading);
     chapter!(webhooks);
 
@@ -199,6 +200,9 @@ pub mod guide {
     merged!(command_line => console);
     merged!(legacy_inbox migrations => existing_code);
     merged!(errors => failures);
+    merged!(proving => fault_injection);
+    merged!(throughput => going_faster);
+    merged!(speed => measurements);
     merged!(promises => how_it_works);
     merged!(rabbitmq_by_hand => other_brokers);
     merged!(jobs publishers => outbox);
@@ -209,7 +213,7 @@ pub mod guide {
 #[cfg(doc)]
 mod chapters {
     pub(crate) use crate::guide::{self as index, *};
-    pub(crate) use crate::{arguments, clusters, effects, failures, inbox, outbox, replicas, retention};
+    pub(crate) use crate::{arguments, effects, failures, inbox, outbox, replicas, retention};
 }
 
 #[doc(hidden)]

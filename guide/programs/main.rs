@@ -29,7 +29,7 @@ mod observing;
 #[rustfmt::skip]
 mod other_brokers;
 #[rustfmt::skip]
-mod proving;
+mod fault_injection;
 #[rustfmt::skip]
 mod quick_start;
 #[rustfmt::skip]
@@ -38,6 +38,6 @@ mod sandbox;
 #[rustfmt::skip]
 mod tenants;
 #[rustfmt::skip]
-mod throughput;
+mod going_faster;
 #[rustfmt::skip]
 mod webhooks;

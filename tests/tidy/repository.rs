@@ -170,7 +170,7 @@ fn the_short_tier_builds_no_broker_client() {
 fn the_tests_that_the_chapter_on_clusters_names_exist() {
     let files = sources(&root().join("tests"));
     let tests: String = files.into_iter().map(|source| source.text).collect();
-    let chapter = read("guide/src/clusters.md");
+    let chapter = read("guide/src/databases.md");
     let is_test = |name: &&str| {
         let words = ["p1_", "p2_", "p3_", "p4_", "p5_", "p13_", "limit_", "doctor_"];
         words.iter().any(|start| name.starts_with(start))

@@ -91,7 +91,7 @@ impl<DB: Backend, S> Router<DB, S> {
     /// Handlers without `attempts` share the broker's count.
     ///
     /// A handler with `each` takes a `Vec` of extractors, and gets up to 128 messages that are waiting: see
-    /// [batches](https://docs.rs/idem-sqlx/latest/idem/guide/throughput/index.html#batch-handlers).
+    /// [batches](https://docs.rs/idem-sqlx/latest/idem/guide/going_faster/index.html#batch-handlers).
     pub fn on<H, P, Kind>(mut self, pattern: &str, handler: H) -> Self
     where
         H: Handler<DB, P, Kind>,

@@ -21,7 +21,7 @@ const UNKNOWN_TYPE: &str = "webhook";
 
 #[derive(Clone, Copy)]
 pub(super) enum Sender {
-    /// <https://github.com/standard-webhooks/standard-webhooks/blob/main/spec/standard-webhooks.md>
+    /// <https://github.com/standard-webhooks/standard-webhooks/blob/main/spec/standard-idempotency_keys.md>
     Standard,
     /// <https://docs.stripe.com/webhooks#verify-manually>
     Stripe,

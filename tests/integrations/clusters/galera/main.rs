@@ -1,4 +1,4 @@
-//! Three MariaDB Galera nodes that all take deliveries: what P2 and P3 mean in a cluster. The chapter `guide/src/clusters.md`
+//! Three MariaDB Galera nodes that all take deliveries: what P2 and P3 mean in a cluster. The chapter `guide/src/databases.md`
 //! refers to these tests.
 #![allow(
     clippy::unwrap_used,
