@@ -12,7 +12,7 @@ use crate::endpoint::invites_retry;
 use crate::problem::Problem;
 use crate::reply::Refusal;
 
-/// A response that must not be sent before its exchange is [concluded](Self::conclude).
+/// A response that must pass [`conclude`](Self::conclude) before it is sent, because it may belong to another client.
 pub struct Draft {
     response: Response,
     ending: Ending,
@@ -28,15 +28,18 @@ impl Draft {
                 return Self::from_problem(Problem::NoStoredResponse);
             }
         };
+
         let status = response.status();
         let ending = if status.is_client_error() || status.is_server_error() {
             Ending::Refusal
         } else {
             Ending::Success
         };
+
         Self { response, ending }
     }
 
+    /// Chooses the response for a handler's error, from the first idem error and the first [`Refusal`] in its chain.
     pub(crate) fn from_error(error: &(dyn StdError + 'static)) -> Self {
         let mut chain = std::iter::successors(Some(error), |&error| error.source());
         let refusal: Option<&Refusal> = chain.find_map(<dyn StdError>::downcast_ref);
@@ -61,10 +64,12 @@ impl Draft {
                     ending: Ending::Declined(refusal.encode()),
                 };
             }
-            // A refusal would tell the client that nothing has happened, although an earlier call may have acted.
+            // Ignore a refusal if the effect's outcome is unknown. It would tell the client that nothing happened,
+            // although an earlier call may have acted.
             (Some(Error::EffectFailed { is_unknown: true, .. }), _) | (_, None) => failed(error),
             (_, Some(refusal)) => Problem::Refused(refusal.clone()),
         };
+
         Self::from_problem(problem)
     }
 
@@ -77,6 +82,8 @@ impl Draft {
         Self { response, ending }
     }
 
+    /// Ends the request's exchange with the runtime, and returns the response to send. The runtime may replace the
+    /// draft, for example with a stored refusal, or with a 409 if the stored response is another client's.
     pub(crate) async fn conclude<DB: Backend>(self, exchange: &Exchange<DB>) -> Result<Response, Problem> {
         match exchange.conclude(self.ending).await {
             Ok(Conclusion::Unchanged) => Ok(self.response),
@@ -98,10 +105,12 @@ impl Draft {
     }
 }
 
+/// Whether a refusal may be stored for its key: it is a 4xx that does not ask the client to retry.
 fn is_final(refusal: &Refusal) -> bool {
     refusal.status.is_client_error() && !invites_retry(refusal.status)
 }
 
+/// Logs a handler's error, and returns the problem that the client sees in its place.
 fn failed(error: &(dyn StdError + 'static)) -> Problem {
     tracing::error!(error = describe(error), "an endpoint has failed");
     let is_transient = idem::is_transient(error);

@@ -8,7 +8,7 @@ use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use crate::problem::Problem;
 use crate::response::MAX_RESPONSE_BYTES;
 
-pub(crate) async fn of_request(body: Body, limit: usize) -> Result<Bytes, Problem> {
+pub(crate) async fn read_request(body: Body, limit: usize) -> Result<Bytes, Problem> {
     let read = read(body, limit).await.map_err(|error| {
         let mut chain = std::iter::successors(Some(&*error as &dyn Error), |&error| error.source());
         // An outer layer has a lower limit.
@@ -20,13 +20,13 @@ pub(crate) async fn of_request(body: Body, limit: usize) -> Result<Bytes, Proble
     read?.ok_or(Problem::LargeRequest { limit: Some(limit) })
 }
 
-pub(crate) async fn of_response(body: Body) -> Result<Bytes, Problem> {
+pub(crate) async fn read_response(body: Body) -> Result<Bytes, Problem> {
     let read = read(body, MAX_RESPONSE_BYTES).await;
     read.map_err(|_| Problem::UnreadableResponse)?
         .ok_or(Problem::LargeResponse)
 }
 
-/// `None` if the body is larger than the limit.
+/// Collects a body. Returns `None` if it is larger than the limit.
 async fn read(body: Body, limit: usize) -> Result<Option<Bytes>, axum::BoxError> {
     if body.size_hint().lower() > limit as u64 {
         return Ok(None);

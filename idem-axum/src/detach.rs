@@ -11,10 +11,10 @@ use crate::problem::Problem;
 
 type Work = BoxFuture<'static, Result<Response, Problem>>;
 
-/// Runs the work in the caller's task, where it sees the task-local values of outer middleware. If the caller drops this
-/// future, the work moves to a task of its own for at most `limit`.
+/// Runs the work in the caller's task, where it sees the task-local values of outer middleware. If the caller drops
+/// this future, the work moves to a task of its own for at most `limit`.
 pub(crate) async fn on_drop(limit: Duration, work: Work) -> Result<Response, Problem> {
-    let mut unfinished = Unfinished {
+    let mut unfinished = SpawnOnDrop {
         work: None,
         limit,
         span: Span::current(),
@@ -24,13 +24,14 @@ pub(crate) async fn on_drop(limit: Duration, work: Work) -> Result<Response, Pro
     answer
 }
 
-struct Unfinished {
+/// A guard that spawns the request's work if it is dropped before the work is complete.
+struct SpawnOnDrop {
     work: Option<Work>,
     limit: Duration,
     span: Span,
 }
 
-impl Drop for Unfinished {
+impl Drop for SpawnOnDrop {
     fn drop(&mut self) {
         let limit = self.limit;
         if let Some(work) = self.work.take()
@@ -43,7 +44,7 @@ impl Drop for Unfinished {
     }
 }
 
-/// No middleware sees this response, so a failure is logged here.
+/// Finishes a request whose client disconnected. Logs a failure, because no middleware sees this response.
 async fn finish(limit: Duration, work: Work) {
     match tokio::time::timeout(limit, work).await {
         Ok(Ok(response)) if !response.status().is_server_error() => {}

@@ -15,58 +15,65 @@ use crate::body;
 use crate::fingerprint::Meaning;
 use crate::layer::IdempotencyLayer;
 use crate::problem::Problem;
-use crate::response::{Json, Stored};
-use crate::transaction::{Intent, Open, Slot};
+use crate::response::{Json, StoredResponse};
+use crate::transaction::{Intent, OpenTransaction, Slot};
 
-pub(crate) type Endpoint = Box<dyn FnOnce(Request) -> BoxFuture<'static, Result<Response, Infallible>> + Send>;
+/// Calls the service that the layer wraps, which ends in the application's axum handler.
+pub(crate) type InnerCall = Box<dyn FnOnce(Request) -> BoxFuture<'static, Result<Response, Infallible>> + Send>;
 
 /// Runs the endpoint, and ends its transaction. A request without a key has no `meaning`, and nothing is stored for it.
 pub(crate) async fn run<DB: Backend>(
     layer: &IdempotencyLayer<DB>,
-    open: Open<DB>,
+    open: OpenTransaction<DB>,
     meaning: Option<Meaning>,
     mut request: Request,
-    endpoint: Endpoint,
+    endpoint: InnerCall,
 ) -> Result<Response, Problem> {
     let started = Instant::now();
     let slot = Slot::lend(open, request.extensions_mut());
     let responding = async {
         let Ok(response) = endpoint(request).await;
-        let Some(meaning) = meaning.filter(|_| !invites_retry(response.status())) else {
+        let Some(meaning) = meaning else {
             return Ok((response, None));
         };
+        if invites_retry(response.status()) {
+            return Ok((response, None));
+        }
         let (head, body) = response.into_parts();
-        let body = body::of_response(body).await?;
-        let stored = Stored::of(&head, &body, meaning).ok_or(Problem::LargeResponse)?;
+        let body = body::read_response(body).await?;
+        let stored = StoredResponse::new(&head, &body, meaning).ok_or(Problem::LargeResponse)?;
         Ok((Response::from_parts(head, body.into()), Some(stored)))
     };
+
     let responded = AssertUnwindSafe(responding).catch_unwind().await;
-    let lent = slot.take()?;
+    let loan = slot.take()?;
     match responded.unwrap_or(Err(Problem::Panic)) {
-        Ok((response, stored)) if commits(layer, response.status(), lent.intent) => {
-            let committed = match lent.open {
-                Open::Claim(claim) => claim.commit_with(&Json(stored)).await,
-                Open::Plain(outer) => outer.commit().await,
+        Ok((response, stored)) if commits(layer, response.status(), loan.intent) => {
+            let committed = match loan.open {
+                OpenTransaction::Claim(claim) => claim.commit_with(&Json(stored)).await,
+                OpenTransaction::Plain(outer) => outer.commit().await,
             };
-            let may_be_lost = response.status().is_client_error() && lent.intent != Intent::Keep;
+            let may_be_lost = response.status().is_client_error() && loan.intent != Intent::Keep;
             match committed {
                 Ok(()) => Ok(response),
-                // The endpoint has turned a failed statement, such as a unique violation, into a refusal. PostgreSQL
-                // can store nothing after that, but nothing was applied either, so the refusal is true.
+                // The endpoint turned a failed statement, such as a unique violation, into a 4xx. Send that response
+                // although PostgreSQL cannot store it in the aborted transaction: nothing was applied, so it is true.
                 Err(idem::Error::Aborted(_) | idem::Error::OuterTransaction(_)) if may_be_lost => Ok(response),
                 Err(error) => Err(error.into()),
             }
         }
         other => {
             // Wait for the rollback, or an immediate retry would find the claim in flight.
-            lent.open.roll_back().await;
+            loan.open.roll_back().await;
             explain_starvation(layer, started, other.map(|(response, _)| response))
         }
     }
 }
 
+/// Decides from the response's status and the endpoint's intent whether the transaction is committed.
 fn commits<DB: Backend>(layer: &IdempotencyLayer<DB>, status: StatusCode, intent: Intent) -> bool {
-    // The client follows these two by sending the same key to another path.
+    // After a 307 or 308, the client sends the same key to another path. So the key has to stay unused, unless the
+    // endpoint took the transaction.
     let is_forwarded = matches!(status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
     let is_refused = status.is_client_error() || is_forwarded && intent == Intent::NotTaken;
     let is_wanted = match intent {
@@ -83,7 +90,8 @@ pub(crate) fn invites_retry(status: StatusCode) -> bool {
     status.is_server_error() || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS)
 }
 
-/// Names the likely cause if an endpoint has failed after waiting as long as a pool of one connection lets it wait.
+/// Replaces an endpoint's failure with a hint if the endpoint probably waited for the pool's only connection, which its
+/// own transaction holds.
 fn explain_starvation<DB: Backend>(
     layer: &IdempotencyLayer<DB>,
     started: Instant,
@@ -93,6 +101,7 @@ fn explain_starvation<DB: Backend>(
         Ok(response) => response.status().is_server_error(),
         Err(problem) => matches!(problem, Problem::Panic),
     };
+
     let pool = layer.pool.options();
     if has_failed && pool.get_max_connections() == 1 && started.elapsed() >= pool.get_acquire_timeout() {
         return Err(Problem::OnlyConnection);

@@ -1,7 +1,8 @@
 //! Decides whether a request with a known key is a retry, or another request.
 //!
-//! A claim's own fingerprint is a digest of the request's exact bytes, which is all that earlier releases compare. The
-//! digests of its meaning are stored with the response, where those releases ignore them. No digest's form may change.
+//! The claim's fingerprint is a digest of the request's exact bytes, and earlier releases compare only that. Digests of
+//! the normalized request, its [`Meaning`], are stored with the response, where those releases ignore them. All these
+//! digests are in users' databases, so their format must not change.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +17,13 @@ use sha2::{Digest as _, Sha256};
 /// JSON below this depth is compared as text. Each level is parsed again, so this bounds the work and the stack.
 const MAX_JSON_DEPTH: u8 = 16;
 
-/// The content of the claim's own fingerprint.
+/// Returns what the claim's fingerprint covers: the method, the path with its query, and a hash of the body.
 pub(crate) fn exact(head: &Parts, body: &[u8]) -> impl Serialize {
     let target = uri(head).path_and_query().map_or("", PathAndQuery::as_str);
     (head.method.as_str(), target, Sha256::digest(body).to_vec())
 }
 
-/// A nested router removes its prefix from the request's own URI.
+/// Returns the URI that the client sent. A nested router removes its prefix from `head.uri`.
 fn uri(head: &Parts) -> &Uri {
     head.extensions.get().map_or(&head.uri, |OriginalUri(uri)| uri)
 }
@@ -33,13 +34,13 @@ pub(crate) struct Meaning {
     /// `None` if the request has nothing to normalize.
     #[serde(skip_serializing_if = "Option::is_none")]
     normalized: Option<String>,
-    /// That of the application's own fingerprint.
+    /// The digest of what the function given to `IdempotencyLayer::fingerprint` returned, if the layer has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     custom: Option<String>,
 }
 
 impl Meaning {
-    pub(crate) fn of(head: &Parts, body: &[u8], custom: Option<&[u8]>) -> Self {
+    pub(crate) fn new(head: &Parts, body: &[u8], custom: Option<&[u8]>) -> Self {
         let mut digest = Digest::default();
         digest.add(head.method.as_str());
         digest.add(uri(head).path());
@@ -49,12 +50,15 @@ impl Meaning {
             digest.add(content);
             digest.finish()
         });
+
         let normalized = digest.clone().with_typed_body(head, body).or_else(|| {
+            // The body has no known format, so only a query is left to normalize.
             uri(head).query()?;
             digest.add("bytes");
             digest.add(body);
             Some(digest)
         });
+
         let normalized = normalized.map(Digest::finish);
         Self { normalized, custom }
     }
@@ -63,12 +67,14 @@ impl Meaning {
         self.normalized.is_none() && self.custom.is_none()
     }
 
-    /// `None` leaves the decision to the exact bytes.
+    /// Whether this request repeats an earlier one. Returns `None` if the caller has to compare the exact bytes
+    /// instead.
     pub(crate) fn matches(&self, earlier: &Self) -> Option<bool> {
-        match (&self.custom, &earlier.custom) {
-            (Some(custom), Some(earlier)) => Some(custom == earlier),
-            _ => (self.normalized.as_ref()? == earlier.normalized.as_ref()?).then_some(true),
+        if let (Some(custom), Some(earlier)) = (&self.custom, &earlier.custom) {
+            return Some(custom == earlier);
         }
+        let is_same = self.normalized.as_ref()? == earlier.normalized.as_ref()?;
+        if is_same { Some(true) } else { None }
     }
 }
 
@@ -86,7 +92,7 @@ impl Digest {
         BASE64_STANDARD.encode(self.0.finalize())
     }
 
-    /// `None` if the content type is unknown, or the body does not conform to it.
+    /// Adds the body in normalized form. Returns `None` if the content type is unknown, or the body does not match it.
     fn with_typed_body(mut self, head: &Parts, body: &[u8]) -> Option<Self> {
         let kind: Mime = head.headers.get(header::CONTENT_TYPE)?.to_str().ok()?.parse().ok()?;
         self.add(kind.essence_str());
@@ -127,10 +133,16 @@ impl Digest {
         self.add(fields.join(&b'&'));
     }
 
-    /// Numbers stay text, because a float would make two long amounts equal.
+    /// Adds a JSON value with its objects' keys sorted. Numbers are hashed as text, because parsing them as floats
+    /// could make two long amounts equal.
     fn add_json(&mut self, value: &RawValue, depth: u8) -> serde_json::Result<()> {
         let text = value.get();
-        match text.bytes().next().filter(|_| depth < MAX_JSON_DEPTH) {
+        if depth >= MAX_JSON_DEPTH {
+            self.add(text);
+            return Ok(());
+        }
+
+        match text.bytes().next() {
             Some(b'{') => {
                 let members: BTreeMap<String, &RawValue> = serde_json::from_str(text)?;
                 self.add(format!("object of {}", members.len()));

@@ -23,8 +23,10 @@ use crate::{detach, nesting};
 /// How long a handler may go on after its client has hung up. Each of its effects has a timeout of its own.
 const FINISH_WITHIN: Duration = Duration::from_mins(10);
 
-/// Makes an axum handler of an `#[idempotent]` function, which can have effects and publish events. Its first parameter is
-/// the transaction, and up to eight more are axum's extractors.
+/// Turns an `#[idempotent]` function into an axum handler that takes effect once for each `Idempotency-Key`.
+///
+/// The function can have effects and publish events. Its first parameter is the transaction, and up to eight more are
+/// axum's extractors.
 ///
 /// ```no_run
 /// use axum::{Router, extract::Path, http::StatusCode, routing::post};
@@ -55,6 +57,8 @@ const FINISH_WITHIN: Duration = Duration::from_mins(10);
 /// }
 /// ```
 ///
+/// # The attribute's arguments
+///
 /// | Argument | Why |
 /// |---|---|
 /// | `key` | Usually [`IdempotencyKey::of`](crate::IdempotencyKey::of) the client. Extractors also run for a repeated request, so one can authenticate it. |
@@ -64,6 +68,8 @@ const FINISH_WITHIN: Duration = Duration::from_mins(10);
 /// | `redelivery`, `retain` | How long clients may retry, and when the pruner removes the claim. |
 ///
 /// The handler has its pool's [`Tenant`](idem::Tenant). It cannot have `attempts`, because it is the client that retries.
+///
+/// # Responses and failures
 ///
 /// | If | The answer is |
 /// |---|---|
@@ -82,6 +88,8 @@ const FINISH_WITHIN: Duration = Duration::from_mins(10);
 /// not called again, but **stays unrecorded unless the client retries**, or the handler of the provider's webhook claims
 /// the same business key. So validate the request in an extractor, before any effect, and let the body record what has
 /// happened. The causes of a 500 or 503 are logged with `tracing`.
+///
+/// # Concurrency and disconnects
 ///
 /// Requests for one action take turns, and wait without a connection. Endpoints and layers together leave a quarter of the
 /// pool free, and on SQLite use one connection at a time. A request holds none while its provider is called.

@@ -15,8 +15,10 @@ const MAX_KEY_LENGTH: usize = 255;
 pub struct IdempotencyKey(String);
 
 impl IdempotencyKey {
-    /// The key within a scope, such as the id of the authenticated client: `key = "request.of(client.id)"`. Clients choose
-    /// their keys, so one could otherwise read another's response. If you only have one client, pass any constant.
+    /// Combines the key with a scope, such as the id of the authenticated client: `key = "request.of(client.id)"`.
+    ///
+    /// Clients choose their own keys, so without a scope one client could read another's response. If you only have one
+    /// client, pass any constant.
     pub fn of<S: Key>(&self, scope: S) -> (S, &str) {
         (scope, &self.0)
     }
@@ -26,19 +28,21 @@ impl<S: Sync> FromRequestParts<S> for IdempotencyKey {
     type Rejection = Response;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Response> {
-        let key = of(&parts.headers).and_then(|key| key.ok_or(Problem::MissingKey));
+        let key = from_headers(&parts.headers).and_then(|key| key.ok_or(Problem::MissingKey));
         key.map(Self).map_err(|problem| problem.respond(None))
     }
 }
 
-/// The request's key, or `None` if it has no such header.
-pub(crate) fn of(headers: &HeaderMap) -> Result<Option<String>, Problem> {
+/// Returns the request's key, or `None` if it has no such header. Fails if the header is malformed or repeated.
+pub(crate) fn from_headers(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     let mut values = headers.get_all("idempotency-key").iter();
     let Some(value) = values.next() else {
         return Ok(None);
     };
-    let text = value.to_str().ok().filter(|_| values.next().is_none());
-    let key = text.and_then(parse);
+    if values.next().is_some() {
+        return Err(Problem::MalformedKey);
+    }
+    let key = value.to_str().ok().and_then(parse);
     let key = key.filter(|key| (1..=MAX_KEY_LENGTH).contains(&key.len()) && !key.contains('\t'));
     key.map(Some).ok_or(Problem::MalformedKey)
 }
@@ -46,10 +50,15 @@ pub(crate) fn of(headers: &HeaderMap) -> Result<Option<String>, Problem> {
 /// Accepts a string of RFC 8941, as the draft asks, and a key without quotes, as most clients send it.
 fn parse(text: &str) -> Option<String> {
     let Some(quoted) = text.strip_prefix('"') else {
-        // A proxy may join two headers with a comma.
-        return (!text.contains(['"', ','])).then(|| text.to_owned());
+        // Reject a comma, because a proxy may have joined two headers with one.
+        if text.contains(['"', ',']) {
+            return None;
+        }
+        return Some(text.to_owned());
     };
-    let (mut key, mut rest) = (String::new(), quoted.chars());
+
+    let mut key = String::new();
+    let mut rest = quoted.chars();
     loop {
         match rest.next()? {
             '"' => break,
@@ -57,7 +66,9 @@ fn parse(text: &str) -> Option<String> {
             other => key.push(other),
         }
     }
+
     // The draft defines no parameters, so any that follow the string are ignored.
     let rest = rest.as_str();
-    (rest.is_empty() || rest.starts_with(';') && !rest.contains(',')).then_some(key)
+    let is_only_value = rest.is_empty() || rest.starts_with(';') && !rest.contains(',');
+    if is_only_value { Some(key) } else { None }
 }

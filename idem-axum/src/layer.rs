@@ -14,8 +14,55 @@ use crate::running::Running;
 type Scope = dyn Fn(&Parts) -> Option<String> + Send + Sync;
 type Content = dyn Fn(&Parts, &[u8]) -> Result<Vec<u8>, idem::Error> + Send + Sync;
 
-/// Makes the routes behind it take effect once for each `Idempotency-Key`. Add it with `Router::route_layer`, inside
-/// authentication and compression. GET, HEAD, OPTIONS and TRACE pass through untouched.
+/// A layer that makes the routes behind it take effect once for each `Idempotency-Key`.
+///
+/// The layer begins a transaction, lends it to the handler as a [`Transaction`](crate::Transaction), and commits the
+/// handler's writes together with its response. A repeated request gets that response. If a handler calls another
+/// system, such as a payment provider, use [`endpoint`](crate::endpoint()) instead.
+///
+/// Add it with `Router::route_layer`, inside authentication and compression. GET, HEAD, OPTIONS and TRACE pass through
+/// untouched.
+///
+/// # Example
+///
+/// ```no_run
+/// use axum::{Extension, Router, http::StatusCode, routing::post};
+/// use idem::http::{IdempotencyLayer, Transaction};
+/// use sqlx::{Sqlite, SqlitePool};
+///
+/// /// What your authentication middleware puts into each request.
+/// #[derive(Clone)]
+/// struct Client(i64);
+///
+/// async fn debit(Extension(client): Extension<Client>, mut tx: Transaction<Sqlite>) -> StatusCode {
+///     let update = sqlx::query("UPDATE accounts SET cents = cents - 100 WHERE id = ?");
+///     match update.bind(client.0).execute(&mut *tx).await {
+///         Ok(_) => StatusCode::CREATED,
+///         Err(_) => StatusCode::INTERNAL_SERVER_ERROR,
+///     }
+/// }
+///
+/// fn routes(pool: &SqlitePool) -> Router {
+///     let consumer = idem::http::consumer!("debits", retain = "2d", redelivery = "24h");
+///     let layer = IdempotencyLayer::atomic(pool, consumer, |request| Some(request.extensions.get::<Client>()?.0));
+///     Router::new().route("/debits", post(debit)).route_layer(layer)
+/// }
+/// ```
+///
+/// # Failures
+///
+/// If the handler answers with a 4xx or 5xx, its writes are rolled back and the key can be used again, unless it called
+/// [`Transaction::keep`](crate::Transaction::keep). The layer's own answers are problem details (RFC 9457):
+///
+/// | Status | Cause |
+/// |---|---|
+/// | 400 | The key is missing or malformed, or the body cannot be read. |
+/// | 403 | The request has no scope. |
+/// | 409 | A request with this key is still running. The response has `Retry-After`. |
+/// | 413 | The body is larger than [`max_request_bytes`](Self::max_request_bytes). |
+/// | 422 | The key was used for a different request. |
+/// | 500 | The handler panicked, its response is too large to store, or the database failed permanently. |
+/// | 503 | The database failed with a transient error, or the pool stayed full. The response has `Retry-After`. |
 ///
 /// A route may be behind the same layer twice, and still has one transaction. If two layers of one pool differ in their
 /// consumer or scope, the route answers 500.
@@ -37,7 +84,7 @@ pub struct IdempotencyLayer<DB: Backend> {
 }
 
 impl<DB: Backend> IdempotencyLayer<DB> {
-    /// A layer that stores its claims and responses under this consumer: see [`consumer!`](crate::consumer).
+    /// Creates a layer that stores its claims and responses under this consumer: see [`consumer!`](crate::consumer).
     ///
     /// A request succeeds or leaves nothing behind. After a 4xx or 5xx, its writes and events are rolled back and its key
     /// can be used again. [`Transaction::keep`](crate::Transaction::keep) makes a refusal final.
@@ -124,8 +171,9 @@ impl<DB: Backend> IdempotencyLayer<DB> {
 
     /// Lets this layer's transactions take every connection. Use it only if no endpoint also uses the pool itself.
     ///
-    /// By default, the layers and endpoints of a pool together leave a quarter of its connections free, rounded up, and on SQLite run
-    /// one request at a time. Further requests wait for up to the pool's `acquire_timeout`, and then get a 503.
+    /// By default, the layers and endpoints of a pool together leave a quarter of its connections free, rounded up, and
+    /// on SQLite run one request at a time. Further requests wait for up to the pool's `acquire_timeout`, and then get
+    /// a 503.
     #[must_use]
     pub fn use_whole_pool(mut self) -> Self {
         self.uses_whole_pool = true;
@@ -139,7 +187,7 @@ impl<DB: Backend> IdempotencyLayer<DB> {
         self
     }
 
-    /// The largest body of a request. The layer reads it whole before it takes a connection. Default: 2 MiB.
+    /// Limits a request's body. The layer reads it whole before it takes a connection. Default: 2 MiB.
     /// The endpoint's extractors have a limit of their own, axum's `DefaultBodyLimit`.
     #[must_use]
     pub fn max_request_bytes(mut self, bytes: usize) -> Self {
@@ -147,7 +195,8 @@ impl<DB: Backend> IdempotencyLayer<DB> {
         self
     }
 
-    /// The address at which your API documents its keys and how long they last. It is the `type` of each problem.
+    /// Sets the URL at which your API documents its keys and how long they last. The layer's error responses give it as
+    /// their `type`.
     #[must_use]
     pub fn documentation(mut self, address: &str) -> Self {
         self.documentation = Some(address.into());

@@ -9,13 +9,14 @@ use crate::layer::IdempotencyLayer;
 use crate::problem::Problem;
 use crate::running::Running;
 
+/// How a layer relates to the layers of the same pool that the request already passed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Nesting {
     /// This is the request's first layer on this pool.
     Outermost,
-    /// An outer layer has made the same claim.
+    /// An outer layer with the same settings already claimed the key, so this layer passes the request on.
     Repeated,
-    /// An outer layer has made another claim. Only the deprecated constructor allows this.
+    /// An outer layer with other settings made its own claim. Only the deprecated constructor allows this.
     Separate,
 }
 
@@ -38,7 +39,7 @@ pub(crate) fn is_behind_layer(extensions: &Extensions, pool: &Arc<Running>) -> b
     outer.is_some_and(|Outer(running, _)| Arc::ptr_eq(running, pool))
 }
 
-/// Compares this layer with the one outside it, and records it for the next.
+/// Compares this layer with the nearest outer one, and records its settings in the request for any inner one.
 pub(crate) fn enter<DB: Backend>(
     layer: &IdempotencyLayer<DB>,
     scope: &str,
@@ -52,6 +53,7 @@ pub(crate) fn enter<DB: Backend>(
         is_atomic: layer.is_atomic,
         has_fingerprint: layer.fingerprint.is_some(),
     };
+
     let outer = head.extensions.insert(Outer(Arc::clone(&layer.running), own.clone()));
     match outer.filter(|Outer(running, _)| Arc::ptr_eq(running, &layer.running)) {
         None => Ok(Nesting::Outermost),

@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Response};
 use crate::reply::Refusal;
 use crate::response::{MAX_HEADER_BYTES, MAX_RESPONSE_BYTES};
 
+/// A reason to answer a request with an error. [`Problem::detail`] has the text for each.
 #[derive(Debug)]
 pub(crate) enum Problem {
     MissingKey,
@@ -35,9 +36,9 @@ pub(crate) enum Problem {
     Refused(Refusal),
     /// The business key is taken, and not by this client.
     OtherClient,
-    /// An earlier refusal still held the business key.
+    /// The handler did not run, because an earlier request that was refused still held the business key.
     NotRun,
-    /// An effect may have happened, and no repetition can find that out.
+    /// An effect may have happened, and a retry cannot find out whether it did.
     NeedsOperator,
 }
 
@@ -120,10 +121,11 @@ impl Problem {
         text.to_owned()
     }
 
-    /// The problem's `type` is the address of the API's documentation, if there is one.
+    /// Builds the response. Its `type` is the URL of the API's documentation, if there is one.
     pub(crate) fn respond(self, documentation: Option<&str>) -> Response {
         let status = self.status();
-        // These are faults of the application, whose developers do not see the response.
+        // Log a 5xx that carries no error of its own, such as a misused transaction. It is a bug in the application,
+        // whose developers do not see the response.
         let has_cause = matches!(
             self,
             Self::Delivery(_) | Self::Handler { .. } | Self::NeedsOperator | Self::Refused(_)
@@ -131,12 +133,14 @@ impl Problem {
         if status.is_server_error() && !has_cause {
             tracing::error!("{}", self.detail());
         }
+
         let body = serde_json::json!({
             "type": documentation.unwrap_or("about:blank"),
             "title": status.canonical_reason(),
             "status": status.as_u16(),
             "detail": self.detail(),
         });
+
         let content_type = [(header::CONTENT_TYPE, "application/problem+json")];
         let mut response = (status, content_type, body.to_string()).into_response();
         if matches!(self, Self::InFlight | Self::NotRun) || status == StatusCode::SERVICE_UNAVAILABLE {

@@ -15,6 +15,37 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 ///
 /// A status of 400 or above leaves the handler's `business_key` free, so a request with a new key runs, and calls its
 /// effects again. **After a charge that has gone through, reply with a status below 400.**
+///
+/// # Example
+///
+/// ```no_run
+/// use axum::{extract::Path, http::StatusCode};
+/// use idem::http::{IdempotencyKey, Reply};
+/// use sqlx::SqliteConnection;
+///
+/// #[idem::idempotent(
+///     key = "request.of(account)",
+///     consumer = "orders",
+///     fingerprint = "cents",
+///     replay,
+///     redelivery = "24h",
+///     retain = "7d"
+/// )]
+/// async fn order(
+///     tx: &mut SqliteConnection,
+///     request: IdempotencyKey,
+///     Path((account, cents)): Path<(i64, u32)>,
+/// ) -> anyhow::Result<Reply<i64>> {
+///     let insert = sqlx::query_scalar("INSERT INTO orders (account, cents) VALUES (?, ?) RETURNING id");
+///     let id: i64 = insert.bind(account).bind(cents).fetch_one(tx).await?;
+///     Ok(Reply(StatusCode::CREATED, id))
+/// }
+/// ```
+///
+/// # Failures
+///
+/// If the body cannot be serialized as JSON, the client gets a 500. To fail a request and roll its writes back, return
+/// a [`Refusal`] as the handler's error instead.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply<T>(pub StatusCode, pub T);
 
@@ -46,6 +77,19 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Reply<T> {
 /// The handler's writes are rolled back, and nothing is stored, so a retry runs again. An effect's call can return it
 /// too. In `Failed::declined(refusal)`, a 4xx other than 408 and 429 is stored: the same key gets it again, and only a new
 /// key calls the provider again.
+///
+/// ```
+/// use axum::http::StatusCode;
+/// use idem::http::Refusal;
+///
+/// fn check(cents: u32) -> anyhow::Result<()> {
+///     if cents == 0 {
+///         return Err(Refusal::new(StatusCode::BAD_REQUEST, "The amount must be positive.").into());
+///     }
+///     Ok(())
+/// }
+/// # assert!(check(0).is_err());
+/// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     pub(crate) status: StatusCode,
@@ -53,13 +97,13 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    /// A refusal with this status, and a text that the client may read.
+    /// Creates a refusal with this status, and a text that the client may read.
     pub fn new(status: StatusCode, detail: impl Into<String>) -> Self {
         let detail = detail.into();
         Self { status, detail }
     }
 
-    /// The stored form, which is that of a [`Reply`] with the text.
+    /// Encodes the refusal for the database, in the same form as a [`Reply`] whose body is the text.
     pub(crate) fn encode(&self) -> String {
         serde_json::json!([self.status.as_u16(), self.detail]).to_string()
     }

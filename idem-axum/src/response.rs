@@ -18,7 +18,7 @@ pub const MAX_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
 /// The most bytes in the names and values of a response's stored headers.
 pub(crate) const MAX_HEADER_BYTES: usize = 64 * 1024;
 
-/// A cookie is a credential, which does not belong in the database. The others describe one transmission.
+/// Headers that are not stored: a cookie is a credential, and the others only apply to a single transmission.
 const UNSTORED_HEADERS: [&str; 7] = [
     "set-cookie",
     "connection",
@@ -29,28 +29,32 @@ const UNSTORED_HEADERS: [&str; 7] = [
     "transfer-encoding",
 ];
 
-/// Stored as JSON with the claim, so earlier and later releases have to read this form.
+/// A response as it is stored with the claim, in JSON. Earlier and later releases have to be able to read this form.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Stored {
+pub(crate) struct StoredResponse {
     status: u16,
     /// Each byte of a value is one character, because values need not be UTF-8.
     headers: Vec<(String, String)>,
     /// In Base64.
     body: String,
-    /// Empty if an earlier release has stored the response.
+    /// The digests of the request. Empty if an earlier release stored the response.
     #[serde(default, skip_serializing_if = "Meaning::is_empty")]
     request: Meaning,
 }
 
-impl Stored {
-    /// `None` if the headers are too large.
-    pub(crate) fn of(head: &Parts, body: &[u8], request: Meaning) -> Option<Self> {
+impl StoredResponse {
+    /// Converts a response for storage. Returns `None` if its headers are too large.
+    pub(crate) fn new(head: &Parts, body: &[u8], request: Meaning) -> Option<Self> {
         let headers = head.headers.iter();
         let headers = headers.filter(|(name, _)| !UNSTORED_HEADERS.contains(&name.as_str()));
         let text = |value: &HeaderValue| value.as_bytes().iter().copied().map(char::from).collect();
         let headers: Vec<(String, String)> = headers.map(|(name, value)| (name.to_string(), text(value))).collect();
         let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
-        (bytes <= MAX_HEADER_BYTES).then(|| Self {
+        if bytes > MAX_HEADER_BYTES {
+            return None;
+        }
+
+        Some(Self {
             status: head.status.as_u16(),
             headers,
             body: BASE64_STANDARD.encode(body),
@@ -58,7 +62,7 @@ impl Stored {
         })
     }
 
-    /// The response for a repeated request, or `None` if what was stored is not a response.
+    /// Rebuilds the response for a repeated request. Returns `None` if the stored value is not a valid response.
     pub(crate) fn replay(self) -> Option<Response> {
         let mut builder = Response::builder().status(self.status);
         for (name, value) in self.headers {
@@ -75,12 +79,12 @@ impl Stored {
 
 impl CompareStored for Meaning {
     fn is_same(&self, value: &[u8]) -> Option<bool> {
-        self.matches(&serde_json::from_slice::<Stored>(value).ok()?.request)
+        self.matches(&serde_json::from_slice::<StoredResponse>(value).ok()?.request)
     }
 }
 
-/// Encodes a response under the limits of this file, instead of the lower one for a handler's value.
-pub(crate) struct Json(pub(crate) Option<Stored>);
+/// Serializes a response without the size limit for a handler's value, because responses have higher limits.
+pub(crate) struct Json(pub(crate) Option<StoredResponse>);
 
 impl Replay for Json {
     fn encode(&self) -> Result<String, InvalidValue> {

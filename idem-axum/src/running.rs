@@ -10,14 +10,18 @@ use futures_util::future::BoxFuture;
 use sqlx::{Database, Pool};
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 
-/// A consumer, a scope and a key. An endpoint's key includes its scope, so it has an empty one here, which no layer has.
+/// A consumer, a scope and a key. Requests from `endpoint` have their scope inside the key, and leave the scope empty.
+/// A layer rejects an empty scope, so the two cannot collide.
 type FullKey = (String, String, String);
 
-/// Requests with one key lock this in turn while they claim. It points to the marker of the one whose claim was fresh.
-type Gate = Arc<tokio::sync::Mutex<Weak<()>>>;
+/// The lock that requests with the same key hold while they claim it. Its `Weak` is alive while the request that won
+/// the claim is running.
+type KeyLock = Arc<tokio::sync::Mutex<Weak<()>>>;
 
+/// Limits the requests on one pool: one at a time for each key, and a bounded number of transactions.
 pub(crate) struct Running {
-    gates: Mutex<HashMap<FullKey, (Gate, usize)>>,
+    /// The lock for each key, and how many requests are using it.
+    gates: Mutex<HashMap<FullKey, (KeyLock, usize)>>,
     transactions: Arc<Semaphore>,
 }
 
@@ -27,6 +31,7 @@ pub(crate) fn has_one_writer<DB: Database>() -> bool {
 }
 
 impl Running {
+    /// Returns the pool's list, and creates it on first use. It leaves a quarter of the pool's connections free.
     pub(crate) fn on<DB: Database>(pool: &Pool<DB>) -> Arc<Self> {
         let size = pool.options().get_max_connections() as usize;
         let transactions = if has_one_writer::<DB>() {
@@ -49,11 +54,12 @@ impl Running {
         Arc::clone(&self.transactions).acquire_owned().await.ok()
     }
 
-    pub(crate) fn enter(self: &Arc<Self>, key: FullKey) -> Entry {
+    /// Registers a request under its key. This does not wait.
+    pub(crate) fn enter(self: &Arc<Self>, key: FullKey) -> Registration {
         let mut gates = self.gates.lock().unwrap_or_else(PoisonError::into_inner);
         let (gate, requests) = gates.entry(key.clone()).or_default();
         *requests += 1;
-        Entry {
+        Registration {
             running: Arc::clone(self),
             key,
             gate: Arc::clone(gate),
@@ -62,30 +68,35 @@ impl Running {
     }
 }
 
-/// One request's place in the list, until it is dropped.
-pub(crate) struct Entry {
+/// A request's registration under its key. Dropping the key's last registration removes the key from the list.
+pub(crate) struct Registration {
     running: Arc<Running>,
     key: FullKey,
-    gate: Gate,
+    gate: KeyLock,
     marker: Arc<()>,
 }
 
+/// The guard of a key's lock, which gives one request the right to claim the key.
 pub(crate) struct Turn(OwnedMutexGuard<Weak<()>>);
 
-impl Entry {
-    /// Waits for the turn to claim. `None` if another request with this key is running.
+impl Registration {
+    /// Waits for the key's lock. Returns `None` if another request won the claim and is still running.
     pub(crate) async fn turn(&self) -> Option<Turn> {
         let gate = Arc::clone(&self.gate).lock_owned().await;
-        (gate.strong_count() == 0).then_some(Turn(gate))
+        if gate.strong_count() == 0 {
+            Some(Turn(gate))
+        } else {
+            None
+        }
     }
 
-    /// Ends the turn of a request whose claim was fresh. It counts as running until this entry is dropped.
+    /// Releases the key's lock after this request won the claim. The request counts as running until `self` is dropped.
     pub(crate) fn run(&self, mut turn: Turn) {
         *turn.0 = Arc::downgrade(&self.marker);
     }
 }
 
-impl Drop for Entry {
+impl Drop for Registration {
     fn drop(&mut self) {
         let mut gates = self.running.gates.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, requests)) = gates.get_mut(&self.key) {
@@ -97,7 +108,7 @@ impl Drop for Entry {
     }
 }
 
-/// The way of an endpoint's request into the list.
+/// Applies the list's key locks and transaction limit to the requests of `endpoint`, which the runtime drives.
 pub(crate) struct EndpointGate {
     pub(crate) running: Arc<Running>,
     /// False behind a layer, because the request could wait for the permit that it already holds.
@@ -108,7 +119,8 @@ impl idem::delivery::Gate for EndpointGate {
     fn turn(&self, consumer: &str, key: &str) -> BoxFuture<'static, Box<dyn Send + Sync>> {
         let entry = self.running.enter((consumer.to_owned(), String::new(), key.to_owned()));
         Box::pin(async move {
-            // The request keeps its turn until it has its answer, so copies wait here, and are then replayed.
+            // The request holds the key's lock until it has its response. Duplicates wait here, and then get the stored
+            // response.
             let turn = entry.turn().await;
             Box::new((turn, entry)) as Box<dyn Send + Sync>
         })
@@ -131,7 +143,9 @@ mod tests {
     #[test]
     fn a_key_leaves_the_list_with_its_last_request() {
         let running = Arc::new(Running::new(1));
-        let [first, second] = [(); 2].map(|()| running.enter(("api".to_owned(), "ann".to_owned(), "k1".to_owned())));
+        let key = ("api".to_owned(), "ann".to_owned(), "k1".to_owned());
+        let first = running.enter(key.clone());
+        let second = running.enter(key);
         drop(first);
         assert_eq!(running.gates.lock().unwrap_or_else(PoisonError::into_inner).len(), 1);
         drop(second);

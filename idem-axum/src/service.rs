@@ -14,14 +14,14 @@ use idem::{Backend, Claimed, Delivery, InFlight};
 use tokio::sync::OwnedSemaphorePermit;
 use tower::{Layer, Service};
 
-use crate::endpoint::{Endpoint, run};
+use crate::endpoint::{InnerCall, run};
 use crate::fingerprint::{self, Meaning};
 use crate::layer::IdempotencyLayer;
 use crate::nesting::{self, Nesting};
 use crate::problem::Problem;
-use crate::response::Stored;
+use crate::response::StoredResponse;
 use crate::running::has_one_writer;
-use crate::transaction::Open;
+use crate::transaction::OpenTransaction;
 use crate::{body, detach, key};
 
 /// The service that an [`IdempotencyLayer`] puts around a route.
@@ -62,10 +62,10 @@ where
         if request.method().is_safe() {
             return Box::pin(self.inner.call(request));
         }
-        // Only the service that was polled is ready, so the clone stays behind.
+        // Move the service that `poll_ready` prepared into the future, and leave a clone, which may not be ready.
         let clone = self.clone();
         let Self { layer, mut inner } = std::mem::replace(self, clone);
-        let endpoint: Endpoint = Box::new(move |request| Box::pin(inner.call(request)));
+        let endpoint: InnerCall = Box::new(move |request| Box::pin(inner.call(request)));
         Box::pin(async move {
             let answer = answer(&layer, request, endpoint).await;
             Ok(answer.unwrap_or_else(|problem| problem.respond(layer.documentation.as_deref())))
@@ -73,49 +73,58 @@ where
     }
 }
 
+/// Validates a request's scope, key and size, and then runs it in a transaction.
 async fn answer<DB: Backend>(
     layer: &IdempotencyLayer<DB>,
     request: Request,
-    endpoint: Endpoint,
+    endpoint: InnerCall,
 ) -> Result<Response, Problem> {
     let (mut head, body) = request.into_parts();
     let scope = (layer.scope)(&head).filter(|scope| !scope.is_empty());
     let scope = scope.ok_or(Problem::NoScope)?;
-    let key = key::of(&head.headers)?;
+    let key = key::from_headers(&head.headers)?;
     if key.is_none() && layer.is_key_required {
         return Err(Problem::MissingKey);
     }
+
     let nesting = nesting::enter(layer, &scope, key.as_deref(), &mut head)?;
-    let body = body::of_request(body, layer.max_request_bytes).await?;
+    let body = body::read_request(body, layer.max_request_bytes).await?;
     if nesting == Nesting::Repeated {
         let Ok(response) = endpoint(Request::from_parts(head, body.into())).await;
         return Ok(response);
     }
+
     if let Some(key) = key {
-        return answer_once(layer, nesting, (scope, key), head, body, endpoint).await;
+        return answer_once(layer, nesting, scope, key, head, body, endpoint).await;
     }
+
     // Without a key a retry runs again, so this transaction is rolled back if the client hangs up.
     let _permit = in_time(layer, permit(layer, nesting)).await?;
-    let open = Open::Plain(Box::new(idem::begin(&layer.pool).await?));
+    let open = OpenTransaction::Plain(Box::new(idem::begin(&layer.pool).await?));
     run(layer, open, None, Request::from_parts(head, body.into()), endpoint).await
 }
 
+/// Claims the request's key. Runs the endpoint if the claim is new, and otherwise returns the stored response.
 async fn answer_once<DB: Backend>(
     layer: &IdempotencyLayer<DB>,
     nesting: Nesting,
-    (scope, key): (String, String),
+    scope: String,
+    key: String,
     mut head: Parts,
     body: Bytes,
-    endpoint: Endpoint,
+    endpoint: InnerCall,
 ) -> Result<Response, Problem> {
     let custom = layer.fingerprint.as_ref().map(|custom| custom(&head, &body));
-    let meaning = Meaning::of(&head, &body, custom.transpose()?.as_deref());
-    // With one writer at a time, a request that did not wait would be refused because of any other key.
+    let meaning = Meaning::new(&head, &body, custom.transpose()?.as_deref());
+
+    // On SQLite, wait for the write lock. Failing at once would refuse this request while any other key is being
+    // processed.
     let in_flight = if has_one_writer::<DB>() {
         InFlight::Wait
     } else {
         InFlight::Fail
     };
+
     // The key is stored, so its form must never change.
     let delivery = Delivery::of(layer.consumer, (&scope, &key))
         .fingerprint(fingerprint::exact(&head, &body))
@@ -127,20 +136,22 @@ async fn answer_once<DB: Backend>(
     let admitted = async { Some((entry.turn().await?, permit(layer, nesting).await)) };
     let (turn, permit) = in_time(layer, admitted).await?.ok_or(Problem::InFlight)?;
     let open = match delivery.claim(&layer.pool).await? {
-        Claimed::Fresh(claim) => Open::Claim(Box::new(claim)),
+        Claimed::Fresh(claim) => OpenTransaction::Claim(Box::new(claim)),
         Claimed::Replayed(stored) => {
-            let response = stored.decode().ok().and_then(Stored::replay);
+            let response = stored.decode().ok().and_then(StoredResponse::replay);
             return response.ok_or(Problem::NoStoredResponse);
         }
         Claimed::Duplicate | Claimed::Stale => return Err(Problem::NoStoredResponse),
     };
+
     entry.run(turn);
     if layer.is_atomic {
-        // Compression inside the layer would store an encoding that the retry may not accept.
+        // Disable compression inside the layer, which would store an encoding that the retry may not accept.
         head.headers.remove(header::ACCEPT_ENCODING);
     }
+
     let owned = layer.clone();
-    // A service that stops waits for as long as its requests hold this extension.
+    // Keep this extension until the work ends: a stopping service waits for the requests that hold it.
     let deadline = head.extensions.get::<Arc<dyn Deadline>>().cloned();
     let work = async move {
         let _held = (entry, permit, deadline);
@@ -153,10 +164,12 @@ async fn answer_once<DB: Backend>(
         )
         .await
     };
+
     detach::on_drop(layer.finish_within, Box::pin(work)).await
 }
 
-/// An inner layer takes no permit, because it could wait for the one that its own request holds.
+/// Waits until the pool has room for another transaction. A nested layer takes no permit, because it could wait for the
+/// one that its own request holds.
 async fn permit<DB: Backend>(layer: &IdempotencyLayer<DB>, nesting: Nesting) -> Option<OwnedSemaphorePermit> {
     if layer.uses_whole_pool || nesting != Nesting::Outermost {
         return None;

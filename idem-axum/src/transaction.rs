@@ -14,13 +14,13 @@ use tokio::sync::{Mutex, OwnedMappedMutexGuard, OwnedMutexGuard};
 use crate::problem::Problem;
 
 /// An open transaction. Dropping it rolls it back.
-pub(crate) enum Open<DB: Backend> {
+pub(crate) enum OpenTransaction<DB: Backend> {
     Claim(Box<Claim<'static, DB>>),
-    /// That of a request without a key.
+    /// A transaction without a claim, for a request without a key.
     Plain(Box<Outer<'static, DB>>),
 }
 
-impl<DB: Backend> Open<DB> {
+impl<DB: Backend> OpenTransaction<DB> {
     pub(crate) async fn roll_back(self) {
         match self {
             Self::Claim(claim) => claim.rollback().await,
@@ -29,37 +29,43 @@ impl<DB: Backend> Open<DB> {
     }
 }
 
-pub(crate) struct Lent<DB: Backend> {
-    pub(crate) open: Open<DB>,
+/// The transaction that the endpoint borrows, and what the endpoint wants done with it.
+pub(crate) struct Loan<DB: Backend> {
+    pub(crate) open: OpenTransaction<DB>,
     pub(crate) intent: Intent,
 }
 
 /// What the endpoint wants done with its transaction. A later variant overrides an earlier one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Intent {
+    /// The endpoint did not extract the transaction.
     NotTaken,
+    /// The response's status decides between commit and rollback.
     ByStatus,
+    /// The endpoint called [`Transaction::keep`].
     Keep,
+    /// The endpoint called [`Transaction::discard`].
     Discard,
 }
 
 /// Holds the transaction while the endpoint runs.
-pub(crate) struct Slot<DB: Backend>(Arc<Mutex<Option<Lent<DB>>>>);
+pub(crate) struct Slot<DB: Backend>(Arc<Mutex<Option<Loan<DB>>>>);
 
 impl<DB: Backend> Slot<DB> {
-    /// The request gets a weak reference, so a copy of its extensions cannot keep the transaction open.
-    pub(crate) fn lend(open: Open<DB>, extensions: &mut Extensions) -> Self {
+    /// Offers the transaction to the endpoint's extractor. The request only gets a weak reference, so a clone of its
+    /// extensions cannot keep the transaction open.
+    pub(crate) fn lend(open: OpenTransaction<DB>, extensions: &mut Extensions) -> Self {
         let intent = Intent::NotTaken;
-        let slot = Arc::new(Mutex::new(Some(Lent { open, intent })));
+        let slot = Arc::new(Mutex::new(Some(Loan { open, intent })));
         extensions.insert(Arc::downgrade(&slot));
         Self(slot)
     }
 
-    /// Fails if the endpoint has moved the transaction into a task that is still writing. The transaction is then
-    /// rolled back when that task drops it.
-    pub(crate) fn take(self) -> Result<Lent<DB>, Problem> {
-        let lent = self.0.try_lock().ok().and_then(|mut lent| lent.take());
-        lent.ok_or(Problem::TransactionInUse)
+    /// Takes the transaction back. Fails if the endpoint moved it into a task that still holds it. The transaction is
+    /// then rolled back when that task drops it.
+    pub(crate) fn take(self) -> Result<Loan<DB>, Problem> {
+        let loan = self.0.try_lock().ok().and_then(|mut loan| loan.take());
+        loan.ok_or(Problem::TransactionInUse)
     }
 }
 
@@ -68,7 +74,10 @@ impl<DB: Backend> Slot<DB> {
 ///
 /// The layer commits the endpoint's writes together with its response. Writes through a pool are not part of that, and
 /// happen again when a failed request is repeated.
-pub struct Transaction<DB: Backend>(OwnedMappedMutexGuard<Option<Lent<DB>>, Lent<DB>>);
+///
+/// [`IdempotencyLayer`](crate::IdempotencyLayer) has an example. The extractor answers 500 if no layer began a
+/// transaction for the request, as with a GET, or if the transaction is extracted twice.
+pub struct Transaction<DB: Backend>(OwnedMappedMutexGuard<Option<Loan<DB>>, Loan<DB>>);
 
 impl<DB: Backend> Transaction<DB> {
     /// Makes a 4xx final: the layer commits the writes and events, and stores the response for repeated requests. Use it
@@ -98,17 +107,17 @@ impl<DB: Backend> Transaction<DB> {
     #[cfg(feature = "outbox")]
     pub async fn publish(&mut self, event: idem::Event) -> Result<idem::outbox::EventId, idem::Error> {
         match &mut self.0.open {
-            Open::Claim(claim) => claim.publish(event),
-            Open::Plain(outer) => idem::publish(&mut **outer, event).await,
+            OpenTransaction::Claim(claim) => claim.publish(event),
+            OpenTransaction::Plain(outer) => idem::publish(&mut **outer, event).await,
         }
     }
 
-    fn of(extensions: &Extensions) -> Result<Self, Problem> {
-        let slot = extensions.get::<Weak<Mutex<Option<Lent<DB>>>>>();
+    fn from_extensions(extensions: &Extensions) -> Result<Self, Problem> {
+        let slot = extensions.get::<Weak<Mutex<Option<Loan<DB>>>>>();
         let slot = slot.and_then(Weak::upgrade).ok_or(Problem::NoTransaction)?;
         let guard = slot.try_lock_owned().map_err(|_| Problem::TransactionInUse)?;
-        let lent = OwnedMutexGuard::try_map(guard, Option::as_mut);
-        let mut transaction = lent.map(Self).map_err(|_| Problem::NoTransaction)?;
+        let loan = OwnedMutexGuard::try_map(guard, Option::as_mut);
+        let mut transaction = loan.map(Self).map_err(|_| Problem::NoTransaction)?;
         transaction.intend(Intent::ByStatus);
         Ok(transaction)
     }
@@ -118,7 +127,7 @@ impl<DB: Backend, S: Sync> FromRequestParts<S> for Transaction<DB> {
     type Rejection = Response;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Response> {
-        Self::of(&parts.extensions).map_err(|problem| problem.respond(None))
+        Self::from_extensions(&parts.extensions).map_err(|problem| problem.respond(None))
     }
 }
 
@@ -127,8 +136,8 @@ impl<DB: Backend> Deref for Transaction<DB> {
 
     fn deref(&self) -> &DB::Connection {
         match &self.0.open {
-            Open::Claim(claim) => claim,
-            Open::Plain(outer) => outer,
+            OpenTransaction::Claim(claim) => claim,
+            OpenTransaction::Plain(outer) => outer,
         }
     }
 }
@@ -136,8 +145,8 @@ impl<DB: Backend> Deref for Transaction<DB> {
 impl<DB: Backend> DerefMut for Transaction<DB> {
     fn deref_mut(&mut self) -> &mut DB::Connection {
         match &mut self.0.open {
-            Open::Claim(claim) => claim,
-            Open::Plain(outer) => outer,
+            OpenTransaction::Claim(claim) => claim,
+            OpenTransaction::Plain(outer) => outer,
         }
     }
 }

@@ -293,7 +293,7 @@ pub(crate) enum Command {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ClaimArgs {
     /// The handler's name, as in `consumer = "billing"`
-    // With `--handler`, this is the key.
+    // clap fills positional arguments in order, so with `--handler` this field holds the key.
     #[arg(value_name = "HANDLER")]
     first: String,
 

@@ -46,7 +46,9 @@ pub(crate) async fn run(cli: Cli) -> Result<Report, Failure> {
         Command::Show(args) | Command::Forget { claim: args, .. } => claim::check(args)?,
         _ => {}
     }
-    let ((target, options), limit) = (url::parse(cli.global.url.as_deref())?, cli.global.connect_timeout);
+
+    let (target, options) = url::parse(cli.global.url.as_deref())?;
+    let limit = cli.global.connect_timeout;
     match options {
         Options::Postgres(options) => {
             let connecting = connect_to_postgres(options, limit);
@@ -67,19 +69,21 @@ async fn run_on<DB: Backend>(database: Database<DB>, cli: Cli) -> Result<Report,
 }
 
 async fn dispatch<DB: Backend>(database: &Database<DB>, command: Command, is_json: bool) -> Result<Report, Failure> {
-    // No command may misread the tables, or work on the wrong ones. `migrate` and `doctor` report that themselves.
+    // Stop if the tables have a newer format or the search path is ambiguous, because the command could misread them or
+    // change the wrong ones. `migrate` and `doctor` report these problems themselves.
     if !matches!(command, Command::Migrate { .. } | Command::Doctor { .. }) {
         let explain = database.explain("permission to read the catalog");
         idem::doctor::check_format(&database.pool).await.map_err(explain)?;
         idem::doctor::check_search_path(&database.pool).await.map_err(explain)?;
     }
+
     match command {
         Command::Migrate {
             by_day,
             letters,
             outbox,
             inbox,
-        } => migrate::run(database, by_day, [letters, outbox, inbox]).await,
+        } => migrate::run(database, by_day, migrate::Features { letters, outbox, inbox }).await,
         Command::Console(args) => console::run(database, &args, is_json).await,
         Command::Status { exact, estimate } => status::run(database, exact, estimate).await,
         Command::Pause { target, why } => pause::pause(database, &target, &why).await,

@@ -20,7 +20,7 @@ pub(crate) const READ_CLAIMS: &str = "SELECT on processed_messages";
 /// A command uses one connection, and the pruner one more, for its lock.
 const CONNECTIONS: u32 = 3;
 
-/// A database that has answered.
+/// A pool for a database that accepted a first connection.
 pub(crate) struct Database<DB: Backend> {
     pub(crate) pool: Pool<DB>,
     pub(crate) operator: Operator<DB>,
@@ -28,19 +28,20 @@ pub(crate) struct Database<DB: Backend> {
 }
 
 impl<DB: Backend> Database<DB> {
-    /// Awaits a first connection, whose error says what is wrong. A pool would retry until its timeout, and then report
-    /// only that.
+    /// Connects once without a pool, and then builds the pool. The direct connection's error says what is wrong,
+    /// whereas a pool would retry until its timeout and report only that.
     pub(crate) async fn open(
         target: Target,
         limit: Duration,
-        connecting: impl Future<Output = Connected<DB::Connection>>,
+        connecting: impl Future<Output = FirstConnection<DB::Connection>>,
     ) -> Result<Self, Failure> {
         let connected = tokio::time::timeout(limit, connecting)
             .await
             .map_err(|_| timed_out(&target, limit))?;
-        let (first, options) = connected.map_err(|error| explain::of_connecting(&error, &target))?;
+        let (first, options) = connected.map_err(|error| explain::connect_error(&error, &target))?;
         first.close().await.ok();
-        // The connections live only as long as the command, so they need no test.
+
+        // Skip the test before each use, because the connections only live as long as one short command.
         let pool = PoolOptions::new()
             .max_connections(CONNECTIONS)
             .test_before_acquire(false);
@@ -49,9 +50,10 @@ impl<DB: Backend> Database<DB> {
         Ok(Self { pool, operator, target })
     }
 
-    /// Explains errors of the database. `rights` is what the command needs.
+    /// Returns a function for `map_err` that explains a database error. `rights` names the privileges that the command
+    /// needs, for the hint after "permission denied".
     pub(crate) fn explain<E: Into<Box<dyn Error>>>(&self, rights: &'static str) -> impl Fn(E) -> Failure + Copy {
-        move |error| explain::of_statement(&*error.into(), &self.target, rights)
+        move |error| explain::statement_error(&*error.into(), &self.target, rights)
     }
 
     /// Fails if the claims table is missing or out of date.
@@ -65,6 +67,7 @@ impl<DB: Backend> Database<DB> {
             );
             return Err(Failure::new(Code::NoTable, what).remedy(migrate));
         }
+
         let lacks = &shape.missing_columns;
         if let Some(column) = lacks
             .iter()
@@ -76,6 +79,7 @@ impl<DB: Backend> Database<DB> {
             );
             return Err(Failure::new(Code::Failed, what).remedy("`idem doctor` says how to move it out of the way"));
         }
+
         if !lacks.is_empty() {
             let what = format!(
                 "the table `processed_messages` in {} is from an older version and lacks `{}`",
@@ -89,7 +93,9 @@ impl<DB: Backend> Database<DB> {
 }
 
 fn timed_out(target: &Target, limit: Duration) -> Failure {
-    let (name, place, limit) = (target.kind.name(), &target.place, idem::duration::write(limit));
+    let name = target.kind.name();
+    let place = &target.place;
+    let limit = idem::duration::write(limit);
     Failure::no_connection(format!("{name} at {place} did not respond within {limit}")).remedy(match target.kind {
         Kind::Sqlite => "another process has locked the file; to wait longer, set --connect-timeout",
         _ => "check the URL's scheme, host and port, and any firewall between; to wait longer, set --connect-timeout",
@@ -97,15 +103,15 @@ fn timed_out(target: &Target, limit: Duration) -> Failure {
 }
 
 /// A first connection, with the options that made it.
-type Connected<C> = sqlx::Result<(C, <C as Connection>::Options)>;
+type FirstConnection<C> = sqlx::Result<(C, <C as Connection>::Options)>;
 
-pub(crate) async fn connect<C: Connection>(options: C::Options) -> Connected<C> {
+pub(crate) async fn connect<C: Connection>(options: C::Options) -> FirstConnection<C> {
     Ok((C::connect_with(&options).await?, options))
 }
 
 /// Connects, with a limit on waits for locks as a startup parameter. If a pooler refuses the parameter, there is no
 /// limit: a SET would stay in the pooler's session and affect other clients.
-pub(crate) async fn connect_to_postgres(options: PgConnectOptions, limit: Duration) -> Connected<PgConnection> {
+pub(crate) async fn connect_to_postgres(options: PgConnectOptions, limit: Duration) -> FirstConnection<PgConnection> {
     match connect(options.clone().options([("lock_timeout", limit.as_millis().max(1))])).await {
         Err(sqlx::Error::Database(error)) if error.message().contains("startup parameter") => connect(options).await,
         first => first,

@@ -13,7 +13,7 @@ use crate::args::Kind;
 use crate::failure::{Code, Failure};
 use crate::url::Target;
 
-/// The database's message. sqlx's text for PostgreSQL would add a line number of the server's source.
+/// Returns the database's own message. sqlx's text for PostgreSQL would add a line number of the server's source.
 fn words(error: &dyn DatabaseError) -> String {
     match error.try_downcast_ref::<PgDatabaseError>() {
         Some(error) => format!("{} ({})", error.message(), error.code()),
@@ -25,22 +25,24 @@ const TLS: &str = "name your own CA with `?sslrootcert=FILE` (MySQL: `ssl-ca`) i
     `ssl-mode`) sets how strict the checks are; an `idem` built without its feature `tls` cannot use TLS";
 
 /// Explains why connecting failed.
-pub(crate) fn of_connecting(error: &sqlx::Error, target: &Target) -> Failure {
-    let (name, place) = (target.kind.name(), &target.place);
+pub(crate) fn connect_error(error: &sqlx::Error, target: &Target) -> Failure {
+    let name = target.kind.name();
+    let place = &target.place;
     match error {
-        sqlx::Error::Io(io) => of_io(io, target),
+        sqlx::Error::Io(io) => io_error(io, target),
         sqlx::Error::Tls(why) => Failure::no_connection(format!("{name} at {place}: TLS failed: {why}")).remedy(TLS),
-        sqlx::Error::Database(error) => of_refusal(Refusal::of(&**error), &words(&**error), target),
+        sqlx::Error::Database(error) => refused_connection(Refusal::of(&**error), &words(&**error), target),
         sqlx::Error::Protocol(why) => {
             Failure::no_connection(format!("the server at {place} does not respond like {name}: {why}"))
                 .remedy("check the URL's scheme and port")
         }
-        other => of_refusal(None, &other.to_string(), target),
+        other => refused_connection(None, &other.to_string(), target),
     }
 }
 
-fn of_refusal(refusal: Option<Refusal>, why: &str, target: &Target) -> Failure {
-    let (name, place) = (target.kind.name(), &target.place);
+fn refused_connection(refusal: Option<Refusal>, why: &str, target: &Target) -> Failure {
+    let name = target.kind.name();
+    let place = &target.place;
     let user = target.user.as_deref().unwrap_or_default();
     let database = target.database.as_deref().unwrap_or(user);
     match refusal {
@@ -67,20 +69,27 @@ fn of_refusal(refusal: Option<Refusal>, why: &str, target: &Target) -> Failure {
         }
         Some(Refusal::NotADatabase) => Failure::no_connection(format!("`{place}` is not a SQLite database: {why}"))
             .remedy("correct the path in --url or DATABASE_URL"),
-        _ if target.kind == Kind::Sqlite && !Path::new(place).exists() => {
-            Failure::no_connection(format!("there is no file `{place}`: {why}"))
-                .remedy("correct the path in --url or DATABASE_URL; to create the file, add `?mode=rwc` to the path")
+        _ => {
+            if target.kind != Kind::Sqlite {
+                return Failure::no_connection(format!("{name} at {place}: {why}"));
+            }
+            if Path::new(place).exists() {
+                Failure::no_connection(format!("SQLite cannot open `{place}`: {why}")).remedy(
+                    "make the file and its directory readable and writable, or correct the path in --url or \
+                     DATABASE_URL",
+                )
+            } else {
+                Failure::no_connection(format!("there is no file `{place}`: {why}")).remedy(
+                    "correct the path in --url or DATABASE_URL; to create the file, add `?mode=rwc` to the path",
+                )
+            }
         }
-        _ if target.kind == Kind::Sqlite => Failure::no_connection(format!("SQLite cannot open `{place}`: {why}"))
-            .remedy(
-                "make the file and its directory readable and writable, or correct the path in --url or DATABASE_URL",
-            ),
-        _ => Failure::no_connection(format!("{name} at {place}: {why}")),
     }
 }
 
-fn of_io(error: &std::io::Error, target: &Target) -> Failure {
-    let (name, place) = (target.kind.name(), &target.place);
+fn io_error(error: &std::io::Error, target: &Target) -> Failure {
+    let name = target.kind.name();
+    let place = &target.place;
     match error.kind() {
         ErrorKind::ConnectionRefused | ErrorKind::NotFound => {
             Failure::no_connection(format!("no {name} is responding at {place}: {error}"))
@@ -104,19 +113,21 @@ fn of_io(error: &std::io::Error, target: &Target) -> Failure {
 }
 
 /// Explains why a statement failed. `rights` is what the command needs.
-pub(crate) fn of_statement(error: &(dyn Error + 'static), target: &Target, rights: &'static str) -> Failure {
-    // The report has the cause and its remedy; the database's error behind it is only a symptom.
+pub(crate) fn statement_error(error: &(dyn Error + 'static), target: &Target, rights: &'static str) -> Failure {
+    // Prefer the doctor's report, which has the cause and its remedy. The database's error is only a symptom.
     if let Some(idem::Error::Unfit { report, .. }) = chain(error).find_map(|error| error.downcast_ref()) {
         return Failure::new(
             Code::Failed,
             format!("the database is not set up correctly for this command:\n{report}"),
         );
     }
+
     if let Some(idem::Error::Letter(LetterError::NoTables(_))) = chain(error).find_map(|error| error.downcast_ref()) {
         let what = format!("the tables for dead letters and effects in {target} are missing or lack a column");
         return Failure::new(Code::NoTable, what)
             .remedy("run `idem migrate --letters`; `idem schema --letters` prints the SQL");
     }
+
     // The library may have wrapped the database's error in its own.
     let found = chain(error).find_map(|error| error.downcast_ref::<sqlx::Error>());
     let database = chain(error).find_map(|error| error.downcast_ref::<Box<dyn DatabaseError>>());
@@ -124,9 +135,10 @@ pub(crate) fn of_statement(error: &(dyn Error + 'static), target: &Target, right
         Some(sqlx::Error::Database(error)) => Some(error),
         _ => database,
     };
+
     let Some(database) = database else {
         return match found {
-            Some(sqlx::Error::Io(io)) => of_io(io, target),
+            Some(sqlx::Error::Io(io)) => io_error(io, target),
             Some(sqlx::Error::PoolTimedOut) => {
                 Failure::no_connection("the database did not accept another connection in time")
                     .remedy("`idem` needs up to three; to wait longer, set --connect-timeout")
@@ -134,11 +146,13 @@ pub(crate) fn of_statement(error: &(dyn Error + 'static), target: &Target, right
             _ => Failure::new(Code::Failed, in_full(error)),
         };
     };
-    of_refused_statement(error, &**database, target, rights)
+
+    refused_statement(error, &**database, target, rights)
 }
 
-/// `database` is the database's own error among the causes of `error`.
-fn of_refused_statement(
+/// Explains an error that the database returned for a statement. `database` is that error, one of the causes of
+/// `error`.
+fn refused_statement(
     error: &(dyn Error + 'static),
     database: &dyn DatabaseError,
     target: &Target,
@@ -148,6 +162,7 @@ fn of_refused_statement(
         Some(user) => format!("the user `{user}`"),
         None => format!("`{}`", target.place),
     };
+
     let why = words(database);
     match Refusal::of(database) {
         Some(Refusal::NotAllowed | Refusal::ReadOnly) if target.kind == Kind::Sqlite => {
@@ -175,7 +190,7 @@ fn of_refused_statement(
             Failure::new(Code::NoTable, format!("the inbox's table or one of its columns is missing: {why}"))
                 .remedy("run `idem migrate --inbox`")
         }
-        // `require_claims` has already found whatever a plain `idem migrate` could add.
+        // Do not suggest a plain `idem migrate`: `require_claims` already checked everything that it could add.
         Some(Refusal::NoTable) => Failure::new(Code::NoTable, format!("a table or column is missing: {why}"))
             .remedy("add it as `idem schema`, `idem schema --archive`, `idem schema --letters` or `idem schema --by-day` prints it"),
         Some(Refusal::NoSchema) => Failure::new(
@@ -192,7 +207,7 @@ fn of_refused_statement(
             let what = format!("{} at {}: {why}", target.kind.name(), target.place);
             Failure::no_connection(what).remedy("run the command again once the server accepts connections")
         }
-        Some(Refusal::NotADatabase) => of_refusal(Some(Refusal::NotADatabase), &why, target),
+        Some(Refusal::NotADatabase) => refused_connection(Some(Refusal::NotADatabase), &why, target),
         _ => Failure::new(Code::Failed, in_full(error)),
     }
 }
@@ -207,7 +222,7 @@ fn step(error: &(dyn Error + 'static)) -> Option<Step> {
 const READ_ONLY_FILE: &str =
     "make the file and its directory writable, and remove `mode=ro` and `immutable` from the URL";
 
-/// An error with its causes, without repetitions.
+/// Joins the messages of an error and its causes, and skips those that repeat earlier text.
 fn in_full(error: &(dyn Error + 'static)) -> String {
     let mut text = String::new();
     for cause in chain(error).map(ToString::to_string) {

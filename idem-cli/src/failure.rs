@@ -52,8 +52,8 @@ pub(crate) struct Failure {
     what: String,
     /// What to do.
     remedy: Option<String>,
-    /// Where the failure was made. Tests use the place to check that they provoke every failure, so do not wrap the constructors in
-    /// a closure: its callers would share one place.
+    /// Where the failure was constructed. Tests use this to check that they provoke every failure, so do not wrap the
+    /// constructors in a closure: its callers would share one location.
     pub(crate) place: &'static Location<'static>,
 }
 

@@ -29,6 +29,7 @@ fn main() -> ExitCode {
             return code.into();
         }
     };
+
     let is_json = cli.global.json;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let code = match runtime {
@@ -43,6 +44,7 @@ fn main() -> ExitCode {
             format!("cannot start the async runtime: {error}"),
         )),
     };
+
     match code {
         Ok(code) => code.into(),
         Err(failure) => {

@@ -31,7 +31,8 @@ impl Report {
         })
     }
 
-    /// Bytes from outside, which have no JSON. A file or pipe gets them as they are, a terminal escaped.
+    /// A result of raw bytes, such as a payload, with no JSON form. A file or pipe gets them unchanged, and a terminal
+    /// gets them escaped.
     pub(crate) fn bytes(bytes: &[u8]) -> Self {
         let text = if std::io::stdout().is_terminal() {
             lines(terminal::shown_bytes(bytes))
@@ -70,7 +71,7 @@ impl Report {
     }
 }
 
-/// Ends the last line.
+/// Adds a final line break if the text lacks one.
 fn lines(mut text: String) -> Vec<u8> {
     if !text.is_empty() && !text.ends_with('\n') {
         text.push('\n');

@@ -37,7 +37,7 @@ fn paint_if(has_colours: bool, style: Style, text: &str) -> String {
 
 /// Respects `NO_COLOR`, `CLICOLOR` and `TERM`.
 fn has_colours(stream: &impl RawStream) -> bool {
-    // anstream takes any terminal to have colours once `CI` is set, even one that says it has none.
+    // Check for `TERM=dumb` here, because anstream assumes that every terminal has colours once `CI` is set.
     let is_dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
     !is_dumb && AutoStream::choice(stream) != ColorChoice::Never
 }
@@ -62,7 +62,7 @@ fn print_note(line: &str) {
     writeln!(io::stderr().lock(), "{line}").ok();
 }
 
-/// Prints help, or what is wrong with the command line. Such a message may repeat a misplaced URL.
+/// Prints clap's help or usage error. Hides passwords, because such a message may repeat a misplaced URL.
 pub(crate) fn print_usage(error: &clap::Error) {
     if error.use_stderr() {
         write_usage(io::stderr().lock(), error);
@@ -74,7 +74,7 @@ pub(crate) fn print_usage(error: &clap::Error) {
 fn write_usage(mut stream: impl RawStream + IsTerminal, error: &clap::Error) {
     let message = error.render();
     let plain = shown_lines(&message.to_string());
-    // Colours are control characters too, so a message that needs escaping does without them.
+    // Print a message that needs escaping without colours, because colour codes would be escaped too.
     let message = if has_colours(&stream) && plain == message.to_string() {
         message.ansi().to_string()
     } else {
@@ -93,7 +93,7 @@ fn without_passwords(text: &str) -> String {
         let end = url.find(|c: char| c.is_whitespace() || c.is_control() || "'`\"".contains(c));
         let (url, behind) = url.split_at(end.unwrap_or(url.len()));
         out.push_str(before);
-        // The last `@`, because a password may contain an unescaped one.
+        // Split at the last `@`, because a password may contain an unescaped one.
         match (url.find(':'), url.rfind('@')) {
             // The help shows URLs with the placeholder `PASSWORD`.
             (Some(colon), Some(host)) if colon < host && &url[colon + 1..host] != "PASSWORD" => {
@@ -105,6 +105,7 @@ fn without_passwords(text: &str) -> String {
         }
         rest = behind;
     }
+
     out.push_str(rest);
     out
 }

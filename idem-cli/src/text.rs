@@ -11,17 +11,17 @@ use crate::terminal;
 pub(crate) use crate::terminal::shown;
 pub(crate) use table::{Align, Table};
 
-/// `1,234,567`
+/// Formats a number with commas: `1,234,567`.
 pub(crate) fn number(number: impl TryInto<u64>) -> String {
     HumanCount(number.try_into().unwrap_or_default()).to_string()
 }
 
-/// `1 claim`, `2 claims`
+/// Formats a number with its noun: `1 claim`, `2 claims`.
 pub(crate) fn count(n: u64, one: &str, many: &str) -> String {
     format!("{} {}", number(n), if n == 1 { one } else { many })
 }
 
-/// An escaped key for a table. One long key must not push the other columns off a terminal.
+/// Shortens an escaped key for a table on a terminal, so that one long key does not push the other columns off it.
 pub(crate) fn key(key: String) -> String {
     /// Enough for a UUID with a prefix.
     const WIDTH: usize = 48;
@@ -36,6 +36,7 @@ pub(crate) fn age(seconds: i64) -> String {
     let Ok(seconds) = u64::try_from(seconds) else {
         return "in the future".to_owned();
     };
+
     let units = [("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1)];
     let first = units.iter().position(|(_, length)| seconds >= *length);
     let mut rest = seconds;
@@ -46,6 +47,7 @@ pub(crate) fn age(seconds: i64) -> String {
         }
         rest %= length;
     }
+
     parts.join(" ")
 }
 
@@ -55,7 +57,7 @@ pub(crate) fn time(time: &str) -> String {
     format!("{} UTC", seconds.replacen('T', " ", 1))
 }
 
-/// `2026-11-30T09:00:01.123Z`
+/// Formats a time as `2026-11-30T09:00:01.123Z`.
 pub(crate) fn rfc3339(time: SystemTime) -> String {
     let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let second = DateTime::from_timestamp(since.as_secs().cast_signed(), 0).unwrap_or_default();
@@ -81,7 +83,7 @@ pub(crate) fn list(names: &[String]) -> String {
     shown.join(", ")
 }
 
-/// The known name that a wrong one most likely stands for, if any is close enough.
+/// Returns the known name that is most similar to a misspelled one, if any is close enough.
 pub(crate) fn nearest<'n>(wrong: &str, names: &'n [String]) -> Option<&'n String> {
     let distance = |name: &str| strsim::damerau_levenshtein(&wrong.to_lowercase(), &name.to_lowercase());
     names
@@ -95,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_and_ages_read_well() {
+    fn numbers_get_commas_and_ages_keep_their_two_largest_units() {
         assert_eq!(number(0_u64), "0");
         assert_eq!(number(999_u64), "999");
         assert_eq!(number(1_000_u64), "1,000");
@@ -115,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_typo_finds_its_name() {
+    fn a_misspelled_name_is_matched_to_the_nearest_known_one() {
         let names = ["billing".to_owned(), "email".to_owned()];
         assert_eq!(nearest("biling", &names), Some(&names[0]));
         assert_eq!(nearest("Email", &names), Some(&names[1]));

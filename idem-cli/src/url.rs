@@ -48,15 +48,18 @@ pub(crate) fn kind(url: Option<&str>) -> Result<Kind, Failure> {
             Failure::usage("no database URL was given").remedy(format!("set DATABASE_URL, or pass --url: {FORMS}"))
         );
     };
+
     let Some((scheme, _)) = url.split_once(':') else {
         let what = "the database URL has no scheme, so the kind of database is unknown";
         return Err(Failure::usage(what).remedy(format!("{FORMS}; for a SQLite file, put `sqlite:` before the path")));
     };
+
     // Other ecosystems write jdbc:postgresql:, postgresql+asyncpg: or mysql2:.
     let (scheme, is_foreign) = match scheme.split_once('+') {
         Some((scheme, _)) => (scheme, true),
         None => (scheme, false),
     };
+
     let kind = match scheme.to_lowercase().as_str() {
         "postgres" | "postgresql" => Kind::Postgres,
         "mysql" | "mariadb" => Kind::MySql,
@@ -65,7 +68,8 @@ pub(crate) fn kind(url: Option<&str>) -> Result<Kind, Failure> {
             let what = "this is a JDBC URL, which has its user and password elsewhere";
             return Err(Failure::usage(what).remedy(FORMS));
         }
-        // Only a plain name is repeated: the text before the colon may contain a password.
+        // Repeat the scheme in the message only if it is a plain name, because the text before the colon may contain a
+        // password.
         unknown if is_name(unknown) => {
             let what = format!("no supported database has the URL scheme `{unknown}:`");
             let nearest = match unknown {
@@ -78,6 +82,7 @@ pub(crate) fn kind(url: Option<&str>) -> Result<Kind, Failure> {
         }
         _ => return Err(Failure::usage("the database URL has no scheme").remedy(FORMS)),
     };
+
     if is_foreign {
         let what = "the URL's scheme names a driver for another language after its `+`";
         return Err(Failure::usage(what).remedy(format!("write `{scheme}://` instead")));
@@ -102,9 +107,11 @@ pub(crate) fn parse(url: Option<&str>) -> Result<(Target, Options), Failure> {
         };
         return Ok((target, Options::Sqlite(options)));
     }
+
     let Some((_, rest)) = url.split_once("://") else {
         return Err(Failure::usage("the database URL lacks `//` after its scheme").remedy(FORMS));
     };
+
     check_password(rest)?;
     if kind == Kind::Postgres {
         let options = PgConnectOptions::from_str(url).map_err(|fault| malformed(&fault))?;
@@ -173,7 +180,7 @@ fn place(socket: Option<&std::path::PathBuf>, host: &str, port: u16) -> String {
     }
 }
 
-/// sqlx's message may repeat parameters of the URL, but never the password.
+/// Explains a URL that sqlx cannot parse. Its message may repeat the URL's parameters, but never the password.
 fn malformed(fault: &sqlx::Error) -> Failure {
     let why = match fault {
         sqlx::Error::Configuration(why) => why.to_string(),
@@ -189,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wrong_with_a_url_is_said_and_its_password_is_not() {
+    fn a_bad_url_is_explained_without_revealing_its_password() {
         for (url, what) in [
             ("", "no database URL was given"),
             ("   ", "no database URL was given"),

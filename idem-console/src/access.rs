@@ -13,6 +13,31 @@ use crate::error::Error;
 /// Authentication for a console. Every console requires it.
 ///
 /// The console accepts requests for `localhost` and for IP addresses. Allow any other name with [`host`](Self::host).
+///
+/// # Example
+///
+/// ```
+/// use idem_console::Access;
+///
+/// # fn main() -> Result<(), idem_console::Error> {
+/// // In production: one token for all replicas, which you read from your configuration.
+/// let shared = Access::token("replace-this-with-a-secret")?.host("admin.example.org");
+///
+/// // On your own machine: a random token, which is part of the console's link.
+/// let local = Access::random_token()?;
+///
+/// // Behind your own login, which puts an `Admin` into each request.
+/// #[derive(Clone)]
+/// struct Admin(String);
+/// let login = Access::login(|request| Some(request.extensions.get::<Admin>()?.0.clone()));
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Refusals
+///
+/// A request without the right token gets a 401 with the sign-in form. A request gets a 403 if your login refuses it,
+/// if its host name is not allowed, or if it asks for a change and comes from another origin.
 #[derive(Clone)]
 #[must_use]
 pub struct Access {
@@ -55,11 +80,12 @@ impl Access {
     ///
     /// # Errors
     ///
-    /// [`Error::Random`].
+    /// [`Error::Random`] if the operating system cannot supply random numbers.
     pub fn random_token() -> Result<Self, Error> {
         let mut bytes = [0; 16];
         getrandom::fill(&mut bytes).map_err(|error| Error::Random(error.to_string()))?;
-        let (secret, is_random) = (hex::encode(bytes), true);
+        let secret = hex::encode(bytes);
+        let is_random = true;
         Ok(Self::new(Proof::Token(Token { secret, is_random })))
     }
 
@@ -75,16 +101,22 @@ impl Access {
         self
     }
 
-    /// The link to a console that is served on this address, under a path such as `/console` or the empty one. A random
-    /// token is part of the link. A token that you have set is not, because links end up in logs.
+    /// Returns the link to a console that is served on this address, under a path such as `/console` or the empty one.
+    /// A random token is part of the link. A token that you have set is not, because links end up in logs.
     ///
     /// # Errors
     ///
     /// [`Error::Exposed`] if the address is not on loopback, unless you have set a [token](Self::token).
     pub fn link(&self, address: SocketAddr, path: &str) -> Result<String, Error> {
+        if let Proof::Token(token) = &self.proof
+            && !token.is_random
+        {
+            return Ok(format!("http://{address}{path}/"));
+        }
+        if !address.ip().is_loopback() {
+            return Err(Error::Exposed(address));
+        }
         match &self.proof {
-            Proof::Token(token) if !token.is_random => Ok(format!("http://{address}{path}/")),
-            _ if !address.ip().is_loopback() => Err(Error::Exposed(address)),
             Proof::Token(token) => Ok(format!("http://{address}{path}/?token={}", token.secret)),
             Proof::Login(_) => Ok(format!("http://{address}{path}/")),
         }
@@ -95,8 +127,8 @@ impl Access {
         Self { proof, hosts }
     }
 
-    /// An attacker can point a name of their own at this machine, and their page then counts as the console's origin.
-    /// That is not possible with an IP address.
+    /// Accepts only IP addresses, `localhost` and the configured names. This prevents DNS rebinding: an attacker could
+    /// point their own name at this machine, and their page would count as the console's origin.
     pub(crate) fn allows_host(&self, host: &str) -> bool {
         let name = without_port(host);
         let mut names = self.hosts.iter().map(String::as_str).chain(["localhost"]);
@@ -124,7 +156,7 @@ impl Token {
     }
 }
 
-/// Compares secrets in a time that says nothing about them.
+/// Compares two secrets in constant time.
 pub(crate) fn are_equal(one: &str, other: &str) -> bool {
     Sha256::digest(one)[..].ct_eq(&Sha256::digest(other)[..]).into()
 }

@@ -19,7 +19,8 @@ use crate::problem::Problem;
 use crate::summary::Tables;
 use crate::visit::{Mode, Visit};
 
-/// How many pages may query at once. The pool may be a service's, whose deliveries need its connections.
+/// How many pages may query the database at once. The console may share its pool with a service, whose deliveries need
+/// the connections.
 const PAGES_AT_ONCE: usize = 3;
 
 const CONCERNS: Pace = Pace {
@@ -29,7 +30,7 @@ const CONCERNS: Pace = Pace {
     timeout: Duration::from_secs(20),
 };
 
-/// Each page reads anew, so that it shows a pause that was made through another replica.
+/// The replicas are read again for every page, so that it shows a pause that was made through another replica.
 const REPLICAS: Pace = Pace {
     factor: 0,
     shortest: Duration::ZERO,
@@ -64,6 +65,7 @@ pub(crate) struct App<DB: Backend> {
     replicas: Cache<Replicas>,
     pub(crate) rates: Cache<Vec<Rate>>,
     pub(crate) doctor: Cache<Report>,
+    /// Limits how many pages query the database at once.
     pub(crate) turns: Semaphore,
 }
 
@@ -91,17 +93,20 @@ impl<DB: Backend> App<DB> {
         self.replicas.get(async move { Ok(Replicas::read(&pool).await?) }).await
     }
 
-    /// The first letters of a filter that names a message.
+    /// Lists the first 50 dead letters that match a filter for one message.
     pub(crate) async fn letters_of(&self, message: &Filter) -> Result<Vec<Letter>, idem::Error> {
-        // With a low limit, PostgreSQL expects to find enough by reading the table in order, and ignores the index.
+        // Ask for far more rows than needed. With a low limit, PostgreSQL scans the table in order and ignores the
+        // index.
         let mut letters = self.letters.list(message, 100_000).await?;
         letters.truncate(50);
         Ok(letters)
     }
 
-    /// Asks the doctor. A read-only console may well have a role or a server that cannot write.
+    /// Runs the doctor's checks. A read-only console drops the findings about privileges, because its role or server
+    /// may be unable to write on purpose.
     pub(crate) fn examine(&self) -> impl Future<Output = Result<Report, Problem>> + use<DB> {
-        let (pool, is_read_only) = (self.pool.clone(), self.mode.is_read_only);
+        let pool = self.pool.clone();
+        let is_read_only = self.mode.is_read_only;
         async move {
             let mut report = idem::doctor(&pool).await?;
             report
@@ -111,7 +116,7 @@ impl<DB: Backend> App<DB> {
         }
     }
 
-    /// The actions, under the name that the history gives the visitor.
+    /// Returns the operators' actions, which record the visitor's name in the history.
     pub(crate) fn actions(&self, visit: &Visit) -> Actions<DB> {
         Actions::new(
             &self.pool,
@@ -119,7 +124,7 @@ impl<DB: Backend> App<DB> {
         )
     }
 
-    /// Logs a change, and has the overview look again.
+    /// Logs a change, and expires the overview's cached concerns.
     pub(crate) fn changed(&self, visit: &Visit, what: String) {
         self.log.write(visit.who.as_deref().unwrap_or_default(), what);
         self.concerns.expire();

@@ -1,4 +1,4 @@
-//! Shares the overview's readings among all visitors, and repeats a reading less often the longer it takes.
+//! Caches the overview's query results ("readings") for all visitors. A slower query is repeated less often.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -11,7 +11,7 @@ use crate::problem::Problem;
 /// How long a page waits for a new reading before it shows the previous one.
 const PATIENCE: Duration = Duration::from_millis(250);
 
-/// A reading that should have been repeated this long ago is not shown, because it might claim that all is well.
+/// A reading is hidden once its refresh is overdue by this long, because it might wrongly say that all is well.
 const STALE: Duration = Duration::from_secs(15);
 
 /// How often a reading is repeated, while someone looks at it.
@@ -60,13 +60,19 @@ impl<T: Send + Sync + 'static> Cache<T> {
             slot.is_reading |= is_due;
             is_due
         });
+
         if is_due {
             tokio::spawn(refresh(self.slot.clone(), self.pace, Box::pin(read)));
             let mut changes = self.slot.subscribe();
             drop(timeout(PATIENCE, changes.wait_for(|slot| !slot.is_reading)).await);
         }
+
         let slot = self.slot.borrow();
-        slot.latest.clone().filter(|_| slot.due.elapsed() < STALE)
+        if slot.due.elapsed() < STALE {
+            slot.latest.clone()
+        } else {
+            None
+        }
     }
 
     /// Makes the next visitor start a new reading.
@@ -75,8 +81,10 @@ impl<T: Send + Sync + 'static> Cache<T> {
     }
 }
 
+/// Runs the query, stores its result, and sets the time of the next refresh.
 async fn refresh<T>(slot: watch::Sender<Slot<T>>, pace: Pace, read: impl Future<Output = Result<T, Problem>>) {
-    let (began, at) = (Instant::now(), SystemTime::now());
+    let began = Instant::now();
+    let at = SystemTime::now();
     let (pause, result) = match timeout(pace.timeout, read).await {
         Ok(Ok(value)) => (began.elapsed() * pace.factor, Ok(value)),
         Ok(Err(problem)) => (began.elapsed(), Err(problem)),

@@ -20,6 +20,30 @@ use crate::view::layout::SECTIONS;
 use crate::{guard, routes};
 
 /// A web console for idem's tables in one database. It requires a Tokio runtime.
+///
+/// It shows what needs attention, and lets operators replay dead letters, settle effects and retry events. Pass it to
+/// `Service::console` to serve it on a service's admin port, mount its [`router`](Self::router) in your own server, or
+/// [`bind`](Self::bind) it to a port of its own.
+///
+/// # Example
+///
+/// ```no_run
+/// # extern crate idem_runtime as idem;
+/// use idem_console::{Access, Console, Error};
+///
+/// async fn serve<DB: idem::Backend>(pool: &sqlx::Pool<DB>) -> Result<(), Error> {
+///     let address = std::net::SocketAddr::from(([127, 0, 0, 1], 4336));
+///     let server = Console::new(pool).name("shop-production").bind(address, Access::random_token()?).await?;
+///     println!("open {}", server.link());
+///     server.run().await;
+///     Ok(())
+/// }
+/// ```
+///
+/// # Failures
+///
+/// Creating a console does not touch the database. If the database is unavailable or lacks a table, the affected page
+/// says so, with a remedy, and the console keeps running. [`Error`] lists the reasons why a console does not start.
 #[must_use = "a console does nothing until it is served"]
 pub struct Console<DB: Backend>(App<DB>);
 
@@ -35,24 +59,21 @@ impl<DB: Backend> Console<DB> {
         self
     }
 
-    /// The whole path under which browsers see the console, such as `/ops/idem`, if a proxy in front of it adds to the
-    /// path. The proxy forwards that path to the console's own: `/` for [`bind`](Self::bind), where it may also keep the
-    /// prefix, or `/console` on a service's admin port. Without this, the console follows the header `X-Forwarded-Prefix`.
+    /// Sets the whole path under which browsers see the console, such as `/ops/idem`, if a proxy adds to the path.
+    ///
+    /// The proxy forwards that path to the console's own: `/` for [`bind`](Self::bind), where it may also keep the
+    /// prefix, or `/console` on a service's admin port. Without this, the console follows the header
+    /// `X-Forwarded-Prefix`.
     ///
     /// # Errors
     ///
-    /// [`Error::BasePath`].
+    /// [`Error::BasePath`] if the path cannot go into a link, or starts like one of the console's own pages.
     pub fn base_path(mut self, path: &str) -> Result<Self, Error> {
         let path = path.trim_end_matches('/');
-        let pages = SECTIONS
-            .iter()
-            .map(|(page, _)| *page)
-            .chain(["/assets", "/loops", "/message"]);
-        if !guard::is_base(path)
-            || pages
-                .into_iter()
-                .any(|page| format!("{path}/").starts_with(&format!("{page}/")))
-        {
+        let sections = SECTIONS.iter().map(|(page, _)| *page);
+        let mut pages = sections.chain(["/assets", "/loops", "/message"]);
+        let shadows_page = pages.any(|page| format!("{path}/").starts_with(&format!("{page}/")));
+        if !guard::is_base(path) || shadows_page {
             return Err(Error::BasePath);
         }
         self.0.mode.base_path = Some(path.to_owned());
@@ -96,9 +117,11 @@ impl<DB: Backend> Console<DB> {
         self
     }
 
-    /// The console's routes, to mount with `nest_service` under any path.
+    /// Returns the console's routes, to mount with `nest_service` under any path. The [crate's page](crate) has an
+    /// example.
     pub fn router(self, access: Access) -> Router {
-        let (app, access) = (Arc::new(self.0), Arc::new(access));
+        let app = Arc::new(self.0);
+        let access = Arc::new(access);
         let handler = any(move |request: Request| routes::respond(Arc::clone(&app), Arc::clone(&access), request));
         Router::new().route("/", handler.clone()).route("/{*path}", handler)
     }

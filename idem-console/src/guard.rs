@@ -18,11 +18,11 @@ use crate::visit::Visit;
 
 const MOST_QUERY_BYTES: usize = 16 << 10;
 const MOST_BODY_BYTES: usize = 2 << 20;
-/// The only form that a stranger may send is the one with the token.
+/// The body limit for a visitor who is not signed in, and so only needs to send the sign-in form.
 const MOST_STRANGER_BYTES: usize = 32 << 10;
 
-/// Fills in the visit. Returns a response if the request ends here, because the visitor has to sign in or has just done
-/// so.
+/// Authenticates the request, and stores the visitor's name and the parameters in `visit`. Returns a response if the
+/// request ends here, because the visitor has to sign in or just did.
 pub(crate) async fn admit(
     access: &Access,
     request: &Parts,
@@ -34,6 +34,7 @@ pub(crate) async fn admit(
         let remedy = "The query string is limited to 16 KiB.";
         return Err(Problem::new(StatusCode::URI_TOO_LONG, "The URL is too long", remedy));
     }
+
     let token = match &access.proof {
         Proof::Token(token) => Some(token),
         Proof::Login(visitor) => {
@@ -42,11 +43,13 @@ pub(crate) async fn admit(
             None
         }
     };
+
     let bearer = text(request, "authorization").and_then(|value| value.strip_prefix("Bearer "));
     let is_script = token.zip(bearer).is_some_and(|(token, bearer)| token.is(bearer));
     if is_script || token.is_some_and(|token| has_cookie(request, token)) {
         visit.who = Some("token".to_owned());
     }
+
     visit.params = match request.method {
         Method::GET | Method::HEAD => Params::parse(query.as_bytes()),
         Method::POST => {
@@ -54,10 +57,12 @@ pub(crate) async fn admit(
             form(body, visit.who.is_some()).await?
         }
         _ => {
-            let (title, remedy) = ("This method is not allowed", "The console accepts `GET` and `POST`.");
+            let title = "This method is not allowed";
+            let remedy = "The console accepts `GET` and `POST`.";
             return Err(Problem::new(StatusCode::METHOD_NOT_ALLOWED, title, remedy));
         }
     };
+
     Ok(token.and_then(|token| sign_in(token, request, visit)))
 }
 
@@ -69,7 +74,7 @@ pub(crate) fn check_host(access: &Access, request: &Parts) -> Result<(), Problem
     Err(Problem::forbidden("This host name is not allowed", remedy))
 }
 
-/// Finds the path under which the browser sees the console, and the path below that.
+/// Splits the request's path into the console's base path, as the browser sees it, and the page's path below that.
 pub(crate) fn locate(request: &Parts, visit: &mut Visit) -> Result<(), Problem> {
     let own = request.uri.path();
     let whole = request.extensions.get().map_or(own, |OriginalUri(whole)| whole.path());
@@ -88,12 +93,14 @@ pub(crate) fn locate(request: &Parts, visit: &mut Visit) -> Result<(), Problem> 
         let prefix = forwarded(request, "x-forwarded-prefix").unwrap_or_default();
         format!("{}{mount}", prefix.trim_end_matches('/'))
     };
+
     if !is_base(&base) {
         visit.is_mounted = false;
         return Err(Problem::bad_request(
             "The console's path has to start with one `/`, and may only contain letters, digits and `/-._~%+*`.",
         ));
     }
+
     visit.base = base;
     Ok(())
 }
@@ -104,7 +111,7 @@ pub(crate) fn is_base(path: &str) -> bool {
     path.is_empty() || path.starts_with('/') && !path.starts_with("//") && path.bytes().all(is_plain)
 }
 
-/// What the proxy nearest to the browser has put into a header.
+/// Returns the first value of an `X-Forwarded-*` header, which the proxy nearest to the browser set.
 fn forwarded<'r>(request: &'r Parts, name: &str) -> Option<&'r str> {
     text(request, name)?.split(',').next().map(str::trim)
 }
@@ -121,17 +128,20 @@ fn host(request: &Parts) -> Option<&str> {
 }
 
 fn has_cookie(request: &Parts, token: &Token) -> bool {
-    let (wanted, headers) = (token.cookie(), request.headers.get_all(header::COOKIE));
+    let wanted = token.cookie();
+    let headers = request.headers.get_all(header::COOKIE);
     let mut cookies = headers
         .iter()
         .flat_map(|list| list.as_bytes().split(|byte| *byte == b';'));
     cookies.any(|cookie| are_equal(String::from_utf8_lossy(cookie).trim(), &wanted))
 }
 
-/// Refuses a forged request. Browsers set these headers themselves, and no page can change them. Unlike a secret in each
-/// form, this needs no state that the processes behind a load balancer would have to share.
+/// Refuses a cross-site request (CSRF), by `Sec-Fetch-Site` and `Origin`. Browsers set these headers themselves, and no
+/// page can change them. Unlike a secret in each form, this needs no state that the processes behind a load balancer
+/// would have to share.
 fn check_origin(access: &Access, request: &Parts, is_script: bool) -> Result<(), Problem> {
-    // A proxy may replace the host. Another origin's page cannot send this header, because no preflight is granted.
+    // Also accept `X-Forwarded-Host`, because a proxy may replace `Host`. A page of another origin cannot send that
+    // header, since the console grants no CORS preflight.
     let public = forwarded(request, "x-forwarded-host").filter(|host| access.allows_host(host));
     let is_own = match (text(request, "sec-fetch-site"), text(request, "origin")) {
         (Some(site), _) => site == "same-origin",
@@ -141,9 +151,12 @@ fn check_origin(access: &Access, request: &Parts, is_script: bool) -> Result<(),
         }
         (None, None) => is_script,
     };
+
     let remedy = "Nothing was changed. Open the console itself, and make the change there.";
-    let refusal = || Problem::forbidden("This request did not come from the console", remedy);
-    is_own.then_some(()).ok_or_else(refusal)
+    if !is_own {
+        return Err(Problem::forbidden("This request did not come from the console", remedy));
+    }
+    Ok(())
 }
 
 async fn form(body: Body, is_admitted: bool) -> Result<Params, Problem> {
@@ -152,6 +165,7 @@ async fn form(body: Body, is_admitted: bool) -> Result<Params, Problem> {
     } else {
         MOST_STRANGER_BYTES
     };
+
     match timeout(Duration::from_mins(1), to_bytes(body, limit)).await {
         Ok(Ok(bytes)) => Ok(Params::parse(&bytes)),
         Ok(Err(_)) => Err(Problem::new(
@@ -163,12 +177,14 @@ async fn form(body: Body, is_admitted: bool) -> Result<Params, Problem> {
     }
 }
 
-/// Exchanges a token for a cookie, so that it does not stay in the address bar. Asks a stranger for the token.
+/// Exchanges a correct token for a cookie and redirects, so that the token leaves the address bar. Without a correct
+/// token, returns the sign-in form. Returns `None` if the visitor is signed in and sent no token.
 fn sign_in(token: &Token, request: &Parts, visit: &Visit) -> Option<Response> {
     let offered = visit.params.get("token");
     if visit.who.is_some() && offered.is_none() {
         return None;
     }
+
     // The form goes to the page that was asked for, with its query, so that a shared link still leads there.
     let query = Params::parse(request.uri.query().unwrap_or_default().as_bytes());
     let path = format!("/{}", visit.path.trim_start_matches(['/', '\\']));
@@ -179,6 +195,7 @@ fn sign_in(token: &Token, request: &Parts, visit: &Visit) -> Option<Response> {
         let form = layout::sign_in(&wanted, offered.is_some(), has_proxy && token.is_random);
         return Some(Reply::Page(StatusCode::UNAUTHORIZED, "Sign in".to_owned(), form).into_response(visit));
     }
+
     let is_https =
         forwarded(request, "x-forwarded-proto") == Some("https") || request.uri.scheme_str() == Some("https");
     let secure = if is_https { "; Secure" } else { "" };

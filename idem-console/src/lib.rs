@@ -1,9 +1,11 @@
 //! A web console for idem: dead letters, effects, the outbox, and the story of each message.
 //!
-//! `idem console` serves it from the command line, and `idem-consume`'s feature `console` on a service's admin port. To
-//! mount it in your own server, choose how visitors authenticate:
+//! The recommended way is to pass a [`Console`] to `Service::console`, which serves it on the service's admin port and
+//! needs the feature `console`. `idem console` serves it from the command line. To mount it in your own server, choose
+//! how visitors authenticate:
 //!
 //! ```
+//! # extern crate idem_runtime as idem;
 //! use idem_console::{Access, Console};
 //!
 //! /// What your login puts into each request.

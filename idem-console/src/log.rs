@@ -36,7 +36,7 @@ impl Log {
         match &self.0 {
             Some(listener) => listener(&change),
             None if tracing::enabled!(target: "idem", Level::INFO) => {}
-            // Without this, a program that has no subscriber would keep no record.
+            // Fall back to stderr, so that a program without a subscriber still keeps a record.
             None => drop(writeln!(std::io::stderr(), "idem console: {change}")),
         }
     }

@@ -23,6 +23,6 @@ pub struct Loop {
     pub wait: Option<Condition>,
     /// The last time that the loop's broker was found to have dropped messages.
     pub last_loss: Option<Condition>,
-    /// Whether the loop is paused, if it can be.
+    /// Whether the loop is paused. `None` if it cannot be paused.
     pub is_paused: Option<bool>,
 }

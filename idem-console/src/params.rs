@@ -14,7 +14,7 @@ pub(crate) struct Params(Vec<(String, String)>);
 
 impl Params {
     pub(crate) fn parse(encoded: &[u8]) -> Self {
-        // Any bytes are valid: what is not UTF-8 is replaced.
+        // Parsing cannot fail, because invalid UTF-8 is replaced.
         Self(serde_urlencoded::from_bytes(encoded).unwrap_or_default())
     }
 
@@ -33,7 +33,7 @@ impl Params {
         self.parsed(name)?.ok_or_else(missing)
     }
 
-    /// The one of these choices that a field names.
+    /// Parses a field as one of these choices. Returns `None` if it is missing, and fails for any other value.
     pub(crate) fn choice<T: Copy + ToString>(&self, name: &str, choices: &[T]) -> Result<Option<T>, Problem> {
         let Some(value) = self.get(name) else { return Ok(None) };
         let found = choices.iter().find(|choice| choice.to_string() == value);
@@ -43,7 +43,7 @@ impl Params {
         })
     }
 
-    /// The rows that were ticked. Returns `None` if the form has no checkboxes, and so means all that match.
+    /// Returns the ids of the checked rows, or `None` if the form has no checkboxes and so selects every matching row.
     pub(crate) fn ticked(&self, name: &str) -> Result<Option<Vec<i64>>, Problem> {
         let fields = self.0.iter().filter(|(field, _)| field == name);
         let rows: Vec<i64> = fields.map(|(_, value)| parse(name, value)).collect::<Result<_, _>>()?;
@@ -74,7 +74,7 @@ impl Params {
         self.retained(|name| name != unwanted)
     }
 
-    /// The fields with one set to this value.
+    /// Returns a copy in which the field `name` has this value.
     #[allow(clippy::needless_pass_by_value, reason = "most values are numbers")]
     pub(crate) fn with(&self, name: &str, value: impl ToString) -> Self {
         let mut fields = self.without(name);
@@ -82,13 +82,13 @@ impl Params {
         fields
     }
 
-    pub(crate) fn of(name: &str, value: impl ToString) -> Self {
+    pub(crate) fn single(name: &str, value: impl ToString) -> Self {
         Self::default().with(name, value)
     }
 
-    /// The fields of the page that follows an action. They make it show this notice.
+    /// Builds the query for the redirect after an action, which makes the next page show this notice.
     pub(crate) fn after(notice: &str, applied: &Applied) -> Self {
-        let fields = Self::of("notice", notice);
+        let fields = Self::single("notice", notice);
         if applied.is_recorded {
             fields
         } else {

@@ -13,7 +13,7 @@ pub(crate) struct Problem {
     pub(crate) status: StatusCode,
     pub(crate) title: String,
     pub(crate) remedy: String,
-    /// The words of the database or the library.
+    /// The message of the underlying error.
     pub(crate) cause: Option<String>,
     /// Whether a table is missing, which is normal for a feature that is not used.
     pub(crate) lacks_table: bool,
@@ -68,13 +68,14 @@ impl Problem {
         }
     }
 
-    fn of(error: &(dyn Error + 'static)) -> Self {
+    /// Chooses a title and a remedy from the error's chain of causes.
+    fn from_error(error: &(dyn Error + 'static)) -> Self {
         let chain = || std::iter::successors(Some(error), |error| (**error).source());
-        let of_sqlx = chain().find_map(|error| error.downcast_ref::<sqlx::Error>());
+        let sqlx_error = chain().find_map(|error| error.downcast_ref::<sqlx::Error>());
         let boxed = || chain().find_map(|error| error.downcast_ref::<Box<dyn DatabaseError>>());
-        let database = of_sqlx.and_then(sqlx::Error::as_database_error);
+        let database = sqlx_error.and_then(sqlx::Error::as_database_error);
         let refusal = database.or_else(|| boxed().map(|error| &**error)).and_then(Refusal::of);
-        let problem = match (error.downcast_ref(), refusal, of_sqlx) {
+        let problem = match (error.downcast_ref(), refusal, sqlx_error) {
             (Some(idem::Error::Unfit { .. }), ..) => Self::unavailable(
                 "The database is not set up correctly",
                 "Run `idem doctor` to see how to fix it.",
@@ -87,17 +88,18 @@ impl Problem {
                 "The outbox tables are missing",
                 "If your handlers publish events, run `idem migrate --outbox`.",
             ),
-            (_, Some(refusal), _) => Self::of_refusal(refusal),
+            (_, Some(refusal), _) => Self::from_refusal(refusal),
             (.., Some(sqlx::Error::Io(_) | sqlx::Error::PoolTimedOut | sqlx::Error::PoolClosed)) => {
                 Self::unavailable(NO_ANSWER, CHECK_SERVER)
             }
             _ => Self::unavailable("Database error", "Try again. If it fails again, run `idem doctor`."),
         };
+
         let cause = Some(idem::failures::describe(error));
         Self { cause, ..problem }
     }
 
-    fn of_refusal(refusal: Refusal) -> Self {
+    fn from_refusal(refusal: Refusal) -> Self {
         match refusal {
             Refusal::NoTable | Refusal::NoSchema => Self::missing("A table is missing", "Run `idem migrate`."),
             Refusal::NotAllowed => Self::unavailable(
@@ -113,13 +115,13 @@ impl Problem {
 
 impl From<idem::Error> for Problem {
     fn from(error: idem::Error) -> Self {
-        Self::of(&error)
+        Self::from_error(&error)
     }
 }
 
 impl From<sqlx::Error> for Problem {
     fn from(error: sqlx::Error) -> Self {
-        Self::of(&error)
+        Self::from_error(&error)
     }
 }
 
@@ -144,7 +146,7 @@ impl From<ActionError> for Problem {
     }
 }
 
-/// The library's objections start in lower case, as errors do.
+/// Capitalizes the first letter, to turn one of the library's error messages into a sentence.
 pub(crate) fn capitalized(text: &str) -> String {
     let mut letters = text.chars();
     letters
@@ -155,7 +157,7 @@ pub(crate) fn capitalized(text: &str) -> String {
         .collect()
 }
 
-/// Returns `None` if the tables of a feature are missing.
+/// Turns the error for a missing table into `Ok(None)`, because it only means that the feature is not used.
 pub(crate) fn if_used<T>(result: Result<T, impl Into<Problem>>) -> Result<Option<T>, Problem> {
     match result.map_err(Into::into) {
         Err(problem) if problem.lacks_table => Ok(None),

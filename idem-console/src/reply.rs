@@ -22,7 +22,7 @@ impl Reply {
         Self::Page(StatusCode::OK, title.into(), body)
     }
 
-    pub(crate) fn of_problem(problem: &Problem) -> Self {
+    pub(crate) fn from_problem(problem: &Problem) -> Self {
         Self::Page(problem.status, problem.title.clone(), layout::problem(problem))
     }
 
@@ -33,7 +33,7 @@ impl Reply {
                 (status, [(header::CONTENT_TYPE, "text/html; charset=utf-8")], page).into_response()
             }
             Self::Redirect(url) => (StatusCode::SEE_OTHER, [(header::LOCATION, url)]).into_response(),
-            // The type keeps a browser from showing a payload that happens to be HTML.
+            // Send a binary content type, so that a browser never renders a payload that happens to be HTML.
             Self::Download(name, bytes) => {
                 let headers = [
                     (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
@@ -45,7 +45,7 @@ impl Reply {
     }
 }
 
-/// The files that pages load. They hold no data, so they need no token.
+/// Serves a static file. These files hold no data, so they need no authentication.
 pub(crate) fn asset(path: &str) -> Option<Response> {
     let (content_type, text) = match path {
         "/assets/style.css" => ("text/css; charset=utf-8", include_str!("assets/style.css")),
@@ -56,7 +56,7 @@ pub(crate) fn asset(path: &str) -> Option<Response> {
     Some(([(header::CONTENT_TYPE, content_type)], text).into_response())
 }
 
-/// Adds the headers that every response has.
+/// Adds the security headers that every response has.
 pub(crate) fn secured(mut response: Response) -> Response {
     const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
         form-action 'self'; base-uri 'none'; frame-ancestors 'none'";

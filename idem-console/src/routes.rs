@@ -1,4 +1,4 @@
-//! Leads each request past the guard to its page.
+//! Checks each request with `guard`, and then routes it to its page.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,53 +32,66 @@ pub(crate) async fn respond<DB: Backend>(app: Arc<App<DB>>, access: Arc<Access>,
         path: request.uri.path().to_owned(),
         ..Visit::default()
     };
-    let response = guarded(app, &access, (&request, body), &mut visit).await;
-    reply::secured(response.unwrap_or_else(|problem| Reply::of_problem(&problem).into_response(&visit)))
+    let response = guarded(app, &access, &request, body, &mut visit).await;
+    reply::secured(response.unwrap_or_else(|problem| Reply::from_problem(&problem).into_response(&visit)))
 }
 
 async fn guarded<DB: Backend>(
     app: Arc<App<DB>>,
     access: &Access,
-    (request, body): (&Parts, Body),
+    request: &Parts,
+    body: Body,
     visit: &mut Visit,
 ) -> Result<Response, Problem> {
     guard::locate(request, visit)?;
     if let Some(asset) = reply::asset(&visit.path) {
         return Ok(asset);
     }
+
     guard::check_host(access, request)?;
     if let Some(response) = guard::admit(access, request, body, visit).await? {
         return Ok(response);
     }
+
     let is_change = request.method == Method::POST;
     if is_change {
         visit.require_changes()?;
     }
-    // The change that led here may have been made by another process, whose readings are the only ones that it expired.
+
+    // A notice follows a change, so expire the cache. Another process may have made the change, and expired only its
+    // own.
     if visit.params.get("notice").is_some() {
         app.concerns.expire();
     }
-    // The page runs in its own task. Otherwise a closed tab could stop a change between its statement and its log.
+
+    // Run the page in its own task. Otherwise closing the tab could cancel a change after its SQL but before it is
+    // logged.
     let page = tokio::spawn(answer(app, visit.clone(), is_change));
     match timeout(TIMEOUT, page).await {
         Ok(Ok(answer)) => Ok(answer?.into_response(visit)),
-        _ if is_change => Err(Problem::new(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "The database has not confirmed the change",
-            "The change may still be applied. Reload the page before you try again.",
-        )),
-        _ => Err(Problem::timed_out()),
+        _ => {
+            if is_change {
+                Err(Problem::new(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "The database has not confirmed the change",
+                    "The change may still be applied. Reload the page before you try again.",
+                ))
+            } else {
+                Err(Problem::timed_out())
+            }
+        }
     }
 }
 
 async fn answer<DB: Backend>(app: Arc<App<DB>>, visit: Visit, is_change: bool) -> Answer {
     let path: Vec<&str> = visit.path.split('/').filter(|part| !part.is_empty()).collect();
-    // These two wait for no turn, so that they work while the database hangs.
+    // The overview and the pause of a local loop skip the semaphore, so that they work while the database hangs.
     match (is_change, &path[..]) {
         (false, []) => return overview::show(&app, &visit).await,
-        (true, ["loops"]) => return overview::pause::of_loop(&app, &visit).await,
+        (true, ["loops"]) => return overview::pause::switch_loop(&app, &visit).await,
         _ => {}
     }
+
     let _turn = timeout(TIMEOUT, app.turns.acquire())
         .await
         .map_err(|_| Problem::timed_out())?;
@@ -87,7 +100,8 @@ async fn answer<DB: Backend>(app: Arc<App<DB>>, visit: Visit, is_change: bool) -
     } else {
         read(&app, &visit, &path)
     };
-    // A connection that has died silently must not keep the turn forever.
+
+    // Time the page out, so that a connection that died silently cannot hold the permit forever.
     let answer = timeout(TIMEOUT * 8, page.ok_or_else(no_page)?).await;
     answer.unwrap_or_else(|_| Err(Problem::timed_out()))
 }

@@ -21,9 +21,10 @@ pub use crate::summary::concern::Concern;
 use crate::summary::waiting::Waiting;
 use crate::text::{self, MOST_COUNTED, at_least, count};
 
-/// What needs attention among the processes, the effects, the dead letters, the inbox and the outbox. Letters and waiting
-/// messages are counted up to 10,000 for each consumer. The doctor is not asked, since that can take long:
-/// see [`Concern::of_report`].
+/// Returns what needs attention among the processes, the effects, the dead letters, the inbox and the outbox.
+///
+/// Letters and waiting messages are counted up to 10,000 for each consumer. The doctor is not run, since that can take
+/// long: see [`Concern::of_report`].
 ///
 /// A feature whose tables do not exist has no concerns. A failure to read is itself a concern.
 pub async fn concerns<DB: Backend>(pool: &Pool<DB>) -> Vec<Concern> {
@@ -47,29 +48,29 @@ impl Tables {
         match Operator::new(pool).shape().await {
             Ok(shape) if shape.missing_columns.is_empty() => {
                 let effects = Ledger::new(pool).needing_attention().await;
-                let effects = effects.map(|counts| of_effects(&counts));
+                let effects = effects.map(|counts| effects_concerns(&counts));
                 let letters = tables.read_letters(&DeadLetters::new(pool)).await;
                 let jobs = Actions::new(pool, "").open_jobs().await;
-                let jobs = jobs.map(|jobs| jobs.iter().filter_map(of_job).collect());
+                let jobs = jobs.map(|jobs| jobs.iter().filter_map(job_concern).collect());
                 let inbox = tables.read_inbox(pool).await.map(|()| Vec::new());
-                let outbox = Outbox::new(pool).status().await.map(of_outbox);
+                let outbox = Outbox::new(pool).status().await.map(outbox_concerns);
                 let records = tables.read_records(pool).await;
                 for part in [effects, letters, jobs, inbox, outbox, records] {
                     match if_used(part) {
                         Ok(concerns) => tables.concerns.extend(concerns.unwrap_or_default()),
-                        Err(problem) => tables.concerns.push(Concern::of_problem(&problem)),
+                        Err(problem) => tables.concerns.push(Concern::from_problem(&problem)),
                     }
                 }
             }
-            Ok(shape) => tables.concerns = vec![Concern::of_problem(&Problem::no_claims(&shape.place))],
-            Err(error) => tables.concerns = vec![Concern::of_problem(&error.into())],
+            Ok(shape) => tables.concerns = vec![Concern::from_problem(&Problem::no_claims(&shape.place))],
+            Err(error) => tables.concerns = vec![Concern::from_problem(&error.into())],
         }
         tables
     }
 
     async fn read_letters<DB: Backend>(&mut self, letters: &DeadLetters<DB>) -> Result<Vec<Concern>, idem::Error> {
         self.letters = letters.backlog(MOST_COUNTED).await?;
-        of_letters(letters, &self.letters).await
+        letter_concerns(letters, &self.letters).await
     }
 
     async fn read_records<DB: Backend>(&mut self, pool: &Pool<DB>) -> Result<Vec<Concern>, idem::Error> {
@@ -82,79 +83,90 @@ impl Tables {
         Ok(())
     }
 
-    /// These concerns, after those of the processes.
+    /// Combines the tables' concerns with those from the processes' reports, which come first.
     pub(crate) fn concerns(&self, replicas: &Result<Replicas, Problem>) -> Vec<Concern> {
         let none = Replicas::default();
         let is_unreadable = self.concerns.iter().any(|concern| concern.kind == "unreadable");
-        let problem = replicas.as_ref().err().filter(|_| !is_unreadable);
+        let problem = if is_unreadable { None } else { replicas.as_ref().err() };
         let replicas = replicas.as_ref().unwrap_or(&none);
-        let mut all = Vec::from_iter(problem.map(Concern::of_problem));
+        let mut all = Vec::from_iter(problem.map(Concern::from_problem));
         let empty = Waiting::default();
         let inbox = self.inbox.as_ref().unwrap_or(&empty);
         all.extend(replicas::concerns(replicas, inbox));
         let unhandled = replicas.unhandled(&inbox.groups, &self.letters);
-        all.extend(unhandled.iter().map(replicas::of_unhandled));
+        all.extend(unhandled.iter().map(replicas::unhandled_concern));
         all.extend(self.concerns.iter().cloned());
         all.extend(inbox.concerns(replicas));
         all
     }
 }
 
-fn of_effects(counts: &[(Status, u64)]) -> Vec<Concern> {
+/// The texts and links of the concern for effects with one status.
+struct EffectTexts {
+    status: Status,
+    kind: &'static str,
+    what: &'static str,
+    next_step: &'static str,
+    command: &'static str,
+    page: &'static str,
+}
+
+fn effects_concerns(counts: &[(Status, u64)]) -> Vec<Concern> {
     const ASK: &str = "Ask the provider whether the call went through, and settle the effect with the answer.";
     let all = [
-        (
-            (
-                Status::Unanswered,
-                "unanswered_effects",
-                "got no answer, and nobody has repeated the call",
-                "Repeat the request or replay the message, or ask the provider and settle the effect.",
-            ),
-            ("idem effects list --status unanswered", "/effects?status=unanswered"),
-        ),
-        (
-            (
-                Status::Uncertain,
-                "uncertain_effects",
-                "may or may not have happened",
-                ASK,
-            ),
-            ("idem effects list --status uncertain", "/effects?status=uncertain"),
-        ),
-        (
-            (Status::TooOld, "too_old_effects", "went unanswered for too long", ASK),
-            ("idem effects list --status too_old", "/effects?status=too_old"),
-        ),
-        (
-            (
-                Status::Stranded,
-                "stranded_effects",
-                "happened, but the message was not processed",
-                "Replay the message or repeat the request to finish it, or undo the effect at the provider and record that.",
-            ),
-            ("idem effects list --status stranded", "/effects?status=stranded"),
-        ),
+        EffectTexts {
+            status: Status::Unanswered,
+            kind: "unanswered_effects",
+            what: "got no answer, and nobody has repeated the call",
+            next_step: "Repeat the request or replay the message, or ask the provider and settle the effect.",
+            command: "idem effects list --status unanswered",
+            page: "/effects?status=unanswered",
+        },
+        EffectTexts {
+            status: Status::Uncertain,
+            kind: "uncertain_effects",
+            what: "may or may not have happened",
+            next_step: ASK,
+            command: "idem effects list --status uncertain",
+            page: "/effects?status=uncertain",
+        },
+        EffectTexts {
+            status: Status::TooOld,
+            kind: "too_old_effects",
+            what: "went unanswered for too long",
+            next_step: ASK,
+            command: "idem effects list --status too_old",
+            page: "/effects?status=too_old",
+        },
+        EffectTexts {
+            status: Status::Stranded,
+            kind: "stranded_effects",
+            what: "happened, but the message was not processed",
+            next_step: "Replay the message or repeat the request to finish it, or undo the effect at the provider and \
+                        record that.",
+            command: "idem effects list --status stranded",
+            page: "/effects?status=stranded",
+        },
     ];
-    let found = all
-        .into_iter()
-        .filter_map(|((status, kind, what, next_step), (command, page))| {
-            let (_, effects) = counts.iter().find(|(counted, _)| *counted == status)?;
-            let concern = Concern::new(kind, format!("{} {what}", count(*effects, "effect")), next_step);
-            Some(
-                concern
-                    .counting(*effects, false)
-                    .shown_by(command, page, "Settle effects"),
-            )
-        });
+    let found = all.into_iter().filter_map(|texts| {
+        let (_, effects) = counts.iter().find(|(counted, _)| *counted == texts.status)?;
+        let what = format!("{} {}", count(*effects, "effect"), texts.what);
+        let concern = Concern::new(texts.kind, what, texts.next_step).counting(*effects, false);
+        Some(concern.shown_by(texts.command, texts.page, "Settle effects"))
+    });
     found.collect()
 }
 
-async fn of_letters<DB: Backend>(letters: &DeadLetters<DB>, backlogs: &[Backlog]) -> Result<Vec<Concern>, idem::Error> {
+async fn letter_concerns<DB: Backend>(
+    letters: &DeadLetters<DB>,
+    backlogs: &[Backlog],
+) -> Result<Vec<Concern>, idem::Error> {
     let mut concerns = Vec::new();
     let total = |of: fn(&Backlog) -> [u64; 2]| {
         let counts = || backlogs.iter().flat_map(of);
         (counts().sum(), counts().any(|count| count == u64::from(MOST_COUNTED)))
     };
+
     let (dead, may_be_more) = total(|backlog| [backlog.dead, backlog.waiting]);
     let (marked, more_are_marked) = total(|backlog| [backlog.marked, 0]);
     if dead > 0 {
@@ -172,9 +184,10 @@ async fn of_letters<DB: Backend>(letters: &DeadLetters<DB>, backlogs: &[Backlog]
         let concern = concern.counting(dead, may_be_more);
         concerns.push(concern.shown_by("idem dead groups", "/letters", "Review dead letters"));
     }
+
     if marked > 0 {
         let what = format!("{} marked for replay", at_least(marked, more_are_marked, "dead letter"));
-        // A replayer that is at work may be another consumer's, or be stuck on one letter.
+        // Report marked letters even if a replayer is active: it may serve another consumer, or be stuck on one letter.
         let (kind, what) = if letters.has_active_worker().await? {
             ("marked_letters", what)
         } else {
@@ -190,20 +203,23 @@ async fn of_letters<DB: Backend>(letters: &DeadLetters<DB>, backlogs: &[Backlog]
     Ok(concerns)
 }
 
-fn of_job(job: &Job) -> Option<Concern> {
+fn job_concern(job: &Job) -> Option<Concern> {
+    if job.state != JobState::Interrupted {
+        return None;
+    }
     let what = format!(
         "Job {} was interrupted before it could {} all its dead letters",
         job.id,
         job.action.name()
     );
     let concern = Concern::new("interrupted_job", what, "Continue it, or stop it.").because(job.error.clone());
-    (job.state == JobState::Interrupted).then(|| concern.shown_by("idem dead jobs", "/letters", "See the job"))
+    Some(concern.shown_by("idem dead jobs", "/letters", "See the job"))
 }
 
 pub(crate) const START_A_REPLAYER: &str = "A replayer picks up marked dead letters within seconds. If they stay \
     marked, start your service, or run `DeadLetters::worker` for their consumer.";
 
-pub(crate) fn of_outbox(status: idem::outbox::Status) -> Vec<Concern> {
+pub(crate) fn outbox_concerns(status: idem::outbox::Status) -> Vec<Concern> {
     let mut concerns = Vec::new();
     if status.dead > 0 {
         let what = format!("{} could not be sent", count(status.dead, "event"));
@@ -211,6 +227,7 @@ pub(crate) fn of_outbox(status: idem::outbox::Status) -> Vec<Concern> {
         let concern = Concern::new("dead_events", what, next_step).counting(status.dead, false);
         concerns.push(concern.shown_by("idem outbox list --state dead", "/outbox?state=dead", "Unblock events"));
     }
+
     if status.refused > 0 {
         let what = format!("The broker has not accepted {}", count(status.refused, "event"));
         let next_step = "The relay keeps trying. Check the error and the broker.";
@@ -221,6 +238,7 @@ pub(crate) fn of_outbox(status: idem::outbox::Status) -> Vec<Concern> {
             "See events",
         ));
     }
+
     let lag = status.oldest.unwrap_or_default();
     let waited = format!("An event has waited for {}", text::duration(lag));
     let stuck = if lag > Duration::from_mins(1) && status.ranges_without_owner > 0 || status.schemas_without_relay > 0 {
@@ -231,10 +249,13 @@ pub(crate) fn of_outbox(status: idem::outbox::Status) -> Vec<Concern> {
             "Events are waiting, but no relay is sending them".to_owned(),
             next_step,
         ))
-    } else {
+    } else if lag > Duration::from_mins(5) {
         let next_step = "Unless its key is blocked, check the broker or run more relays.";
-        (lag > Duration::from_mins(5)).then(|| Concern::new("outbox_lag", waited, next_step))
+        Some(Concern::new("outbox_lag", waited, next_step))
+    } else {
+        None
     };
+
     concerns.extend(stuck.map(|concern| concern.shown_by("idem outbox status", "/outbox", "See the outbox")));
     concerns
 }

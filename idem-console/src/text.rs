@@ -22,7 +22,8 @@ pub(crate) fn count(count: u64, noun: &str) -> String {
 
 /// Like [`count`], with a `+` if there may be more.
 pub(crate) fn at_least(count: u64, may_be_more: bool, noun: &str) -> String {
-    let (plus, plural) = (if may_be_more { "+" } else { "" }, count != 1 || may_be_more);
+    let plus = if may_be_more { "+" } else { "" };
+    let plural = count != 1 || may_be_more;
     format!("{}{plus} {noun}{}", number(count), if plural { "s" } else { "" })
 }
 
@@ -49,7 +50,9 @@ pub(crate) fn relative(time: SystemTime) -> String {
 pub(crate) fn utc(time: SystemTime) -> String {
     let time = DateTime::from_timestamp_millis(milliseconds(time)).unwrap_or_default();
     let day = format!("{}-{:02}-{:02}", time.year(), time.month(), time.day());
-    let (hour, minute, second) = (time.hour(), time.minute(), time.second());
+    let hour = time.hour();
+    let minute = time.minute();
+    let second = time.second();
     format!(
         "{day} {hour:02}:{minute:02}:{second:02}.{:03}",
         time.timestamp_subsec_millis()
@@ -61,13 +64,13 @@ pub(crate) fn milliseconds(time: SystemTime) -> i64 {
     since.as_millis().try_into().unwrap_or(i64::MAX)
 }
 
-pub(crate) fn of_milliseconds(milliseconds: i64) -> SystemTime {
+pub(crate) fn from_milliseconds(milliseconds: i64) -> SystemTime {
     let since = Duration::from_millis(milliseconds.max(0).unsigned_abs());
     UNIX_EPOCH.checked_add(since).unwrap_or(UNIX_EPOCH)
 }
 
-pub(crate) fn of_rfc3339(time: &str) -> SystemTime {
-    of_milliseconds(DateTime::parse_from_rfc3339(time).map_or(0, |time| time.timestamp_millis()))
+pub(crate) fn from_rfc3339(time: &str) -> SystemTime {
+    from_milliseconds(DateTime::parse_from_rfc3339(time).map_or(0, |time| time.timestamp_millis()))
 }
 
 /// Whether a character would be invisible, or would change the direction of the text around it.
@@ -89,15 +92,21 @@ pub(crate) fn visible(text: &str) -> String {
     shown
 }
 
-/// The first bytes of a text.
+/// Truncates a text to this many bytes, and appends `…` if it was longer.
 pub(crate) fn clipped(text: &str, bytes: usize) -> String {
     let start = &text[..text.floor_char_boundary(bytes)];
     format!("{start}{}", if start.len() < text.len() { "…" } else { "" })
 }
 
-/// Some of these numbers, for the log.
+/// Lists the first 200 numbers and the last one, for the log.
 pub(crate) fn some_of(numbers: &[i64]) -> String {
     let shown: Vec<String> = numbers.iter().take(200).map(i64::to_string).collect();
-    let rest = numbers.last().filter(|_| numbers.len() > shown.len());
-    shown.join(", ") + &rest.map(|last| format!(", …, {last}")).unwrap_or_default()
+    let mut text = shown.join(", ");
+    if numbers.len() > shown.len()
+        && let Some(last) = numbers.last()
+    {
+        text.push_str(", …, ");
+        text.push_str(&last.to_string());
+    }
+    text
 }

@@ -20,7 +20,8 @@ pub(crate) struct Visit {
     pub(crate) mode: Mode,
     /// The path under which the browser sees the console, without a slash at its end.
     pub(crate) base: String,
-    /// Whether the base ends in a path under which a router has mounted the console, which may not match with a slash.
+    /// Whether the console is nested in another router. Its root is then linked without a trailing slash, which that
+    /// router may not match.
     pub(crate) is_mounted: bool,
     /// The path below the base.
     pub(crate) path: String,
@@ -53,13 +54,17 @@ impl Visit {
 
     pub(crate) fn require_changes(&self) -> Result<(), Problem> {
         let remedy = "Nothing was changed. Use a console that was started without the read-only mode.";
-        let refusal = || Problem::forbidden("This console is read-only", remedy);
-        self.may_change().then_some(()).ok_or_else(refusal)
+        if !self.may_change() {
+            return Err(Problem::forbidden("This console is read-only", remedy));
+        }
+        Ok(())
     }
 
     pub(crate) fn require_data(&self) -> Result<(), Problem> {
         let remedy = "Use a console that was started without hiding data.";
-        let refusal = || Problem::forbidden("This console hides payloads and keys", remedy);
-        self.shows_data().then_some(()).ok_or_else(refusal)
+        if !self.shows_data() {
+            return Err(Problem::forbidden("This console hides payloads and keys", remedy));
+        }
+        Ok(())
     }
 }

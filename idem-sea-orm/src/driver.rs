@@ -5,7 +5,7 @@ use idem_runtime::delivery::detached::Lent;
 use sea_orm::{DatabaseConnection, DbBackend, DbErr, ExecResult, QueryResult, RuntimeErr, Statement};
 use sqlx::Pool;
 
-/// The pool of a SeaORM connection, which is the source of deliveries: `handler(pool(&db)?, &message)`.
+/// Returns the sqlx pool inside a SeaORM connection, to pass to a handler: `handler(pool(&db)?, &message)`.
 ///
 /// # Errors
 ///
@@ -120,7 +120,11 @@ macro_rules! drivers {
 
             fn pool(db: &DatabaseConnection) -> Option<&Pool<Self>> {
                 // SeaORM's getter panics on any other connection.
-                matches!(db.inner, sea_orm::DatabaseConnectionType::$variant(_)).then(|| db.$pool())
+                if matches!(db.inner, sea_orm::DatabaseConnectionType::$variant(_)) {
+                    Some(db.$pool())
+                } else {
+                    None
+                }
             }
 
             fn orm_execute(conn: &mut Self::Connection, statement: Statement) -> Pending<'_, ExecResult> {

@@ -19,24 +19,55 @@ use sea_orm::{
 use crate::driver::{Driver, Joinable};
 use crate::savepoints::{STILL_OPEN, Savepoints, Token, for_orm};
 
-/// How long an open transaction may do nothing while the one around it waits. It is then likely to be waiting itself.
+/// How long an outer `Orm` waits for an inner transaction that runs no statement. After that, the two are probably
+/// waiting for each other.
 const IDLE: Duration = Duration::from_secs(3);
 
 /// A delivery's transaction for SeaORM: pass `&orm` wherever it takes a `ConnectionTrait` or a `TransactionTrait`.
 ///
-/// A transaction that is begun on it is a savepoint, and another `Orm`. Its `commit` keeps its writes for the
-/// delivery's commit, and dropping it rolls them back.
+/// # Example
 ///
-/// A delivery has one connection, so transactions that overlap, as in `try_join!`, take turns: an `Orm` waits while one
-/// that was begun on it is open. If that one does nothing for three seconds, the wait ends with a transient error. This
-/// is what happens to code that uses the outer `Orm` by mistake.
+/// Call `Orm::new` with the transaction that your `#[idempotent]` handler receives:
+///
+/// ```no_run
+/// # #[cfg(feature = "sqlite")]
+/// # mod example {
+/// # use idem_sea_orm::Orm;
+/// use sea_orm::{ConnectionTrait, DbErr};
+/// use sqlx::SqliteConnection;
+///
+/// async fn bill(tx: &mut SqliteConnection) -> Result<(), DbErr> {
+///     let db = Orm::new(tx);
+///     db.execute_unprepared("INSERT INTO invoices (cents) VALUES (500)").await?;
+///     Ok(())
+/// }
+/// # }
+/// # fn main() {}
+/// ```
+///
+/// # Nested transactions
+///
+/// `begin` sets a savepoint, and returns another `Orm`. Its `commit` keeps its writes for the delivery's commit, and
+/// dropping it rolls them back.
+///
+/// A delivery has one connection, so transactions that overlap, as in `try_join!`, take turns: an outer `Orm` waits
+/// while an inner one is open.
+///
+/// # Errors
+///
+/// - A statement that fails returns a `DbErr`, which idem classifies like the sqlx error inside it.
+/// - If an inner `Orm` is idle for three seconds while the outer one waits, the wait ends with a transient error. This
+/// happens to code that uses the outer `Orm` by mistake.
+/// - `commit` and `rollback` fail on the outermost `Orm`, because idem ends the delivery's transaction.
+/// - `begin_with_config` fails if it asks for an isolation level or for read-only access.
 pub struct Orm<'c, DB: Driver> {
     savepoints: Arc<Mutex<Savepoints<'c, DB>>>,
-    /// `None` for the delivery's own transaction.
+    /// Identifies this transaction's savepoint. `None` for the delivery's own transaction.
     token: Option<Token>,
-    /// Held by each statement on this transaction, and by the transaction that is open inside it.
+    /// A lock that each statement on this transaction takes, and that an inner transaction holds while it is open.
     turn: Arc<Mutex<()>>,
-    /// The turn of the transaction around this one. It is dropped after the token, so its next holder sees this one end.
+    /// Holds the outer transaction's `turn`. It is declared after `token`, so the next holder of the lock finds the
+    /// token already dropped.
     _outer_turn: Option<OwnedMutexGuard<()>>,
 }
 
@@ -95,6 +126,7 @@ impl<'c, DB: Driver> Orm<'c, DB> {
         Ok(value)
     }
 
+    /// Runs `body` in a savepoint. The outer error is the savepoint's, and the inner error is the body's.
     async fn run<F, T, E>(&self, options: TransactionOptions, body: F) -> Result<Result<T, E>, DbErr>
     where
         F: for<'t> FnOnce(&'t Self) -> BoxFuture<'t, Result<T, E>> + Send,
@@ -112,11 +144,12 @@ impl<'c, DB: Driver> Orm<'c, DB> {
 
     /// Waits until no transaction is open inside this one.
     async fn take_turn(&self) -> Result<OwnedMutexGuard<()>, DbErr> {
-        // `None` while a statement runs.
+        // Reads the progress counter. Returns `None` while a statement runs, which also counts as progress.
         let uses = || self.savepoints.try_lock().map(|savepoints| savepoints.uses);
         if let Some(turn) = self.turn.try_lock_owned() {
             return Ok(turn);
         }
+
         let mut turn = pin!(Arc::clone(&self.turn).lock_owned());
         loop {
             let before = uses();
@@ -130,18 +163,22 @@ impl<'c, DB: Driver> Orm<'c, DB> {
         }
     }
 
-    /// The connection, for one statement. The turn can end here, because its next holder has to wait for the connection.
+    /// Locks the connection for one statement. `turn` is released on return, because its next holder still has to wait
+    /// for the connection.
     async fn enter(&self) -> Result<MutexGuard<'_, Savepoints<'c, DB>>, DbErr> {
         let _turn = self.take_turn().await?;
         self.enter_now().await
     }
 
+    /// Locks the connection without waiting for `turn`. Fails if an inner transaction is still open.
     async fn enter_now(&self) -> Result<MutexGuard<'_, Savepoints<'c, DB>>, DbErr> {
         let mut savepoints = self.savepoints.lock().await;
         savepoints.enter(self.token.as_ref()).await?;
         Ok(savepoints)
     }
 
+    /// Locks the connection for a commit or a rollback. Fails on the delivery's own transaction, which only idem may
+    /// end.
     async fn enter_to_end(&self) -> Result<MutexGuard<'_, Savepoints<'c, DB>>, DbErr> {
         if self.token.is_none() {
             let text = "idem ends the delivery's transaction; return `Ok` to commit it, or an error to roll it back";

@@ -9,14 +9,15 @@ use crate::driver::Driver;
 
 pub(crate) const STILL_OPEN: &str = "a transaction that was begun on this one is still open, and a delivery has only one connection; use that transaction, or end it first";
 
-/// Identifies a transaction of SeaORM, which is its only owner. The savepoint is abandoned once the token is dropped.
+/// Identifies a SeaORM transaction, which owns the only strong reference. Once the token is dropped, its savepoint is
+/// rolled back before the next statement.
 pub(crate) type Token = Arc<()>;
 
 pub(crate) struct Savepoints<'c, DB: Driver> {
     pub(crate) lent: Lent<'c, DB>,
-    /// How often any of the transactions was used, which shows one that waits whether another makes progress.
+    /// Counts the uses of the connection, so that a waiting transaction can tell whether another one makes progress.
     pub(crate) uses: u64,
-    /// The outermost comes first.
+    /// The open savepoints with their owners' tokens, the outermost first.
     open: Vec<(Weak<()>, DetachedSavepoint<DB>)>,
 }
 
@@ -38,6 +39,7 @@ impl<'c, DB: Driver> Savepoints<'c, DB> {
         while self.open.iter().any(|(owner, _)| owner.strong_count() == 0) {
             self.roll_back().await;
         }
+
         let depth = match token {
             None => Some(0),
             Some(token) => {
@@ -45,6 +47,7 @@ impl<'c, DB: Driver> Savepoints<'c, DB> {
                 owners.position(|owner| owner == Arc::as_ptr(token)).map(|at| at + 1)
             }
         };
+
         match depth {
             Some(depth) if depth == self.open.len() => Ok(()),
             Some(_) => Err(DbErr::Custom(
@@ -56,8 +59,9 @@ impl<'c, DB: Driver> Savepoints<'c, DB> {
         }
     }
 
+    /// Sets a savepoint, and returns the token that keeps it open.
     pub(crate) async fn set(&mut self) -> Result<Token, DbErr> {
-        let savepoint = DetachedSavepoint::set(&mut self.lent).await.map_err(of_savepoint)?;
+        let savepoint = DetachedSavepoint::set(&mut self.lent).await.map_err(savepoint_error)?;
         let token = Token::default();
         self.open.push((Arc::downgrade(&token), savepoint));
         Ok(token)
@@ -65,8 +69,9 @@ impl<'c, DB: Driver> Savepoints<'c, DB> {
 
     /// Wraps a statement's error for SeaORM.
     pub(crate) fn failed(&mut self, error: sqlx::Error) -> RuntimeErr {
-        // After a deadlock, MySQL has ended the whole transaction. A rollback to one of its savepoints would fail and
-        // cost the connection that `retries` needs. sqlx's depth stays raised, so the delivery cannot commit.
+        // Forget the savepoints after a deadlock, because MySQL ended the whole transaction. A rollback to a savepoint
+        // would fail and cost the connection that `retries` needs. sqlx's transaction depth stays raised, so the
+        // delivery cannot commit.
         let code = error.as_database_error().and_then(sqlx::error::DatabaseError::code);
         if DB::BACKEND == DbBackend::MySql && code.as_deref() == Some("40001") {
             self.open.clear();
@@ -77,7 +82,7 @@ impl<'c, DB: Driver> Savepoints<'c, DB> {
     /// Keeps the writes of the innermost savepoint.
     pub(crate) async fn release(&mut self) -> Result<(), DbErr> {
         if let Some((_, savepoint)) = self.open.pop() {
-            savepoint.release(&mut self.lent).await.map_err(of_savepoint)?;
+            savepoint.release(&mut self.lent).await.map_err(savepoint_error)?;
         }
         Ok(())
     }
@@ -90,17 +95,18 @@ impl<'c, DB: Driver> Savepoints<'c, DB> {
     }
 }
 
-/// The application may put the error into a `TransactionError`, which hides it, so the runtime has to see it first.
+/// Wraps an sqlx error for SeaORM. First lets the runtime remember a transient error, because the application may hide
+/// it inside a `TransactionError`.
 pub(crate) fn for_orm(error: sqlx::Error) -> RuntimeErr {
     idem_runtime::error::remember_if_transient(&error);
     RuntimeErr::SqlxError(error.into())
 }
 
-fn of_savepoint(error: idem::Error) -> DbErr {
+fn savepoint_error(error: idem::Error) -> DbErr {
     DbErr::Exec(for_orm(error.into()))
 }
 
-/// The borrow of the connection ends here, so the rollbacks are queued before the delivery or its body can use it again.
+/// Queues a rollback for each open savepoint, before the delivery or its body can use the connection again.
 impl<DB: Driver> Drop for Savepoints<'_, DB> {
     fn drop(&mut self) {
         while let Some((_, savepoint)) = self.open.pop() {

@@ -82,22 +82,37 @@ pub(crate) struct MessageFilterArgs {
     handler: Option<String>,
 
     /// Only messages in this state
-    #[arg(long, value_parser = PossibleValuesParser::new(State::ALL.iter().map(|it| it.name())).try_map(state))]
+    #[arg(long, value_parser = PossibleValuesParser::new(State::ALL.iter().map(|known| known.name())).try_map(state))]
     state: Option<State>,
 }
 
 fn state(name: String) -> Result<State, String> {
-    State::ALL.iter().copied().find(|it| it.name() == name).ok_or(name)
+    State::ALL
+        .iter()
+        .copied()
+        .find(|state| state.name() == name)
+        .ok_or(name)
 }
 
 impl MessageFilterArgs {
     pub(crate) fn filter(&self) -> Filter {
-        let positions = Some(self.positions.clone()).filter(|positions| !positions.is_empty());
-        let filter = positions.into_iter().fold(Filter::all(), Filter::positions);
-        let filter = self.id.iter().fold(filter, Filter::id);
-        let filter = self.inbox.iter().fold(filter, Filter::queue);
-        let filter = self.handler.iter().fold(filter, Filter::handler);
-        self.state.into_iter().fold(filter, Filter::state)
+        let mut filter = Filter::all();
+        if !self.positions.is_empty() {
+            filter = filter.positions(self.positions.clone());
+        }
+        if let Some(id) = &self.id {
+            filter = filter.id(id);
+        }
+        if let Some(inbox) = &self.inbox {
+            filter = filter.queue(inbox);
+        }
+        if let Some(handler) = &self.handler {
+            filter = filter.handler(handler);
+        }
+        if let Some(state) = self.state {
+            filter = filter.state(state);
+        }
+        filter
     }
 }
 

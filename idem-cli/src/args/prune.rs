@@ -51,20 +51,20 @@ pub(crate) struct WindowArgs {
     pub(crate) retain: Option<Retain>,
 
     /// How long one consumer's claims are kept, as in billing=30d (may be repeated)
-    #[arg(long, value_name = "CONSUMER=WINDOW", value_parser = of_consumer)]
+    #[arg(long, value_name = "CONSUMER=WINDOW", value_parser = consumer_window)]
     pub(crate) window: Vec<(String, Retain)>,
 
     /// How long one consumer's business keys are kept, as in billing=365d (may be repeated)
     ///
     /// By default they are kept forever, because two messages that ask for the same action may arrive months apart.
-    #[arg(long, value_name = "CONSUMER=WINDOW", value_parser = of_consumer)]
+    #[arg(long, value_name = "CONSUMER=WINDOW", value_parser = consumer_window)]
     pub(crate) business_window: Vec<(String, Retain)>,
 
     /// How long one consumer's dead letters are kept, as in billing=30d (may be repeated)
     ///
     /// Counts from a dead letter's last failure. The dead letter is then dropped unless it is marked for replay, so its
     /// message never takes effect. By default dead letters are kept forever. Needs no --redelivery.
-    #[arg(long, alias = "letters", value_name = "CONSUMER=WINDOW", value_parser = of_letters)]
+    #[arg(long, alias = "letters", value_name = "CONSUMER=WINDOW", value_parser = letter_window)]
     pub(crate) letter_window: Vec<(String, Retain)>,
 
     /// How long the broker may redeliver, as in 4d, or billing=12h for one consumer (may be repeated)
@@ -77,7 +77,7 @@ pub(crate) struct WindowArgs {
 }
 
 impl WindowArgs {
-    /// Whether no claim has a window.
+    /// Whether no option sets a window for claims. Windows for dead letters do not count.
     pub(crate) fn is_empty(&self) -> bool {
         self.retain.is_none() && self.window.is_empty() && self.business_window.is_empty()
     }
@@ -104,6 +104,7 @@ impl WindowArgs {
                 None => windows.default_redelivery(*redelivery),
             };
         }
+
         windows.check().map_err(|invalid| Failure::usage(invalid.to_string()))?;
         Ok(windows)
     }
@@ -115,6 +116,7 @@ impl WindowArgs {
         windows.map(|(name, _)| name.as_str()).chain(redelivery)
     }
 
+    /// Fails if a finite window for claims has no `--redelivery` to be compared with.
     fn every_window_has_its_redelivery(&self) -> Result<(), Failure> {
         let has_default = self.redelivery.iter().any(|(name, _)| name.is_none());
         let is_covered = |consumer: &str| {
@@ -124,12 +126,14 @@ impl WindowArgs {
                     .iter()
                     .any(|(name, _)| name.as_deref() == Some(consumer))
         };
+
         let default = self.retain.map(|retain| ("--retain ".to_owned(), None, retain));
         let named = |option: &'static str, list: &[(String, Retain)]| {
             list.iter()
                 .map(|(name, retain)| (format!("--{option} {name}="), Some(name.clone()), *retain))
                 .collect::<Vec<_>>()
         };
+
         let all = default
             .into_iter()
             .chain(named("window", &self.window))
@@ -151,7 +155,7 @@ impl WindowArgs {
 }
 
 /// Parses `billing=30d`. Names may contain `=`, windows cannot.
-fn of_consumer(text: &str) -> Result<(String, Retain), String> {
+fn consumer_window(text: &str) -> Result<(String, Retain), String> {
     match text.rsplit_once('=') {
         Some((consumer, window)) if !consumer.is_empty() => {
             let window = window
@@ -166,10 +170,10 @@ fn of_consumer(text: &str) -> Result<(String, Retain), String> {
     }
 }
 
-/// Like [`of_consumer`], whose advice to use `--retain` does not apply to dead letters.
-fn of_letters(text: &str) -> Result<(String, Retain), String> {
+/// Like [`consumer_window`], but its error does not suggest `--retain`, which does not apply to dead letters.
+fn letter_window(text: &str) -> Result<(String, Retain), String> {
     match text.rfind('=') {
-        Some(1..) => of_consumer(text),
+        Some(1..) => consumer_window(text),
         _ => Err("write `CONSUMER=WINDOW`, as in `billing=30d`; dead letters have no default window".to_owned()),
     }
 }

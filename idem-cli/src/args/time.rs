@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_as_they_are_printed() {
+    fn every_printed_time_format_is_accepted_as_an_argument() {
         for text in [
             "1970-01-02",
             "1970-01-02T00:00",

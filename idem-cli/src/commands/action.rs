@@ -1,4 +1,4 @@
-//! Shows the plans of the library's actions, its objections to them, and what became of each item.
+//! Prints the library's operator actions: their plans, the reasons for refusing them, and the result for each item.
 
 use idem::Backend;
 use idem::operator::{ActionError, Actions, Applied, Disposition, Objection, ObjectionKind};
@@ -8,7 +8,7 @@ use crate::database::Database;
 use crate::failure::{Code, Failure};
 use crate::{terminal, text};
 
-/// The actions, under the name that the history gives whoever runs the command.
+/// Returns the operators' actions, which record the name of the user who runs the command in the history.
 pub(super) fn actions<DB: Backend>(database: &Database<DB>) -> Actions<DB> {
     let names = ["IDEM_OPERATOR", "SUDO_USER", "USER", "USERNAME"].map(std::env::var);
     let name = names.into_iter().flatten().find(|name| !name.is_empty());
@@ -16,9 +16,10 @@ pub(super) fn actions<DB: Backend>(database: &Database<DB>) -> Actions<DB> {
     Actions::new(&database.pool, &who)
 }
 
-/// Advice in the command line's own terms, for each kind of objection that has any. It follows the library's remedy.
+/// Hints that name commands and options, by kind of objection. A hint is appended to the library's remedy.
 pub(super) type Hints<'h> = &'h [(ObjectionKind, &'h str)];
 
+/// Converts the library's refusal of an action into a failure, with the matching hint.
 pub(super) fn refused(objection: &Objection, hints: Hints<'_>) -> Failure {
     let code = match objection.kind {
         ObjectionKind::Invalid => Code::Usage,
@@ -31,7 +32,7 @@ pub(super) fn refused(objection: &Objection, hints: Hints<'_>) -> Failure {
     Failure::new(code, format!("{}; nothing was changed", text::shown(&objection.what))).remedy(remedy)
 }
 
-/// `database` explains an error of the database.
+/// Returns a function for `map_err` that converts an action's error. The closure `database` converts database errors.
 pub(super) fn explain(database: impl Fn(idem::Error) -> Failure, hints: Hints<'_>) -> impl Fn(ActionError) -> Failure {
     move |error| match error {
         ActionError::Refused(objection) => refused(&objection, hints),
@@ -45,7 +46,11 @@ pub(super) fn sentences(consequences: &[String], warnings: &[String]) -> String 
     let warnings = warnings
         .iter()
         .map(|warning| format!("{label} {}", text::shown(warning)));
-    let lines: Vec<String> = consequences.iter().map(|it| text::shown(it)).chain(warnings).collect();
+    let lines: Vec<String> = consequences
+        .iter()
+        .map(|line| text::shown(line))
+        .chain(warnings)
+        .collect();
     lines.join("\n")
 }
 
@@ -55,14 +60,14 @@ pub(super) struct Outcome {
     /// Whether the change is in the history.
     recorded: bool,
     /// The items that were not changed.
-    skipped: Vec<Skipped>,
-    /// The job that follows a replay or a drop of letters.
+    skipped: Vec<SkippedItem>,
+    /// The id of the job that tracks a replay or a drop of dead letters.
     #[serde(skip_serializing_if = "Option::is_none")]
     job: Option<i64>,
 }
 
 #[derive(Serialize)]
-struct Skipped {
+struct SkippedItem {
     /// A letter's id, or an event's position.
     id: i64,
     reason: &'static str,
@@ -70,11 +75,15 @@ struct Skipped {
 
 impl From<&Applied> for Outcome {
     fn from(applied: &Applied) -> Self {
-        let skipped = applied.items.iter().filter(|(_, it)| *it != Disposition::Done);
-        let skipped = skipped.map(|(id, it)| Skipped {
+        let skipped = applied
+            .items
+            .iter()
+            .filter(|(_, disposition)| *disposition != Disposition::Done);
+        let skipped = skipped.map(|(id, disposition)| SkippedItem {
             id: *id,
-            reason: it.name(),
+            reason: disposition.name(),
         });
+
         Self {
             recorded: applied.is_recorded,
             skipped: skipped.collect(),
@@ -83,7 +92,8 @@ impl From<&Applied> for Outcome {
     }
 }
 
-/// Lines that name the items which were not changed, each after a line break. `count` puts a number before their noun.
+/// Returns notes on the items that were skipped, each starting with a line break. `count` words a number of items, as
+/// in "3 events".
 pub(super) fn notes(applied: &Applied, count: fn(u64) -> String) -> String {
     let reasons = [
         (Disposition::Already, "for which this was already done"),
@@ -107,10 +117,11 @@ pub(super) fn notes(applied: &Applied, count: fn(u64) -> String) -> String {
             ));
         }
     }
+
     lines.into_iter().map(note).collect::<String>() + &unrecorded(applied)
 }
 
-/// A line after a line break, unless the change was recorded.
+/// Returns a note, starting with a line break, if the change is missing from the history. Otherwise returns "".
 pub(super) fn unrecorded(applied: &Applied) -> String {
     if applied.is_recorded {
         String::new()

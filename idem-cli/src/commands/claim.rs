@@ -14,8 +14,9 @@ use crate::failure::{Code, Failure};
 use crate::report::Report;
 use crate::{terminal, text};
 
+/// The result of looking up a key's claims, which is also the command's JSON.
 #[derive(Serialize)]
-pub(super) struct Found {
+pub(super) struct Lookup {
     pub(super) consumer: String,
     /// The key, as it is stored.
     pub(super) key: String,
@@ -28,27 +29,29 @@ pub(super) struct Found {
 }
 
 fn claims<S: Serializer>(claims: &[Claim], serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_seq(claims.iter().map(OfClaim))
+    serializer.collect_seq(claims.iter().map(ClaimJson))
 }
 
-struct OfClaim<'c>(&'c Claim);
+struct ClaimJson<'c>(&'c Claim);
 
 #[derive(Serialize)]
-struct OfUnprocessed {
+struct UnprocessedJson {
     state: &'static str,
     version: Option<i64>,
     attempts: u32,
 }
 
-impl Serialize for OfClaim<'_> {
+impl Serialize for ClaimJson<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (claim, mut map) = (self.0, serializer.serialize_map(None)?);
+        let claim = self.0;
+        let mut map = serializer.serialize_map(None)?;
         map.serialize_entry("table", claim.table.name())?;
         map.serialize_entry("consumer", &claim.consumer)?;
         map.serialize_entry("key", &claim.key)?;
         if let Some(day) = &claim.day {
             map.serialize_entry("day", day)?;
         }
+
         map.serialize_entry("processed_at", &claim.processed_at.rfc3339)?;
         map.serialize_entry("age_seconds", &claim.processed_at.age_seconds)?;
         map.serialize_entry("fingerprint", &claim.fingerprint)?;
@@ -57,9 +60,10 @@ impl Serialize for OfClaim<'_> {
         if let Some(version) = &claim.next_version {
             map.serialize_entry("next_version", version)?;
         }
+
         map.serialize_entry("result", &claim.result)?;
         if !claim.unprocessed.is_empty() {
-            let unprocessed = claim.unprocessed.iter().map(|message| OfUnprocessed {
+            let unprocessed = claim.unprocessed.iter().map(|message| UnprocessedJson {
                 state: message.state.name(),
                 version: message.version,
                 attempts: message.attempts,
@@ -70,7 +74,7 @@ impl Serialize for OfClaim<'_> {
     }
 }
 
-/// Refuses names and keys that cannot be stored. "No such claim" would hide the mistake.
+/// Rejects a name or key that is empty or too long to be stored. Answering "no such claim" would hide the mistake.
 pub(super) fn check(args: &ClaimArgs) -> Result<(), Failure> {
     let stored = key(args);
     let problem = if args.consumer().is_empty() {
@@ -92,6 +96,7 @@ pub(super) fn check(args: &ClaimArgs) -> Result<(), Failure> {
     } else {
         return Ok(());
     };
+
     Err(Failure::usage(format!("{problem}, so no such claim can exist")))
 }
 
@@ -104,19 +109,22 @@ fn key(args: &ClaimArgs) -> String {
     }
 }
 
-pub(super) async fn find<DB: Backend>(database: &Database<DB>, args: &ClaimArgs) -> Result<Found, Failure> {
+pub(super) async fn find<DB: Backend>(database: &Database<DB>, args: &ClaimArgs) -> Result<Lookup, Failure> {
     let shape = database.require_claims().await?;
-    let (operator, explain) = (&database.operator, database.explain(READ_CLAIMS));
-    let mut found = Found {
+    let operator = &database.operator;
+    let explain = database.explain(READ_CLAIMS);
+    let mut found = Lookup {
         consumer: args.consumer().to_owned(),
         key: key(args),
         claims: Vec::new(),
         hints: Vec::new(),
     };
+
     for table in shape.tables() {
         let claims = operator.find(table, &found.consumer, &found.key).await;
         found.claims.extend(claims.map_err(explain)?);
     }
+
     if found.claims.is_empty() {
         found.hints = hints(operator, &shape, &found).await.map_err(explain)?;
     }
@@ -124,13 +132,14 @@ pub(super) async fn find<DB: Backend>(database: &Database<DB>, args: &ClaimArgs)
 }
 
 /// Suggests claims with a similar consumer or key, at the cost of a few look-ups.
-async fn hints<DB: Backend>(operator: &Operator<DB>, shape: &Shape, wanted: &Found) -> sqlx::Result<Vec<String>> {
+async fn hints<DB: Backend>(operator: &Operator<DB>, shape: &Shape, wanted: &Lookup) -> sqlx::Result<Vec<String>> {
     const CONSUMERS: usize = 50;
     let mut hints = Vec::new();
     let mut consumers = Vec::new();
     for table in shape.tables() {
         consumers.extend(operator.consumers(table, CONSUMERS).await?);
     }
+
     consumers.sort_unstable();
     consumers.dedup();
     let is_known = consumers.contains(&wanted.consumer);
@@ -147,16 +156,17 @@ async fn hints<DB: Backend>(operator: &Operator<DB>, shape: &Shape, wanted: &Fou
         }
         hints.push(hint);
     }
+
     // Hints about this consumer come first.
     consumers.sort_by_key(|consumer| *consumer != wanted.consumer);
     let variants = variants(&wanted.key);
     for consumer in &consumers {
-        let own = *consumer == wanted.consumer;
-        let others = (!own).then_some((wanted.key.as_str(), "this key"));
-        for (key, what) in others
-            .into_iter()
-            .chain(variants.iter().map(|(key, what)| (key.as_str(), *what)))
-        {
+        let mut candidates = Vec::new();
+        if *consumer != wanted.consumer {
+            candidates.push((wanted.key.as_str(), "this key"));
+        }
+        candidates.extend(variants.iter().map(|(key, what)| (key.as_str(), *what)));
+        for (key, what) in candidates {
             for table in shape.tables() {
                 if !operator.find(table, consumer, key).await?.is_empty() {
                     hints.push(format!(
@@ -171,21 +181,24 @@ async fn hints<DB: Backend>(operator: &Operator<DB>, shape: &Shape, wanted: &Fou
     Ok(hints)
 }
 
-/// Other forms in which the same key may be stored.
+/// Returns other forms in which the key may be stored, each with a description for the hint.
 fn variants(key: &str) -> Vec<(String, &'static str)> {
     let mut variants = Vec::new();
     match key.strip_prefix('|') {
         Some(plain) => variants.push((plain.to_owned(), "it as a message's key, not as a business key")),
         None => variants.push((format!("|{key}"), "it as a business key (--business)")),
     }
+
     let escaped = key.replace('\\', "\\\\").replace('|', "\\|");
     if escaped != key {
         variants.push((escaped, "it as a single text, with a `\\` before each `|` and `\\`"));
     }
+
     let trimmed = key.trim();
     if trimmed != key && !trimmed.is_empty() {
         variants.push((trimmed.to_owned(), "it without the surrounding whitespace"));
     }
+
     let lower = key.to_lowercase();
     if lower != key {
         variants.push((lower, "it in lower case"));
@@ -194,7 +207,7 @@ fn variants(key: &str) -> Vec<(String, &'static str)> {
 }
 
 /// The claims, one property per line.
-pub(super) fn text(found: &Found) -> String {
+pub(super) fn text(found: &Lookup) -> String {
     let mut out = String::new();
     for claim in &found.claims {
         let mut line = |name: &str, value: &str| {
@@ -234,18 +247,22 @@ pub(super) fn text(found: &Found) -> String {
         }
         out.push('\n');
     }
+
     let kept = out.trim_end().len();
     out.truncate(kept);
     out
 }
 
-/// What the row's `processed_at` is the time of.
+/// Returns the label for the claim's `processed_at`, whose meaning depends on the claim's state.
 pub(super) fn event(claim: &Claim) -> &'static str {
-    match claim.state {
-        State::Done => "processed at",
-        _ if claim.is_aggregate() => "changed at",
-        State::GivenUp => "dead-lettered at",
-        _ => "discarded at",
+    if claim.state == State::Done {
+        "processed at"
+    } else if claim.is_aggregate() {
+        "changed at"
+    } else if claim.state == State::GivenUp {
+        "dead-lettered at"
+    } else {
+        "discarded at"
     }
 }
 
@@ -261,13 +278,14 @@ fn states(claim: &Claim) -> Vec<String> {
         let attempts = text::count(message.attempts.into(), "attempt", "attempts");
         lines.push(format!("{version}{state} after {attempts}, not processed"));
     }
+
     if claim.unprocessed.len() > FEW {
         lines.push(format!("and {} more", claim.unprocessed.len() - FEW));
     }
     lines
 }
 
-/// The command that lists a claim's letters. There is no filter for business keys.
+/// Returns the command that lists a claim's dead letters. It omits a business key, for which there is no filter.
 pub(super) fn list_letters(claim: &Claim) -> String {
     let command = format!("idem dead list --handler={}", shell_word(&claim.consumer));
     if claim.key.starts_with('|') {
@@ -294,7 +312,7 @@ pub(super) fn named_key(key: &str) -> String {
     }
 }
 
-pub(super) fn not_found(found: &Found) -> String {
+pub(super) fn not_found(found: &Lookup) -> String {
     let what = named_key(&found.key);
     let mut out = format!(
         "no claim: the consumer `{}` has not processed the {what}, or is still processing it, or its claim was pruned",
@@ -320,19 +338,19 @@ pub(super) async fn show<DB: Backend>(database: &Database<DB>, args: &ClaimArgs)
     Report::new(text(&found), &found)
 }
 
-/// The message's last error and next attempt, if it is being retried. The tables for that are optional.
-async fn retries<DB: Backend>(database: &Database<DB>, found: &Found) -> Vec<String> {
+/// Returns hints with the last error and next attempt, if the message is being retried. Ignores a failure to read,
+/// because these tables are optional.
+async fn retries<DB: Backend>(database: &Database<DB>, found: &Lookup) -> Vec<String> {
     let attempts = DeadLetters::new(&database.pool).attempts(&found.key).await;
     let own = attempts
         .into_iter()
         .flatten()
-        .filter(|it| it.consumer == found.consumer);
+        .filter(|attempts| attempts.consumer == found.consumer);
     let hints = own.filter_map(|attempts| {
-        let (retry, failures) = (
-            attempts.retry?,
-            text::count(attempts.failures.into(), "failure", "failures"),
-        );
-        let (due, error) = (text::time(&text::rfc3339(retry.due_at)), text::shown(&retry.error));
+        let retry = attempts.retry?;
+        let failures = text::count(attempts.failures.into(), "failure", "failures");
+        let due = text::time(&text::rfc3339(retry.due_at));
+        let error = text::shown(&retry.error);
         Some(format!(
             "it is being retried after {failures}, next at {due}; its last error: {error}"
         ))
@@ -340,8 +358,9 @@ async fn retries<DB: Backend>(database: &Database<DB>, found: &Found) -> Vec<Str
     hints.collect()
 }
 
-/// A letter without a key has no claim, and may bear another name than its handler. The table of letters is optional, and so is
-/// the right to read it.
+/// Returns hints for dead letters that have this message id but no key. Such a letter has no claim, and may be stored
+/// under another name than its handler's. Ignores a failure to read, because the table and the right to read it are
+/// optional.
 async fn letters_without_key<DB: Backend>(database: &Database<DB>, id: &str) -> Vec<String> {
     let letters = DeadLetters::new(&database.pool).list(&Filter::all().key(id), 100).await;
     let letters = letters.into_iter().flatten().filter(|letter| letter.key.is_none());

@@ -12,7 +12,7 @@ use crate::failure::{Code, Failure};
 use crate::report::Report;
 use crate::{terminal, text};
 
-/// Also refuses an address that other machines can reach, unless a token is set.
+/// Builds the console's authentication. Fails if other machines can reach the address and no token is set.
 pub(super) fn access(args: &ConsoleArgs) -> Result<Access, Failure> {
     let access = args.token.as_ref().map_or_else(Access::random_token, Access::token);
     let access = args.host.iter().fold(access.map_err(explain)?, Access::host);
@@ -25,7 +25,8 @@ pub(super) async fn run<DB: Backend>(
     args: &ConsoleArgs,
     is_json: bool,
 ) -> Result<Report, Failure> {
-    // The console outlives its connections, so unlike other commands it tests each before use.
+    // Build a pool that tests each connection before use. Unlike other commands, the console runs long enough for
+    // connections to break.
     let options = database.pool.options().clone().test_before_acquire(true);
     let pool = options.connect_lazy_with((*database.pool.connect_options()).clone());
     let mut console = Console::new(&pool)
@@ -40,6 +41,7 @@ pub(super) async fn run<DB: Backend>(
     if args.hide_data {
         console = console.hide_data();
     }
+
     let server = console.bind(args.listen, access(args)?).await.map_err(explain)?;
     Report::verbatim(server.link(), &json!({ "link": server.link() }))?.print(is_json)?;
     terminal::note("Open this link. Changes are logged here, and Ctrl-C stops the console.");

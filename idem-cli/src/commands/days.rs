@@ -51,6 +51,7 @@ pub(super) async fn run<DB: Backend>(
             return drop_expired(database, &days.retain(window(retain, redelivery)?), dry_run, yes).await;
         }
     };
+
     let listed = list(database).await?;
     let removed = days.removed().await.map_err(database.explain(RIGHTS))?;
     let removed: Vec<String> = removed.iter().map(ToString::to_string).collect();
@@ -59,8 +60,9 @@ pub(super) async fn run<DB: Backend>(
         None if listed.is_empty() && !removed.is_empty() => gone(&removed),
         None => text(&listed) + &gone(&removed),
     };
+
     let document = Document {
-        listed: Listed(listed),
+        listed: DayList(listed),
         removed,
         created: number,
         dropped: None,
@@ -82,6 +84,7 @@ pub(super) async fn create<DB: Backend>(
     if let Some(ahead) = ahead {
         days = days.ahead(ahead);
     }
+
     let created = match again_from {
         None => days.create().await,
         Some(day) => days.create_again(day).await,
@@ -96,7 +99,7 @@ pub(super) fn created(number: u32) -> String {
     }
 }
 
-/// How long days are kept. Fails unless that is longer than the broker may redeliver.
+/// Returns how long days are kept. Fails unless that is longer than the broker may redeliver.
 fn window(retain: Option<Retain>, redelivery: Option<Duration>) -> Result<Retain, Failure> {
     let Some(retain) = retain else {
         let what = "no retention window is set, so no day can expire";
@@ -104,12 +107,14 @@ fn window(retain: Option<Retain>, redelivery: Option<Duration>) -> Result<Retain
             Failure::usage(what).remedy("add, for example, `--retain 7d --redelivery 4d`; the first must be longer")
         );
     };
+
     if redelivery.is_none() && retain != Retain::Forever {
         let what = "the broker's redelivery window is not set, so the days may not be kept long enough; messages of a \
             dropped day are refused";
         return Err(Failure::usage(what)
             .remedy("add `--redelivery 4d`, with the longest time after which a message may still be redelivered"));
     }
+
     let windows = Windows::new()
         .default_window(retain)
         .default_redelivery(redelivery.unwrap_or_default());
@@ -130,13 +135,14 @@ async fn drop_expired<DB: Backend>(
     let what = named(&expired);
     let report = |days, dropped: Vec<String>, text: String| {
         let document = Document {
-            listed: Listed(days),
+            listed: DayList(days),
             removed: Vec::new(),
             created: None,
             dropped: Some(dropped),
         };
         Report::new(text, &document)
     };
+
     if expired.is_empty() {
         return report(before, expired, "dropped nothing: no day is past its window".to_owned());
     }
@@ -147,6 +153,7 @@ async fn drop_expired<DB: Backend>(
             format!("would drop {what}; nothing was changed (--dry-run)"),
         );
     }
+
     if !yes {
         let preface = format!(
             "{what}\nAll consumers' claims on these days are dropped, too. Later deliveries of their messages are refused."
@@ -154,6 +161,7 @@ async fn drop_expired<DB: Backend>(
         let question = format!("Drop these days from {}?", database.target);
         confirm("drop-expired asks for confirmation", &preface, &question, "dropped")?;
     }
+
     days.drop_expired().await.map_err(database.explain(RIGHTS))?;
     let kept = list(database).await?;
     let is_gone = |day: &&DayTable| kept.iter().all(|kept| kept.table != day.table);
@@ -165,7 +173,7 @@ async fn drop_expired<DB: Backend>(
 #[derive(Serialize)]
 struct Document {
     #[serde(flatten)]
-    listed: Listed,
+    listed: DayList,
     /// Days that were dropped or detached out of order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     removed: Vec<String>,
@@ -176,10 +184,10 @@ struct Document {
     dropped: Option<Vec<String>>,
 }
 
-/// The days, under their name and under the earlier one, which scripts may still read.
-struct Listed(Vec<DayTable>);
+/// Serializes the days twice: as `days`, and under the earlier name `partitions`, which scripts may still read.
+struct DayList(Vec<DayTable>);
 
-impl Serialize for Listed {
+impl Serialize for DayList {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map([("days", &self.0), ("partitions", &self.0)])
     }
@@ -217,6 +225,7 @@ async fn list<DB: Backend>(database: &Database<DB>) -> Result<Vec<DayTable>, Fai
         return Err(Failure::new(Code::NoTable, what)
             .remedy("only handlers with `time` need it; `idem days create --retain 7d` creates it"));
     }
+
     let list = Days::new(require_postgres(database)?).list().await;
     let list = list.map_err(database.explain(RIGHTS))?;
     Ok(list
@@ -236,6 +245,7 @@ fn text(days: &[DayTable]) -> String {
     if days.is_empty() {
         return "the partitioned table has no days yet: `idem days create --retain 7d` creates them".to_owned();
     }
+
     let mut table = text::Table::new(&[
         ("day", Align::Left),
         ("rows", Align::Right),

@@ -36,10 +36,12 @@ pub(super) fn check(action: &DeadAction, is_json: bool) -> Result<(), Failure> {
         DeadAction::Archive(args) => ("archive", LetterAction::Archive, &args.change),
         _ => return Ok(()),
     };
+
     if change.filter.is_empty() && !change.all {
         return Err(Failure::usage(format!("no dead letters were selected to {verb}"))
             .remedy("name their ids, or add a filter such as --group or --handler, or `--all`"));
     }
+
     let hints = [(ObjectionKind::Invalid, "`idem dead list --state archived` lists them")];
     let checked = planned.check(change.filter.state.map(Into::into));
     checked.map_err(|objection| refused(&objection, &hints))
@@ -61,6 +63,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, action: DeadAction
             "SELECT, UPDATE and DELETE on idem_dead_letters, and SELECT and UPDATE on processed_messages"
         }
     };
+
     let letters = Letters::open(idem::DeadLetters::new(&database.pool), database, rights).await?;
     match action {
         DeadAction::List { limit, after, filter } => list::run(&letters, &filter, after, limit).await,

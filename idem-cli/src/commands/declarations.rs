@@ -38,6 +38,7 @@ pub(super) async fn accept<DB: Backend>(database: &Database<DB>, args: &AcceptAr
         lines.push(format!("`{name}` {result}: {}", text::shown(about)));
         changes.push(json!({ "name": name, "description": description, "changed": is_new }));
     }
+
     let document = json!({ "changes": changes, "recorded": applied.is_recorded });
     Report::new(lines.join("\n") + &unrecorded(&applied), &document)
 }
@@ -58,12 +59,14 @@ pub(super) async fn adopt<DB: Backend>(database: &Database<DB>, args: &AdoptArgs
             "recorded": is_recorded,
         })
     };
+
     if args.dry_run {
         return Report::new(
             format!("{consequences}\nnothing was changed (--dry-run)"),
             &document(false),
         );
     }
+
     let mut text = format!("`{}` has adopted them", text::shown(&plan.namespace));
     if args.yes {
         text = consequences;
@@ -71,6 +74,7 @@ pub(super) async fn adopt<DB: Backend>(database: &Database<DB>, args: &AdoptArgs
         let question = format!("Change the owner in {}?", database.target);
         confirm("adopt asks for confirmation", &consequences, &question, "changed")?;
     }
+
     let applied = actions.apply_adoption(&plan).await.map_err(&explain)?;
     Report::new(text + &unrecorded(&applied), &document(applied.is_recorded))
 }

@@ -46,10 +46,10 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, windows: &WindowAr
     let report = idem::doctor::doctor_with(&database.pool, &windows.windows()?)
         .await
         .map_err(database.explain(READ_CLAIMS))?;
-    let findings: Vec<Finding<'_>> = report
+    let mut findings: Vec<Finding<'_>> = report
         .findings
         .iter()
-        // These findings are about consumers without a window, which only the program knows.
+        // Without window options, drop the findings about missing windows, because only the program knows its windows.
         .filter(|finding| !windows.is_empty() || finding.check != "growth")
         .filter(|finding| !windows.letter_window.is_empty() || finding.check != "letter-window")
         .map(|finding| Finding {
@@ -58,17 +58,24 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, windows: &WindowAr
             what: &finding.what,
             remedy: &finding.remedy,
         })
-        .chain(windows.is_empty().then_some(NO_WINDOWS))
         .collect();
-    let recorded = report.format.map_or("not recorded".to_owned(), |it| it.to_string());
+    if windows.is_empty() {
+        findings.push(NO_WINDOWS);
+    }
+
+    let recorded = report
+        .format
+        .map_or("not recorded".to_owned(), |format| format.to_string());
     let mut out = format!("format: {recorded} (this program knows up to {FORMAT})\n");
-    // Findings that share a remedy are listed together, and it follows the last of them.
+
+    // Group the findings that share a remedy, and print the remedy once, after the last of them.
     let mut grouped: Vec<&Finding<'_>> = findings.iter().collect();
-    grouped.sort_by_cached_key(|it| {
+    grouped.sort_by_cached_key(|finding| {
         findings
             .iter()
-            .position(|first| (first.severity, first.remedy) == (it.severity, it.remedy))
+            .position(|first| (first.severity, first.remedy) == (finding.severity, finding.remedy))
     });
+
     for (at, finding) in grouped.iter().enumerate() {
         let name = format!("{:<7}", finding.severity);
         let name = match finding.severity {
@@ -82,6 +89,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, windows: &WindowAr
             writeln!(out, "        -> {}", text::shown(finding.remedy)).ok();
         }
     }
+
     if report.is_healthy() {
         out.push_str(&terminal::paint(terminal::GREEN, "healthy"));
         out.push_str(match findings.len() {
@@ -89,12 +97,14 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, windows: &WindowAr
             _ => ": none of these is an error",
         });
     }
+
     let document = Document {
         is_healthy: report.is_healthy(),
         findings,
         format: report.format,
         known_format: FORMAT,
     };
+
     Ok(Report::new(out, &document)?.yes_if(report.is_healthy()))
 }
 

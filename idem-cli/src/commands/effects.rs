@@ -13,7 +13,7 @@ use crate::failure::{Code, Failure};
 use crate::report::Report;
 use crate::text::{self, Align};
 
-pub(super) use entry::OfEntry;
+pub(super) use entry::EntryJson;
 
 const READ: &str = "SELECT on idem_effects and processed_messages";
 
@@ -22,7 +22,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, action: EffectsAct
         EffectsAction::List(args) => list(database, &args).await,
         EffectsAction::Show { key } => {
             let entry = find(database, key).await?;
-            Report::new(entry::describe(&entry), &OfEntry::from(&entry))
+            Report::new(entry::describe(&entry), &EntryJson::from(&entry))
         }
         EffectsAction::Settle(args) => settle::run(database, &args).await,
     }
@@ -38,9 +38,9 @@ async fn find<DB: Backend>(database: &Database<DB>, key: EffectKey) -> Result<En
 
 #[derive(Serialize)]
 struct Document<'e> {
-    /// Including those beyond the limit.
+    /// How many effects match, including those beyond `--limit`.
     total: u64,
-    effects: Vec<OfEntry<'e>>,
+    effects: Vec<EntryJson<'e>>,
 }
 
 async fn list<DB: Backend>(database: &Database<DB>, args: &ListArgs) -> Result<Report, Failure> {
@@ -54,12 +54,15 @@ async fn list<DB: Backend>(database: &Database<DB>, args: &ListArgs) -> Result<R
     if let Some(message) = &args.message {
         filter = filter.message(message);
     }
-    let (ledger, explain) = (Ledger::new(&database.pool), database.explain(READ));
+
+    let ledger = Ledger::new(&database.pool);
+    let explain = database.explain(READ);
     let entries = ledger.list(&filter, args.limit).await.map_err(explain)?;
     let document = Document {
         total: ledger.count(&filter).await.map_err(explain)?,
-        effects: entries.iter().map(OfEntry::from).collect(),
+        effects: entries.iter().map(EntryJson::from).collect(),
     };
+
     if entries.is_empty() {
         let none = match args.status {
             Some(_) => "no effect matches",
@@ -67,16 +70,20 @@ async fn list<DB: Backend>(database: &Database<DB>, args: &ListArgs) -> Result<R
         };
         return Report::new(none, &document);
     }
+
     let mut table =
         text::Table::new(&["key", "status", "consumer", "effect", "message"].map(|name| (name, Align::Left)));
     for entry in &entries {
-        let (key, status) = (entry.key.to_string(), entry.status.to_string());
+        let key = entry.key.to_string();
+        let status = entry.status.to_string();
         table.row([&key, &status, &entry.consumer, &entry.effect, &entry.message].map(|cell| text::shown(cell)));
     }
+
     table.clip_last_column();
     let mut foot = text::count(document.total, "effect", "effects");
     if document.total > args.limit.into() {
         foot = format!("{} of {foot}; `--limit` shows more", text::number(entries.len()));
     }
+
     Report::new(format!("{table}{foot}"), &document)
 }

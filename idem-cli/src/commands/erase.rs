@@ -38,30 +38,36 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &EraseArgs) 
         erased: plan.found.iter().copied().collect(),
         outcome,
     };
+
     let keys = text::list(&args.keys);
     if plan.found.is_empty() {
         let text = format!("no payload, request or result is stored under {keys}; nothing was changed");
         return Report::new(text, &document(&plan, Outcome::default()));
     }
+
     let consequences = action::sentences(&plan.consequences(), &[]);
     let preface = format!("{keys}: {}\n{consequences}", plan.summary());
     if args.dry_run {
         let text = format!("{preface}\nnothing was changed (--dry-run)");
         return Report::new(text, &document(&plan, Outcome::default()));
     }
+
     if !args.yes {
         let question = format!("Erase this data from {}?", database.target);
         confirm("this command asks for confirmation", &preface, &question, "erased")?;
     }
+
     let applied = actions.apply_erasure(&mut plan).await.map_err(&explain)?;
     let erased = if plan.found.is_empty() {
         "nothing".to_owned()
     } else {
         plan.summary()
     };
+
     let mut text = format!("erased {erased}{}", action::unrecorded(&applied));
     if args.yes {
         text = format!("{consequences}\n{text}");
     }
+
     Report::new(text, &document(&plan, Outcome::from(&applied)))
 }

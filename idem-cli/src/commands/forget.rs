@@ -5,7 +5,7 @@ use idem::operator::{Claim, Disposition, ObjectionKind};
 use serde::Serialize;
 
 use super::action::{self, Outcome, actions, explain};
-use super::claim::{self, Found};
+use super::claim::{self, Lookup};
 use super::shared::confirm;
 use crate::args::ClaimArgs;
 use crate::database::Database;
@@ -18,7 +18,7 @@ struct Document<'f> {
     /// How many rows were removed.
     removed: u64,
     #[serde(flatten)]
-    found: &'f Found,
+    found: &'f Lookup,
     #[serde(flatten)]
     outcome: Outcome,
 }
@@ -34,6 +34,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &ClaimArgs, 
         };
         return Ok(Report::new("", &document)?.code(Code::No));
     }
+
     let letters = found.claims.first().map(claim::list_letters).unwrap_or_default();
     let hint = format!("`{letters}` shows the dead letter, for `idem dead replay ID` or `idem dead drop ID`");
     let hints = [(ObjectionKind::Conflict, &*hint)];
@@ -46,6 +47,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &ClaimArgs, 
         let question = format!("Remove this claim from {}?", database.target);
         confirm("forget asks for confirmation", &preface, &question, "removed")?;
     }
+
     let applied = actions.apply_forget(&plan).await.map_err(&explain)?;
     let removed = applied.count(Disposition::Done);
     let lines = found
@@ -58,15 +60,18 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &ClaimArgs, 
             _ => "a delivery has written this claim in the meantime, so it was not removed".to_owned(),
         });
     let mut text = lines.collect::<Vec<_>>().join("\n");
+
     // Without a prompt, the consequences have not been shown yet.
     if yes && removed > 0 {
         text = format!("{text}\n{consequences}");
     }
+
     let document = Document {
         removed,
         found: &found,
         outcome: Outcome::from(&applied),
     };
+
     Ok(Report::new(text + &action::unrecorded(&applied), &document)?.yes_if(applied.is_complete()))
 }
 

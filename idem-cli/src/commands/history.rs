@@ -18,11 +18,11 @@ const WIDTH: usize = 200;
 
 #[derive(Serialize)]
 struct Document<'r> {
-    records: Vec<OfRecord<'r>>,
+    records: Vec<RecordJson<'r>>,
 }
 
 #[derive(Serialize)]
-pub(super) struct OfRecord<'r> {
+pub(super) struct RecordJson<'r> {
     id: i64,
     at: String,
     who: &'r str,
@@ -37,7 +37,7 @@ pub(super) struct OfRecord<'r> {
     replacement: Option<Bytes<'r>>,
 }
 
-impl<'r> From<&'r Record> for OfRecord<'r> {
+impl<'r> From<&'r Record> for RecordJson<'r> {
     fn from(record: &'r Record) -> Self {
         Self {
             id: record.id,
@@ -50,8 +50,8 @@ impl<'r> From<&'r Record> for OfRecord<'r> {
             letter: record.letter,
             effect: record.effect.as_deref(),
             previous_state: record.previous_state.as_deref(),
-            replaced: record.replaced.as_deref().map(Bytes::of),
-            replacement: record.replacement.as_deref().map(Bytes::of),
+            replaced: record.replaced.as_deref().map(Bytes::new),
+            replacement: record.replacement.as_deref().map(Bytes::new),
         }
     }
 }
@@ -68,9 +68,11 @@ pub(super) async fn run<DB: Backend>(
         return Err(Failure::new(Code::NoTable, what)
             .remedy("run `idem migrate --letters`; `idem schema --history` prints the SQL"));
     };
+
     let document = Document {
-        records: records.iter().map(OfRecord::from).collect(),
+        records: records.iter().map(RecordJson::from).collect(),
     };
+
     let text: String = records.iter().map(describe).collect();
     Report::new(
         if text.is_empty() {

@@ -17,7 +17,7 @@ use crate::text::{self, Align};
 const RIGHTS: &str = "SELECT on idem_inbox, and UPDATE and DELETE to change it";
 
 #[derive(serde::Serialize)]
-struct Changed {
+struct ChangeDocument {
     dry_run: bool,
     /// How many messages were changed, or would be.
     messages: u64,
@@ -44,12 +44,12 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, action: InboxActio
     }
 }
 
-/// The reports only add to the picture, so a user who may not read them still sees the messages.
+/// Reads the processes' reports. Ignores a failure, so that a user who may not read them still sees the messages.
 async fn replicas<DB: Backend>(database: &Database<DB>) -> Replicas {
     Replicas::read(&database.pool).await.unwrap_or_default()
 }
 
-/// Why no process takes this inbox's messages, or its copies for this handler.
+/// Returns why no process takes these messages, if none runs their handler or it is paused.
 fn obstacle(replicas: &Replicas, queue: &str, handler: Option<&str>) -> Option<&'static str> {
     if replicas.lacks_process(queue, handler) {
         Some("no_process")
@@ -102,11 +102,13 @@ fn status(groups: &[Group], replicas: &Replicas) -> Result<Report, Failure> {
             "oldest_seconds": group.oldest.as_secs(),
         }));
     }
+
     let text = if groups.is_empty() {
         "no messages are waiting".to_owned()
     } else {
         table.to_string()
     };
+
     Report::new(text, &json!({ "groups": document }))
 }
 
@@ -153,12 +155,14 @@ fn list(entries: &[Entry], has_more: bool, replicas: &Replicas) -> Result<Report
             "obstacle": obstacle,
         }));
     }
+
     table.clip_last_column();
     let text = match entries.len() as u64 {
         0 => "no waiting message matches".to_owned(),
         shown if has_more => format!("{table}showing the first {}; raise `--limit` for more", count(shown)),
         shown => format!("{table}{}", count(shown)),
     };
+
     Report::new(text, &json!({ "messages": document, "has_more": has_more }))
 }
 
@@ -167,27 +171,32 @@ async fn change<DB: Backend>(
     change: Change,
     args: &MessageChangeArgs,
 ) -> Result<Report, Failure> {
-    let [verb, done] = match change {
-        Change::Run => ["Run", "made due"],
-        Change::Drop => ["Drop", "dropped"],
+    let (verb, done) = match change {
+        Change::Run => ("Run", "made due"),
+        Change::Drop => ("Drop", "dropped"),
     };
+
     let actions = actions(database);
     let explain = explain(database.explain(RIGHTS), &[]);
     let plan = actions.plan_inbox(change, &args.filter.filter(), usize::MAX).await;
     let plan = plan.map_err(&explain)?;
-    let document = |messages, outcome| Changed {
+    let document = |messages, outcome| ChangeDocument {
         dry_run: args.dry_run,
         messages,
         outcome,
     };
+
     let spared: Vec<String> = plan
         .spared
         .iter()
         .map(|(at, state)| format!("{at} ({})", state.name()))
         .collect();
-    let spared =
-        (!spared.is_empty()).then(|| action::note(format_args!("this does not apply to {}", text::list(&spared))));
-    let spared = spared.unwrap_or_default();
+    let spared = if spared.is_empty() {
+        String::new()
+    } else {
+        action::note(format_args!("this does not apply to {}", text::list(&spared)))
+    };
+
     let selected = plan.rows.len() as u64;
     let preface = format!(
         "{}\n{}{spared}",
@@ -206,6 +215,7 @@ async fn change<DB: Backend>(
         let question = format!("{verb} {} in {}?", count(selected), database.target);
         confirm("this command asks for confirmation", &preface, &question, done)?;
     }
+
     let applied = actions.apply_inbox(&plan).await.map_err(&explain)?;
     let changed = applied.count(Disposition::Done);
     let text = format!("{}: {done}{spared}{}", count(changed), action::notes(&applied, count));

@@ -28,6 +28,7 @@ struct Document {
 pub(super) fn run(directory: Option<&Path>) -> Result<Report, Failure> {
     let failed = |error: std::io::Error| Failure::new(Code::Failed, error.to_string());
     let mut command = Cli::command();
+
     // Gives the subcommands their full names and the global options.
     command.build();
     let mut pages = vec![page(&command, "idem").map_err(failed)?];
@@ -35,6 +36,7 @@ pub(super) fn run(directory: Option<&Path>) -> Result<Report, Failure> {
         let text = pages[0].text.clone();
         return Report::verbatim(text, &Document { pages });
     };
+
     add_subcommands(&command, "idem", &mut pages).map_err(failed)?;
     fs::create_dir_all(directory)
         .and_then(|()| {
@@ -50,6 +52,7 @@ pub(super) fn run(directory: Option<&Path>) -> Result<Report, Failure> {
     for page in &mut pages {
         page.text.clear();
     }
+
     Report::new(text, &Document { pages })
 }
 

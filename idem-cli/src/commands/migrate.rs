@@ -29,8 +29,13 @@ struct Document {
     warnings: Vec<String>,
 }
 
-/// Whether the tables of letters, of the outbox and of the inbox are wanted.
-type Features = [bool; 3];
+/// The features whose tables are created as well.
+#[derive(Clone, Copy)]
+pub(super) struct Features {
+    pub(super) letters: bool,
+    pub(super) outbox: bool,
+    pub(super) inbox: bool,
+}
 
 const RIGHTS: &str = "permission to create tables and indexes (PostgreSQL: CREATE on the schema, and to upgrade an \
     existing table, its ownership)";
@@ -43,6 +48,7 @@ pub(super) async fn run<DB: Backend>(
     if by_day {
         super::days::require_postgres(database)?;
     }
+
     let before = database.operator.shape().await.map_err(database.explain(RIGHTS))?;
     idem::migrate(&database.pool).await.map_err(database.explain(RIGHTS))?;
     let after = database.operator.shape().await.map_err(database.explain(RIGHTS))?;
@@ -52,11 +58,13 @@ pub(super) async fn run<DB: Backend>(
         let is_new = |column: &&String| !before.columns.contains(column);
         after.columns.iter().filter(is_new).cloned().collect()
     };
+
     let index_added = !before.columns.is_empty() && !before.has_index && after.has_index;
     let mut added: Vec<String> = columns_added.iter().map(|name| format!("`{name}`")).collect();
     if index_added {
         added.push("the pruner's index".to_owned());
     }
+
     let left = idem::doctor::left_by_migrate(&database.pool).await;
     let left = left.map_err(database.explain(RIGHTS))?;
     let warnings: Vec<String> = left.iter().map(ToString::to_string).collect();
@@ -69,6 +77,7 @@ pub(super) async fn run<DB: Backend>(
     } else {
         ("upgraded", format!("upgraded, added {}", added.join(", ")))
     };
+
     let mut text = format!("table `processed_messages` in {}: {done}", after.place);
     let mut days_created = None;
     if by_day {
@@ -76,6 +85,7 @@ pub(super) async fn run<DB: Backend>(
         text = format!("{text}\n{}", super::days::created(created));
         days_created = Some(created);
     }
+
     let side_tables = side_tables(&database.pool, features)
         .await
         .map_err(database.explain(RIGHTS))?;
@@ -85,6 +95,7 @@ pub(super) async fn run<DB: Backend>(
     for warning in &warnings {
         text = format!("{text}\n{warning}");
     }
+
     let document = Document {
         table,
         columns_added,
@@ -98,22 +109,21 @@ pub(super) async fn run<DB: Backend>(
 }
 
 /// Creates the tables of the features that were asked for, and returns their names.
-async fn side_tables<DB: Backend>(
-    pool: &Pool<DB>,
-    [letters, outbox, inbox]: Features,
-) -> Result<Vec<&'static str>, idem::Error> {
+async fn side_tables<DB: Backend>(pool: &Pool<DB>, features: Features) -> Result<Vec<&'static str>, idem::Error> {
     let mut tables = Vec::new();
-    if letters {
+    if features.letters {
         idem::DeadLetters::new(pool).migrate().await?;
         tables.extend(idem::sql::SIDE_TABLES.iter().map(|table| table.name));
     }
-    if outbox {
+
+    if features.outbox {
         idem::Outbox::new(pool).migrate().await?;
         let names = idem::sql::OUTBOX_TABLES.iter().map(|table| table.name);
         tables.retain(|name| names.clone().all(|shared| shared != *name));
         tables.extend(names);
     }
-    if inbox {
+
+    if features.inbox {
         idem::inbox::Queue::new(pool, "").migrate().await?;
         tables.push(idem::sql::INBOX_TABLE.name);
     }

@@ -29,15 +29,18 @@ pub(super) fn check(action: &OutboxAction, is_json: bool) -> Result<(), Failure>
         OutboxAction::Resend(args) => (EventAction::Resend, &args.change),
         OutboxAction::Status | OutboxAction::List { .. } | OutboxAction::Show { .. } => return Ok(()),
     };
-    let [verb, ..] = change::words(change);
+
+    let verb = change::words(change).verb;
     if args.filter.is_empty() && !args.all {
         return Err(Failure::usage(format!("no events were selected to {verb}"))
             .remedy("name their positions, or add a filter such as --topic or --state, or `--all`"));
     }
+
     let hint = match change {
         EventAction::Resend => "write `--state sent`",
         _ => "write `--state dead`",
     };
+
     let checked = change.check(args.filter.state.map(Into::into));
     checked.map_err(|objection| refused(&objection, &[(ObjectionKind::Invalid, hint)]))
 }
@@ -55,6 +58,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, action: OutboxActi
             "SELECT on idem_outbox_sent (MySQL: also DELETE, and SELECT on idem_outbox_gates), and SELECT and INSERT on outbox"
         }
     };
+
     let events = Events::open(idem::Outbox::new(&database.pool), database, rights).await?;
     match action {
         OutboxAction::Status => read::status(&events).await,

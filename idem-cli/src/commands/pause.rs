@@ -70,34 +70,38 @@ fn report(args: &PauseArgs, result: &str, applied: &Applied) -> Result<Report, F
     Report::new(format!("`{name}`: {result}{}", unrecorded(applied)), &document)
 }
 
-/// The one consumer that the arguments mean.
+/// Finds the consumer that the arguments name. Fails with a list of choices if none or several match.
 async fn find<DB: Backend>(database: &Database<DB>, args: &PauseArgs) -> Result<Address, Failure> {
     let replicas = Replicas::read(&database.pool).await.map_err(database.explain(RIGHTS))?;
     let reported = replicas.consumers(&[]).into_iter().map(|summary| summary.address);
     let known: BTreeSet<Address> = reported
-        .chain(replicas.pauses.into_iter().map(|it| it.address))
+        .chain(replicas.pauses.into_iter().map(|pause| pause.address))
         .collect();
     let fits = |wanted: &Option<String>, actual: &String| wanted.as_ref().is_none_or(|wanted| wanted == actual);
-    let is_meant = |it: &&Address| {
-        it.consumer == args.consumer && fits(&args.service, &it.service) && fits(&args.queue, &it.queue)
+    let is_meant = |address: &&Address| {
+        address.consumer == args.consumer && fits(&args.service, &address.service) && fits(&args.queue, &address.queue)
     };
+
     let meant: Vec<&Address> = known.iter().filter(is_meant).collect();
     let (what, choices) = match meant[..] {
         [address] => return Ok(address.clone()),
         [] => ("no process has reported such a consumer", Vec::from_iter(&known)),
         _ => ("several consumers have this name", meant),
     };
-    let choice = |it: &&Address| {
+
+    let choice = |address: &&Address| {
         text::shown(&format!(
             "`{} --service '{}' --queue '{}'`",
-            it.consumer, it.service, it.queue
+            address.consumer, address.service, address.queue
         ))
     };
+
     let remedy = match &choices.iter().map(choice).collect::<Vec<_>>()[..] {
         [] => "start the service first; a service only reports its consumers if it has the tables that \
              `idem migrate --letters` creates"
             .to_owned(),
         choices => format!("choose from {}", text::list(choices)),
     };
+
     Err(Failure::new(Code::No, format!("{what}; nothing was changed")).remedy(remedy))
 }

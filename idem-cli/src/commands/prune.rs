@@ -32,6 +32,7 @@ pub(super) fn check(args: &PruneArgs) -> Result<(), Failure> {
              it knows the handlers' windows",
         ));
     }
+
     if let Some(file) = &args.archive {
         let extension = file.extension().and_then(|extension| extension.to_str());
         if !matches!(extension, Some("jsonl" | "ndjson" | "gz")) {
@@ -61,14 +62,17 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &PruneArgs) 
         let due = pruner.preview().await.map_err(explain)?;
         return preview::report(&due, super::dead::expired(database, &args.windows).await?);
     }
-    // The right is checked first, because counting for the progress bar takes long on a large table.
+
+    // Check the privilege first, because counting for the progress bar takes long on a large table.
     let allowed = database.operator.check_right_to_delete().await;
     allowed.map_err(database.explain(RIGHTS))?;
     let progress = Progress::start(&pruner).await;
     let seen = Arc::new(Mutex::new(Pruned::default()));
     let stop = Arc::new(Stop::default());
     let pruner = pruner.on_progress({
-        let (seen, stop, progress) = (Arc::clone(&seen), Arc::clone(&stop), progress.clone());
+        let seen = Arc::clone(&seen);
+        let stop = Arc::clone(&stop);
+        let progress = progress.clone();
         move |pruned| {
             progress.show(pruned);
             if let Ok(mut seen) = seen.lock() {
@@ -77,10 +81,12 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &PruneArgs) 
             stop.after_chunk();
         }
     });
+
     let ended = tokio::select! {
         ended = pruner.run_once() => Some(ended),
         () = stop.asked_for(&progress) => None,
     };
+
     progress.finish();
     let so_far = seen.lock().map(|seen| seen.clone()).unwrap_or_default();
     match ended {
@@ -144,7 +150,7 @@ fn explain<DB: Backend>(error: PruneError, database: &Database<DB>, args: &Prune
     }
 }
 
-/// The first Ctrl-C lets the current chunk finish, a second one does not.
+/// Handles Ctrl-C. The first press lets the current chunk finish, and a second press stops at once.
 #[derive(Default)]
 struct Stop {
     is_asked_for: AtomicBool,
@@ -211,6 +217,7 @@ fn report(pruned: &Pruned, is_interrupted: bool) -> Result<Report, Failure> {
         without_window: &pruned.without_window,
         below_record: &pruned.below_record,
     };
+
     let mut text = totals(pruned);
     if is_interrupted {
         text = format!("interrupted; {text}; run it again to continue");
@@ -222,6 +229,7 @@ fn report(pruned: &Pruned, is_interrupted: bool) -> Result<Report, Failure> {
         };
         text = format!("another pruner is running on this table; {removed}");
     }
+
     if let Some(refusal) = &pruned.refusal {
         text = format!(
             "{text}\n{} {} could not be removed: {refusal}",
@@ -229,6 +237,7 @@ fn report(pruned: &Pruned, is_interrupted: bool) -> Result<Report, Failure> {
             text::count(pruned.refused, "expired claim", "expired claims"),
         );
     }
+
     if let Some(first) = pruned.without_window.first() {
         text = format!(
             "{text}\n{} these consumers have no window, so their claims are kept: {}; add `--window {}=7d`, or \
@@ -238,6 +247,7 @@ fn report(pruned: &Pruned, is_interrupted: bool) -> Result<Report, Failure> {
             text::shown(first)
         );
     }
+
     if !pruned.below_record.is_empty() {
         text = format!(
             "{text}\n{} the window for {} is shorter than the one that the handler declares, so its messages can take \
@@ -254,11 +264,13 @@ fn totals(pruned: &Pruned) -> String {
     if pruned.claims + pruned.letters + pruned.attempts + pruned.effects == 0 && days == 0 {
         return "removed nothing: no claim is past its window".to_owned();
     }
+
     let mut text = format!("removed {}", text::count(pruned.claims, "claim", "claims"));
     if pruned.business_keys > 0 {
         let keys = text::count(pruned.business_keys, "business key", "business keys");
         text = format!("{text} ({keys} among them)");
     }
+
     text = format!("{text} in {}", text::count(pruned.chunks, "chunk", "chunks"));
     for (number, one, many) in [
         (pruned.archived, "archived", "archived"),

@@ -25,6 +25,7 @@ pub(super) fn run(kind: Option<Kind>, part: &SchemaArgs, url: Option<&str>) -> R
         }
         None => url::kind(url)?,
     };
+
     let (claims, upgrade, archive, create): (_, _, _, fn(&SideTable) -> String) = match kind {
         Kind::Postgres => (
             sql::POSTGRES,
@@ -35,6 +36,7 @@ pub(super) fn run(kind: Option<Kind>, part: &SchemaArgs, url: Option<&str>) -> R
         Kind::MySql => (sql::MYSQL, sql::MYSQL_UPGRADE, sql::MYSQL_ARCHIVE, SideTable::mysql),
         Kind::Sqlite => (sql::SQLITE, sql::SQLITE_UPGRADE, sql::SQLITE_ARCHIVE, SideTable::sqlite),
     };
+
     let mut statements: Vec<String> = side_tables(part).into_iter().map(create).collect();
     if part.by_day {
         if kind != Kind::Postgres {
@@ -48,6 +50,7 @@ pub(super) fn run(kind: Option<Kind>, part: &SchemaArgs, url: Option<&str>) -> R
     } else if part.service || statements.is_empty() {
         statements.insert(0, claims.to_owned());
     }
+
     let sql = &statements.join("\n");
     Report::verbatim(
         sql,

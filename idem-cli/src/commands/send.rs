@@ -31,16 +31,20 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SendArgs) -
 fn message(args: &SendArgs) -> Result<NewRow, String> {
     let mut payload = args.payload.clone().unwrap_or_default().into_bytes();
     if let Some(path) = &args.file {
-        // One byte more than fits is enough for the refusal.
+        // Stop one byte past the size limit, which is enough to reject the file as too large.
         let most = idem::message::MAX_EVENT_BYTES as u64 + 1;
         let read = std::fs::File::open(path).and_then(|file| file.take(most).read_to_end(&mut payload));
         read.map_err(|error| format!("{}: {error}", path.display()))?;
     }
+
     let mut event = Event::bytes(&args.kind, &args.content_type, payload.clone());
-    event = args.key.iter().fold(event, Event::key);
+    if let Some(key) = &args.key {
+        event = event.key(key);
+    }
     if let Some(delay) = args.delay {
         event = event.not_before(SystemTime::now().checked_add(delay).ok_or("the delay is too long")?);
     }
+
     let message = NewRow::message(&args.inbox, &args.id, event).map_err(|error| error.to_string())?;
     if args.content_type == "application/json" {
         let json = payload.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&payload);

@@ -1,5 +1,5 @@
-//! What `idem dead` and `idem outbox` share: a table with the database's clock, pages, payloads, and the question
-//! before a change, which other commands ask too.
+//! Helpers for `idem dead` and `idem outbox`: access to their tables, paging, and payloads. Also has the confirmation
+//! prompt, which other commands use too.
 
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
@@ -17,6 +17,7 @@ use crate::text::{self, Align};
 pub(super) struct Session<'d, DB: Backend, T> {
     pub(super) table: T,
     pub(super) database: &'d Database<DB>,
+    /// The privileges that the command needs, for the hint after "permission denied".
     rights: &'static str,
     /// When the command started by the database's clock, in milliseconds since 1970.
     now: i64,
@@ -38,7 +39,8 @@ impl<'d, DB: Backend, T> Session<'d, DB, T> {
         self.database.explain(self.rights)
     }
 
-    /// Explains the failure of a change that is made in steps. `done` is a participle such as `dropped`.
+    /// Like `explain`, for a change in several transactions: also notes that part of it may be done. `done` is a
+    /// participle such as `dropped`.
     pub(super) fn explain_half_way(&self, done: &'static str) -> impl Fn(idem::Error) -> Failure {
         move |error| {
             terminal::note(format_args!(
@@ -46,7 +48,7 @@ impl<'d, DB: Backend, T> Session<'d, DB, T> {
             ));
             let failure = self.explain()(error);
             match failure.code {
-                // The usual remedy says that nothing was changed.
+                // Replace the usual remedy, which says that nothing was changed.
                 Code::Busy => failure.remedy("try again in a moment"),
                 _ => failure,
             }
@@ -74,18 +76,18 @@ impl<'d, DB: Backend, T> Session<'d, DB, T> {
 /// A page's place in a list of letters or events.
 #[derive(Serialize)]
 pub(super) struct Page {
-    /// On all pages.
+    /// How many rows match, on all pages together.
     pub(super) total: u64,
     /// What --after takes for the next page, if there is one.
     next_after: Option<i64>,
 }
 
 impl Page {
-    /// Cuts `entries` to the limit. They were read with one more, to learn whether another page follows.
+    /// Truncates `entries` to the limit. The caller reads one extra row, which shows whether another page follows.
     pub(super) fn cut<T>(entries: &mut Vec<T>, limit: u32, total: u64, id: fn(&T) -> i64) -> Self {
         let has_more = entries.len() > limit as usize;
         entries.truncate(limit as usize);
-        let next_after = entries.last().filter(|_| has_more).map(id);
+        let next_after = if has_more { entries.last().map(id) } else { None };
         Self { total, next_after }
     }
 
@@ -110,6 +112,7 @@ impl Page {
         for row in rows {
             table.row(row);
         }
+
         table.clip_last_column();
         match (self.next_after, after) {
             (Some(next), _) => format!("{table}{part}; `--after {next}` shows the next page"),
@@ -119,7 +122,10 @@ impl Page {
     }
 }
 
-/// Shows the preface and asks the question. `asks` says who asks, and `done` is a participle such as `dropped`.
+/// Prints the preface and asks for confirmation. Fails if the user declines, or if there is no terminal.
+///
+/// For the error messages, `asks` is a clause such as "forget asks for confirmation", and `done` is a participle such
+/// as `dropped`.
 pub(super) fn confirm(asks: &str, preface: &str, question: &str, done: &str) -> Result<(), Failure> {
     if !terminal::can_ask() {
         return Err(Failure::usage(format!("{asks}, but there is no terminal"))
@@ -146,12 +152,13 @@ pub(super) enum Bytes<'b> {
 }
 
 impl<'b> Bytes<'b> {
-    pub(super) fn of(bytes: &'b [u8]) -> Self {
+    pub(super) fn new(bytes: &'b [u8]) -> Self {
         str::from_utf8(bytes).map_or_else(|_| Self::Hex(hex::encode(bytes)), Self::Text)
     }
 }
 
-/// The payload's first lines, indented so that none can pass for a property. `show` is the command.
+/// Returns the payload's first lines, indented so that they cannot be mistaken for the properties above them. `show` is
+/// the command that prints the whole payload with `--payload`.
 pub(super) fn beginning(show: &str, payload: &[u8]) -> String {
     let inflated = idem_console::inflated(payload);
     let mut out = if inflated.is_some() {

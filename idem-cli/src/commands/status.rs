@@ -18,8 +18,8 @@ use crate::terminal;
 use crate::text::{self, Align};
 
 use attention::Attention;
-use declarations::Declared;
-use replicas::Reported;
+use declarations::DeclarationSection;
+use replicas::ReplicaSection;
 
 #[derive(Serialize)]
 struct Document {
@@ -29,15 +29,15 @@ struct Document {
     #[serde(flatten)]
     attention: Attention,
     #[serde(flatten)]
-    reported: Reported,
+    reported: ReplicaSection,
     #[serde(flatten)]
-    declared: Declared,
+    declared: DeclarationSection,
     #[serde(serialize_with = "tables")]
     tables: Vec<Status>,
 }
 
 #[derive(Serialize)]
-struct OfTable<'s> {
+struct TableJson<'s> {
     table: &'static str,
     bytes: u64,
     is_estimate: bool,
@@ -47,7 +47,7 @@ struct OfTable<'s> {
 }
 
 fn tables<S: Serializer>(tables: &[Status], serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_seq(tables.iter().map(|status| OfTable {
+    serializer.collect_seq(tables.iter().map(|status| TableJson {
         table: status.table.name(),
         bytes: status.bytes,
         is_estimate: status.is_estimate,
@@ -56,15 +56,17 @@ fn tables<S: Serializer>(tables: &[Status], serializer: S) -> Result<S::Ok, S::E
     }))
 }
 
-struct OfConsumer<'c>(&'c Consumer);
+struct ConsumerJson<'c>(&'c Consumer);
 
 fn consumers<S: Serializer>(consumers: &[Consumer], serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_seq(consumers.iter().map(OfConsumer))
+    serializer.collect_seq(consumers.iter().map(ConsumerJson))
 }
 
-impl Serialize for OfConsumer<'_> {
+impl Serialize for ConsumerJson<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (consumer, oldest, newest) = (self.0, self.0.oldest.as_ref(), self.0.newest.as_ref());
+        let consumer = self.0;
+        let oldest = self.0.oldest.as_ref();
+        let newest = self.0.newest.as_ref();
         serializer.collect_map([
             ("consumer", json!(consumer.name)),
             ("rows", json!(consumer.rows)),
@@ -83,25 +85,31 @@ impl Serialize for OfConsumer<'_> {
 }
 
 pub(super) async fn run<DB: Backend>(database: &Database<DB>, exact: bool, estimate: bool) -> Result<Report, Failure> {
-    let effort = match (exact, estimate) {
-        (true, _) => Effort::Exact,
-        (_, true) => Effort::Estimate,
-        _ => Effort::BySize,
+    let effort = if exact {
+        Effort::Exact
+    } else if estimate {
+        Effort::Estimate
+    } else {
+        Effort::BySize
     };
-    let (operator, explain) = (&database.operator, database.explain(READ_CLAIMS));
+
+    let operator = &database.operator;
+    let explain = database.explain(READ_CLAIMS);
     let mut tables = Vec::new();
     for table in database.require_claims().await?.tables() {
         tables.push(operator.status(table, effort).await.map_err(explain)?);
     }
+
     let now = operator.now().await.map_err(explain)?;
     let document = Document {
         database: database.target.kind.id(),
         now,
         attention: Attention::read(database, tables.iter().any(|table| table.is_estimate)).await,
-        reported: Reported::read(database).await,
-        declared: Declared::read(database).await,
+        reported: ReplicaSection::read(database).await,
+        declared: DeclarationSection::read(database).await,
         tables,
     };
+
     let head = format!(
         "{} {}, {}",
         database.target.kind.name(),
@@ -123,6 +131,7 @@ fn text(head: &str, document: &Document) -> String {
         out.push('\n');
         write_table(&mut out, status, document).ok();
     }
+
     let is_estimate = document.tables.iter().any(|table| table.is_estimate);
     if is_estimate {
         let note = "\n~ estimated; ? unknown without reading the whole table, as --exact does";
@@ -140,12 +149,14 @@ fn write_table(out: &mut String, status: &Status, document: &Document) -> std::f
         Some(number) => format!("{about}{}", text::number(number)),
         None => "?".to_owned(),
     };
+
     let rows = if status.rows == Some(1) { "row" } else { "rows" };
     let what = if document.database == "sqlite" {
         " (the whole file)"
     } else {
         ""
     };
+
     writeln!(
         out,
         "{}  {} {rows}, {}{what}",
@@ -156,6 +167,7 @@ fn write_table(out: &mut String, status: &Status, document: &Document) -> std::f
     if status.consumers.is_empty() {
         return writeln!(out, "no claims yet");
     }
+
     let mut table = text::Table::new(&[
         ("consumer", Align::Left),
         ("rows", Align::Right),
@@ -167,6 +179,7 @@ fn write_table(out: &mut String, status: &Status, document: &Document) -> std::f
         ("oldest", Align::Right),
         ("since", Align::Left),
     ]);
+
     // In an estimate, these are the oldest and newest claims of the sample.
     let age = |time: &Timestamp| format!("{about}{}", text::age(time.age_seconds));
     let unknown = || "?".to_owned();
@@ -186,17 +199,19 @@ fn write_table(out: &mut String, status: &Status, document: &Document) -> std::f
                 .map_or_else(unknown, |time| text::time(&time.rfc3339)),
         ]);
     }
+
     write!(out, "{table}")?;
     write_states(out, &status.consumers, number)
 }
 
-/// Lists only the consumers that have such claims.
+/// Writes the counts of dead-lettered and discarded claims, for the consumers that have any.
 fn write_states(out: &mut String, consumers: &[Consumer], number: impl Fn(Option<u64>) -> String) -> std::fmt::Result {
     let has_any = |consumer: &&Consumer| consumer.given_up.max(consumer.discarded) > Some(0);
     let consumers: Vec<&Consumer> = consumers.iter().filter(has_any).collect();
     if consumers.is_empty() {
         return Ok(());
     }
+
     let mut table = text::Table::new(&[
         ("consumer", Align::Left),
         ("dead-lettered", Align::Right),
@@ -209,5 +224,6 @@ fn write_states(out: &mut String, consumers: &[Consumer], number: impl Fn(Option
             number(consumer.discarded),
         ]);
     }
+
     writeln!(out, "\n{table}`idem dead groups` shows why messages were dead-lettered")
 }

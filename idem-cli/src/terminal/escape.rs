@@ -1,4 +1,4 @@
-//! Keys and results come from outside, and must not be able to control the terminal or to reorder what it shows.
+//! Escapes untrusted text, such as keys and results, so that it cannot control the terminal or reorder what it shows.
 
 /// Escapes text from the database.
 pub(crate) fn shown(text: &str) -> String {

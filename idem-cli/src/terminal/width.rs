@@ -1,4 +1,4 @@
-//! Fits text to the terminal. What goes into a pipe or a file keeps its lines, for `grep`.
+//! Wraps text to the terminal's width. Output to a pipe or a file is not wrapped, so that `grep` finds whole lines.
 
 use std::io::IsTerminal;
 
@@ -7,7 +7,10 @@ use textwrap::{Options, WordSplitter};
 
 /// The number of columns, if the stream is a terminal.
 pub(crate) fn columns(stream: &impl IsTerminal) -> Option<usize> {
-    let (width, _) = terminal_size::terminal_size().filter(|_| stream.is_terminal())?;
+    if !stream.is_terminal() {
+        return None;
+    }
+    let (width, _) = terminal_size::terminal_size()?;
     Some(width.0.into())
 }
 
@@ -40,7 +43,7 @@ pub(crate) fn clip(text: &str, columns: usize) -> String {
     text.chars().take_while(fits).chain(['…']).collect()
 }
 
-/// Where the text of a line begins, after its label if it has one.
+/// Returns the hanging indent for a wrapped line: the column after its label, or two more than its own indent.
 fn indent(line: &str) -> usize {
     const LABELS: [&str; 6] = ["error:", "hint:", "->", "error", "warning", "note"];
     let line = anstream::adapter::strip_str(line).to_string();

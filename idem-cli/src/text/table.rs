@@ -55,10 +55,12 @@ impl Table {
         }
     }
 
-    /// The room beside the other columns, or below them if that is too little.
+    /// Returns the width that is left for the last column, or `None` if stdout is not a terminal. If too little is left
+    /// beside the other columns, the last column moves to a block below them.
     fn room_for_last_column(&self) -> Option<usize> {
         const READABLE: usize = 20;
-        let (room, last) = (terminal::columns(&std::io::stdout())?, self.columns.len() - 1);
+        let room = terminal::columns(&std::io::stdout())?;
+        let last = self.columns.len() - 1;
         let widths: Vec<usize> = (0..last).map(|column| self.width(column)).chain([READABLE]).collect();
         let beside = blocks(&widths, room).pop()?.into_iter().filter(|&at| at != last);
         Some(room.saturating_sub(beside.map(|at| widths[at] + GAP.len()).sum()))
@@ -98,9 +100,10 @@ impl fmt::Display for Table {
     }
 }
 
-/// The columns that are shown side by side.
+/// Splits the columns into blocks that each fit into `room`. Every block starts with the first column.
 fn blocks(widths: &[usize], room: usize) -> Vec<Vec<usize>> {
-    let (mut blocks, mut block) = (Vec::new(), vec![0]);
+    let mut blocks = Vec::new();
+    let mut block = vec![0];
     for (column, width) in widths.iter().enumerate().skip(1) {
         let used: usize = block.iter().map(|&at| widths[at] + GAP.len()).sum();
         if block.len() > 1 && used + width > room {

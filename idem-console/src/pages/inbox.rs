@@ -1,4 +1,5 @@
-//! The inbox: what waits, why and until when, and the question before a message is run early or dropped.
+//! The inbox's page: what waits, why and until when. Also asks for confirmation before messages are run early or
+//! dropped.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use crate::visit::Visit;
 
 const FIELDS: [&str; 4] = ["inbox", "handler", "state", "position"];
 
-/// The most messages of one question. Its form lists each, so that no other message is ever changed.
+/// The most messages that one confirmation covers. Its form lists each of them, so no other message is ever changed.
 const MOST: usize = 10_000;
 
 /// How long the page waits for the counts, before it shows the messages without them.
@@ -31,15 +32,26 @@ const PATIENCE: Duration = Duration::from_secs(5);
 fn filter(params: &Params) -> Result<Filter, Problem> {
     let names: Vec<&str> = State::ALL.iter().map(|state| state.name()).collect();
     let state = params.choice("state", &names)?;
-    let state = State::ALL.iter().copied().find(|it| Some(it.name()) == state);
+    let state = State::ALL.iter().copied().find(|known| Some(known.name()) == state);
     let position = params.parsed("position")?.map(|position: i64| [position]);
-    // The primary key finds a position, and the oldest rows of all. Any other search could read the whole table.
+
+    // Limit how many rows a filtered search reads, because it could scan the whole table. A position and the unfiltered
+    // list need no limit, since they use the primary key.
     let is_search = position.is_none() && !params.only(&FIELDS).fields().is_empty();
-    let filter = if is_search { first_rows() } else { Filter::all() };
-    let filter = state.into_iter().fold(filter, Filter::state);
-    let filter = position.into_iter().fold(filter, Filter::positions);
-    let filter = params.get("inbox").into_iter().fold(filter, Filter::queue);
-    Ok(params.get("handler").into_iter().fold(filter, Filter::handler))
+    let mut filter = if is_search { first_rows() } else { Filter::all() };
+    if let Some(state) = state {
+        filter = filter.state(state);
+    }
+    if let Some(position) = position {
+        filter = filter.positions(position);
+    }
+    if let Some(inbox) = params.get("inbox") {
+        filter = filter.queue(inbox);
+    }
+    if let Some(handler) = params.get("handler") {
+        filter = filter.handler(handler);
+    }
+    Ok(filter)
 }
 
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
@@ -53,6 +65,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
         Ok(groups) => groups.map_err(Problem::from),
         Err(_) => Err(Problem::timed_out()),
     };
+
     let groups = counted.as_deref().unwrap_or_default();
     let waiting = Total::new(groups, |group| group.state != State::Delayed);
     let delayed = Total::new(groups, |group| group.state == State::Delayed);
@@ -60,6 +73,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
         "Inbox "
         @if !groups.is_empty() { span.faint { (waiting) " waiting" @if delayed.messages > 0 { " · " (delayed) " delayed" } } }
     };
+
     let body = html! {
         (heading(None, &title, &html! {}))
         @if let Err(problem) = &counted { (banner(Tone::Warn, &format!("The messages could not be counted. {}.", problem.title))) }
@@ -71,7 +85,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
             section.card { (empty(Tone::Good, "No messages are waiting", "Messages appear here while they wait in an `Inbox`, or under `wait_in_inbox`.")) }
         } @else {
             @if !groups.is_empty() {
-                section.card id="groups" { h2 { "By handler and state" } ul.rows { @for it in groups { (group(visit, it, &replicas)) } } }
+                section.card id="groups" { h2 { "By handler and state" } ul.rows { @for item in groups { (group(visit, item, &replicas)) } } }
             }
             section.card id="messages" {
                 div.head {
@@ -80,14 +94,15 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
                     @if is_filtered { a.end href=(visit.url("/inbox")) { "Show all" } }
                 }
                 @if entries.is_empty() { (empty(Tone::Info, "No message matches", "Your service may have taken them by now.")) }
-                @else { ul.rows { @for it in &entries { (entry(visit, it, &replicas)) } } }
+                @else { ul.rows { @for item in &entries { (entry(visit, item, &replicas)) } } }
             }
         }
     };
     Ok(Reply::page("Inbox", body))
 }
 
-/// Says what a row waits for. A row that no process will take does not count as ready.
+/// Renders the badges that say what a row waits for. If the row is paused or no process handles it, that replaces
+/// "ready".
 pub(super) fn badges(state: State, queue: &str, handler: Option<&str>, replicas: &Replicas) -> Markup {
     let obstacle = if replicas.lacks_process(queue, handler) {
         let missing = if handler.is_some() { "handler" } else { "inbox" };
@@ -100,11 +115,11 @@ pub(super) fn badges(state: State, queue: &str, handler: Option<&str>, replicas:
     html! { @if state != State::Ready { (state_badge(state)) " " } (obstacle) }
 }
 
-/// Names the handler that holds up a copy's key, with a link to that handler's copies.
+/// Names the handler whose earlier message blocks this row's key, with a link to that handler's rows.
 pub(super) fn holder(visit: &Visit, entry: &Entry) -> Markup {
     html! {
         @if let Some(holder) = &entry.held_up_by {
-            @let copies = Params::of("inbox", &entry.queue).with("handler", holder);
+            @let copies = Params::single("inbox", &entry.queue).with("handler", holder);
             p { "Held up by " a href=(visit.url_with("/inbox", &copies)) { (name(holder)) } ", which has an earlier message of its key." }
         }
     }
@@ -128,6 +143,7 @@ fn buttons(visit: &Visit, state: State, fields: &Params) -> Markup {
         (InboxAction::Drop, "/inbox/drop", "Drop…"),
         (InboxAction::Run, "/inbox/run", "Run now…"),
     ];
+
     html! {
         @if visit.may_change() {
             div.actions {
@@ -140,11 +156,11 @@ fn buttons(visit: &Visit, state: State, fields: &Params) -> Markup {
 }
 
 fn group(visit: &Visit, group: &Group, replicas: &Replicas) -> Markup {
-    let fields = Params::of("inbox", &group.queue).with("state", group.state.name());
-    let fields = group
-        .handler
-        .iter()
-        .fold(fields, |fields, it| fields.with("handler", it));
+    let mut fields = Params::single("inbox", &group.queue).with("state", group.state.name());
+    if let Some(handler) = &group.handler {
+        fields = fields.with("handler", handler);
+    }
+
     html! {
         li.concern {
             div.main {
@@ -173,14 +189,18 @@ pub(super) fn entry(visit: &Visit, entry: &Entry, replicas: &Replicas) -> Markup
                     (badges(entry.state, &entry.queue, entry.handler.as_deref(), replicas))
                     span { "type " (data(visit, &entry.topic, 200)) }
                     @if let Some(handler) = &entry.handler { span { "for " (name(handler)) ", attempt " (entry.attempt) } }
-                    @if let Some(due) = entry.due.filter(|_| !matches!(entry.state, State::Taken | State::Behind)) { span { "due " (time(due)) } }
+                    @if !matches!(entry.state, State::Taken | State::Behind) {
+                        @if let Some(due) = entry.due { span { "due " (time(due)) } }
+                    }
                 }
             }
-            (buttons(visit, entry.state, &Params::of("position", entry.position)))
+            (buttons(visit, entry.state, &Params::single("position", entry.position)))
         }
     }
 }
 
+/// Shows the confirmation page. Its form lists each row as `position:attempt`, so that `submit` skips rows that
+/// changed.
 pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: InboxAction) -> Answer {
     visit.require_changes()?;
     let plan = app
@@ -193,6 +213,7 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: Inbox
             "Your service may have taken them by now.",
         ));
     }
+
     let is_drop = action == InboxAction::Drop;
     let label = format!(
         "{} {}",
@@ -205,11 +226,12 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: Inbox
         .map(|(position, attempt)| format!("{position}:{attempt}"))
         .collect();
     let back = visit.url_with("/inbox", &visit.params.only(&FIELDS).without("position"));
+
     let body = html! {
         div.focus {
             (heading(Some((back.clone(), "Inbox")), &html! { (label) "?" }, &html! {}))
             form.card method="post" action=(visit.url(&visit.path)) {
-                (hidden_fields(&Params::of("rows", rows.join(" "))))
+                (hidden_fields(&Params::single("rows", rows.join(" "))))
                 div.pad.text {
                     (consequences(&action.consequences(), &[]))
                     @if plan.rows.len() + plan.spared.len() == MOST {
@@ -228,6 +250,7 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, action: In
         let (position, attempt) = row.split_once(':')?;
         Some((position.parse().ok()?, attempt.parse().ok()?))
     };
+
     let rows: Option<Vec<_>> = visit
         .params
         .get("rows")

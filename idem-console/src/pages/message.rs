@@ -12,7 +12,7 @@ use idem::replicas::Replicas;
 use maud::{Markup, html};
 
 use crate::app::App;
-use crate::pages::message::mentions::Found;
+use crate::pages::message::mentions::Matches;
 use crate::pages::message::story::Story;
 use crate::params::Params;
 use crate::problem::Problem;
@@ -34,11 +34,16 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     {
         return Ok(Reply::Redirect(visit.url(format!("/effects/{}", effect.key))));
     }
+
     let replicas = Replicas::read(&app.pool).await.unwrap_or_default();
-    // The search also finds other spellings of the id, and erasing needs the stored one.
-    let erase = visit.url_with("/message/erase", &Params::of("id", story.stored_key().unwrap_or(id)));
+    // Erase by the stored key, because the search also finds other spellings of the id.
+    let erase = visit.url_with(
+        "/message/erase",
+        &Params::single("id", story.stored_key().unwrap_or(id)),
+    );
     let erase =
         html! { @if visit.may_change() && visit.shows_data() { a.button.danger href=(erase) { "Erase data…" } } };
+
     let body = html! {
         (heading(None, &html! { span.faint { "Message " } span.mono { (name(id)) } }, &erase))
         @if id != pasted && id != pasted.trim() { p.lead { "You searched for " code { (name(pasted)) } ", but nothing is stored under that id." } }
@@ -54,29 +59,34 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     Ok(Reply::page("Message", body))
 }
 
-/// The first spelling that has a story, or else the first that is mentioned anywhere.
-async fn find<DB: Backend>(app: &App<DB>, visit: &Visit, pasted: &str) -> Result<(String, Story, Found), Problem> {
-    let (spellings, mut story) = (spellings::of(pasted), Story::default());
+/// Tries the spellings of the pasted text. Returns the first under which anything is stored, or else the first that a
+/// row mentions, with its story and its mentions.
+async fn find<DB: Backend>(app: &App<DB>, visit: &Visit, pasted: &str) -> Result<(String, Story, Matches), Problem> {
+    let spellings = spellings::candidates(pasted);
+    let mut story = Story::default();
     for id in &spellings {
         story = Story::read(app, visit, id).await?;
         if !story.is_empty() {
-            let found = Found::read(app, visit, id, &story).await?;
+            let found = Matches::read(app, visit, id, &story).await?;
             return Ok((id.clone(), story, found));
         }
     }
-    // This search reads many rows, so it tries fewer spellings.
+
+    // Try fewer spellings for mentions, because each search for them reads many rows.
     let core = spellings::core(pasted);
     let mut likely = vec![pasted.trim().to_owned(), core.clone(), core.to_lowercase()];
     likely.dedup();
     for id in likely.into_iter().filter(|id| !id.is_empty()) {
-        let found = Found::read(app, visit, &id, &story).await?;
+        let found = Matches::read(app, visit, &id, &story).await?;
         if !found.is_empty() {
             return Ok((id, story, found));
         }
     }
-    Ok((pasted.trim().to_owned(), story, Found::default()))
+
+    Ok((pasted.trim().to_owned(), story, Matches::default()))
 }
 
+/// Renders the card that lists what a search cannot find.
 fn not_kept(visit: &Visit, story: &Story) -> Markup {
     let bounds = mentions::bounds(visit);
     let mut notes = vec![

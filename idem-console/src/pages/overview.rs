@@ -24,36 +24,51 @@ use crate::view::parts::{Tone, badge, data, empty, heading, hidden, icon, loadin
 use crate::visit::Visit;
 
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
-    let first = app.pool.clone();
+    let pool = app.pool.clone();
     let (found, reported, rates, report) = tokio::join!(
-        app.concerns.get(async move { Ok(Tables::read(&first).await) }),
+        app.concerns.get(async move { Ok(Tables::read(&pool).await) }),
         app.read_replicas(),
         app.rates.get(handlers::read_rates(app.pool.clone())),
         app.doctor.get(app.examine()),
     );
-    let known = reported.as_ref().and_then(|it| it.result.as_ref().ok());
-    let tables = found.as_ref().and_then(|it| it.result.as_ref().ok());
+    let known = reported.as_ref().and_then(|reading| reading.result.as_ref().ok());
+    let tables = found.as_ref().and_then(|reading| reading.result.as_ref().ok());
     let inbox = tables.and_then(|tables| Some(&tables.inbox.as_ref()?.groups[..]));
     let has_reports = known.is_some_and(|known| known.live().next().is_some());
-    // This process's own loops need no database, so they stand in while the reports are missing.
+
+    // Read this process's loops, which needs no database. They are listed only if one is paused or missing from the
+    // reports.
     let loops = app.loops.as_ref().map(|loops| loops.loops()).unwrap_or_default();
     let is_reported = |state: &Loop| {
-        let mut parts = known.iter().flat_map(|it| it.live()).flat_map(|it| &it.report.parts);
+        let processes = known.iter().flat_map(|replicas| replicas.live());
+        let mut parts = processes.flat_map(|process| &process.report.parts);
         parts.any(|part| part.name == state.name)
     };
-    let loops = if loops.iter().any(|it| it.is_paused == Some(true)) || !loops.iter().all(is_reported) {
+
+    let loops = if loops.iter().any(|state| state.is_paused == Some(true)) || !loops.iter().all(is_reported) {
         loops
     } else {
         Vec::new()
     };
-    let mut all: Vec<Concern> = loops.iter().filter_map(of_loop).collect();
-    all.extend(of_stalls(loops.iter().filter(|state| !is_reported(state))));
-    match (found.as_ref().map(|it| &it.result), &reported) {
-        (Some(Err(problem)), _) => all.push(Concern::of_problem(problem)),
+
+    let mut all: Vec<Concern> = loops.iter().filter_map(loop_concern).collect();
+    all.extend(stalls_concern(loops.iter().filter(|state| !is_reported(state))));
+    match (found.as_ref().map(|reading| &reading.result), &reported) {
+        (Some(Err(problem)), _) => all.push(Concern::from_problem(problem)),
         (_, Some(reported)) => all.extend(tables.unwrap_or(&Tables::default()).concerns(&reported.result)),
-        (_, None) => all.extend(tables.iter().flat_map(|it| it.concerns(&Ok(Replicas::default())))),
+        (_, None) => all.extend(
+            tables
+                .iter()
+                .flat_map(|tables| tables.concerns(&Ok(Replicas::default()))),
+        ),
     }
-    let seen = (found.is_some() && reported.is_some()).then_some(has_reports || !loops.is_empty());
+
+    let seen = if found.is_some() && reported.is_some() {
+        Some(has_reports || !loops.is_empty())
+    } else {
+        None
+    };
+
     let checked = html! { @if let Some(found) = &found { span.faint { "Checked " (time(found.at)) } } };
     let body = html! {
         div id="live" data-refresh="5" {
@@ -82,15 +97,18 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     Ok(Reply::page("Overview", body))
 }
 
-/// `seen` is `None` while a reading is missing, and otherwise says whether any process is known to be running.
+/// Renders the card "Needs attention". `seen` says whether any process is known to run, and is `None` while loading.
 fn attention(visit: &Visit, mut all: Vec<Concern>, report: Option<&Reading<Report>>, seen: Option<bool>) -> Markup {
-    match report.map(|report| &report.result) {
-        // The doctor would only repeat why nothing can be read.
-        _ if all.iter().any(|concern| concern.kind == "unreadable") => {}
-        Some(Ok(report)) => all.extend(Concern::of_report(report)),
-        Some(Err(problem)) => all.push(Concern::of_problem(problem)),
-        None => {}
+    // If the database is unreadable, leave out the doctor's report, which would only say the same.
+    let is_unreadable = all.iter().any(|concern| concern.kind == "unreadable");
+    if !is_unreadable {
+        match report.map(|report| &report.result) {
+            Some(Ok(report)) => all.extend(Concern::of_report(report)),
+            Some(Err(problem)) => all.push(Concern::from_problem(problem)),
+            None => {}
+        }
     }
+
     let is_complete = seen.is_some() && report.is_some();
     html! {
         section.card id="attention" {
@@ -109,7 +127,7 @@ fn attention(visit: &Visit, mut all: Vec<Concern>, report: Option<&Reading<Repor
     }
 }
 
-fn of_loop(state: &Loop) -> Option<Concern> {
+fn loop_concern(state: &Loop) -> Option<Concern> {
     let (kind, what, next_step) = match (&state.stall, state.is_paused) {
         (None, _) if state.last_loss.is_some() => ("loss", "has lost messages at its broker", PUBLISH_AGAIN),
         (None, Some(true)) => (
@@ -122,8 +140,8 @@ fn of_loop(state: &Loop) -> Option<Concern> {
     Some(Concern::new(kind, format!("`{}` {what}", state.name), next_step))
 }
 
-/// One concern for all stalled loops, because an outage of the database stalls them all.
-fn of_stalls<'a>(loops: impl Iterator<Item = &'a Loop>) -> Option<Concern> {
+/// Merges all stalled loops into one concern, because a database outage stalls them all at once.
+fn stalls_concern<'a>(loops: impl Iterator<Item = &'a Loop>) -> Option<Concern> {
     let stalled: Vec<&Loop> = loops.filter(|state| state.stall.is_some()).collect();
     let what = match stalled[..] {
         [] => return None,
@@ -144,6 +162,7 @@ fn concern(visit: &Visit, concern: &Concern) -> Markup {
         "unaccepted_change",
     ]
     .contains(&concern.kind);
+
     html! {
         li.concern {
             (icon(if is_mild { Tone::Warn } else { Tone::Bad }))
@@ -164,12 +183,14 @@ fn doctor(report: Option<&Reading<Report>>) -> Markup {
     let Some(reading) = report else {
         return html! { section.card { (loading("The doctor is checking the database…")) } };
     };
+
     let Ok(report) = &reading.result else { return html! {} };
     let advice: Vec<_> = report
         .findings
         .iter()
-        .filter(|it| it.severity != Severity::Error)
+        .filter(|finding| finding.severity != Severity::Error)
         .collect();
+
     html! {
         @if !advice.is_empty() {
             details.card id="doctor" {
@@ -197,17 +218,23 @@ fn one_loop(visit: &Visit, state: &Loop) -> Markup {
         (.., Some(_)) => (Tone::Info, "waiting"),
         _ => (Tone::Good, "healthy"),
     };
-    // A reason may quote a handler's error.
-    let reason = |it: &Condition| html! { p.faint.small { (data(visit, &it.reason, 500)) " · " (time(it.since)) } };
+
+    // Treat the reason as data that may be hidden, because it may quote a handler's error.
+    let reason = |condition: &Condition| {
+        html! { p.faint.small { (data(visit, &condition.reason, 500)) " · " (time(condition.since)) } }
+    };
+
     html! {
         li {
             div.main {
                 strong.title { (name(&state.name)) " " (badge(tone, label)) }
                 @for condition in [&state.stall, &state.wait, &state.last_loss].into_iter().flatten() { (reason(condition)) }
             }
-            @if let Some(is_paused) = state.is_paused.filter(|_| visit.may_change()) {
-                @let fields = Params::of("name", &state.name).with("paused", !is_paused);
-                (post_button(&visit.url("/loops"), &fields, "small", if is_paused { "Resume" } else { "Pause" }))
+            @if visit.may_change() {
+                @if let Some(is_paused) = state.is_paused {
+                    @let fields = Params::single("name", &state.name).with("paused", !is_paused);
+                    (post_button(&visit.url("/loops"), &fields, "small", if is_paused { "Resume" } else { "Pause" }))
+                }
             }
         }
     }

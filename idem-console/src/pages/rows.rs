@@ -9,40 +9,53 @@ use crate::text::count;
 use crate::view::parts::{Tone, badge, data, message_link, name, time};
 use crate::visit::Visit;
 
-pub(super) fn letter_state(state: failures::State) -> (Tone, &'static str) {
+/// The colour and the word with which a page shows a state.
+#[derive(Clone, Copy)]
+pub(super) struct StateLabel {
+    pub(super) tone: Tone,
+    pub(super) label: &'static str,
+}
+
+impl StateLabel {
+    fn new(tone: Tone, label: &'static str) -> Self {
+        Self { tone, label }
+    }
+}
+
+pub(super) fn letter_state(state: failures::State) -> StateLabel {
     match state {
-        failures::State::Waiting => (Tone::Warn, "waiting"),
-        failures::State::Replay => (Tone::Info, "marked for replay"),
-        failures::State::Archived => (Tone::Plain, "archived"),
-        _ => (Tone::Bad, "dead"),
+        failures::State::Waiting => StateLabel::new(Tone::Warn, "waiting"),
+        failures::State::Replay => StateLabel::new(Tone::Info, "marked for replay"),
+        failures::State::Archived => StateLabel::new(Tone::Plain, "archived"),
+        _ => StateLabel::new(Tone::Bad, "dead"),
     }
 }
 
-pub(super) fn effect_status(status: effects::Status) -> (Tone, &'static str) {
+pub(super) fn effect_status(status: effects::Status) -> StateLabel {
     match status {
-        effects::Status::InFlight => (Tone::Info, "in flight"),
-        effects::Status::Unanswered => (Tone::Warn, "unanswered"),
-        effects::Status::TooOld => (Tone::Bad, "too old"),
-        effects::Status::Stranded => (Tone::Bad, "stranded"),
-        effects::Status::NotDone => (Tone::Plain, "not done"),
-        effects::Status::Applied => (Tone::Good, "applied"),
-        effects::Status::Replaced => (Tone::Plain, "replaced"),
-        _ => (Tone::Bad, "uncertain"),
+        effects::Status::InFlight => StateLabel::new(Tone::Info, "in flight"),
+        effects::Status::Unanswered => StateLabel::new(Tone::Warn, "unanswered"),
+        effects::Status::TooOld => StateLabel::new(Tone::Bad, "too old"),
+        effects::Status::Stranded => StateLabel::new(Tone::Bad, "stranded"),
+        effects::Status::NotDone => StateLabel::new(Tone::Plain, "not done"),
+        effects::Status::Applied => StateLabel::new(Tone::Good, "applied"),
+        effects::Status::Replaced => StateLabel::new(Tone::Plain, "replaced"),
+        _ => StateLabel::new(Tone::Bad, "uncertain"),
     }
 }
 
-pub(super) fn event_state(state: outbox::State) -> (Tone, &'static str) {
+pub(super) fn event_state(state: outbox::State) -> StateLabel {
     let tone = match state {
         outbox::State::Dead => Tone::Bad,
         outbox::State::Refused => Tone::Warn,
         outbox::State::Sent => Tone::Good,
         _ => Tone::Plain,
     };
-    (tone, state.name())
+    StateLabel::new(tone, state.name())
 }
 
-pub(super) fn state((tone, label): (Tone, &str)) -> Markup {
-    badge(tone, label)
+pub(super) fn state(state: StateLabel) -> Markup {
+    badge(state.tone, state.label)
 }
 
 /// The key under which a letter's message is known.
@@ -84,10 +97,11 @@ pub(super) fn effect(visit: &Visit, entry: &effects::Entry) -> Markup {
     }
 }
 
-/// The fields that tell a copy of a sent event from the event that has the same position in the outbox.
+/// Returns the parameters that select the event's table. Sent events have their own table, whose positions overlap with
+/// the outbox's.
 pub(super) fn table_of(entry: &outbox::Entry) -> Params {
     match entry.state {
-        outbox::State::Sent => Params::of("state", entry.state),
+        outbox::State::Sent => Params::single("state", entry.state),
         _ => Params::default(),
     }
 }
@@ -113,12 +127,12 @@ pub(super) fn event(visit: &Visit, entry: &outbox::Entry) -> Markup {
     }
 }
 
-/// The links to the messages that an event has become.
+/// Links to the message that an event became, and names the consumers that claimed it.
 pub(super) fn became(visit: &Visit, id: &str, consumers: &[&str]) -> Markup {
     html! {
         @if consumers.is_empty() { span.faint { "No handler in this database has a claim under its id." } }
         @else {
-            "Became " a href=(visit.url_with("/message", &Params::of("id", id))) { "a message" } " of "
+            "Became " a href=(visit.url_with("/message", &Params::single("id", id))) { "a message" } " of "
             @for (index, consumer) in consumers.iter().enumerate() { @if index > 0 { ", " } strong { (name(consumer)) } }
         }
     }

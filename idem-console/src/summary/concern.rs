@@ -30,16 +30,19 @@ pub struct Concern {
 }
 
 impl Concern {
-    /// The errors among the doctor's findings.
+    /// Returns a concern for each error among the doctor's findings.
     #[must_use]
     pub fn of_report(report: &Report) -> Vec<Self> {
-        let errors = report.findings.iter().filter(|it| it.severity == Severity::Error);
+        let errors = report
+            .findings
+            .iter()
+            .filter(|finding| finding.severity == Severity::Error);
         errors
-            .map(|it| Self::new("doctor", it.what.clone(), &it.remedy))
+            .map(|finding| Self::new("doctor", finding.what.clone(), &finding.remedy))
             .collect()
     }
 
-    pub(crate) fn of_problem(problem: &Problem) -> Self {
+    pub(crate) fn from_problem(problem: &Problem) -> Self {
         let cause = problem.cause.as_ref().map(|cause| format!(" ({cause})"));
         let next_step = format!("{}{}", problem.remedy, cause.unwrap_or_default());
         Self::new("unreadable", problem.title.clone(), &next_step)

@@ -7,7 +7,8 @@ use idem::declarations::Records;
 
 use crate::summary::concern::Concern;
 
-/// A program that is refused keeps restarting, so a change that none has tried for this long was given up.
+/// How long a refused change needs attention. A refused program keeps restarting, so a change that no program tried for
+/// this long was abandoned.
 const RECENT: Duration = Duration::from_hours(1);
 
 pub(super) fn concerns(records: &Records) -> Vec<Concern> {
@@ -18,6 +19,7 @@ pub(super) fn concerns(records: &Records) -> Vec<Concern> {
         namespaces.insert(owner.namespace.as_str());
         namespaces.extend(owner.others.iter().map(String::as_str));
     }
+
     if !namespaces.is_empty() {
         let what = format!(
             "The namespaces `{}` share handlers or the outbox, so messages may be lost",
@@ -26,6 +28,7 @@ pub(super) fn concerns(records: &Records) -> Vec<Concern> {
         let next_step = "Name the owner with `idem adopt`, and give the others their own schema or database.";
         concerns.push(Concern::new("contested_owner", what, next_step));
     }
+
     for change in &records.changes {
         if change.accepted.is_none() && change.seen.elapsed().unwrap_or_default() < RECENT {
             let what = format!("A program has the change `{}`, which nobody has accepted", change.name);

@@ -27,7 +27,8 @@ pub(super) fn concerns(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
             permanently, dismiss it.";
         all.push(Concern::new("silent_process", what, next_step).counting(silent, false));
     }
-    all.extend(replicas.pauses.iter().map(of_pause));
+
+    all.extend(replicas.pauses.iter().map(pause_concern));
     let shown = |concern| Concern {
         command: "idem status",
         ..concern
@@ -39,12 +40,16 @@ fn processes(number: u64) -> String {
     format!("{number} {}", if number == 1 { "process" } else { "processes" })
 }
 
+/// Reports the services that no process runs, and the consumers that a running service no longer has.
 fn absences(replicas: &Replicas) -> Vec<Concern> {
     const NEXT_STEP: &str = "Start it again. If it was stopped on purpose, dismiss its processes.";
     let services = replicas.absent_services();
-    let consumers = replicas.consumers(&[]).into_iter().filter(|it| it.processes == 0);
-    let consumers = consumers.filter(|it| services.iter().all(|(service, _)| *service != it.address.service));
-    let consumers = consumers.map(|it| (format!("the consumer `{}`", it.address.consumer), it.silence));
+    let consumers = replicas
+        .consumers(&[])
+        .into_iter()
+        .filter(|summary| summary.processes == 0);
+    let consumers = consumers.filter(|summary| services.iter().all(|(service, _)| *service != summary.address.service));
+    let consumers = consumers.map(|summary| (format!("the consumer `{}`", summary.address.consumer), summary.silence));
     let services = services.iter().map(|(name, silence)| (format!("`{name}`"), *silence));
     let concern = |(name, silence)| {
         let what = format!(
@@ -56,7 +61,8 @@ fn absences(replicas: &Replicas) -> Vec<Concern> {
     services.chain(consumers).map(concern).collect()
 }
 
-/// One concern for each loop, however many processes share its stall. An outage that the inbox shows gets none.
+/// Returns one concern for each stalled loop, however many processes share the stall. Skips a stall that the inbox
+/// already reports as an outage.
 fn stalls(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
     let mut stalls: BTreeMap<(&str, &str), Vec<&Note>> = BTreeMap::new();
     for process in replicas.live() {
@@ -66,6 +72,7 @@ fn stalls(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
             notes.extend(part.stall.iter().filter(is_unexplained));
         }
     }
+
     let concern = |((service, part), notes): ((&str, &str), Vec<&Note>)| {
         let oldest = notes.iter().max_by_key(|note| note.seconds)?;
         let what = format!(
@@ -87,6 +94,7 @@ fn stalls(replicas: &Replicas, inbox: &Waiting) -> Vec<Concern> {
     stalls.into_iter().filter_map(concern).collect()
 }
 
+/// Reports, for each loop, the last time that its broker dropped messages.
 fn losses(replicas: &Replicas) -> Vec<Concern> {
     let mut losses: BTreeMap<(&str, &str), (&Process, &Note)> = BTreeMap::new();
     for process in &replicas.processes {
@@ -97,6 +105,7 @@ fn losses(replicas: &Replicas) -> Vec<Concern> {
             }
         }
     }
+
     let concern = |((_, part), (process, loss)): ((&str, &str), (&Process, &Note))| {
         let what = format!(
             "The broker dropped messages of `{part}` {} ago",
@@ -110,17 +119,19 @@ fn losses(replicas: &Replicas) -> Vec<Concern> {
 pub(crate) const PUBLISH_AGAIN: &str =
     "No handler has seen them. Publish them again, and raise the broker's retention.";
 
-fn of_pause(pause: &Pause) -> Concern {
+fn pause_concern(pause: &Pause) -> Concern {
     let consumer = &pause.address.consumer;
     let what = match &pause.handler {
         Some(handler) => format!("The handler `{handler}` of `{consumer}` was paused by {}", pause.who),
         None => format!("The consumer `{consumer}` was paused by {}", pause.who),
     };
+
     let reason = if pause.why.is_empty() {
         String::new()
     } else {
         format!("Reason: {}. ", pause.why.trim_end_matches('.'))
     };
+
     Concern::new(
         "paused",
         what,
@@ -128,7 +139,7 @@ fn of_pause(pause: &Pause) -> Concern {
     )
 }
 
-pub(super) fn of_unhandled(unhandled: &Unhandled) -> Concern {
+pub(super) fn unhandled_concern(unhandled: &Unhandled) -> Concern {
     let what = format!(
         "No running process has the handler `{}`, which has {} waiting",
         unhandled.handler,

@@ -11,7 +11,7 @@ use sqlx::Pool;
 use crate::summary::concern::Concern;
 use crate::text::{self, at_least};
 
-/// All rows, as far as a page reads them.
+/// Returns a filter for the whole inbox that reads a limited number of rows, so that a page stays fast.
 pub(crate) fn first_rows() -> Filter {
     Filter::all().reading_at_most(Filter::OVERVIEW_ROWS)
 }
@@ -49,7 +49,7 @@ impl fmt::Display for Total {
 #[derive(Default)]
 pub(crate) struct Waiting {
     pub(crate) groups: Vec<Group>,
-    /// An error of each group that waits for an outage.
+    /// For each group, at the same index, a sample error if the group waits for an outage to end.
     errors: Vec<Option<String>>,
 }
 
@@ -59,16 +59,19 @@ impl Waiting {
         let mut errors = Vec::new();
         for group in &groups {
             let mut entries = Vec::new();
-            if let (Some(handler), State::Outage) = (&group.handler, group.state) {
+            if group.state == State::Outage
+                && let Some(handler) = &group.handler
+            {
                 let filter = first_rows().queue(&group.queue).handler(handler);
                 entries = filter.state(group.state).list(pool, 20).await?;
             }
             errors.push(entries.into_iter().find_map(|entry| entry.error));
         }
+
         Ok(Self { groups, errors })
     }
 
-    /// Leaves out the groups that a pause or a missing handler explains.
+    /// Returns the groups' concerns, except for groups that wait because of a pause or a missing handler.
     pub(super) fn concerns(&self, replicas: &Replicas) -> Vec<Concern> {
         let groups = self.groups.iter().zip(&self.errors);
         groups
@@ -92,11 +95,13 @@ impl Waiting {
         let whose = group.handler.as_ref().unwrap_or(&group.queue);
         let is_sibling = |other: &Group| other.queue == group.queue && other.handler == group.handler;
         let has_outage = |other: &Group| is_sibling(other) && other.state == State::Outage;
-        // An outage stops its handler, so it delays all that wait for the handler, whatever their own state.
+
+        // For an outage, count the handler's messages in every state but "delayed", because the outage stops them all.
         let total = Total::new(&self.groups, |other| match group.state {
             State::Outage => is_sibling(other) && other.state != State::Delayed,
             state => is_sibling(other) && other.state == state,
         });
+
         let messages = at_least(total.messages, total.may_be_more, "message");
         let concern = match group.state {
             State::Outage => Concern::new(
@@ -121,11 +126,13 @@ impl Waiting {
             ),
             _ => return None,
         };
+
         let concern = concern.counting(total.messages, total.may_be_more);
         Some(concern.shown_by("idem inbox status", "/inbox", "See the inbox"))
     }
 }
 
+/// Whether the group waits because it is paused or no process has its handler. Both have concerns of their own.
 fn is_explained(group: &Group, replicas: &Replicas) -> bool {
     let is_unhandled = group.handler.is_some() && replicas.lacks_process(&group.queue, group.handler.as_deref());
     is_unhandled || replicas.pauses_group(group)

@@ -13,7 +13,7 @@ const SHOWN_FOR: Duration = Duration::from_hours(1);
 const ACCEPTED: &str = "accepted";
 const MALFORMED: &str = "malformed";
 
-/// The refusals that a real sender can get, with the words for each and what to do about it.
+/// The refusals that a genuine sender can get: the outcome's name, its description, and the remedy.
 const REFUSALS: [(&str, &str, &str); 5] = [
     (
         "wrong_signature",
@@ -67,7 +67,8 @@ pub(crate) fn routes(replicas: &Replicas) -> Vec<RouteSummary<'_>> {
     routes.into_values().collect()
 }
 
-/// Strangers can cause most refusals, so those only need attention until the route next accepts a request.
+/// Reports the webhook requests that were refused recently. Anyone on the internet can cause most refusals, so those
+/// are only reported until the route next accepts a request.
 pub(super) fn concerns(replicas: &Replicas) -> Vec<Concern> {
     let mut concerns = Vec::new();
     for route in routes(replicas) {

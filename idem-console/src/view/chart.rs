@@ -15,6 +15,7 @@ pub(crate) fn bars(minutes: &[u64], given_up: &[u64]) -> Markup {
         number(highest),
         minutes.len()
     );
+
     html! {
         svg.chart viewBox={ "0 0 " (minutes.len() * STEP) " " (HEIGHT) } preserveAspectRatio="none" role="img" aria-label=(label) {
             @for (index, (claims, failed)) in minutes.iter().zip(given_up).enumerate() {

@@ -70,7 +70,8 @@ fn header(visit: &Visit) -> Markup {
             @if visit.who.is_some() {
                 nav aria-label="Sections" {
                     @for (path, label) in SECTIONS {
-                        a href=(visit.url(path)) aria-current=[is_current(path).then_some("page")] { (label) }
+                        @let current = if is_current(path) { Some("page") } else { None };
+                        a href=(visit.url(path)) aria-current=[current] { (label) }
                     }
                 }
             }
@@ -78,15 +79,18 @@ fn header(visit: &Visit) -> Markup {
     }
 }
 
-/// What the last change did. The address only chooses among these texts, so a link cannot put words on the page.
+/// Returns the notice about the last change. The URL only selects one of these texts, so a crafted link cannot put its
+/// own words on the page.
 fn notice(visit: &Visit) -> Option<String> {
     let number = |name| visit.params.parsed::<u64>(name).ok().flatten().unwrap_or(0);
-    let kind = visit.params.get("notice").filter(|_| visit.who.is_some())?;
+    visit.who.as_ref()?; // Only a visitor who is signed in sees notices.
+    let kind = visit.params.get("notice")?;
     let noun = match kind.split_once('-') {
         Some(("inbox", _)) => "message",
         Some(("letters", _)) => "dead letter",
         _ => "event",
     };
+
     let changed = count(number("changed"), noun);
     let notice = match kind {
         "paused" => "The consumer is paused in this process. Its running deliveries still finish.".to_owned(),
@@ -116,6 +120,7 @@ fn notice(visit: &Visit) -> Option<String> {
         }
         _ => return None,
     };
+
     let notice = match number("already") {
         0 => notice,
         already => format!(
@@ -123,6 +128,7 @@ fn notice(visit: &Visit) -> Option<String> {
             count(already, "event")
         ),
     };
+
     Some(match number("spared") {
         0 => notice,
         spared => format!(
@@ -143,6 +149,7 @@ pub(crate) fn problem(problem: &Problem) -> Markup {
     }
 }
 
+/// Renders the sign-in form. `may_be_one_of_many` adds a warning that other replicas do not know a random token.
 pub(crate) fn sign_in(action: &str, was_wrong: bool, may_be_one_of_many: bool) -> Markup {
     html! {
         form.card.message.narrow method="post" action=(action) {

@@ -44,7 +44,7 @@ pub(crate) fn icon(tone: Tone) -> Markup {
     html! { span class={ "icon " (tone.class()) } { svg viewBox="0 0 20 20" aria-hidden="true" { path d=(path) {} } } }
 }
 
-/// Text in which backticks mark code.
+/// Renders text in which backticks mark code.
 pub(crate) fn prose(text: &str) -> Markup {
     html! {
         @for (index, part) in visible(text).split('`').enumerate() {
@@ -57,7 +57,7 @@ pub(crate) fn banner(tone: Tone, text: &str) -> Markup {
     html! { p class={ "banner " (tone.class()) } { (prose(text)) } }
 }
 
-/// What follows from an action. The first consequence is the main one.
+/// Renders an action's consequences, the first in bold, and then its warnings.
 pub(crate) fn consequences(consequences: &[String], warnings: &[String]) -> Markup {
     html! {
         @for (index, sentence) in consequences.iter().enumerate() {
@@ -84,7 +84,7 @@ pub(crate) fn empty(tone: Tone, title: &str, text: &str) -> Markup {
     html! { div.empty { (icon(tone)) strong { (title) } p { (prose(text)) } } }
 }
 
-/// Stands in for a reading that is under way, and makes the script ask again soon.
+/// Renders a placeholder for data that is still loading. The page's script sees it, and reloads soon.
 pub(crate) fn loading(text: &str) -> Markup {
     html! { p.loading data-loading { (text) } }
 }
@@ -107,7 +107,7 @@ pub(crate) fn hidden() -> Markup {
     html! { span.withheld { "hidden" } }
 }
 
-/// Text that may be personal, up to this many bytes.
+/// Renders up to `bytes` of text that may be personal, or "hidden" if the console hides data.
 pub(crate) fn data(visit: &Visit, text: &str, bytes: usize) -> Markup {
     if visit.shows_data() {
         name(&clipped(text, bytes))
@@ -121,7 +121,7 @@ pub(crate) fn message_link(visit: &Visit, key: &str) -> Markup {
     if !visit.shows_data() {
         return hidden();
     }
-    html! { a.mono href=(visit.url_with("/message", &Params::of("id", key))) { (name(&clipped(key, 200))) } }
+    html! { a.mono href=(visit.url_with("/message", &Params::single("id", key))) { (name(&clipped(key, 200))) } }
 }
 
 pub(crate) fn fact(label: &str, value: &Markup) -> Markup {
@@ -156,7 +156,7 @@ pub(crate) fn hidden_fields(params: &Params) -> Markup {
     html! { @for (name, value) in params.fields() { input type="hidden" name=(name) value=(value); } }
 }
 
-/// A form that is only a button, for a change that needs no question.
+/// Renders a form with a single button, for a change that needs no confirmation.
 pub(crate) fn post_button(action: &str, fields: &Params, class: &str, label: &str) -> Markup {
     html! { form method="post" action=(action) { (hidden_fields(fields)) button class=(class) { (label) } } }
 }
@@ -181,22 +181,24 @@ pub(crate) fn tabs(visit: &Visit, filter: &Params, field: &str, tabs: &[(String,
         nav.tabs aria-label="Filter" {
             @for (value, label) in tabs {
                 @let filter = if value.is_empty() { filter.without(field) } else { filter.with(field, value) };
-                a href=(visit.url_with(&visit.path, &filter)) aria-current=[(value == chosen).then_some("true")] { (label) }
+                @let current = if value == chosen { Some("true") } else { None };
+                a href=(visit.url_with(&visit.path, &filter)) aria-current=[current] { (label) }
             }
         }
     }
 }
 
-/// Removes the row that was read to learn whether a page follows. Returns the last row of this page if one does.
+/// Truncates `rows`, which were read with `limit + 1`. Returns the page's last row if another page follows.
 pub(crate) fn split_page<T>(rows: &mut Vec<T>, limit: u32) -> Option<&T> {
     let has_more = rows.len() > limit as usize;
     rows.truncate(limit as usize);
-    rows.last().filter(|_| has_more)
+    if has_more { rows.last() } else { None }
 }
 
 /// The links to the first page, and to the one after the row `next`.
 pub(crate) fn pager(visit: &Visit, next: Option<String>) -> Markup {
-    let (first, is_first) = (visit.params.without("after"), visit.params.get("after").is_none());
+    let first = visit.params.without("after");
+    let is_first = visit.params.get("after").is_none();
     html! {
         @if !is_first || next.is_some() {
             div.pager {

@@ -21,7 +21,7 @@ pub(crate) const MOST_FORMATTED: usize = 128 << 10;
 /// How much of a binary payload is shown.
 const MOST_DUMPED: usize = 4 << 10;
 
-/// Deeper levels of JSON are not indented further. Otherwise nothing but brackets could fill gigabytes.
+/// JSON is indented to at most this depth. Otherwise a payload of nested brackets could grow to gigabytes.
 const MOST_INDENTED: usize = 12;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,10 +33,10 @@ pub(crate) enum Form {
 
 impl Form {
     /// The form in which a browser can show the payload.
-    fn of(payload: &[u8]) -> Self {
+    fn detect(payload: &[u8]) -> Self {
         match str::from_utf8(payload) {
             Ok(text) if text.len() <= MOST_FORMATTED && check_json(text).is_ok() => Self::Json,
-            Ok(text) if !text.contains(|it: char| it.is_ascii() && it != '\r' && is_deceptive(it)) => Self::Text,
+            Ok(text) if !text.contains(|c: char| c.is_ascii() && c != '\r' && is_deceptive(c)) => Self::Text,
             _ => Self::Hex,
         }
     }
@@ -50,7 +50,7 @@ impl Form {
     }
 }
 
-/// How the text of the editor stands for a payload.
+/// How the editor's text is converted back into a payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Encoding {
     pub(crate) form: Form,
@@ -59,13 +59,15 @@ pub(crate) struct Encoding {
 }
 
 impl Encoding {
-    /// The encoding in which a browser sends the payload back unchanged, and the text to edit.
-    pub(crate) fn of(payload: &[u8]) -> (Self, String) {
+    /// Chooses an encoding in which the payload survives a browser's form unchanged. Also returns the text to edit.
+    pub(crate) fn detect(payload: &[u8]) -> (Self, String) {
         let inflated = inflated(payload).filter(|inflated| inflated.len() <= MOST_FORMATTED);
-        let (is_gzip, plain) = (inflated.is_some(), inflated.as_deref().unwrap_or(payload));
-        let mut form = Form::of(plain);
+        let is_gzip = inflated.is_some();
+        let plain = inflated.as_deref().unwrap_or(payload);
+        let mut form = Form::detect(plain);
         let has_crlf = form == Form::Text && plain.contains(&b'\r');
-        // A form makes all line breaks alike.
+
+        // Edit mixed line endings in hexadecimal, because a browser's form would make them all alike.
         if has_crlf && editable(plain, form).replace('\r', "").replace('\n', "\r\n").as_bytes() != plain {
             form = Form::Hex;
         }
@@ -83,8 +85,13 @@ impl Encoding {
     pub(crate) fn name(self) -> String {
         let form = match self.form {
             Form::Hex => "hex",
-            _ if self.has_crlf => "crlf",
-            _ => "text",
+            Form::Json | Form::Text => {
+                if self.has_crlf {
+                    "crlf"
+                } else {
+                    "text"
+                }
+            }
         };
         format!("{form}{}", if self.is_gzip { ".gz" } else { "" })
     }
@@ -106,12 +113,19 @@ impl Encoding {
     pub(crate) fn encode(self, text: &str) -> Option<Vec<u8>> {
         let plain = match self.form {
             Form::Hex => hex::decode(text.split_whitespace().collect::<String>()).ok()?,
-            _ if self.has_crlf => text.replace('\n', "\r\n").into(),
-            _ => text.into(),
+            Form::Json | Form::Text => {
+                if self.has_crlf {
+                    text.replace('\n', "\r\n").into()
+                } else {
+                    text.into()
+                }
+            }
         };
+
         if !self.is_gzip {
             return Some(plain);
         }
+
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
         encoder.write_all(&plain).and_then(|()| encoder.finish()).ok()
     }
@@ -125,19 +139,21 @@ fn label(form: Form, is_gzip: bool) -> String {
     )
 }
 
-/// What a payload in gzip holds. A few kilobytes may hold gigabytes, so this stops one byte after what a page shows.
+/// Decompresses a gzip payload, or returns `None` for any other. Stops one byte after what a page shows, because a few
+/// kilobytes may expand to gigabytes.
 #[must_use]
 pub fn inflated(payload: &[u8]) -> Option<Vec<u8>> {
-    let (mut reader, mut inflated) = (MultiGzDecoder::new(payload).take(MOST_FORMATTED as u64 + 1), Vec::new());
+    let mut reader = MultiGzDecoder::new(payload).take(MOST_FORMATTED as u64 + 1);
+    let mut inflated = Vec::new();
     let is_gzip = payload.starts_with(b"\x1f\x8b") && reader.read_to_end(&mut inflated).is_ok();
-    // The cut may have split a character, which would make the text look binary.
+    // Blank out a character that the limit cut in half, which would make the text look binary.
     if inflated.len() > MOST_FORMATTED
         && let Err(error) = str::from_utf8(&inflated)
         && error.error_len().is_none()
     {
         inflated[error.valid_up_to()..].fill(b' ');
     }
-    is_gzip.then_some(inflated)
+    if is_gzip { Some(inflated) } else { None }
 }
 
 fn plain(payload: &[u8]) -> Cow<'_, [u8]> {
@@ -148,7 +164,7 @@ pub(crate) fn check_json(text: &str) -> serde_json::Result<()> {
     serde_json::from_str::<&RawValue>(text).map(drop)
 }
 
-/// The payload as it is edited and compared.
+/// Converts a payload into the text that the editor and the diff show.
 fn editable(payload: &[u8], form: Form) -> String {
     let text = String::from_utf8_lossy(payload);
     match form {
@@ -163,11 +179,13 @@ fn spaced(bytes: &[u8]) -> String {
     pairs.join(" ")
 }
 
-/// Indents valid JSON, and gives each token its class. Parsing it into values would round large numbers, and would
-/// drop repeated keys.
+/// Splits valid JSON into indented tokens, each with its CSS class. Works on the text, because parsing would round
+/// large numbers and drop repeated keys.
 fn tokens(json: &str) -> Vec<(Option<&'static str>, String)> {
     let line = |depth: usize| format!("\n{}", "  ".repeat(depth.min(MOST_INDENTED)));
-    let (mut tokens, mut rest, mut depth) = (Vec::new(), json.trim(), 0_usize);
+    let mut tokens = Vec::new();
+    let mut rest = json.trim();
+    let mut depth = 0_usize;
     while let Some(first) = rest.chars().next() {
         let length = match first {
             '"' => string_length(rest),
@@ -212,16 +230,21 @@ fn string_length(json: &str) -> usize {
 }
 
 pub(crate) fn card(visit: &Visit, title: &str, payload: &[u8], download: Option<String>) -> Markup {
-    let (size, plain) = (count(payload.len() as u64, "byte"), plain(payload));
-    let (is_gzip, payload) = (matches!(plain, Cow::Owned(_)), &*plain);
-    let form = Form::of(payload);
+    let size = count(payload.len() as u64, "byte");
+    let plain = plain(payload);
+    let is_gzip = matches!(plain, Cow::Owned(_));
+    let payload = &*plain;
+    let form = Form::detect(payload);
     let most = if form == Form::Hex { MOST_DUMPED } else { MOST_FORMATTED };
+
     html! {
         section.card {
             div.head {
                 h2 { (title) }
                 span.faint { (size) ", " (label(form, is_gzip)) }
-                @if let Some(url) = download.filter(|_| visit.shows_data()) { a.end href=(url) download { "Download" } }
+                @if visit.shows_data() {
+                    @if let Some(url) = download { a.end href=(url) download { "Download" } }
+                }
             }
             @if visit.shows_data() {
                 (block(payload.get(..most).unwrap_or(payload), form))
@@ -239,6 +262,7 @@ fn block(payload: &[u8], form: Form) -> Markup {
             '.'
         }
     };
+
     html! {
         pre.payload.dump[form == Form::Hex] tabindex="0" {
             @match form {
@@ -259,16 +283,20 @@ fn block(payload: &[u8], form: Form) -> Markup {
     }
 }
 
-/// The lines that differ, with three lines around each.
+/// Renders the lines in which two payloads differ, with three lines of context.
 pub(crate) fn diff(old: &[u8], new: &[u8]) -> Markup {
-    let (old, new) = (&*plain(old), &*plain(new));
-    let is_binary = [old, new].iter().any(|payload| Form::of(payload) == Form::Hex);
+    let old = &*plain(old);
+    let new = &*plain(new);
+    let is_binary = [old, new].iter().any(|payload| Form::detect(payload) == Form::Hex);
     let form = if is_binary { Form::Hex } else { Form::Json };
-    let [old, new] = [old, new].map(|payload| editable(payload, form).trim_end_matches('\n').to_owned() + "\n");
+    let as_lines = |payload: &[u8]| editable(payload, form).trim_end_matches('\n').to_owned() + "\n";
+    let old = as_lines(old);
+    let new = as_lines(new);
     let diff = TextDiff::configure()
         .timeout(Duration::from_millis(200))
         .diff_lines(old.as_str(), new.as_str());
     let hunks = diff.grouped_ops(3);
+
     html! {
         @if hunks.is_empty() { p.pad.faint { "The payloads differ at most in their white space." } }
         @for hunk in &hunks {
@@ -295,7 +323,7 @@ mod tests {
         let json = br#" {"b":[1e400 , 123456789012345678901234567890,{ }],"a":"x\\","a":"\",:{[" ,"c":[]} "#;
         let expected = "{\n  \"b\": [\n    1e400,\n    123456789012345678901234567890,\n    {}\n  ],\n  \
             \"a\": \"x\\\\\",\n  \"a\": \"\\\",:{[\",\n  \"c\": []\n}";
-        assert_eq!(editable(json, Form::of(json)), expected);
+        assert_eq!(editable(json, Form::detect(json)), expected);
     }
 
     #[test]
@@ -305,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_survives_the_editor() {
+    fn a_payload_that_is_not_edited_comes_back_byte_for_byte() {
         let gzip = Encoding::named("text.gz").encode("a\nb").unwrap_or_default();
         for (payload, name) in [
             (&b"a\n\tb"[..], "text"),
@@ -317,7 +345,7 @@ mod tests {
             (&gzip, "text.gz"),
             (&gzip[..gzip.len() - 1], "hex"),
         ] {
-            let (encoding, text) = Encoding::of(payload);
+            let (encoding, text) = Encoding::detect(payload);
             assert_eq!(encoding.name(), name, "{payload:?}");
             assert_eq!(Encoding::named(name).encode(&text).unwrap_or_default(), payload);
         }
@@ -329,7 +357,10 @@ mod tests {
             .encode(&"é".repeat(MOST_FORMATTED))
             .unwrap_or_default();
         let inflated = inflated(&bomb).unwrap_or_default();
-        assert_eq!((inflated.len(), Form::of(&inflated)), (MOST_FORMATTED + 1, Form::Text));
-        assert_eq!(Encoding::of(&bomb).0.name(), "hex");
+        assert_eq!(
+            (inflated.len(), Form::detect(&inflated)),
+            (MOST_FORMATTED + 1, Form::Text)
+        );
+        assert_eq!(Encoding::detect(&bomb).0.name(), "hex");
     }
 }

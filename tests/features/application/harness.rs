@@ -62,7 +62,7 @@ async fn delayed_messages_and_events_come_when_their_time_has_passed() {
 }
 
 #[tokio::test]
-async fn retries_come_on_time_behind_any_broker_and_a_letter_fails_the_test() {
+async fn the_harness_retries_on_time_with_any_broker_and_fails_on_a_dead_letter() {
     let in_memory = |it: &World| it.service(Consumer::new("orders", InMemory::new(), Id::Producer).on("#", book));
     for service in [World::booking, in_memory] {
         let world = World::new().await;
@@ -87,7 +87,7 @@ async fn retries_come_on_time_behind_any_broker_and_a_letter_fails_the_test() {
 }
 
 #[tokio::test]
-async fn p19_an_outage_of_hours_makes_no_letter_and_keeps_the_order() {
+async fn p19_an_outage_of_hours_creates_no_dead_letter_and_keeps_the_order() {
     let world = World::new().await;
     let mut app = world.harness(World::booking).await;
     world.bank.set(Fault::Outage);
@@ -104,7 +104,7 @@ async fn p19_an_outage_of_hours_makes_no_letter_and_keeps_the_order() {
 }
 
 #[tokio::test]
-async fn each_tick_on_the_way_comes_once() {
+async fn advancing_the_clock_runs_each_scheduled_tick_once() {
     let world = World::new().await;
     let service = |it: &World| (it.service(it.inbox.consumer().on("night", nightly))).schedule("night", "0 3 * * *");
     let mut app = world.harness(service).await;
@@ -116,7 +116,7 @@ async fn each_tick_on_the_way_comes_once() {
 }
 
 #[tokio::test]
-async fn p13_a_providers_window_runs_out() {
+async fn p13_an_unanswered_call_fails_as_too_old_after_the_providers_window() {
     let world = World::new().await;
     let mut app = (world.harness(|it| it.service(it.inbox.consumer().on("due", charge)))).await;
     world.bank.set(Fault::Lost(2 * DAY));
@@ -152,7 +152,7 @@ async fn a_service_that_cannot_work_fails_the_test_with_the_reason() {
 }
 
 #[tokio::test]
-async fn run_until_settled_waits_for_copies_but_not_for_delays() {
+async fn run_until_settled_waits_for_retries_in_the_inbox_but_not_for_delayed_messages() {
     for world in [World::new().await, World::new().await] {
         world.inbox.migrate().await.unwrap();
         let mut tx = world.pool.begin().await.unwrap();

@@ -80,7 +80,7 @@ async fn the_hook_gives_context_and_sees_panics_and_bad_payloads() {
 }
 
 #[tokio::test]
-async fn p3_the_hook_cannot_pass_off_another_calls_success() {
+async fn p3_a_hook_cannot_return_another_calls_success_as_its_own() {
     static KEPT: Mutex<Option<Finished>> = Mutex::new(None);
     let world = World::new().await;
     let swapping = |it: &World| {

@@ -253,7 +253,7 @@ async fn a_refusal_that_a_crash_has_left_on_its_business_key_is_cleared_by_the_n
 }
 
 #[tokio::test]
-async fn p13_the_result_of_a_call_is_applied_in_one_refusal_only() {
+async fn p13_a_declined_calls_result_is_applied_once_when_two_replicas_race() {
     let (world, _app, api) = start().await;
     let other = Replica::new(&world).await;
     world.bank.set(Fault::BadCard);
@@ -273,7 +273,7 @@ async fn p13_the_result_of_a_call_is_applied_in_one_refusal_only() {
 }
 
 #[tokio::test]
-async fn p13_copies_of_a_declined_request_on_two_replicas_call_once() {
+async fn p13_duplicates_of_a_declined_request_on_two_replicas_call_the_provider_once() {
     let (world, _app, api) = start().await;
     let other = Replica::new(&world).await;
     world.bank.set(Fault::Hang);
@@ -369,7 +369,7 @@ async fn reports(world: &World) -> [bool; 2] {
 }
 
 #[tokio::test]
-async fn p16_a_lost_answer_needs_attention_once_its_client_stays_away() {
+async fn p16_an_unanswered_call_needs_attention_if_its_client_does_not_retry() {
     let (world, mut app, api) = start().await;
     lose_an_answer(&world, &api).await;
     assert_eq!(reports(&world).await, [false; 2]);

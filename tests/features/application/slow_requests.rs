@@ -100,7 +100,7 @@ async fn p13_the_start_warns_of_an_endpoint_whose_call_may_outlast_the_grace() {
 }
 
 #[tokio::test]
-async fn p16_the_health_names_a_charge_whose_client_stays_away() {
+async fn p16_health_reports_an_open_charge_whose_client_does_not_retry() {
     let world = World::new().await;
     let running = start(&world).await;
     world.bank.set(Fault::Lost(Duration::ZERO));

@@ -13,7 +13,7 @@ async fn has_shared_stores<DB: idem::Backend>(pool: &sqlx::Pool<DB>) -> bool {
 }
 
 #[tokio::test]
-async fn the_databases_of_sqlx_test_are_no_tenants_stores() {
+async fn databases_created_by_sqlx_test_are_not_mistaken_for_tenants() {
     let directory = tempfile::tempdir().unwrap();
     let files = directory.path().join("target/sqlx/test-dbs");
     std::fs::create_dir_all(&files).unwrap();

@@ -6,11 +6,11 @@ use crate::db::{Db, Kind, on_each_database};
 use crate::run::run;
 
 on_each_database! {
-    show_tells_what_is_stored
+    show_prints_every_stored_field_of_a_claim
     forget_lets_the_next_delivery_run
-    a_claim_that_is_not_there_is_told_with_what_may_be_meant
+    show_suggests_similar_claims_when_the_key_is_not_found
     forget_needs_a_terminal_or_yes
-    keys_are_byte_exact
+    show_and_forget_match_keys_byte_for_byte
     forget_gives_up_when_somebody_holds_the_claim
 }
 
@@ -26,7 +26,7 @@ async fn full(db: &Db) {
     db.sql(&sql).await;
 }
 
-async fn show_tells_what_is_stored(db: Db) {
+async fn show_prints_every_stored_field_of_a_claim(db: Db) {
     let db = db.migrated();
     full(&db).await;
     let shown = db.idem(&["show", "billing", "evt-1"]).done();
@@ -101,7 +101,7 @@ async fn forget_lets_the_next_delivery_run(db: Db) {
     assert_eq!(db.claims().await, 0);
 }
 
-async fn a_claim_that_is_not_there_is_told_with_what_may_be_meant(db: Db) {
+async fn show_suggests_similar_claims_when_the_key_is_not_found(db: Db) {
     let db = db.migrated();
     let empty = db.idem(&["show", "billing", "evt-1"]);
     empty.fails(1, &["no claim: ", "is it the right database?"]);
@@ -145,7 +145,7 @@ async fn forget_needs_a_terminal_or_yes(db: Db) {
     assert_eq!(db.claims().await, 3);
 }
 
-async fn keys_are_byte_exact(db: Db) {
+async fn show_and_forget_match_keys_byte_for_byte(db: Db) {
     let db = db.migrated();
     db.insert("billing", &["a", "A", "a ", "á", "a%"], 0).await;
     for key in ["a", "A", "a ", "á", "a%"] {

@@ -11,7 +11,7 @@ use crate::run::{command, run};
 
 on_each_database! {
     the_console_is_served_at_the_link_that_it_prints
-    status_says_what_needs_attention
+    status_lists_dead_letters_and_uncertain_effects_as_needing_attention
 }
 
 fn request(address: &str, line: &str, token: &str) -> String {
@@ -41,7 +41,7 @@ async fn the_console_is_served_at_the_link_that_it_prints(db: Db) {
         .fails(8, &["cannot listen", "--listen"]);
 }
 
-async fn status_says_what_needs_attention(db: Db) {
+async fn status_lists_dead_letters_and_uncertain_effects_as_needing_attention(db: Db) {
     let db = db.with_letters();
     has(
         &db.line("status").done(),

@@ -68,7 +68,7 @@ async fn days_are_created_listed_and_dropped() {
 }
 
 #[tokio::test]
-async fn other_databases_have_none() {
+async fn daily_partitions_are_refused_on_databases_other_than_postgres() {
     for db in [Db::mysql().await.migrated(), Db::sqlite().await.migrated()] {
         for action in [
             &["days"][..],
@@ -123,7 +123,7 @@ async fn claims_by_day_are_counted_shown_and_forgotten() {
 
 /// Commands that list or create days name the missing ones.
 #[tokio::test]
-async fn days_that_are_gone_are_named_and_come_back() {
+async fn removed_daily_partitions_are_reported_and_can_be_restored() {
     let db = Db::postgres().await.migrated();
     let create = ["days", "create", "--retain", "3d", "--ahead", "2"];
     let json = db.idem(&[&create[..], &["--json"]].concat()).json();

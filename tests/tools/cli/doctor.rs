@@ -3,10 +3,10 @@
 use crate::db::{Db, Kind, on_each_database};
 
 on_each_database! {
-    a_table_in_order_is_healthy
+    doctor_reports_a_freshly_migrated_table_as_healthy
     p17_the_format_is_shown_and_a_newer_one_stops_every_command
-    a_wrong_key_is_an_error
-    claims_that_should_be_gone_are_told
+    doctor_reports_a_wrong_primary_key_as_an_error
+    doctor_reports_claims_that_are_overdue_for_pruning
 }
 
 async fn p17_the_format_is_shown_and_a_newer_one_stops_every_command(db: Db) {
@@ -36,7 +36,7 @@ async fn p17_the_format_is_shown_and_a_newer_one_stops_every_command(db: Db) {
     assert!(db.idem(&["doctor"]).done().starts_with("format: not recorded"));
 }
 
-async fn a_table_in_order_is_healthy(db: Db) {
+async fn doctor_reports_a_freshly_migrated_table_as_healthy(db: Db) {
     let db = db.migrated();
     db.insert("billing", &["evt-1"], 60).await;
     let doctor = db.idem(&["doctor"]);
@@ -61,7 +61,7 @@ async fn a_table_in_order_is_healthy(db: Db) {
     assert!(!doctor.contains("note    windows: "), "{doctor}");
 }
 
-async fn a_wrong_key_is_an_error(db: Db) {
+async fn doctor_reports_a_wrong_primary_key_as_an_error(db: Db) {
     let db = db.migrated();
     db.sql(match db.kind {
         Kind::Postgres => "ALTER TABLE processed_messages DROP CONSTRAINT processed_messages_pkey, ADD PRIMARY KEY (message_id)",
@@ -94,7 +94,7 @@ async fn a_wrong_key_is_an_error(db: Db) {
     assert!(!finding["remedy"].as_str().unwrap().is_empty());
 }
 
-async fn claims_that_should_be_gone_are_told(db: Db) {
+async fn doctor_reports_claims_that_are_overdue_for_pruning(db: Db) {
     let db = db.migrated();
     db.insert("billing", &["evt-1"], 60).await;
     let doctor = db.idem(&["doctor", "--retain", "7d", "--redelivery", "4d"]);
@@ -106,7 +106,7 @@ async fn claims_that_should_be_gone_are_told(db: Db) {
 }
 
 #[tokio::test]
-async fn the_note_about_windows_is_gone_after_its_remedy() {
+async fn doctor_drops_its_note_about_windows_once_they_are_passed_as_options() {
     let db = Db::sqlite().await.migrated();
     let report = db.idem(&["doctor", "--json"]).json();
     assert_eq!(report["findings"][0]["check"], "windows", "{report}");

@@ -9,7 +9,7 @@ use crate::dead::program::{has, with_pool};
 
 on_each_database! {
     an_uncertain_effect_is_settled_and_its_letter_marked
-    only_what_fits_the_status_is_settled
+    settle_refuses_an_outcome_that_the_effects_status_does_not_allow
     a_requests_unanswered_call_needs_attention_and_settling_says_what_follows
     prune_removes_effects_with_their_claims
 }
@@ -68,7 +68,7 @@ async fn an_uncertain_effect_is_settled_and_its_letter_marked(db: Db) {
     assert_eq!(json!([effects[0]["result"], effects[1]]), json!(["\"ch_1\"", null]));
 }
 
-async fn only_what_fits_the_status_is_settled(db: Db) {
+async fn settle_refuses_an_outcome_that_the_effects_status_does_not_allow(db: Db) {
     let db = db.with_letters();
     let (uncertain, stranded) = (db.charge("evt-1", None).await, db.charge("evt-2", Some("ch_2")).await);
     let settle = |key: &str, options: &str| db.line(&format!("effects settle {key} --yes {options}"));

@@ -29,7 +29,7 @@ fn fails_within(limit: &str, url: &str, parts: &[&str]) {
 }
 
 #[test]
-fn nobody_listens() {
+fn a_refused_connection_is_reported_with_its_address() {
     // No other process can take the port while it is bound, and nothing listens on it afterwards.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -48,7 +48,7 @@ fn nobody_listens() {
 }
 
 #[test]
-fn no_such_host() {
+fn an_unknown_host_is_reported_as_unreachable() {
     for scheme in ["postgres", "mysql"] {
         let url = format!("{scheme}://u:geheim@nowhere.invalid/db");
         fails(
@@ -59,7 +59,7 @@ fn no_such_host() {
 }
 
 #[test]
-fn somebody_listens_and_does_not_answer() {
+fn connecting_to_a_server_that_never_answers_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     for scheme in ["postgres", "mysql"] {
@@ -74,7 +74,7 @@ fn somebody_listens_and_does_not_answer() {
 }
 
 #[test]
-fn something_else_answers() {
+fn a_server_with_another_protocol_gets_a_hint_about_scheme_and_port() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     std::thread::spawn(move || {
@@ -89,7 +89,7 @@ fn something_else_answers() {
 }
 
 #[tokio::test]
-async fn wrong_login() {
+async fn a_rejected_login_is_reported_with_the_users_name() {
     for (db, name) in [
         (Db::postgres().await, "PostgreSQL"),
         (Db::mysql().await, "MySQL or MariaDB"),
@@ -102,7 +102,7 @@ async fn wrong_login() {
 }
 
 #[tokio::test]
-async fn no_such_database() {
+async fn a_missing_database_is_reported_with_its_name() {
     for (db, user, name) in [
         (Db::postgres().await, "postgres", "PostgreSQL"),
         (Db::mysql().await, "root", "MySQL or MariaDB"),
@@ -115,7 +115,7 @@ async fn no_such_database() {
 }
 
 #[test]
-fn no_such_file() {
+fn a_missing_sqlite_file_is_reported_and_not_created() {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("app.db");
     let file = path.display();

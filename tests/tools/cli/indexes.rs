@@ -6,7 +6,7 @@ use crate::unfit::follow;
 on_each_database! {
     a_new_table_gets_its_index_beside_renamed_ones
     a_new_archive_gets_its_index_beside_a_renamed_one
-    an_index_on_other_columns_does_not_count
+    an_index_on_other_columns_is_not_taken_for_the_pruners_index
 }
 
 /// How many indexes of a table include a column.
@@ -56,7 +56,7 @@ async fn a_new_archive_gets_its_index_beside_a_renamed_one(db: Db) {
     assert_eq!(indexes(&db, "processed_messages_archive", "message_id").await, 1);
 }
 
-async fn an_index_on_other_columns_does_not_count(db: Db) {
+async fn an_index_on_other_columns_is_not_taken_for_the_pruners_index(db: Db) {
     let db = db.migrated();
     let on = if db.kind == Kind::MySql {
         "ON processed_messages"

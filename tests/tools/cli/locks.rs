@@ -9,10 +9,10 @@ use crate::db::{Db, Kind, on_each_database};
 use crate::run::{Answer, command, run};
 
 on_each_database! {
-    every_command_gives_up
+    every_command_times_out_when_the_table_is_locked
 }
 
-async fn every_command_gives_up(db: Db) {
+async fn every_command_times_out_when_the_table_is_locked(db: Db) {
     let db = db.migrated();
     db.insert("billing", &["evt-1"], 30).await;
     let held = db.hold_table().await;

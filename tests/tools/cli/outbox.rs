@@ -12,7 +12,7 @@ use crate::dead::program::{has, with_pool};
 on_each_database! {
     events_are_counted_listed_and_shown
     a_dead_letter_is_retried_and_sent_events_are_resent
-    drop_spares_what_the_question_was_not_about
+    outbox_drop_skips_events_that_the_prompt_did_not_cover
 }
 
 impl Db {
@@ -132,7 +132,7 @@ async fn a_dead_letter_is_retried_and_sent_events_are_resent(db: Db) {
     assert_eq!(db.positions(""), [3]);
 }
 
-async fn drop_spares_what_the_question_was_not_about(db: Db) {
+async fn outbox_drop_skips_events_that_the_prompt_did_not_cover(db: Db) {
     db.line("migrate --outbox").done();
     let events = [
         ("mail", "7", "a"),

@@ -10,13 +10,13 @@ use crate::db::{Db, on_each_database};
 use crate::run::{Answer, command};
 
 on_each_database! {
-    what_is_past_its_window_goes
+    prune_removes_only_the_claims_past_their_window
     a_dry_run_changes_nothing
-    windows_of_consumers_and_business_keys
-    what_goes_is_archived
-    a_slip_in_a_name_removes_nothing
-    an_archive_that_cannot_be_written_stops_it
-    two_at_once
+    prune_applies_separate_windows_for_consumers_and_business_keys
+    prune_archives_the_claims_that_it_removes
+    prune_removes_nothing_if_a_consumers_name_is_misspelled
+    prune_stops_if_the_archive_cannot_be_written
+    prune_exits_as_busy_while_another_pruner_runs
     ctrl_c_stops_between_chunks
 }
 
@@ -30,7 +30,7 @@ async fn filled(db: Db) -> Db {
     db
 }
 
-async fn what_is_past_its_window_goes(db: Db) {
+async fn prune_removes_only_the_claims_past_their_window(db: Db) {
     let db = filled(db).await;
     let pruned = db.idem(&WEEK).done();
     assert!(pruned.starts_with("removed 4 claims in "), "{pruned}");
@@ -65,7 +65,7 @@ async fn a_dry_run_changes_nothing(db: Db) {
     assert_eq!(nothing, "nothing is past its window; nothing would be removed\n");
 }
 
-async fn windows_of_consumers_and_business_keys(db: Db) {
+async fn prune_applies_separate_windows_for_consumers_and_business_keys(db: Db) {
     let db = filled(db).await;
     let pruned = db.idem(&[
         "prune",
@@ -98,7 +98,7 @@ async fn windows_of_consumers_and_business_keys(db: Db) {
 }
 
 /// A typo in a name must not remove what the right name would have kept.
-async fn a_slip_in_a_name_removes_nothing(db: Db) {
+async fn prune_removes_nothing_if_a_consumers_name_is_misspelled(db: Db) {
     let db = filled(db).await;
     let slip = ["--window", "mial=forever"];
     let answer = db.idem(&[&WEEK[..], &slip].concat());
@@ -113,7 +113,7 @@ async fn a_slip_in_a_name_removes_nothing(db: Db) {
     );
 }
 
-async fn what_goes_is_archived(db: Db) {
+async fn prune_archives_the_claims_that_it_removes(db: Db) {
     let db = filled(db).await;
     let directory = TempDir::new().unwrap();
     let lines = |path: &std::path::Path| -> Vec<Value> {
@@ -152,7 +152,7 @@ async fn what_goes_is_archived(db: Db) {
     assert_eq!(db.number(count).await, 1);
 }
 
-async fn an_archive_that_cannot_be_written_stops_it(db: Db) {
+async fn prune_stops_if_the_archive_cannot_be_written(db: Db) {
     let db = filled(db).await;
     let answer = db.idem(&[&WEEK[..], &["--archive", "/dev/null/claims.jsonl"]].concat());
     answer.fails(
@@ -185,7 +185,7 @@ async fn many(db: &Db) {
     }
 }
 
-async fn two_at_once(db: Db) {
+async fn prune_exits_as_busy_while_another_pruner_runs(db: Db) {
     let db = filled(db).await;
     let other = db.hold_as_a_pruner().await;
     let answer = db.idem(&WEEK);

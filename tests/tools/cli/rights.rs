@@ -32,7 +32,7 @@ async fn drop_user(db: &Db, user: &str) {
 }
 
 #[tokio::test]
-async fn a_user_who_may_only_read() {
+async fn a_read_only_user_can_inspect_but_is_refused_changes() {
     for db in [Db::postgres().await, Db::mysql().await] {
         let db = db.migrated();
         db.insert("billing", &["evt-1", "evt-2"], 30).await;
@@ -70,7 +70,7 @@ async fn a_user_who_may_only_read() {
 }
 
 #[tokio::test]
-async fn a_file_that_may_only_be_read() {
+async fn a_read_only_sqlite_file_can_be_inspected_but_not_changed() {
     let db = Db::sqlite().await.migrated();
     db.insert("billing", &["evt-1"], 30).await;
     let url = db.url.replace("mode=rwc", "mode=ro");
@@ -84,7 +84,7 @@ async fn a_file_that_may_only_be_read() {
 
 /// As on a replica.
 #[tokio::test]
-async fn a_server_that_may_only_be_read() {
+async fn a_read_only_server_can_be_inspected_but_not_changed() {
     let db = Db::postgres().await.migrated();
     db.insert("billing", &["evt-1"], 30).await;
     let url = format!("{}&options[default_transaction_read_only]=on", db.url);
@@ -97,7 +97,7 @@ async fn a_server_that_may_only_be_read() {
 
 /// The rights that a refusal names are sufficient.
 #[tokio::test]
-async fn pruning_with_the_rights_that_it_asks_for() {
+async fn prune_works_with_the_privileges_that_its_hint_lists() {
     for db in [Db::postgres().await, Db::mysql().await] {
         let db = db.migrated();
         db.insert("billing", &["evt-1", "evt-2"], 30).await;
@@ -127,7 +127,7 @@ async fn pruning_with_the_rights_that_it_asks_for() {
 
 /// The server refuses the table's engine, which says nothing about write access.
 #[test]
-fn a_server_with_an_engine_of_its_own() {
+fn migrate_fails_on_a_server_that_enforces_another_storage_engine() {
     let server = MariaDb::start(Settings::default().set("enforce-storage-engine", "Aria"));
     let migrate = run(&["migrate", "--url", &server.url("test")]);
     migrate.fails(8, &["NO_ENGINE_SUBSTITUTION"]);

@@ -6,16 +6,16 @@ use crate::db::{Db, Kind, on_each_database};
 use crate::run::run;
 
 on_each_database! {
-    migrate_creates_upgrades_and_leaves_alone
+    migrate_creates_or_upgrades_the_table_and_leaves_a_current_one_unchanged
     the_schema_for_a_service_leaves_no_table_to_migrate
-    without_a_table_it_says_to_migrate
-    with_an_older_table_it_says_to_migrate
-    status_tells_each_consumer
-    status_of_an_empty_table
+    commands_suggest_migrate_if_the_claims_table_is_missing
+    commands_suggest_migrate_if_the_claims_table_is_outdated
+    status_counts_the_claims_of_each_consumer
+    status_says_that_an_empty_table_has_no_claims_yet
     status_estimates_when_asked
 }
 
-async fn migrate_creates_upgrades_and_leaves_alone(db: Db) {
+async fn migrate_creates_or_upgrades_the_table_and_leaves_a_current_one_unchanged(db: Db) {
     let created = db.idem(&["migrate"]).done();
     assert!(created.starts_with("table `processed_messages` in "), "{created}");
     assert!(created.ends_with(": created\n"), "{created}");
@@ -60,7 +60,7 @@ async fn the_schema_for_a_service_leaves_no_table_to_migrate(db: Db) {
 
 /// If the table cannot be created, the hints do not send the user round in circles.
 #[tokio::test]
-async fn a_schema_that_does_not_exist() {
+async fn a_search_path_without_an_existing_schema_is_reported() {
     let db = Db::postgres().await;
     let url = db.url.replace(db.name(), "idem_nowhere");
     let missing = run(&["status", "--url", &url]);
@@ -86,7 +86,7 @@ const COMMANDS: [&[&str]; 5] = [
     &["prune", "--retain", "7d", "--redelivery", "4d", "--dry-run", "--json"],
 ];
 
-async fn without_a_table_it_says_to_migrate(db: Db) {
+async fn commands_suggest_migrate_if_the_claims_table_is_missing(db: Db) {
     for command in COMMANDS {
         let answer = db.idem(command);
         answer.fails(
@@ -104,7 +104,7 @@ async fn without_a_table_it_says_to_migrate(db: Db) {
     assert!(doctor.stdout.contains("migrate"), "{doctor:?}");
 }
 
-async fn with_an_older_table_it_says_to_migrate(db: Db) {
+async fn commands_suggest_migrate_if_the_claims_table_is_outdated(db: Db) {
     let db = db.migrated();
     db.insert("billing", &["evt-1"], 30).await;
     db.sql("ALTER TABLE processed_messages DROP COLUMN fingerprint").await;
@@ -126,7 +126,7 @@ async fn with_an_older_table_it_says_to_migrate(db: Db) {
     db.idem(&["show", "billing", "evt-1"]).done();
 }
 
-async fn status_tells_each_consumer(db: Db) {
+async fn status_counts_the_claims_of_each_consumer(db: Db) {
     let db = db.migrated();
     db.insert("billing", &["a", "b"], 0).await;
     db.insert("billing", &["c", "|order"], 3).await;
@@ -171,7 +171,7 @@ async fn status_tells_each_consumer(db: Db) {
     }
 }
 
-async fn status_of_an_empty_table(db: Db) {
+async fn status_says_that_an_empty_table_has_no_claims_yet(db: Db) {
     let db = db.migrated();
     for option in ["--exact", "--estimate"] {
         let status = db.idem(&["status", option]).done();
@@ -209,7 +209,7 @@ async fn status_estimates_when_asked(db: Db) {
 }
 
 #[tokio::test]
-async fn a_migration_by_day_is_for_postgres() {
+async fn migrate_by_day_creates_daily_partitions_only_on_postgres() {
     let db = Db::postgres().await;
     let json = db.idem(&["migrate", "--by-day", "--json"]).json();
     assert_eq!(json["table"], "created");
@@ -225,7 +225,7 @@ async fn a_migration_by_day_is_for_postgres() {
 
 /// Names with control sequences are shown, but do not affect the terminal.
 #[tokio::test]
-async fn control_characters_are_shown_as_such() {
+async fn control_characters_are_printed_as_escapes() {
     let db = Db::sqlite().await.migrated();
     db.sql("INSERT INTO processed_messages (consumer, message_id) VALUES ('evil', char(27) || '[2J')")
         .await;
@@ -235,7 +235,7 @@ async fn control_characters_are_shown_as_such() {
 }
 
 #[tokio::test]
-async fn one_of_anything_is_singular() {
+async fn a_count_of_one_is_printed_with_a_singular_noun() {
     let db = Db::postgres().await.migrated();
     db.insert("billing", &["evt-1"], 30).await;
     let status = db.idem(&["status"]).done();

@@ -4,14 +4,14 @@ use crate::db::{Db, on_each_database};
 use crate::run::Terminal;
 
 on_each_database! {
-    forget_asks_and_takes_a_yes
-    forget_takes_all_else_for_a_no
-    prune_shows_a_bar
+    forget_prompts_and_removes_the_claim_after_a_yes
+    forget_keeps_the_claim_after_any_answer_but_yes
+    prune_shows_a_progress_bar_on_a_terminal
 }
 
 const QUESTION: &str = "[y/N] ";
 
-async fn forget_asks_and_takes_a_yes(db: Db) {
+async fn forget_prompts_and_removes_the_claim_after_a_yes(db: Db) {
     let db = db.migrated();
     for (key, answer) in [("evt-1", "y\n"), ("evt-2", "YES\n")] {
         db.insert("billing", &[key], 0).await;
@@ -37,7 +37,7 @@ async fn forget_asks_and_takes_a_yes(db: Db) {
     }
 }
 
-async fn forget_takes_all_else_for_a_no(db: Db) {
+async fn forget_keeps_the_claim_after_any_answer_but_yes(db: Db) {
     let db = db.migrated();
     db.insert("billing", &["evt-1"], 0).await;
     // The last one is Ctrl-D, the end of the input.
@@ -62,7 +62,7 @@ async fn forget_takes_all_else_for_a_no(db: Db) {
     assert_eq!((code, screen.contains(QUESTION)), (0, false), "{screen}");
 }
 
-async fn prune_shows_a_bar(db: Db) {
+async fn prune_shows_a_progress_bar_on_a_terminal(db: Db) {
     let db = db.migrated();
     let prune = [
         "prune",
@@ -93,7 +93,7 @@ async fn prune_shows_a_bar(db: Db) {
 }
 
 #[tokio::test]
-async fn colours_are_for_terminals() {
+async fn output_is_coloured_only_on_a_terminal_that_allows_it() {
     let db = Db::sqlite().await.migrated();
     db.insert("billing", &["evt-1"], 0).await;
     let status = |environment: &[(&str, &str)]| {

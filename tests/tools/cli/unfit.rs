@@ -8,9 +8,9 @@ const PRUNE: &[&str] = &["prune", "--retain", "2h", "--redelivery", "1h"];
 on_each_database! {
     a_foreign_table_is_left_alone
     claims_without_times_are_carried_over
-    a_view_is_named
-    a_missing_index_hides_no_missing_column
-    refused_claims_are_reported
+    a_view_in_place_of_the_claims_table_is_reported
+    a_missing_column_is_reported_even_if_the_index_is_missing_too
+    prune_reports_claims_that_a_foreign_key_keeps_it_from_deleting
 }
 
 /// Follows the first remedy that is printed after `what`.
@@ -54,14 +54,14 @@ async fn claims_without_times_are_carried_over(db: Db) {
     db.idem(&["show", "billing", "evt-1"]).done();
 }
 
-async fn a_view_is_named(db: Db) {
+async fn a_view_in_place_of_the_claims_table_is_reported(db: Db) {
     let db = db.migrated();
     db.sql("ALTER TABLE processed_messages RENAME TO claims").await;
     db.sql("CREATE VIEW processed_messages AS SELECT * FROM claims").await;
     walk(&db, "is a view").await;
 }
 
-async fn a_missing_index_hides_no_missing_column(db: Db) {
+async fn a_missing_column_is_reported_even_if_the_index_is_missing_too(db: Db) {
     let db = db.migrated();
     let on = if db.kind == Kind::MySql {
         "ON processed_messages"
@@ -80,7 +80,7 @@ async fn a_missing_index_hides_no_missing_column(db: Db) {
     assert_eq!(found(), [false; 2]);
 }
 
-async fn refused_claims_are_reported(db: Db) {
+async fn prune_reports_claims_that_a_foreign_key_keeps_it_from_deleting(db: Db) {
     let db = db.migrated();
     db.insert("billing", &["evt-1", "evt-2"], 30).await;
     let kind = if db.kind == Kind::MySql {
@@ -152,7 +152,7 @@ async fn unreadable_times_are_reported() {
 }
 
 #[tokio::test]
-async fn a_schema_without_usage_is_named() {
+async fn a_schema_on_which_the_user_lacks_usage_is_reported() {
     let db = Db::postgres().await.migrated();
     let user = format!("no_{}", &db.name()[5..21]);
     db.sql(&format!("CREATE ROLE {user} LOGIN PASSWORD 'secret'")).await;
@@ -170,7 +170,7 @@ fn both(first: &Db, second: &Db) -> String {
 }
 
 #[tokio::test]
-async fn every_command_refuses_two_tables() {
+async fn every_command_refuses_a_search_path_with_two_claims_tables() {
     let (first, second) = (Db::postgres().await.migrated(), Db::postgres().await.migrated());
     let url = both(&first, &second);
     for command in [

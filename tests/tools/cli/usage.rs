@@ -37,7 +37,7 @@ fn help_tells_the_exit_codes_and_no_password() {
 }
 
 #[test]
-fn every_command_explains_itself() {
+fn every_command_has_a_short_and_a_longer_help() {
     for command in [
         "schema",
         "migrate",
@@ -59,7 +59,7 @@ fn every_command_explains_itself() {
 
 #[allow(clippy::too_many_lines, reason = "a table")]
 #[test]
-fn a_wrong_command_line_is_told() {
+fn invalid_arguments_are_explained_with_a_correction() {
     for (arguments, parts) in [
         (&["statu"][..], &["exists: 'status'", "--help"][..]),
         (&["prune", "--retain", "7"], &["`7` has no unit", "write `7d`"]),
@@ -138,7 +138,7 @@ fn a_wrong_command_line_is_told() {
 }
 
 #[test]
-fn a_wrong_url_is_told() {
+fn an_invalid_database_url_is_explained_with_a_correction() {
     for (arguments, parts) in [
         (
             &["status"][..],
@@ -175,7 +175,7 @@ fn a_wrong_url_is_told() {
 
 /// Errors in the windows are reported before a database is asked for.
 #[test]
-fn windows_are_checked_first() {
+fn invalid_windows_are_rejected_before_connecting() {
     let unreachable = "--url=postgres://u:geheim@127.0.0.1:1/db";
     let prune = run(&["prune", unreachable, "--retain", "1d", "--redelivery", "2d"]);
     prune.fails(2, &["keep them for longer than 2d"]);
@@ -184,7 +184,7 @@ fn windows_are_checked_first() {
 }
 
 #[test]
-fn schema_prints_what_the_library_has() {
+fn schema_prints_the_librarys_sql_for_each_database() {
     for (database, sql, upgrade, archive) in [
         (
             "postgres",
@@ -227,7 +227,7 @@ fn schema_prints_what_the_library_has() {
 
 /// For example `idem completions bash | head -1`.
 #[test]
-fn a_reader_that_goes_away_is_not_a_fault() {
+fn a_closed_stdout_pipe_is_not_an_error() {
     for arguments in [&["completions", "bash"][..], &["--help"], &["man"]] {
         let mut child = command(arguments)
             .stdout(Stdio::piped())

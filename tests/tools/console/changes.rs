@@ -20,7 +20,7 @@ async fn open() -> (Store<Db>, Site) {
 }
 
 #[tokio::test]
-async fn a_drop_spares_what_has_changed_since_the_question() {
+async fn a_drop_skips_dead_letters_that_changed_after_the_confirmation_page() {
     let (store, site) = open().await;
     for key in ["a", "b", "c"] {
         store.give_up(key, b"{}", "no account 17").await;
@@ -214,7 +214,7 @@ async fn ship(tx: &mut Tx<'_, Db>, id: &str) -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn a_story_leads_from_a_claim_to_the_messages_that_its_events_became() {
+async fn a_timeline_links_a_claim_to_the_messages_that_its_events_became() {
     let (store, site) = open().await;
     for id in ["order-1", "order-2"] {
         let received = Received::new("{}");

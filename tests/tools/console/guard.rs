@@ -8,7 +8,7 @@ use crate::http::{BEARER, Site, TOKEN};
 use crate::store::Store;
 
 #[tokio::test]
-async fn the_token_becomes_a_cookie_and_leaves_the_address() {
+async fn the_token_is_exchanged_for_a_cookie_and_removed_from_the_url() {
     let store = Store::<Sqlite>::new().await;
     let site = Site::of(Console::new(&store.pool).name("secret-name")).await;
     for headers in [

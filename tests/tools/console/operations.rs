@@ -35,14 +35,14 @@ macro_rules! through_both {
 }
 
 through_both! {
-    a_drop_spares_letters_that_are_marked_or_corrected_during_its_question
+    a_drop_skips_letters_that_are_marked_or_corrected_during_its_confirmation
     p13_an_effect_is_not_undone_while_its_letter_is_marked
     p13_a_bulk_replay_skips_a_refunded_charge_and_names_its_letter
-    only_one_of_two_opposite_answers_is_taken
+    only_one_of_two_opposite_settlements_of_an_effect_is_applied
     a_repeated_resend_sends_one_copy_each_time
     a_letter_is_not_lost_to_another_letters_correction
     a_producers_corrected_copy_is_kept_with_its_letter
-    a_drop_warns_of_a_producers_copy_and_spares_a_letter_that_gets_one_during_its_question
+    a_drop_warns_of_a_resent_payload_and_skips_a_letter_that_gets_one_during_confirmation
     a_correction_is_checked_and_recorded
     erasing_removes_the_data_and_still_prevents_a_second_run
     erasing_names_what_is_unfinished
@@ -115,7 +115,7 @@ async fn execute(store: &Store<Db>, statement: &'static str) {
     sqlx::raw_sql(statement).execute(&store.pool).await.unwrap();
 }
 
-async fn a_drop_spares_letters_that_are_marked_or_corrected_during_its_question(store: &Store<Db>, front: &Front) {
+async fn a_drop_skips_letters_that_are_marked_or_corrected_during_its_confirmation(store: &Store<Db>, front: &Front) {
     for key in ["a", "b", "c"] {
         store.give_up(key, b"{}", "no account").await;
     }
@@ -175,7 +175,7 @@ async fn p13_a_bulk_replay_skips_a_refunded_charge_and_names_its_letter(store: &
     assert_eq!(store.states().await, ["1 replay", "2 replay", "3 dead"]);
 }
 
-async fn only_one_of_two_opposite_answers_is_taken(store: &Store<Db>, front: &Front) {
+async fn only_one_of_two_opposite_settlements_of_an_effect_is_applied(store: &Store<Db>, front: &Front) {
     for (message, answers, status) in [
         ("a", ["not done", "done"], None),
         ("b", ["done", "not done"], Some("1")),
@@ -200,7 +200,7 @@ async fn only_one_of_two_opposite_answers_is_taken(store: &Store<Db>, front: &Fr
 }
 
 #[tokio::test]
-async fn one_of_two_racing_answers_wins() {
+async fn only_one_of_two_concurrent_settlements_of_an_effect_wins() {
     let store = Store::<Db>::new().await;
     let actions = Actions::new(&store.pool, "test");
     for round in 0..10 {
@@ -317,7 +317,7 @@ async fn a_producers_corrected_copy_is_kept_with_its_letter(store: &Store<Db>, f
     assert_eq!(records.len(), 1, "{records:?}");
 }
 
-async fn a_drop_warns_of_a_producers_copy_and_spares_a_letter_that_gets_one_during_its_question(
+async fn a_drop_warns_of_a_resent_payload_and_skips_a_letter_that_gets_one_during_confirmation(
     store: &Store<Db>,
     front: &Front,
 ) {

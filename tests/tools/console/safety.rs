@@ -44,7 +44,7 @@ async fn fill(store: &Store<Sqlite>, name: &'static str, personal: &str) -> [Vec
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_browser_is_kept_from_harm() {
+async fn a_browser_must_sign_in_and_is_safe_from_markup_and_other_origins() {
     let store = Store::<Sqlite>::new().await;
     let [pages, questions] = fill(&store, MARKUP, MARKUP).await;
     let site = Site::of(Console::new(&store.pool).name(MARKUP)).await;

@@ -34,7 +34,7 @@ async fn a_letter_that_is_marked_during_a_drop_is_spared() {
 }
 
 #[tokio::test]
-async fn the_time_of_a_question_is_utc_in_any_session() {
+async fn a_confirmation_pages_cutoff_time_is_utc_in_any_session_time_zone() {
     let fixture = idem_tests::Fixture::<MySql>::new().await;
     let pool = fixture.pool(1).await;
     let session = "SET time_zone = '+09:00', timestamp = 86400.25";

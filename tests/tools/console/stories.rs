@@ -11,7 +11,7 @@ use crate::until;
 
 /// The stories share one shop and one browser, which take longer to start than the stories do to run.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_letter_a_charge_and_an_outbox_key_are_fixed() {
+async fn an_operator_fixes_a_dead_letter_a_charge_and_a_blocked_outbox_key() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("shop.db");
     let mut command = Command::new(block_in_place(|| build("shop")));

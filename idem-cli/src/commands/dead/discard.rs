@@ -10,10 +10,10 @@ use serde::Serialize;
 
 use super::jobs;
 use super::letters::{Letters, count, note_unmatched};
-use super::list::{self, OfGroup};
+use super::list::{self, GroupJson};
 use crate::args::DiscardArgs;
 use crate::commands::action::{self, Outcome, actions, explain};
-use crate::commands::effects::OfEntry;
+use crate::commands::effects::EntryJson;
 use crate::commands::shared::confirm;
 use crate::failure::{Code, Failure};
 use crate::report::Report;
@@ -29,9 +29,9 @@ struct Document<'g> {
     out_of_turn: u64,
     /// How many someone else changed or removed after they were selected.
     changed: u64,
-    groups: Vec<OfGroup<'g>>,
+    groups: Vec<GroupJson<'g>>,
     /// The effects of these messages that have happened, or may have.
-    effects: Vec<OfEntry<'g>>,
+    effects: Vec<EntryJson<'g>>,
     /// The selected letters whose producer has sent another payload.
     resent: &'g [i64],
     #[serde(flatten)]
@@ -48,6 +48,7 @@ pub(super) async fn run<DB: Backend>(
         LetterAction::Archive => ("archived", "Archive", "in"),
         _ => ("dropped", "Drop", "from"),
     };
+
     let actions = actions(letters.database);
     let filter = letters.filter(&change.filter);
     let plan = actions.plan_letters(action, &filter, usize::MAX).await;
@@ -56,15 +57,17 @@ pub(super) async fn run<DB: Backend>(
     let mut document = Document {
         dry_run: change.dry_run,
         selected: plan.selected(),
-        groups: groups.iter().map(OfGroup::from).collect(),
-        effects: plan.effects.iter().map(OfEntry::from).collect(),
+        groups: groups.iter().map(GroupJson::from).collect(),
+        effects: plan.effects.iter().map(EntryJson::from).collect(),
         resent: &plan.resent,
         ..Document::default()
     };
+
     if document.selected == 0 {
         terminal::note(letters.none(&change.filter).await?);
         return Ok(Report::new("", &document)?.code(Code::No));
     }
+
     note_unmatched(&change.filter, document.selected);
     let selected = count(document.selected);
     let consequences = action::sentences(&plan.consequences(), &plan.warnings());
@@ -77,10 +80,12 @@ pub(super) async fn run<DB: Backend>(
         let text = format!("{preface}\n{selected} would be {done}; nothing was changed (--dry-run)");
         return Report::new(text, &document);
     }
+
     if !args.yes {
         let question = format!("{verb} {selected} {preposition} {}?", letters.database.target);
         confirm("this command asks for confirmation", &preface, &question, done)?;
     }
+
     let bar = ProgressBar::new(document.selected);
     let applied = actions.apply_letters(&plan, |items| bar.inc(items.len() as u64)).await;
     bar.finish_and_clear();
@@ -94,9 +99,11 @@ pub(super) async fn run<DB: Backend>(
     if args.yes && document.discarded > 0 {
         text = format!("{preface}\n{text}");
     }
+
     Ok(Report::new(text, &document)?.yes_if(is_complete))
 }
 
+/// Lists the effects of the discarded messages, which happened or may have, so that the operator can settle them.
 fn left_behind(effects: &[Entry]) -> String {
     const FEW: usize = 10;
     let mut out = String::new();
@@ -105,6 +112,7 @@ fn left_behind(effects: &[Entry]) -> String {
         let message = text::shown(&entry.message);
         write!(out, "\n  {effect} {}: {}, for {message}", entry.key, entry.status).ok();
     }
+
     if effects.len() > FEW {
         write!(
             out,
@@ -113,6 +121,7 @@ fn left_behind(effects: &[Entry]) -> String {
         )
         .ok();
     }
+
     if !effects.is_empty() {
         out.push_str("\n`idem effects settle` records the outcome of each.");
     }
@@ -132,5 +141,6 @@ fn outcome(applied: &Applied, done: &str) -> String {
             )
         ));
     }
+
     out + &action::notes(applied, count)
 }

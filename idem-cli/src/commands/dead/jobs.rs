@@ -29,7 +29,8 @@ pub(super) async fn stop<DB: Backend>(letters: &Letters<'_, DB>, id: i64) -> Res
 }
 
 pub(super) async fn resume<DB: Backend>(letters: &Letters<'_, DB>, id: i64) -> Result<Report, Failure> {
-    let (actions, bar) = (actions(letters.database), ProgressBar::no_length());
+    let actions = actions(letters.database);
+    let bar = ProgressBar::no_length();
     let applied = actions.run_job(id, |items| bar.inc(items.len() as u64)).await;
     bar.finish_and_clear();
     let applied = applied.map_err(explain(letters.explain(), HINTS))?;
@@ -39,7 +40,7 @@ pub(super) async fn resume<DB: Backend>(letters: &Letters<'_, DB>, id: i64) -> R
     Ok(report.yes_if(is_complete))
 }
 
-/// A line after a line break, if a job has ended before it reached all the selected letters.
+/// Returns a note, starting with a line break, if the job ended before it reached all selected letters.
 pub(super) fn cut_short(applied: &Applied, selected: u64) -> String {
     match (applied.job, selected.saturating_sub(applied.items.len() as u64)) {
         (Some(id), left @ 1..) => action::note(format_args!(
@@ -57,12 +58,15 @@ async fn find<DB: Backend>(letters: &Letters<'_, DB>, id: i64) -> Result<Job, Fa
         .map_err(explain(letters.explain(), HINTS))
 }
 
-/// Also returns how many of the jobs' letters are still marked.
+/// Builds the report on these jobs. Also returns how many of their letters are still marked for replay.
 async fn report<DB: Backend>(letters: &Letters<'_, DB>, jobs: &[Job], notes: &str) -> Result<(Report, u64), Failure> {
-    let (mut blocks, mut documents, mut marked) = (Vec::new(), Vec::new(), 0);
+    let mut blocks = Vec::new();
+    let mut documents = Vec::new();
+    let mut marked = 0;
     for job in jobs {
         let progress = actions(letters.database).job_progress(job).await;
-        let (progress, id) = (progress.map_err(letters.explain())?, job.id);
+        let progress = progress.map_err(letters.explain())?;
+        let id = job.id;
         marked += progress.marked;
         let (done, rate) = match job.action {
             LetterAction::Replay(rate) => ("replayed", rate),
@@ -120,6 +124,7 @@ async fn report<DB: Backend>(letters: &Letters<'_, DB>, jobs: &[Job], notes: &st
             "letters": counts,
         }));
     }
+
     if blocks.is_empty() {
         blocks.push("no replay or drop is in progress".to_owned());
     }

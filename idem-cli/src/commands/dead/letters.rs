@@ -1,4 +1,4 @@
-//! Selects and counts the letters that the arguments mean.
+//! Turns the filter options of `idem dead` into a filter, and counts the matching dead letters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,13 +42,14 @@ impl<DB: Backend> Letters<'_, DB> {
         filter
     }
 
-    /// Says that nothing is selected, and what may have been meant.
+    /// Returns the message for an empty selection, with hints at what the user may have meant.
     pub(super) async fn none(&self, args: &FilterArgs) -> Result<String, Failure> {
         let what = if args.is_empty() {
             "no dead letters"
         } else {
             "no dead letter matches"
         };
+
         let mut lines = vec![what.to_owned()];
         if args.state.is_none() {
             let archived = self.table.count(&self.filter(args).state(State::Archived)).await;
@@ -59,6 +60,7 @@ impl<DB: Backend> Letters<'_, DB> {
                 ));
             }
         }
+
         if let Some(consumer) = &args.consumer {
             let groups = self.table.groups(&Filter::all()).await.map_err(self.explain())?;
             let known: BTreeSet<String> = groups.into_iter().map(|group| group.consumer).collect();
@@ -69,11 +71,12 @@ impl<DB: Backend> Letters<'_, DB> {
                 ));
             }
         }
+
         Ok(lines.join("\n  hint: "))
     }
 }
 
-/// Points out ids that select nothing, which the success of the others would hide.
+/// Prints a note if some of the given ids match nothing. Otherwise the success of the other ids would hide that.
 pub(super) fn note_unmatched(args: &FilterArgs, selected: u64) {
     let named = args.ids.iter().collect::<BTreeSet<_>>().len() as u64;
     if named > selected {
@@ -96,7 +99,8 @@ pub(crate) async fn expired<DB: Backend>(database: &Database<DB>, windows: &Wind
         "SELECT on idem_dead_letters",
     )
     .await?;
-    // A consumer's last window counts.
+
+    // If a consumer is named twice, its last window wins.
     let windows: BTreeMap<_, _> = windows.letter_window.iter().cloned().collect();
     let mut expired = 0;
     for (consumer, retain) in windows {

@@ -15,7 +15,7 @@ use crate::text::{self, Align};
 struct Document<'l> {
     #[serde(flatten)]
     page: Page,
-    letters: Vec<OfLetter<'l>>,
+    letters: Vec<LetterJson<'l>>,
 }
 
 pub(super) async fn run<DB: Backend>(
@@ -31,11 +31,13 @@ pub(super) async fn run<DB: Backend>(
     let total = letters.table.count(&filter).await.map_err(letters.explain())?;
     let document = Document {
         page: Page::cut(&mut entries, limit, total, |letter| letter.id),
-        letters: entries.iter().map(OfLetter::from).collect(),
+        letters: entries.iter().map(LetterJson::from).collect(),
     };
+
     if total == 0 {
         return Report::new(letters.none(args).await?, &document);
     }
+
     let rows = entries.iter().map(|letter| {
         [
             letter.id.to_string(),
@@ -47,6 +49,7 @@ pub(super) async fn run<DB: Backend>(
             text::shown(&letter.error),
         ]
     });
+
     let text = document
         .page
         .text(["id", "consumer"], rows.collect(), &count(total), after);
@@ -71,7 +74,7 @@ fn key(letter: &Letter) -> String {
 #[derive(Serialize)]
 struct Groups<'g> {
     total: u64,
-    groups: Vec<OfGroup<'g>>,
+    groups: Vec<GroupJson<'g>>,
 }
 
 pub(super) async fn groups<DB: Backend>(letters: &Letters<'_, DB>, args: &FilterArgs) -> Result<Report, Failure> {
@@ -79,11 +82,13 @@ pub(super) async fn groups<DB: Backend>(letters: &Letters<'_, DB>, args: &Filter
     let groups = groups.map_err(letters.explain())?;
     let document = Groups {
         total: total(&groups),
-        groups: groups.iter().map(OfGroup::from).collect(),
+        groups: groups.iter().map(GroupJson::from).collect(),
     };
+
     if groups.is_empty() {
         return Report::new(letters.none(args).await?, &document);
     }
+
     let mut table = text::Table::new(&[
         ("group", Align::Left),
         ("consumer", Align::Left),
@@ -102,6 +107,7 @@ pub(super) async fn groups<DB: Backend>(letters: &Letters<'_, DB>, args: &Filter
             text::shown(&group.error),
         ]);
     }
+
     table.wrap_last_column();
     let text = format!(
         "{table}{} in {}; `idem dead list --group GROUP` lists them",
@@ -115,24 +121,27 @@ pub(super) fn total(groups: &[Group]) -> u64 {
     groups.iter().map(|group| group.letters).sum()
 }
 
-/// What a change is about to hit, in few enough lines to stay on the screen.
+/// Summarizes the letters that a change will affect, in few enough lines to stay on the screen.
 pub(super) fn summary(groups: &[Group]) -> String {
     const FEW: usize = 10;
     let (first, rest) = groups.split_at(groups.len().min(FEW));
     let line = |group: &Group| {
-        let (consumer, error) = (text::shown(&group.consumer), text::shown(&group.error));
+        let consumer = text::shown(&group.consumer);
+        let error = text::shown(&group.error);
         format!("{} of `{consumer}`: {error}", count(group.letters))
     };
+
     let mut lines: Vec<String> = first.iter().map(line).collect();
     if !rest.is_empty() {
         let others = text::count(rest.len() as u64, "other group", "other groups");
         lines.push(format!("{} in {others}", count(total(rest))));
     }
+
     lines.join("\n")
 }
 
 #[derive(Serialize)]
-pub(super) struct OfLetter<'l> {
+pub(super) struct LetterJson<'l> {
     id: i64,
     consumer: &'l str,
     key: Option<&'l str>,
@@ -148,7 +157,7 @@ pub(super) struct OfLetter<'l> {
     error: &'l str,
 }
 
-impl<'l> From<&'l Letter> for OfLetter<'l> {
+impl<'l> From<&'l Letter> for LetterJson<'l> {
     fn from(letter: &'l Letter) -> Self {
         Self {
             id: letter.id,
@@ -168,7 +177,7 @@ impl<'l> From<&'l Letter> for OfLetter<'l> {
 }
 
 #[derive(Serialize)]
-pub(super) struct OfGroup<'g> {
+pub(super) struct GroupJson<'g> {
     group: &'g str,
     consumer: &'g str,
     letters: u64,
@@ -177,7 +186,7 @@ pub(super) struct OfGroup<'g> {
     error: &'g str,
 }
 
-impl<'g> From<&'g Group> for OfGroup<'g> {
+impl<'g> From<&'g Group> for GroupJson<'g> {
     fn from(group: &'g Group) -> Self {
         Self {
             group: &group.id,

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::jobs;
 use super::letters::{Letters, count, note_unmatched};
-use super::list::{self, OfGroup};
+use super::list::{self, GroupJson};
 use crate::args::ReplayArgs;
 use crate::commands::action::{self, Hints, Outcome, actions, explain};
 use crate::failure::{Code, Failure};
@@ -24,7 +24,7 @@ struct Document<'g> {
     selected: u64,
     marked: u64,
     rate: Option<u32>,
-    groups: Vec<OfGroup<'g>>,
+    groups: Vec<GroupJson<'g>>,
     /// The selected letters that have an undone effect.
     undone: &'g [i64],
     #[serde(flatten)]
@@ -50,14 +50,16 @@ pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ReplayArg
         dry_run: change.dry_run,
         selected: plan.selected(),
         rate: args.rate,
-        groups: groups.iter().map(OfGroup::from).collect(),
+        groups: groups.iter().map(GroupJson::from).collect(),
         undone: &plan.undone,
         ..Document::default()
     };
+
     if document.selected == 0 {
         terminal::note(letters.none(&change.filter).await?);
         return Ok(Report::new("", &document)?.code(Code::No));
     }
+
     note_unmatched(&change.filter, document.selected);
     let summary = format!(
         "{}\n\n{}",
@@ -69,6 +71,7 @@ pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ReplayArg
         (None, Some(rate)) => format!(" at up to {} per second for each consumer", text::number(rate)),
         (None, None) => String::new(),
     };
+
     let applied = match payload.zip(change.filter.ids.first()) {
         Some((payload, id)) => correct(letters, args, *id, &payload).await?,
         None if change.dry_run => None,
@@ -77,12 +80,14 @@ pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ReplayArg
             Some(applied.map_err(explain(letters.explain_half_way("marked"), &[]))?)
         }
     };
+
     let summary = summary.trim_end();
     let Some(applied) = applied else {
         let selected = count(document.selected);
         let text = format!("{summary}\n\n{selected} would be marked for replay{how}; nothing was changed (--dry-run)");
         return Report::new(text, &document);
     };
+
     document.marked = applied.count(Disposition::Done);
     document.outcome = Outcome::from(&applied);
     let marked = count(document.marked);
@@ -99,7 +104,7 @@ pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ReplayArg
     Ok(Report::new(text, &document)?.yes_if(is_complete))
 }
 
-/// Returns `None` after a dry run, which only checks the payload.
+/// Replaces a letter's payload, and marks it for replay. Returns `None` after a dry run, which only checks the payload.
 async fn correct<DB: Backend>(
     letters: &Letters<'_, DB>,
     args: &ReplayArgs,
@@ -128,7 +133,7 @@ async fn correct<DB: Backend>(
     ))
 }
 
-/// Reads at most one byte more than a letter holds.
+/// Reads a payload from a file or stdin. Stops one byte past the size limit, which is enough to reject it as too large.
 fn read(file: &Path) -> Result<Vec<u8>, Failure> {
     let mut payload = Vec::new();
     let limit = MAX_LETTER_BYTES as u64 + 1;

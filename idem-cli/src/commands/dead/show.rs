@@ -9,11 +9,11 @@ use idem::operator::Record;
 use serde::Serialize;
 
 use super::letters::Letters;
-use super::list::OfLetter;
+use super::list::LetterJson;
 use crate::args::ShowArgs;
 use crate::commands::action::actions;
-use crate::commands::effects::OfEntry;
-use crate::commands::history::OfRecord;
+use crate::commands::effects::EntryJson;
+use crate::commands::history::RecordJson;
 use crate::commands::shared::{BYTES, Bytes, beginning};
 use crate::failure::{Code, Failure};
 use crate::report::Report;
@@ -22,16 +22,16 @@ use crate::{terminal, text};
 #[derive(Serialize)]
 struct Document<'c> {
     #[serde(flatten)]
-    letter: OfLetter<'c>,
+    letter: LetterJson<'c>,
     headers: Vec<Header<'c>>,
     payload: Bytes<'c>,
     /// The payload as it arrived, if it has been corrected.
     original: Option<Bytes<'c>>,
     /// The consumers that a replay does not run again.
     done_by: &'c [String],
-    effects: Vec<OfEntry<'c>>,
+    effects: Vec<EntryJson<'c>>,
     /// The other payloads with which the message has arrived since.
-    copies: Vec<OfRecord<'c>>,
+    copies: Vec<RecordJson<'c>>,
 }
 
 #[derive(Serialize)]
@@ -46,6 +46,7 @@ pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ShowArgs)
         let what = format!("there is no dead letter {id}; it may have been replayed, dropped or pruned");
         return Err(Failure::new(Code::No, what).remedy("`idem dead list` shows the dead letters that are left"));
     };
+
     let payload = contents.received.payload();
     let headers = contents.received.headers();
     let copies = actions(letters.database).copies(id).await.map_err(letters.explain())?;
@@ -57,34 +58,35 @@ pub(super) async fn run<DB: Backend>(letters: &Letters<'_, DB>, args: &ShowArgs)
         };
         return Ok(Report::bytes(payload));
     } else if args.payload {
-        return Ok(Report::bytes(
-            contents
-                .original
-                .as_deref()
-                .filter(|_| args.original)
-                .unwrap_or(payload),
-        ));
+        let original = if args.original {
+            contents.original.as_deref()
+        } else {
+            None
+        };
+        return Ok(Report::bytes(original.unwrap_or(payload)));
     }
+
     let effects = letters
         .table
         .effects(&Filter::all().ids([id]).state(contents.letter.state))
         .await;
     let effects = effects.map_err(letters.explain())?;
     let document = Document {
-        letter: OfLetter::from(&contents.letter),
+        letter: LetterJson::from(&contents.letter),
         headers: headers
             .iter()
             .map(|(name, value)| Header {
                 name,
-                value: Bytes::of(value),
+                value: Bytes::new(value),
             })
             .collect(),
-        payload: Bytes::of(payload),
-        original: contents.original.as_deref().map(Bytes::of),
+        payload: Bytes::new(payload),
+        original: contents.original.as_deref().map(Bytes::new),
         done_by: &contents.done_by,
-        effects: effects.iter().map(OfEntry::from).collect(),
-        copies: copies.iter().map(OfRecord::from).collect(),
+        effects: effects.iter().map(EntryJson::from).collect(),
+        copies: copies.iter().map(RecordJson::from).collect(),
     };
+
     Report::new(
         properties(letters, &contents, &effects, &copies) + &beginning(&format!("idem dead show {id}"), payload),
         &document,
@@ -102,6 +104,7 @@ fn properties<DB: Backend>(
     let mut line = |name: &str, value: &str| {
         writeln!(out, "{name:<13} {}", text::shown(value)).ok();
     };
+
     line("letter", &letter.id.to_string());
     line("consumer", &letter.consumer);
     line("key", letter.key.as_deref().unwrap_or("(none)"));
@@ -114,12 +117,14 @@ fn properties<DB: Backend>(
     if let Some(version) = letter.version {
         line("version", &version.to_string());
     }
+
     let meaning = match letter.state {
         State::Waiting => "waiting for the dead letter of an earlier version",
         State::Replay => "marked for the worker in your program",
         State::Archived => "only kept for reference",
         _ => "replay, drop or archive it",
     };
+
     line("state", &format!("{} ({meaning})", letter.state));
     line("attempts", &text::number(letter.attempts));
     line("first failed", &letters.time_and_age(letter.first_at));
@@ -138,6 +143,7 @@ fn properties<DB: Backend>(
             &terminal::clip(&format!("{name}: {}", terminal::shown_bytes(value)), BYTES),
         );
     }
+
     let size = |bytes: &[u8]| text::count(bytes.len() as u64, "byte", "bytes");
     if let Some(original) = &contents.original {
         line(
@@ -145,6 +151,7 @@ fn properties<DB: Backend>(
             &format!("{}, since corrected; `--payload --original` writes it", size(original)),
         );
     }
+
     for Record {
         id, at, replacement, ..
     } in copies
@@ -156,6 +163,7 @@ fn properties<DB: Backend>(
             &format!("{size} that the producer sent {age} ago; `--payload --copy {id}` writes them"),
         );
     }
+
     line("payload", &size(contents.received.payload()));
     out
 }

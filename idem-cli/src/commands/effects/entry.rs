@@ -11,7 +11,7 @@ use crate::{terminal, text};
 const WIDTH: usize = 1000;
 
 #[derive(Serialize)]
-pub(crate) struct OfEntry<'e> {
+pub(crate) struct EntryJson<'e> {
     key: String,
     consumer: &'e str,
     message: &'e str,
@@ -24,7 +24,7 @@ pub(crate) struct OfEntry<'e> {
     error: Option<&'e str>,
 }
 
-impl<'e> From<&'e Entry> for OfEntry<'e> {
+impl<'e> From<&'e Entry> for EntryJson<'e> {
     fn from(entry: &'e Entry) -> Self {
         Self {
             key: entry.key.to_string(),
@@ -45,6 +45,7 @@ pub(super) fn describe(entry: &Entry) -> String {
     let mut line = |name: &str, value: &str| {
         writeln!(out, "{name:<9} {}", terminal::clip(&text::shown(value), WIDTH)).ok();
     };
+
     line("key", &entry.key.to_string());
     line("as UUID", &entry.key.uuid());
     line("consumer", &entry.consumer);
@@ -75,5 +76,6 @@ fn status(entry: &Entry) -> String {
         Status::Replaced => "a newer key has replaced this one",
         _ => "the effect may have happened; check with the provider, then settle it",
     };
+
     format!("{status} ({meaning})")
 }

@@ -32,6 +32,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs)
         None if args.outcome.undone => Settlement::Undone,
         None => Settlement::NotDone,
     };
+
     let show = format!("`idem effects show {key}` shows it");
     let hints = [
         (ObjectionKind::Missing, "`idem effects list` shows the keys"),
@@ -49,6 +50,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs)
         let question = format!("Settle it as {settlement} in {}?", database.target);
         confirm("settle asks for confirmation", &preface, &question, "settled")?;
     }
+
     let applied = actions.apply_settlement(&plan, &settlement).await.map_err(&explain)?;
     let mut text = format!("settled {key} as {settlement}{}", action::unrecorded(&applied));
     if settlement != Settlement::Undone && plan.entry.is_for_request {
@@ -61,6 +63,7 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs)
         let unknown = |_| "`idem dead list` shows whether a dead letter is marked for replay.".to_owned();
         text = format!("{text}\n{}", letters.map_or_else(unknown, |letters| goes_on(&letters)));
     }
+
     let document = Document {
         key: key.to_string(),
         settled_as: settlement.to_string(),
@@ -69,7 +72,8 @@ pub(super) async fn run<DB: Backend>(database: &Database<DB>, args: &SettleArgs)
     Report::new(text, &document)
 }
 
-/// Settling marks only letters with the effect's consumer and key. Any other may belong to another message.
+/// Says for each dead letter whether it will be replayed. Settling marks only letters with the effect's consumer and
+/// key, because any other may belong to another message.
 fn goes_on(letters: &[Letter]) -> String {
     if letters.is_empty() {
         return "The message's next delivery continues from there; no dead letter with its key is waiting for a replay. \

@@ -14,16 +14,32 @@ use crate::failure::{Code, Failure};
 use crate::report::Report;
 use crate::{terminal, text};
 
-/// The verb of an action, its participle, and what to say if nothing is selected.
-pub(super) fn words(action: EventAction) -> [&'static str; 3] {
+/// The words with which the output names an action.
+pub(super) struct ActionWords {
+    pub(super) verb: &'static str,
+    /// The past participle.
+    done: &'static str,
+    /// What to print if no event is selected.
+    no_match: &'static str,
+}
+
+pub(super) fn words(action: EventAction) -> ActionWords {
     match action {
-        EventAction::Retry => ["retry", "made due", "no refused event or dead letter matches"],
-        EventAction::Drop => ["drop", "dropped", "no event matches"],
-        EventAction::Resend => [
-            "resend",
-            "put back",
-            "no sent event matches\n  hint: a relay only keeps copies with `Relay::keep_sent`",
-        ],
+        EventAction::Retry => ActionWords {
+            verb: "retry",
+            done: "made due",
+            no_match: "no refused event or dead letter matches",
+        },
+        EventAction::Drop => ActionWords {
+            verb: "drop",
+            done: "dropped",
+            no_match: "no event matches",
+        },
+        EventAction::Resend => ActionWords {
+            verb: "resend",
+            done: "put back",
+            no_match: "no sent event matches\n  hint: a relay only keeps copies with `Relay::keep_sent`",
+        },
     }
 }
 
@@ -33,36 +49,37 @@ struct Document<'p> {
     selected: u64,
     /// How many were retried, dropped or resent.
     changed: u64,
-    groups: Vec<OfTopic<'p>>,
+    groups: Vec<TopicJson<'p>>,
     #[serde(flatten)]
     outcome: Outcome,
 }
 
 #[derive(Serialize)]
-struct OfTopic<'p> {
+struct TopicJson<'p> {
     topic: &'p str,
     state: &'static str,
     events: u64,
 }
 
-/// `is_sure` says that there is no need to ask.
+/// Plans the action, asks for confirmation unless `is_sure` is set, and applies it.
 pub(super) async fn run<DB: Backend>(
     events: &Events<'_, DB>,
     action: EventAction,
     args: &EventChangeArgs,
     is_sure: bool,
 ) -> Result<Report, Failure> {
-    let [verb, done, no_match] = words(action);
+    let ActionWords { verb, done, no_match } = words(action);
     let actions = actions(events.database);
     let plan = actions
         .plan_events(action, &events.filter(&args.filter), usize::MAX)
         .await;
     let plan = plan.map_err(explain(events.explain(), &[]))?;
-    let groups = plan.groups.iter().map(|group| OfTopic {
+    let groups = plan.groups.iter().map(|group| TopicJson {
         topic: &group.topic,
         state: group.state.name(),
         events: group.events,
     });
+
     let mut document = Document {
         dry_run: args.dry_run,
         selected: plan.events.len() as u64,
@@ -70,14 +87,17 @@ pub(super) async fn run<DB: Backend>(
         groups: groups.collect(),
         outcome: Outcome::default(),
     };
+
     if plan.events.is_empty() {
         terminal::note(no_match);
         return Ok(Report::new("", &document)?.code(Code::No));
     }
+
     let is_unselected = |position: &&i64| plan.events.binary_search_by_key(*position, |event| event.0).is_err();
     for position in args.filter.positions.iter().filter(is_unselected) {
         terminal::note(format_args!("note: no matching event at position {position}"));
     }
+
     let selected = count(document.selected);
     let mut out = format!(
         "{}\n{}\n",
@@ -88,6 +108,7 @@ pub(super) async fn run<DB: Backend>(
         let text = format!("{out}{selected} would be {done}; nothing was changed (--dry-run)");
         return Report::new(text, &document);
     }
+
     if !is_sure {
         let question = format!("Really {verb} {selected} in {}?", events.database.target);
         confirm(
@@ -97,6 +118,7 @@ pub(super) async fn run<DB: Backend>(
             done,
         )?;
     }
+
     let applied = actions.apply_events(&plan, |_| {}).await;
     let applied = applied.map_err(explain(events.explain_half_way(done), &[]))?;
     document.changed = applied.count(Disposition::Done);
@@ -111,10 +133,10 @@ pub(super) async fn run<DB: Backend>(
     Ok(Report::new(out, &document)?.yes_if(applied.is_complete()))
 }
 
-fn summary(groups: &[OfTopic<'_>]) -> String {
+fn summary(groups: &[TopicJson<'_>]) -> String {
     const FEW: usize = 10;
     let mut out = String::new();
-    for OfTopic { topic, state, events } in groups.iter().take(FEW) {
+    for TopicJson { topic, state, events } in groups.iter().take(FEW) {
         writeln!(out, "{} for `{}`: {state}", count(*events), text::shown(topic)).ok();
     }
     if let rest @ 1.. = groups.iter().skip(FEW).map(|group| group.events).sum::<u64>() {

@@ -1,4 +1,4 @@
-//! Selects the events that the arguments mean.
+//! Turns the filter options of `idem outbox` into a filter.
 
 use idem::outbox::Filter;
 use idem::{Backend, Outbox};

@@ -16,9 +16,9 @@ use crate::{terminal, text};
 
 #[derive(Serialize)]
 struct Status {
-    /// In any state but `sent`.
+    /// How many events are not sent yet.
     events: u64,
-    /// How long the first event that is due has been so.
+    /// How long the oldest due event has been waiting.
     oldest_seconds: Option<u64>,
     refused: u64,
     dead: u64,
@@ -31,7 +31,8 @@ struct Status {
 }
 
 pub(super) async fn status<DB: Backend>(events: &Events<'_, DB>) -> Result<Report, Failure> {
-    let (outbox, sent) = (&events.table, Filter::all().state(State::Sent));
+    let outbox = &events.table;
+    let sent = Filter::all().state(State::Sent);
     let status = outbox.status().await.map_err(events.explain())?;
     let document = Status {
         events: outbox.count(&Filter::all()).await.map_err(events.explain())?,
@@ -44,6 +45,7 @@ pub(super) async fn status<DB: Backend>(events: &Events<'_, DB>) -> Result<Repor
         ranges_without_owner: status.ranges_without_owner,
         schemas_without_relay: status.schemas_without_relay,
     };
+
     let oldest = document.oldest_seconds.map(|age| text::age(age.cast_signed()));
     let mut out = String::new();
     for (name, value) in [
@@ -57,6 +59,7 @@ pub(super) async fn status<DB: Backend>(events: &Events<'_, DB>) -> Result<Repor
     ] {
         writeln!(out, "{name:<12} {value}").ok();
     }
+
     if let unowned @ 1.. = status.ranges_without_owner {
         writeln!(
             out,
@@ -64,6 +67,7 @@ pub(super) async fn status<DB: Backend>(events: &Events<'_, DB>) -> Result<Repor
         )
         .ok();
     }
+
     if status.schemas_without_relay > 0 {
         out.push_str("events are waiting in other schemas, where no relay is running; `idem doctor` names them\n");
     }
@@ -74,10 +78,10 @@ pub(super) async fn status<DB: Backend>(events: &Events<'_, DB>) -> Result<Repor
 }
 
 #[derive(Serialize)]
-struct Listed<'e> {
+struct ListDocument<'e> {
     #[serde(flatten)]
     page: Page,
-    events: Vec<OfEntry<'e>>,
+    events: Vec<EntryJson<'e>>,
 }
 
 pub(super) async fn list<DB: Backend>(
@@ -91,15 +95,17 @@ pub(super) async fn list<DB: Backend>(
     let entries = events.table.list(&rest, limit.saturating_add(1)).await;
     let mut entries = entries.map_err(events.explain())?;
     let total = events.table.count(&filter).await.map_err(events.explain())?;
-    let document = Listed {
+    let document = ListDocument {
         page: Page::cut(&mut entries, limit, total, |entry| entry.position),
-        events: entries.iter().map(OfEntry::from).collect(),
+        events: entries.iter().map(EntryJson::from).collect(),
     };
+
     match total {
         0 if args.is_empty() => return Report::new("the outbox is empty", &document),
         0 => return Report::new("no event matches", &document),
         _ => {}
     }
+
     let rows = entries.iter().map(|entry| {
         [
             entry.position.to_string(),
@@ -111,6 +117,7 @@ pub(super) async fn list<DB: Backend>(
             text::shown(entry.error.as_deref().unwrap_or_default()),
         ]
     });
+
     let text = document
         .page
         .text(["position", "topic"], rows.collect(), &count(total), after);
@@ -118,9 +125,9 @@ pub(super) async fn list<DB: Backend>(
 }
 
 #[derive(Serialize)]
-struct Shown<'e> {
+struct ShowDocument<'e> {
     #[serde(flatten)]
-    entry: OfEntry<'e>,
+    entry: EntryJson<'e>,
     headers: BTreeMap<&'e str, &'e str>,
     payload: Bytes<'e>,
 }
@@ -136,6 +143,7 @@ async fn find<DB: Backend>(events: &Events<'_, DB>, position: i64, is_sent: bool
         filter = filter.state(State::Sent);
         words = ("there is no sent event", "dropped or pruned", " --state sent");
     }
+
     let entry = events.table.list(&filter, 1).await.map_err(events.explain())?.pop();
     let (none, gone, option) = words;
     entry.ok_or_else(|| {
@@ -158,10 +166,12 @@ pub(super) async fn show<DB: Backend>(
     if only_payload {
         return Ok(Report::bytes(event.payload()));
     }
+
     let mut out = String::new();
     let mut line = |name: &str, value: &str| {
         writeln!(out, "{name:<10} {}", text::shown(value)).ok();
     };
+
     line("position", &entry.position.to_string());
     line("id", event.id());
     line("name", event.name());
@@ -174,6 +184,7 @@ pub(super) async fn show<DB: Backend>(
         State::Sent => "a copy, which can be resent",
         _ => "for a relay, or for an earlier event of its key",
     };
+
     let holds = if entry.holds_key { "; its key is blocked" } else { "" };
     line("state", &format!("{} ({meaning}{holds})", entry.state));
     line("published", &events.time_and_age(event.published_at()));
@@ -184,21 +195,24 @@ pub(super) async fn show<DB: Backend>(
         line("attempts", &text::number(entry.attempts));
         line("error", error);
     }
+
     for (name, value) in event.headers() {
         line("header", &terminal::clip(&format!("{name}: {value}"), BYTES));
     }
+
     line("payload", &text::count(event.payload().len() as u64, "byte", "bytes"));
     let show = show_command(entry.position, entry.state == State::Sent);
-    let document = Shown {
-        entry: OfEntry::from(entry),
+    let document = ShowDocument {
+        entry: EntryJson::from(entry),
         headers: event.headers().collect(),
-        payload: Bytes::of(event.payload()),
+        payload: Bytes::new(event.payload()),
     };
+
     Report::new(out + &beginning(&show, event.payload()), &document)
 }
 
 #[derive(Serialize)]
-struct OfEntry<'e> {
+struct EntryJson<'e> {
     position: i64,
     id: &'e str,
     name: &'e str,
@@ -212,7 +226,7 @@ struct OfEntry<'e> {
     error: Option<&'e str>,
 }
 
-impl<'e> From<&'e Entry> for OfEntry<'e> {
+impl<'e> From<&'e Entry> for EntryJson<'e> {
     fn from(entry: &'e Entry) -> Self {
         let event = &entry.event;
         Self {

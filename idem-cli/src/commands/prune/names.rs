@@ -8,7 +8,8 @@ use crate::database::{Database, READ_CLAIMS};
 use crate::failure::Failure;
 use crate::{terminal, text};
 
-/// Refuses a probable typo in a consumer's name. The right consumer would get the default window, which may be shorter.
+/// Rejects a probable typo in a consumer's name. The intended consumer would otherwise get the default window, which
+/// may be shorter.
 pub(super) async fn check<DB: Backend>(
     shape: &Shape,
     database: &Database<DB>,
@@ -20,9 +21,11 @@ pub(super) async fn check<DB: Backend>(
         let names = database.operator.consumers(table, CONSUMERS).await;
         known.extend(names.map_err(database.explain(READ_CLAIMS))?);
     }
+
     if known.len() >= CONSUMERS {
         return Ok(());
     }
+
     let unnamed: Vec<String> = known
         .iter()
         .filter(|name| args.windows.consumers().all(|named| named != name.as_str()))
@@ -49,6 +52,7 @@ pub(super) async fn check<DB: Backend>(
             text::shown(named)
         ));
     }
+
     for (named, _) in args
         .windows
         .letter_window

@@ -41,9 +41,11 @@ pub(super) fn report(due: &[Due], letters: u64) -> Result<Report, Failure> {
             })
             .collect(),
     };
+
     if document.claims == 0 && letters == 0 {
         return Report::new("nothing is past its window; nothing would be removed", &document);
     }
+
     let mut table = text::Table::new(&[
         ("consumer", Align::Left),
         ("claims past their window", Align::Right),
@@ -58,6 +60,7 @@ pub(super) fn report(due: &[Due], letters: u64) -> Result<Report, Failure> {
             due.oldest.as_deref().map_or_else(String::new, text::time),
         ]);
     }
+
     let claims = text::count(document.claims, "claim", "claims");
     let letters = text::count(letters, "dead letter", "dead letters");
     let what = match (document.claims, document.letters) {
@@ -65,6 +68,7 @@ pub(super) fn report(due: &[Due], letters: u64) -> Result<Report, Failure> {
         (0, _) => letters,
         _ => format!("{table}{claims} and {letters}"),
     };
+
     let text = format!("{what} would be removed; nothing was changed (--dry-run)");
     Report::new(text, &document)
 }

@@ -22,22 +22,26 @@ impl Progress {
         if !std::io::stderr().is_terminal() {
             return Self(None);
         }
+
         let bar = ProgressBar::new_spinner().with_message("counting the claims past their window");
         bar.enable_steady_tick(Duration::from_millis(100));
-        // An error here will occur again in the run, which reports it.
+        // Ignore an error here: the run itself will hit it again, and report it.
         let due = tokio::time::timeout(COUNTING, pruner.preview()).await;
         let total = match due {
             Ok(Ok(due)) => Some(due.iter().map(|due| due.claims).sum()),
             _ => None,
         };
+
         bar.set_message("");
         if let Some(total) = total {
             bar.set_length(total);
         }
+
         let template = match total {
             Some(_) => "pruning [{bar:30}] {human_pos}/{claims}  {rate}/s  {eta} left {msg}",
             None => "pruning {spinner} {claims}  {rate}/s {msg}",
         };
+
         if let Ok(style) = ProgressStyle::with_template(template) {
             let style = style.with_key("rate", |state: &ProgressState, out: &mut dyn Write| {
                 write!(out, "{}", text::number(rounded(state.per_sec()))).ok();

@@ -11,13 +11,13 @@ use crate::{terminal, text};
 
 #[derive(Serialize)]
 pub(super) struct Attention {
-    attention: Vec<OfConcern>,
+    attention: Vec<ConcernJson>,
     /// Whether the doctor's errors are included.
     has_doctor: bool,
 }
 
 #[derive(Serialize)]
-struct OfConcern {
+struct ConcernJson {
     kind: &'static str,
     count: Option<u64>,
     may_be_more: bool,
@@ -28,15 +28,16 @@ struct OfConcern {
 }
 
 impl Attention {
-    /// The doctor reads every letter, so it is left out if the tables are large.
+    /// Collects the concerns. Skips the doctor if the tables are large, because it reads every dead letter.
     pub(super) async fn read<DB: Backend>(database: &Database<DB>, is_estimate: bool) -> Self {
         let mut concerns = idem_console::concerns(&database.pool).await;
         let mut report = None;
         if !is_estimate && !concerns.iter().any(|concern| concern.may_be_more) {
             report = idem::doctor(&database.pool).await.ok();
         }
+
         concerns.extend(report.iter().flat_map(Concern::of_report));
-        let attention = concerns.into_iter().map(|concern| OfConcern {
+        let attention = concerns.into_iter().map(|concern| ConcernJson {
             kind: concern.kind,
             count: concern.count,
             may_be_more: concern.may_be_more,
@@ -45,6 +46,7 @@ impl Attention {
             cause: concern.cause,
             command: concern.command,
         });
+
         Self {
             attention: attention.collect(),
             has_doctor: report.is_some(),
@@ -57,14 +59,17 @@ impl Attention {
             (true, false) => "nothing in the tables needs attention".to_owned(),
             (false, _) => terminal::paint(terminal::YELLOW, "needs attention"),
         };
+
         let without = if self.has_doctor {
             ""
         } else {
             " (`idem doctor` was not run)"
         };
+
         writeln!(out, "\n{title}{without}")?;
         for concern in &self.attention {
-            let (what, next_step) = (text::shown(&concern.what), text::shown(&concern.next_step));
+            let what = text::shown(&concern.what);
+            let next_step = text::shown(&concern.next_step);
             writeln!(out, "  {what}: `{}`", concern.command)?;
             if let Some(cause) = &concern.cause {
                 writeln!(out, "    {}", text::shown(cause))?;

@@ -13,10 +13,10 @@ use crate::text::{self, Align};
 /// How many changes the text lists. The JSON has all.
 const NEWEST_CHANGES: usize = 5;
 
-pub(super) struct Declared(Records);
+pub(super) struct DeclarationSection(Records);
 
-impl Declared {
-    /// A failure to read is among the concerns.
+impl DeclarationSection {
+    /// Reads the declarations. Ignores a failure, which the section "needs attention" reports.
     pub(super) async fn read<DB: Backend>(database: &Database<DB>) -> Self {
         Self(Records::read(&database.pool).await.unwrap_or_default())
     }
@@ -59,6 +59,7 @@ fn handlers_table(handlers: &[Summary]) -> text::Table {
             text::shown(&handler.declarations.join("; ")),
         ]);
     }
+
     table.clip_last_column();
     table
 }
@@ -83,11 +84,12 @@ fn changes_table(changes: &[Change]) -> text::Table {
             text::shown(&change.description),
         ]);
     }
+
     table.clip_last_column();
     table
 }
 
-impl Serialize for Declared {
+impl Serialize for DeclarationSection {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map([
             ("declarations", self.0.handlers.iter().map(handler).collect()),

@@ -11,24 +11,26 @@ use serde_json::{Value, json};
 use crate::database::Database;
 use crate::text::{self, Align};
 
-/// How many of the processes that have fallen silent the text lists.
+/// The text lists at most this many processes that stopped reporting.
 const LAST_SILENT: usize = 5;
 
-pub(super) struct Reported {
+pub(super) struct ReplicaSection {
     replicas: Replicas,
     consumers: Vec<Summary>,
 }
 
-impl Reported {
-    /// A failure to read is among the concerns.
+impl ReplicaSection {
+    /// Reads the processes' reports. Ignores a failure, which the section "needs attention" reports.
     pub(super) async fn read<DB: Backend>(database: &Database<DB>) -> Self {
         let replicas = Replicas::read(&database.pool).await.unwrap_or_default();
         let mut consumers = Vec::new();
         if !replicas.processes.is_empty() {
             let inbox = waiting(database).await;
             consumers = replicas.consumers(inbox.as_deref().unwrap_or_default());
-            for consumer in consumers.iter_mut().filter(|_| inbox.is_err()) {
-                consumer.backlog = None;
+            if inbox.is_err() {
+                for consumer in &mut consumers {
+                    consumer.backlog = None;
+                }
             }
         }
         Self { replicas, consumers }
@@ -45,10 +47,12 @@ impl Reported {
                 "no process reports to this database, so consumer health and backlogs are unknown"
             )?;
         }
+
         if !self.consumers.is_empty() {
             write!(out, "\n{}", self.consumers_table())?;
         }
-        // A process that keeps crashing leaves a silent row with each restart.
+
+        // List only the latest silent processes, because one that keeps crashing leaves a row with each restart.
         let mut silent: Vec<&Process> = self
             .replicas
             .processes
@@ -97,6 +101,7 @@ impl Reported {
                 handlers.join(", "),
             ]);
         }
+
         table.clip_last_column();
         table
     }
@@ -120,15 +125,20 @@ fn processes_table(processes: &[&Process]) -> text::Table {
             Some((part, stall)) if process.presence.is_live() => format!("stalled: {part}: {}", stall.reason),
             _ => process.presence.name().to_owned(),
         };
-        let [service, host, version, state] =
-            [&process.service, &report.host, &report.version, &state].map(|it| text::shown(it));
-        table.row([service, host, report.pid.to_string(), version, state]);
+        table.row([
+            text::shown(&process.service),
+            text::shown(&report.host),
+            report.pid.to_string(),
+            text::shown(&report.version),
+            text::shown(&state),
+        ]);
     }
+
     table.clip_last_column();
     table
 }
 
-impl Serialize for Reported {
+impl Serialize for ReplicaSection {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map([
             (
@@ -146,8 +156,11 @@ fn process(process: &Process) -> Value {
         let note = note.as_ref()?;
         Some(json!({ "reason": note.reason, "seconds": process.age(note).as_secs() }))
     };
-    let parts = (process.report.parts.iter())
-        .map(|it| json!({ "name": it.name, "stall": note(&it.stall), "wait": note(&it.wait), "loss": note(&it.loss) }));
+
+    let parts = process.report.parts.iter().map(|part| {
+    json!({ "name": part.name, "stall": note(&part.stall), "wait": note(&part.wait), "loss": note(&part.loss) })
+    });
+
     json!({
         "service": process.service,
         "host": process.report.host,
@@ -186,7 +199,8 @@ fn pause(pause: &Pause) -> Value {
     })
 }
 
-/// Counts the rows of the inbox. Delayed messages are no backlog, so they alone are no reason to read the whole table.
+/// Counts the inbox's rows. Reads the whole table only if the bounded count missed messages that are not delayed,
+/// because delayed messages are not part of the backlog.
 async fn waiting<DB: Backend>(database: &Database<DB>) -> Result<Vec<Group>, idem::Error> {
     let first_rows = Filter::all().reading_at_most(Filter::OVERVIEW_ROWS);
     let groups = first_rows.groups(&database.pool).await?;

@@ -21,7 +21,8 @@ const STATUSES: [Status; 6] = [
 ];
 
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
-    let (mut filter, limit) = (Filter::all(), visit.params.limit()?);
+    let mut filter = Filter::all();
+    let limit = visit.params.limit()?;
     let status = visit.params.choice("status", &STATUSES)?;
     if let Some(status) = status {
         filter = filter.status(status);
@@ -31,6 +32,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     {
         filter = filter.after(&last);
     }
+
     let (mut entries, counts) = tokio::try_join!(app.ledger.list(&filter, limit + 1), app.ledger.counts())?;
     let next = split_page(&mut entries, limit).map(|entry| entry.key.to_string());
     let tab = |value: String, label: &str, status: Option<Status>| {
@@ -43,8 +45,9 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
             html! { (label) @if count > 0 { span.tally { (number(count)) } } },
         )
     };
+
     let mut all = vec![tab(String::new(), "all open", None)];
-    all.extend(STATUSES.map(|status| tab(status.to_string(), rows::effect_status(status).1, Some(status))));
+    all.extend(STATUSES.map(|status| tab(status.to_string(), rows::effect_status(status).label, Some(status))));
     let body = html! {
         (heading(None, &html! { "Effects" }, &html! {}))
         p.lead { "Calls to other systems whose message has not been processed. Search for a message to see its applied effects." }

@@ -21,7 +21,7 @@ async fn find<DB: Backend>(app: &App<DB>, key: EffectKey) -> Result<Entry, Probl
     app.ledger.show(&key).await?.ok_or_else(missing)
 }
 
-/// The letters of the effect's own consumer and message, which settling marks for replay.
+/// Lists the dead letters with the effect's consumer and message. Settling the effect marks these for replay.
 async fn letters<DB: Backend>(app: &App<DB>, entry: &Entry) -> Result<Vec<Letter>, Problem> {
     let filter = Filter::all().consumer(&entry.consumer);
     let filter = match entry.message.strip_prefix('|') {
@@ -35,11 +35,13 @@ async fn letters<DB: Backend>(app: &App<DB>, entry: &Entry) -> Result<Vec<Letter
 
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, key: EffectKey) -> Answer {
     let entry = find(app, key).await?;
-    let (letters, status) = (letters(app, &entry).await?, rows::effect_status(entry.status));
+    let letters = letters(app, &entry).await?;
+    let status = rows::effect_status(entry.status);
     let title = html! { "Effect " (name(&entry.effect)) " " (rows::state(status)) };
+
     let body = html! {
         (heading(Some((visit.url("/effects"), "Effects")), &title, &html! {}))
-        (banner(status.0, meaning(&entry)))
+        (banner(status.tone, meaning(&entry)))
         div.columns {
             div {
                 (choices(visit, &entry))
@@ -76,18 +78,22 @@ pub(super) fn facts(visit: &Visit, entry: &Entry) -> Markup {
     }
 }
 
+/// Explains an effect's status, and what the operator should do about it.
 fn meaning(entry: &Entry) -> &'static str {
+    if entry.is_undone() && entry.is_for_request {
+        return "The call's result was undone, or the endpoint has recorded it and refused the request.";
+    }
+    if entry.is_undone() {
+        return "The effect happened, and was undone.";
+    }
+
     match entry.status {
-        _ if entry.is_undone() && entry.is_for_request => {
-            "The call's result was undone, or the endpoint has recorded it and refused the request."
-        }
         Status::Unanswered if entry.is_for_request => {
             "A call got no response, and may have gone through. It is only retried if the client repeats its request."
         }
         Status::Stranded if entry.is_for_request => {
             "The call went through, but its request was not processed. Repeat the request, or undo the effect."
         }
-        _ if entry.is_undone() => "The effect happened, and was undone.",
         Status::InFlight => "A worker is calling the provider, or has just received the result.",
         Status::Unanswered => "A call got no response. The next delivery retries it with the same key, which is safe.",
         Status::TooOld => {
@@ -101,10 +107,12 @@ fn meaning(entry: &Entry) -> &'static str {
     }
 }
 
+/// Renders a button for each settlement that the effect's status allows.
 fn choices(visit: &Visit, entry: &Entry) -> Markup {
     let mut possible = Vec::from(outcome::all(entry));
     possible.retain(|settlement| settlement.check(entry).is_ok());
     let path = format!("/effects/{}/settle", entry.key);
+
     html! {
         @if visit.may_change() && !possible.is_empty() {
             section.card {
@@ -113,7 +121,7 @@ fn choices(visit: &Visit, entry: &Entry) -> Markup {
                     @for settlement in &possible {
                         li.concern {
                             div.main { strong.title { (outcome::finding(settlement)) } p.faint { (settlement.consequence(entry)) } }
-                            a.button href=(visit.url_with(&path, &Params::of("as", settlement))) { "Settle as " (settlement) "…" }
+                            a.button href=(visit.url_with(&path, &Params::single("as", settlement))) { "Settle as " (settlement) "…" }
                         }
                     }
                 }

@@ -4,7 +4,7 @@ use idem::effects::Entry;
 use idem::operator::Settlement;
 use serde_json::Value;
 
-/// The result stands in for one that the visitor has yet to enter.
+/// Lists the possible settlements. The first has `null` as a placeholder for the result that the visitor enters later.
 pub(super) fn all(entry: &Entry) -> [Settlement; 3] {
     [
         Settlement::done_after_seeing(entry, Value::Null),
@@ -13,7 +13,7 @@ pub(super) fn all(entry: &Entry) -> [Settlement; 3] {
     ]
 }
 
-/// What the visitor has found out.
+/// Words a settlement as the answer to "What does the provider say?".
 pub(super) fn finding(settlement: &Settlement) -> &'static str {
     match settlement {
         Settlement::Done(_) => "It happened",

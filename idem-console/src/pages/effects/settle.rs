@@ -1,4 +1,4 @@
-//! Spells out what settling an effect does, and then settles it.
+//! Shows the confirmation page for settling an effect, and then settles it.
 
 use axum::http::StatusCode;
 use idem::Backend;
@@ -34,6 +34,7 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, key: Effec
             }
         }
     }
+
     let applied = actions.apply_settlement(&plan, &settlement).await?;
     app.changed(
         visit,
@@ -43,7 +44,7 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, key: Effec
     Ok(Reply::Redirect(visit.url_with(format!("/effects/{key}"), &notice)))
 }
 
-/// The settlement that the field `as` names, if the plan allows it.
+/// Returns the settlement that the form's field `as` names. Fails if the plan does not allow it.
 fn chosen(visit: &Visit, plan: &SettlementPlan) -> Result<Settlement, Problem> {
     let all = outcome::all(&plan.entry);
     let settlement = visit.params.choice("as", &all.each_ref())?;
@@ -52,17 +53,19 @@ fn chosen(visit: &Visit, plan: &SettlementPlan) -> Result<Settlement, Problem> {
     Ok(settlement.clone())
 }
 
+/// Renders the confirmation form. `fault` says what was wrong with the visitor's previous input.
 fn question(visit: &Visit, plan: &SettlementPlan, settlement: &Settlement, fault: Option<&str>) -> Reply {
     let entry = &plan.entry;
     let back = visit.url(format!("/effects/{}", entry.key));
     let label = format!("Settle as {settlement}");
     let title = html! { "Settle " (name(&entry.effect)) " as " (settlement) "?" };
     let is_done = matches!(settlement, Settlement::Done(_) | Settlement::Replace(_));
+
     let body = html! {
         div.focus {
             (heading(Some((back.clone(), "Effect")), &title, &html! {}))
             form.card method="post" action={ (back) "/settle" } {
-                (hidden_fields(&Params::of("as", settlement).with("seen", plan.seen())))
+                (hidden_fields(&Params::single("as", settlement).with("seen", plan.seen())))
                 div.pad.text {
                     p { (outcome::finding(settlement)) "." }
                     (consequences(&plan.consequences(settlement), &[]))
@@ -80,6 +83,7 @@ fn question(visit: &Visit, plan: &SettlementPlan, settlement: &Settlement, fault
             (one::facts(visit, entry))
         }
     };
+
     let status = fault.map_or(StatusCode::OK, |_| StatusCode::UNPROCESSABLE_ENTITY);
     Reply::Page(status, label, body)
 }

@@ -20,14 +20,14 @@ use crate::text::{self, count};
 use crate::view::parts::{consequences, heading, hidden_fields};
 use crate::visit::Visit;
 
-/// How many letters and effects the question shows.
+/// How many letters and effects the confirmation page lists.
 const FEW: u32 = 5;
 
-/// How many letters the question looks at one by one. The others are only counted until the visitor confirms.
+/// How many letters the confirmation page examines one by one. The rest are only counted until the visitor confirms.
 const MOST_PLANNED: usize = 1000;
 
-/// The letters that a form means. Those that someone has marked for replay are only dropped if the filter names that
-/// state.
+/// Builds the filter for the letters that a form selects. A drop leaves out letters that are marked for replay, unless
+/// the form asks for that state.
 fn selection(params: &Params, as_of: SystemTime, is_drop: bool) -> Result<Filter, Problem> {
     let mut filter = filter::read(params, as_of)?;
     if let Some(ids) = params.ticked("id")? {
@@ -40,9 +40,10 @@ fn selection(params: &Params, as_of: SystemTime, is_drop: bool) -> Result<Filter
     })
 }
 
+/// Shows the confirmation page. Its form carries the time and the count, so that letters which fail later are left out.
 pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool) -> Answer {
     visit.require_changes()?;
-    let as_of = text::of_rfc3339(&app.claims.now().await?);
+    let as_of = text::from_rfc3339(&app.claims.now().await?);
     let filter = selection(&visit.params, as_of, is_drop)?.before(as_of);
     let (total, filter) = count_from_first(app, visit, filter).await?;
     let action = if is_drop {
@@ -50,12 +51,14 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool
     } else {
         LetterAction::Replay(None)
     };
+
     let plan = app.actions(visit).plan_letters(action, &filter, MOST_PLANNED).await?;
     if total == 0 {
         let remedy =
             "They may be gone by now. To drop dead letters that are marked for replay, filter by that state first.";
         return Err(Problem::not_found("No dead letter matches", remedy));
     }
+
     let letters = app.letters.list(&filter, FEW).await?;
     let fields = visit.params.only(&[&FIELDS[..], &["id"]].concat());
     let fields = fields.with("count", total).with("as_of", text::milliseconds(as_of));
@@ -65,6 +68,7 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool
         count(total, "dead letter")
     );
     let back = visit.url_with("/letters", &visit.params.only(&FIELDS));
+
     let body = html! {
         div.focus {
             (heading(Some((back.clone(), "Dead letters")), &html! { (label) "?" }, &html! {}))
@@ -82,7 +86,8 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, is_drop: bool
     Ok(Reply::page(label, body))
 }
 
-/// How many letters match, and a filter that finds the first of them quickly.
+/// Counts the matching letters. Also returns the filter, narrowed where possible so that a list starts at the first
+/// match.
 async fn count_from_first<DB: Backend>(
     app: &App<DB>,
     visit: &Visit,
@@ -97,7 +102,7 @@ async fn count_from_first<DB: Backend>(
     Ok((groups.iter().map(|group| group.letters).sum(), filter.after(before)))
 }
 
-/// The keys under which the ledger may know a letter's message.
+/// Returns the keys under which the effects of a letter's message may be recorded.
 pub(super) fn keys(letter: &Letter) -> impl Iterator<Item = String> {
     let business_key = letter.business_key.as_ref().map(|key| format!("|{key}"));
     [letter.key.clone(), letter.message_id.clone(), business_key]
@@ -129,7 +134,7 @@ fn about(visit: &Visit, plan: &LetterPlan, total: u64) -> Markup {
 }
 
 pub(crate) async fn start<DB: Backend>(app: &Arc<App<DB>>, visit: &Visit, is_drop: bool) -> Answer {
-    let as_of = text::of_milliseconds(visit.params.required("as_of")?);
+    let as_of = text::from_milliseconds(visit.params.required("as_of")?);
     let filter = selection(&visit.params, as_of, is_drop)?.before(as_of);
     let rate = visit.params.parsed("rate")?.map(NonZeroU32::get);
     let action = if is_drop {
@@ -141,7 +146,8 @@ pub(crate) async fn start<DB: Backend>(app: &Arc<App<DB>>, visit: &Visit, is_dro
     job::detached(visit, apply(Arc::clone(app), visit.clone(), action, filter, confirmed)).await
 }
 
-/// Plans again, since another process may have asked the question, and applies what the visitor has confirmed.
+/// Plans the action again, because another process may have served the confirmation page, and applies what the visitor
+/// confirmed. If the job tables are missing, applies it without a job.
 async fn apply<DB: Backend>(
     app: Arc<App<DB>>,
     visit: Visit,
@@ -149,11 +155,13 @@ async fn apply<DB: Backend>(
     filter: Filter,
     confirmed: u64,
 ) -> Answer {
-    // The start is logged too, because the process may end half-way.
-    let (letters, fields) = (count(confirmed, "dead letter"), visit.params.only(&FIELDS).query());
+    // Log the start as well as the result, because the process may exit halfway.
+    let letters = count(confirmed, "dead letter");
+    let fields = visit.params.only(&FIELDS).query();
     let asked = format!("asked to {} {letters} {fields}", action.name());
     app.changed(&visit, asked.trim_end().to_owned());
-    let (actions, mut tally) = (app.actions(&visit), job::Tally::default());
+    let actions = app.actions(&visit);
+    let mut tally = job::Tally::default();
     let applied = async {
         let mut plan = actions.plan_letters(action, &filter, usize::MAX).await?;
         plan.confirm(confirmed, visit.params.get("seen").unwrap_or_default())?;
@@ -162,10 +170,12 @@ async fn apply<DB: Backend>(
             _ => actions.apply_letters(&plan, |items| tally.add(items)).await,
         }
     };
+
     let applied = applied.await.map_err(Problem::from);
     match applied.as_ref().ok().and_then(|applied| applied.job) {
         Some(id) => drop(tokio::spawn(job::run(Arc::clone(&app), visit.clone(), id, action))),
         None => app.changed(&visit, tally.sentence(action, applied.as_ref().err())),
     }
+
     Ok(job::redirect(&visit, action, &applied?))
 }

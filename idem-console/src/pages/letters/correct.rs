@@ -17,13 +17,14 @@ use crate::visit::Visit;
 const TOO_LARGE: &str =
     "The console can edit payloads of up to 128 KiB. For larger ones, use `idem dead replay ID --payload FILE`.";
 
-/// Why a payload was not taken, and whether the visitor may insist on it.
+/// Why a corrected payload was rejected.
 struct Fault {
     text: String,
+    /// Whether the visitor may use the payload anyway.
     is_doubt: bool,
 }
 
-/// The field `copy` starts from a payload that the producer has sent since, instead of the letter's.
+/// Shows the editor. With the parameter `copy`, it starts from a payload that the producer sent later.
 pub(crate) async fn edit<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> Answer {
     let plan = plan(app, visit, id).await?;
     let mut payload = plan.contents.received.payload().to_vec();
@@ -41,16 +42,18 @@ pub(crate) async fn edit<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
         })?;
         check_size(&payload)?;
     }
-    let (form, text) = Encoding::of(&payload);
+
+    let (form, text) = Encoding::detect(&payload);
     Ok(editor(visit, &plan, form, &text, None))
 }
 
-/// The field `step` says whether to edit again, to show the difference, or to replay.
+/// Checks the edited payload. The field `step` then decides whether to edit again, show the difference, or replay.
 pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> Answer {
     let plan = plan(app, visit, id).await?;
     plan.confirm(visit.params.get("seen").unwrap_or_default())?;
-    let own = Encoding::of(plan.contents.received.payload()).0;
+    let own = Encoding::detect(plan.contents.received.payload()).0;
     let form = visit.params.get("form").map_or(own, Encoding::named);
+
     // Browsers send each line break as CR LF.
     let text = visit.params.get("payload").unwrap_or_default().replace("\r\n", "\n");
     let step = visit.params.choice("step", &["edit", "review", "replay"])?;
@@ -63,13 +66,20 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -
         };
         Ok(editor(visit, &plan, form, &text, Some(&fault)))
     };
+
     let Some(corrected) = form.encode(&text) else {
         return again("Write each byte as two hexadecimal digits.".to_owned(), false);
     };
-    // The library's check cannot see into a compressed payload.
-    if let (true, Form::Json, Err(error)) = (form.is_gzip && !insists, own.form, payload::check_json(&text)) {
+
+    // Check compressed JSON here, because `check_correction` does not decompress payloads.
+    if form.is_gzip
+        && !insists
+        && own.form == Form::Json
+        && let Err(error) = payload::check_json(&text)
+    {
         return again(format!("The corrected payload is not valid JSON: {error}."), true);
     }
+
     if let Err(error) = actions.check_correction(&plan, &corrected, insists).await {
         let ActionError::Refused(objection) = error else {
             return Err(error.into());
@@ -79,11 +89,13 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -
             objection.kind == ObjectionKind::Doubtful,
         );
     }
+
     match step {
         Some("replay") => {}
         Some("edit") => return Ok(editor(visit, &plan, form, &text, None)),
         _ => return Ok(review(visit, &plan, form, &text, &corrected)),
     }
+
     let applied = actions.apply_correction(&plan, &corrected, insists).await?;
     app.changed(visit, format!("corrected dead letter {id}, and marked it for replay"));
     Ok(job::redirect(visit, LetterAction::Replay(None), &applied))
@@ -111,7 +123,7 @@ fn check_size(payload: &[u8]) -> Result<(), Problem> {
 fn frame(visit: &Visit, plan: &CorrectionPlan, form: Encoding, fields: &Markup) -> Markup {
     let letter = &plan.contents.letter;
     let back = visit.url(format!("/letters/{}", letter.id));
-    let hidden = Params::of("seen", plan.seen()).with("form", form.name());
+    let hidden = Params::single("seen", plan.seen()).with("form", form.name());
     html! {
         div.focus {
             (heading(Some((back.clone(), &format!("Dead letter #{}", letter.id))), &html! { "Correct the payload" }, &html! {}))
@@ -134,6 +146,7 @@ fn editor(visit: &Visit, plan: &CorrectionPlan, form: Encoding, text: &str, faul
         }
         div.foot { button.primary name="step" value="review" { "Review the change" } }
     };
+
     let status = fault.map_or(StatusCode::OK, |_| StatusCode::UNPROCESSABLE_ENTITY);
     Reply::Page(
         status,

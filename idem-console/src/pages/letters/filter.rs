@@ -12,7 +12,7 @@ pub(super) const FIELDS: [&str; 5] = ["consumer", "group", "state", "within", "u
 
 pub(super) const STATES: [State; 4] = [State::Dead, State::Waiting, State::Replay, State::Archived];
 
-/// `within` counts hours back from `now`.
+/// Builds a filter from a request's parameters. The parameter `within` counts hours back from `now`.
 pub(super) fn read(params: &Params, now: SystemTime) -> Result<Filter, Problem> {
     let mut filter = Filter::all();
     if let Some(consumer) = params.get("consumer") {
@@ -28,6 +28,7 @@ pub(super) fn read(params: &Params, now: SystemTime) -> Result<Filter, Problem> 
         let since = now.checked_sub(Duration::from_hours(hours.into()));
         filter = filter.since(since.unwrap_or(SystemTime::UNIX_EPOCH));
     }
+
     if let Some(id) = params.parsed("up_to")? {
         filter = filter.up_to(id);
     }

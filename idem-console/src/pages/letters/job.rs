@@ -23,7 +23,7 @@ const PICKED_UP_WITHIN: Duration = Duration::from_secs(8);
 /// How long a visitor waits for a change to many letters.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Leads to the job of an action. Without a job, a notice says what the action has done.
+/// Redirects to the page of the action's job. If there is no job, redirects to the list, with a notice of the result.
 pub(super) fn redirect(visit: &Visit, action: LetterAction, applied: &Applied) -> Reply {
     let fields = Params::after(&format!("letters-{}", action.name()), applied);
     let changed = applied.count(Disposition::Done);
@@ -34,12 +34,12 @@ pub(super) fn redirect(visit: &Visit, action: LetterAction, applied: &Applied) -
     Reply::Redirect(visit.url_with("/letters", &fields.with("changed", changed).with("skipped", skipped)))
 }
 
-/// Answers with the result of some work, or leaves it running if it takes long.
+/// Spawns the work and returns its result. After [`PATIENCE`], leaves it running and redirects to the list.
 pub(super) async fn detached(visit: &Visit, work: impl Future<Output = Answer> + Send + 'static) -> Answer {
     match timeout(PATIENCE, tokio::spawn(work)).await {
         Ok(answer) => answer.unwrap_or_else(|_| Err(Problem::timed_out())),
         Err(_) => Ok(Reply::Redirect(
-            visit.url_with("/letters", &Params::of("notice", "under-way")),
+            visit.url_with("/letters", &Params::single("notice", "under-way")),
         )),
     }
 }
@@ -54,15 +54,20 @@ pub(super) struct Tally {
 impl Tally {
     pub(super) fn add(&mut self, items: &[(i64, Disposition)]) {
         self.tried.extend(items.iter().map(|(id, _)| id));
-        self.changed += items.iter().filter(|(_, it)| *it == Disposition::Done).count() as u64;
+        self.changed += items
+            .iter()
+            .filter(|(_, disposition)| *disposition == Disposition::Done)
+            .count() as u64;
     }
 
+    /// Words the tally as a log entry, with the problem that stopped the action, if any.
     pub(super) fn sentence(&self, action: LetterAction, problem: Option<&Problem>) -> String {
-        let (changed, tried) = (count(self.changed, "dead letter"), text::some_of(&self.tried));
+        let changed = count(self.changed, "dead letter");
+        let tried = text::some_of(&self.tried);
         let ending = problem.map(|problem| format!(", and stopped: {}", problem.title));
         format!(
             "{} {changed} (tried ids: {tried}){}",
-            words(action)[2],
+            words(action).past,
             ending.unwrap_or_default()
         )
     }
@@ -82,7 +87,8 @@ pub(crate) async fn resume<DB: Backend>(app: &Arc<App<DB>>, visit: &Visit, id: i
     let job = app.actions(visit).job(id).await?;
     if job.state == JobState::Interrupted {
         app.changed(visit, format!("continued job {id}"));
-        // Most jobs end at once. For the others, the page would show the interruption until the job is taken up.
+        // Wait up to a second, in which most jobs finish. Otherwise the next page could still show the job as
+        // interrupted.
         let running = tokio::spawn(run(Arc::clone(app), visit.clone(), id, job.action));
         drop(timeout(Duration::from_secs(1), running).await);
     }
@@ -90,7 +96,8 @@ pub(crate) async fn resume<DB: Backend>(app: &Arc<App<DB>>, visit: &Visit, id: i
 }
 
 pub(crate) async fn stop<DB: Backend>(app: &Arc<App<DB>>, visit: &Visit, id: i64) -> Answer {
-    let (app, own) = (Arc::clone(app), visit.clone());
+    let app = Arc::clone(app);
+    let own = visit.clone();
     let work = async move {
         let applied = app.actions(&own).stop_job(id).await?;
         let unmarked = count(applied.count(Disposition::Done), "dead letter");
@@ -100,16 +107,34 @@ pub(crate) async fn stop<DB: Backend>(app: &Arc<App<DB>>, visit: &Visit, id: i64
     detached(visit, work).await
 }
 
-/// An action as a noun, as a present participle, and as a past one.
-fn words(action: LetterAction) -> [&'static str; 3] {
+/// The words with which pages and the log name an action.
+struct ActionWords {
+    noun: &'static str,
+    ongoing: &'static str,
+    past: &'static str,
+}
+
+fn words(action: LetterAction) -> ActionWords {
     match action {
-        LetterAction::Replay(_) => ["Replay", "Replaying", "marked for replay"],
-        LetterAction::Drop => ["Drop", "Dropping", "dropped"],
-        LetterAction::Archive => ["Archiving", "Archiving", "archived"],
+        LetterAction::Replay(_) => ActionWords {
+            noun: "Replay",
+            ongoing: "Replaying",
+            past: "marked for replay",
+        },
+        LetterAction::Drop => ActionWords {
+            noun: "Drop",
+            ongoing: "Dropping",
+            past: "dropped",
+        },
+        LetterAction::Archive => ActionWords {
+            noun: "Archiving",
+            ongoing: "Archiving",
+            past: "archived",
+        },
     }
 }
 
-/// A line for each open job, on the page of the letters.
+/// Renders a banner for each unfinished job, for the list of dead letters.
 pub(super) fn banners(visit: &Visit, jobs: &[Job]) -> Markup {
     html! {
         @for job in jobs.iter().take(10) {
@@ -119,7 +144,7 @@ pub(super) fn banners(visit: &Visit, jobs: &[Job]) -> Markup {
                 _ => (Tone::Info, "is in progress"),
             };
             p class={ "banner " (tone.class()) } {
-                a href=(visit.url(format!("/letters/jobs/{}", job.id))) { (words(job.action)[0]) " #" (job.id) } " " (state) ". "
+                a href=(visit.url(format!("/letters/jobs/{}", job.id))) { (words(job.action).noun) " #" (job.id) } " " (state) ". "
                 span.faint { (name(&job.who)) " started it " (time(job.started_at)) "." }
             }
         }
@@ -132,21 +157,30 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
     let progress = actions.job_progress(&job).await?;
     let is_open = progress.marked > 0 || matches!(job.state, JobState::Running | JobState::Interrupted);
     let lacks_replayer = progress.marked > 0 && !app.letters.has_active_worker().await?;
-    let [noun, doing, _] = words(job.action);
+    let ActionWords { noun, ongoing, .. } = words(job.action);
     let title = match job.state {
         JobState::Stopped => format!("{noun} stopped"),
         JobState::Interrupted => format!("{noun} interrupted"),
-        _ if is_open => format!("{doing}…"),
-        _ => format!("{noun} finished"),
+        _ => {
+            if is_open {
+                format!("{ongoing}…")
+            } else {
+                format!("{noun} finished")
+            }
+        }
     };
+
     let done = progress.done + progress.failed + progress.discarded;
     let total = done + progress.pending + progress.marked + progress.unmarked;
     let button = |verb, class, label| {
         let action = visit.url(format!("/letters/jobs/{id}/{verb}"));
         post_button(&action, &Params::default(), class, label)
     };
+
+    let refresh_seconds = if total > 50_000 { 5 } else { 1 };
+    let refresh = if is_open { Some(refresh_seconds) } else { None };
     let body = html! {
-        div.focus id="live" data-refresh=[is_open.then_some(if total > 50_000 { 5 } else { 1 })] {
+        div.focus id="live" data-refresh=[refresh] {
             (heading(Some((visit.url("/letters"), "Dead letters")), &html! { (title) }, &html! {}))
             (warnings(visit, &job, &progress, lacks_replayer))
             (undone(visit, &progress.undone))
@@ -198,6 +232,7 @@ fn warnings(visit: &Visit, job: &Job, progress: &JobProgress, lacks_replayer: bo
     }
 }
 
+/// Lists the letters that a replay skipped because it would repeat an effect that was undone.
 fn undone(visit: &Visit, ids: &[i64]) -> Markup {
     const MOST: usize = 200;
     html! {
@@ -220,6 +255,7 @@ fn figures(job: &Job, progress: &JobProgress) -> Markup {
         ("Not reached", progress.pending),
         ("Skipped because changed", progress.spared),
     ];
+
     html! {
         dl.figures {
             @match job.action {

@@ -22,27 +22,31 @@ const NEWEST: u32 = 20_000;
 const MOST_GROUPS: usize = 30;
 
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
-    let (filter, limit) = (filter::read(&visit.params, SystemTime::now())?, visit.params.limit()?);
-    let (after, counts_all) = (visit.params.parsed("after")?, visit.params.get("all").is_some());
+    let filter = filter::read(&visit.params, SystemTime::now())?;
+    let limit = visit.params.limit()?;
+    let after = visit.params.parsed("after")?;
+    let counts_all = visit.params.get("all").is_some();
     let groups = if counts_all {
         app.letters.groups(&filter).await?
     } else {
         app.letters.newest_groups(&filter, NEWEST).await?
     };
+
     let total: u64 = groups.iter().map(|group| group.letters).sum();
     let is_partial = !counts_all && total == u64::from(NEWEST);
-    // The groups say between which ids the letters are, which saves the list a search.
+    // Limit the list to the groups' range of ids, so that its query does not search the whole table.
     let before = groups.iter().map(|group| group.first_id - 1).min().unwrap_or(0);
     let last = groups.iter().map(|group| group.last_id).max().unwrap_or(0);
     let page = filter.after(after.unwrap_or(before)).up_to(last);
     let mut letters = app.letters.list(&page, limit + 1).await?;
     let next = split_page(&mut letters, limit).map(|letter| letter.id.to_string());
     let backlogs = app.letters.backlog(1).await?;
-    let lacks_replayer = backlogs.iter().any(|it| it.marked > 0) && !app.letters.has_active_worker().await?;
+    let lacks_replayer = backlogs.iter().any(|backlog| backlog.marked > 0) && !app.letters.has_active_worker().await?;
     let consumers: Vec<String> = backlogs.into_iter().map(|backlog| backlog.consumer).collect();
     let jobs = app.actions(visit).open_jobs().await?;
     let fields = visit.params.only(&FIELDS);
     let title = html! { "Dead letters " @if total > 0 { span.faint { (number(total)) @if is_partial { "+" } } } };
+
     let body = html! {
         (heading(None, &title, &html! { @if total > 0 { (all_that_match(visit, &fields)) } }))
         @if lacks_replayer {
@@ -77,15 +81,17 @@ fn all_that_match(visit: &Visit, fields: &Params) -> Markup {
 
 fn filters(visit: &Visit, fields: &Params, consumers: &[String]) -> Markup {
     let option = |value: &str, label: &str| (value.to_owned(), label.to_owned());
-    let (mut names, mut states) = (vec![option("", "All")], vec![option("", "All but archived")]);
+    let mut names = vec![option("", "All")];
+    let mut states = vec![option("", "All but archived")];
     names.extend(consumers.iter().map(|name| option(name, name)));
-    states.extend(STATES.map(|state| option(&state.to_string(), rows::letter_state(state).1)));
+    states.extend(STATES.map(|state| option(&state.to_string(), rows::letter_state(state).label)));
     let times = [
         ("", "Any time"),
         ("1", "In the last hour"),
         ("24", "In the last day"),
         ("168", "In the last week"),
     ];
+
     html! {
         form.filters action=(visit.url("/letters")) {
             (hidden_fields(&fields.only(&["group", "up_to"])))
@@ -123,7 +129,7 @@ fn by_error(visit: &Visit, fields: &Params, groups: &[Group], is_partial: bool) 
                         span.figure { (number(group.letters)) @if is_partial { "+" } }
                         div.main {
                             a.title href=(visit.url_with("/letters", &fields)) {
-                                // An error keeps any name that it does not quote.
+                                // Hide the group's error with the data, because only its quoted values are masked.
                                 @if visit.shows_data() { (name(&group.error)) } @else { "Group " (group.id) }
                             }
                             div.meta {

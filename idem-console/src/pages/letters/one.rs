@@ -28,8 +28,10 @@ async fn find<DB: Backend>(app: &App<DB>, id: i64) -> Result<Contents, Problem> 
 
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> Answer {
     let contents = find(app, id).await?;
-    let (letter, current) = (&contents.letter, contents.received.payload());
-    // A letter may stand for the handlers of other consumers, so their effects count too.
+    let letter = &contents.letter;
+    let current = contents.received.payload();
+
+    // Look for the effects of all consumers, because one letter may stand for several handlers.
     let messages = effects::Filter::all().messages(bulk::keys(letter));
     let effects = app.ledger.list(&messages, 20).await?;
     let actions = app.actions(visit);
@@ -42,6 +44,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
     let headers: Vec<_> = headers.map(|(name, value)| (name.as_str(), &value[..])).collect();
     let download = visit.url(format!("/letters/{id}/payload"));
     let title = html! { "Dead letter #" (id) " " (rows::state(rows::letter_state(letter.state))) };
+
     let body = html! {
         (heading(Some((visit.url("/letters"), "Dead letters")), &title, &buttons(visit, letter, &replay)))
         @if lacks_replayer { (banner(Tone::Warn, &format!("No replayer has started on it yet. {START_A_REPLAYER}"))) }
@@ -50,10 +53,12 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
                 (error_card(visit, &letter.error))
                 (effects_card(visit, &effects))
                 (payload::card(visit, "Payload", current, Some(download.clone())))
-                @if let Some(original) = contents.original.as_ref().filter(|_| visit.shows_data()) {
-                    section.card {
-                        div.head { h2 { "Correction" } a.end href={ (download) "?original=1" } download { "Download the original" } }
-                        @if original.len().max(current.len()) <= MOST_FORMATTED { (payload::diff(original, current)) }
+                @if visit.shows_data() {
+                    @if let Some(original) = &contents.original {
+                        section.card {
+                            div.head { h2 { "Correction" } a.end href={ (download) "?original=1" } download { "Download the original" } }
+                            @if original.len().max(current.len()) <= MOST_FORMATTED { (payload::diff(original, current)) }
+                        }
                     }
                 }
                 @for copy in &copies { (copy_card(visit, &contents, copy)) }
@@ -68,18 +73,23 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> 
 pub(crate) async fn download<DB: Backend>(app: &App<DB>, visit: &Visit, id: i64) -> Answer {
     visit.require_data()?;
     let contents = find(app, id).await?;
-    let original = contents.original.filter(|_| visit.params.get("original").is_some());
+    let original = if visit.params.get("original").is_some() {
+        contents.original
+    } else {
+        None
+    };
     let payload = original.unwrap_or_else(|| contents.received.payload().to_vec());
     Ok(Reply::Download(format!("letter-{id}.bin"), payload))
 }
 
-/// A replay asks first only if its plan has a warning.
+/// Renders a letter's buttons. "Replay" acts at once, unless its plan has a warning that needs a confirmation page.
 fn buttons(visit: &Visit, letter: &Letter, replay: &LetterPlan) -> Markup {
-    let only = Params::of("id", letter.id).with("state", letter.state);
+    let only = Params::single("id", letter.id).with("state", letter.state);
     let as_it_is = only
         .with("count", 1)
         .with("seen", replay.seen())
         .with("as_of", milliseconds(letter.last_at).saturating_add(1));
+
     html! {
         @if visit.may_change() {
             a.button.danger href=(visit.url_with("/letters/drop", &only)) { "Drop…" }
@@ -92,15 +102,16 @@ fn buttons(visit: &Visit, letter: &Letter, replay: &LetterPlan) -> Markup {
     }
 }
 
-/// Another payload with which the message has arrived, as its difference from the letter's.
+/// Shows how a payload that the producer sent later differs from the letter's.
 fn copy_card(visit: &Visit, contents: &Contents, copy: &Record) -> Markup {
     let current = contents.received.payload();
     let sent = copy.replacement.as_deref().unwrap_or_default();
     let is_shown = visit.shows_data() && sent.len().max(current.len()) <= MOST_FORMATTED;
     let correct = visit.url_with(
         format!("/letters/{}/correct", contents.letter.id),
-        &Params::of("copy", copy.id),
+        &Params::single("copy", copy.id),
     );
+
     html! {
         section.card {
             div.head {
@@ -125,7 +136,8 @@ fn effects_card(visit: &Visit, effects: &[Entry]) -> Markup {
 
 fn facts(visit: &Visit, contents: &Contents) -> Markup {
     let letter = &contents.letter;
-    let group = Params::of("consumer", &letter.consumer).with("group", &letter.group);
+    let group = Params::single("consumer", &letter.consumer).with("group", &letter.group);
+
     html! {
         section.card {
             h2 { "Details" }

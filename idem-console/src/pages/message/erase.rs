@@ -14,9 +14,10 @@ use crate::visit::Visit;
 pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     visit.require_changes()?;
     let (id, plan) = plan(app, visit).await?;
-    let fields = Params::of("id", &id);
+    let fields = Params::single("id", &id);
     let back = visit.url_with("/message", &fields);
     let title = html! { "Erase the data of " span.mono { (name(&id)) } "?" };
+
     let body = html! {
         div.focus {
             (heading(Some((back.clone(), "Message")), &title, &html! {}))

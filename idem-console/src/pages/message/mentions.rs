@@ -13,28 +13,31 @@ use crate::problem::Problem;
 use crate::text::number;
 use crate::visit::Visit;
 
+/// The rows that mention the searched id.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct Matches {
     letters: Vec<Letter>,
     waiting: Vec<inbox::Entry>,
     events: Vec<outbox::Entry>,
     has_more: bool,
 }
 
-impl Found {
-    /// Leaves out what the story already has.
+impl Matches {
+    /// Searches for rows that mention the id, and leaves out those that the story already has.
     pub(super) async fn read<DB: Backend>(
         app: &App<DB>,
         visit: &Visit,
         id: &str,
         story: &Story,
     ) -> Result<Self, Problem> {
-        // A search in payloads would let a visitor guess hidden data, one character at a time.
+        // If data is hidden, search only ids. A search in payloads would let a visitor guess them one character at a
+        // time.
         let scope = if visit.shows_data() {
             Scope::Contents
         } else {
             Scope::Ids
         };
+
         let Mentions {
             letters,
             waiting,
@@ -45,9 +48,10 @@ impl Found {
         let mut found = Self {
             has_more: [&letters, &waiting, &events, &sent]
                 .iter()
-                .any(|it| it.len() >= Mentions::MOST as usize),
+                .any(|ids| ids.len() >= Mentions::MOST as usize),
             ..Self::default()
         };
+
         if !letters.is_empty() {
             found.letters = app
                 .letters
@@ -57,6 +61,7 @@ impl Found {
                 .letters
                 .retain(|letter| story.letters.iter().all(|known| known.id != letter.id));
         }
+
         if !waiting.is_empty() {
             found.waiting = inbox::Filter::all()
                 .positions(waiting)
@@ -66,6 +71,7 @@ impl Found {
                 .waiting
                 .retain(|entry| story.waiting.iter().all(|known| known.position != entry.position));
         }
+
         let all = outbox::Filter::all;
         for (filter, positions) in [(all(), events), (all().state(outbox::State::Sent), sent)] {
             if !positions.is_empty() {
@@ -74,6 +80,7 @@ impl Found {
                     .extend(app.outbox.list(&filter.positions(positions), Mentions::MOST).await?);
             }
         }
+
         let known = || story.events.iter().chain(&story.origin);
         found
             .events
@@ -102,7 +109,7 @@ impl Found {
     }
 }
 
-/// States the bounds of the search.
+/// Returns a sentence that says which rows the search covers.
 pub(super) fn bounds(visit: &Visit) -> String {
     let rows = format!(
         "the newest {} dead letters, waiting messages and events",

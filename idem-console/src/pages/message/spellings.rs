@@ -2,8 +2,9 @@
 
 const QUOTES: &str = "\"'`“”‘’„«»";
 
-/// What the text may stand for, the most literal reading first. Keys are exact, so a search stops at the first that it finds.
-pub(super) fn of(pasted: &str) -> Vec<String> {
+/// Lists the ids that the pasted text may stand for, the most literal first. Keys are compared exactly, so the search
+/// tries each in turn.
+pub(super) fn candidates(pasted: &str) -> Vec<String> {
     let plain: String = pasted.chars().filter_map(plain).collect();
     let mut all = vec![pasted.to_owned(), pasted.trim().to_owned(), plain.trim().to_owned()];
     let decoded: Vec<(String, String)> =
@@ -15,6 +16,7 @@ pub(super) fn of(pasted: &str) -> Vec<String> {
         all.extend(uuids(id));
         all.extend([id.to_lowercase(), id.to_uppercase()]);
     }
+
     let mut spellings = Vec::new();
     for spelling in all {
         if !spelling.is_empty() && !spellings.contains(&spelling) {
@@ -24,7 +26,7 @@ pub(super) fn of(pasted: &str) -> Vec<String> {
     spellings
 }
 
-/// The pasted text without what surrounds the id, for a search in payloads.
+/// Strips labels, quotes and punctuation from the pasted text, for a search in payloads.
 pub(super) fn core(pasted: &str) -> String {
     let plain: String = pasted.chars().filter_map(plain).collect();
     let whole = bare(&plain);
@@ -48,7 +50,8 @@ fn bare(text: &str) -> &str {
         .trim_end_matches(|c| surrounds(c) || ".,;:!?".contains(c))
 }
 
-/// What follows the label in `id=7`, `"id": "7"` or `Message ID: 7`. A bare colon may be part of a key, as in `order:7`.
+/// Returns the value in `id=7`, `"id": "7"` or `Message ID: 7`. Does not split at a bare colon, which may be part of a
+/// key, as in `order:7`.
 fn value_of(text: &str) -> Option<&str> {
     let separators = ["\":", ": ", "="];
     separators
@@ -93,10 +96,14 @@ mod tests {
             ("0193b6a2beef7000800000000000abcd", UUID),
             ("urn:uuid:0193b6a2-beef-7000-8000-00000000abcd", UUID),
         ] {
-            let spellings = of(pasted);
+            let spellings = candidates(pasted);
             assert_eq!(spellings[0], pasted);
-            assert!(spellings.iter().any(|it| it == id), "{pasted:?} gave {spellings:?}");
+            assert!(
+                spellings.iter().any(|spelling| spelling == id),
+                "{pasted:?} gave {spellings:?}"
+            );
         }
-        assert_eq!(of("order:7"), ["order:7", "ORDER:7"]);
+
+        assert_eq!(candidates("order:7"), ["order:7", "ORDER:7"]);
     }
 }

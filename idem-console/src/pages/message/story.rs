@@ -14,10 +14,10 @@ const MOST_CONSUMERS: usize = 1000;
 
 const MOST_RECORDS: u32 = 50;
 
-/// For how many of a message's claims events are looked for.
+/// The most claims of one message whose published events are looked up.
 const MOST_CAUSES: usize = 10;
 
-/// Ids of events have no index, so the event that a message came from is only looked for among this many.
+/// How many of the newest events are searched for the event that a message came from. Event ids have no index.
 const NEWEST_EVENTS: i64 = 50_000;
 
 #[derive(Default)]
@@ -35,7 +35,7 @@ pub(super) struct Story {
     pub(super) received: Vec<Claim>,
     /// What operators have done, the newest first.
     pub(super) records: Vec<Record>,
-    /// What could not be looked for.
+    /// Notes for the visitor about what could not be searched, such as a missing table.
     pub(super) gaps: Vec<&'static str>,
 }
 
@@ -51,11 +51,13 @@ impl Story {
             waiting: inbox::Filter::all().id(id).list(&app.pool, 50).await?,
             ..Self::default()
         };
+
         if if_used(story.read_failures(app, &keys).await)?.is_none() {
             story
                 .gaps
                 .push("This database has no tables for attempts, dead letters and effects.");
         }
+
         // A handler may be retrying the message under another key, such as an order's number.
         for key in app
             .letters
@@ -65,11 +67,13 @@ impl Story {
             .filter(|key| !keys.contains(key))
         {
             let all = app.letters.attempts(key).await?.into_iter();
-            story.attempts.extend(all.filter(|it| it.retry.is_some()));
+            story.attempts.extend(all.filter(|attempts| attempts.retry.is_some()));
         }
+
         if if_used(story.read_events(app, id).await)?.is_none() {
             story.gaps.push("This database has no outbox.");
         }
+
         match app.actions(visit).history(&keys, MOST_RECORDS).await? {
             Some(records) => story.records = records,
             None => story.gaps.push(
@@ -84,6 +88,7 @@ impl Story {
         rows + self.waiting.len() == 0 && self.origin.is_none() && self.records.is_empty()
     }
 
+    /// Returns the message's key as the tables spell it, from its first claim or effect.
     pub(super) fn stored_key(&self) -> Option<&str> {
         let of_claims = self.claims.iter().map(|claim| claim.key.as_str());
         of_claims
@@ -92,7 +97,8 @@ impl Story {
     }
 
     async fn read_failures<DB: Backend>(&mut self, app: &App<DB>, keys: &[String]) -> Result<(), Problem> {
-        let (consumers, mut filters) = (app.letters.consumers().await?, Vec::new());
+        let consumers = app.letters.consumers().await?;
+        let mut filters = Vec::new();
         for key in keys {
             self.attempts.extend(app.letters.attempts(key).await?);
             self.effects.extend(app.ledger.of_message(key).await?);
@@ -104,7 +110,9 @@ impl Story {
                 );
             }
         }
-        // These two searches are slower, so they are only made if a claim says that there is something to find.
+
+        // Search by business key and among archived letters only if a claim shows that such a letter exists, because
+        // these searches are slow.
         for claim in &self.claims {
             let filter = failures::Filter::all().consumer(&claim.consumer);
             match (claim.state, claim.key.strip_prefix('|')) {
@@ -113,14 +121,17 @@ impl Story {
                 _ => {}
             }
         }
+
         for filter in &filters {
             self.letters.extend(app.letters_of(filter).await?);
         }
+
         self.letters.sort_by_key(|letter| letter.id);
         self.letters.dedup_by_key(|letter| letter.id);
         Ok(())
     }
 
+    /// Reads the event that the message came from, the events that it published, and their receivers' claims.
     async fn read_events<DB: Backend>(&mut self, app: &App<DB>, id: &str) -> Result<(), Problem> {
         for is_sent in [false, true] {
             let last = app.outbox.last_position(is_sent).await?;
@@ -128,7 +139,9 @@ impl Story {
                 self.gaps
                     .push("Sent events are not kept, because the relay does not use `keep_sent`.");
             }
-            if let (Ok(id), None) = (id.parse::<EventId>(), &self.origin) {
+            if self.origin.is_none()
+                && let Ok(id) = id.parse::<EventId>()
+            {
                 let filter = outbox::Filter::all().ids([id]).after(last - NEWEST_EVENTS);
                 let filter = if is_sent {
                     filter.state(outbox::State::Sent)
@@ -138,10 +151,11 @@ impl Story {
                 self.origin = app.outbox.list(&filter, 1).await?.pop();
             }
         }
+
         let done: Vec<&Claim> = self.claims.iter().filter(|claim| claim.state == State::Done).collect();
         let mut is_partial = done.len() > MOST_CAUSES;
         for claim in done.into_iter().take(MOST_CAUSES) {
-            let at = text::of_rfc3339(&claim.processed_at.rfc3339);
+            let at = text::from_rfc3339(&claim.processed_at.rfc3339);
             let caused = app
                 .outbox
                 .caused_by(&claim.consumer, &claim.key, claim.version, at)
@@ -153,10 +167,12 @@ impl Story {
                 }
             }
         }
+
         if is_partial {
             self.gaps
                 .push("Only the events that came soon after each claim were searched, so some may be missing.");
         }
+
         let ids: Vec<String> = self.events.iter().map(|entry| entry.event.id().to_owned()).collect();
         if !ids.is_empty() {
             self.received = claims(app, &ids).await?;
@@ -167,7 +183,8 @@ impl Story {
 
 /// The claims that any consumer has for these keys.
 pub(crate) async fn claims<DB: Backend>(app: &App<DB>, keys: &[String]) -> Result<Vec<Claim>, Problem> {
-    let (shape, mut claims) = (app.claims.shape().await?, Vec::new());
+    let shape = app.claims.shape().await?;
+    let mut claims = Vec::new();
     if !shape.missing_columns.is_empty() {
         return Err(Problem::no_claims(&shape.place));
     }
@@ -178,7 +195,7 @@ pub(crate) async fn claims<DB: Backend>(app: &App<DB>, keys: &[String]) -> Resul
     Ok(claims)
 }
 
-/// The id of the message whose handler has published an event.
+/// Returns the id of the message whose handler published this event.
 pub(crate) fn cause_of(event: &Outgoing) -> Option<&str> {
     event
         .headers()

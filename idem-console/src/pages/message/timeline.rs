@@ -30,21 +30,23 @@ pub(super) fn render(visit: &Visit, story: &Story, replicas: &Replicas) -> Marku
         story
             .attempts
             .iter()
-            .filter(|it| it.failures > 0 || it.crashes > 0 || !is_over(it, story))
-            .map(|it| attempts(visit, it, story)),
+            .filter(|counter| counter.failures > 0 || counter.crashes > 0 || !is_over(counter, story))
+            .map(|counter| attempts(visit, counter, story)),
     );
-    // A letter says more than the claim that only points to it.
+
+    // Skip a dead-lettered claim if its letter is shown, because the letter has more detail.
     let has_letter = |claim: &Claim| story.letters.iter().any(|letter| letter.consumer == claim.consumer);
     let claims = story
         .claims
         .iter()
-        .filter(|it| it.state != State::GivenUp || !has_letter(it));
-    steps.extend(claims.map(|it| claim(visit, it)));
-    steps.extend(story.letters.iter().map(|it| letter(visit, it)));
+        .filter(|claim| claim.state != State::GivenUp || !has_letter(claim));
+    steps.extend(claims.map(|row| claim(visit, row)));
+    steps.extend(story.letters.iter().map(|row| letter(visit, row)));
     steps.extend(story.events.iter().map(|entry| event(visit, entry, &story.received)));
-    steps.extend(story.records.iter().rev().map(|it| record(visit, it)));
-    steps.extend(story.waiting.iter().map(|it| waiting(visit, it, replicas)));
+    steps.extend(story.records.iter().rev().map(|row| record(visit, row)));
+    steps.extend(story.waiting.iter().map(|entry| waiting(visit, entry, replicas)));
     steps.sort_by_key(|step| (step.at.is_none(), step.at));
+
     html! {
         ol.timeline {
             @for step in steps {
@@ -77,7 +79,7 @@ fn effect(visit: &Visit, entry: &effects::Entry) -> Step {
     let status = rows::effect_status(entry.status);
     Step {
         at: Some(entry.first_at),
-        tone: status.0,
+        tone: status.tone,
         title: html! {
             strong { (name(&entry.consumer)) } " called "
             a href=(visit.url(format!("/effects/{}", entry.key))) { (name(&entry.effect)) } " " (rows::state(status))
@@ -89,19 +91,20 @@ fn effect(visit: &Visit, entry: &effects::Entry) -> Step {
     }
 }
 
-/// Whether the message has a claim by now. Its count stays until the pruner removes it.
+/// Whether the retries ended with a claim. The attempt counter outlives them, until the pruner removes it.
 fn is_over(attempts: &Attempts, story: &Story) -> bool {
     let mut claims = story.claims.iter();
-    attempts.retry.is_none() && claims.any(|it| it.consumer == attempts.consumer && it.version >= attempts.version)
+    attempts.retry.is_none()
+        && claims.any(|claim| claim.consumer == attempts.consumer && claim.version >= attempts.version)
 }
 
 fn attempts(visit: &Visit, attempts: &Attempts, story: &Story) -> Step {
     let consumer = &attempts.consumer;
-    // A copy in the inbox has the same error, and knows better when it is due.
+    // If the message waits in the inbox, its own step shows the same error with a more accurate due time.
     let has_copy = story
         .waiting
         .iter()
-        .any(|it| it.handler.as_ref() == Some(consumer) && it.error.is_some());
+        .any(|entry| entry.handler.as_ref() == Some(consumer) && entry.error.is_some());
     Step {
         at: Some(
             attempts
@@ -117,10 +120,11 @@ fn attempts(visit: &Visit, attempts: &Attempts, story: &Story) -> Step {
             @if attempts.crashes > 0 { " and crashed " (count(attempts.crashes.into(), "time")) }
         },
         detail: html! {
-            @match &attempts.retry {
-                _ if has_copy || is_over(attempts, story) => {}
-                Some(retry) => { p.reason { (data(visit, &retry.error, 2000)) } (next_attempt(retry.due_at)) }
-                None => { "No error is stored, so look in your logs. Errors are kept if the table " code { "idem_errors" } " exists." }
+            @if !has_copy && !is_over(attempts, story) {
+                @match &attempts.retry {
+                    Some(retry) => { p.reason { (data(visit, &retry.error, 2000)) } (next_attempt(retry.due_at)) }
+                    None => { "No error is stored, so look in your logs. Errors are kept if the table " code { "idem_errors" } " exists." }
+                }
             }
         },
     }
@@ -131,7 +135,7 @@ fn next_attempt(due: SystemTime) -> Markup {
 }
 
 fn waiting(visit: &Visit, entry: &inbox::Entry, replicas: &Replicas) -> Step {
-    let page = visit.url_with("/inbox", &Params::of("position", entry.position));
+    let page = visit.url_with("/inbox", &Params::single("position", entry.position));
     Step {
         at: None,
         tone: if entry.error.is_some() { Tone::Warn } else { Tone::Plain },
@@ -143,7 +147,9 @@ fn waiting(visit: &Visit, entry: &inbox::Entry, replicas: &Replicas) -> Step {
         detail: html! {
             @if let Some(error) = &entry.error { p.reason { (data(visit, error, 2000)) } }
             (pages::inbox::holder(visit, entry))
-            @if let Some(due) = entry.due.filter(|_| !matches!(entry.state, inbox::State::Taken | inbox::State::Behind)) { (next_attempt(due)) }
+            @if !matches!(entry.state, inbox::State::Taken | inbox::State::Behind) {
+                @if let Some(due) = entry.due { (next_attempt(due)) }
+            }
         },
     }
 }
@@ -157,8 +163,9 @@ fn claim(visit: &Visit, claim: &Claim) -> Step {
         ),
         _ => (Tone::Bad, " dead-lettered it"),
     };
+
     Step {
-        at: Some(text::of_rfc3339(&claim.processed_at.rfc3339)),
+        at: Some(text::from_rfc3339(&claim.processed_at.rfc3339)),
         tone,
         title: html! { strong { (name(&claim.consumer)) } (what) },
         detail: html! {
@@ -173,7 +180,7 @@ fn letter(visit: &Visit, letter: &Letter) -> Step {
     let state = rows::letter_state(letter.state);
     Step {
         at: Some(letter.last_at),
-        tone: state.0,
+        tone: state.tone,
         title: html! {
             strong { (name(&letter.consumer)) } " dead-lettered it after " (count(letter.attempts.into(), "attempt")) ": "
             a href=(visit.url(format!("/letters/{}", letter.id))) { "dead letter #" (letter.id) } " " (rows::state(state))
@@ -196,12 +203,13 @@ fn record(visit: &Visit, record: &Record) -> Step {
 }
 
 fn event(visit: &Visit, entry: &outbox::Entry, received: &[Claim]) -> Step {
-    let (state, id) = (rows::event_state(entry.state), entry.event.id());
+    let state = rows::event_state(entry.state);
+    let id = entry.event.id();
     let claims = received.iter().filter(|claim| claim.key == id);
     let consumers: Vec<&str> = claims.map(|claim| claim.consumer.as_str()).collect();
     Step {
         at: Some(entry.event.published_at()),
-        tone: if entry.error.is_some() { state.0 } else { Tone::Plain },
+        tone: if entry.error.is_some() { state.tone } else { Tone::Plain },
         title: html! {
             "Published " a href=(rows::event_url(visit, entry)) { (name(entry.event.name())) } " " (rows::state(state))
         },

@@ -1,4 +1,4 @@
-//! Retries events at once, and drops or resends them after a question.
+//! Retries, drops and resends events. A drop or a resend asks for confirmation first.
 
 use idem::Backend;
 use idem::operator::{Disposition, EventAction, EventPlan};
@@ -15,7 +15,7 @@ use crate::text::{count, number, some_of};
 use crate::view::parts::{Tone, banner, consequences, heading, hidden_fields};
 use crate::visit::Visit;
 
-/// The most events of one question. Its form lists each, so that no other event is ever changed.
+/// The most events that one confirmation covers. Its form lists each of them, so no other event is ever changed.
 const MOST: usize = 10_000;
 
 pub(crate) async fn retry<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
@@ -35,6 +35,7 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: Event
     } else {
         visit.params.with("state", State::Sent)
     };
+
     let plan = app
         .actions(visit)
         .plan_events(action, &filter::read(&params)?, MOST)
@@ -45,6 +46,7 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: Event
             "They may have been sent or dropped by now.",
         ));
     }
+
     let first = plan.events.iter().take(5).map(|(position, _)| *position);
     let first = filter::read(&params.only(&["state"]))?.positions(first);
     let first = app.outbox.list(&first, 5).await?;
@@ -54,6 +56,7 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: Event
         count(plan.events.len() as u64, "event")
     );
     let back = visit.url_with("/outbox", &params.only(&FIELDS));
+
     let body = html! {
         div.focus {
             (heading(Some((back.clone(), "Outbox")), &html! { (label) "?" }, &html! {}))
@@ -75,7 +78,7 @@ pub(crate) async fn ask<DB: Backend>(app: &App<DB>, visit: &Visit, action: Event
     Ok(Reply::page(label, body))
 }
 
-/// A field for each state, with the positions of the events that are in it.
+/// Encodes the planned events as form fields: one field for each state, with the positions of its events.
 fn by_state(events: &[(i64, State)]) -> Params {
     State::ALL.into_iter().fold(Params::default(), |fields, wanted| {
         let events = events.iter().filter(|(_, state)| *state == wanted);
@@ -94,6 +97,7 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, action: Ev
             events.push((position, state));
         }
     }
+
     let plan = EventPlan::restore(action, events, visit.params.parsed("newest")?.unwrap_or(i64::MAX));
     if !(1..=MOST).contains(&plan.events.len()) {
         return Err(Problem::bad_request(format!(
@@ -101,6 +105,7 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit, action: Ev
             number(MOST as u64)
         )));
     }
+
     apply(app, visit, &plan).await
 }
 
@@ -110,8 +115,15 @@ async fn apply<DB: Backend>(app: &App<DB>, visit: &Visit, plan: &EventPlan) -> A
         EventAction::Drop => "dropped",
         EventAction::Resend => "resent",
     };
+
     let mut changed = 0;
-    let note = |items: &[(i64, Disposition)]| changed += items.iter().filter(|it| it.1 == Disposition::Done).count();
+    let note = |items: &[(i64, Disposition)]| {
+        changed += items
+            .iter()
+            .filter(|(_, disposition)| *disposition == Disposition::Done)
+            .count()
+    };
+
     let applied = app.actions(visit).apply_events(plan, note).await.map_err(Problem::from);
     let events = count(changed as u64, "event");
     let ending = applied

@@ -10,7 +10,7 @@ use crate::pages::rows;
 use crate::params::Params;
 use crate::problem::Problem;
 use crate::reply::{Answer, Reply};
-use crate::summary::of_outbox;
+use crate::summary::outbox_concerns;
 use crate::text::{self, MOST_COUNTED, at_least, count, number};
 use crate::view::parts::{
     Tone, banner, data, empty, heading, hidden_fields, name, pager, post_button, split_page, tabs, time,
@@ -22,27 +22,28 @@ const MOST_BLOCKED: u32 = 5;
 const MOST_BEHIND: u32 = 1000;
 
 pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
-    let (filter, limit) = (filter::read(&visit.params)?, visit.params.limit()?);
-    let (state, page) = (
-        visit.params.choice("state", &State::ALL)?,
-        visit.params.parsed("after")?,
-    );
+    let filter = filter::read(&visit.params)?;
+    let limit = visit.params.limit()?;
+    let state = visit.params.choice("state", &State::ALL)?;
+    let page = visit.params.parsed("after")?;
     let status = app.outbox.status().await?;
     let blocked = blocked_keys(app, visit, status).await?;
     let total = app.outbox.count_up_to(&filter, MOST_COUNTED).await?;
     let mut entries = Vec::new();
     if total > 0 {
-        // With the count as its limit, the search ends at the last event that matches.
+        // Limit the query to the count, so that it stops scanning at the last matching event.
         let most = (limit + 1).min(total.try_into().unwrap_or(u32::MAX));
         entries = app.outbox.list(&filter.after(page.unwrap_or(0)), most).await?;
     }
+
     let next = split_page(&mut entries, limit).map(|entry| entry.position.to_string());
     let fields = visit.params.only(&FIELDS);
     let mut all = vec![(String::new(), html! { "all unsent" })];
     all.extend(State::ALL.map(|state| (state.to_string(), html! { (state) })));
+
     let body = html! {
         (heading(None, &html! { "Outbox" }, &html! {}))
-        @for concern in of_outbox(status).iter().filter(|concern| concern.kind == "no_relay") {
+        @for concern in outbox_concerns(status).iter().filter(|concern| concern.kind == "no_relay") {
             (banner(Tone::Bad, &format!("{}. {}", concern.what, concern.next_step)))
         }
         (figures(status))
@@ -76,11 +77,13 @@ fn figures(status: Status) -> Markup {
     }
 }
 
+/// Renders the keys whose first event blocks their later ones. Returns nothing on later pages and on unrelated tabs.
 async fn blocked_keys<DB: Backend>(app: &App<DB>, visit: &Visit, status: Status) -> Result<Markup, Problem> {
     let is_elsewhere = matches!(visit.params.get("state"), Some("waiting" | "later" | "sent"));
     if status.held_keys == 0 || is_elsewhere || visit.params.get("after").is_some() {
         return Ok(html! {});
     }
+
     let mut blocked = Vec::new();
     for entry in app.outbox.list(&Filter::all().holding_key(), MOST_BLOCKED).await? {
         let later = Filter::all()
@@ -89,6 +92,7 @@ async fn blocked_keys<DB: Backend>(app: &App<DB>, visit: &Visit, status: Status)
         let behind = app.outbox.count_up_to(&later, MOST_BEHIND).await?;
         blocked.push(blocked_key(visit, &entry, behind));
     }
+
     Ok(html! {
         section.card id="blocked" {
             div.head { h2 { "Blocked keys" } span.faint { "later events wait until the first is sent or dropped" } }
@@ -101,7 +105,7 @@ async fn blocked_keys<DB: Backend>(app: &App<DB>, visit: &Visit, status: Status)
 }
 
 fn blocked_key(visit: &Visit, entry: &Entry, behind: u64) -> Markup {
-    let only = Params::of("position", entry.position);
+    let only = Params::single("position", entry.position);
     html! {
         li.concern {
             div.main {
@@ -134,20 +138,26 @@ fn filters(visit: &Visit, fields: &Params) -> Markup {
     }
 }
 
+/// Explains why a page has no events.
 fn nothing(state: Option<State>, fields: &Params, total: u64) -> Markup {
-    match state {
-        _ if total > 0 => empty(
+    if total > 0 {
+        return empty(
             Tone::Info,
             "No more results",
             "The first page shows the events that are left.",
-        ),
-        Some(State::Sent) => empty(
+        );
+    }
+
+    if state == Some(State::Sent) {
+        empty(
             Tone::Info,
             "No copy matches",
             "Sent events are only kept if the relay has `keep_sent`.",
-        ),
-        _ if fields.fields().is_empty() => empty(Tone::Good, "The outbox is empty", "Every event has been sent."),
-        _ => empty(Tone::Info, "No event matches", "Try another tab, or a broader filter."),
+        )
+    } else if fields.fields().is_empty() {
+        empty(Tone::Good, "The outbox is empty", "Every event has been sent.")
+    } else {
+        empty(Tone::Info, "No event matches", "Try another tab, or a broader filter.")
     }
 }
 
@@ -158,6 +168,7 @@ fn list(visit: &Visit, fields: &Params, state: Option<State>, entries: &[Entry],
     } else {
         ("/outbox/drop", "Drop")
     };
+
     let has_failed = matches!(state, Some(State::Dead | State::Refused));
     html! {
         form.card id="events" action=(visit.url(path)) {

@@ -33,6 +33,7 @@ pub(crate) async fn show<DB: Backend>(app: &App<DB>, visit: &Visit, position: i6
     let download = visit.url_with(format!("/outbox/{position}/payload"), &rows::table_of(&entry));
     let title = html! { (name(event.name())) " " (rows::state(rows::event_state(entry.state))) };
     let back = visit.url_with("/outbox", &rows::table_of(&entry));
+
     let body = html! {
         (heading(Some((back, "Outbox")), &title, &actions(visit, &entry)))
         @if entry.holds_key { (banner(Tone::Warn, "Later events with the same key wait until this one is sent or dropped.")) }
@@ -55,7 +56,7 @@ pub(crate) async fn download<DB: Backend>(app: &App<DB>, visit: &Visit, position
 }
 
 fn actions(visit: &Visit, entry: &Entry) -> Markup {
-    let only = Params::of("position", entry.position);
+    let only = Params::single("position", entry.position);
     html! {
         @if !visit.may_change() {}
         @else if entry.state == State::Sent {
@@ -76,7 +77,11 @@ fn facts(visit: &Visit, entry: &Entry, consumers: &[&str]) -> Markup {
                 (fact("Id", &html! { span.mono { (name(event.id())) } }))
                 (fact("Topic", &name(event.topic())))
                 @if let Some(key) = event.key() {
-                    @let url = visit.shows_data().then(|| visit.url_with("/outbox", &rows::table_of(entry).with("key", key)));
+                    @let url = if visit.shows_data() {
+                        Some(visit.url_with("/outbox", &rows::table_of(entry).with("key", key)))
+                    } else {
+                        None
+                    };
                     (fact("Key", &html! { a.mono href=[url] { (data(visit, key, 300)) } }))
                 }
                 (fact("Published", &exact_time(event.published_at())))

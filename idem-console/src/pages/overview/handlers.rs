@@ -19,9 +19,11 @@ use crate::view::parts::{Tone, empty, loading, name, time};
 const MINUTES: u16 = 30;
 const MOST_CONSUMERS: usize = 100;
 
-/// Adds up the two tables of claims, since a consumer may be moving from one to the other.
+/// Reads each consumer's claims per minute. Adds up the plain table and the table by days, because a consumer may be
+/// moving from one to the other.
 pub(super) async fn read_rates<DB: Backend>(pool: Pool<DB>) -> Result<Vec<Rate>, Problem> {
-    let (operator, mut all) = (Operator::new(&pool), Vec::<Rate>::new());
+    let operator = Operator::new(&pool);
+    let mut all = Vec::<Rate>::new();
     for table in operator.shape().await?.tables() {
         for rate in operator.rates(table, MOST_CONSUMERS, MINUTES).await? {
             match all.iter_mut().find(|known| known.consumer == rate.consumer) {
@@ -67,6 +69,7 @@ fn list(rates: &[Rate], replicas: Option<&Replicas>, inbox: &[Group]) -> Markup 
             .map(|handler| &handler.consumer),
     );
     handlers.extend(inbox.iter().filter_map(|group| group.handler.as_ref()));
+
     html! {
         @if handlers.is_empty() {
             (empty(Tone::Info, "No claims yet", "A handler appears here once a service runs it, or it has processed a message."))
@@ -85,10 +88,12 @@ fn row(handler: &str, rate: Option<&Rate>, inbox: &[Group]) -> Markup {
     let idle = vec![0; MINUTES.into()];
     let claims = rate.map_or(&idle, |rate| &rate.claims);
     let given_up = rate.map_or(&idle, |rate| &rate.given_up);
-    let [all, failed] = [claims, given_up].map(|minutes| minutes.last().copied().unwrap_or(0));
+    let all = claims.last().copied().unwrap_or(0);
+    let failed = given_up.last().copied().unwrap_or(0);
     let to_retry = Total::new(inbox, |group| {
         group.handler.as_deref() == Some(handler) && matches!(group.state, State::Failed | State::Outage)
     });
+
     html! {
         li.rate {
             strong { (name(handler)) }

@@ -16,12 +16,13 @@ use crate::view::parts::{heading, hidden_fields, name};
 use crate::visit::Visit;
 
 pub(super) fn fields(address: &Address, handler: Option<&str>) -> Params {
-    let fields = Params::of("service", &address.service).with("consumer", &address.consumer);
+    let fields = Params::single("service", &address.service).with("consumer", &address.consumer);
     fields
         .with("queue", &address.queue)
         .with("handler", handler.unwrap_or_default())
 }
 
+/// Reads which consumer a form means, and which of its handlers, if it means only one.
 fn target(visit: &Visit) -> Result<(Address, Option<&str>), Problem> {
     let field = |name| visit.params.get(name).unwrap_or_default();
     let consumer: String = visit.params.required("consumer")?;
@@ -33,6 +34,7 @@ pub(crate) fn ask(visit: &Visit) -> Answer {
     visit.require_changes()?;
     let (address, handler) = target(visit)?;
     let title = html! { "Pause " (name(handler.unwrap_or(&address.consumer))) "?" };
+
     let body = html! {
         div.focus {
             (heading(Some((visit.url("/"), "Overview")), &title, &html! {}))
@@ -67,7 +69,8 @@ pub(crate) async fn submit<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer 
     Ok(done(
         app,
         visit,
-        ["paused", handler.unwrap_or(&address.consumer)],
+        "paused",
+        handler.unwrap_or(&address.consumer),
         &applied,
     ))
 }
@@ -78,38 +81,52 @@ pub(crate) async fn resume<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer 
     Ok(done(
         app,
         visit,
-        ["resumed", handler.unwrap_or(&address.consumer)],
+        "resumed",
+        handler.unwrap_or(&address.consumer),
         &applied,
     ))
 }
 
-/// Pauses or resumes a loop of this process. A pause holds for all replicas if the process is known to report.
-pub(crate) async fn of_loop<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
-    let (name, is_paused): (String, bool) = (visit.params.required("name")?, visit.params.required("paused")?);
-    let can_pause = |loops: &&Arc<dyn Loops>| loops.loops().iter().any(|it| it.name == name && it.is_paused.is_some());
+/// Pauses or resumes a loop of this process. If the loop is found in the replicas' reports, the change is stored for
+/// all replicas. Otherwise it applies only to this process.
+pub(crate) async fn switch_loop<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
+    let name: String = visit.params.required("name")?;
+    let is_paused: bool = visit.params.required("paused")?;
+    let can_pause = |loops: &&Arc<dyn Loops>| {
+        loops
+            .loops()
+            .iter()
+            .any(|state| state.name == name && state.is_paused.is_some())
+    };
+
     let missing = || {
         Problem::not_found(
             "This loop cannot be paused",
             "Only the consumers of this process can be paused.",
         )
     };
+
     let loops = app.loops.as_ref().filter(can_pause).ok_or_else(missing)?;
     let reading = app.read_replicas().await;
-    let replicas = reading.as_ref().and_then(|it| it.result.as_ref().ok());
-    let addresses = replicas.map(|it| addresses_of(it, &name)).unwrap_or_default();
+    let replicas = reading.as_ref().and_then(|reading| reading.result.as_ref().ok());
+    let addresses = replicas
+        .map(|replicas| addresses_of(replicas, &name))
+        .unwrap_or_default();
     let verb = if is_paused { "paused" } else { "resumed" };
     if !is_paused || addresses.len() != 1 {
         loops.set_paused(&name, is_paused);
     }
+
     let applied = match &addresses[..] {
         [address] if is_paused => app.actions(visit).pause(address, None, "").await?,
         [address] => app.actions(visit).resume(address, None).await?,
         _ => {
             app.changed(visit, format!("{verb} {name}"));
-            return Ok(Reply::Redirect(visit.url_with("/", &Params::of("notice", verb))));
+            return Ok(Reply::Redirect(visit.url_with("/", &Params::single("notice", verb))));
         }
     };
-    Ok(done(app, visit, [verb, &name], &applied))
+
+    Ok(done(app, visit, verb, &name, &applied))
 }
 
 /// The addresses under which this process may have reported the loop with this name.
@@ -118,7 +135,7 @@ fn addresses_of(replicas: &Replicas, name: &str) -> Vec<Address> {
         .live()
         .filter(|process| process.report.pid == std::process::id());
     let mut addresses: Vec<Address> = own
-        .flat_map(|it| it.consumers.iter().map(|own| it.address(own)))
+        .flat_map(|process| process.consumers.iter().map(|own| process.address(own)))
         .collect();
     addresses.retain(|address| name.ends_with(&format!(" {}", address.consumer)));
     addresses.dedup();
@@ -127,15 +144,11 @@ fn addresses_of(replicas: &Replicas, name: &str) -> Vec<Address> {
 
 pub(crate) async fn dismiss<DB: Backend>(app: &App<DB>, visit: &Visit) -> Answer {
     let applied = app.actions(visit).dismiss_processes(None).await?;
-    Ok(done(
-        app,
-        visit,
-        ["dismissed", "the processes that were gone"],
-        &applied,
-    ))
+    Ok(done(app, visit, "dismissed", "the processes that were gone", &applied))
 }
 
-fn done<DB: Backend>(app: &App<DB>, visit: &Visit, [verb, object]: [&str; 2], applied: &Applied) -> Reply {
+/// Logs the change, and redirects to the overview with a notice.
+fn done<DB: Backend>(app: &App<DB>, visit: &Visit, verb: &str, object: &str, applied: &Applied) -> Reply {
     app.changed(visit, format!("{verb} {object}"));
     Reply::Redirect(visit.url_with("/", &Params::after(&format!("all-{verb}"), applied)))
 }

@@ -11,21 +11,22 @@ use crate::text::{at_least, duration, number, visible};
 use crate::view::parts::{Tone, badge, data, name, post_button};
 use crate::visit::Visit;
 
-/// How many processes without a condition are listed before the rest is folded away.
+/// How many healthy processes are listed before the rest are collapsed.
 const UNFOLDED: usize = 8;
 
 pub(super) fn consumers(visit: &Visit, replicas: &Replicas, inbox: Option<&[Group]>) -> Markup {
     let summaries = replicas.consumers(inbox.unwrap_or_default());
-    // A pause outlasts the processes that it was made for, and has to stay within reach.
+    // Also list the pauses whose consumer or handler no longer runs, so that they can still be lifted.
     let orphans = replicas.pauses.iter().filter(|pause| {
-        let summary = summaries.iter().find(|it| it.address == pause.address);
-        summary.is_none_or(|it| {
+        let summary = summaries.iter().find(|summary| summary.address == pause.address);
+        summary.is_none_or(|summary| {
             pause
                 .handler
                 .as_ref()
-                .is_some_and(|name| !it.handlers.contains_key(name))
+                .is_some_and(|name| !summary.handlers.contains_key(name))
         })
     });
+
     html! {
         @if !summaries.is_empty() || !replicas.pauses.is_empty() {
             section.card id="consumers" {
@@ -50,6 +51,7 @@ fn consumer(visit: &Visit, replicas: &Replicas, summary: &Summary, inbox: Option
         let counts = |group: &Group| group.queue == address.consumer && (group.state == State::Delayed) == is_delayed;
         Total::new(inbox.unwrap_or_default(), counts)
     };
+
     let delayed = total(true);
     html! {
         li {
@@ -82,8 +84,10 @@ fn consumer(visit: &Visit, replicas: &Replicas, summary: &Summary, inbox: Option
     }
 }
 
+/// Renders the button that pauses or resumes a consumer or one of its handlers.
 fn switch(visit: &Visit, replicas: &Replicas, address: &Address, handler: Option<&str>) -> Markup {
-    let is_paused = (replicas.pauses.iter()).any(|it| it.address == *address && it.handler.as_deref() == handler);
+    let mut pauses = replicas.pauses.iter();
+    let is_paused = pauses.any(|pause| pause.address == *address && pause.handler.as_deref() == handler);
     let fields = fields(address, handler);
     html! {
         @if is_paused { (badge(Tone::Warn, "paused")) }
@@ -99,11 +103,13 @@ pub(super) fn processes(visit: &Visit, replicas: &Replicas) -> Markup {
         let mut parts = process.report.parts.iter();
         process.is_missed() || process.presence.is_live() && parts.any(|part| part.stall.is_some())
     };
+
     let (mut first, mut rest): (Vec<_>, Vec<_>) = replicas.processes.iter().partition(has_condition);
     rest.sort_by_key(|process| !process.presence.is_live());
     let live = rest.iter().filter(|process| process.presence.is_live()).count();
     first.extend(rest.drain(..live.min(UNFOLDED)));
     let has_gone = replicas.processes.iter().any(|process| !process.presence.is_live());
+
     html! {
         section.card id="processes" {
             div.head {
@@ -134,11 +140,13 @@ fn process(visit: &Visit, process: &Process) -> Markup {
         Presence::Silent => (Tone::Warn, "silent"),
         other => (Tone::Plain, other.name()),
     };
+
     let loops: Vec<&str> = report.parts.iter().map(|part| part.name.as_str()).collect();
-    // A reason may quote a handler's error.
+    // Treat the reason as data that may be hidden, because it may quote a handler's error.
     let note = |part: &str, note: &Note| {
         html! { p.faint.small { (name(part)) ": " (data(visit, &note.reason, 300)) " · " (duration(process.age(note))) } }
     };
+
     html! {
         li title=(visible(&loops.join(", "))) {
             div.main {
@@ -147,8 +155,10 @@ fn process(visit: &Visit, process: &Process) -> Markup {
                     (name(&process.service)) " · " (name(&report.version)) " · pid " (report.pid)
                     @if !process.presence.is_live() { " · last seen " (duration(process.silence)) " ago" }
                 }
-                @for part in report.parts.iter().filter(|_| process.presence.is_live()) {
-                    @for condition in [&part.stall, &part.wait].into_iter().flatten() { (note(&part.name, condition)) }
+                @if process.presence.is_live() {
+                    @for part in &report.parts {
+                        @for condition in [&part.stall, &part.wait].into_iter().flatten() { (note(&part.name, condition)) }
+                    }
                 }
             }
         }

@@ -43,7 +43,7 @@ async fn p17_under_the_deprecated_constructor_a_refusal_is_stored_and_commits() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p2_of_fifty_at_once_on_a_pool_of_two_one_runs_and_the_others_do_not_wait() {
+async fn p2_one_of_fifty_concurrent_duplicates_runs_and_the_rest_do_not_wait_for_a_connection() {
     let server = Server::start().await;
     let request = server.request("k1").with("then", "pause");
     let mut answers: FuturesUnordered<_> = (0..50).map(|_| request.clone().send()).collect();

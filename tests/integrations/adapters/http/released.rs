@@ -34,10 +34,7 @@ async fn requests(server: &Server, layer: IdempotencyLayer<Db>) -> [Request; 4] 
             "/json",
             post(async || (StatusCode::CREATED, Json(json!({"payee": "Zoë"})))),
         )
-        .route(
-            "/refusal",
-            post(refuse),
-        )
+        .route("/refusal", post(refuse))
         .route("/binary", put(async || b"\0\xff\x80\n"))
         .route("/upload", post(async || "uploaded"))
         .route_layer(layer);
@@ -115,7 +112,7 @@ async fn take_claims(server: &Server) -> (Vec<(String, Value)>, Vec<Value>) {
 
 /// The release ignores the field `request`, so it cannot tell these claims from its own.
 #[tokio::test]
-async fn p17_a_process_of_that_release_finds_its_own_form_in_new_claims() {
+async fn p17_new_claims_keep_the_format_that_an_earlier_release_reads() {
     let server = with_released_claims().await;
     let (released, _) = take_claims(&server).await;
     for layer in layers(&server) {
@@ -129,4 +126,9 @@ async fn p17_a_process_of_that_release_finds_its_own_form_in_new_claims() {
 }
 
 /// Later releases compare retries with these, so they may not change either.
-const DIGESTS: [Option<&str>; 4] = [Some("CeE6f6AiFVWsy28E2dZgvgtCjwOH2IDr4ln4MXVTibk="), Some("5yI6roe5alCs7IY1WUqqkgw3JGHcoTkK3u7LF74fxD0="), None, Some("5i8fLhvGDEZZ/exNHROmBwzXT494gC2aTLAXCuMnxg4=")];
+const DIGESTS: [Option<&str>; 4] = [
+    Some("CeE6f6AiFVWsy28E2dZgvgtCjwOH2IDr4ln4MXVTibk="),
+    Some("5yI6roe5alCs7IY1WUqqkgw3JGHcoTkK3u7LF74fxD0="),
+    None,
+    Some("5i8fLhvGDEZZ/exNHROmBwzXT494gC2aTLAXCuMnxg4="),
+];

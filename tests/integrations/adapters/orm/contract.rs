@@ -100,7 +100,7 @@ async fn with_savepoints(#[tx] tx: &mut Connection, id: &str) -> Result<(), DbEr
 
 /// The kit cancels the delivery at each `await`, kills its connection, and refuses each write.
 #[tokio::test]
-async fn p1_p3_p5_the_kit_finds_no_fault_in_a_handler_with_savepoints() {
+async fn p1_p3_p5_a_handler_with_savepoints_passes_fault_injection() {
     let world = World::new(6).await;
     let evidence = Proof::new(world.pool())
         .time_limit(idem_tests::examples::PATIENCE)

@@ -60,7 +60,7 @@ fn transient(db: &impl ConnectionTrait) -> &'static str {
 }
 
 #[tokio::test]
-async fn p4_errors_are_judged_by_the_sqlx_error_inside() {
+async fn p4_a_db_err_is_classified_by_the_sqlx_error_inside_it() {
     let world = World::new(1).await;
     let fail = async |sql| {
         let result = world.deliver(async |db| db.execute_unprepared(sql).await.map(drop));
@@ -192,7 +192,8 @@ async fn in_transaction<E>(db: &impl TransactionTrait, sql: String, wrap: fn(DbE
 where
     E: std::fmt::Display + std::fmt::Debug + Send + Sync + 'static,
 {
-    let run = db.transaction::<_, _, E>(|inner| Box::pin(async move { inner.execute_unprepared(&sql).await.map_err(wrap) }));
+    let run =
+        db.transaction::<_, _, E>(|inner| Box::pin(async move { inner.execute_unprepared(&sql).await.map_err(wrap) }));
     Ok(run.await.map(drop)?)
 }
 
@@ -275,7 +276,10 @@ fn p18_marks_and_pool_errors_count_inside_a_transaction_error() {
     assert_eq!(judged(TransactionError::Transaction(boxed).into()), Reason::Outage);
     let exhausted = DbErr::ConnectionAcquire(sea_orm::ConnAcquireErr::Timeout);
     assert!(idem::is_transient(&TransactionError::<Mine>::Connection(exhausted)));
-    assert_eq!(judged(TransactionError::Transaction("no payee").into()), Reason::Permanent);
+    assert_eq!(
+        judged(TransactionError::Transaction("no payee").into()),
+        Reason::Permanent
+    );
 }
 
 /// This compiles only if the attribute warns about `world.db`.

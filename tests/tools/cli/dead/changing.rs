@@ -8,14 +8,14 @@ use crate::db::{Db, on_each_database};
 use crate::run::{Answer, command};
 
 on_each_database! {
-    nothing_changes_by_accident
+    dead_letter_commands_change_nothing_without_a_clear_selection
     replay_marks_letters_for_the_worker
     archived_letters_can_only_be_read_or_dropped
-    a_yes_spares_what_came_after_the_question
-    versions_out_of_turn_stay
+    a_confirmed_drop_skips_dead_letters_that_arrived_after_the_prompt
+    dropping_a_gapless_version_before_its_predecessor_is_skipped
 }
 
-async fn nothing_changes_by_accident(db: Db) {
+async fn dead_letter_commands_change_nothing_without_a_clear_selection(db: Db) {
     let db = db.with_letters();
     db.three_letters().await;
     for verb in ["replay", "drop", "archive"] {
@@ -76,7 +76,7 @@ async fn archived_letters_can_only_be_read_or_dropped(db: Db) {
     assert_eq!(db.claims().await, 3);
 }
 
-async fn a_yes_spares_what_came_after_the_question(db: Db) {
+async fn a_confirmed_drop_skips_dead_letters_that_arrived_after_the_prompt(db: Db) {
     let db = db.with_letters();
     db.three_letters().await;
     let mut terminal = db.asked("dead drop --all");
@@ -92,7 +92,7 @@ async fn a_yes_spares_what_came_after_the_question(db: Db) {
     assert_eq!((code, db.ids("")), (1, vec![2, 4]));
 }
 
-async fn versions_out_of_turn_stay(db: Db) {
+async fn dropping_a_gapless_version_before_its_predecessor_is_skipped(db: Db) {
     let db = db.with_letters();
     for version in [2, 1] {
         db.give_up(

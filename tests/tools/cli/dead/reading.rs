@@ -8,12 +8,12 @@ use crate::db::{Db, on_each_database};
 use crate::run::command;
 
 on_each_database! {
-    the_printed_schema_holds_letters
+    tables_from_the_printed_schema_can_store_dead_letters
     filters_and_pages_select_letters
     hostile_bytes_reach_a_pipe_whole_and_a_terminal_escaped
 }
 
-async fn the_printed_schema_holds_letters(db: Db) {
+async fn tables_from_the_printed_schema_can_store_dead_letters(db: Db) {
     let db = db.migrated();
     db.line("dead list").fails(4, &["`idem migrate --letters`"]);
     db.sql(&db.line("schema --letters").done()).await;

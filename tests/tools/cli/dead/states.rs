@@ -7,12 +7,12 @@ use super::program::has;
 use crate::db::{Db, on_each_database};
 
 on_each_database! {
-    states_are_shown_in_words
+    show_describes_dead_lettered_and_discarded_claims_in_words
     forget_refuses_a_claim_until_its_letter_is_dropped
-    forget_refuses_what_is_given_up_during_its_question
+    forget_refuses_a_claim_that_is_dead_lettered_during_the_prompt
 }
 
-async fn states_are_shown_in_words(db: Db) {
+async fn show_describes_dead_lettered_and_discarded_claims_in_words(db: Db) {
     let db = db.with_letters();
     db.three_letters().await;
     db.give_up(Delivery::of("billing", "loose").version(7), "no").await;
@@ -70,7 +70,7 @@ async fn forget_refuses_a_claim_until_its_letter_is_dropped(db: Db) {
     assert_eq!(db.claims().await, 0);
 }
 
-async fn forget_refuses_what_is_given_up_during_its_question(db: Db) {
+async fn forget_refuses_a_claim_that_is_dead_lettered_during_the_prompt(db: Db) {
     let db = db.with_letters();
     db.insert("stock", &["item"], 0).await;
     db.sql("UPDATE processed_messages SET version = 1").await;

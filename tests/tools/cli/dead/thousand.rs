@@ -43,7 +43,7 @@ fn letter(n: u32) -> (Delivery<'static>, Received, String) {
 }
 
 #[tokio::test]
-async fn a_thousand_letters_of_three_kinds() {
+async fn a_thousand_dead_letters_with_three_errors_are_handled_as_three_groups() {
     let db = Db::postgres().await.with_letters();
     db.give_up_all((1..=1000).map(letter).collect()).await;
     has(&screen(&db, "status"), &["`idem dead groups`"]);
