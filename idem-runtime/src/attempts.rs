@@ -1,4 +1,5 @@
-//! Counts the attempts of a message, notices crashes, and runs a suspect alone.
+//! Counts the attempts of a message and notices crashes. A *suspect*, a message that was running when a process died,
+//! runs alone the next time.
 
 pub(crate) mod alone;
 pub(crate) mod attempt;

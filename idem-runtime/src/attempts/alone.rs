@@ -11,19 +11,19 @@ use crate::sqlx_internals::{AsyncSemaphore, sleep, timeout};
 const PERMITS: u32 = 1 << 24;
 static PROCESS: LazyLock<AsyncSemaphore> = LazyLock::new(|| AsyncSemaphore::new(true, PERMITS as usize));
 
-/// A body that hangs must not make the others wait forever.
+/// The longest wait for a permit, so that a body that hangs does not block the other deliveries forever.
 const LONGEST_WAIT: Duration = Duration::from_mins(2);
 
-/// The type is opaque. Otherwise clippy would find a permit in every handler, and ask users to drop it sooner.
+/// A semaphore permit. Its type is erased, or clippy would ask users in every handler to drop the permit sooner.
 pub(crate) type Permit = Box<dyn Send + Sync>;
 
-/// Waits until nothing runs alone.
+/// Takes one permit, and so waits until no delivery runs alone.
 pub(crate) async fn in_company() -> Result<Permit, Error> {
     wait_for(1).await
 }
 
-/// Waits until nothing else runs. Suspects with fewer crashes get a head start, so that innocent ones finish first, and
-/// kills from outside do not all hit the same message.
+/// Takes all permits, and so waits until no other delivery runs. It first sleeps longer the more `crashes` the message
+/// has, so that innocent messages finish first, and kills from outside do not all hit the same message.
 pub(crate) async fn alone(crashes: u32) -> Result<Permit, Error> {
     sleep(Duration::from_millis(200) * crashes.min(10)).await;
     wait_for(PERMITS).await

@@ -1,4 +1,4 @@
-//! What `attempts` adds before and after a delivery.
+//! The steps that `attempts` adds to a delivery: recording its start before, and counting its failure afterwards.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use sqlx::{Connection as _, Pool};
 
 use crate::attempts::alone::{self, Permit};
 use crate::attempts::batch::BatchAttempt;
-use crate::attempts::journal::Entry;
+use crate::attempts::journal::JournalEntry;
 use crate::attempts::queries::{Count, Counts};
 use crate::attempts::run::{self, Run};
 use crate::attempts::starts::Start;
@@ -22,7 +22,7 @@ use crate::error::letter::LetterError;
 use crate::error::mark::Marked;
 use crate::error::step::Step;
 use crate::protocol::connection::ConnectionGuard;
-use crate::protocol::driver::Taken;
+use crate::protocol::driver::SourceAnswer;
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::Connecting;
 use crate::protocol::{autonomous, failpoints};
@@ -32,7 +32,7 @@ use crate::verdict::circuit::Charge;
 use crate::verdict::judge::Standing;
 use crate::verdict::kind::{Reason, Verdict};
 use crate::verdict::received::{Moment, Received, hash};
-use crate::verdict::timeout::Cancelled;
+use crate::verdict::timeout::Cancellation;
 
 /// One delivery of a message whose attempts are counted.
 #[allow(clippy::struct_excessive_bools, reason = "they are independent")]
@@ -44,22 +44,23 @@ pub(crate) struct Attempt<DB: Backend> {
     permit: Option<Permit>,
     /// Set for a redelivery.
     start: Option<Arc<Start<DB>>>,
-    /// Whether the start has been dealt with. A delivery may run again, and an effect comes before its first run.
+    /// Whether `record_start` already ran. It must run only once, although effects and retries each connect anew.
     pub(crate) has_started: bool,
     /// The delivery's start, if that is recorded in the database.
     run: Option<Run<DB>>,
-    /// Set if the message's row has nothing but this start, so that it may be deleted together with others.
-    entry: Option<Entry<DB>>,
+    /// Set if the message's row holds no failures, only this start. It may then be deleted in one statement with
+    /// others.
+    entry: Option<JournalEntry<DB>>,
     pub(crate) batch: BatchAttempt<DB>,
     is_alone: bool,
-    /// The error, if this call only records that a timeout has cancelled the previous one.
+    /// The timeout's error, if this call only records that a timeout cancelled the previous call.
     timeout: Option<String>,
     pub(crate) has_run_body: bool,
     pub(crate) has_failed_effect: bool,
 }
 
 impl<DB: Backend> Attempt<DB> {
-    pub(crate) fn new((received, pool): (&Received, &Pool<DB>), limit: u32) -> Self {
+    pub(crate) fn new(received: &Received, pool: &Pool<DB>, limit: u32) -> Self {
         Self {
             received: received.clone(),
             pool: pool.clone(),
@@ -78,32 +79,33 @@ impl<DB: Backend> Attempt<DB> {
         }
     }
 
-    /// Makes the start of the attempt, if there is one, a part of connecting.
+    /// If there is an attempt, wraps the future that connects so that it also records the attempt's start.
     pub(crate) fn counted<'a, 'c: 'a>(
         attempt: Option<&'a mut Self>,
-        taken: Taken<'c, 'c, DB>,
+        taken: SourceAnswer<'c, 'c, DB>,
         request: Request<'a>,
-    ) -> Taken<'a, 'c, DB> {
+    ) -> SourceAnswer<'a, 'c, DB> {
         match (attempt, taken, request) {
-            (Some(attempt), Taken::Connecting(connecting), Request::Message(message)) => {
-                Taken::Connecting(Box::pin(attempt.start(connecting, message)))
+            (Some(attempt), SourceAnswer::Connecting(connecting), Request::Message(message)) => {
+                SourceAnswer::Connecting(Box::pin(attempt.start(connecting, message)))
             }
-            (Some(attempt), Taken::Connecting(connecting), Request::Batch(batch)) => {
-                let source = (&attempt.received, &attempt.pool);
-                Taken::Connecting(Box::pin(attempt.batch.start(connecting, source, batch)))
+            (Some(attempt), SourceAnswer::Connecting(connecting), Request::Batch(batch)) => {
+                let starting = attempt.batch.start(connecting, &attempt.received, &attempt.pool, batch);
+                SourceAnswer::Connecting(Box::pin(starting))
             }
             (_, taken, _) => taken,
         }
     }
 
-    /// Waits until no suspect runs alone. Only the first call does anything.
+    /// Waits until no message runs alone. Fails instead if this call only has to record a timeout. Does nothing if the
+    /// delivery was already admitted.
     pub(crate) async fn admit(&mut self, message: &MessageRequest<'_>) -> Result<(), Error> {
         if self.permit.is_some() {
             return Ok(());
         }
         failpoints::uses(ATTEMPTS.name, Request::Message(message));
         if let Some(cancelled) = self.received.unfinished().called(hash(message.identity())) {
-            if let Cancelled::After(error) = cancelled {
+            if let Cancellation::After(error) = cancelled {
                 self.timeout = Some(error);
             }
             return Err(Error::Suspended(Cause::suspended()));
@@ -112,7 +114,7 @@ impl<DB: Backend> Attempt<DB> {
         Ok(())
     }
 
-    /// Lets suspects run alone during a wait that one of them could be holding up.
+    /// Releases the permit during `wait`. Otherwise a message that waits to run alone could block `wait` forever.
     pub(crate) async fn stand_by(&mut self, wait: impl Future<Output = ()>) -> Result<(), Error> {
         self.permit = None;
         wait.await;
@@ -143,44 +145,53 @@ impl<DB: Backend> Attempt<DB> {
         self.start.clone()
     }
 
-    /// From here on, a loop's timeout counts as an attempt.
+    /// Marks the start of the work. From here on, a timeout of the consumer counts as an attempt.
     pub(crate) fn begin_work(&mut self, message: &MessageRequest<'_>) {
         self.started = Moment::now();
         self.received.unfinished().started(hash(message.identity()));
     }
 
-    /// Records the start of a redelivery, unless its group has. A suspect calls `step_aside` before it waits until it is
-    /// alone, so that it holds nothing that the other deliveries are waiting for.
+    /// Records the start of a redelivery, unless its group already did. If an earlier start has no recorded end, the
+    /// message may have crashed a process, and has to run alone. It then calls `step_aside` before it waits for that,
+    /// to release whatever the other deliveries need to finish.
     pub(crate) async fn record_start<'c>(
         &mut self,
         mut guard: ConnectionGuard<'c, DB>,
         message: &MessageRequest<'_>,
         step_aside: &mut (dyn FnMut() + Send),
     ) -> Result<ConnectionGuard<'c, DB>, Error> {
-        let Some(start) = self
-            .start
-            .clone()
-            .filter(|_| !std::mem::replace(&mut self.has_started, true))
-        else {
+        let Some(start) = self.start.clone() else {
             return Ok(guard);
         };
-        let (counts, run_id, entry) = (&start.counts, start.run_id, Entry::new(&guard));
+        if self.has_started {
+            return Ok(guard);
+        }
+        self.has_started = true;
+
+        // First try the statement that records many starts at once. It only covers messages without a row.
+        let counts = &start.counts;
+        let run_id = start.run_id;
+        let entry = JournalEntry::new(&guard);
         self.started = Moment::now();
         if !start.is_recorded() {
             entry.record(&mut guard, &start).await?;
         }
         if let Some(run) = start.take_run() {
-            (self.run, self.entry) = (Some(run), Some(entry));
+            self.run = Some(run);
+            self.entry = Some(entry);
             return Ok(guard);
         }
-        // A cancelled run's end may be recorded right after the statement has read the row. The process then forgets the run,
-        // which would look like a crash.
+
+        // Copy this process's open runs before the statement. A cancelled run's end may be recorded right after the
+        // statement reads the row. The process then forgets that run, which would look like a crash.
         let ours_before = run::ours();
-        let Some(count) = Count::of(&autonomous::run(&mut guard, &counts.start(run_id)).await?)? else {
+        let Some(count) = Count::from_result(&autonomous::run(&mut guard, &counts.start(run_id)).await?)? else {
             return Ok(guard);
         };
         match count.run.filter(|earlier| *earlier != run_id) {
-            None => self.entry = Some(entry).filter(|_| count.failures == 0),
+            None if count.failures == 0 => self.entry = Some(entry),
+            None => drop(entry),
+            // The earlier run is still going on in this process, or was cancelled here, so it did not crash.
             Some(earlier) if ours_before.contains(&earlier) || run::is_ours(earlier) => return Ok(guard),
             Some(_) if count.crashes >= self.limit => {
                 let error = "the process crashed or panicked each time this message ran alone";
@@ -207,22 +218,31 @@ impl<DB: Backend> Attempt<DB> {
         guard: ConnectionGuard<'c, DB>,
         crashes: u32,
     ) -> Result<ConnectionGuard<'c, DB>, Error> {
-        let (persistent, route) = (guard.persistent, guard.route.clone());
+        let persistent = guard.persistent;
+        let route = guard.route.clone();
         let lender = guard.lender.clone();
-        let kept = (!guard.owns_connection()).then_some(guard);
+        let kept = if guard.owns_connection() {
+            drop(guard);
+            None
+        } else {
+            Some(guard)
+        };
+
         self.permit = None;
         self.permit = Some(alone::alone(crashes).await?);
         self.is_alone = true;
         let mut guard = match (kept, lender) {
             (Some(guard), _) => guard,
             (None, Some((lender, pipelines))) => lender.lend(pipelines).await?,
-            (None, None) => ConnectionGuard::of_pool(&self.pool).await?,
+            (None, None) => ConnectionGuard::acquire(&self.pool).await?,
         };
-        (guard.persistent, guard.received, guard.route) = (persistent, Some(self.received.clone()), route);
+        guard.persistent = persistent;
+        guard.received = Some(self.received.clone());
+        guard.route = route;
         Ok(guard)
     }
 
-    /// Ends a delivery whose message has a claim. If its count cannot be deleted here, the pruner does that.
+    /// Deletes the count of a message that now has a claim. If that fails here, the pruner deletes it later.
     pub(crate) async fn settled(&mut self, guard: Option<ConnectionGuard<'_, DB>>, message: &MessageRequest<'_>) {
         if let Some(run) = self.run.take() {
             run.recorded();
@@ -246,10 +266,10 @@ impl<DB: Backend> Attempt<DB> {
         mut failure: Failure,
     ) -> (Verdict, Option<Error>) {
         if let Some(error) = &self.timeout {
-            failure = Failure::of(&Marked::transient(error.clone()), &self.received.0.policy);
+            failure = Failure::from_error(&Marked::transient(error.clone()), &self.received.0.policy);
         }
         self.received.trail().failure = Some(failure.text.clone());
-        // The testing kit's injected failures must neither give the message up nor open the circuit breaker.
+        // Do not count failures that the testing kit injected. They must cause no dead letter and no open circuit.
         if failpoints::is_harmed() {
             failure.reason = Reason::InFlight;
         }
@@ -261,20 +281,23 @@ impl<DB: Backend> Attempt<DB> {
             let reason = Reason::GivenUp;
             return (Verdict::Acknowledge { reason }, Some(error));
         }
+        // Recording the failure failed too, so base the verdict on that second error.
         telemetry::not_recorded(message, &error);
-        let mut unrecorded = Failure::of(&error, &self.received.0.policy);
-        unrecorded.reason = match error {
-            Error::Letter(LetterError::TooLarge { .. }) => Reason::Permanent,
-            Error::Letter(LetterError::TooLate(_)) => Reason::Failed,
-            _ if unrecorded.reason == Reason::InFlight => Reason::InFlight,
+        let mut unrecorded = Failure::from_error(&error, &self.received.0.policy);
+        unrecorded.reason = match (&error, unrecorded.reason) {
+            (Error::Letter(LetterError::TooLarge { .. }), _) => Reason::Permanent,
+            (Error::Letter(LetterError::TooLate(_)), _) => Reason::Failed,
+            (_, Reason::InFlight) => Reason::InFlight,
             _ => Reason::Outage,
         };
         let charge = self.charge(message, &mut unrecorded);
         let verdict = self.judge(&unrecorded, charge, Count::default());
         let says_more = matches!(error, Error::Letter(_)) || failure.reason == Reason::Permanent;
-        (verdict, says_more.then_some(error))
+        let replacement = if says_more { Some(error) } else { None };
+        (verdict, replacement)
     }
 
+    /// Adds the failure to the message's count and returns the verdict. Returns `Err(GivenUp)` if it stored a letter.
     async fn record_failure(
         &mut self,
         guard: Option<ConnectionGuard<'_, DB>>,
@@ -295,11 +318,11 @@ impl<DB: Backend> Attempt<DB> {
             None => self.second_connection().await?,
         };
         let charge = self.charge(message, failure);
-        let count = Count::of(&autonomous::run(&mut guard, &counts.end(charge.attempts)).await?)?;
+        let count = Count::from_result(&autonomous::run(&mut guard, &counts.end(charge.attempts)).await?)?;
         if let Some(run) = self.run.take() {
             run.recorded();
         }
-        // The message has a claim by now, which its next delivery will find.
+        // If the message got a claim meanwhile, nothing was counted. Redeliver it at once, so that it finds the claim.
         let overtaken = Verdict::Redeliver {
             after: Duration::ZERO,
             reason: Reason::InFlight,
@@ -314,9 +337,9 @@ impl<DB: Backend> Attempt<DB> {
                 let given_up = self.give_up(&mut guard, message, why, &failure.text, count).await?;
                 given_up.map_or(Ok(overtaken), Err)
             }
-            // The testing kit removes only the rows that it knows of.
+            // Store the error for operators, except under the testing kit, which would not clean that row up.
             verdict @ Verdict::Redeliver { after, .. } if !failpoints::is_watched() => {
-                let written = last_error::write(&mut guard, message.identity(), &self.received, (&failure.text, after));
+                let written = last_error::write(&mut guard, message.identity(), &self.received, &failure.text, after);
                 Box::pin(written).await.ok();
                 Ok(verdict)
             }
@@ -324,7 +347,8 @@ impl<DB: Backend> Attempt<DB> {
         }
     }
 
-    /// Undoes the start of a delivery whose body did not run. A version behind a dead letter then joins that letter.
+    /// Undoes the recorded start of a delivery whose body did not run. If the message waits for an earlier version that
+    /// is a dead letter, it is also stored as a letter, which waits for that one.
     async fn give_back(
         &mut self,
         guard: &mut ConnectionGuard<'_, DB>,
@@ -349,23 +373,25 @@ impl<DB: Backend> Attempt<DB> {
         given_up.await?.map_or(Ok(()), Err)
     }
 
-    /// Replaces a broken connection. If the database accepts another at the first try, the body broke its own. The pool
-    /// cannot tell, because it keeps trying until an outage is over.
+    /// Replaces a broken connection, and fails if the database is down. To find that out, it first connects once
+    /// outside the pool, because the pool would keep trying until the outage is over. If that works, the body broke its
+    /// own connection.
     async fn second_connection<'c>(&self) -> Result<ConnectionGuard<'c, DB>, Error> {
         const AT_ONCE: Duration = Duration::from_secs(3);
         let options = self.pool.connect_options();
         let probe = timeout(AT_ONCE, async {
             let mut conn = DB::Connection::connect_with(&options).await?;
-            // A pooler accepts logins while its database is away.
+            // Run a query too, because a pooler accepts logins while its database is down.
             DB::run(&mut conn, "SELECT 1").await?;
             conn.close().await
         });
         let probed = probe.await.unwrap_or(Err(sqlx::Error::PoolTimedOut));
         probed.map_err(Error::database(Step::Acquire))?;
-        ConnectionGuard::of_pool(&self.pool).await
+        ConnectionGuard::acquire(&self.pool).await
     }
 
-    /// Returns [`Error::GivenUp`], or `None` if the claim has decided otherwise.
+    /// Stores the message as a dead letter and returns [`Error::GivenUp`]. Returns `None` if the state of its claim
+    /// prevented that.
     async fn give_up(
         &self,
         guard: &mut ConnectionGuard<'_, DB>,
@@ -375,8 +401,10 @@ impl<DB: Backend> Attempt<DB> {
         count: Count,
     ) -> Result<Option<Error>, Error> {
         let mut give_up = GiveUp::new(message, &self.received, why, error);
-        (give_up.started, give_up.has_held_claim) = (self.started, self.has_run_body);
-        (give_up.attempts, give_up.first_at) = (count.failures.saturating_add(count.crashes), count.first_at);
+        give_up.started = self.started;
+        give_up.has_held_claim = self.has_run_body;
+        give_up.attempts = count.failures.saturating_add(count.crashes);
+        give_up.first_at = count.first_at;
         let (_, tombstone) = give_up.run(guard).await?;
         Ok(tombstone.map(Error::given_up))
     }
@@ -387,7 +415,8 @@ impl<DB: Backend> Attempt<DB> {
     }
 
     fn judge(&self, failure: &Failure, charge: Charge, count: Count) -> Verdict {
-        let (failures, limit) = (count.failures, self.limit);
+        let failures = count.failures;
+        let limit = self.limit;
         let age = match failures {
             0 => Duration::ZERO,
             _ => count.age.max(self.received.0.age),

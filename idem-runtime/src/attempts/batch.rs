@@ -31,11 +31,12 @@ impl<DB: Backend> BatchAttempt<DB> {
         }
     }
 
-    /// Takes the batch's connection. Fails if one of the messages has failed before, or may have crashed a process.
+    /// Takes the batch's connection. Fails if one of the messages failed before, or may have crashed a process.
     pub(super) async fn start<'c>(
         &mut self,
         connecting: Connecting<'c, DB>,
-        (received, pool): (&Received, &Pool<DB>),
+        received: &Received,
+        pool: &Pool<DB>,
         batch: &BatchRequest<'_>,
     ) -> Result<ConnectionGuard<'c, DB>, Error> {
         failpoints::uses(ATTEMPTS.name, Request::Batch(batch));
@@ -44,13 +45,16 @@ impl<DB: Backend> BatchAttempt<DB> {
         let messages = (batch.identities().enumerate())
             .map(|(index, identity)| (received.member(index).unwrap_or(received), identity))
             .filter(|(received, _)| received.is_redelivered() && !received.is_replay());
-        let redelivered: Vec<_>;
-        (redelivered, self.starts) = messages.map(|(it, identity)| (it, Start::new(identity, pool))).unzip();
+        let (redelivered, new_starts): (Vec<_>, Vec<_>) = messages
+            .map(|(member, identity)| (member, Start::new(identity, pool)))
+            .unzip();
+        self.starts = new_starts;
         starts::record(&mut guard, &self.starts).await?;
         let mut is_refused = false;
         for (received, start) in redelivered.into_iter().zip(&self.starts) {
             if !start.is_recorded() {
-                (received.trail().runs_alone, is_refused) = (true, true);
+                received.trail().runs_alone = true;
+                is_refused = true;
             }
         }
         if is_refused {
@@ -60,7 +64,7 @@ impl<DB: Backend> BatchAttempt<DB> {
         Ok(guard)
     }
 
-    /// Deletes the starts. If that fails for messages without a claim, their runs record their ends later.
+    /// Deletes the recorded starts. If that fails and the messages have no claims, a task records their ends later.
     pub(crate) async fn end(&mut self, guard: Option<ConnectionGuard<'_, DB>>, have_claims: bool) {
         let all = std::mem::take(&mut self.starts);
         let is_deleted = match guard {

@@ -94,7 +94,7 @@ impl<DB: Backend> DeadLetters<DB> {
         for (consumer, version, retry) in self.errors(&query, read).await? {
             if let Some(own) = all
                 .iter_mut()
-                .find(|it| it.consumer == consumer && it.version == version)
+                .find(|attempts| attempts.consumer == consumer && attempts.version == version)
             {
                 own.retry = Some(retry);
             }
@@ -117,14 +117,14 @@ impl<DB: Backend> DeadLetters<DB> {
     }
 
     async fn errors<T>(&self, query: &str, read: fn(&dyn Row) -> sqlx::Result<T>) -> Result<Vec<T>, Error> {
-        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         let result = autonomous::run_if_possible(&mut guard, &ERRORS_TABLE, query).await?;
         read_all(&result.unwrap_or_default(), read)
     }
 }
 
-/// The FROM and WHERE for the errors `e` of messages that are still being retried. An error outlasts its message's last
-/// attempt until the pruner removes it.
+/// Builds the FROM and WHERE that select the errors `e` of messages that are still being retried. The filter is needed
+/// because an error's row stays after the message's last attempt, until the pruner removes it.
 fn retrying() -> String {
     format!(
         "FROM idem_errors AS e JOIN idem_attempts AS a ON {OF_COUNT} WHERE e.failed_at >= a.first_at AND NOT EXISTS (\

@@ -11,40 +11,43 @@ use crate::error::Error;
 use crate::protocol::connection::ConnectionGuard;
 use crate::sqlx_internals::{AsyncSemaphore, spawn, timeout};
 
-/// How long a delivery waits for another's statement, whose connection may hang.
+/// How long a delivery waits for another delivery to record its start. It is bounded, as that connection may hang.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The rows of finished messages are deleted once there are this many, or once no redelivery is under way.
 const MOST_FINISHED: usize = 64;
 
 struct Journal<DB: Backend> {
-    /// Whoever has the permit records the starts that are waiting.
+    /// A lock. The delivery that holds it records all starts that are waiting.
     turn: AsyncSemaphore,
-    state: Mutex<State<DB>>,
+    state: Mutex<JournalState<DB>>,
 }
 
-struct State<DB: Backend> {
+struct JournalState<DB: Backend> {
     waiting: Vec<Weak<Start<DB>>>,
     finished: Vec<Arc<Start<DB>>>,
-    /// How many entries there are.
+    /// How many redeliveries are using the journal.
     entries: usize,
 }
 
 /// A redelivery's use of its pool's journal.
-pub(super) struct Entry<DB: Backend>(Option<Arc<Journal<DB>>>);
+pub(super) struct JournalEntry<DB: Backend>(Option<Arc<Journal<DB>>>);
 
 /// The pool's state holds its journal weakly, because the starts in a journal hold the pool.
-type Shared<DB> = Mutex<Weak<Journal<DB>>>;
+type JournalSlot<DB> = Mutex<Weak<Journal<DB>>>;
 
-impl<DB: Backend> Entry<DB> {
-    /// Only the connections of `Workers` are known to be interchangeable. A pool's hooks may prepare each connection
-    /// for its caller, with other tables.
+impl<DB: Backend> JournalEntry<DB> {
+    /// Joins the pool's journal, unless the delivery has a tenant or takes its connection straight from the pool. A
+    /// pool's hooks may point each connection at other tables, so only those of `Workers` are known to be alike.
     pub(super) fn new(guard: &ConnectionGuard<'_, DB>) -> Self {
         let is_shared = guard.lender.is_some() && guard.route.tenant.is_none();
-        let (Some(pool), true) = (&guard.route.pool, is_shared) else {
+        if !is_shared {
+            return Self(None);
+        }
+        let Some(pool) = &guard.route.pool else {
             return Self(None);
         };
-        let shared = pool.shared(Shared::<DB>::default);
+        let shared = pool.shared(JournalSlot::<DB>::default);
         let mut shared = lock(&shared);
         let journal = shared.upgrade().unwrap_or_else(Journal::new);
         *shared = Arc::downgrade(&journal);
@@ -52,7 +55,8 @@ impl<DB: Backend> Entry<DB> {
         Self(Some(journal))
     }
 
-    /// Records the start together with those that are waiting. The start stays unrecorded if there are none.
+    /// Records the start in one statement with those of other redeliveries. Does nothing if this is the only one, and
+    /// the caller then records the start by itself.
     pub(super) async fn record(
         &self,
         guard: &mut ConnectionGuard<'_, DB>,
@@ -74,7 +78,7 @@ impl<DB: Backend> Entry<DB> {
         starts::record(guard, &waiting.iter().filter_map(Weak::upgrade).collect::<Vec<_>>()).await
     }
 
-    /// Ends the start of a message that has a claim.
+    /// Queues the row of a message that now has a claim for deletion, and deletes the queued rows if they are due.
     pub(super) async fn finish(mut self, guard: &mut ConnectionGuard<'_, DB>, start: Arc<Start<DB>>) {
         let Some(journal) = self.0.take() else {
             return starts::finish(guard, &[start]).await;
@@ -92,7 +96,7 @@ impl<DB: Backend> Entry<DB> {
     }
 }
 
-impl<DB: Backend> Drop for Entry<DB> {
+impl<DB: Backend> Drop for JournalEntry<DB> {
     fn drop(&mut self) {
         if let Some(journal) = &self.0 {
             lock(&journal.state).entries -= 1;
@@ -100,13 +104,13 @@ impl<DB: Backend> Drop for Entry<DB> {
     }
 }
 
-/// The last redelivery may have ended without a row of its own to delete.
+/// Deletes the rows that are still queued. Some remain if the last redelivery had no row of its own to delete.
 impl<DB: Backend> Drop for Journal<DB> {
     fn drop(&mut self) {
         let due = std::mem::take(&mut lock(&self.state).finished);
         if let Some(pool) = due.first().map(|start| start.pool.clone()) {
             drop(spawn(async move {
-                if let Ok(mut guard) = ConnectionGuard::of_pool(&pool).await {
+                if let Ok(mut guard) = ConnectionGuard::acquire(&pool).await {
                     starts::finish(&mut guard, &due).await;
                 }
             }));
@@ -116,7 +120,7 @@ impl<DB: Backend> Drop for Journal<DB> {
 
 impl<DB: Backend> Journal<DB> {
     fn new() -> Arc<Self> {
-        let state = State {
+        let state = JournalState {
             waiting: Vec::new(),
             finished: Vec::new(),
             entries: 0,

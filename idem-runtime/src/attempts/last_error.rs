@@ -1,4 +1,5 @@
-//! Keeps the last error of a message that is retried, and the time of its next attempt, where every process can see them.
+//! Keeps the last error of a message that is retried, and the time of its next attempt, where every process can see
+//! them.
 
 use std::time::Duration;
 
@@ -18,20 +19,23 @@ use crate::pruning::Context;
 use crate::verdict::group;
 use crate::verdict::received::Received;
 
-/// Keeps a time within what every database can add to its clock.
+/// Caps the delay until the next attempt, so that every database can add it to its clock.
 const LONGEST_WAIT: Duration = Duration::from_hours(100 * 365 * 24);
 
-/// Each row adds a term to a condition, and SQLite limits their number.
+/// The most rows in one DELETE. Each row adds a term to the condition, and SQLite limits their number.
 pub(crate) const LARGEST_CHUNK: u32 = 250;
 
-/// Does nothing without the table. Nothing depends on the row, so callers ignore a failure.
+/// Stores the message's last error, and that its next attempt is due `after` this delay. Does nothing if the optional
+/// table is missing. Only operators read the row, so callers ignore a failure.
 pub(crate) async fn write<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     Identity { consumer, key, version }: Identity<'_>,
     received: &Received,
-    (error, after): (&str, Duration),
+    error: &str,
+    after: Duration,
 ) -> Result<(), Error> {
-    let (sql, now) = (DB::SYNTAX, DB::SYNTAX.now);
+    let sql = DB::SYNTAX;
+    let now = sql.now;
     let id = exact_header(received.headers(), ID_HEADER).filter(|id| id.len() <= MAX_KEY_BYTES);
     let id = sql.text_or_null(id.and_then(|id| str::from_utf8(id).ok()));
     let version = version.map_or("-".to_owned(), |version| version.to_string());
@@ -61,14 +65,16 @@ pub(crate) async fn prune<DB: Backend>(run: &Context<'_, DB>, pruned: &Pruned) -
         run.chunk.min(LARGEST_CHUNK)
     );
     let unchanged = |row: &dyn Row| {
-        let [consumer, key, version] = [row.text(0)?, row.text(1)?, row.text(2)?].map(|it| DB::SYNTAX.text(&it));
+        let consumer = DB::SYNTAX.text(&row.text(0)?);
+        let key = DB::SYNTAX.text(&row.text(1)?);
+        let version = DB::SYNTAX.text(&row.text(2)?);
         let at = row.number(3)?;
         Ok(format!(
             "(consumer = {consumer} AND message_id = {key} AND version = {version} AND failed_at = {at})"
         ))
     };
     loop {
-        let mut guard = ConnectionGuard::of_pool(run.pool).await?;
+        let mut guard = ConnectionGuard::acquire(run.pool).await?;
         let found = autonomous::run_if_possible(&mut guard, &ERRORS_TABLE, &select).await?;
         let rows = read_all(&found.unwrap_or_default(), unchanged)?;
         if rows.is_empty() {

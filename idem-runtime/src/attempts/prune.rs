@@ -13,25 +13,28 @@ use crate::message::tombstone::Tombstone;
 use crate::protocol::autonomous;
 use crate::pruning::Context;
 
-/// A message that has not come back for this long has expired, or went to the broker's own dead letters.
+/// A count is deleted after this long without a delivery. Its message expired, or went to the broker's dead letters.
 const ABANDONED_AFTER: Duration = Duration::from_hours(30 * 24);
 
-/// Reads first, and then deletes by key: on MySQL, a DELETE that looks at claims would wait for those in flight.
+/// Deletes the counts of messages that have a claim or were abandoned. It reads first and then deletes by key, because
+/// on MySQL, a DELETE that joins the claims would wait for uncommitted ones.
 pub(crate) async fn prune<DB: Backend>(run: &Context<'_, DB>, pruned: &mut Pruned) -> Result<(), Error> {
     if !run.has_table(&ATTEMPTS).await? {
         return Ok(());
     }
     let mut rest = "1 = 1".to_owned();
     loop {
-        let select = Count::select(DB::SYNTAX, &rest, run.chunk.min(LARGEST_CHUNK));
+        let select = CountRow::select(DB::SYNTAX, &rest, run.chunk.min(LARGEST_CHUNK));
         let mut obsolete = Vec::new();
         let rows = autonomous::run_on(run.pool, &select).await?.rows;
         if rows.is_empty() {
             return last_error::prune(run, pruned).await;
         }
         for row in rows {
-            let count = Count::read(DB::SYNTAX, &*row).map_err(Error::at_letters)?;
-            obsolete.extend(count.is_obsolete.then(|| count.unchanged()));
+            let count = CountRow::read(DB::SYNTAX, &*row).map_err(Error::at_letters)?;
+            if count.is_obsolete {
+                obsolete.push(count.unchanged());
+            }
             rest = count.later::<DB>();
         }
         if !obsolete.is_empty() {
@@ -42,14 +45,14 @@ pub(crate) async fn prune<DB: Backend>(run: &Context<'_, DB>, pruned: &mut Prune
     }
 }
 
-struct Count {
+struct CountRow {
     /// The primary key, as SQL constants.
     key: [String; 3],
     last_at: i64,
     is_obsolete: bool,
 }
 
-impl Count {
+impl CountRow {
     fn select(sql: &Syntax, condition: &str, limit: u32) -> String {
         format!(
             "SELECT a.consumer, a.message_id, a.version, a.last_at, {} - {}, \
@@ -63,7 +66,8 @@ impl Count {
     }
 
     fn read(sql: &Syntax, row: &dyn Row) -> sqlx::Result<Self> {
-        let (version, last_at) = (row.text(2)?, row.number(3)?);
+        let version = row.text(2)?;
+        let last_at = row.number(3)?;
         let has_claim = match version.parse().ok() {
             None => row.optional_text(5)?.is_some(),
             version => {
@@ -80,7 +84,8 @@ impl Count {
 
     /// The condition for this row, unless a delivery has touched it since.
     fn unchanged(&self) -> String {
-        let ([consumer, key, version], last_at) = (&self.key, self.last_at);
+        let [consumer, key, version] = &self.key;
+        let last_at = self.last_at;
         format!("(consumer = {consumer} AND message_id = {key} AND version = {version} AND last_at = {last_at})")
     }
 

@@ -20,7 +20,7 @@ pub(crate) struct Count {
     pub(crate) failures: u32,
     /// How many deliveries in a row ran alone and never ended.
     pub(crate) crashes: u32,
-    /// The delivery that has started and not ended.
+    /// The id of the delivery that started and has no recorded end.
     pub(crate) run: Option<i64>,
     pub(crate) first_at: Option<i64>,
     pub(crate) age: Duration,
@@ -29,8 +29,8 @@ pub(crate) struct Count {
 impl Count {
     const COLUMNS: &str = "failures, crashes, run, first_at, last_at - first_at";
 
-    /// Returns `None` if the message has a claim, so nothing was counted.
-    pub(crate) fn of(result: &QueryResult) -> Result<Option<Self>, Error> {
+    /// Reads the row that a statement returned. Returns `None` if the message has a claim, so nothing was counted.
+    pub(crate) fn from_result(result: &QueryResult) -> Result<Option<Self>, Error> {
         Ok(read_all(result, Self::read)?.into_iter().next())
     }
 
@@ -45,7 +45,7 @@ impl Count {
     }
 }
 
-/// Writes the statements for one message.
+/// Builds the SQL statements for one message's row in `idem_attempts`.
 pub(crate) struct Counts {
     sql: &'static Syntax,
     /// The values of the primary key: the consumer, the message and the version.
@@ -58,7 +58,8 @@ pub(crate) struct Counts {
 
 impl Counts {
     pub(crate) fn new(sql: &'static Syntax, identity: Identity<'_>) -> Self {
-        let (consumer, key) = (sql.text(identity.consumer), sql.text(identity.key));
+        let consumer = sql.text(identity.consumer);
+        let key = sql.text(identity.key);
         let message = format!("consumer = {consumer} AND message_id = {key}");
         let (version, claim) = match identity.version {
             Some(version) => (
@@ -117,15 +118,16 @@ impl Counts {
         self.upsert(&format!("0, 0, {run}"), &changes)
     }
 
-    /// Counts a crash in advance.
+    /// Records that a message starts alone, and counts a crash in advance. A delivery that ends resets that count.
     pub(crate) fn start_alone(&self, run: i64) -> String {
         let changes = format!("crashes = idem_attempts.crashes + 1, run = {run}");
         self.upsert(&format!("0, 1, {run}"), &changes)
     }
 
-    /// Records that the body has returned, which clears the message of crashes, and adds to its failures.
+    /// Records that the body returned: resets the count of crashes, and adds `charge` to the failures.
     pub(crate) fn end(&self, charge: i64) -> String {
-        let (now, sum) = (self.sql.now, format!("idem_attempts.failures + {charge}"));
+        let now = self.sql.now;
+        let sum = format!("idem_attempts.failures + {charge}");
         let changes = format!(
             "first_at = CASE WHEN idem_attempts.failures = 0 THEN {now} ELSE idem_attempts.first_at END, \
              failures = CASE WHEN {sum} > 0 THEN {sum} ELSE 0 END, crashes = 0, run = NULL"
@@ -138,13 +140,13 @@ impl Counts {
         format!("UPDATE idem_attempts SET run = NULL WHERE {} AND run = {run}", self.row)
     }
 
-    /// Undoes [`start_alone`](Self::start_alone). The message remains a suspect.
+    /// Undoes the crash that [`start_alone`](Self::start_alone) counted. The message still has to run alone next time.
     pub(crate) fn give_back_crash(&self) -> String {
         let row = &self.row;
         format!("UPDATE idem_attempts SET crashes = crashes - 1 WHERE {row} AND crashes > 0")
     }
 
-    /// Records late that a delivery was no crash. Another may have started since.
+    /// Records afterwards that this run did not crash. If another run started since, that one stays recorded.
     pub(crate) fn clear(&self, run: i64) -> String {
         let row = &self.row;
         format!("UPDATE idem_attempts SET crashes = 0, run = nullif(run, {run}) WHERE {row}")
@@ -152,7 +154,8 @@ impl Counts {
 
     /// Writes and returns the row, unless the message has a claim.
     fn upsert(&self, values: &str, changes: &str) -> String {
-        let (Self { sql, row, claim, .. }, key) = (self, self.key.join(", "));
+        let Self { sql, row, claim, .. } = self;
+        let key = self.key.join(", ");
         format!(
             "{INSERT} SELECT {key}, {values}, {now}, {now} {} WHERE NOT EXISTS (SELECT 1 FROM processed_messages WHERE {claim}) \
              {} {changes}, last_at = {now} {}",

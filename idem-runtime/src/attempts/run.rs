@@ -14,7 +14,7 @@ use crate::sqlx_internals::{sleep, spawn};
 /// away, a task records the end as soon as it can. A panic counts as a crash.
 pub(crate) struct Run<DB: Backend> {
     pub(crate) run_id: i64,
-    /// The statement that clears the message, and where to run it.
+    /// The pool and the statement with which to record the end, unless that is already done.
     pending: Option<(Pool<DB>, String)>,
 }
 
@@ -32,7 +32,7 @@ impl<DB: Backend> Run<DB> {
     }
 }
 
-/// Whether this process has yet to record the end of that run, which therefore did not crash.
+/// Whether the run belongs to this process and has no recorded end yet. Such a run did not crash.
 pub(crate) fn is_ours(run_id: i64) -> bool {
     unrecorded().contains(&run_id)
 }
@@ -44,9 +44,9 @@ pub(crate) fn ours() -> BTreeSet<i64> {
 
 impl<DB: Backend> Drop for Run<DB> {
     fn drop(&mut self) {
-        match self.pending.take().filter(|_| !std::thread::panicking()) {
-            Some((pool, clear)) => drop(spawn(record_later(self.run_id, pool, clear))),
-            None => drop(unrecorded().remove(&self.run_id)),
+        match self.pending.take() {
+            Some((pool, clear)) if !std::thread::panicking() => drop(spawn(record_later(self.run_id, pool, clear))),
+            Some(_) | None => drop(unrecorded().remove(&self.run_id)),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Keeps a message that finds its claim given up by another: one with the same business key or version, or an earlier
-//! copy with another payload.
+//! Stores a second dead letter when a message finds its claim given up by another message: one with the same business
+//! key or version, or an earlier copy with another payload. Otherwise this message's payload would be lost.
 
 use futures_util::future::BoxFuture;
 use sqlx::Pool;
@@ -22,8 +22,8 @@ pub(crate) fn may_be(message: &MessageRequest<'_>, error: &Error) -> bool {
     }
 }
 
-/// Gives the message a letter unless it has one. Returns the delivery's error, which is [`Error::GivenUp`] only if
-/// the message has a letter now.
+/// Stores the message as a dead letter, unless it already is one. Returns the error for the delivery, which is
+/// [`Error::GivenUp`] only if the message has a letter now.
 pub(crate) fn keep<'a, DB: Backend>(
     guard: &'a mut Option<ConnectionGuard<'_, DB>>,
     pool: &'a Pool<DB>,
@@ -34,7 +34,7 @@ pub(crate) fn keep<'a, DB: Backend>(
         let guard = match guard {
             Some(guard) if guard.is_usable() => guard,
             Some(_) => return overtaken(),
-            None => match ConnectionGuard::of_pool(pool).await {
+            None => match ConnectionGuard::acquire(pool).await {
                 Ok(new) => guard.insert(new),
                 Err(error) => return error,
             },

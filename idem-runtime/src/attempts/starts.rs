@@ -1,7 +1,8 @@
-//! Records the starts of many redeliveries in one statement, so that a redelivered backlog drains almost as fast as a new one.
+//! Records the starts of many redeliveries in one statement, so that a redelivered backlog drains almost as fast as a
+//! new one.
 //!
-//! The statement only starts messages that have no row in `idem_attempts`. Any other has failed or may have crashed a
-//! process, and takes the steps of `attempt.rs` by itself.
+//! The statement only covers messages that have no row in `idem_attempts`. A message with a row failed before or may
+//! have crashed a process, so `attempt.rs` handles it separately.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -19,7 +20,7 @@ use crate::message::key::Identity;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 
-/// Keeps a statement within every database's limits, whatever the length of the keys.
+/// The most rows in one statement. This stays within every database's limits, whatever the length of the keys.
 const MOST_ROWS: usize = 256;
 
 /// The start of one redelivery, which its group or another delivery may record.
@@ -75,7 +76,7 @@ pub(crate) async fn record<DB: Backend>(
     Ok(())
 }
 
-/// Deletes the rows of starts that need no count. Returns whether that has worked.
+/// Deletes the rows of these starts. Returns `false` if a statement failed or the connection is unusable.
 pub(super) async fn delete<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, starts: &[Arc<Start<DB>>]) -> bool {
     for starts in starts.chunks(MOST_ROWS) {
         let rows: Vec<_> = starts.iter().map(|start| (&start.counts, start.run_id)).collect();
@@ -92,7 +93,7 @@ pub(crate) async fn finish<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, sta
     delete(guard, starts).await;
 }
 
-/// Notes that the starts need no task to record their ends.
+/// Marks the starts as ended, so that dropping them spawns no task to record that.
 pub(super) fn end<DB: Backend>(starts: &[Arc<Start<DB>>]) {
     let runs = starts.iter().filter_map(|start| start.take_run());
     runs.for_each(Run::recorded);
@@ -100,6 +101,10 @@ pub(super) fn end<DB: Backend>(starts: &[Arc<Start<DB>>]) {
 
 /// The first start of each message, sorted so that two statements do not deadlock.
 fn distinct<DB: Backend>(starts: &[Arc<Start<DB>>]) -> Vec<&Start<DB>> {
-    let by_key: BTreeMap<_, _> = starts.iter().rev().map(|it| (it.counts.key(), &**it)).collect();
+    let by_key: BTreeMap<_, _> = starts
+        .iter()
+        .rev()
+        .map(|start| (start.counts.key(), &**start))
+        .collect();
     by_key.into_values().collect()
 }

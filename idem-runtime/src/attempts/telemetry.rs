@@ -12,7 +12,8 @@ use crate::telemetry::{catalog::ATTEMPTS, series::label};
 use crate::{dead_letters::telemetry::shown, telemetry::ending::ErrorFields};
 
 pub(crate) fn charged(message: &MessageRequest<'_>, charge: i64, attempts: u32, limit: u32) {
-    let (consumer, kind) = (message.consumer, if charge > 0 { "failed" } else { "given_back" });
+    let consumer = message.consumer;
+    let kind = if charge > 0 { "failed" } else { "given_back" };
     if charge != 0 {
         count(consumer, kind, charge.unsigned_abs());
         #[cfg(feature = "tracing")]
@@ -32,7 +33,9 @@ pub(crate) fn not_recorded(message: &MessageRequest<'_>, error: &Error) {
     count(consumer, "not_recorded", 1);
     #[cfg(feature = "tracing")]
     {
-        let (key, kind, error) = (shown(message.name()), ErrorFields::of(error).kind, error.to_string());
+        let key = shown(message.name());
+        let kind = ErrorFields::of(error).kind;
+        let error = error.to_string();
         tracing::error!(target: "idem", consumer, key, kind, error = shown(&error), "failure not recorded");
     }
 }

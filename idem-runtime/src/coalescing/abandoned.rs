@@ -1,7 +1,7 @@
-//! Waits until the server has let go of a claim that an abandoned group still holds.
+//! Waits until the server releases a claim that the transaction of an abandoned group still holds.
 //!
-//! A group that gives up its connection cannot roll back. The server only does that when the running statement has ended,
-//! and until then, each member would find its own message in flight.
+//! A group that gives up its connection cannot roll back. The server only does that when the running statement has
+//! ended, and until then, each member would find its own message in flight.
 
 use std::time::{Duration, Instant};
 
@@ -15,8 +15,9 @@ use crate::protocol::session::Session;
 use crate::protocol::slot::ConnectionSlot;
 use crate::sqlx_internals::sleep;
 
-/// For how long after a group's backstop its members wait. MySQL does not limit statements that write, and a claim that
-/// is held for longer may be another worker's by now.
+/// How long members wait for the release, beyond the group's own last timeout. The wait is needed because MySQL does
+/// not time out writing statements. It is bounded because a claim that is held for longer may be another worker's by
+/// now.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 
 const PAUSE: Duration = Duration::from_millis(20);
@@ -24,8 +25,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// Returns once the message is no longer in flight, or at the deadline. The slot then has a connection, on which the
 /// delivery runs with its own `in_flight`.
 ///
-/// This polls instead of waiting in the server. On MySQL, a claim that has waited for one that is rolled back locks the gap
-/// around it, and other messages would then be reported as in flight.
+/// This polls instead of waiting in the server. On MySQL, a claim that has waited for one that is rolled back locks the
+/// gap around it, and other messages would then be reported as in flight.
 pub(crate) async fn wait_for_release<DB: Backend>(
     slot: &mut ConnectionSlot<'_, DB>,
     message: &MessageRequest<'_>,
@@ -33,7 +34,7 @@ pub(crate) async fn wait_for_release<DB: Backend>(
 ) -> Result<(), Error> {
     let claim = BatchRequest {
         consumer: message.consumer,
-        messages: BatchEntry::of(message).into_iter().collect(),
+        messages: BatchEntry::from_message(message).into_iter().collect(),
         has_letters: false,
         from_plain: false,
         in_flight: InFlight::Fail,

@@ -1,5 +1,5 @@
-//! Forms the batches of a service's handler with `each`. Messages wait in the same kind of queue as for a group, so batches
-//! keep a key's order, wait for nobody, and fall back to single messages in the same way.
+//! Forms the batches of a service's handler with `each`. Messages wait in the same kind of queue as for a group, so
+//! batches keep a key's order, wait for nobody, and fall back to single messages in the same way.
 
 use std::error::Error as StdError;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::backend::pool::PoolState;
 use crate::coalescing::members::Members;
 use crate::coalescing::queue::{Call, Permit, Queue};
 use crate::coalescing::queues::turn_limit;
-use crate::coalescing::sizing::Measured;
+use crate::coalescing::sizing::Measurements;
 use crate::coalescing::ticket::Ticket;
 use crate::error::Error;
 use crate::error::transient::is_conflict;
@@ -24,9 +24,9 @@ use crate::verdict::received::Received;
 /// The messages that wait for one handler.
 pub struct Batches<DB: Backend, M>(Arc<Queue<DB, M>>);
 
-/// What has become of a message in its queue.
+/// The result of waiting in the queue for a batch.
 pub enum Joined<DB: Backend, M> {
-    /// Its batch is committed.
+    /// The message's batch is committed.
     Done {
         /// Whether the message was new.
         is_fresh: bool,
@@ -35,14 +35,14 @@ pub enum Joined<DB: Backend, M> {
     Alone(Alone<DB, M>),
 }
 
-/// Keeps a message's place while it is delivered by itself.
+/// Holds a message's position in the queue while the message is delivered by itself.
 pub struct Alone<DB: Backend, M> {
     ticket: Ticket<DB, M>,
     _permit: Option<Permit<DB, M>>,
 }
 
 impl<DB: Backend, M> Alone<DB, M> {
-    /// Lets the message's follower run.
+    /// Reports that the message succeeded, so that the next message of its key may run.
     pub fn succeeded(self) {
         self.ticket.seat.succeeded();
     }
@@ -65,22 +65,28 @@ impl<DB: Backend, M> Batches<DB, M> {
         Self(Arc::new(Queue::new(consumer, options, transactions)))
     }
 
-    /// Waits until the message has been in a batch, or has to run alone. If the message leads a batch, `start` gets that
-    /// batch, and has to deliver it in another task.
+    /// Waits until the message's batch is committed, or the message has to run alone. If this message is the first of
+    /// a new batch, `start` is called with that batch, and has to deliver it in another task.
     ///
     /// # Errors
     ///
-    /// If the message is a follower that has been withdrawn.
+    /// If the message was started ahead of the previous message of its key, and that one did not succeed.
     pub async fn join(
         &self,
         (received, pool): (&Received, &Pool<DB>),
         message: M,
         start: impl FnOnce(Gathered<DB, M>),
     ) -> Result<Joined<DB, M>, Error> {
-        // The ticket reports to the loop in place of the handler, which would keep its place in the limit.
-        let admission = received.trail().admission.take().and_then(|it| it.upgrade());
+        // Move the link to the consumer's loop into the ticket. If the handler had it, the message would keep its slot
+        // in the loop's concurrency limit.
+        let admission = received
+            .trail()
+            .admission
+            .take()
+            .and_then(|admission| admission.upgrade());
         let ticket = Ticket::new(&self.0, message, None, admission);
-        // After a timeout, the handler is only called to record that, which a batch would not do.
+        // After a timeout, run the message alone. Its handler is only called to record the timeout, and a batch would
+        // not do that.
         ticket
             .seat
             .runs_alone
@@ -114,12 +120,12 @@ impl<DB: Backend, M> Batches<DB, M> {
     }
 }
 
-/// The messages of one batch. Unless it is committed, they run alone once it is dropped.
+/// The messages of one batch. If it is dropped without `committed`, each message runs alone.
 pub struct Gathered<DB: Backend, M> {
     members: Members<DB, M>,
     /// After the commit, the indexes of the new messages, in order.
     fresh: Option<Vec<usize>>,
-    measured: Measured,
+    measured: Measurements,
 }
 
 impl<DB: Backend, M> Gathered<DB, M> {
@@ -129,9 +135,9 @@ impl<DB: Backend, M> Gathered<DB, M> {
         Self {
             members,
             fresh: None,
-            measured: Measured {
+            measured: Measurements {
                 is_batch: true,
-                ..Measured::default()
+                ..Measurements::default()
             },
         }
     }
@@ -142,7 +148,7 @@ impl<DB: Backend, M> Gathered<DB, M> {
         self.members.seats.iter().map(|seat| &seat.message)
     }
 
-    /// Has the messages that meet the condition run alone, and with them the later messages of their keys.
+    /// Removes the messages that meet the condition, and the later messages of their keys. They will run alone.
     pub fn exclude(&mut self, condition: impl FnMut(&M) -> bool) {
         self.members.exclude(condition);
     }
@@ -165,7 +171,7 @@ impl<DB: Backend, M> Gathered<DB, M> {
         self.fresh = Some(fresh);
     }
 
-    /// Ends a batch that has failed. Smaller batches would not help against an outage.
+    /// Ends a batch that failed. If the database is at fault, the batch size stays, since smaller ones would not help.
     pub fn failed(mut self, error: &(dyn StdError + 'static)) {
         self.measured.has_conflict = is_conflict(error);
         self.measured.has_objection = Culprit::of(error) == Culprit::Database;
@@ -174,7 +180,7 @@ impl<DB: Backend, M> Gathered<DB, M> {
 
 impl<DB: Backend, M> Drop for Gathered<DB, M> {
     fn drop(&mut self) {
-        let fallback = self.fresh.is_none().then_some("batch");
+        let fallback = if self.fresh.is_none() { Some("batch") } else { None };
         self.members.end(self.measured, fallback, |index, _| {
             let is_fresh = self.fresh.as_ref()?.binary_search(&index).is_ok();
             Some(if is_fresh { Call::Committed } else { Call::Duplicate })

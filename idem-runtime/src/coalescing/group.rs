@@ -1,7 +1,8 @@
 //! One group's transaction: the claims of all members, each member's turn, the checks, and the commit.
 //!
-//! A task of its own runs it, so that no member has to be polled for the others to go on. Members learn their outcomes
-//! only at the end. After any failure nothing is committed, and each runs alone. `tests/stress/model` has the protocol.
+//! The group runs in its own task, so that a member that is no longer polled cannot block the others. Members learn
+//! their outcomes only at the end. After any failure, nothing is committed and each member runs alone.
+//! `tests/stress/model` has a model of this protocol.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::coalescing::abandoned;
 use crate::coalescing::members::Members;
 use crate::coalescing::queue::{Call, Seat};
 use crate::coalescing::seat::{Report, Work};
-use crate::coalescing::sizing::Measured;
+use crate::coalescing::sizing::Measurements;
 use crate::error::Error;
 use crate::error::transient::is_conflict;
 #[cfg(feature = "outbox")]
@@ -35,7 +36,7 @@ use crate::sqlx_internals::{spawn, timeout};
 
 type Guard<DB> = Box<ConnectionGuard<'static, DB>>;
 
-/// Dropping a group tells its members how it has ended, however far it has come.
+/// A group's transaction. Dropping it, at any point, tells each member how the group ended.
 struct Group<DB: Backend> {
     members: Members<DB>,
     /// Whether each member's claim is fresh.
@@ -47,7 +48,7 @@ struct Group<DB: Backend> {
     end: End,
     /// Set from the claim on, until the server has confirmed the end of the transaction.
     may_hold_claims: bool,
-    measured: Measured,
+    measured: Measurements,
 }
 
 enum End {
@@ -64,7 +65,7 @@ enum Fallback {
     Slow,
     Cancelled,
     Check,
-    /// The queue has learned from an objection, so the next group will not fail in the same way.
+    /// A check objected to the group. The queue remembers why, so the next group will not fail in the same way.
     Objection,
     Commit,
 }
@@ -84,7 +85,8 @@ impl Fallback {
 
 /// Starts the group's task, which ends early if all members have been dropped.
 pub(crate) fn start<DB: Backend>(guard: ConnectionGuard<'static, DB>, pool: Pool<DB>, members: Members<DB>) {
-    let (backstop, seats) = (members.permit.queue.options.backstop(), members.seats.clone());
+    let backstop = members.permit.queue.options.backstop();
+    let seats = members.seats.clone();
     let mut group = Group {
         members,
         fresh: Vec::new(),
@@ -93,7 +95,7 @@ pub(crate) fn start<DB: Backend>(guard: ConnectionGuard<'static, DB>, pool: Pool
         events: None,
         end: End::RolledBack(Fallback::Cancelled),
         may_hold_claims: false,
-        measured: Measured::default(),
+        measured: Measurements::default(),
     };
     let watchdog = Watchdog::current();
     drop(spawn(async move {
@@ -104,6 +106,7 @@ pub(crate) fn start<DB: Backend>(guard: ConnectionGuard<'static, DB>, pool: Pool
                 None => running.await,
             }
         });
+        // Poll the group until it ends. After each timeout, give up if no member waits for it any more.
         while timeout(backstop, &mut running).await.is_err() && !seats.iter().all(|seat| seat.has_left()) {}
     }));
 }
@@ -129,7 +132,8 @@ impl<DB: Backend> Group<DB> {
         self.may_hold_claims = !guard.as_ref().is_some_and(|guard| guard.is_usable());
         match &mut guard {
             Some(guard) if matches!(self.end, End::Committed) => starts::finish(guard, &self.starts()).await,
-            // The session may still have the group's limits, and whatever a void run has left that no rollback undoes.
+            // Close the connection. Its session may still have the group's timeouts, and state from a body that a
+            // rollback does not undo.
             Some(guard) if DB::CLOSES => guard.close(),
             _ => {}
         }
@@ -140,7 +144,7 @@ impl<DB: Backend> Group<DB> {
         members.filter_map(|seat| seat.message.start.clone()).collect()
     }
 
-    /// Records that the redeliveries start. One that has failed before, or may have crashed a process, runs alone.
+    /// Records the starts of the redeliveries, and excludes any that failed before or may have crashed a process.
     async fn record_starts(&mut self, guard: &mut Guard<DB>) -> Result<(), Error> {
         starts::record(guard, &self.starts()).await?;
         (self.members).exclude(|claim| claim.start.as_ref().is_some_and(|start| !start.is_recorded()));
@@ -168,7 +172,7 @@ impl<DB: Backend> Group<DB> {
         }
     }
 
-    /// Begins, and claims for all members. If none is fresh, the transaction ends here.
+    /// Begins the transaction, and claims all members' messages. If none is fresh, the transaction ends here.
     async fn claim(&mut self, guard: &mut Guard<DB>) -> Result<Nesting, Error> {
         let queue = &self.members.permit.queue;
         let members = || self.members.seats.iter().map(|seat| &seat.message);
@@ -191,7 +195,8 @@ impl<DB: Backend> Group<DB> {
         Ok(level)
     }
 
-    /// Runs the turns, and decides whether the group may commit. The guard is gone if a member has not returned it.
+    /// Runs each member's body in turn, and returns `Ok` if the group may commit. Afterwards, `guard` is `None` if a
+    /// member did not return the connection.
     async fn serve(&mut self, guard: &mut Option<Guard<DB>>, level: Nesting, pool: &Pool<DB>) -> Result<(), Fallback> {
         let first = self
             .members
@@ -210,7 +215,7 @@ impl<DB: Backend> Group<DB> {
             self.heed(checked.map_err(|_| Fallback::Check)?)?;
         }
         let turns = self.turns(guard, level).await;
-        // Also after a turn has failed, since an earlier body's change to the session may be the cause.
+        // Check even if a turn failed, because an earlier body may have caused that by changing the session.
         if let Some(guard) = guard {
             let checked = Session::on(guard, level)
                 .end_turns(&self.members.permit.queue.survey)
@@ -218,14 +223,14 @@ impl<DB: Backend> Group<DB> {
             self.heed(checked.map_err(|_| turns.err().unwrap_or(Fallback::Check))?)?;
         }
         turns?;
-        // A delivery that was cancelled must not take effect later than it could have alone.
+        // Roll back if any member was cancelled. Its work must not commit later than it could have if it ran alone.
         if self.members.seats.iter().any(|seat| seat.has_left()) {
             return Err(Fallback::Cancelled);
         }
         Ok(())
     }
 
-    /// Fails if there is an objection, which then applies to the queue's later groups too.
+    /// Fails if the backend objects to the group, and stores the objection in the queue for its later groups.
     fn heed(&self, objection: Option<Objection>) -> Result<(), Fallback> {
         let queue = &self.members.permit.queue;
         match objection {
@@ -242,7 +247,8 @@ impl<DB: Backend> Group<DB> {
 
     /// Gives each fresh member its turn.
     async fn turns(&mut self, guard: &mut Option<Guard<DB>>, level: Nesting) -> Result<(), Fallback> {
-        let (members, options) = (self.members.seats.clone(), self.members.permit.queue.options);
+        let members = self.members.seats.clone();
+        let options = self.members.permit.queue.options;
         for (seat, index) in members.iter().zip(0..) {
             if self.fresh.get(index) == Some(&true) {
                 if self.measured.turns.total > GroupOptions::LIMITS_PER_GROUP * options.turn_limit {
@@ -258,15 +264,17 @@ impl<DB: Backend> Group<DB> {
         Ok(())
     }
 
+    /// Lends the connection to one member, waits for its body to end, and checks the result.
     async fn turn(&mut self, seat: &Seat<DB>, guard: &mut Option<Guard<DB>>, level: Nesting) -> Result<(), Fallback> {
-        let (options, started) = (self.members.permit.queue.options, Instant::now());
+        let options = self.members.permit.queue.options;
+        let started = Instant::now();
         let lent = guard.take().ok_or(Fallback::Cancelled)?;
         if let Some(Call::Turn(refused, _)) = seat.calls.send(Call::Turn(lent, level)) {
             *guard = Some(refused);
             return Err(Fallback::Cancelled);
         }
         self.served += 1;
-        // The server ends a wait for a lock at the limit. The member then needs time to return the connection.
+        // Wait twice the limit. The server ends a lock wait at the limit, and the member then needs time to report.
         let Ok(report) = timeout(2 * options.turn_limit, seat.reports.receive()).await else {
             *guard = Self::cut_off(seat);
             return Err(Fallback::Slow);
@@ -277,7 +285,8 @@ impl<DB: Backend> Group<DB> {
             Fallback::Body
         })?;
         let guard = guard.insert(returned);
-        // A body that tolerates errors may have swallowed one of the group's timeouts, none of which fires earlier.
+        // Reject a turn that reached the limit, even if it succeeded. The body may have ignored the error from one of
+        // the group's timeouts, which all fire at the limit or later.
         if started.elapsed() >= options.turn_limit {
             return Err(Fallback::Slow);
         }
@@ -292,12 +301,13 @@ impl<DB: Backend> Group<DB> {
         }
     }
 
-    /// Checks what a body has done, stores its value, and keeps its events for the commit.
+    /// Checks that the body succeeded and left the transaction intact, stores its value, and keeps its events.
     async fn accept(&mut self, seat: &Seat<DB>, work: Work, mut session: Session<'_, DB>) -> Result<(), Fallback> {
         let Body::Succeeded(value) = work.body else {
             return Err(Fallback::Body);
         };
-        let (queue, key) = (&self.members.permit.queue, seat.message.entry.key.as_str());
+        let queue = &self.members.permit.queue;
+        let key = seat.message.entry.key.as_str();
         let claim = ClaimKey { day: None, key };
         let started = Instant::now();
         let ended = session.end_turn(queue.options, queue.consumer, claim, value).await;
@@ -331,12 +341,13 @@ impl<DB: Backend> Group<DB> {
         };
     }
 
-    /// If a body has got around the guard against its COMMIT, the claims of the members behind it are committed without
-    /// their effects, and the effects of those before it without their events. This mends both.
+    /// Repairs the damage if a body managed to COMMIT the group's transaction itself, which `probe` detects. Later
+    /// members then have claims although they did not run, so this deletes those claims. Earlier members are committed
+    /// without their events, so this writes those events.
     async fn repair(&self, guard: Option<&mut Guard<DB>>, pool: &Pool<DB>, probe: String) -> Result<(), Error> {
         let guard = match guard {
             Some(guard) => &mut **guard,
-            None => &mut ConnectionGuard::of_pool(pool).await?,
+            None => &mut ConnectionGuard::acquire(pool).await?,
         };
         if autonomous::send(guard, probe).await?.rows.is_empty() {
             return Ok(());
@@ -366,7 +377,7 @@ impl<DB: Backend> Drop for Group<DB> {
                 seat.message.held_until.get_or_init(|| deadline);
             }
         }
-        let measured = Measured {
+        let measured = Measurements {
             is_committed: matches!(self.end, End::Committed),
             has_objection: matches!(self.end, End::RolledBack(Fallback::Objection)),
             ..self.measured

@@ -4,9 +4,9 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-pub(super) struct Mailbox<T>(Mutex<State<T>>);
+pub(super) struct Mailbox<T>(Mutex<MailboxState<T>>);
 
-struct State<T> {
+struct MailboxState<T> {
     value: Option<T>,
     receiver: Option<Waker>,
     is_closed: bool,
@@ -15,26 +15,29 @@ struct State<T> {
 /// Values are dropped outside the lock, because dropping one may send another.
 impl<T> Mailbox<T> {
     pub(super) fn new() -> Self {
-        Self(Mutex::new(State {
+        Self(Mutex::new(MailboxState {
             value: None,
             receiver: None,
             is_closed: false,
         }))
     }
 
-    fn state(&self) -> MutexGuard<'_, State<T>> {
+    fn state(&self) -> MutexGuard<'_, MailboxState<T>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns what will not be received: the earlier value, or this one if the mailbox is closed.
+    /// Stores the value. Returns the value that it replaces, or returns this one if the mailbox is closed.
     pub(super) fn send(&self, value: T) -> Option<T> {
         let mut state = self.state();
         if state.is_closed {
             return Some(value);
         }
-        let (earlier, receiver) = (state.value.replace(value), state.receiver.take());
+        let earlier = state.value.replace(value);
+        let receiver = state.receiver.take();
         drop(state);
-        receiver.into_iter().for_each(Waker::wake);
+        if let Some(receiver) = receiver {
+            receiver.wake();
+        }
         earlier
     }
 
@@ -42,9 +45,12 @@ impl<T> Mailbox<T> {
     pub(super) fn close(&self) -> Option<T> {
         let mut state = self.state();
         state.is_closed = true;
-        let (value, receiver) = (state.value.take(), state.receiver.take());
+        let value = state.value.take();
+        let receiver = state.receiver.take();
         drop(state);
-        receiver.into_iter().for_each(Waker::wake);
+        if let Some(receiver) = receiver {
+            receiver.wake();
+        }
         value
     }
 

@@ -1,4 +1,4 @@
-//! The deliveries that a leader has gathered, from when they leave the queue until each has been told its outcome.
+//! The deliveries of one group or batch, from when they leave the queue until each is told its outcome.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -6,7 +6,7 @@ use std::time::Instant;
 use crate::backend::Backend;
 use crate::coalescing::queue::{Call, Permit, Seat};
 use crate::coalescing::seat::Claim;
-use crate::coalescing::sizing::Measured;
+use crate::coalescing::sizing::Measurements;
 use crate::protocol::trace::Trace;
 use crate::verdict::admission::Stage;
 
@@ -19,7 +19,7 @@ pub(crate) struct Members<DB: Backend, M = Claim<DB>> {
 }
 
 impl<DB: Backend, M> Members<DB, M> {
-    /// Returns the permit instead if nobody is waiting to join the leader.
+    /// Forms a group from the leader and the waiting deliveries. Returns the permit as `Err` if none can join.
     pub(crate) fn gather(mut permit: Permit<DB, M>, leader: &Arc<Seat<DB, M>>) -> Result<Self, Permit<DB, M>> {
         let seats = permit.gather(leader);
         if seats.len() == 1 {
@@ -33,25 +33,29 @@ impl<DB: Backend, M> Members<DB, M> {
         })
     }
 
-    /// Leaves out the members that meet the condition, and those behind them in their lanes, which must not overtake them.
+    /// Excludes the members that meet the condition. Later members of the same lanes are excluded too, to keep the
+    /// order.
     pub(super) fn exclude(&mut self, mut condition: impl FnMut(&M) -> bool) {
         let mut lanes = Vec::new();
         let excluded = self.seats.extract_if(.., |seat| {
             let is_excluded = condition(&seat.message) || seat.lane.is_some_and(|lane| lanes.contains(&lane));
-            lanes.extend(seat.lane.filter(|_| is_excluded));
+            if is_excluded {
+                lanes.extend(seat.lane);
+            }
             is_excluded
         });
         self.excluded.splice(..0, excluded);
     }
 
-    /// Gives the member at each index its call. A member without one runs alone. `fallback` says why nothing was committed.
+    /// Sends each member the outcome that `call` returns for it. If that is `None`, the member is queued to run alone.
+    /// `fallback` names the reason if nothing was committed.
     pub(super) fn end(
         &mut self,
-        measured: Measured,
+        measured: Measurements,
         fallback: Option<&'static str>,
         call: impl Fn(usize, &M) -> Option<Call<DB, M>>,
     ) {
-        let measured = Measured {
+        let measured = Measurements {
             size: self.seats.len() + self.excluded.len(),
             time: self.started.elapsed(),
             ..measured

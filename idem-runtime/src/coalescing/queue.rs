@@ -1,8 +1,9 @@
-//! Where deliveries wait while their handler has as many transactions as it can use, and how they are formed into groups.
+//! Queues deliveries while their handler already has all the transactions that it may have, and forms them into groups.
 //!
-//! A delivery with a lane is in `ready` only if it is the first of that lane, and no permit holds the lane. The others
-//! wait behind it. So one key is on one connection at a time, and its deliveries keep their order. While deliveries are slow and
-//! form no groups, that would leave connections idle for nothing, so a lane without an order then *spills* onto them.
+//! Deliveries with the same key share a *lane*. Only the first delivery of a lane is in `ready`, and only while no
+//! permit holds that lane. The others wait behind it, so one key uses one connection at a time and keeps its order.
+//! If deliveries are slow and form no groups, that would leave connections idle for nothing. A lane then *spills*: its
+//! deliveries also run on the idle connections, unless the consumer guarantees their order.
 
 use std::collections::VecDeque;
 use std::collections::hash_map::{Entry, HashMap};
@@ -14,30 +15,30 @@ use crate::backend::Backend;
 use crate::backend::group::{Hazard, Kind, RECHECK_AFTER, Survey};
 use crate::backend::options::GroupOptions;
 use crate::coalescing::seat::{self, Claim};
-use crate::coalescing::sizing::{Measured, Sizing, Usage};
+use crate::coalescing::sizing::{Measurements, Sizing, Usage};
 use crate::protocol::trace::Trace;
 use crate::registry::handlers;
 
 pub(crate) type Seat<DB, M = Claim<DB>> = seat::Seat<DB, M, Permit<DB, M>>;
 pub(crate) type Call<DB, M = Claim<DB>> = seat::Call<DB, Permit<DB, M>>;
 
-/// Fewer deliveries than this are not divided among connections, since each transaction has its own cost.
+/// A leader's share of the waiting deliveries is at least this large, because each transaction has a fixed cost.
 const SMALLEST_SHARE: usize = 8;
 
 pub(crate) struct Queue<DB: Backend, M = Claim<DB>> {
     pub(super) consumer: &'static str,
     pub(super) options: GroupOptions,
-    /// Set once a body has done something after which its turn has to be checked.
+    /// Set once a body sent a statement after which the transaction has to be checked at the end of each turn.
     pub(super) needs_checks: AtomicBool,
-    /// Set once the server has turned out to be unable to share a group among lanes.
+    /// Set once the server turned out to be unable to run deliveries of different lanes in one group.
     pub(super) needs_one_lane: AtomicBool,
     pub(super) survey: Survey,
-    /// The pool's generation when the survey was last made due.
+    /// The version of the pool's connection options when `survey` was last marked for a refresh.
     generation: AtomicU64,
-    state: Mutex<State<DB, M>>,
+    state: Mutex<QueueState<DB, M>>,
 }
 
-struct State<DB: Backend, M> {
+struct QueueState<DB: Backend, M> {
     /// How many permits there may be, and how many of them are given out.
     permits: usize,
     running: usize,
@@ -48,7 +49,7 @@ struct State<DB: Backend, M> {
     /// When a delivery last got a connection, or a group ended.
     moved: Instant,
     sizing: Sizing,
-    /// What has last ruled out groups, and until when. `None` is forever.
+    /// The latest reason why groups are ruled out, and until when it applies. A time of `None` means forever.
     refusal: Option<(Hazard, Option<Instant>)>,
 }
 
@@ -58,7 +59,7 @@ struct Lane<DB: Backend, M> {
     held: Option<Instant>,
 }
 
-/// The right to run one transaction, and to do so for these lanes.
+/// A permit to run one transaction. No other permit takes deliveries from its `lanes`, unless they spill.
 pub(crate) struct Permit<DB: Backend, M = Claim<DB>> {
     pub(super) queue: Arc<Queue<DB, M>>,
     lanes: Vec<u64>,
@@ -69,7 +70,7 @@ pub(crate) struct Permit<DB: Backend, M = Claim<DB>> {
 impl<DB: Backend, M> Queue<DB, M> {
     pub(super) fn new(consumer: &'static str, options: GroupOptions, permits: usize) -> Self {
         let with_pool = handlers().find(|handler| handler.consumer == consumer && handler.coalesces_with_pool);
-        let state = State {
+        let state = QueueState {
             permits,
             running: 0,
             grouped: 0,
@@ -90,19 +91,19 @@ impl<DB: Backend, M> Queue<DB, M> {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State<DB, M>> {
+    fn state(&self) -> MutexGuard<'_, QueueState<DB, M>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Has the next group read the catalog again if the pool has new connection options, which may lead to another server.
-    /// All else that the queue has learned only makes it more careful, so that stays.
+    /// Makes the next group read the catalog again if the pool has new connection options, which may lead to another
+    /// server. The queue keeps everything else that it learned, since that only makes it more careful.
     pub(super) fn meet_server(&self, generation: u64) {
         if self.generation.fetch_max(generation, Relaxed) < generation {
             self.survey.make_due();
         }
     }
 
-    /// Returns the delivery's first call if it need not wait. Otherwise it queues the seat.
+    /// Tells the delivery what to do if it need not wait. Otherwise queues its seat, and returns `None`.
     pub(super) fn enter(self: &Arc<Self>, seat: &Arc<Seat<DB, M>>) -> Option<Call<DB, M>> {
         let mut state = self.state();
         let spills = state.has_room() && state.ready.is_empty() && seat.order.is_none() && state.spills();
@@ -114,8 +115,10 @@ impl<DB: Backend, M> Queue<DB, M> {
                 return None;
             }
             Some(Entry::Vacant(lane)) => {
-                let (behind, held) = (VecDeque::new(), None);
-                lane.insert(Lane { behind, held });
+                lane.insert(Lane {
+                    behind: VecDeque::new(),
+                    held: None,
+                });
             }
             None => {}
         }
@@ -127,8 +130,8 @@ impl<DB: Backend, M> Queue<DB, M> {
         None
     }
 
-    /// The permit holds the lane of this seat.
-    fn permit(self: &Arc<Self>, state: &mut State<DB, M>, seat: Option<&Seat<DB, M>>) -> Permit<DB, M> {
+    /// Gives out a permit, which holds the lane of this seat.
+    fn permit(self: &Arc<Self>, state: &mut QueueState<DB, M>, seat: Option<&Seat<DB, M>>) -> Permit<DB, M> {
         state.running += 1;
         Permit {
             queue: Arc::clone(self),
@@ -137,7 +140,7 @@ impl<DB: Backend, M> Queue<DB, M> {
         }
     }
 
-    /// Whether the seat is queued, and what it waits for has not moved for this long.
+    /// Whether the seat is queued, and its lane or the whole queue made no progress for `patience`.
     pub(super) fn is_stalled(&self, seat: &Seat<DB, M>, patience: Duration) -> bool {
         let state = self.state();
         let held = seat.lane.and_then(|lane| state.lanes.get(&lane)?.held);
@@ -161,7 +164,7 @@ impl<DB: Backend, M> Queue<DB, M> {
         self.state().hazard().cloned()
     }
 
-    /// Notes that a delivery has got a connection of its own.
+    /// Records that a delivery got a connection of its own, which counts as progress.
     pub(super) fn connected(&self) {
         let mut state = self.state();
         state.moved = Instant::now();
@@ -172,10 +175,13 @@ impl<DB: Backend, M> Queue<DB, M> {
     }
 }
 
-impl<DB: Backend, M> State<DB, M> {
+impl<DB: Backend, M> QueueState<DB, M> {
     fn hazard(&self) -> Option<&Hazard> {
         let (hazard, until) = self.refusal.as_ref()?;
-        until.is_none_or(|until| Instant::now() < until).then_some(hazard)
+        if until.is_some_and(|until| until <= Instant::now()) {
+            return None;
+        }
+        Some(hazard)
     }
 
     /// The most members that the next group may have.
@@ -195,7 +201,7 @@ impl<DB: Backend, M> State<DB, M> {
         self.permits.min(self.sizing.concurrency(Instant::now())).max(1)
     }
 
-    /// Takes a delivery that waits behind another of its lane, but need not.
+    /// Takes a delivery that waits behind another of its lane, but has no guaranteed order.
     fn next_spilled(&mut self) -> Option<Arc<Seat<DB, M>>> {
         let mut lanes = self.lanes.values_mut();
         let seat = lanes.find_map(|lane| lane.behind.pop_front_if(|seat| seat.order.is_none()))?;
@@ -203,7 +209,7 @@ impl<DB: Backend, M> State<DB, M> {
         Some(seat)
     }
 
-    /// A leader's even share of all deliveries. If it took all that are ready, the other connections would run single ones.
+    /// Returns how many deliveries one group should take, so that all connections get an even share of them.
     fn share(&self) -> usize {
         let all = 1 + self.ready.len() + self.grouped;
         all.div_ceil(self.concurrency()).max(SMALLEST_SHARE)
@@ -215,8 +221,8 @@ impl<DB: Backend, M> State<DB, M> {
         seat.lane
     }
 
-    /// Keeps the oldest message first. Otherwise a hot key would get one turn for each round through all other keys, and its
-    /// backlog would remain when they are done.
+    /// Inserts the seat into `ready`, which is sorted by arrival. Otherwise a busy key would get only one turn for each
+    /// round through all other keys, and its backlog would remain when they are done.
     fn make_ready(&mut self, seat: Arc<Seat<DB, M>>) {
         let is_older = |other: &Arc<Seat<DB, M>>| other.arrived <= seat.arrived || other.runs_alone.load(Relaxed);
         self.ready.insert(self.ready.partition_point(is_older), seat);
@@ -243,7 +249,9 @@ impl<DB: Backend, M> State<DB, M> {
             if !seat.has_left() {
                 return Some(seat);
             }
-            seat.lane.into_iter().for_each(|lane| self.advance(lane));
+            if let Some(lane) = seat.lane {
+                self.advance(lane);
+            }
         }
     }
 
@@ -304,7 +312,7 @@ impl<DB: Backend, M> Permit<DB, M> {
     }
 
     /// Records how a group has ended, and queues these members to run alone, in their order and before all others.
-    pub(super) fn ended(&self, measured: &Measured, alone: Vec<Arc<Seat<DB, M>>>) {
+    pub(super) fn ended(&self, measured: &Measurements, alone: Vec<Arc<Seat<DB, M>>>) {
         let state = &mut *self.queue.state();
         state.grouped -= measured.size;
         state.moved = Instant::now();
@@ -332,16 +340,22 @@ impl<DB: Backend, M> Permit<DB, M> {
 
 impl<DB: Backend, M> Drop for Permit<DB, M> {
     fn drop(&mut self) {
-        let (mut state, mut next) = (self.queue.state(), Vec::new());
+        let mut state = self.queue.state();
+        let mut next = Vec::new();
         self.lanes.drain(..).rev().for_each(|lane| state.advance(lane));
         state.running -= 1;
-        if let Some(since) = self.since.filter(|_| state.size() == 1) {
+        if let Some(since) = self.since
+            && state.size() == 1
+        {
             state.sizing.ran_alone(since.elapsed());
         }
+        // Give the free permits to waiting deliveries.
         while state.has_room() {
             if let Some(seat) = state.next_if(|_| true) {
                 next.push((self.queue.permit(&mut state, Some(&seat)).call(&seat), seat));
-            } else if let Some(seat) = state.spills().then(|| state.next_spilled()).flatten() {
+            } else if state.spills()
+                && let Some(seat) = state.next_spilled()
+            {
                 if !seat.has_left() {
                     next.push((Call::Alone(Some(self.queue.permit(&mut state, None))), seat));
                 }
@@ -349,7 +363,7 @@ impl<DB: Backend, M> Drop for Permit<DB, M> {
                 break;
             }
         }
-        // A permit that comes too late for its delivery is dropped, which needs the lock again.
+        // Unlock before sending. If a delivery is gone, its permit is dropped here, and that takes the lock again.
         drop(state);
         for (call, seat) in next {
             seat.calls.send(call);

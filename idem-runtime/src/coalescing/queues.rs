@@ -76,8 +76,9 @@ pub fn set_turn_limit<DB: Backend>(pool: &Pool<DB>, limit: Duration) {
     queues.write().unwrap_or_else(PoisonError::into_inner).by_name.clear();
 }
 
-/// With `nests`, each member needs a savepoint.
-pub(crate) fn of<DB: Backend>(
+/// Finds or creates the queue for these settings. If `nests` is true, each member needs a savepoint. Returns `None` if
+/// the source has no pool.
+pub(crate) fn find_or_create<DB: Backend>(
     sharing: &Sharing<DB>,
     consumer: &'static str,
     isolation: Option<Isolation>,
@@ -138,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_turn_limit_outlasts_a_new_password_and_is_one_pools_own() {
+    fn turn_limit_survives_a_password_change_and_does_not_affect_other_pools() {
         // Without these timeouts, a pool starts no task, and needs no runtime.
         let options = || PgPoolOptions::new().max_lifetime(None).idle_timeout(None);
         let pool = options().connect_lazy_with(PgConnectOptions::new());

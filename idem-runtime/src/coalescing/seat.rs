@@ -1,4 +1,4 @@
-//! What a waiting delivery shares with its queue and its group, and the messages between them.
+//! The state that a waiting delivery shares with its queue and its group, and the messages that they exchange.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -15,14 +15,15 @@ use crate::protocol::request::BatchEntry;
 use crate::protocol::session::{Body, Nesting};
 use crate::verdict::admission::{Admission, Link, Position, Stage};
 
-/// `M` is what the leader needs to know about the message, and `P` is the permit of the queue.
+/// A delivery's entry in a queue. `M` is what the leader needs to know about the message, and `P` is the queue's
+/// permit.
 pub(crate) struct Seat<DB: Backend, M, P> {
     pub(crate) message: M,
     pub(super) lane: Option<u64>,
     pub(super) arrived: Instant,
-    /// Under an order, the message's position, and the link for its follower.
+    /// If the consumer keeps an order: the message's position, and the link that the next message of its key watches.
     pub(super) order: Option<(Position, Arc<Link>)>,
-    /// Weak, because a seat that has been left may stay in its queue for a while.
+    /// The consumer's loop. The reference is weak, because the seat may stay queued after its delivery was dropped.
     pub(super) admission: Option<Weak<dyn Admission>>,
     /// Set while the seat is in its queue. Changed only under the queue's lock.
     pub(super) is_queued: AtomicBool,
@@ -43,11 +44,11 @@ pub(crate) struct Claim<DB: Backend> {
     pub(crate) has_letters: bool,
     /// Set for a redelivery under `attempts`.
     pub(crate) start: Option<Arc<Start<DB>>>,
-    /// Set if the group has ended without a rollback: until when the member waits for the server to release its claim.
+    /// Set if the group ended without a rollback. The member waits until then for the server to release its claim.
     pub(crate) held_until: OnceLock<Instant>,
 }
 
-/// What a waiting delivery is told.
+/// An instruction or an outcome that is sent to a waiting delivery.
 pub(crate) enum Call<DB: Backend, P> {
     /// Take a connection, and start a group if others are waiting by then.
     Lead(P),
@@ -55,7 +56,7 @@ pub(crate) enum Call<DB: Backend, P> {
     Alone(Option<P>),
     /// The claim is fresh: run the body, and report.
     Turn(Box<ConnectionGuard<'static, DB>>, Nesting),
-    /// The turn has taken too long: drop the body, and wait for the next call.
+    /// The turn took too long: drop the body, and wait for the next call.
     CutOff,
     Duplicate,
     Committed,
@@ -63,13 +64,13 @@ pub(crate) enum Call<DB: Backend, P> {
     Unknown(Arc<str>),
 }
 
-/// How a turn has ended.
+/// What a member returns to its group after its turn: the connection, and the result of its body.
 pub(crate) struct Report<DB: Backend> {
     pub(crate) guard: Box<ConnectionGuard<'static, DB>>,
     pub(crate) work: Work,
 }
 
-/// What a body has left for its group to write.
+/// The result of a member's body, with the value and the events that the group has to write.
 pub(crate) struct Work {
     pub(crate) body: Body,
     #[cfg(feature = "outbox")]
@@ -82,7 +83,7 @@ impl<DB: Backend, M, P> Seat<DB, M, P> {
         self.calls.poll_ready(context).is_ready()
     }
 
-    /// Whether the message may run after these members of the same transaction.
+    /// Whether the message may run after these members: its predecessor either succeeded or is one of them.
     pub(super) fn may_follow(&self, members: &[Arc<Self>]) -> bool {
         let Some((position, _)) = self.order.as_ref().filter(|(position, _)| !position.is_next()) else {
             return true;
@@ -91,7 +92,7 @@ impl<DB: Backend, M, P> Seat<DB, M, P> {
         links.any(|(_, link)| position.before.as_ref().is_some_and(|before| Arc::ptr_eq(before, link)))
     }
 
-    /// Tells the follower that the message has a committed claim.
+    /// Tells the next message of the same key that this one has a committed claim.
     pub(crate) fn succeeded(&self) {
         if let Some((_, link)) = &self.order {
             link.has_succeeded.store(true, Ordering::Release);
@@ -99,11 +100,8 @@ impl<DB: Backend, M, P> Seat<DB, M, P> {
     }
 
     pub(super) fn reach(&self, stage: Stage) {
-        if let Some(admission) = self
-            .admission
-            .as_ref()
-            .filter(|_| !self.has_left())
-            .and_then(Weak::upgrade)
+        if !self.has_left()
+            && let Some(admission) = self.admission.as_ref().and_then(Weak::upgrade)
         {
             admission.reach(stage);
         }

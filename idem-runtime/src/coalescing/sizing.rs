@@ -1,8 +1,8 @@
-//! How large the next group may be, by time, by bytes and by how earlier groups have ended, and how many may run at once.
+//! Decides how large the next group may be and how many may run at once, from the measurements of earlier groups.
 //!
-//! The size grows with each success and halves with each failure, like TCP's window. Failures also use up the time that
-//! successes have saved. Once that is gone, deliveries run alone for a while, so that groups never cost much.
-//! So does a group that succeeds, but takes longer than its members would have alone.
+//! The size grows with each success and halves with each failure, like TCP's window. Successes also build up a budget
+//! of saved time, which failures spend. So does a group that succeeds, but takes longer than its members would have
+//! alone. When the budget is empty, groups *pause* and deliveries run alone for a while, so groups never cost much.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -12,7 +12,8 @@ use crate::backend::options::GroupOptions;
 /// The most deliveries in one transaction.
 pub const MAX_GROUP_SIZE: usize = 128;
 
-/// Each member with a savepoint takes two of the 64 subtransactions that PostgreSQL keeps in memory.
+/// The largest group whose members use savepoints. Each takes two of the 64 subtransactions that PostgreSQL keeps in
+/// memory.
 const MOST_NESTED: usize = 24;
 
 const FIRST_SIZE: usize = 16;
@@ -20,31 +21,31 @@ const FIRST_SIZE: usize = 16;
 /// The bytes of events that a group aims to stay below.
 const BYTES: usize = 1 << 20;
 
-/// A failed group may have held up this many others with its locks.
+/// Lost time is multiplied by this factor, because a group's locks may have held up this many other transactions.
 const HELD_UP: u32 = 8;
 
-/// A pause is this many times as long as the group that has failed.
+/// A pause lasts this many times as long as the group that failed.
 const PAUSE: u32 = 20;
 
-/// Batches pause only after this many have failed in a row. A failed batch wastes a single call, and its messages then run
-/// alone as they would in a pause, so one bad message must not cost all others their batches.
+/// Batches pause only after this many have failed in a row. A failed batch wastes a single call, and its messages then
+/// run alone as they would in a pause, so one bad message must not cost all others their batches.
 const FAILING_BATCHES: u32 = 3;
 
 /// A turn is slow if this many would not fit into the turn limit. Faster turns are bound by the processor, which groups
 /// always save. Slower ones wait for the network or for the body, and a group adds to that wait.
 const QUICK_TURNS: u32 = 64;
 
-/// This many slow turns in a row are no accident.
+/// After this many slow turns in a row, the handler counts as slow.
 const SLOW_STREAK: u32 = 8;
 
 /// A delivery alone takes about as long as this many turns.
 const TURNS_ALONE: u32 = 3;
 
-/// The round trips that are mostly processor time. A faster check has not asked the database. A slower one has crossed a
-/// network, whose jitter would look like a wait for a processor.
+/// The range of round-trip times that consist mostly of processor time. A faster check did not ask the database at all.
+/// A slower one crossed a network, whose jitter would look like a wait for a processor.
 const LOCAL_ROUND_TRIPS: Range<Duration> = Duration::from_micros(10)..Duration::from_micros(150);
 
-/// While one group waits for the disk, two others keep the client and the server busy.
+/// Throttling allows at least this many groups: while one waits for the disk, two keep the client and the server busy.
 const FEWEST_GROUPS: usize = 3;
 
 const MOST_SAVED: Duration = Duration::from_secs(10);
@@ -69,16 +70,16 @@ pub(super) struct Sizing {
     throttle: Option<(usize, Instant)>,
 }
 
-/// What a group has taken.
+/// The measurements of one group or batch, and how it ended.
 #[derive(Default, Clone, Copy)]
 #[allow(clippy::struct_excessive_bools, reason = "they are independent")]
-pub(super) struct Measured {
+pub(super) struct Measurements {
     /// Whether it was one call of a handler with `each`.
     pub(super) is_batch: bool,
     pub(super) is_committed: bool,
     /// Whether it was rolled back for a reason that smaller groups or a pause would not help with.
     pub(super) has_objection: bool,
-    /// Whether it has lost a conflict, most likely with another transaction of its own queue.
+    /// Whether it lost a conflict, most likely with another transaction of its own queue.
     pub(super) has_conflict: bool,
     pub(super) size: usize,
     pub(super) time: Duration,
@@ -104,12 +105,13 @@ impl Timings {
     }
 }
 
-impl Measured {
-    /// The least time for which the members would have had the connection alone. They would wait for each other's row until
-    /// its commit, but could use any connection that is idle only because lanes are kept.
+impl Measurements {
+    /// Estimates the least time that the members would have needed without a group. Their commits would have run one
+    /// after the other, as they lock the same row, but their bodies could have used the idle connections too.
     fn time_alone(&self, usage: Usage) -> Duration {
         let commits = self.time_of_commit * self.turns.count;
-        let [running, idle] = [usage.running.max(1), usage.idle].map(|count| u32::try_from(count).unwrap_or(u32::MAX));
+        let running = u32::try_from(usage.running.max(1)).unwrap_or(u32::MAX);
+        let idle = u32::try_from(usage.idle).unwrap_or(u32::MAX);
         commits.max((self.turns.total + commits) / running.saturating_add(idle) * running)
     }
 }
@@ -118,7 +120,7 @@ impl Measured {
 #[derive(Clone, Copy)]
 pub(super) struct Usage {
     pub(super) running: usize,
-    /// How many are idle although deliveries that have no order wait in the group's lanes.
+    /// How many connections are idle, although deliveries without a guaranteed order wait in the group's lanes.
     pub(super) idle: usize,
 }
 
@@ -139,7 +141,8 @@ impl Sizing {
         }
     }
 
-    /// At least two outside a pause, since only groups are measured.
+    /// Returns the largest size for the next group. It is 1 during a pause, and otherwise at least 2, because only
+    /// groups give new measurements.
     pub(super) fn size(&self, now: Instant) -> usize {
         if self.paused_until.is_some_and(|until| now < until) {
             return 1;
@@ -164,24 +167,25 @@ impl Sizing {
         (self.throttle.filter(|(_, until)| now < *until)).map_or(usize::MAX, |(most, _)| most)
     }
 
-    /// Runs fewer groups at a time while they only wait for each other's processor time, as TCP Vegas does with its window.
-    /// Each then fits more turns into its time. The check after a turn is always the same work, so the ratio of its least
-    /// time to its mean says which share of the groups is really at work.
-    fn throttle(&mut self, group: &Measured, running: usize, now: Instant) {
+    /// Lowers the number of concurrent groups while they only compete for processors, as TCP Vegas does with its
+    /// window. Each group then fits more turns into its time. The check after a turn is always the same work, so its
+    /// shortest time divided by its mean time estimates the share of groups that are running rather than waiting.
+    fn throttle(&mut self, group: &Measurements, running: usize, now: Instant) {
         let Timings { count, total, least } = group.checks;
-        // Turns that are much longer than their checks wait for something else, which other groups can use.
+        // Do not throttle if turns are much longer than their checks. They wait for something other than a processor,
+        // and other groups can use that time.
         if count >= SLOW_STREAK && LOCAL_ROUND_TRIPS.contains(&least) && group.turns.total < 10 * total {
             // Twice as many groups as are at work, and one more, keep the processors busy.
             let twice_at_work = (2 * least * count).as_nanos() * running as u128 / total.as_nanos().max(1);
             let most = usize::try_from(twice_at_work).unwrap_or(usize::MAX).saturating_add(1);
-            // A single group's times vary, so it has only a limited say.
+            // Move the limit only by a bounded step, because the times of a single group vary.
             let before = self.concurrency(now).min(running + 1);
             let most = most.clamp(before.div_ceil(2), before + 1).max(FEWEST_GROUPS);
             self.throttle = Some((most, now + self.options.turn_limit));
         }
     }
 
-    /// Learns from a delivery while no groups are formed.
+    /// Records the time of a delivery that ran alone while no groups are formed.
     pub(super) fn ran_alone(&mut self, time: Duration) {
         let mut turn = Timings::default();
         turn.add(time / TURNS_ALONE);
@@ -190,7 +194,8 @@ impl Sizing {
 
     fn count_turns(&mut self, Timings { count, total, least }: Timings) {
         let quick = self.options.turn_limit / QUICK_TURNS;
-        // Turns that only wait for a processor vary much more than those that wait for the network.
+        // Count moderately long turns as slow only if they are even. Waits for a processor vary much more than waits
+        // for the network.
         let are_slow = least > 4 * quick || least > quick && total < 2 * least * count;
         self.slow_turns = if are_slow {
             self.slow_turns.saturating_add(count)
@@ -199,19 +204,20 @@ impl Sizing {
         };
     }
 
-    pub(super) fn learn(&mut self, group: &Measured, usage: Usage, now: Instant) {
+    pub(super) fn learn(&mut self, group: &Measurements, usage: Usage, now: Instant) {
         self.throttle(group, usage.running, now);
         if let Some(turn) = group.turns.total.checked_div(group.turns.count) {
             self.turn = (self.turn * 3 + turn) / 4;
             self.bytes = self.bytes.midpoint(group.bytes / group.turns.count as usize);
             self.count_turns(group.turns);
         }
-        // A slow group has to win by a margin, because it also makes each of its keys wait for the others.
+        // Require a slow group to be an eighth faster than single deliveries, as it makes its keys wait for each other.
         let alone = group.time_alone(usage) * 7 / 8;
         if group.has_conflict {
             self.throttle = Some((1, now + LONGEST_PAUSE.min(group.time * PAUSE)));
         } else if !group.is_committed && !group.has_objection {
-            (self.window, self.has_failed) = ((self.window.min(group.size) / 2).max(2), true);
+            self.window = (self.window.min(group.size) / 2).max(2);
+            self.has_failed = true;
             self.failures = self.failures.saturating_add(1);
             if !group.is_batch || self.failures >= FAILING_BATCHES {
                 self.lose(group.time * HELD_UP, group, now);
@@ -223,7 +229,7 @@ impl Sizing {
         }
     }
 
-    fn succeeded(&mut self, group: &Measured, alone: Duration) {
+    fn succeeded(&mut self, group: &Measurements, alone: Duration) {
         let saved = if self.slow_turns > 0 {
             alone.saturating_sub(group.time)
         } else {
@@ -243,16 +249,17 @@ impl Sizing {
         }
     }
 
-    /// Takes the time from what has been saved, and pauses if that is too little.
-    fn lose(&mut self, time: Duration, group: &Measured, now: Instant) {
+    /// Subtracts the lost time from the saved time. If too little is saved, pauses groups instead.
+    fn lose(&mut self, time: Duration, group: &Measurements, now: Instant) {
         if let Some(left) = self.saved.checked_sub(time) {
             self.saved = left;
             return;
         }
         let pause = LONGEST_PAUSE.min(group.time * PAUSE * (1 << self.pauses.min(16)));
-        // Groups that fail together count as one.
+        // Do not lengthen the next pause if one is already running, so that groups that fail together count as one.
         self.pauses += u32::from(self.paused_until.is_none_or(|until| until <= now));
-        (self.saved, self.paused_until) = (Duration::ZERO, self.paused_until.max(Some(now + pause)));
+        self.saved = Duration::ZERO;
+        self.paused_until = self.paused_until.max(Some(now + pause));
     }
 }
 
@@ -285,14 +292,14 @@ mod tests {
     fn run(sizing: &mut Sizing, now: Instant, is_committed: bool, turn: Duration, bytes: usize) {
         let size = sizing.size(now);
         let turns = u32::try_from(size).unwrap_or_default();
-        let group = Measured {
+        let group = Measurements {
             is_committed,
             size,
             time: turn * (turns + 1) + MS,
             time_of_commit: turn,
             turns: timings(turns, turn, turn),
             bytes: bytes * size,
-            ..Measured::default()
+            ..Measurements::default()
         };
         sizing.learn(&group, BUSY, now);
     }
@@ -308,14 +315,15 @@ mod tests {
             ("many keys, at some distance", MS, MS / 2, 8, true),
             ("many keys, far away", 10 * MS, MS, 8, false),
         ] {
-            let (mut sizing, now) = (sizing(), Instant::now());
+            let mut sizing = sizing();
+            let now = Instant::now();
             for _ in 0..40 {
                 let size = sizing.size(now);
-                let mut group = Measured {
+                let mut group = Measurements {
                     is_committed: true,
                     size,
                     time_of_commit: trip + flush,
-                    ..Measured::default()
+                    ..Measurements::default()
                 };
                 (0..size).for_each(|_| group.turns.add(2 * trip));
                 group.time = group.turns.total + 6 * trip + group.time_of_commit;
@@ -340,7 +348,8 @@ mod tests {
             (MS / 10, 200_000, 5),
             (90 * MS, 0, 2),
         ] {
-            let (mut sizing, now) = (sizing(), Instant::now());
+            let mut sizing = sizing();
+            let now = Instant::now();
             (0..40).for_each(|_| run(&mut sizing, now, true, turn, bytes));
             assert_eq!(sizing.size(now), size, "{turn:?} {bytes}");
         }
@@ -349,14 +358,16 @@ mod tests {
     #[test]
     fn fewer_groups_run_at_once_only_while_they_wait_for_processors() {
         for (processors, expected) in [(0.5, 3), (2.2, 5), (4.0, 8), (16.0, 8)] {
-            let (mut sizing, now, least) = (sizing(), Instant::now(), MS / 10);
+            let mut sizing = sizing();
+            let now = Instant::now();
+            let least = MS / 10;
             let mut running = 8_u8;
             for _ in 0..20 {
                 let mean = least.mul_f64((f64::from(running) / processors).max(1.0));
-                let group = Measured {
+                let group = Measurements {
                     is_committed: true,
                     checks: timings(16, least, mean),
-                    ..Measured::default()
+                    ..Measurements::default()
                 };
                 sizing.learn(
                     &group,
@@ -375,7 +386,8 @@ mod tests {
 
     #[test]
     fn a_rare_failure_halves_the_size_without_a_pause() {
-        let (mut sizing, now) = (sizing(), Instant::now());
+        let mut sizing = sizing();
+        let now = Instant::now();
         (0..40).for_each(|_| run(&mut sizing, now, true, MS / 10, 0));
         run(&mut sizing, now, false, MS / 10, 0);
         assert_eq!(sizing.size(now), MAX_GROUP_SIZE / 2);
@@ -386,12 +398,12 @@ mod tests {
         let mut sizing = sizing();
         let now = Instant::now();
         let mut size_after = |is_committed| {
-            let batch = Measured {
+            let batch = Measurements {
                 is_batch: true,
                 is_committed,
                 size: 2,
                 time: 2000 * MS,
-                ..Measured::default()
+                ..Measurements::default()
             };
             sizing.learn(&batch, BUSY, now);
             sizing.size(now)
@@ -402,7 +414,9 @@ mod tests {
 
     #[test]
     fn groups_that_always_fail_are_tried_ever_more_rarely_and_can_recover() {
-        let (mut sizing, mut now, mut tries) = (sizing(), Instant::now(), 0);
+        let mut sizing = sizing();
+        let mut now = Instant::now();
+        let mut tries = 0;
         for _ in 0..60_000 {
             now += 10 * MS;
             if sizing.size(now) > 1 {

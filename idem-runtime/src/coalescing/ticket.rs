@@ -1,4 +1,4 @@
-//! A delivery's side of its seat: waiting for a call and for a connection, and leaving.
+//! The delivery's handle on its entry in a queue, through which it waits for instructions and for a connection.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -18,7 +18,7 @@ use crate::protocol::trace::Trace;
 use crate::sqlx_internals::{sleep, timeout};
 use crate::verdict::admission::{Admission, Link, Position, Stage};
 
-/// A delivery's hold on its seat. Once it is dropped, the queue skips the seat, and its group is rolled back.
+/// A delivery's handle on its seat. Dropping it makes the queue skip the seat, and rolls back the delivery's group.
 pub(crate) struct Ticket<DB: Backend, M = Claim<DB>> {
     pub(crate) seat: Arc<Seat<DB, M>>,
     queue: Arc<Queue<DB, M>>,
@@ -28,15 +28,21 @@ pub(crate) struct Ticket<DB: Backend, M = Claim<DB>> {
 }
 
 impl<DB: Backend, M> Ticket<DB, M> {
-    /// Under an order, a follower takes its predecessor's lane, and a message without a lane takes its key's.
+    /// Creates a seat. If the consumer keeps an order, a message that follows an unsettled one takes that one's lane,
+    /// and a message without a lane uses the hash of its key.
     pub(crate) fn new(
         queue: &Arc<Queue<DB, M>>,
         message: M,
         lane: Option<u64>,
         admission: Option<Arc<dyn Admission>>,
     ) -> Self {
-        let order = admission.as_ref().and_then(|it| it.take_position()).map(|position| {
-            let before = position.before.as_ref().filter(|_| !queue.needs_one_lane.load(Relaxed));
+        let position = admission.as_ref().and_then(|admission| admission.take_position());
+        let order = position.map(|position| {
+            let before = if queue.needs_one_lane.load(Relaxed) {
+                None
+            } else {
+                position.before.as_ref()
+            };
             let link = Link {
                 lane: before.map(|before| before.lane).or(lane).unwrap_or(position.key),
                 has_succeeded: AtomicBool::new(false),
@@ -87,8 +93,8 @@ impl<DB: Backend, M> Ticket<DB, M> {
         keep_order(self.admission.as_deref(), position, trace).await
     }
 
-    /// Waits for the next call. A queue that does not move is left as soon as the pool has a connection to spare, and
-    /// otherwise after the pool's own timeout.
+    /// Waits for the next instruction. If the queue is stalled, the delivery leaves it to run alone: early if the pool
+    /// has a connection to spare, and otherwise after the pool's own timeout.
     pub(crate) async fn next(&self, pool: &Pool<DB>) -> Call<DB, M> {
         let backstop = self.queue.options.backstop();
         let acquire_timeout = pool.options().get_acquire_timeout();
@@ -103,7 +109,7 @@ impl<DB: Backend, M> Ticket<DB, M> {
             if self.seat.is_queued.load(Relaxed) {
                 self.reach(Stage::Queued);
             } else if grouped.get_or_insert_with(Instant::now).elapsed() >= backstop {
-                // The group's connection hangs, which only the loop's timeout may be able to end.
+                // The group's connection hangs. Restart the consumer's timeout, which may be the only way to end this.
                 self.reach(Stage::Running);
             }
             let patience = if has_room(pool) { backstop } else { acquire_timeout };
@@ -113,9 +119,10 @@ impl<DB: Backend, M> Ticket<DB, M> {
         }
     }
 
-    /// Waits for a connection of the delivery's own. On an exhausted pool, the time for which the queue has stood still counts
-    /// towards the pool's timeout. Otherwise the deliveries would wait it out one after the other. A loop's calls keep
-    /// the whole timeout, since without `coalesce` they would have spent that time waiting for its limit.
+    /// Waits for a connection of the delivery's own. If the pool is exhausted, the time that the queue stood still is
+    /// subtracted from the pool's timeout, so that queued deliveries fail together instead of one timeout after
+    /// another. A consumer's calls keep the whole timeout, since without `coalesce` they would have waited for its
+    /// limit instead.
     pub(crate) async fn connect(
         &self,
         pool: &Pool<DB>,
@@ -139,14 +146,15 @@ impl<DB: Backend, M> Ticket<DB, M> {
         }
     }
 
-    /// Waits until the call is within its loop's limit again, once the queue no longer bounds it.
+    /// Waits for a slot in the consumer's concurrency limit, which applies again once the queue no longer bounds the
+    /// call.
     pub(crate) async fn come_back(&self) {
         if let Some(admission) = &self.admission {
             admission.come_back().await;
         }
     }
 
-    /// Ends the turn. Without a report, the connection has been given up.
+    /// Ends the turn. A `report` of `None` tells the group that the member did not return the connection.
     pub(crate) fn report(&self, report: Option<Report<DB>>) {
         match report {
             Some(report) => self.seat.reports.send(report),
@@ -162,20 +170,25 @@ impl<DB: Backend, M> Drop for Ticket<DB, M> {
     }
 }
 
-/// Comes before every run alone. A follower whose predecessor has not succeeded goes no further: its loop drops it.
+/// Stops a message from running alone ahead of a predecessor that did not succeed. It then tells the consumer's loop to
+/// drop the call and repeat it later. Call this before every run outside a group.
 pub(crate) async fn keep_order(
     admission: Option<&dyn Admission>,
     position: Option<&Position>,
     trace: Option<&mut Trace>,
 ) -> Result<(), Error> {
-    let Some(admission) = admission.filter(|_| position.is_some_and(|position| !position.is_next())) else {
+    let Some(admission) = admission else {
         return Ok(());
     };
+    if position.is_none_or(Position::is_next) {
+        return Ok(());
+    }
+
     if let Some(trace) = trace {
         trace.withdrawn();
     }
     admission.reach(Stage::Withdrawn);
-    // The loop cannot drop a call that a hook has moved to another task, so the call has to end by itself.
+    // Normally, the loop drops this call during the sleep. It cannot if a hook moved the call to another task, so fail.
     sleep(Duration::from_secs(1)).await;
     Err(Error::Suspended(Cause::suspended()))
 }

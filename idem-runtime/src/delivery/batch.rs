@@ -2,7 +2,7 @@
 
 use crate::backend::Backend;
 use crate::backend::options::{InFlight, Isolation};
-use crate::delivery::claim::{Claim, Started, start};
+use crate::delivery::claim::{Claim, ClaimResult, start};
 use crate::error::Error;
 use crate::message::consumer;
 use crate::message::fingerprint::{Digest, Fingerprint};
@@ -12,8 +12,9 @@ use crate::protocol::request::{BatchEntry, BatchRequest, Invalid, MessageRequest
 use crate::protocol::source::Source;
 use crate::protocol::trace::Trace;
 
-/// A batch of messages that are claimed in one statement and processed in one transaction: `each` without the
-/// attribute.
+/// A batch of messages that are claimed in one statement and processed in one transaction.
+///
+/// This does what the attribute's `each` does, for code that does not use the attribute.
 ///
 /// ```no_run
 /// # extern crate idem_runtime as idem;
@@ -35,6 +36,8 @@ use crate::protocol::trace::Trace;
 /// # }
 /// ```
 ///
+/// If anything fails before the commit, the whole batch is rolled back, and none of its messages counts as processed.
+///
 /// Claims are inserted in the order of their keys, whatever the order of the messages, so overlapping batches do not
 /// deadlock.
 #[derive(Debug, Clone)]
@@ -48,7 +51,7 @@ pub struct Batch<'a> {
 
 #[allow(clippy::needless_pass_by_value, reason = "callers may pass a reference or a value")]
 impl<'a> Batch<'a> {
-    /// An empty batch for this consumer.
+    /// Creates an empty batch for this consumer. See [`Batch`] for an example.
     pub fn of(consumer: &'a str) -> Self {
         let request = consumer::check(consumer).map_err(Invalid::from).map(|()| BatchRequest {
             consumer,
@@ -88,7 +91,7 @@ impl<'a> Batch<'a> {
         self
     }
 
-    /// What to do when another worker is still processing one of the messages.
+    /// Sets how long to wait when another worker is still processing one of the messages.
     pub fn in_flight(mut self, in_flight: InFlight) -> Self {
         if let Ok(request) = &mut self.request {
             request.in_flight = in_flight;
@@ -96,7 +99,7 @@ impl<'a> Batch<'a> {
         self
     }
 
-    /// The isolation level of the transaction, instead of the session's own.
+    /// Sets the isolation level of the transaction, instead of the session's own.
     pub fn isolation(mut self, isolation: Isolation) -> Self {
         if let Ok(request) = &mut self.request {
             request.isolation = Some(isolation);
@@ -135,8 +138,8 @@ impl<'a> Batch<'a> {
             (None, Vec::new())
         } else {
             match start(source, Request::Batch(request)).await? {
-                Started::Fresh(claim, are_fresh) => (Some(claim), are_fresh),
-                Started::Ended(decision, trace) => {
+                ClaimResult::Fresh(claim, are_fresh) => (Some(claim), are_fresh),
+                ClaimResult::Ended(decision, trace) => {
                     trace.skipped(&decision);
                     (None, Vec::new())
                 }
@@ -150,7 +153,7 @@ impl<'a> Batch<'a> {
         })
     }
 
-    /// The checked request. An invalid one is reported as a failed delivery, so call this once per run.
+    /// Returns the validated request. An invalid one is logged as a failed delivery, so call this once per run.
     pub(crate) fn request(&self) -> Result<&BatchRequest<'a>, Error> {
         let request = self.request.as_ref().map_err(|invalid| invalid.clone().into());
         request.inspect_err(|error| Trace::refused(self.consumer, error))

@@ -15,8 +15,10 @@ use crate::protocol::request::{Invalid, MessageRequest};
 use crate::protocol::source::Source;
 use crate::protocol::trace::Trace;
 
-/// A delivery with the attribute's arguments, for use without the attribute: finish it with [`claim`](Delivery::claim)
-/// or [`once`](Delivery::once).
+/// A builder for the delivery of one message, with the same options as the `#[idempotent]` attribute.
+///
+/// Use it where the attribute does not fit. Finish it with [`once`](Delivery::once), which runs a closure in the
+/// transaction, or with [`claim`](Delivery::claim), which hands you the open transaction.
 ///
 /// ```no_run
 /// # extern crate idem_runtime as idem;
@@ -47,9 +49,9 @@ pub struct Delivery<'a> {
 
 #[allow(clippy::needless_pass_by_value, reason = "callers may pass a reference or a value")]
 impl<'a> Delivery<'a> {
-    /// A delivery of the message with this key to this consumer.
+    /// Creates a delivery of the message with this key to this consumer. See [`Delivery`] for an example.
     pub fn of(consumer: &'a str, key: impl Key) -> Self {
-        let request = MessageRequest::of(consumer, &key);
+        let request = MessageRequest::for_key(consumer, &key);
         Self { consumer, request }
     }
 
@@ -155,7 +157,7 @@ impl<'a> Delivery<'a> {
         })
     }
 
-    /// What to do when another worker is still processing the message.
+    /// Sets how long to wait when another worker is still processing the message.
     pub fn in_flight(self, in_flight: InFlight) -> Self {
         self.set(|request| {
             request.in_flight = in_flight;
@@ -163,7 +165,7 @@ impl<'a> Delivery<'a> {
         })
     }
 
-    /// The isolation level of the transaction, instead of the session's own.
+    /// Sets the isolation level of the transaction, instead of the session's own.
     pub fn isolation(self, isolation: Isolation) -> Self {
         self.set(|request| {
             request.isolation = Some(isolation);
@@ -257,7 +259,7 @@ impl<'a> Delivery<'a> {
         self.request.as_ref().ok().filter(|request| request.check().is_ok())
     }
 
-    /// The checked request. An invalid one is reported as a failed delivery, so call this once per run.
+    /// Returns the validated request. An invalid one is logged as a failed delivery, so call this once per run.
     pub(crate) fn request(&self) -> Result<&MessageRequest<'a>, Error> {
         let request = self.request.as_ref().map_err(|invalid| invalid.clone().into());
         let request = request.and_then(|request| request.check().map(|()| request));

@@ -14,13 +14,16 @@ use crate::message::time::day::Day;
 use crate::message::value::InvalidValue;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::decide::{Decision, Earlier};
-use crate::protocol::driver::{Driver, Hold, Stopped, Taken};
+use crate::protocol::driver::{Driver, EarlyExit, Hold, SourceAnswer};
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::session::{Body, Nesting, Session};
 use crate::protocol::source::Source;
 use crate::protocol::trace::Trace;
 
 /// Claims a message without the attribute: begins a transaction and inserts the claim as its first statement.
+///
+/// The claim is the row that records that `consumer` has processed `key`. If the message is new, you get the open
+/// transaction. Write on it and commit it, so that the claim and your writes take effect together.
 ///
 /// ```no_run
 /// # extern crate idem_runtime as idem;
@@ -54,9 +57,9 @@ where
     claim_on(source, &request).await
 }
 
-/// The request for a key. An invalid request is reported as a failed delivery.
+/// Builds the request for a key. An invalid request is logged as a failed delivery.
 pub(crate) fn request_of<'a>(consumer: &'a str, key: &impl Key) -> Result<MessageRequest<'a>, Error> {
-    let request = MessageRequest::of(consumer, key).map_err(Error::from);
+    let request = MessageRequest::for_key(consumer, key).map_err(Error::from);
     request.inspect_err(|error| Trace::refused(consumer, error))
 }
 
@@ -65,8 +68,8 @@ pub(crate) async fn claim_on<'c, DB: Backend>(
     message: &MessageRequest<'_>,
 ) -> Result<Claimed<'c, DB>, Error> {
     Ok(match start(source, Request::Message(message)).await? {
-        Started::Fresh(claim, _) => Claimed::Fresh(claim),
-        Started::Ended(decision, trace) => {
+        ClaimResult::Fresh(claim, _) => Claimed::Fresh(claim),
+        ClaimResult::Ended(decision, trace) => {
             trace.skipped(&decision);
             match decision {
                 Decision::Stale => Claimed::Stale,
@@ -79,7 +82,7 @@ pub(crate) async fn claim_on<'c, DB: Backend>(
 
 /// The result of beginning and claiming.
 #[allow(clippy::large_enum_variant, reason = "the large variant is the usual one")]
-pub(crate) enum Started<'c, DB: Backend> {
+pub(crate) enum ClaimResult<'c, DB: Backend> {
     /// The claim and, for a batch, whether each message is fresh.
     Fresh(Claim<'c, DB>, Vec<bool>),
     /// There is no body to run. The caller ends the trace.
@@ -89,8 +92,9 @@ pub(crate) enum Started<'c, DB: Backend> {
 pub(crate) async fn start<'c, DB: Backend>(
     source: impl Source<'c, Database = DB>,
     request: Request<'_>,
-) -> Result<Started<'c, DB>, Error> {
-    let (trace, mut driver) = (Trace::start(request), Driver::new());
+) -> Result<ClaimResult<'c, DB>, Error> {
+    let trace = Trace::start(request);
+    let mut driver = Driver::new();
     let taken = driver.look_up(source, request, true);
     start_with(&mut driver, taken, request, trace).await
 }
@@ -98,14 +102,14 @@ pub(crate) async fn start<'c, DB: Backend>(
 /// Like [`start`], after the lookup in memory. A fresh claim takes the connection away from the driver.
 pub(crate) async fn start_with<'c, DB: Backend>(
     driver: &mut Driver<'c, DB>,
-    taken: Taken<'c, 'c, DB>,
+    taken: SourceAnswer<'c, 'c, DB>,
     request: Request<'_>,
     trace: Trace,
-) -> Result<Started<'c, DB>, Error> {
+) -> Result<ClaimResult<'c, DB>, Error> {
     let (level, trace, fresh) = match driver.start(taken, request, trace, Hold::Connection).await {
         Ok(fresh) => (fresh.level, fresh.trace, fresh.messages),
-        Err(Stopped::Skipped(decision, trace)) => return Ok(Started::Ended(decision, trace)),
-        Err(Stopped::Failed { error, .. }) => return Err(error),
+        Err(EarlyExit::Skipped(decision, trace)) => return Ok(ClaimResult::Ended(decision, trace)),
+        Err(EarlyExit::Failed { error, .. }) => return Err(error),
     };
     let guard = driver.slot.guard.take().ok_or_else(Error::transaction_lost)?;
     let keys = request.keys_with_value().into_iter();
@@ -118,7 +122,7 @@ pub(crate) async fn start_with<'c, DB: Backend>(
         events: request.pending(&fresh, guard.route.clone()),
         guard,
     };
-    Ok(Started::Fresh(claim, fresh))
+    Ok(ClaimResult::Fresh(claim, fresh))
 }
 
 /// The result of [`claim`].

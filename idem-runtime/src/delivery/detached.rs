@@ -1,4 +1,4 @@
-//! What `idem-sea-orm` needs, whose transactions share one connection and so cannot borrow it.
+//! Provides savepoints that do not borrow their connection, for `idem-sea-orm`, whose nested transactions share one.
 #![allow(
     clippy::missing_errors_doc,
     reason = "the errors are those of `savepoint` and `publish`"
@@ -66,7 +66,7 @@ impl<DB: Backend> Nest<DB> for Lent<'_, DB> {
 }
 
 /// An open savepoint that does not borrow its connection. Its owner has to end it, innermost first. Otherwise sqlx's
-/// depth stays raised, and the delivery's seal fails.
+/// transaction depth stays raised, and the delivery fails its check before COMMIT.
 #[derive(Debug)]
 pub struct DetachedSavepoint<DB> {
     database: PhantomData<fn() -> DB>,

@@ -97,7 +97,8 @@ where
                 Reach::There
             }
         };
-        // One message may exhaust a pool, but hardly two in a row.
+        // Stop if the database is unreachable, or if two messages in a row found a pool exhausted. One message could
+        // exhaust a pool by itself, but two in a row hardly would.
         if now == Reach::Gone || now == Reach::InDoubt && before == Reach::InDoubt {
             break;
         }
@@ -110,6 +111,7 @@ where
     results
 }
 
+/// Splits the outcome of a committed batch into one result for each message.
 fn settled<T, E>(messages: usize, outcome: &BatchOutcome<T>) -> Vec<Result<Outcome<()>, E>> {
     let mut results: Vec<_> = (0..messages).map(|_| Ok(Outcome::Duplicate)).collect();
     for index in &outcome.fresh {
@@ -139,8 +141,8 @@ fn is_in_flight<Kind, E: AsError<Kind>>(error: &E) -> bool {
     matches!(Error::find(error.as_error()), Some(Error::InFlight(_)))
 }
 
-/// The handler's result, or its panic. With `hurries`, its claims do not wait for other workers. Nothing of the handler
-/// is used after a panic, which justifies `AssertUnwindSafe`.
+/// Runs the handler, and returns a panic as `Err`. If `hurries` is true, its claims do not wait for other workers.
+/// Nothing of the handler is used after a panic, which justifies `AssertUnwindSafe`.
 pub(crate) fn caught<Fut: Future>(
     hurries: bool,
     handler: impl FnOnce() -> Fut,

@@ -1,7 +1,7 @@
 //! `once`: a delivery whose body is a closure.
 
 use crate::backend::Backend;
-use crate::delivery::claim::{Started, request_of, start};
+use crate::delivery::claim::{ClaimResult, request_of, start};
 use crate::delivery::outcome::Outcome;
 use crate::error::Error;
 use crate::message::key::Key;
@@ -59,8 +59,8 @@ where
     E: From<Error>,
 {
     let mut claim = match start(source, Request::Message(message)).await? {
-        Started::Fresh(claim, _) => claim,
-        Started::Ended(decision, trace) => return Ok(Outcome::of(&decision, codec, trace)?),
+        ClaimResult::Fresh(claim, _) => claim,
+        ClaimResult::Ended(decision, trace) => return Ok(Outcome::from_decision(&decision, codec, trace)?),
     };
     let span = claim.trace.share();
     match span.within(body(&mut claim)).await {

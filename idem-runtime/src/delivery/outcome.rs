@@ -9,6 +9,31 @@ use crate::verdict::received::Handled;
 /// The result of a delivery. Every variant is safe to acknowledge: the message's effect is committed. If the delivery
 /// joined your own transaction, it is safe once [`commit`](crate::commit) has returned `Ok`.
 ///
+/// A delivery that fails returns an `Err` instead of an outcome. Do not acknowledge the message then.
+///
+/// ```no_run
+/// # extern crate idem_runtime as idem;
+/// # #[cfg(feature = "sqlite")]
+/// # async fn example(pool: &sqlx::SqlitePool, event_id: &str) -> Result<(), sqlx::Error> {
+/// use idem::Outcome;
+/// use sqlx::SqliteConnection;
+///
+/// let outcome = idem::once(pool, "billing", event_id, async |tx: &mut SqliteConnection| {
+///     let result = sqlx::query("UPDATE accounts SET credits = credits + 1").execute(tx).await?;
+///     Ok::<_, sqlx::Error>(result.rows_affected())
+/// })
+/// .await?;
+///
+/// match outcome {
+///     Outcome::Processed(rows) => println!("credited {rows} accounts"),
+///     Outcome::Duplicate | Outcome::Replayed(_) => println!("an earlier delivery did this"),
+///     Outcome::Stale => println!("a newer version was already applied"),
+/// }
+/// // Acknowledge the message in every case.
+/// # Ok(())
+/// # }
+/// ```
+///
 /// The enum is exhaustive, so a `match` names each case and the compiler tells you when one is missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[must_use = "an outcome says whether this delivery ran the handler or an earlier one did; match it, or write `let _ =` to acknowledge either way"]
@@ -28,8 +53,9 @@ pub enum Outcome<T> {
 }
 
 impl<T> Outcome<T> {
-    /// The outcome of a delivery that has no body to run. Its trace ends here, because decoding may still fail.
-    pub(crate) fn of(decision: &Decision, codec: Option<Codec<T>>, mut trace: Trace) -> Result<Self, Error> {
+    /// Builds the outcome of a delivery whose body did not run. This also ends the trace, which could not end earlier
+    /// because decoding the stored value may fail.
+    pub(crate) fn from_decision(decision: &Decision, codec: Option<Codec<T>>, mut trace: Trace) -> Result<Self, Error> {
         let outcome = match (decision, codec) {
             (Decision::Stale, _) => Ok(Self::Stale),
             (Decision::Duplicate(Earlier { value: Some(json), .. }), Some(codec)) => {

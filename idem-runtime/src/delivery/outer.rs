@@ -162,7 +162,7 @@ async fn seal_and_commit<DB: Backend>(mut transaction: Transaction<'_, DB>) -> R
     DB::settle(conn)
         .await
         .map_err(|error| Error::at_outer_commit(Unfinished::Seal(error)))?;
-    // Releasing a savepoint would commit nothing.
+    // Refuse a nested transaction: committing it would only release a savepoint.
     if nesting::depth::<DB>(conn) != 1 {
         return Err(Error::outer_transaction());
     }

@@ -93,11 +93,11 @@ impl<DB: Backend> Claim<'_, DB> {
 /// # }
 /// ```
 ///
-/// It sends the event's data ahead, to keep it out of logs, and then has the server prove that a transaction is still open.
-/// With the INSERT, that takes up to three round trips. On MySQL, the proof is a statement that fails with error 1568,
-/// so expect that error in the server's statistics. The proof cannot tell your transaction from one that has begun since:
-/// by a `BEGIN` in your own SQL, by a query on MariaDB or MySQL with `autocommit = 0`, or by a nested `begin()` on SQLite.
-/// A transaction from `idem::begin` refuses to commit in those cases.
+/// It sends the event's data ahead, to keep it out of logs, and then has the server prove that a transaction is still
+/// open. With the INSERT, that takes up to three round trips. On MySQL, the proof is a statement that fails with error
+/// 1568, so expect that error in the server's statistics. The proof cannot tell your transaction from one that has
+/// begun since: by a `BEGIN` in your own SQL, by a query on MariaDB or MySQL with `autocommit = 0`, or by a nested
+/// `begin()` on SQLite. A transaction from `idem::begin` refuses to commit in those cases.
 ///
 /// # Errors
 ///
@@ -113,7 +113,11 @@ pub async fn publish<DB: Backend>(
     let insert = events::insert(DB::SYNTAX, "", &[draft.into_row(&id)?]);
     let written = Box::pin(DB::write_if_open(OpenTransaction::connection(transaction), insert)).await;
     let is_written = written.map_err(Error::database(Step::Publish))?;
-    is_written.then_some(id).ok_or_else(Error::outer_transaction)
+    if is_written {
+        Ok(id)
+    } else {
+        Err(Error::outer_transaction())
+    }
 }
 
 /// What [`publish`] takes: a [`sqlx::Transaction`], or what [`begin`](crate::begin()) returns.

@@ -47,7 +47,7 @@ where
     loop {
         match unit().await {
             Err(error) if is_conflict(error.as_error()) && backoff.is_left() => {
-                // Held across the wait, the error would have to be `Send`.
+                // Drop the error before the wait, so that it need not be `Send`.
                 drop(error);
                 backoff.wait().await;
                 Trace::runs_again(None);

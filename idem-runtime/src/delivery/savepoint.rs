@@ -75,14 +75,14 @@ impl<DB: Backend<Connection = C>, C: Connection> Nest<DB> for C {
 pub(super) struct Savepoint<'a, DB: Backend, C: Nest<DB>> {
     pub(super) nest: &'a mut C,
     pub(super) database: PhantomData<fn() -> DB>,
-    /// sqlx's depth outside.
+    /// sqlx's transaction depth before the savepoint.
     pub(super) outer: usize,
     /// Whether there is nothing to roll back.
     pub(super) is_over: bool,
     /// How many events were published before the savepoint.
     #[cfg(feature = "outbox")]
     pub(super) events: usize,
-    /// Whether the part is kept, or `None` during its RELEASE.
+    /// Whether the savepoint's writes are kept. `None` while its RELEASE runs, when that is unknown.
     pub(super) is_kept: Option<bool>,
 }
 
@@ -113,7 +113,7 @@ impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
         Ok(savepoint)
     }
 
-    /// Keeps the part after `Ok`, and rolls it back otherwise.
+    /// Releases the savepoint if `result` is `Ok`, and rolls it back otherwise.
     pub(super) async fn end<T, E: From<Error>>(mut self, result: Result<T, E>) -> Result<T, E> {
         if result.is_ok() {
             self.release().await?;
@@ -125,7 +125,7 @@ impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
 
     pub(super) async fn release(&mut self) -> Result<(), Error> {
         DB::settle(self.nest.connection()).await.map_err(Error::at_seal)?;
-        // A savepoint that the closure nested and forgot would be released in place of this one.
+        // Check the depth first. If the closure left a nested savepoint open, RELEASE would end that one instead.
         let released = if nesting::depth::<DB>(self.nest.connection()) == self.outer + 1 {
             self.is_kept = None;
             DB::release(self.nest.connection()).await.map_err(Error::at_seal)
@@ -144,7 +144,7 @@ impl<'a, DB: Backend, C: Nest<DB>> Savepoint<'a, DB, C> {
         released
     }
 
-    /// Rolls the part back. If that fails, makes sure that the transaction cannot be committed with the part in it.
+    /// Rolls back to the savepoint. If that fails, makes sure that the transaction can no longer commit.
     pub(super) async fn roll_back(&mut self) {
         // An error here is ignored, because the rollback then fails too.
         DB::settle(self.nest.connection()).await.ok();

@@ -9,20 +9,35 @@ use crate::delivery::savepoint::savepoint;
 use crate::error::Error;
 #[cfg(feature = "outbox")]
 use crate::event::pending::Pending;
-use crate::protocol::connection::{ConnectionGuard, Held};
+use crate::protocol::connection::{ConnectionGuard, TransactionHandle};
 use crate::protocol::source::{Connecting, Source, ready};
 use crate::verdict::received::Received;
 
-/// A handler's transaction that also knows its delivery. A handler under the attribute may declare
-/// `tx: &mut Tx<Postgres>`.
+/// A handler's open transaction, together with the consumer and the key of the message that is being processed.
 ///
-/// `&mut Tx` is an [`Executor`](sqlx::Executor), so a query runs on `&mut *tx`, and the last one also on `tx`. A `Tx` derefs
-/// to the connection, so you can pass `tx` to a function that takes one. A call to another system belongs in an
+/// A handler under the `#[idempotent]` attribute gets one by declaring `tx: &mut Tx<'_, Postgres>`. idem commits the
+/// transaction if the handler returns `Ok`, and rolls it back if the handler returns `Err`, panics or is dropped.
+///
+/// ```no_run
+/// # extern crate idem_runtime as idem;
+/// // In your program, put this attribute on the function:
+/// // #[idempotent(key = "event_id", consumer = "billing")]
+/// # #[cfg(feature = "sqlite")]
+/// async fn add_credit(tx: &mut idem::Tx<'_, sqlx::Sqlite>, event_id: &str) -> Result<(), sqlx::Error> {
+///     println!("{} is processing {}", tx.consumer(), tx.key());
+///     sqlx::query("INSERT INTO credits (event) VALUES (?)").bind(event_id).execute(&mut *tx).await?;
+///     Ok(())
+/// }
+/// ```
+///
+/// `&mut Tx` is an [`Executor`](sqlx::Executor), so a query runs on `&mut *tx`, and the last one also on `tx`. A `Tx`
+/// derefs to the connection, so you can pass `tx` to a function that takes one. A call to another system belongs in an
 /// `#[effect]`. With the feature `outbox`, a `Tx` publishes events.
 ///
-/// If you enable sqlx's feature `derive` without `macros`, `&mut Tx` is not an executor, and queries run on `&mut **tx`.
+/// If you enable sqlx's feature `derive` without `macros`, `&mut Tx` is not an executor, and queries run on
+/// `&mut **tx`.
 pub struct Tx<'t, DB: Backend> {
-    pub(crate) transaction: Held<'t, DB>,
+    pub(crate) transaction: TransactionHandle<'t, DB>,
     pub(crate) consumer: &'t str,
     pub(crate) keys: Vec<&'t str>,
     /// The business key in its stored form. Only the deprecated `idempotency_keys` reads it.
@@ -41,8 +56,8 @@ impl<'t, DB: Backend> Tx<'t, DB> {
         self.consumer
     }
 
-    /// The message's key in its stored form. If the message has no key, this is its business key. Under `each`, it is the
-    /// key of the first fresh message.
+    /// The message's key in its stored form. If the message has no key, this is its business key. Under `each`, it is
+    /// the key of the first fresh message.
     #[must_use]
     pub fn key(&self) -> &'t str {
         self.keys.first().copied().unwrap_or_default()
@@ -61,7 +76,7 @@ impl<'t, DB: Backend> Tx<'t, DB> {
         self.attempt
     }
 
-    /// What came from the broker, if the caller passed it with [`Received::on`]. A service's batch has no such thing.
+    /// What came from the broker, if the caller passed it with [`Received::on`]. `None` for a service's batch.
     #[must_use]
     pub fn received(&self) -> Option<&Received> {
         self.received.as_ref().filter(|received| received.0.members.is_empty())
@@ -98,8 +113,8 @@ impl<DB: Backend> Deref for Tx<'_, DB> {
 
     fn deref(&self) -> &DB::Connection {
         match &self.transaction {
-            Held::Transaction(transaction) => transaction,
-            Held::Connection(conn) => conn,
+            TransactionHandle::Transaction(transaction) => transaction,
+            TransactionHandle::Connection(conn) => conn,
         }
     }
 }

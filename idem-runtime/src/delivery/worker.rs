@@ -39,7 +39,8 @@ use crate::sqlx_internals::{nesting, timeout};
 ///
 /// On PostgreSQL and MySQL, a delivery adds two round trips to the handler's own: BEGIN with the claim, and the seal
 /// with COMMIT. A handler that declares a `sqlx::Transaction` needs a separate BEGIN, so declare a connection or a
-/// [`Tx`](crate::Tx) instead. Events and a stored value cost more, because their data is sent separately, to stay out of logs.
+/// [`Tx`](crate::Tx) instead. Events and a stored value cost more, because their data is sent separately, to stay out
+/// of logs.
 ///
 /// A worker stays usable after an error, a panic or a dropped delivery. If its connection breaks, one delivery may fail
 /// with a transient error, and the next one reconnects.
@@ -67,7 +68,8 @@ pub struct Worker<DB: Backend> {
 
 type LookUp = Arc<dyn Fn(Request<'_>) -> Cached + Send + Sync>;
 
-/// A connection is tested after this long without a delivery, when a round trip costs no throughput.
+/// A connection is pinged after it was idle for this long. The worker is not busy then, so the ping costs no
+/// throughput.
 const IDLE: Duration = Duration::from_secs(1);
 
 impl<DB: Backend> Worker<DB> {
@@ -83,7 +85,7 @@ impl<DB: Backend> Worker<DB> {
         }
     }
 
-    /// The connection of the last delivery, if it can be used again.
+    /// Takes the connection of the last delivery. Returns `None` if it is too old or broken, or the pool is closed.
     async fn kept(&mut self) -> Option<PoolConnection<DB>> {
         let (mut conn, used) = self.home.take()?;
         let lifetime = self.pool.options().get_max_lifetime();
@@ -101,12 +103,14 @@ impl<DB: Backend> Worker<DB> {
         let mut conn = checkout::acquire(&self.pool).await?;
         if DB::PIPELINES_BEGIN {
             conn.close_on_drop();
-            // A forgotten transaction would be mistaken for the one that sqlx counts for a pipelined BEGIN.
+            // Refuse a connection with a forgotten transaction. With a pipelined BEGIN, sqlx always counts one open
+            // transaction, so the forgotten one would go unnoticed.
             if nesting::depth::<DB>(&conn) > 0 {
                 return Err(Error::outer_transaction());
             }
         }
-        (self.acquired, self.prepared) = (Instant::now(), Prepared::nothing_yet());
+        self.acquired = Instant::now();
+        self.prepared = Prepared::nothing_yet();
         if DB::HAS_ENGINES {
             let pool = PoolState::of(&self.pool);
             first_use::check(&mut ConnectionGuard::held_of_pool(&mut conn), &pool).await?;
@@ -114,7 +118,7 @@ impl<DB: Backend> Worker<DB> {
         Ok(conn)
     }
 
-    /// The connection for a delivery, and its prepared statements if it is pipelined.
+    /// Returns the connection for a delivery and, if BEGIN will be sent with the claim, its prepared statements.
     async fn connection(&mut self, pipelines: bool) -> Result<(PoolConnection<DB>, Option<Prepared>), Error> {
         let mut conn = match self.kept().await {
             Some(conn) => conn,

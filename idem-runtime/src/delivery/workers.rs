@@ -1,5 +1,5 @@
-//! `Workers`: a source that passes a connection from one delivery straight to the next, for callers that have a task per
-//! message.
+//! `Workers`: a source that passes a connection from one delivery straight to the next, for callers that have a task
+//! per message.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,7 +22,7 @@ use crate::protocol::source::{Connecting, EffectSource, Sharing, Source};
 use crate::protocol::watchdog::Watchdog;
 use crate::sqlx_internals::{nesting, sleep, spawn, timeout};
 
-/// How long a connection waits for the next delivery. That one starts only once the last has reported its outcome.
+/// How long an idle connection is kept for the next delivery, which only starts after the previous one reported back.
 const LINGER: Duration = Duration::from_millis(2);
 
 /// A busy connection goes back to its pool after this long, so that the pool can apply its hooks and its limits.
@@ -36,33 +36,33 @@ const TENURE: Duration = Duration::from_secs(1);
 /// A connection goes back to the pool, open and as it was found, as soon as no delivery needs it, after a failed
 /// delivery, and otherwise once a second. The pool's `before_acquire`, `after_release`, `test_before_acquire` and
 /// `max_lifetime` apply at those times. If the hooks have to run for each delivery, use the pool itself.
-pub struct Workers<DB: Backend>(Arc<Shared<DB>>);
+pub struct Workers<DB: Backend>(Arc<WorkersState<DB>>);
 
-struct Shared<DB: Backend> {
+struct WorkersState<DB: Backend> {
     pool: Pool<DB>,
     workers: Quota,
     /// Set if deliveries have to leave some of the pool's connections to its other users.
     deliveries: Option<Quota>,
     watchdog: Watchdog,
-    /// Cleared once a server has lost what a worker has prepared with SQL's PREPARE, as it will behind a pooler.
+    /// Set to false once a server lost a statement that was prepared with SQL's PREPARE, as happens behind a pooler.
     may_prepare: AtomicBool,
     idle: Mutex<Idle<DB>>,
 }
 
 struct Idle<DB: Backend> {
-    /// Each with the time of its last delivery. The latest is used next, so that the others can go back.
-    workers: Vec<(Kept<DB>, Instant)>,
-    /// Whether a task will give them back.
+    /// The idle connections, each with the time of its last delivery. The newest is reused first, so the others expire.
+    workers: Vec<(IdleConnection<DB>, Instant)>,
+    /// Whether a background task is running that returns idle connections to the pool.
     is_swept: bool,
 }
 
-/// A connection between two deliveries. It may be pipelined, so dropping it closes it.
-struct Kept<DB: Backend> {
+/// A connection between two deliveries. Dropping it closes it, because it may be set up for a pipelined BEGIN.
+struct IdleConnection<DB: Backend> {
     guard: ConnectionGuard<'static, DB>,
     tenure: Tenure,
 }
 
-/// What lasts from a connection's checkout until it goes back.
+/// The state that is kept for a connection from its checkout until it returns to the pool.
 struct Tenure {
     since: Instant,
     prepared: Prepared,
@@ -82,7 +82,7 @@ impl<DB: Backend> Workers<DB> {
     #[must_use]
     pub fn with_quota(pool: &Pool<DB>, most: u32, connections: Option<u32>) -> Self {
         let most = most.min(pool.options().get_max_connections().saturating_sub(1));
-        Self(Arc::new(Shared {
+        Self(Arc::new(WorkersState {
             pool: pool.clone(),
             workers: Quota::new(pool, Purpose::Workers, most),
             deliveries: connections.map(|size| Quota::new(pool, Purpose::Deliveries, size)),
@@ -101,7 +101,7 @@ impl<DB: Backend> Workers<DB> {
         &self.0.pool
     }
 
-    /// For a consumer's loop: what watches its deliveries.
+    /// For a consumer's loop: the watchdog that ends deliveries whose connection went silent.
     #[doc(hidden)]
     #[must_use]
     pub fn watchdog(&self) -> &Watchdog {
@@ -109,7 +109,7 @@ impl<DB: Backend> Workers<DB> {
     }
 }
 
-impl<DB: Backend> Lender<DB> for Shared<DB> {
+impl<DB: Backend> Lender<DB> for WorkersState<DB> {
     fn lend<'c>(self: Arc<Self>, pipelines: bool) -> Connecting<'c, DB> {
         Box::pin(async move {
             let place = self.enter().await?;
@@ -125,7 +125,7 @@ impl<DB: Backend> Lender<DB> for Shared<DB> {
     }
 }
 
-impl<DB: Backend> Shared<DB> {
+impl<DB: Backend> WorkersState<DB> {
     fn idle(&self) -> MutexGuard<'_, Idle<DB>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -140,12 +140,16 @@ impl<DB: Backend> Shared<DB> {
         place.map(Some).map_err(late)
     }
 
-    /// A connection's first delivery is not pipelined, because setting that up only pays if more deliveries follow.
+    /// Takes a connection from the pool, and keeps it for later deliveries if the quota allows. Its first delivery
+    /// sends BEGIN separately, because setting up pipelining only pays if more deliveries follow.
     async fn check_out<'c>(self: &Arc<Self>) -> Result<ConnectionGuard<'c, DB>, Error> {
         let mut guard = Source::connect(&self.pool).await?;
-        // A forgotten transaction would be mistaken for the one that sqlx counts for a pipelined BEGIN.
+        // Do not keep a connection with a forgotten transaction. With a pipelined BEGIN, sqlx always counts one open
+        // transaction, so the forgotten one would go unnoticed.
         let is_forgotten = DB::PIPELINES_BEGIN && nesting::depth::<DB>(guard.connection()) > 0;
-        if let Some(place) = self.workers.try_take().filter(|_| !is_forgotten) {
+        if let Some(place) = self.workers.try_take()
+            && !is_forgotten
+        {
             let prepared = if self.may_prepare.load(Relaxed) {
                 Prepared::nothing_yet()
             } else {
@@ -160,8 +164,12 @@ impl<DB: Backend> Shared<DB> {
         Ok(guard)
     }
 
-    async fn pass_on<'c>(self: &Arc<Self>, kept: Kept<DB>, pipelines: bool) -> Result<ConnectionGuard<'c, DB>, Error> {
-        let Kept { mut guard, tenure } = kept;
+    async fn pass_on<'c>(
+        self: &Arc<Self>,
+        kept: IdleConnection<DB>,
+        pipelines: bool,
+    ) -> Result<ConnectionGuard<'c, DB>, Error> {
+        let IdleConnection { mut guard, tenure } = kept;
         let pipelines = pipelines && DB::PIPELINES_BEGIN;
         let prepared = tenure.prepared.clone();
         guard.borrow_from(self.give_back(tenure));
@@ -175,7 +183,7 @@ impl<DB: Backend> Shared<DB> {
         ConnectionGuard::take_owned(&mut Some(guard)).ok_or_else(Error::transaction_lost)
     }
 
-    /// What takes the connection after a delivery that has left it in a known state.
+    /// Builds the callback that takes the connection after a delivery, and keeps it idle or returns it to the pool.
     fn give_back(self: &Arc<Self>, tenure: Tenure) -> GiveBack<DB> {
         let shared = Arc::clone(self);
         Box::new(move |connection: PoolConnection<DB>, has_failed| {
@@ -183,7 +191,7 @@ impl<DB: Backend> Shared<DB> {
             guard.close_unless_run();
             let lifetime = shared.pool.options().get_max_lifetime().unwrap_or(TENURE);
             let is_due = has_failed || shared.pool.is_closed() || tenure.since.elapsed() >= lifetime.min(TENURE);
-            let kept = Kept { guard, tenure };
+            let kept = IdleConnection { guard, tenure };
             if is_due {
                 return shared.release(kept);
             }
@@ -216,7 +224,7 @@ impl<DB: Backend> Shared<DB> {
     }
 
     /// Returns a connection to the pool as it was found, and closes it if that fails.
-    fn release(self: &Arc<Self>, Kept { mut guard, tenure }: Kept<DB>) {
+    fn release(self: &Arc<Self>, IdleConnection { mut guard, tenure }: IdleConnection<DB>) {
         let names = tenure.prepared.names().take();
         let shared = Arc::clone(self);
         drop(spawn(timeout(2 * SILENCE, async move {
@@ -242,7 +250,7 @@ impl<'c, DB: Backend> Source<'c> for Workers<DB> {
     }
 
     fn sharing(&self) -> Option<Sharing<DB>> {
-        Some(Sharing::of(&self.0.pool))
+        Some(Sharing::for_pool(&self.0.pool))
     }
 
     fn connect(self) -> Connecting<'c, DB> {

@@ -21,7 +21,7 @@ pub fn answer<V>() -> Answer<V> {
     Answer(PhantomData)
 }
 
-/// Gives the closure the type of its argument, so that rustc can check it here.
+/// Passes the closure through, which lets rustc infer the type of its argument and check it here.
 pub fn calling<'a, R, F: FnOnce(Call<R>) -> Fut, Fut>(
     (codec, request): (Codec<R>, impl Into<Option<&'a R>>),
     call: F,
@@ -36,7 +36,7 @@ pub struct Reading<'a, F, R>(F, PhantomData<fn(&'a ()) -> &'a R>);
 
 type Read<'t, R> = BoxFuture<'t, Result<Option<R>, Failed>>;
 
-/// Gives the closure the types of its arguments.
+/// Wraps the closure, which lets rustc infer the types of its arguments.
 pub fn reading<'a, DB: Backend, R, F>(read: F) -> Reading<'a, F, R>
 where
     F: for<'t> Fn(&'t mut DB::Connection, [&'t &'a (); 0]) -> Read<'t, R>,
@@ -65,7 +65,8 @@ where
     F: for<'t> Fn(&'t mut DB::Connection, [&'t &'a (); 0]) -> Read<'t, R> + Send + Sync,
 {
     fn read<'t>(&'t self, conn: &'t mut DB::Connection) -> Read<'t, Json> {
-        let (read, encode) = ((self.0)(conn, []), R::codec().encode);
+        let read = (self.0)(conn, []);
+        let encode = R::codec().encode;
         Box::pin(async move { Ok(read.await?.map(|request| encode(&request).map_err(unfit))) })
     }
 }
@@ -100,7 +101,7 @@ impl<P, V> Parameter<P, V> {
     }
 }
 
-/// What `call` or `find` has returned.
+/// The value that `read`, `call` or `find` returned, before its type is checked.
 pub struct Returned<V, R>(R, PhantomData<fn() -> V>);
 
 pub fn returned<V, R>(_: &Answer<V>, returned: R) -> Returned<V, R> {
@@ -150,8 +151,8 @@ impl<A, E: CallError> CallResult<Result<A, E>> for Result<A, Failed> {
     }
 }
 
-/// A parameter of the type `P` takes the value `V`. With `P` as `Self`, rustc would show this advice in place of
-/// [`Storable`]'s; with `V`, it would not infer a generic call's value from the parameter.
+/// Requires that a parameter of the type `P` can take the value `V`. Neither is `Self`: with `P`, rustc would show this
+/// advice in place of [`Storable`]'s, and with `V`, it would not infer a generic call's value from the parameter.
 #[diagnostic::on_unimplemented(
     message = "the effect's parameter is declared as `{P}`, but its `call` succeeds with `{V}`",
     label = "write `{V}`",
@@ -194,7 +195,7 @@ impl<V: Storable> ReceivesOption<Option<V>, V> for () {
     }
 }
 
-/// `read` returns an `R`, with a request of the type `V` inside.
+/// Requires that `R`, the type that `read` returns, is a `Result` of an `Option` of the request type `V`.
 #[diagnostic::on_unimplemented(
     message = "`read` has to return a `Result` of an `Option`, not `{R}`",
     label = "expected `Result<Option<_>, _>`",

@@ -1,4 +1,4 @@
-//! A delivery with `attempts`: the ordinary steps, between [`Attempt`]'s own.
+//! Runs a delivery with `attempts`, by adding the steps of [`Attempt`] before and after the ordinary ones.
 
 use std::error::Error as StdError;
 
@@ -25,7 +25,7 @@ use crate::verdict::kind::{Reason, Verdict};
 use crate::verdict::received::hash;
 use futures_util::future::BoxFuture;
 
-/// Lends a handler's error as a standard one.
+/// Borrows a handler's error as a `dyn Error`.
 pub(super) type View<E> = fn(&E) -> &(dyn StdError + 'static);
 
 /// The error of a handler with `attempts`.
@@ -69,12 +69,13 @@ impl Counted for Batch<'_> {
 impl<'c, DB: Backend> Runs<'c, DB> {
     /// Makes the delivery count as one of this many attempts, and returns its source.
     pub fn counting<S: ReceivedSource<'c, Database = DB>>(&mut self, source: S, attempts: u32) -> S {
-        self.attempt = Some(Box::new(Attempt::new(source.parts(), attempts)));
+        let (received, pool) = source.parts();
+        self.attempt = Some(Box::new(Attempt::new(received, pool, attempts)));
         source
     }
 
-    /// For a handler without `attempts`: counts the delivery all the same, if its source asks for that and its error can be
-    /// examined. Returns the view for [`count`](Self::count) if it does.
+    /// Counts the attempts of a handler without `attempts`, if its source asks for that and its error can be examined.
+    /// In that case, returns the view to pass to [`count`](Self::count).
     pub fn counting_if_asked<S, E>(&mut self, source: &S, view: Option<View<E>>) -> Option<View<E>>
     where
         S: Source<'c, Database = DB>,
@@ -82,11 +83,12 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         let view = view?;
         let (received, pool) = source.asks_to_count()?;
         let attempts = received.0.policy.attempts.max(1);
-        self.attempt = Some(Box::new(Attempt::new((received, pool), attempts)));
+        self.attempt = Some(Box::new(Attempt::new(received, pool, attempts)));
         Some(view)
     }
 
-    /// Records how the delivery ended, and leaves its verdict with what was received. A replayer records for itself.
+    /// Records how the delivery ended, and stores the verdict in its `Received`. Does nothing in the replay of a dead
+    /// letter, which the replayer records itself.
     pub async fn count<T, E>(&mut self, counted: &dyn Counted, mut ended: Ended<T, E>, view: View<E>) -> Ended<T, E> {
         let attempt = self.attempt.take();
         let Some(mut attempt) = attempt.filter(|attempt| !attempt.received.is_replay()) else {
@@ -100,7 +102,8 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             let error = second::keep(&mut self.driver.slot.guard, &attempt.pool, message, &attempt.received).await;
             ended.result = Err(Origin::Library(error));
         }
-        let (policy, identity) = (&attempt.received.0.policy, hash(message.identity()));
+        let policy = &attempt.received.0.policy;
+        let identity = hash(message.identity());
         attempt.received.unfinished().ended(identity);
         let failure = match &ended.result {
             Ok(outcome) => {
@@ -108,8 +111,8 @@ impl<'c, DB: Backend> Runs<'c, DB> {
                 None
             }
             Err(Origin::Library(Error::GivenUp { .. })) => None,
-            Err(Origin::Library(error)) => Some(Failure::of(error, policy)),
-            Err(Origin::Body(error)) => Some(Failure::of_body(view(error), policy)),
+            Err(Origin::Library(error)) => Some(Failure::from_error(error, policy)),
+            Err(Origin::Body(error)) => Some(Failure::from_body_error(view(error), policy)),
         };
         let (verdict, instead) = record(&mut attempt, self.driver.slot.guard.take(), message, failure).await;
         ended.result = ended.result.map_err(|origin| {
@@ -129,7 +132,8 @@ impl<'c, DB: Backend> Runs<'c, DB> {
     }
 }
 
-/// Returns the verdict for a delivery that ends in an error. Boxed, which keeps its large future out of each handler's.
+/// Updates the message's count. Returns the verdict that applies if the delivery ends in an error, and an error to
+/// return in place of that one. The future is boxed, so that its size is not added to each handler's.
 fn record<'a, DB: Backend>(
     attempt: &'a mut Attempt<DB>,
     guard: Option<ConnectionGuard<'a, DB>>,
@@ -177,7 +181,8 @@ impl Delivery<'_> {
         if attempts == 0 {
             return Err(Error::Combination("with zero attempts no message would run; allow at least one").into());
         }
-        let (delivery, mut runs) = (self.with_letters(), Runs::of::<DB::Connection>());
+        let delivery = self.with_letters();
+        let mut runs = Runs::of::<DB::Connection>();
         let source = runs.counting(source, attempts);
         let request = delivery.request().map(Request::Message);
         let ended = match runs.begin(Some(source), request, E::from, None).await {

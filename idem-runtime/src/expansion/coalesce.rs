@@ -21,9 +21,9 @@ use crate::coalescing::seat::{Claim, Report, Work};
 use crate::coalescing::ticket::{Ticket, keep_order};
 use crate::coalescing::{abandoned, group, queues};
 use crate::error::Error;
-use crate::protocol::connection::{ConnectionGuard, Held};
+use crate::protocol::connection::{ConnectionGuard, TransactionHandle};
 use crate::protocol::decide::{Decision, Earlier};
-use crate::protocol::driver::{Driver, Fresh, Stopped, Taken};
+use crate::protocol::driver::{Driver, EarlyExit, Fresh, SourceAnswer};
 use crate::protocol::failpoints;
 use crate::protocol::request::{BatchEntry, MessageRequest, Request};
 use crate::protocol::session::Nesting;
@@ -51,13 +51,13 @@ impl<T: Hash + ?Sized> Lane for T {
     }
 }
 
-/// The number of a delivery's lane. Values whose numbers collide merely share a lane.
+/// Hashes the value of `coalesce` to the number of a lane. A collision only makes two values share a lane.
 pub fn lane<L: Lane + ?Sized>(value: &L) -> u64 {
     value.number()
 }
 
-/// What a delivery with `coalesce` keeps between its runs. The fields are dropped in this order, so that the connection
-/// is given up before the group learns that the member has left.
+/// The state of a delivery with `coalesce` between its runs. Keep the order of the fields: the connection has to be
+/// dropped before the ticket, whose drop tells the group that the member left.
 pub(super) struct Member<'c, DB: Backend> {
     /// The group's connection, during this member's turn.
     turn: Option<(Box<ConnectionGuard<'static, DB>>, Nesting)>,
@@ -68,14 +68,14 @@ pub(super) struct Member<'c, DB: Backend> {
     lane: Option<u64>,
     /// `None` if the source cannot share a transaction.
     pub(super) sharing: Option<Sharing<DB>>,
-    /// The source, for as long as the delivery has needed no connection of its own.
+    /// The source's future that connects. It stays here until the delivery needs a connection of its own.
     connecting: Option<Connecting<'c, DB>>,
 }
 
 /// What a run leaves behind when its turn is over.
 #[derive(Default)]
 pub(super) struct TurnEnd {
-    /// The trace goes on until the outcome is final, also through a run alone.
+    /// The trace, which is kept until the outcome is final, even if the delivery has to run again alone.
     pub(super) trace: Option<Trace>,
     /// `None` unless the body has returned.
     pub(super) work: Option<Work>,
@@ -87,8 +87,8 @@ pub(super) struct Turn<'l, DB: Backend> {
     pub(super) ended: &'l mut TurnEnd,
 }
 
-/// What has become of a body's result.
-pub(super) enum Confirmed {
+/// Whether a body's result was committed by its group, was rolled back, or has an unknown fate.
+pub(super) enum GroupResult {
     Stands,
     Void,
     Unknown(Error),
@@ -108,26 +108,29 @@ impl<'c, DB: Backend> Member<'c, DB> {
         }
     }
 
-    /// Waits until the delivery has a turn or has to run alone. Returns its source in the latter case.
+    /// Waits in the queue until the delivery gets a turn in a group's transaction, or has to run alone.
     pub(super) async fn join(
         &mut self,
-        (driver, mut attempt): (&mut Driver<'c, DB>, Option<&mut Attempt<DB>>),
-        taken: Taken<'c, 'c, DB>,
+        driver: &mut Driver<'c, DB>,
+        mut attempt: Option<&mut Attempt<DB>>,
+        taken: SourceAnswer<'c, 'c, DB>,
         message: &MessageRequest<'_>,
         nests: bool,
         trace: &mut Trace,
-    ) -> Result<Joined<'c, DB>, Error> {
+    ) -> Result<Placement<'c, DB>, Error> {
         match taken {
-            Taken::Known(decision) => return Ok(Joined::Alone(Taken::Known(decision))),
-            Taken::Connecting(connecting) => self.connecting = Some(connecting),
-            Taken::Nothing => {}
+            SourceAnswer::Known(decision) => return Ok(Placement::Alone(SourceAnswer::Known(decision))),
+            SourceAnswer::Connecting(connecting) => self.connecting = Some(connecting),
+            SourceAnswer::Nothing => {}
         }
-        // A redelivery that has started before an effect may be a suspect, which needs a transaction of its own.
+        // Keep a redelivery out of groups if an effect already recorded its start. It may have to run alone as the
+        // suspect of a crash.
         let has_started = attempt.as_ref().is_some_and(|attempt| attempt.has_started);
         let may_join = self.ticket.is_none() && !has_started && !IN_BODY.get() && !failpoints::is_watched();
-        let sharing = self.sharing.as_ref().filter(|_| may_join);
-        let queue = sharing.and_then(|sharing| queues::of(sharing, self.consumer, message.isolation, nests));
-        let (Some(sharing), Some(queue), Some(entry)) = (sharing, queue, BatchEntry::of(message)) else {
+        let sharing = if may_join { self.sharing.as_ref() } else { None };
+        let queue =
+            sharing.and_then(|sharing| queues::find_or_create(sharing, self.consumer, message.isolation, nests));
+        let (Some(sharing), Some(queue), Some(entry)) = (sharing, queue, BatchEntry::from_message(message)) else {
             return self.alone(driver, attempt, message, trace).await;
         };
         if let Some(attempt) = &mut attempt {
@@ -159,9 +162,13 @@ impl<'c, DB: Backend> Member<'c, DB> {
                     attempt.begin_work(message);
                 }
                 self.turn = Some((guard, level));
-                return Ok(Joined::Turn);
+                return Ok(Placement::Turn);
             }
-            Call::Duplicate => return Ok(Joined::Alone(Taken::Known(Decision::Duplicate(Earlier::default())))),
+            Call::Duplicate => {
+                return Ok(Placement::Alone(SourceAnswer::Known(Decision::Duplicate(
+                    Earlier::default(),
+                ))));
+            }
             Call::Unknown(cause) => return Err(unknown(&cause)),
             Call::Alone(permit) => self.permit = permit,
             Call::Lead(_) | Call::CutOff | Call::Committed => {}
@@ -169,20 +176,22 @@ impl<'c, DB: Backend> Member<'c, DB> {
         self.alone(driver, attempt, message, trace).await
     }
 
-    /// Prepares a run alone. A delivery that has been in its queue gets its connection here.
+    /// Prepares the delivery to run in a transaction of its own. If it went through the queue, it connects here.
     async fn alone(
         &mut self,
         driver: &mut Driver<'c, DB>,
         mut attempt: Option<&mut Attempt<DB>>,
         message: &MessageRequest<'_>,
         trace: &mut Trace,
-    ) -> Result<Joined<'c, DB>, Error> {
+    ) -> Result<Placement<'c, DB>, Error> {
         let source = self.connecting.take();
         let (Some(ticket), Some(sharing)) = (&self.ticket, &self.sharing) else {
             let admission = self.sharing.as_ref().and_then(admission);
             let position = admission.as_ref().and_then(|admission| admission.take_position());
             keep_order(admission.as_deref(), position.as_ref(), Some(trace)).await?;
-            return Ok(Joined::Alone(source.map_or(Taken::Nothing, Taken::Connecting)));
+            return Ok(Placement::Alone(
+                source.map_or(SourceAnswer::Nothing, SourceAnswer::Connecting),
+            ));
         };
         ticket.keep_order(Some(trace)).await?;
         if driver.slot.guard.is_none() {
@@ -205,10 +214,11 @@ impl<'c, DB: Backend> Member<'c, DB> {
             }
             attempt.begin_work(message);
         }
-        Ok(Joined::Alone(Taken::Nothing))
+        Ok(Placement::Alone(SourceAnswer::Nothing))
     }
 
-    /// Ends a delivery that has been in its queue. Its caller may go on to do what only its loop's limit bounds.
+    /// Ends a delivery that went through the queue. The returned future waits for a slot in the consumer's concurrency
+    /// limit, because the caller may go on with work that only that limit bounds.
     pub(super) fn end(mut self, driver: &mut Driver<'c, DB>) -> Option<BoxFuture<'static, ()>> {
         let ticket = self.ticket.take()?;
         driver.slot.release();
@@ -216,34 +226,35 @@ impl<'c, DB: Backend> Member<'c, DB> {
         Some(Box::pin(async move { ticket.come_back().await }))
     }
 
-    /// The trace of the run that was void, or a new one.
+    /// Returns the trace of the run that its group rolled back, or starts a new one.
     pub(super) fn trace(&mut self, request: Request<'_>) -> Trace {
         self.ended.trace.take().unwrap_or_else(|| Trace::start(request))
     }
 
-    /// Lends the group's transaction. A `sqlx::Transaction` can only be made with a savepoint.
+    /// Lends the group's transaction to the body. If `nests`, wraps it in a savepoint to get a `sqlx::Transaction`.
     pub(super) async fn begin_turn(
         &mut self,
         mut trace: Trace,
         nests: bool,
-    ) -> Result<(Fresh<'_, DB>, Turn<'_, DB>), Stopped> {
-        let (ended, may_run_again) = (&mut self.ended, false);
+    ) -> Result<(Fresh<'_, DB>, Turn<'_, DB>), EarlyExit> {
+        let ended = &mut self.ended;
+        let may_run_again = false;
         let (Some((guard, level)), Some(ticket), Some(sharing)) = (&mut self.turn, &self.ticket, &self.sharing) else {
             let error = Error::transaction_lost();
-            return Err(Stopped::Failed { error, may_run_again });
+            return Err(EarlyExit::Failed { error, may_run_again });
         };
         let (conn, cleanup) = guard.split();
         let held = if nests {
             let nested = DB::nested(conn).await;
-            nested.map(|transaction| Held::Transaction(ManuallyDrop::new(transaction)))
+            nested.map(|transaction| TransactionHandle::Transaction(ManuallyDrop::new(transaction)))
         } else {
-            Ok(Held::Connection(conn))
+            Ok(TransactionHandle::Connection(conn))
         };
         let held = match held.map_err(Error::at_begin) {
             Ok(held) => held,
             Err(error) => {
                 ended.trace = Some(trace);
-                return Err(Stopped::Failed { error, may_run_again });
+                return Err(EarlyExit::Failed { error, may_run_again });
             }
         };
         trace.claimed(&[]);
@@ -260,13 +271,15 @@ impl<'c, DB: Backend> Member<'c, DB> {
         Ok((fresh, Turn { seat, ended }))
     }
 
-    /// After a turn, returns the connection to the group, and waits for the group's end. Any other run is final.
+    /// After a turn, returns the connection to the group, and returns a future that waits for the group's end. Returns
+    /// `None` if the delivery ran alone, since that result is already final.
     pub(super) fn confirm<'a>(
         &'a mut self,
         driver: &'a mut Driver<'c, DB>,
         has_succeeded: bool,
-    ) -> Option<BoxFuture<'a, Confirmed>> {
-        let (ticket, sharing) = (self.ticket.as_ref()?, self.sharing.as_ref()?);
+    ) -> Option<BoxFuture<'a, GroupResult>> {
+        let ticket = self.ticket.as_ref()?;
+        let sharing = self.sharing.as_ref()?;
         let Some((guard, _)) = self.turn.take() else {
             if has_succeeded {
                 ticket.seat.succeeded();
@@ -275,34 +288,39 @@ impl<'c, DB: Backend> Member<'c, DB> {
         };
         ticket.report(self.ended.work.take().map(|work| Report { guard, work }));
         ticket.reach(Stage::Finishing);
-        let (kept, trace) = (&mut self.permit, &mut self.ended.trace);
+        let kept = &mut self.permit;
+        let trace = &mut self.ended.trace;
         Some(Box::pin(async move {
             match ticket.next(&sharing.pool).await {
                 Call::Committed => {
-                    driver.on_commit.take().into_iter().for_each(|on_commit| on_commit());
-                    trace.iter_mut().for_each(Trace::processed);
-                    Confirmed::Stands
+                    if let Some(on_commit) = driver.on_commit.take() {
+                        on_commit();
+                    }
+                    if let Some(trace) = trace {
+                        trace.processed();
+                    }
+                    GroupResult::Stands
                 }
                 Call::Unknown(cause) => {
                     let error = unknown(&cause);
                     if let Some(trace) = trace {
                         trace.failed(&error);
                     }
-                    Confirmed::Unknown(error)
+                    GroupResult::Unknown(error)
                 }
                 Call::Alone(permit) => {
                     *kept = permit;
-                    Confirmed::Void
+                    GroupResult::Void
                 }
-                Call::Lead(_) | Call::Turn(..) | Call::CutOff | Call::Duplicate => Confirmed::Void,
+                Call::Lead(_) | Call::Turn(..) | Call::CutOff | Call::Duplicate => GroupResult::Void,
             }
         }))
     }
 }
 
-pub(super) enum Joined<'c, DB: Backend> {
+pub(super) enum Placement<'c, DB: Backend> {
     Turn,
-    Alone(Taken<'c, 'c, DB>),
+    Alone(SourceAnswer<'c, 'c, DB>),
 }
 
 fn admission<DB: Backend>(sharing: &Sharing<DB>) -> Option<Arc<dyn Admission>> {
@@ -315,7 +333,9 @@ fn connect<'a, 'c: 'a, DB: Backend>(
     source: Option<Connecting<'c, DB>>,
 ) -> BoxFuture<'a, Result<(), Error>> {
     Box::pin(async move {
-        driver.connect(source.map_or(Taken::Nothing, Taken::Connecting)).await?;
+        driver
+            .connect(source.map_or(SourceAnswer::Nothing, SourceAnswer::Connecting))
+            .await?;
         driver.slot.guard().await.map(drop)
     })
 }
@@ -346,8 +366,8 @@ fn unknown(cause: &str) -> Error {
 }
 
 thread_local! {
-    /// Whether this thread is polling the body of a handler with `coalesce`. A call from there must not wait in a queue,
-    /// where it could be behind its own caller.
+    /// Whether this thread is polling the body of a handler with `coalesce`. A call from there must not wait in a
+    /// queue, where it could be behind its own caller.
     static IN_BODY: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -364,7 +384,7 @@ impl Drop for InBody {
 pub struct Watch<DB: Backend>(pub(super) Option<Arc<Seat<DB>>>);
 
 impl<DB: Backend> Watch<DB> {
-    /// In a group, returns `None` if the body has taken too long or has panicked. The group may be the cause of either.
+    /// Polls the body. In a group, returns `None` if it took too long or panicked, as the group may have caused either.
     pub async fn over<F: Future>(self, body: F) -> Option<F::Output> {
         let mut body = pin!(body);
         poll_fn(|context| {

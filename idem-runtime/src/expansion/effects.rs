@@ -66,7 +66,8 @@ impl Delivery<'_> {
         S: EffectSource<'c, Database = DB>,
         DB: Backend,
     {
-        // A handler with the attribute may follow, and must not take this effect for one of its own that was renamed.
+        // Register the effect's name. A handler under the attribute may follow, and would otherwise take the effect's
+        // row for one of its own that was renamed.
         if let Ok(message) = self.request()
             && handlers().any(|handler| handler.consumer == message.consumer)
         {
@@ -111,7 +112,9 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         let message = delivery
             .request()
             .map_err(|error| Ended::new(failed).with(Err(error)))?;
-        let (request, name, is_first) = (Request::Message(message), calls.name, source.is_some());
+        let request = Request::Message(message);
+        let name = calls.name;
+        let is_first = source.is_some();
         if let Some(source) = &source {
             self.driver.slot.pool = source.shared_pool().cloned();
         }
@@ -119,15 +122,15 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         let taken = Attempt::counted(self.attempt.as_deref_mut(), taken, request);
         let result = match self.driver.connect(taken).await {
             Ok(None) => result(&mut self.driver.slot, message, calls, read.as_deref(), is_first).await,
-            Ok(Some(decision)) => Ok(Got::Decided(decision)),
+            Ok(Some(decision)) => Ok(EffectOutcome::Decided(decision)),
             Err(error) => Err(error),
         };
         let error = match result {
-            Ok(Got::Skipped(fence)) => {
+            Ok(EffectOutcome::Skipped(fence)) => {
                 self.fences.push(fence);
                 return Ok(None);
             }
-            Ok(Got::Done(key, json, fence)) => match json.and_then(|json| decode(&json).map_err(unfit)) {
+            Ok(EffectOutcome::Done(key, json, fence)) => match json.and_then(|json| decode(&json).map_err(unfit)) {
                 Ok(value) => {
                     self.fences.extend(fence);
                     return Ok(Some(value));
@@ -138,11 +141,11 @@ impl<'c, DB: Backend> Runs<'c, DB> {
                     reason,
                 },
             },
-            Ok(Got::Decided(decision)) => {
+            Ok(EffectOutcome::Decided(decision)) => {
                 if let Some(received) = &self.driver.slot.received {
                     received.note_duplicate(&decision);
                 }
-                return Err(Ended::new(failed).with(Outcome::of(&decision, codec, self.trace(request))));
+                return Err(Ended::new(failed).with(Outcome::from_decision(&decision, codec, self.trace(request))));
             }
             Err(error) => error,
         };
@@ -154,10 +157,10 @@ impl<'c, DB: Backend> Runs<'c, DB> {
     }
 }
 
-enum Got {
+enum EffectOutcome {
     Done(EffectKey, Json, Option<Fence>),
     Skipped(Fence),
-    /// The message needs no result.
+    /// The message is a duplicate or stale, so it needs no result of the effect.
     Decided(Decision),
 }
 
@@ -167,7 +170,7 @@ fn result<'a, 'e: 'a, DB: Backend>(
     calls: Calls<'e>,
     read: Option<&'a (dyn Reads<DB> + 'a)>,
     is_first: bool,
-) -> BoxFuture<'a, Result<Got, Error>> {
+) -> BoxFuture<'a, Result<EffectOutcome, Error>> {
     Box::pin(async move {
         check(message, &calls).map_err(Error::Combination)?;
         failpoints::uses(EFFECTS.name, Request::Message(message));
@@ -178,17 +181,18 @@ fn result<'a, 'e: 'a, DB: Backend>(
         };
         let is_request = http.is_some();
         let name = calls.name;
-        // Only a real claim knows whether a day has expired, or a letter is still this worker's.
+        // Before the first effect, try a real claim if only that can tell whether to go on: the message's day may have
+        // expired, or another worker may have taken over its dead letter.
         if is_first && (message.day.is_some() || slot.is_replay()) {
             let decision = failpoints::spared(try_claim(slot.outside_transaction().await?, message)).await?;
             if !decision.is_fresh() {
-                return Ok(Got::Decided(decision));
+                return Ok(EffectOutcome::Decided(decision));
             }
         }
         let claims = match resolve(slot, message, calls, read, http).await? {
-            Resolved::Done(key, json, fence) => return Ok(Got::Done(key, json, fence)),
-            Resolved::Skipped(fence) => return Ok(Got::Skipped(fence)),
-            Resolved::Decided(decision) => return Ok(Got::Decided(decision)),
+            Resolved::Done(key, json, fence) => return Ok(EffectOutcome::Done(key, json, fence)),
+            Resolved::Skipped(fence) => return Ok(EffectOutcome::Skipped(fence)),
+            Resolved::Decided(decision) => return Ok(EffectOutcome::Decided(decision)),
             Resolved::Claimed(claims) => claims,
         };
         let has_own = message
@@ -197,17 +201,18 @@ fn result<'a, 'e: 'a, DB: Backend>(
             .is_none_or(|own| claims.iter().any(|claim| claim.key == own.as_str()));
         if has_own && !slot.is_replay() {
             let value = earlier_value(message, claims)?;
-            return Ok(Got::Decided(Decision::Duplicate(Earlier {
+            return Ok(EffectOutcome::Decided(Decision::Duplicate(Earlier {
                 value,
                 ..Earlier::default()
             })));
         }
-        // There is something to write: the key of a message whose action another has done, or the end of a letter.
+        // Claim after all, because there is something to commit: the new key of a message whose action another message
+        // did, or the progress of a replay.
         match try_claim(slot.guard().await?, message).await? {
-            // A request that was refused has just freed the business key.
+            // An earlier request was refused, and freed the business key just now. The client has to retry.
             Decision::Fresh if is_request => Err(Error::effect_in_flight(name, Duration::ZERO)),
             Decision::Fresh => Err(Error::transaction_lost()),
-            decision => Ok(Got::Decided(decision)),
+            decision => Ok(EffectOutcome::Decided(decision)),
         }
     })
 }

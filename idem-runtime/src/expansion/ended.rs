@@ -17,7 +17,7 @@ pub struct Ended<T, E> {
     pub(super) may_run_again: bool,
 }
 
-/// Whose error has ended a run.
+/// Whether the error that ended a run came from the library or from the body.
 pub(super) enum Origin<E> {
     Library(Error),
     Body(E),
@@ -58,7 +58,7 @@ impl<T, E> Ended<T, E> {
     pub fn outcome_of_batch(mut self) -> Result<BatchOutcome<T>, E> {
         let mut fresh = std::mem::take(&mut self.fresh);
         let outcome = self.outcome()?;
-        // A batch that was delivered as its only message has no list.
+        // A batch of one was delivered as a single message, which fills no list, so add its entry.
         if fresh.is_empty() && outcome.is_processed() {
             fresh.push(true);
         }
@@ -96,8 +96,8 @@ impl<E> Retries<E> {
     }
 }
 
-/// Code that may run again can pass a `T` on by value. With `T` as `Self`, rustc would replace the advice with a fix that
-/// is wrong in a quoted expression.
+/// Requires that a `T` can be passed by value in code that may run again. `T` is not `Self`, because rustc would then
+/// replace the advice with a fix that is wrong in a quoted expression.
 #[diagnostic::on_unimplemented(
     message = "this code may run again, so it cannot consume a `{T}` from outside",
     label = "borrow it with `&`, or add `.clone()`",
@@ -108,11 +108,11 @@ pub trait Reusable<T: ?Sized, Kind> {}
 #[diagnostic::do_not_recommend]
 impl<T: Copy> Reusable<T, ()> for () {}
 
-/// It is borrowed anew, not moved.
+/// A mutable reference is reborrowed, not moved.
 #[diagnostic::do_not_recommend]
 impl<T: ?Sized> Reusable<&mut T, bool> for () {}
 
-/// Takes a pointer, because a field of a packed struct cannot be borrowed.
+/// Requires that the value can be used again. Takes a pointer, because a field of a packed struct cannot be borrowed.
 pub fn reusable<T: ?Sized, Kind>(_: *const T)
 where
     (): Reusable<T, Kind>,

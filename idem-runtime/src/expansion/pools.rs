@@ -18,7 +18,7 @@ impl<T: IsPool> IsPool for Box<T> {}
 impl<T: IsPool> IsPool for Option<T> {}
 impl IsPool for Evident {}
 
-/// Stands for a value that the macro has recognised as a pool without the type checker.
+/// Stands for a value that the macro already recognised as a pool from its syntax.
 pub struct Evident;
 
 /// Method resolution picks this type's `used` if `T` is a pool, and otherwise derefs to [`Harmless`].

@@ -32,7 +32,7 @@ pub fn probe<E>(failed: Failed<E>) -> Whole<E> {
     Whole(Shared(Boxed(Sources(opaque(failed)))))
 }
 
-/// A type that affects the verdict itself, and not only through its sources.
+/// An error type whose own value decides whether it is transient, and not only its sources.
 pub trait Decisive: StdError + 'static {}
 
 impl Decisive for Error {}

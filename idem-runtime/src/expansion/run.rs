@@ -22,11 +22,11 @@ use crate::delivery::tx::Tx;
 use crate::effects::read::Fence;
 use crate::error::Error;
 use crate::error::transient::BodyError;
-use crate::expansion::coalesce::{Confirmed, Joined, Member, Turn, Watch};
+use crate::expansion::coalesce::{GroupResult, Member, Placement, Turn, Watch};
 use crate::expansion::ended::{Ended, Failed, Origin};
 use crate::message::replay::Codec;
-use crate::protocol::connection::{Cleanup, Held};
-use crate::protocol::driver::{Driver, Fresh, Hold, Stopped, Taken};
+use crate::protocol::connection::{Cleanup, TransactionHandle};
+use crate::protocol::driver::{Driver, EarlyExit, Fresh, Hold, SourceAnswer};
 use crate::protocol::request::Request;
 use crate::protocol::session::{Body, Nesting, Session};
 use crate::protocol::source::Source;
@@ -47,7 +47,8 @@ pub struct Runs<'c, DB: Backend> {
     /// Whether the handler can do without a `sqlx::Transaction`, which a pipelined BEGIN does not make.
     pipelines: bool,
     is_logged_by_service: bool,
-    /// One for each effect that was skipped, or whose result another request may use up.
+    /// The conditions to check inside the transaction: one for each effect that was skipped, or whose result another
+    /// request may use up.
     #[cfg(feature = "effects")]
     pub(super) fences: Vec<Fence>,
 }
@@ -80,9 +81,9 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             return Some(ended);
         };
         match confirming.await {
-            Confirmed::Stands => Some(ended),
-            Confirmed::Unknown(error) => Some(ended.with(Err(error))),
-            Confirmed::Void => None,
+            GroupResult::Stands => Some(ended),
+            GroupResult::Unknown(error) => Some(ended.with(Err(error))),
+            GroupResult::Void => None,
         }
     }
 
@@ -94,7 +95,7 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         request: Result<Request<'l>, Error>,
         failed: Failed<E>,
         codec: Option<Codec<T>>,
-    ) -> BoxFuture<'l, Begun<'l, DB, T, E>>
+    ) -> BoxFuture<'l, BeginResult<'l, DB, T, E>>
     where
         S: Source<'c, Database = DB> + 'l,
     {
@@ -115,8 +116,8 @@ impl<'c, DB: Backend> Runs<'c, DB> {
             };
             let (result, may_run_again) = match started {
                 Ok(open) => return Ok(Running { open, failed, codec }),
-                Err(Stopped::Skipped(decision, trace)) => (Outcome::of(&decision, codec, trace), false),
-                Err(Stopped::Failed { error, may_run_again }) => (Err(error), may_run_again),
+                Err(EarlyExit::Skipped(decision, trace)) => (Outcome::from_decision(&decision, codec, trace), false),
+                Err(EarlyExit::Failed { error, may_run_again }) => (Err(error), may_run_again),
             };
             let ended = Ended {
                 fresh: vec![false; request.len()],
@@ -127,23 +128,27 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         })
     }
 
-    /// Has the driver connect, begin and claim, unless a group does that. A run in a group is not counted.
-    async fn start<'l>(&'l mut self, taken: Taken<'c, 'c, DB>, request: Request<'l>) -> Result<Open<'l, DB>, Stopped> {
+    /// Connects, begins and claims, or takes a turn in a group. A run in a group does not raise the run's `number`.
+    async fn start<'l>(
+        &'l mut self,
+        taken: SourceAnswer<'c, 'c, DB>,
+        request: Request<'l>,
+    ) -> Result<Open<'l, DB>, EarlyExit> {
         let (taken, trace) = match (self.member.as_deref_mut(), request) {
             (Some(member), Request::Message(message)) => {
                 let mut trace = member.trace(request).logged_by_service(self.is_logged_by_service);
                 let nests = !self.pipelines;
-                let parts = (&mut self.driver, self.attempt.as_deref_mut());
-                match Box::pin(member.join(parts, taken, message, nests, &mut trace)).await {
-                    Ok(Joined::Alone(taken)) => (taken, trace),
-                    Ok(Joined::Turn) => {
+                let attempt = self.attempt.as_deref_mut();
+                match Box::pin(member.join(&mut self.driver, attempt, taken, message, nests, &mut trace)).await {
+                    Ok(Placement::Alone(taken)) => (taken, trace),
+                    Ok(Placement::Turn) => {
                         let (fresh, turn) = Box::pin(member.begin_turn(trace, nests)).await?;
                         return Ok(Open::new(fresh, request, 1, Some(turn)));
                     }
                     Err(error) => {
                         trace.failed(&error);
                         let may_run_again = false;
-                        return Err(Stopped::Failed { error, may_run_again });
+                        return Err(EarlyExit::Failed { error, may_run_again });
                     }
                 }
             }
@@ -179,8 +184,8 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         &mut self,
         source: Option<S>,
         request: Request<'_>,
-    ) -> Taken<'c, 'c, DB> {
-        source.map_or(Taken::Nothing, |source| {
+    ) -> SourceAnswer<'c, 'c, DB> {
+        source.map_or(SourceAnswer::Nothing, |source| {
             self.is_logged_by_service = source.is_logged_by_service();
             if let Some(member) = &mut self.member {
                 member.sharing = source.sharing();
@@ -196,13 +201,14 @@ impl<'c, DB: Backend> Runs<'c, DB> {
         }
         match &mut self.driver.slot.guard {
             Some(guard) => Box::pin(guard.after_transaction()),
-            // A future without a size needs no allocation, which spares one for each duplicate from memory.
+            // Boxing a zero-sized future does not allocate, which matters for each duplicate that is answered from
+            // memory.
             None => Box::pin(poll_fn(|_| Poll::Ready(()))),
         }
     }
 }
 
-type Begun<'l, DB, T, E> = Result<Running<'l, DB, T, E>, Ended<T, E>>;
+type BeginResult<'l, DB, T, E> = Result<Running<'l, DB, T, E>, Ended<T, E>>;
 
 /// A delivery whose body has to run.
 pub struct Running<'l, DB: Backend, T, E> {
@@ -225,12 +231,12 @@ impl<'l, DB: Backend, T, E> Running<'l, DB, T, E> {
         self.open.trace.share()
     }
 
-    /// What runs the body of a handler with `coalesce`.
+    /// Returns the wrapper through which the body of a handler with `coalesce` is polled.
     pub fn watch(&self) -> Watch<DB> {
         Watch(self.open.turn.as_ref().map(|turn| Arc::clone(&turn.seat)))
     }
 
-    /// Ends a turn whose body has not returned. The run is void.
+    /// Ends a turn whose body timed out or panicked. The result is a placeholder, since the group rolls back.
     pub fn cut_off(self) -> Ended<T, E> {
         if let Some(turn) = self.open.turn {
             turn.ended.trace = Some(self.open.trace);
@@ -245,7 +251,8 @@ impl<'l, DB: Backend, T, E> Running<'l, DB, T, E> {
         }
         let messages = messages.into_iter().zip(&self.open.fresh);
         messages
-            .filter_map(|(message, is_fresh)| is_fresh.then_some(message))
+            .filter(|(_, is_fresh)| **is_fresh)
+            .map(|(message, _)| message)
             .collect()
     }
 
@@ -283,7 +290,7 @@ struct Open<'l, DB: Backend> {
 }
 
 #[derive(Default)]
-struct Closed {
+struct CloseResult {
     /// Why the work of a body that succeeded is not known to be committed.
     error: Option<Error>,
     may_run_again: bool,
@@ -312,14 +319,14 @@ impl<'l, DB: Backend> Open<'l, DB> {
         }
     }
 
-    /// Makes the skips of effects binding. If one no longer holds, the run ends as if its body had failed.
+    /// Checks in the transaction that skipping each effect is still right. If not, the run ends as if its body failed.
     #[cfg(feature = "effects")]
-    fn pass(mut self, fences: Vec<Fence>) -> BoxFuture<'l, Result<Self, Stopped>> {
+    fn pass(mut self, fences: Vec<Fence>) -> BoxFuture<'l, Result<Self, EarlyExit>> {
         Box::pin(async move {
             for fence in fences {
                 if let Err(error) = fence.pass::<DB>(self.tx.transaction.connection()).await {
-                    let Closed { may_run_again, .. } = self.close(Body::Failed(BodyError::of(&error))).await;
-                    return Err(Stopped::Failed { error, may_run_again });
+                    let CloseResult { may_run_again, .. } = self.close(Body::Failed(BodyError::of(&error))).await;
+                    return Err(EarlyExit::Failed { error, may_run_again });
                 }
             }
             Ok(self)
@@ -327,7 +334,7 @@ impl<'l, DB: Backend> Open<'l, DB> {
     }
 
     /// Ends the transaction, or leaves the body's work to the group.
-    fn close(mut self, body: Body) -> BoxFuture<'l, Closed> {
+    fn close(mut self, body: Body) -> BoxFuture<'l, CloseResult> {
         if let Some(Turn { ended, .. }) = self.turn {
             ended.trace = Some(self.trace);
             ended.work = Some(Work {
@@ -335,7 +342,7 @@ impl<'l, DB: Backend> Open<'l, DB> {
                 #[cfg(feature = "outbox")]
                 events: self.tx.events,
             });
-            return Box::pin(poll_fn(|_| Poll::Ready(Closed::default())));
+            return Box::pin(poll_fn(|_| Poll::Ready(CloseResult::default())));
         }
         Box::pin(async move {
             let keys = match body {
@@ -348,7 +355,7 @@ impl<'l, DB: Backend> Open<'l, DB> {
             let finished = session
                 .finish(body, self.request.consumer(), &keys, &mut self.trace)
                 .await;
-            Closed {
+            CloseResult {
                 error: finished.err(),
                 may_run_again: self.level.may_run_again(self.cleanup),
             }
@@ -359,7 +366,7 @@ impl<'l, DB: Backend> Open<'l, DB> {
 /// The future of [`Running::finish`]. The body's result stays outside the box, since it need not be `Send`.
 #[must_use]
 pub struct Finishing<'l, T, E> {
-    closing: BoxFuture<'l, Closed>,
+    closing: BoxFuture<'l, CloseResult>,
     ended: Ended<T, E>,
 }
 
@@ -370,7 +377,7 @@ impl<T, E> Future for Finishing<'_, T, E> {
     type Output = Ended<T, E>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Ended<T, E>> {
-        let Closed { error, may_run_again } = ready!(self.closing.as_mut().poll(context));
+        let CloseResult { error, may_run_again } = ready!(self.closing.as_mut().poll(context));
         let empty = Ended::new(self.ended.failed);
         let mut ended = std::mem::replace(&mut self.ended, empty);
         ended.may_run_again = may_run_again;
@@ -403,8 +410,8 @@ impl<'t, DB: Backend> TransactionParameter<'t> for Transaction<'t, DB> {
 
     fn of<'a>(tx: &'a mut Tx<'t, DB>) -> &'a mut Self {
         match &mut tx.transaction {
-            Held::Transaction(transaction) => transaction,
-            Held::Connection(_) => unreachable!("`Runs::of` does not pipeline BEGIN for such a handler"),
+            TransactionHandle::Transaction(transaction) => transaction,
+            TransactionHandle::Connection(_) => unreachable!("`Runs::of` does not pipeline BEGIN for such a handler"),
         }
     }
 }

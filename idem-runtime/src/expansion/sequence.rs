@@ -45,11 +45,11 @@ pub(super) async fn deliver<DB: Backend>(
                 running.finish(result, |error| BodyError::of(error)).await
             }
         };
-        // With `coalesce`, the result only stands once the group has committed. Otherwise the delivery runs again.
+        // With `coalesce`, wait for the group to commit. If the group was rolled back, run the delivery again.
         let Some(ended) = runs.confirm(ended).await else {
             continue;
         };
-        // With `retries`, a run that has lost a conflict is repeated.
+        // With `retries`, repeat a run that lost a conflict.
         if let Some(ended) = retries.over(ended).await {
             break ended;
         }

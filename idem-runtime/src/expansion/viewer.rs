@@ -1,4 +1,4 @@
-//! Lends a handler's error as a standard one if its type allows that, without a bound on that type.
+//! Borrows a handler's error as a `dyn Error` if its type allows that, without a bound on that type.
 //!
 //! The expansion calls `viewer(failed).view()`. As in `probe.rs`, each viewer derefs to the next, and method resolution
 //! stops at the first whose bound the error's type meets.
@@ -23,8 +23,8 @@ pub struct SharedViewer<E>(NoViewer<E>);
 /// For any other type.
 pub struct NoViewer<E>(PhantomData<fn(&E)>);
 
-// Method resolution ignores lifetimes, so it would pick this for a type parameter `E: Error` that lacks `'static`, which
-// would then fail to compile. Such a parameter lacks `Unpin` too, whereas concrete errors have it.
+// Method resolution ignores lifetimes, so it would pick this for a type parameter `E: Error` that lacks `'static`,
+// which would then fail to compile. Such a parameter lacks `Unpin` too, whereas concrete errors have it.
 impl<E: StdError + Unpin + 'static> PlainViewer<E> {
     #[allow(
         clippy::unused_self,

@@ -1,4 +1,4 @@
-//! The library's own transactions, before, after and between deliveries.
+//! Runs the library's own short transactions, which happen before, after and between deliveries.
 
 use sqlx::{Pool, SqlStr};
 
@@ -15,7 +15,7 @@ use crate::protocol::driver::begin_outer_with;
 use crate::protocol::session::{Nesting, Session};
 use crate::sqlx_internals::nesting;
 
-/// Runs and commits one portable statement, in one packet. Its [data](crate::backend::data) is sent before.
+/// Runs and commits one portable statement in one packet. Its [data](crate::backend::data) is sent ahead of it.
 pub(crate) async fn run<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     statement: &str,
@@ -23,7 +23,7 @@ pub(crate) async fn run<DB: Backend>(
     send(guard, (DB::SYNTAX.committed)(statement)).await
 }
 
-/// Runs statements that end their own transactions.
+/// Runs SQL text that commits or rolls back its own transactions.
 pub(crate) async fn send<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     statements: String,
@@ -31,14 +31,16 @@ pub(crate) async fn send<DB: Backend>(
     send_or(guard, statements, Error::at_letters).await
 }
 
-/// Makes the library's error from the database's.
-pub(crate) type Failed = fn(sqlx::Error) -> Error;
+/// Converts a database error into the library's error.
+pub(crate) type ErrorMapper = fn(sqlx::Error) -> Error;
 
+/// Like [`send`], but converts a database error with `failed`.
 pub(crate) async fn send_or<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     statements: String,
-    failed: Failed,
+    failed: ErrorMapper,
 ) -> Result<QueryResult, Error> {
+    // These statements commit, so refuse a connection that still has an open transaction.
     if guard.pipelined.is_none() && nesting::depth::<DB>(guard.connection()) > 0 {
         DB::settle(guard.connection()).await.map_err(Error::at_begin)?;
         if nesting::depth::<DB>(guard.connection()) > 0 {
@@ -47,7 +49,7 @@ pub(crate) async fn send_or<DB: Backend>(
         }
     }
     let _watch = guard.watch_statement();
-    // The outer error closes the connection. The inner one has left it clean.
+    // After the outer `Err`, the guard closes the connection. After the inner `Err`, the connection is still clean.
     let result = guard.run(|conn| async move {
         match DB::query(conn, statements).await {
             Err(error @ sqlx::Error::Database(_)) => {
@@ -68,13 +70,14 @@ pub(crate) async fn run_on<DB: Backend>(pool: &Pool<DB>, statement: &str) -> Res
     run_on_or(pool, statement, Error::at_letters).await
 }
 
-/// Like [`run_on`], with another error than that for the tables of attempts, dead letters and effects.
+/// Like [`run_on`], but converts a database error with `failed`. `run_on` assumes that the statement is about the
+/// tables of attempts, dead letters or effects.
 pub(crate) async fn run_on_or<DB: Backend>(
     pool: &Pool<DB>,
     statement: &str,
-    failed: Failed,
+    failed: ErrorMapper,
 ) -> Result<QueryResult, Error> {
-    let mut guard = ConnectionGuard::of_pool(pool).await?;
+    let mut guard = ConnectionGuard::acquire(pool).await?;
     send_or(&mut guard, (DB::SYNTAX.committed)(statement), failed).await
 }
 
@@ -103,7 +106,8 @@ pub(crate) async fn ledger<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> 
     guard.run(LedgerSql::of::<DB>).await.map_err(Error::at_letters)
 }
 
-/// Begins a transaction for several statements, which is sealed like a delivery's.
+/// Begins a transaction for several statements. Like a delivery's, it is checked before COMMIT to be still the same
+/// transaction.
 pub(crate) async fn begin<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> Result<Nesting, Error> {
     let _watch = guard.watch_statement();
     let level = begin_with(guard, DB::begin_outer(Some(Isolation::ReadCommitted))).await?;
@@ -134,7 +138,7 @@ async fn begin_with<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, statement:
     begin_outer_with(guard, statement).await
 }
 
-/// Commits after `Ok`, and rolls back otherwise.
+/// Commits the transaction if `result` is `Ok`, and rolls it back otherwise.
 pub(crate) async fn end<DB: Backend, T>(
     guard: &mut ConnectionGuard<'_, DB>,
     level: Nesting,
@@ -159,7 +163,7 @@ pub(crate) struct Transaction<DB: Backend> {
 
 impl<DB: Backend> Transaction<DB> {
     pub(crate) async fn begin(pool: &Pool<DB>) -> Result<Self, Error> {
-        let mut guard = ConnectionGuard::of_pool(pool).await?;
+        let mut guard = ConnectionGuard::acquire(pool).await?;
         let level = begin(&mut guard).await?;
         Ok(Self { guard, level })
     }
@@ -168,14 +172,14 @@ impl<DB: Backend> Transaction<DB> {
         self.guard.connection()
     }
 
-    /// Commits after `Ok`, and rolls back otherwise.
-    pub(crate) async fn end<T>(mut self, result: sqlx::Result<T>, failed: Failed) -> Result<T, Error> {
+    /// Commits the transaction if `result` is `Ok`, and rolls it back otherwise.
+    pub(crate) async fn end<T>(mut self, result: sqlx::Result<T>, failed: ErrorMapper) -> Result<T, Error> {
         end(&mut self.guard, self.level, result.map_err(failed)).await
     }
 }
 
-/// Makes sqlx count a transaction that the server does not have, which is what makes a connection
-/// [pipelined](crate::backend::transactions::PipelinedBegin).
+/// Prepares a connection for a [pipelined BEGIN](crate::backend::transactions::PipelinedBegin), which sqlx does not
+/// see. Afterwards, sqlx counts one open transaction although the server has none.
 pub(crate) async fn start_pipelining<DB: Backend>(conn: &mut DB::Connection) -> Result<(), Error> {
     if nesting::depth::<DB>(conn) == 0 {
         let begun = nesting::begin::<DB>(conn, Some(DB::begin_outer(None))).await;
@@ -185,8 +189,7 @@ pub(crate) async fn start_pipelining<DB: Backend>(conn: &mut DB::Connection) -> 
     Ok(())
 }
 
-/// Makes sqlx stop counting a transaction on a connection that may be
-/// [pipelined](crate::backend::transactions::PipelinedBegin).
+/// Undoes [`start_pipelining`], so that sqlx counts no open transaction. Does nothing if it already counts none.
 pub(crate) async fn stop_pipelining<DB: Backend>(conn: &mut DB::Connection) -> Result<(), Error> {
     if DB::PIPELINES_BEGIN && nesting::depth::<DB>(conn) > 0 {
         DB::run(conn, DB::begin_outer(None)).await.map_err(Error::at_begin)?;

@@ -1,7 +1,7 @@
 //! Takes connections from a pool and gives them back, without waiting long for one that has gone silent.
 //!
 //! A failover leaves a pool full of connections to the old server, which is read-only or no longer answers. sqlx keeps
-//! them, and would hand them out one failure at a time. So the first one that is noticed takes the idle ones with it.
+//! them, and would hand them out one failure at a time. So when one is noticed, all idle connections are closed.
 
 use std::time::Duration;
 
@@ -17,8 +17,9 @@ use crate::sqlx_internals::{return_to_pool, spawn, timeout};
 /// A connection that has not answered for this long may have gone silent.
 pub(crate) const SILENCE: Duration = Duration::from_secs(5);
 
-/// Like `Pool::acquire`. sqlx tests an idle connection first, and waits out the pool's whole timeout for a silent one.
-/// So if a pool with room takes long, a second request races the first.
+/// Takes a connection like `Pool::acquire`. If that takes long although the pool has room, closes the idle connections
+/// and races a second request against the first. sqlx tests an idle connection before it hands it out, and would wait
+/// for the pool's whole timeout on a silent one.
 pub(crate) async fn acquire<DB: Backend>(pool: &Pool<DB>) -> Result<PoolConnection<DB>, Error> {
     let mut first = Box::pin(pool.acquire());
     let acquired = loop {
@@ -34,7 +35,8 @@ pub(crate) async fn acquire<DB: Backend>(pool: &Pool<DB>) -> Result<PoolConnecti
     acquired.map_err(Error::database(Step::Acquire))
 }
 
-/// Returns a connection to its pool. sqlx would test it without a deadline, so a silent one would keep its place.
+/// Returns a connection to its pool, with a timeout. sqlx tests a returned connection without one, so a silent
+/// connection would occupy its slot in the pool forever.
 pub(crate) fn release<DB: Backend>(connection: &mut PoolConnection<DB>) {
     if DB::CLOSES {
         drop(spawn(timeout(2 * SILENCE, return_to_pool(connection))));
@@ -44,7 +46,7 @@ pub(crate) fn release<DB: Backend>(connection: &mut PoolConnection<DB>) {
 /// Closes the pool's idle connections, so that the next request connects to wherever the address leads now.
 pub(crate) fn close_idle<DB: Backend>(pool: &Pool<DB>) {
     if DB::CLOSES {
-        // The pool replaces what `min_connections` asks for, so the loop needs a bound.
+        // Close no more than are idle now, because the pool opens replacements to keep its `min_connections`.
         for mut connection in std::iter::from_fn(|| pool.try_acquire()).take(pool.num_idle()) {
             connection.close_on_drop();
         }

@@ -1,8 +1,8 @@
 //! A delivery's connection, and the cleanup that makes it safe to drop the delivery at any `await`.
 //!
-//! Only this module can change a [`Cleanup`]. Each method that starts a statement arms the cleanup before it waits, and
-//! disarms it only after a success. Statements in a transaction get their connection from an [`armed::Armed`], which
-//! cannot be made without arming.
+//! Only this module can change a [`Cleanup`]. Each method that starts a statement first *arms* the cleanup, that is,
+//! records what a drop would have to undo, and disarms it only after a success. Statements in a transaction get their
+//! connection from an [`armed::Armed`], whose constructor arms the cleanup.
 
 pub(super) mod armed;
 mod begin;
@@ -35,6 +35,7 @@ pub struct ConnectionGuard<'c, DB: Backend> {
     cleanup: Cleanup<DB>,
     /// Whether to join the caller's transaction.
     pub(crate) joins: bool,
+    /// Whether the library's statements are kept prepared.
     pub(crate) persistent: bool,
     /// Set if the connection was taken for a pipelined BEGIN.
     pub(crate) pipelined: Option<Prepared>,
@@ -49,27 +50,30 @@ pub struct ConnectionGuard<'c, DB: Backend> {
     pub(crate) permit: Option<Pass>,
 }
 
-/// A permit or a turn of another crate, which ends when it is dropped.
+/// A semaphore permit or a lock from another crate. Dropping the value releases it.
 pub(crate) type Pass = Box<dyn Send + Sync>;
 
-/// A source that is better than its pool at replacing a connection that was released.
+/// A source that hands out connections itself. A delivery that released its connection asks it for the next one.
 pub(crate) trait Lender<DB: Backend>: Send + Sync {
-    /// With `pipelines`, the delivery can send BEGIN together with its claim.
+    /// Takes a connection. If `pipelines` is true, the delivery can send BEGIN together with its claim.
     fn lend<'c>(self: Arc<Self>, pipelines: bool) -> BoxFuture<'c, Result<ConnectionGuard<'c, DB>, Error>>;
 }
 
-/// A lender, and the argument for its next connection.
+/// A lender, and the `pipelines` argument to pass when asking it for the next connection.
 pub(super) type Lending<DB> = (Arc<dyn Lender<DB>>, bool);
 
-/// Returns a connection to its lender, and says whether its delivery has failed.
+/// Returns a connection to its lender. The `bool` is true if something failed on the connection.
 pub(crate) type GiveBack<DB> = Box<dyn FnOnce(PoolConnection<DB>, bool) + Send + Sync>;
 
 /// Where a worker keeps its connection between deliveries, and since when.
 pub(crate) type Home<DB> = Option<(PoolConnection<DB>, Instant)>;
 
 enum Connection<'c, DB: Backend> {
+    /// Taken from a pool by the library.
     Pooled(PoolConnection<DB>),
+    /// The caller's connection, which came from a pool.
     HeldOfPool(&'c mut PoolConnection<DB>),
+    /// The caller's plain connection, or that of the caller's transaction.
     Held(&'c mut DB::Connection),
     /// A worker's connection. The worker gets it back only in a known state.
     Lent(PoolConnection<DB>, &'c mut Home<DB>),
@@ -95,10 +99,13 @@ impl<DB: Backend> Drop for ConnectionGuard<'_, DB> {
 
 impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
     fn clean_up(&mut self) {
-        // A borrowed connection may be pipelined, and only its lender can undo that.
+        // Close a borrowed connection: it may be set up for a pipelined BEGIN, which only its lender can undo.
         let is_borrowed = matches!(self.connection, Connection::Borrowed(..));
         self.cleanup.close |= self.cleanup.stale.is_some() || is_borrowed && DB::CLOSES;
-        if let Some((pool, since)) = self.origin.as_ref().filter(|_| self.cleanup.close) {
+        // If the connection went silent or stale, the pool's idle connections probably did too.
+        if self.cleanup.close
+            && let Some((pool, since)) = &self.origin
+        {
             let may_be_silent = self.cleanup.stale.is_none() && since.elapsed() >= SILENCE;
             if may_be_silent || self.cleanup.stale.is_some_and(|stale| stale != Stale::Columns) {
                 checkout::close_idle(pool);
@@ -114,7 +121,7 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
                 Connection::Held(_) | Connection::GivenBack => {}
             }
         }
-        // A connection that cannot be closed from here is not left in a transaction.
+        // The connection stays open, so queue a rollback and restore the session's settings.
         let (conn, cleanup) = self.split();
         if let Some(outer) = cleanup.outer {
             DB::drop_delivery(conn, &mut cleanup.tx_state, outer);
@@ -147,8 +154,9 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
         guard
     }
 
-    /// sqlx's future takes 8 kB, and most members of a group never need it. So it is made only at the first poll.
-    pub(crate) fn of_pool(pool: &Pool<DB>) -> BoxFuture<'c, Result<Self, Error>> {
+    /// Takes a connection from the pool. sqlx's future is only created at the first poll, because it takes 8 kB and
+    /// most deliveries that share a transaction never poll it.
+    pub(crate) fn acquire(pool: &Pool<DB>) -> BoxFuture<'c, Result<Self, Error>> {
         let pool = pool.clone();
         Box::pin(async move { Ok(Self::pooled(checkout::acquire(&pool).await?, &pool)) })
     }
@@ -161,7 +169,7 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
         Self::taken_from(Connection::Lent(connection, home), pool)
     }
 
-    /// Makes a pooled connection go to a lender in the end, instead of its pool.
+    /// Makes the guard's drop pass a pooled connection to `give_back`, instead of returning it to its pool.
     pub(crate) fn borrow_from(&mut self, give_back: GiveBack<DB>) {
         self.connection = match std::mem::replace(&mut self.connection, Connection::GivenBack) {
             Connection::Pooled(connection) => Connection::Borrowed(connection, give_back),
@@ -169,7 +177,7 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
         };
     }
 
-    /// Takes the guard out, for another task or lifetime, if it owns its connection.
+    /// Moves the guard out of `slot`, with a new lifetime. Returns `None` if the guard only borrows its connection.
     pub(crate) fn take_owned<'o>(slot: &mut Option<Self>) -> Option<ConnectionGuard<'o, DB>> {
         let mut guard = slot.take_if(|guard| guard.owns_connection())?;
         let connection = match std::mem::replace(&mut guard.connection, Connection::GivenBack) {
@@ -205,7 +213,7 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
         Self::new(Connection::Held(connection), Route::default())
     }
 
-    /// The caller's connection, with a transaction to join.
+    /// Guards the caller's connection, whose open transaction the delivery will join.
     pub(crate) fn joining(connection: &'c mut DB::Connection, route: Route) -> Self {
         let mut guard = Self::new(Connection::Held(connection), route);
         guard.joins = true;
@@ -252,19 +260,22 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
         Ok(value)
     }
 
-    /// Has the connection closed in the end, unless a [`run`](Self::run) succeeds before.
+    /// Makes the guard's drop close the connection, unless a [`run`](Self::run) succeeds first.
     pub(crate) fn close_unless_run(&mut self) {
         self.cleanup.close = DB::CLOSES;
     }
 
-    /// Notes an error of one of the library's statements, after which the connection may have to be replaced.
+    /// Records that one of the library's statements failed, and whether the error calls for a new connection.
     pub(crate) fn note_error(&mut self, error: &(dyn StdError + 'static)) {
         self.cleanup.note_failure(stale(error));
     }
 
     /// The pool's [`address`], if a watchdog can look after this connection.
     pub(crate) fn watched_pool(&self) -> Option<usize> {
-        let (pool, _) = self.origin.as_ref().filter(|_| DB::CLOSES)?;
+        if !DB::CLOSES {
+            return None;
+        }
+        let (pool, _) = self.origin.as_ref()?;
         Some(address(pool))
     }
 
@@ -278,8 +289,8 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
         self.cleanup.outer = Some(outer);
     }
 
-    /// After an error, ends what is open above this depth for a database whose connections are not closed: closing
-    /// would lose an in-memory database.
+    /// After an error, rolls back to sqlx's transaction depth `outer`. This only applies to SQLite, whose connections
+    /// are not closed instead, because that would lose an in-memory database.
     pub(crate) async fn give_up(&mut self, outer: usize) {
         let conn = self.connection();
         if !DB::CLOSES && DB::settle(conn).await.is_ok() {
@@ -289,23 +300,23 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
         }
     }
 
-    /// Closes a connection that came with a forgotten transaction.
+    /// Makes the guard's drop close the connection, for example because someone left a transaction open on it.
     pub(crate) fn close(&mut self) {
         self.cleanup.reset();
         self.cleanup.close = true;
     }
 
-    /// Whether the connection belongs to a pool, so its holder cannot know of any open transaction on it.
+    /// Whether the connection came from a pool. If so, any transaction that is already open on it was forgotten.
     pub(crate) fn is_of_pool(&self) -> bool {
         !matches!(self.connection, Connection::Held(_))
     }
 
-    /// Whether what last ran on the connection has left it in a known state, and it need not be replaced.
+    /// Whether the connection is in a known state and does not need to be replaced.
     pub(crate) fn is_usable(&self) -> bool {
         self.cleanup.is_nothing() && !(self.cleanup.stale.is_some() && self.is_of_pool())
     }
 
-    /// In a replay, the letter's id and revision.
+    /// Returns the dead letter's id and revision if this delivery replays one.
     pub(crate) fn letter(&self) -> Option<(i64, i64)> {
         self.received.as_ref()?.0.letter
     }
@@ -316,15 +327,15 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
 }
 
 /// How a delivery holds its open transaction.
-pub(crate) enum Held<'t, DB: Backend> {
-    /// Never dropped, since that would roll back one level, whichever is innermost by then. For example, sqlx has
-    /// already rolled back one level too many if the body cancelled a nested `begin()`. The [`Cleanup`] knows the
-    /// depth.
+pub(crate) enum TransactionHandle<'t, DB: Backend> {
+    /// The transaction is never dropped, because sqlx would roll back whichever level is innermost by then. That may be
+    /// the wrong one: if the body cancelled a nested `begin()`, sqlx already rolled back one level too many. Instead,
+    /// the [`Cleanup`] rolls back to the depth that it recorded.
     Transaction(ManuallyDrop<Transaction<'t, DB>>),
     Connection(&'t mut DB::Connection),
 }
 
-impl<DB: Backend> Held<'_, DB> {
+impl<DB: Backend> TransactionHandle<'_, DB> {
     pub(crate) fn connection(&mut self) -> &mut DB::Connection {
         match self {
             Self::Transaction(transaction) => transaction,
@@ -352,7 +363,7 @@ pub(crate) struct Cleanup<DB: Backend> {
     on_commit: Option<OnCommit>,
     /// Lets a watchdog look for the open transaction.
     watch: Watch,
-    /// Whether anything has failed on the connection. This and `stale` outlast a transaction.
+    /// Whether anything failed on the connection. This field and `stale` are kept when a transaction ends.
     has_failed: bool,
     stale: Option<Stale>,
 }
@@ -372,7 +383,7 @@ impl<DB: Backend> Cleanup<DB> {
         }
     }
 
-    /// Disarms, and forgets the transaction.
+    /// Clears all pending cleanup and the state of the transaction, but remembers earlier failures.
     fn reset(&mut self) {
         *self = Self {
             has_failed: self.has_failed,
@@ -383,10 +394,13 @@ impl<DB: Backend> Cleanup<DB> {
 
     fn note_failure(&mut self, stale: Option<Stale>) {
         self.has_failed = true;
-        self.stale = self.stale.or(stale).filter(|_| DB::CLOSES);
+        if DB::CLOSES {
+            self.stale = self.stale.or(stale);
+        }
     }
 
-    /// Also closes the connection, which would otherwise stay checked out for as long as its statement waits.
+    /// Makes a drop roll back to the depth `outer`. A drop then also closes a server's connection, which would
+    /// otherwise stay checked out for as long as its statement waits.
     fn arm(&mut self, outer: usize) {
         self.close |= DB::CLOSES;
         self.outer = Some(outer);

@@ -37,8 +37,8 @@ pub(crate) enum Decision {
 pub(crate) struct Earlier {
     /// The stored value, if it was asked for.
     pub(crate) value: Option<String>,
-    /// Whether the action was claimed by another message, so this message's own key is new. That key is kept: the
-    /// action is done for this message too, and its redeliveries are recognised even after the business key was pruned.
+    /// Whether the message's own key is new, but another message already claimed its business key. The new claim is
+    /// committed, so that redeliveries of this message are recognised even after the business key was pruned.
     pub(crate) is_kept: bool,
     /// Whether the business key is new although the message is not. That claim must not be committed.
     pub(crate) has_new_action: bool,
@@ -60,7 +60,7 @@ impl Decision {
     }
 }
 
-/// Makes the claims of a request in the open transaction.
+/// Inserts the request's claims in the open transaction, and decides whether the body has to run.
 pub(crate) async fn decide<DB: Backend>(
     conn: &mut DB::Connection,
     tx_state: &mut DB::TxState,
@@ -74,10 +74,10 @@ pub(crate) async fn decide<DB: Backend>(
     };
     match request {
         Request::Message(message) => match (message.version, &message.key) {
-            (Some(version), Some(key)) => claimer.of_version(key.as_str(), version).await,
-            _ => claimer.of_message(message).await,
+            (Some(version), Some(key)) => claimer.decide_version(key.as_str(), version).await,
+            _ => claimer.decide_message(message).await,
         },
-        Request::Batch(batch) => claimer.of_batch(batch).await.map(Decision::FreshOf),
+        Request::Batch(batch) => claimer.decide_batch(batch).await.map(Decision::FreshOf),
     }
 }
 
@@ -89,11 +89,13 @@ struct Claimer<'a, DB: Backend> {
 }
 
 impl<DB: Backend> Claimer<'_, DB> {
-    async fn of_message(&mut self, message: &MessageRequest<'_>) -> Result<Decision, Error> {
+    /// Claims a message without a version. It is fresh only if all of its claims are new.
+    async fn decide_message(&mut self, message: &MessageRequest<'_>) -> Result<Decision, Error> {
         let claims = message.places();
         let fingerprint = message.fingerprint.as_ref();
         let (plain, by_day) = claims.split_at(claims.partition_point(|claim| claim.day.is_none()));
         let rows = |claims: &[_]| claims.iter().map(|&claim| row(claim, fingerprint)).collect();
+        // Claim in the plain table first, and then in the table by days.
         let mut are_new = [false; MOST_CLAIMS];
         let are_new = &mut are_new[..claims.len()];
         match (plain, fingerprint) {
@@ -121,6 +123,8 @@ impl<DB: Backend> Claimer<'_, DB> {
         if !are_new.contains(&false) {
             return Ok(Decision::Fresh);
         }
+
+        // The message is a duplicate. Find out which of its keys were known, and what was stored under them.
         let is_new = |key: Option<&EncodedKey>| {
             let mut new = claims.iter().zip(&*are_new).filter(|(_, is_new)| **is_new);
             key.is_some_and(|key| new.any(|(claim, _)| claim.key == key.as_str()))
@@ -135,7 +139,7 @@ impl<DB: Backend> Claimer<'_, DB> {
             // The result may include the delivery's own claims, which match and have no value yet.
             let mut stored = self.read(plain).await?;
             let given_up = stored.iter().filter(|claim| !tombstones(claim).is_empty());
-            // The action was given up, and its dead letter holds another message.
+            // Another message with this business key became a dead letter, so this one must not count as done.
             if is_second && given_up.map(|claim| claim.key.as_str()).eq([message.identity().key]) {
                 return Err(LetterError::ActionGivenUp.into());
             }
@@ -145,7 +149,8 @@ impl<DB: Backend> Claimer<'_, DB> {
         Ok(Decision::Duplicate(earlier))
     }
 
-    async fn of_version(&mut self, key: &str, version: ClaimedVersion) -> Result<Decision, Error> {
+    /// Advances the key's stored version if this version may follow it. Otherwise reads the row to find out why not.
+    async fn decide_version(&mut self, key: &str, version: ClaimedVersion) -> Result<Decision, Error> {
         let applied = DB::advance(self.conn, self.options, self.tx_state, key, version).await;
         if applied.map_err(Error::at_claim)? {
             return Ok(Decision::Fresh);
@@ -165,7 +170,7 @@ impl<DB: Backend> Claimer<'_, DB> {
     }
 
     /// Returns whether each message is fresh. Of several messages with one key, only the first can be.
-    async fn of_batch(&mut self, request: &BatchRequest<'_>) -> Result<Vec<bool>, Error> {
+    async fn decide_batch(&mut self, request: &BatchRequest<'_>) -> Result<Vec<bool>, Error> {
         let all = &request.messages;
         let mut firsts: HashMap<&str, usize> = HashMap::with_capacity(all.len());
         for (index, message) in all.iter().enumerate() {
@@ -191,11 +196,13 @@ impl<DB: Backend> Claimer<'_, DB> {
         request: &'m BatchRequest<'_>,
         distinct: &[(&str, usize)],
     ) -> Result<HashSet<&'m str>, Error> {
-        let (mut plain, mut by_day): (Vec<Row<'m>>, Vec<Row<'m>>) = (Vec::new(), Vec::new());
+        let mut plain: Vec<Row<'m>> = Vec::new();
+        let mut by_day: Vec<Row<'m>> = Vec::new();
         let mut fingerprints = HashMap::new();
         for (_, index) in distinct {
             let message = &request.messages[*index];
-            let (key, fingerprint) = (message.key.as_str(), message.fingerprint.as_ref());
+            let key = message.key.as_str();
+            let fingerprint = message.fingerprint.as_ref();
             if let Some(fingerprint) = fingerprint {
                 fingerprints.insert(key, fingerprint);
             }
@@ -229,9 +236,7 @@ impl<DB: Backend> Claimer<'_, DB> {
         }
         let are_new = self.insert(rows).await?;
         let claims = rows.iter().map(|row| row.place).zip(are_new);
-        let old: Vec<ClaimKey<'m>> = claims
-            .filter_map(|(claim, is_new)| (!is_new).then_some(claim))
-            .collect();
+        let old: Vec<ClaimKey<'m>> = claims.filter(|(_, is_new)| !*is_new).map(|(claim, _)| claim).collect();
         let is_asked = |claim: &&ClaimKey<'m>| has_letters || fingerprints.contains_key(claim.key);
         let asked: Vec<ClaimKey<'m>> = old.iter().filter(is_asked).copied().collect();
         for claim in &self.read(&asked).await? {
@@ -276,8 +281,8 @@ fn copy(from: &[bool], to: &mut [bool]) {
 
 /// Checks a duplicate against its claims, and returns the stored value if the duplicate asks for it.
 pub(crate) fn earlier_value(message: &MessageRequest<'_>, mut stored: Vec<Stored>) -> Result<Option<String>, Error> {
-    // If the message has a letter or a value of its own, the claim of its action may be that of another message, with
-    // other content.
+    // If the message's own claim holds a value or a dead letter's mark, ignore the claim of its business key. Another
+    // message, with other content, may have made that claim.
     let own = message.key.as_ref().map(EncodedKey::as_str);
     let is_own = |claim: &Stored| own == Some(claim.key.as_str());
     if stored.iter().any(|claim| is_own(claim) && claim.result.is_some()) {
@@ -294,10 +299,11 @@ pub(crate) fn earlier_value(message: &MessageRequest<'_>, mut stored: Vec<Stored
     if let Some(tombstone) = stored.iter().flat_map(tombstones).next() {
         return Err(Error::given_up(tombstone));
     }
-    let json = stored
-        .into_iter()
-        .find_map(|claim| claim.result)
-        .filter(|_| message.replays);
+    if !message.replays {
+        return Ok(None);
+    }
+
+    let json = stored.into_iter().find_map(|claim| claim.result);
     let value = json
         .map(String::from_utf8)
         .transpose()
@@ -308,7 +314,7 @@ pub(crate) fn earlier_value(message: &MessageRequest<'_>, mut stored: Vec<Stored
     Ok(value?)
 }
 
-/// Why a version that is newer than the applied one may not follow it.
+/// Builds the error for a version that is newer than the applied one, but may not follow it.
 fn refusal(version: i64, applied: Option<i64>, tombstones: &[Tombstone]) -> Error {
     if let Some(own) = tombstones.iter().find(|own| own.version == Some(version)) {
         return Error::given_up(*own);
@@ -329,8 +335,8 @@ pub(crate) fn tombstones(claim: &Stored) -> Vec<Tombstone> {
     Tombstone::all(claim.result.as_deref().unwrap_or_default())
 }
 
-/// Whether the previous version was applied between the two statements, each of which sees what was committed when it
-/// began.
+/// Whether the version was refused although its predecessor is applied. That happens if the predecessor commits between
+/// the claim and the following read, because each statement sees what was committed when it began.
 pub(crate) fn is_overtaken(error: &Error) -> bool {
     matches!(error, Error::OutOfTurn { version, applied: Some(applied), .. }
         if applied.checked_add(1) == Some(*version))
@@ -343,7 +349,8 @@ fn row<'a>(claim: ClaimKey<'a>, fingerprint: Option<&'a Digest>) -> Row<'a> {
     }
 }
 
-/// A claim without a fingerprint, made before the handler had one, matches any content.
+/// Fails if the stored fingerprint differs from this one. A claim without a fingerprint, made before the handler had
+/// one, matches any content.
 fn compare(claim: &Stored, fingerprint: Option<&Digest>) -> Result<(), Error> {
     match (&claim.fingerprint, fingerprint) {
         (Some(stored), Some(fingerprint)) => Error::unless_same(fingerprint.compare(stored)),
@@ -376,8 +383,8 @@ fn why_no_day(missing: NoDay, here: Option<Day>) -> Error {
     let (Some(day), Some(today)) = (Day::of_number(day), Day::of_number(today)) else {
         return InvalidTime::OutOfRange.into();
     };
-    // If all partitions are in the future, the database's clock was ahead when it dropped the others; if there are
-    // none, someone has dropped them.
+    // A day only counts as expired if a partition exists for today or earlier. If all partitions are in the future, the
+    // database's clock was ahead when the others were dropped. If there are none, someone dropped them.
     let is_row_ahead = oldest.is_none_or(|oldest| oldest > today.number());
     if was_made {
         let next = next.and_then(Day::of_number).unwrap_or(today);
@@ -410,7 +417,7 @@ mod tests {
 
     /// Partitions exist for the days from 100 to 120 except 105, and today is 113.
     #[test]
-    fn every_missing_day_has_its_reason() {
+    fn missing_partition_is_explained_by_its_day_and_both_clocks() {
         let of = |day: i32, today: i32, here: i32| {
             let there = |known: &i32| *known != 105;
             let missing = NoDay {

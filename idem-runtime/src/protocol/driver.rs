@@ -5,7 +5,8 @@
 //! 3. The caller runs the body.
 //! 4. [`Session::finish`] stores the value, writes the events, seals and commits, or else rolls back.
 //!
-//! A delivery may be dropped at any `await`: the methods of [`ConnectionGuard`] and `Armed` keep its cleanup armed.
+//! A delivery may be dropped at any `await`. The methods of [`ConnectionGuard`] and `Armed` record beforehand what such
+//! a drop has to undo.
 
 use futures_util::future::BoxFuture;
 use sqlx::SqlStr;
@@ -14,7 +15,7 @@ use crate::backend::Backend;
 use crate::backend::options::{GroupOptions, Isolation};
 use crate::backend::route::Route;
 use crate::error::Error;
-use crate::protocol::connection::{Cleanup, ConnectionGuard, Held, OnCommit};
+use crate::protocol::connection::{Cleanup, ConnectionGuard, OnCommit, TransactionHandle};
 use crate::protocol::decide::{Decision, Earlier};
 use crate::protocol::request::Request;
 use crate::protocol::session::{Nesting, Session};
@@ -33,7 +34,7 @@ pub(crate) struct Driver<'c, DB: Backend> {
 }
 
 /// What a delivery got from its source.
-pub(crate) enum Taken<'a, 'c, DB: Backend> {
+pub(crate) enum SourceAnswer<'a, 'c, DB: Backend> {
     /// An earlier run or an effect has already taken the source.
     Nothing,
     /// The source's memory has decided, so the delivery needs no connection.
@@ -46,12 +47,12 @@ pub(crate) enum Taken<'a, 'c, DB: Backend> {
 pub(crate) enum Hold {
     /// As the guard's connection, so that the caller can take the guard away.
     Connection,
-    /// As a `sqlx::Transaction`, which some handlers declare. It rules out a pipelined BEGIN and the cheap checks.
+    /// As a `sqlx::Transaction`, which some handlers declare. It rules out a pipelined BEGIN and the cheaper checks.
     Transaction,
 }
 
 /// Why a delivery has no body to run.
-pub(crate) enum Stopped {
+pub(crate) enum EarlyExit {
     /// The claim is not fresh. The caller ends the trace, because decoding a stored value may still fail.
     Skipped(Decision, Trace),
     Failed {
@@ -62,7 +63,7 @@ pub(crate) enum Stopped {
 
 /// An open transaction with a fresh claim.
 pub(crate) struct Fresh<'l, DB: Backend> {
-    pub(crate) held: Held<'l, DB>,
+    pub(crate) held: TransactionHandle<'l, DB>,
     pub(crate) cleanup: &'l mut Cleanup<DB>,
     pub(crate) level: Nesting,
     pub(crate) trace: Trace,
@@ -80,44 +81,44 @@ impl<'c, DB: Backend> Driver<'c, DB> {
         }
     }
 
-    /// Asks the source for its connection, unless its memory knows the decision. With `pipelines`, the caller can do
-    /// without a `sqlx::Transaction`, so BEGIN may be sent together with the claim.
-    pub(crate) fn look_up<S>(&mut self, source: S, request: Request<'_>, pipelines: bool) -> Taken<'c, 'c, DB>
+    /// Asks the source for a connection, unless its in-memory cache already knows the message. If `pipelines` is true,
+    /// the caller needs no `sqlx::Transaction`, so BEGIN may be sent together with the claim.
+    pub(crate) fn look_up<S>(&mut self, source: S, request: Request<'_>, pipelines: bool) -> SourceAnswer<'c, 'c, DB>
     where
         S: Source<'c, Database = DB>,
     {
         self.on_commit = match source.look_up(request) {
-            Cached::Duplicate => return Taken::Known(Decision::Duplicate(Earlier::default())),
-            Cached::Stale => return Taken::Known(Decision::Stale),
+            Cached::Duplicate => return SourceAnswer::Known(Decision::Duplicate(Earlier::default())),
+            Cached::Stale => return SourceAnswer::Known(Decision::Stale),
             Cached::Unknown(on_commit) => on_commit,
         };
-        Taken::Connecting(if pipelines {
+        SourceAnswer::Connecting(if pipelines {
             source.connect_pipelined()
         } else {
             source.connect()
         })
     }
 
-    /// Waits for the connection. Returns the decision instead if the source knew it.
-    pub(crate) async fn connect(&mut self, taken: Taken<'_, 'c, DB>) -> Result<Option<Decision>, Error> {
+    /// Waits for the connection and stores it in the slot. Returns `Some` instead if the cache knew the decision.
+    pub(crate) async fn connect(&mut self, taken: SourceAnswer<'_, 'c, DB>) -> Result<Option<Decision>, Error> {
         match taken {
-            Taken::Nothing => {}
-            Taken::Known(decision) => return Ok(Some(decision)),
-            Taken::Connecting(connecting) => self.slot.open(connecting.await?),
+            SourceAnswer::Nothing => {}
+            SourceAnswer::Known(decision) => return Ok(Some(decision)),
+            SourceAnswer::Connecting(connecting) => self.slot.open(connecting.await?),
         }
         Ok(None)
     }
 
-    /// Connects, begins and claims.
+    /// Connects, begins a transaction and claims. Returns `Err` if there is no body to run.
     pub(crate) async fn start<'l>(
         &'l mut self,
-        taken: Taken<'_, 'c, DB>,
+        taken: SourceAnswer<'_, 'c, DB>,
         request: Request<'_>,
         mut trace: Trace,
         held_as: Hold,
-    ) -> Result<Fresh<'l, DB>, Stopped> {
-        if let Taken::Known(decision) = taken {
-            return Err(Stopped::Skipped(decision, trace));
+    ) -> Result<Fresh<'l, DB>, EarlyExit> {
+        if let SourceAnswer::Known(decision) = taken {
+            return Err(EarlyExit::Skipped(decision, trace));
         }
         let mut may_run_again = false;
         let started = trace.within(async {
@@ -132,7 +133,7 @@ impl<'c, DB: Backend> Driver<'c, DB> {
             Ok(started) => started,
             Err(error) => {
                 trace.failed(&error);
-                return Err(Stopped::Failed { error, may_run_again });
+                return Err(EarlyExit::Failed { error, may_run_again });
             }
         };
         let messages = match decision {
@@ -142,7 +143,7 @@ impl<'c, DB: Backend> Driver<'c, DB> {
                 if let Some(received) = received {
                     received.note_duplicate(&decision);
                 }
-                return Err(Stopped::Skipped(decision, trace));
+                return Err(EarlyExit::Skipped(decision, trace));
             }
         };
         trace.claimed(&messages);
@@ -162,15 +163,20 @@ impl<'c, DB: Backend> Driver<'c, DB> {
 }
 
 /// A transaction that has begun, and the result of its claim.
-type Claimed<'l, DB> = (Held<'l, DB>, &'l mut Cleanup<DB>, Nesting, Result<Decision, Error>);
+type ClaimedTransaction<'l, DB> = (
+    TransactionHandle<'l, DB>,
+    &'l mut Cleanup<DB>,
+    Nesting,
+    Result<Decision, Error>,
+);
 
-/// Begins and claims. Boxed, since the future is large, and a duplicate from memory does not need it.
+/// Begins a transaction and claims. The future is boxed, because it is large and a cached duplicate never needs it.
 fn claim<'a, 'l: 'a, DB: Backend>(
     guard: &'l mut ConnectionGuard<'_, DB>,
     request: Request<'a>,
     on_commit: Option<OnCommit>,
     held_as: Hold,
-) -> BoxFuture<'a, Result<Claimed<'l, DB>, Error>> {
+) -> BoxFuture<'a, Result<ClaimedTransaction<'l, DB>, Error>> {
     Box::pin(async move {
         let (level, (mut held, cleanup)) = if held_as == Hold::Transaction {
             let _watch = Watch::claim(guard.watched_pool(), request.wait());
@@ -180,7 +186,7 @@ fn claim<'a, 'l: 'a, DB: Backend>(
         } else {
             let level = begin(guard, request).await?;
             let (conn, cleanup) = guard.split();
-            (level, (Held::Connection(conn), cleanup))
+            (level, (TransactionHandle::Connection(conn), cleanup))
         };
         let mut session = Session::new(held.connection(), cleanup, level);
         session.armed.on_commit(on_commit);
@@ -210,8 +216,12 @@ async fn begin_with<DB: Backend>(
     }
     let _watch = Watch::claim(guard.watched_pool(), request.wait());
     let level = prepare(guard, request).await?;
-    let first = level.is_outermost().then(|| guard.take_shortcut(request).or(statement));
-    let mut first = first.flatten();
+    // Only the first try uses a special BEGIN. If the server refuses the cheaper checks, retry with the ordinary one.
+    let mut first = if level.is_outermost() {
+        guard.take_shortcut(request).or(statement)
+    } else {
+        None
+    };
     loop {
         let statement = first.take().or_else(|| level.begin::<DB>(request));
         let Err(error) = guard.begin(level.outer, statement).await else {
@@ -227,7 +237,7 @@ async fn begin_with<DB: Backend>(
     }
 }
 
-/// Begins the transaction of a group, whose claims are those of a batch.
+/// Begins the transaction that a group of deliveries shares. `request` has the claims of all of them, as a batch.
 pub(crate) async fn begin_group<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     request: Request<'_>,
@@ -277,7 +287,7 @@ pub(crate) async fn begin_outer_with<DB: Backend>(
 async fn prepare<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, request: Request<'_>) -> Result<Nesting, Error> {
     let outer = settled_depth::<DB>(guard.connection()).await?;
     if outer > 0 && guard.is_of_pool() {
-        // Someone forgot an open transaction on this connection. A savepoint in it would never be committed.
+        // Refuse and close a pooled connection with a forgotten transaction: a savepoint in it would never commit.
         guard.close();
         return Err(Error::outer_transaction());
     }
@@ -295,7 +305,7 @@ async fn prepare<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, request: Requ
     Ok(Nesting::on(guard, outer))
 }
 
-/// sqlx's depth, after any rollback that was queued on the connection.
+/// Returns sqlx's transaction depth, after waiting for any rollback that was queued on the connection.
 async fn settled_depth<DB: Backend>(conn: &mut DB::Connection) -> Result<usize, Error> {
     if nesting::depth::<DB>(conn) > 0 {
         DB::settle(conn).await.map_err(Error::at_begin)?;

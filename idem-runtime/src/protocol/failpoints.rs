@@ -19,16 +19,16 @@ pub(crate) enum Point {
     Committed,
 }
 
-/// How far an effect has come. The delivery needs no connection here.
+/// How far a call to an external provider has come. The delivery needs no connection at these points.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// "Started" is committed, and the request is not sent.
+    /// The ledger has committed that the call starts, but the request is not sent yet.
     Started,
     /// The call has succeeded, and its result is not stored.
     Answered,
     /// The result is committed.
     Stored,
-    /// `find` knows no result of an earlier call.
+    /// The effect's `find` found no result of an earlier call.
     NotFound,
     /// An earlier call may have acted, and may not be repeated.
     Uncertain,
@@ -53,21 +53,21 @@ mod watched {
 
     /// Observes the deliveries that are polled on its thread.
     pub(crate) trait Watcher {
-        /// A claim has its decision.
+        /// Called when a claim is decided, or failed.
         fn claimed(&self, request: Request<'_>, is_fresh: bool);
 
-        /// A fresh claim is being committed or rolled back.
+        /// Called when the transaction of a claim is about to be committed or rolled back.
         fn ends(&self);
 
         fn reach<'w>(&'w self, conn: &'w mut dyn Injector, point: Point) -> BoxFuture<'w, Result<(), Error>>;
 
-        /// The message may have rows in this side table.
+        /// Called when the message may get rows in this table of the library.
         fn uses(&self, table: &'static str, request: Request<'_>);
 
         /// Whether the watcher has injected a fault into this run.
         fn has_harmed(&self) -> bool;
 
-        /// A delivery may take a lease as this owner.
+        /// Called when a delivery may take a lease under this owner id.
         fn leases(&self, owner: i64);
 
         /// Whether the owner of a lease is dead.
@@ -76,7 +76,7 @@ mod watched {
         /// Whether the delivery goes on after this stage.
         fn survives(&self, stage: Stage) -> bool;
 
-        /// The delivery must not be cancelled at its current wait.
+        /// Tells the watcher not to cancel the delivery at its current wait.
         fn spare(&self);
     }
 
@@ -155,14 +155,16 @@ mod watched {
         }
     }
 
-    /// Runs an effect's bookkeeping, which the kit neither makes fail nor cancels. A cancelled statement that commits
-    /// by itself could reach the server during the proof's next step.
+    /// Runs an effect's bookkeeping with the watcher removed, so that the kit neither fails nor cancels it. A cancelled
+    /// statement that commits by itself could otherwise reach the server during the test's next step.
     pub(crate) async fn spared<F: Future>(work: F) -> F::Output {
         let mut work = pin!(work);
         poll_fn(|context| {
             let watcher = replace(None);
             let polled = work.as_mut().poll(context);
-            if let Some(watcher) = watcher.as_ref().filter(|_| polled.is_pending()) {
+            if polled.is_pending()
+                && let Some(watcher) = &watcher
+            {
                 watcher.spare();
             }
             replace(watcher);

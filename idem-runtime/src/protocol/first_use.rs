@@ -19,7 +19,7 @@ use crate::error::step::Step;
 use crate::finding::{Finding, Report};
 use crate::protocol::connection::ConnectionGuard;
 
-/// Checks the pool, unless it has passed before. Only for databases that have several engines.
+/// Checks the pool, unless it passed before. Call this only for databases that have several storage engines.
 pub(crate) async fn check<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, pool: &PoolState) -> Result<(), Error> {
     if pool.is_fit.load(Relaxed) {
         return Ok(());
@@ -38,7 +38,7 @@ pub(crate) async fn check<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, pool
             report: Report::of(vec![Finding::engine(&engine)]),
             source: Cause::unfit(),
         }),
-        // The table is locked. How long to wait for that is up to the claim; the next delivery repeats the check.
+        // The table is locked. Skip the check, so that the claim decides how long to wait. The next delivery checks.
         Err(error) if codes::of(&error) == ErrorClass::LockTimeout => Ok(()),
         Err(error) if codes::unfit(&error).is_some() => Err(Error::at_claim(error)),
         Err(error) => Err(Error::database(Step::Begin)(error)),

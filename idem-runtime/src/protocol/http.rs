@@ -1,7 +1,7 @@
 //! What `idem-axum` needs to answer an HTTP request with a handler.
 //!
-//! A request differs from a message in that someone reads the answer, and nobody redelivers. So an answer belongs to the
-//! request's key and its client, and only a success belongs to the business key.
+//! Unlike a message, a request has a client that reads the answer, and no broker that redelivers it. So every answer is
+//! stored for the request's key and its client, but only a success keeps the business key claimed.
 
 pub(crate) mod exchange;
 pub(crate) mod gate;

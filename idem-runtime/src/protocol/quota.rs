@@ -8,14 +8,14 @@ use crate::backend::Backend;
 use crate::backend::pool::{PoolState, Purpose, lock};
 use crate::sqlx_internals::AsyncSemaphore;
 
-/// A number of places.
+/// A semaphore with one permit for each connection that may be used.
 pub(crate) struct Quota(Arc<AsyncSemaphore>);
 
-/// One of those places, until it is dropped.
+/// A permit of a [`Quota`], which is released when it is dropped.
 pub(crate) struct Place(Arc<AsyncSemaphore>);
 
 impl Quota {
-    /// All quotas with the same pool, purpose and size share their places.
+    /// Returns the quota for this pool, purpose and size. All callers with the same three share one semaphore.
     pub(crate) fn new<DB: Backend>(pool: &Pool<DB>, purpose: Purpose, size: u32) -> Self {
         let state = PoolState::of(pool);
         let mut quotas = lock(&state.quotas);

@@ -1,4 +1,4 @@
-//! Sources that carry what was received to the delivery.
+//! Wraps a source of connections so that it also passes the broker's message, a `Received`, to the delivery.
 
 use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 
@@ -16,8 +16,8 @@ use crate::verdict::admission::{Admission, Deadline};
 use crate::verdict::received::{Received, Trail, hash};
 
 impl Received {
-    /// The source to pass to a handler in place of `&pool`, `&mut worker` or `&memory`. A handler with `attempts`
-    /// needs it.
+    /// Attaches this message to a source. Pass the result to a handler in place of `&pool`, `&mut worker` or `&memory`.
+    /// A handler with `attempts` needs it, to store the payload in a dead letter. See [`Received`] for an example.
     pub fn on<'c, S: PoolSource<'c>>(&self, source: S) -> On<S> {
         On {
             received: self.clone(),
@@ -37,7 +37,7 @@ impl Received {
         self.trail().has_published
     }
 
-    /// Whether a batch has failed because this message has to be delivered by itself.
+    /// Whether a batch failed because this message has to be delivered by itself.
     #[doc(hidden)]
     #[must_use]
     pub fn runs_alone(&self) -> bool {
@@ -51,13 +51,13 @@ impl Received {
         self.0.letter.is_some()
     }
 
-    /// Has the events of this delivery carry the trace context that this function returns when they are published.
+    /// Sets the function that returns the trace context for each event that this delivery publishes.
     #[doc(hidden)]
     pub fn trace_events_with(&self, current_span: fn() -> Option<(String, String)>) {
         self.trail().current_span = Some(current_span);
     }
 
-    /// Has the handlers of this delivery report to the loop that calls them.
+    /// Makes the handlers of this delivery report their progress to the consumer's loop that calls them.
     #[doc(hidden)]
     pub fn report_to(&self, admission: Weak<dyn Admission>) {
         self.trail().admission = Some(admission);
@@ -69,7 +69,7 @@ impl Received {
         self.trail().deadline = Some(deadline);
     }
 
-    /// The text of the last failure under `attempts`, even if the handler has returned another error for it.
+    /// The text of the last failure under `attempts`, even if the handler returned another error in its place.
     #[doc(hidden)]
     #[must_use]
     pub fn last_failure(&self) -> Option<String> {
@@ -93,7 +93,7 @@ impl Received {
         self.trail().admission.as_ref()?.upgrade()
     }
 
-    /// Notes what the duplicate of an HTTP request has found.
+    /// If a duplicate answers an HTTP request, records the stored response that it found and whether its key was new.
     pub(crate) fn note_duplicate(&self, decision: &Decision) {
         if let Decision::Duplicate(earlier) = decision
             && let Some(http) = &mut self.trail().http
@@ -103,7 +103,7 @@ impl Received {
         }
     }
 
-    /// Notes that this message has a letter, which must learn of any handler that is called next.
+    /// Records that the message became a dead letter, so that a handler that is called next marks that letter.
     pub(crate) fn has_letter(&self, message: &MessageRequest<'_>) {
         let key = message.key.as_ref().or(message.business_key.as_ref());
         let letter = key.map(|key| (message.consumer.to_owned(), key.as_str().to_owned()));
@@ -203,10 +203,16 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
         self.received.trail().is_logged_by_service
     }
 
-    /// A replay, and a handler after one that has given the message up, run statements before their claim.
+    /// Returns `None` for a replay, and after an earlier handler gave the message up. Both run statements before their
+    /// claim, so they cannot share a transaction.
     fn sharing(&self) -> Option<Sharing<S::Database>> {
         let is_plain = self.received.0.letter.is_none() && self.received.trail().given_up.is_empty();
-        let (sharing, received) = (self.source.sharing().filter(|_| is_plain)?, Some(self.received.clone()));
+        let sharing = self.source.sharing()?;
+        if !is_plain {
+            return None;
+        }
+
+        let received = Some(self.received.clone());
         Some(Sharing { received, ..sharing })
     }
 
@@ -234,9 +240,11 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
         }
         if let Request::Message(message) = request {
             self.received.note(message.consumer, hash(message.identity()), None);
-            // Versions are never pruned, and a message whose day has been dropped is refused.
+            // Only record claims that could be pruned unnoticed. Versions are never pruned, and a message whose day was
+            // dropped is refused.
             if message.version.is_none() && message.day.is_none() {
-                let (consumer, key) = (message.consumer.to_owned(), message.identity().key.to_owned());
+                let consumer = message.consumer.to_owned();
+                let key = message.identity().key.to_owned();
                 let fingerprint = message.fingerprint.map(|digest| digest.bytes);
                 self.received.trail().called.push((consumer, key, fingerprint));
             }
@@ -251,7 +259,8 @@ impl<'c, S: Source<'c>> Source<'c> for On<S> {
 #[diagnostic::do_not_recommend]
 impl<'c, S: EffectSource<'c>> EffectSource<'c> for On<S> {}
 
-/// Gives the guard what was received, and tells the letters of earlier handlers that another handler was called.
+/// Attaches `received` to the connection. If earlier handlers stored dead letters for the message, first marks on those
+/// letters that another handler was called.
 fn carrying<DB: Backend>(connecting: Connecting<'_, DB>, received: Received) -> Connecting<'_, DB> {
     Box::pin(async move {
         let mut guard = connecting.await?;
@@ -259,7 +268,7 @@ fn carrying<DB: Backend>(connecting: Connecting<'_, DB>, received: Received) -> 
         for (consumer, key) in given_up {
             let mark = mark_went_on(DB::SYNTAX, &consumer, &key);
             match Box::pin(autonomous::run(&mut guard, &mark)).await {
-                // This handler may have its claims in another database than the letter.
+                // Ignore missing tables, because this handler may use another database than the letter's.
                 Ok(_) | Err(Error::Letter(LetterError::NoTables(_))) => {}
                 Err(error) => return Err(error),
             }

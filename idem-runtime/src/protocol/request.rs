@@ -26,10 +26,14 @@ pub enum Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// Once one message of a batch has used up the allowed wait for another worker, the others no longer wait.
+    /// How long to wait for another delivery of the same message. When a failed batch is retried one by one and one
+    /// message used up the allowed wait, the remaining messages do not wait at all.
     pub(crate) fn in_flight(self) -> InFlight {
+        if options::hurries() {
+            return InFlight::Fail;
+        }
+
         match self {
-            _ if options::hurries() => InFlight::Fail,
             Self::Message(request) => request.in_flight,
             Self::Batch(request) => request.in_flight,
         }
@@ -86,7 +90,8 @@ impl<'a> Request<'a> {
             Self::Batch(request) => {
                 let messages = request.messages.iter().zip(fresh);
                 messages
-                    .filter_map(|(message, is_fresh)| is_fresh.then_some(message.key.as_str()))
+                    .filter(|(_, is_fresh)| **is_fresh)
+                    .map(|(message, _)| message.key.as_str())
                     .collect()
             }
         }
@@ -105,7 +110,11 @@ impl<'a> Request<'a> {
                     name: request.name().to_owned(),
                 },
                 Self::Batch(request) => {
-                    let keys = request.messages.iter().map(|it| it.key.as_str().to_owned()).zip(0..);
+                    let keys = request
+                        .messages
+                        .iter()
+                        .map(|entry| entry.key.as_str().to_owned())
+                        .zip(0..);
                     Origin::Batch(keys.filter(|(_, index)| fresh.get(*index) == Some(&true)).collect())
                 }
             },
@@ -120,8 +129,8 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// The claims that can store a value. The row of a version is shared by all messages of its key, and a batch has
-    /// one value for all of its messages.
+    /// Returns the claims under which the body's value can be stored. There are none for a version, whose row is shared
+    /// by all messages of its key, or for a batch, which has one value for all of its messages.
     pub(crate) fn keys_with_value(self) -> Vec<ClaimKey<'a>> {
         match self {
             Self::Message(request) if request.version.is_none() => request.places(),
@@ -155,7 +164,7 @@ pub struct MessageRequest<'a> {
     pub(crate) key: Option<EncodedKey>,
     pub(crate) business_key: Option<EncodedKey>,
     pub(crate) fingerprint: Option<Digest>,
-    /// Takes precedence over the fingerprint.
+    /// Compares the content with the earlier delivery's stored value. Takes precedence over the fingerprint.
     pub(crate) comparison: Option<&'a dyn CompareStored>,
     pub(crate) version: Option<ClaimedVersion>,
     /// The day of the message, if its claim goes into the table by days.
@@ -164,7 +173,7 @@ pub struct MessageRequest<'a> {
     pub(crate) from_plain: bool,
     /// Whether a duplicate asks for the stored value.
     pub(crate) replays: bool,
-    /// Whether the message may be given up, so a duplicate asks for the state of its claim.
+    /// Whether the message may have become a dead letter. If so, a duplicate reads its claim to find out.
     pub(crate) has_letters: bool,
     pub(crate) in_flight: InFlight,
     pub(crate) isolation: Option<Isolation>,
@@ -190,7 +199,7 @@ impl<'a> MessageRequest<'a> {
     }
 
     /// A request for the message with this key, without other arguments.
-    pub(crate) fn of(consumer: &'a str, key: &impl Key) -> Result<Self, Invalid> {
+    pub(crate) fn for_key(consumer: &'a str, key: &impl Key) -> Result<Self, Invalid> {
         Self::new(consumer, Some(EncodedKey::new(key)?))
     }
 
@@ -220,10 +229,12 @@ impl<'a> MessageRequest<'a> {
         }
     }
 
-    /// The key, if it is this message's alone. The key of a version is its aggregate's.
+    /// Returns the key if it identifies this message alone. With a version, the key names an aggregate instead.
     pub(crate) fn id(&self) -> Option<&str> {
-        let key = self.key.as_ref().filter(|_| self.version.is_none());
-        key.map(EncodedKey::as_str)
+        if self.version.is_some() {
+            return None;
+        }
+        self.key.as_ref().map(EncodedKey::as_str)
     }
 
     /// A readable name for the message.
@@ -314,11 +325,15 @@ pub(crate) struct BatchEntry {
 }
 
 impl BatchEntry {
-    /// The message as one of a batch, if its only claim is its key in the plain table.
-    pub(crate) fn of(message: &MessageRequest<'_>) -> Option<Self> {
+    /// Converts a message to a batch entry. Returns `None` unless its only claim is its key in the plain table.
+    pub(crate) fn from_message(message: &MessageRequest<'_>) -> Option<Self> {
         let is_plain = message.business_key.is_none() && message.version.is_none() && message.day.is_none();
+        if !is_plain {
+            return None;
+        }
+
         Some(Self {
-            key: message.key.clone().filter(|_| is_plain)?,
+            key: message.key.clone()?,
             fingerprint: message.fingerprint,
             day: None,
         })

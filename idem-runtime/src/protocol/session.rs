@@ -29,17 +29,17 @@ use crate::sqlx_internals::nesting;
 /// How often a claim is tried again after it lost a conflict with another transaction.
 const CLAIM_RETRIES: u32 = 5;
 
-/// Where a transaction or a savepoint is in sqlx's count, and what else its end needs to know.
+/// The depth of a transaction or savepoint as sqlx counts it, and the settings that are needed to end it.
 #[derive(Clone, Copy)]
 pub(crate) struct Nesting {
-    /// sqlx's depth outside.
+    /// sqlx's depth before this transaction began: 0 for a transaction, and more for a savepoint.
     pub(super) outer: usize,
     returns_to_pool: bool,
     /// Whether statements are kept prepared.
     persistent: bool,
     /// Set if the delivery replays a dead letter.
     replay: Option<Replay>,
-    /// A group does not claim again after a conflict. Its members do, alone.
+    /// Whether a group shares the transaction. A group does not retry its claim after a conflict; each member does.
     pub(super) is_group: bool,
     /// See [`ConnectionGuard::watched_pool`].
     pub(super) pool: Option<usize>,
@@ -51,7 +51,7 @@ impl Nesting {
             outer,
             returns_to_pool: guard.returns_to_pool(),
             persistent: guard.persistent,
-            replay: guard.letter().and_then(|_| Replay::of(guard)),
+            replay: guard.letter().and_then(|_| Replay::from_guard(guard)),
             is_group: false,
             pool: guard.watched_pool(),
         }
@@ -63,19 +63,21 @@ impl Nesting {
 
     /// The statement that begins the transaction. `None` for a savepoint.
     pub(super) fn begin<DB: Backend>(self, request: Request<'_>) -> Option<SqlStr> {
-        self.is_outermost()
-            .then(|| DB::begin_with(request.isolation(), request.wait()))
+        if !self.is_outermost() {
+            return None;
+        }
+        Some(DB::begin_with(request.isolation(), request.wait()))
     }
 
-    /// Whether `retries` may run the delivery again. A conflict in the caller's transaction ends that transaction.
+    /// Whether `retries` may run the delivery again. It may not in the caller's transaction, which a conflict ends.
     pub(crate) fn may_run_again<DB: Backend>(self, cleanup: &Cleanup<DB>) -> bool {
         self.is_outermost() && !cleanup.closes()
     }
 }
 
-/// How a body has ended.
+/// How the handler's body ended.
 pub(crate) enum Body {
-    /// With the value's JSON, if the value is to be stored.
+    /// The body returned `Ok`. Holds the value's JSON if the value is to be stored.
     Succeeded(Option<Result<String, InvalidValue>>),
     Failed(BodyError),
 }
@@ -99,7 +101,7 @@ impl<'s, DB: Backend> Session<'s, DB> {
         }
     }
 
-    /// The transaction that is open on this guard's connection.
+    /// Creates a session for the transaction that is open on this guard's connection.
     pub(crate) fn on(guard: &'s mut ConnectionGuard<'_, DB>, level: Nesting) -> Self {
         let (conn, cleanup) = guard.split();
         Self::new(conn, cleanup, level)
@@ -128,6 +130,7 @@ impl<'s, DB: Backend> Session<'s, DB> {
         match &decision {
             Ok(decision) if decision.is_fresh() => self.armed.watch_transaction(self.level.pool),
             Err(error) if error.is_disconnected() => self.armed.abandon(error.is_out_of_step()).await,
+            // A duplicate commits if it has a new key to keep, or a dead letter's progress to record.
             Ok(decision) if decision.is_kept() || self.level.replay.is_some() => self.commit().await?,
             Ok(_) | Err(_) => {
                 #[cfg(feature = "testing")]
@@ -149,7 +152,8 @@ impl<'s, DB: Backend> Session<'s, DB> {
         if let Some(replay) = self.level.replay {
             return Box::pin(replay::claim::<DB>(conn, tx_state, request, options, replay)).await;
         }
-        let (started, mut retries) = (Instant::now(), None);
+        let started = Instant::now();
+        let mut retries = None;
         let claims_again = self.level.is_outermost() && !self.level.is_group;
         loop {
             let error = match decide::decide::<DB>(conn, tx_state, request, options).await {
@@ -160,7 +164,7 @@ impl<'s, DB: Backend> Session<'s, DB> {
             if !retries.is_left() {
                 return Err(error);
             }
-            // The limit covers the waits for all holders of the message together.
+            // Subtract the time spent so far, because `in_flight` limits the waits of all tries together.
             options.in_flight = request.in_flight().after(started.elapsed());
             if options.in_flight.is_over() {
                 return Err(error.in_flight());
@@ -181,8 +185,8 @@ impl<'s, DB: Backend> Session<'s, DB> {
         }
     }
 
-    /// Commits after a body that succeeded, rolls back after one that failed, and ends the trace. A value is stored
-    /// with the consumer's claims under these keys. An error means that a commit was wanted and is not confirmed.
+    /// Commits if the body succeeded, rolls back if it failed, and ends the trace. If the body has a value to store, it
+    /// is written to the claims with these `keys`. `Err` means that the body succeeded, but no commit is confirmed.
     pub(crate) async fn finish(
         &mut self,
         body: Body,
@@ -224,7 +228,8 @@ impl<'s, DB: Backend> Session<'s, DB> {
         trace.body_failed(error.is_transient);
     }
 
-    /// Ends the turn of a group's member whose body has succeeded, with the value to store under its claim.
+    /// Ends the work of one delivery in a shared transaction, after its body succeeded. Checks that the transaction is
+    /// intact, and stores `value` under the delivery's claim.
     pub(crate) async fn end_turn(
         &mut self,
         options: GroupOptions,
@@ -296,14 +301,14 @@ impl<'s, DB: Backend> Session<'s, DB> {
                     .map_err(Error::at_store)?;
             }
         }
-        // As long as the transaction exists, the claims are its own, so each takes the value.
+        // Each claim must have taken the value. If one is missing, the transaction that inserted it is gone.
         if usize::try_from(rows) != Ok(keys.len()) {
             return Err(Error::transaction_lost());
         }
         Ok(())
     }
 
-    /// Writes the events and seals, then runs COMMIT or RELEASE SAVEPOINT.
+    /// Writes the events, checks that the transaction still holds the claim, and runs COMMIT or RELEASE SAVEPOINT.
     pub(crate) async fn commit(&mut self) -> Result<(), Error> {
         #[cfg(feature = "testing")]
         failpoints::ends();
@@ -311,11 +316,12 @@ impl<'s, DB: Backend> Session<'s, DB> {
         let result = self.seal_and_commit().await;
         self.armed.after_commit(&result);
         match &result {
-            // In a caller's transaction, a relay would not see the events yet.
+            // Wake the relay, except in a caller's transaction, where it would not see the events yet.
             #[cfg(feature = "outbox")]
             Ok(()) if self.events.is_some() && self.level.is_outermost() => wakeup::wake(),
             Ok(()) => {}
-            // The connection is gone, unless the server reported a conflict: a ROLLBACK on it can only fail, or block.
+            // Abandon the connection without a ROLLBACK. Unless the server reported a conflict, the connection is gone,
+            // and a ROLLBACK could only fail or block.
             Err(error @ Error::CommitUnknown(_)) if !is_conflict(error) => {
                 self.armed.abandon(error.is_out_of_step()).await;
             }
@@ -338,8 +344,8 @@ impl<'s, DB: Backend> Session<'s, DB> {
         let is_outermost = self.level.is_outermost();
         #[cfg(feature = "testing")]
         failpoints::reach::<DB>(self.armed.conn, Point::BeforeCommit { is_outermost }).await?;
-        // Where another thread keeps the depth, the backend checks it after the seal, which saves a call to that
-        // thread.
+        // SQLite keeps the depth on another thread. There, the backend checks it later, with its own check before
+        // COMMIT, which saves a call to that thread.
         if DB::COUNTS_HERE || !is_outermost {
             self.check_depth().await?;
         }
@@ -402,15 +408,17 @@ impl<'s, DB: Backend> Session<'s, DB> {
             return Err(Error::transaction_lost());
         }
         let (conn, tx_state) = self.armed.parts();
-        let (route, path) = (&events.route, DB::path(tx_state));
-        let deriving = Deriving { route, path };
+        let deriving = Deriving {
+            route: &events.route,
+            path: DB::path(tx_state),
+        };
         if deriving.is_new() {
             deriving.note::<DB>(conn).await.map_err(Error::at_seal)?;
         }
         let Err(error) = DB::publish(conn, tx_state, &events.rows).await else {
             return Ok(());
         };
-        // The write guard refuses the statement if the body has lost the transaction, and that is the error to report.
+        // The INSERT is also refused if the body ended the transaction. Check for that, and report it instead.
         if !matches!(codes::of(&error), ErrorClass::Conflict | ErrorClass::Disconnected) {
             DB::prove(conn, tx_state).await.map_err(Error::at_seal)?;
         }

@@ -41,18 +41,23 @@ impl<'c, DB: Backend> ConnectionSlot<'c, DB> {
 
     /// Starts with the source's own connection, whose settings apply to its replacements too.
     pub(crate) fn open(&mut self, guard: ConnectionGuard<'c, DB>) {
-        (self.persistent, self.received) = (guard.persistent, guard.received.clone());
-        (self.route, self.lender) = (guard.route.clone(), guard.lender.clone());
+        self.persistent = guard.persistent;
+        self.received.clone_from(&guard.received);
+        self.route.clone_from(&guard.route);
+        self.lender.clone_from(&guard.lender);
         self.guard = Some(guard);
     }
 
+    /// Returns the connection, and first takes a new one if the last was released.
     pub(crate) async fn guard(&mut self) -> Result<&mut ConnectionGuard<'c, DB>, Error> {
         if let (None, Some(pool)) = (&self.guard, &self.pool) {
             let mut guard = match self.lender.clone() {
                 Some((lender, pipelines)) => lender.lend(pipelines).await?,
-                None => ConnectionGuard::of_pool(pool).await?,
+                None => ConnectionGuard::acquire(pool).await?,
             };
-            (guard.persistent, guard.received, self.is_checked) = (self.persistent, self.received.clone(), false);
+            guard.persistent = self.persistent;
+            guard.received.clone_from(&self.received);
+            self.is_checked = false;
             self.guard = Some(guard);
         }
         self.guard.as_mut().ok_or_else(Error::transaction_lost)
@@ -64,14 +69,19 @@ impl<'c, DB: Backend> ConnectionSlot<'c, DB> {
             .take_if(|guard| self.pool.is_some() && (guard.owns_connection() || !guard.is_usable()));
     }
 
-    /// Notes the store for which keys are about to be derived. An error is left for the next statement to report.
+    /// Records which schema or database this delivery derives keys for, to warn if another one gets the same keys.
+    /// Errors are ignored here, because the next statement reports them.
     pub(crate) async fn note_store(&mut self) {
-        let (route, path) = (&self.route, "");
-        let deriving = Deriving { route, path };
-        if let Some(guard) = self.guard.as_mut().filter(|_| deriving.is_new()) {
+        let deriving = Deriving {
+            route: &self.route,
+            path: "",
+        };
+        if let Some(guard) = &mut self.guard
+            && deriving.is_new()
+        {
             let noted = guard.run(|conn| async move {
                 match deriving.note::<DB>(conn).await {
-                    // The server has refused the statement, which leaves the connection in a known state.
+                    // The server refused the statement, which leaves the connection in a known state.
                     Err(sqlx::Error::Database(_)) => Ok(()),
                     noted => noted,
                 }
@@ -85,13 +95,13 @@ impl<'c, DB: Backend> ConnectionSlot<'c, DB> {
         self.guard.iter_mut().for_each(ConnectionGuard::close);
     }
 
-    /// How long the delivery's loop still waits for it, if that loop is stopping.
+    /// If the consumer is shutting down, returns how much longer it waits for this delivery.
     #[cfg(feature = "effects")]
     pub(crate) fn time_left(&self) -> Option<std::time::Duration> {
         self.received.as_ref()?.trail().deadline.as_ref()?.time_left()
     }
 
-    /// Works on the trail of the HTTP request that the delivery answers, if there is one.
+    /// Calls `work` with the notes about the HTTP request that this delivery answers. Returns `None` for a message.
     pub(crate) fn with_http<T>(&self, work: impl FnOnce(&mut HttpTrail) -> T) -> Option<T> {
         self.received.as_ref()?.trail().http.as_deref_mut().map(work)
     }
@@ -118,8 +128,8 @@ impl<'c, DB: Backend> ConnectionSlot<'c, DB> {
         }
     }
 
-    /// The connection, for a statement that must be committed at once. On a server, that statement ends whatever was
-    /// left open on a pooled connection, so only the caller's own is checked.
+    /// Returns the connection for a statement that must commit at once, and fails if it is in a transaction. On a
+    /// server, a pooled connection is not checked, because that statement ends whatever was left open on it.
     pub(crate) async fn outside_transaction(&mut self) -> Result<&mut ConnectionGuard<'c, DB>, Error> {
         self.guard().await?;
         let needs_check = (self.pool.is_none() || DB::IN_TRANSACTION.is_none()) && !self.is_checked;

@@ -77,7 +77,7 @@ pub trait Source<'c>: Send {
         None
     }
 
-    /// What a delivery needs to run on another's connection. `None` if it has to use this source's own.
+    /// Returns what the delivery needs to share another delivery's transaction, or `None` if it may not.
     #[doc(hidden)]
     fn sharing(&self) -> Option<Sharing<Self::Database>> {
         None
@@ -103,7 +103,7 @@ pub trait Source<'c>: Send {
     }
 }
 
-/// What a source would have given its connection.
+/// The settings of a source, for a delivery that runs on another delivery's connection.
 #[doc(hidden)]
 pub struct Sharing<DB: Backend> {
     pub(crate) pool: Pool<DB>,
@@ -113,7 +113,7 @@ pub struct Sharing<DB: Backend> {
 }
 
 impl<DB: Backend> Sharing<DB> {
-    pub(crate) fn of(pool: &Pool<DB>) -> Self {
+    pub(crate) fn for_pool(pool: &Pool<DB>) -> Self {
         Self {
             pool: pool.clone(),
             route: Route::of(pool),
@@ -163,11 +163,11 @@ impl<'c, DB: Backend> Source<'c> for &Pool<DB> {
     }
 
     fn sharing(&self) -> Option<Sharing<DB>> {
-        Some(Sharing::of(self))
+        Some(Sharing::for_pool(self))
     }
 
     fn connect(self) -> Connecting<'c, DB> {
-        let connecting = ConnectionGuard::of_pool(self);
+        let connecting = ConnectionGuard::acquire(self);
         Box::pin(async move {
             let mut guard = connecting.await?;
             if DB::HAS_ENGINES

@@ -11,7 +11,7 @@ use crate::backend::pool::{PoolState, lock};
 use crate::backend::route::Route;
 use crate::message::tenant::Tenant;
 
-/// How many routes are remembered. Producers may control the number of tenants.
+/// The most entries that each set here keeps. It is bounded because producers may control the number of tenants.
 const CAPACITY: usize = 10_000;
 
 static STORES: Mutex<Stores> = Mutex::new(Stores {
@@ -22,9 +22,9 @@ static STORES: Mutex<Stores> = Mutex::new(Stores {
 });
 
 /// The paths and the tenants whose store is known, for connections that the caller holds.
-static KNOWN_WITHOUT_POOL: Mutex<Known> = Mutex::new(BTreeSet::new());
+static KNOWN_WITHOUT_POOL: Mutex<KnownPaths> = Mutex::new(BTreeSet::new());
 
-type Known = BTreeSet<(String, Option<Tenant>)>;
+type KnownPaths = BTreeSet<(String, Option<Tenant>)>;
 
 type WeakPool = Option<Weak<PoolState>>;
 
@@ -45,7 +45,7 @@ pub(crate) struct Deriving<'a> {
 }
 
 impl Deriving<'_> {
-    /// Whether to call [`note`](Self::note), which costs a round trip or two.
+    /// Whether this path and tenant are still unknown. Only then call [`note`](Self::note), which costs round trips.
     pub(crate) fn is_new(&self) -> bool {
         let known = self.known();
         known.len() < CAPACITY && !known.contains(&self.key())
@@ -53,9 +53,9 @@ impl Deriving<'_> {
 
     /// Finds out which store the connection uses, and warns if another store has the same keys and ids.
     pub(crate) async fn note<DB: Backend>(&self, conn: &mut DB::Connection) -> sqlx::Result<()> {
-        let store = Store::of::<DB>(conn, self.path).await?;
-        // Nothing tells two of the caller's connections apart, so an embedded database is queried each time, which
-        // costs no round trip.
+        let store = Store::find::<DB>(conn, self.path).await?;
+        // Cache the answer, except for the caller's own SQLite connection: two of those cannot be told apart, and
+        // querying each time costs no round trip.
         if !DB::SYNTAX.is_embedded || self.route.pool.is_some() {
             self.known().insert(self.key());
         }
@@ -77,7 +77,7 @@ impl Deriving<'_> {
         (self.path.to_owned(), self.route.tenant.clone())
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, KnownPaths> {
         lock(
             self.route
                 .pool
@@ -89,7 +89,7 @@ impl Deriving<'_> {
 
 /// Notes a store that is about to be used for effects or events.
 pub(crate) async fn prepared<DB: Backend>(conn: &mut DB::Connection, route: &Route) -> sqlx::Result<()> {
-    let store = Store::of::<DB>(conn, "").await?;
+    let store = Store::find::<DB>(conn, "").await?;
     let mut stores = stores();
     if let Some(store) = store
         && stores.prepared.len() < CAPACITY
@@ -102,12 +102,12 @@ pub(crate) async fn prepared<DB: Backend>(conn: &mut DB::Connection, route: &Rou
 /// Notes that a store belongs to a test.
 #[cfg(feature = "outbox")]
 pub(crate) async fn exempt<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result<()> {
-    let store = Store::of::<DB>(conn, "").await?;
+    let store = Store::find::<DB>(conn, "").await?;
     stores().exempt.extend(store);
     Ok(())
 }
 
-/// Notes that a pool has got its tenant, perhaps after `migrate`.
+/// Updates the recorded tenant of a pool's stores, because a pool may be assigned its tenant after `migrate`.
 pub(crate) fn assigned(route: &Route) {
     let Some(assigned) = weak(route) else { return };
     for (pool, tenant) in stores().prepared.values_mut() {
@@ -118,12 +118,12 @@ pub(crate) fn assigned(route: &Route) {
 }
 
 /// The groups of stores that share their keys and ids.
-pub(crate) fn shared() -> Vec<Shared> {
+pub(crate) fn shared() -> Vec<StoreCollision> {
     stores().shared()
 }
 
 impl Stores {
-    fn shared(&self) -> Vec<Shared> {
+    fn shared(&self) -> Vec<StoreCollision> {
         // A delivery may name its own tenant, so a pool's tenant only counts until the store's first delivery.
         let in_use: BTreeSet<&Store> = self.delivered.iter().map(|(store, _)| store).collect();
         let unused = self.prepared.iter().filter(|(store, _)| !in_use.contains(store));
@@ -135,7 +135,7 @@ impl Stores {
             groups.entry(tenant).or_default().push(store);
         }
         let shared = groups.into_iter().filter(|(_, stores)| stores.len() > 1);
-        let shared = shared.map(|(tenant, stores)| Shared {
+        let shared = shared.map(|(tenant, stores)| StoreCollision {
             tenant: tenant.clone(),
             stores: stores.into_iter().map(ToString::to_string).collect(),
         });
@@ -144,12 +144,12 @@ impl Stores {
 }
 
 /// Stores that derive the same keys and ids.
-pub(crate) struct Shared {
+pub(crate) struct StoreCollision {
     tenant: Option<Tenant>,
     stores: Vec<String>,
 }
 
-impl Shared {
+impl StoreCollision {
     pub(crate) const REMEDY: &str = "give each store its own name, with `idem::Tenant::new(name)?.assign(&pool)?`, or for one delivery with `tenant.on(source)`; one store may stay without. The documentation of `Tenant` says how to name a store that is in use";
 
     pub(crate) fn what(&self) -> String {
@@ -197,12 +197,12 @@ impl Store {
         self.name.starts_with("_sqlx_test_") || self.name.replace('\\', "/").contains("target/sqlx/test-dbs/")
     }
 
-    /// The connection's store. Returns `None` if `path` is not empty, and the session has switched to another path.
+    /// Looks up the connection's store. Returns `None` if `path` is not empty, and the session switched to another.
     ///
     /// Raises no error for a missing table or right, which would abort a transaction on PostgreSQL.
-    async fn of<DB: Backend>(conn: &mut DB::Connection, path: &str) -> sqlx::Result<Option<Self>> {
+    async fn find<DB: Backend>(conn: &mut DB::Connection, path: &str) -> sqlx::Result<Option<Self>> {
         let row = DB::query(conn, DB::SYNTAX.store.to_owned()).await?.rows.pop();
-        // Text fails to decode if a body has changed the encoding, which must not fail its delivery.
+        // Treat undecodable text as an unknown store. A body may have changed the encoding, which must not fail it.
         let is_on_path = |session: String| path.is_empty() || session == path;
         let Some(row) = row.filter(|row| row.text(1).is_ok_and(is_on_path)) else {
             return Ok(None);

@@ -1,7 +1,8 @@
 //! What a delivery reports to the features `metrics` and `tracing`.
 //!
 //! A `Trace` is started, marked with `claimed` and `committing` if the delivery has these phases, and ended by
-//! `processed`, `skipped`, `failed`, `body_failed` or `withdrawn`. Dropping it earlier reports a cancellation or a panic.
+//! `processed`, `skipped`, `failed`, `body_failed` or `withdrawn`. Dropping it earlier reports a cancellation or a
+//! panic.
 #![cfg_attr(
     not(all(feature = "metrics", feature = "tracing")),
     allow(
@@ -45,7 +46,10 @@ impl Trace {
             #[cfg(feature = "metrics")]
             meter: Meter::new(
                 request.consumer(),
-                matches!(request, Request::Batch(_)).then(|| request.len()),
+                match request {
+                    Request::Batch(_) => Some(request.len()),
+                    Request::Message(_) => None,
+                },
             ),
             #[cfg(any(feature = "metrics", feature = "tracing"))]
             started: Some(Instant::now()),
@@ -112,7 +116,8 @@ impl Trace {
         self.end(Ending::Failed, Some(ErrorFields::new("body", transient)));
     }
 
-    /// Ends the trace of a follower whose call is made again later. Nothing has failed, so nothing is reported.
+    /// Ends the trace without a report. The message started ahead of its turn in an order, and is delivered again
+    /// later.
     pub(crate) fn withdrawn(&mut self) {
         #[cfg(any(feature = "metrics", feature = "tracing"))]
         self.started.take();
@@ -121,10 +126,13 @@ impl Trace {
     /// Reports a delivery that has no valid request to start a trace with.
     pub(crate) fn refused(name: &str, error: &Error) {
         #[cfg(any(feature = "metrics", feature = "tracing"))]
-        let (name, failure) = (
-            crate::message::consumer::check(name).is_ok().then_some(name),
-            ErrorFields::of(error),
-        );
+        let name = if crate::message::consumer::check(name).is_ok() {
+            Some(name)
+        } else {
+            None
+        };
+        #[cfg(any(feature = "metrics", feature = "tracing"))]
+        let failure = ErrorFields::of(error);
         #[cfg(feature = "tracing")]
         Log::new(name, None).end(Ending::Failed, Some(failure), std::time::Duration::ZERO);
         #[cfg(feature = "metrics")]
@@ -139,7 +147,7 @@ impl Trace {
         meter::failed(ErrorFields::of(error));
     }
 
-    /// Reports a group, and why its members run alone if they do.
+    /// Reports the end of a shared transaction. If it was rolled back, `fallback` names the reason.
     pub(crate) fn group_ended(consumer: &str, size: usize, fallback: Option<&'static str>) {
         #[cfg(feature = "metrics")]
         meter::group_ended(consumer, size, fallback);

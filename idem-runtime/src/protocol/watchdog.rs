@@ -1,8 +1,8 @@
 //! Ends a delivery's wait for a connection that has gone silent, without a limit on how long a body may take.
 //!
-//! The library's own statements have a deadline. An open transaction has none: once it is overdue, a new connection
-//! looks for it, and the delivery is abandoned only if the transaction or its server is gone. Abandoning drops the
-//! delivery, which is safe at any point.
+//! The library's own statements have a deadline. An open transaction has none. Instead, once it has been open for a
+//! while, the watchdog asks about it on a new connection, and abandons the delivery only if the transaction or its
+//! server is gone. Abandoning drops the delivery's future, which is safe at any point.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -32,18 +32,18 @@ const DEADLINE: Duration = Duration::from_secs(15);
 /// Watches the deliveries of a loop on one pool. Clones share what it knows about the server.
 #[doc(hidden)]
 #[derive(Clone)]
-pub struct Watchdog(Arc<Shared>);
+pub struct Watchdog(Arc<WatchdogState>);
 
 /// A transaction to look for, and its age.
-type Sought = Option<(TransactionId, Duration)>;
+type ProbeTarget = Option<(TransactionId, Duration)>;
 
 type Probing = BoxFuture<'static, sqlx::Result<Option<Probed>>>;
 
-struct Shared {
+struct WatchdogState {
     /// The pool's [`address`].
     pool: usize,
-    probe: Box<dyn Fn(Sought) -> Probing + Send + Sync>,
-    /// The server that has answered the last probe, and when it first did.
+    probe: Box<dyn Fn(ProbeTarget) -> Probing + Send + Sync>,
+    /// The server that answered the last probe, and when it first answered one.
     server: Mutex<Option<(String, Instant)>>,
 }
 
@@ -63,12 +63,12 @@ pub enum Abandoned {
 }
 
 impl Abandoned {
-    /// The delivery's error. Returns `None` if the message may be at fault.
+    /// Returns the library's error for this case, or `None` if the message may be at fault.
     #[must_use]
     pub fn excuse(self) -> Option<Error> {
         let source = io::Error::new(io::ErrorKind::TimedOut, self).into();
         match self {
-            // The session may allow a longer wait for another delivery of the message, which is no outage.
+            // Report no outage: the claim may only be waiting for another delivery, as long as the session allows.
             Self::Claim => Some(Error::InFlight(source)),
             Self::Statement | Self::Server => Some(Error::database(Step::Acquire)(source)),
             Self::Transaction => None,
@@ -79,7 +79,7 @@ impl Abandoned {
 impl Watchdog {
     pub(crate) fn new<DB: Backend>(pool: &Pool<DB>) -> Self {
         let own = pool.clone();
-        let probe = move |transaction: Sought| -> Probing {
+        let probe = move |transaction: ProbeTarget| -> Probing {
             let options = own.connect_options();
             Box::pin(async move {
                 if !DB::CLOSES {
@@ -91,14 +91,14 @@ impl Watchdog {
                 probed
             })
         };
-        Self(Arc::new(Shared {
+        Self(Arc::new(WatchdogState {
             pool: address(pool),
             probe: Box::new(probe),
             server: Mutex::default(),
         }))
     }
 
-    /// The watchdog of the work that is being polled, for a task that does a part of that work.
+    /// Returns the watchdog of the future that this thread is polling, so that a spawned task can be watched too.
     pub(crate) fn current() -> Option<Self> {
         CURRENT.with_borrow(|watched| Some(watched.as_ref()?.watchdog.clone()))
     }
@@ -114,19 +114,19 @@ impl Watchdog {
     ///
     /// Why the work was dropped.
     pub async fn watch<F: Future>(&self, work: F) -> Result<F::Output, Abandoned> {
-        let watched = Arc::new(Watched {
+        let watched = Arc::new(WatchedWork {
             watchdog: self.clone(),
             waits: Mutex::default(),
         });
         let mut work = pin!(work);
         let work = poll_fn(|context| {
-            let _outer = Entered(CURRENT.replace(Some(Arc::clone(&watched))));
+            let _outer = RestoreCurrent(CURRENT.replace(Some(Arc::clone(&watched))));
             work.as_mut().poll(context)
         });
         let abandoned = async {
             loop {
                 sleep(INTERVAL).await;
-                // The future is boxed. Otherwise every delivery's would have its size.
+                // Box this future, so that it does not add its size to the future of every delivery.
                 if let Some(abandoned) = Box::pin(self.examine(&watched)).await {
                     return abandoned;
                 }
@@ -138,19 +138,24 @@ impl Watchdog {
         }
     }
 
-    async fn examine(&self, watched: &Watched) -> Option<Abandoned> {
+    /// Checks everything that the work waits for, and returns a reason if the work has to be dropped.
+    async fn examine(&self, watched: &WatchedWork) -> Option<Abandoned> {
         let waits = lock(&watched.waits).clone();
         for wait in waits {
-            // The work goes on during a probe, and only a weak reference lets this wait end meanwhile.
-            let Some((since, awaited)) = wait.upgrade().map(|it| (it.since, it.awaited.clone())) else {
+            // Hold only a weak reference during the probe, so that the work can end this wait meanwhile.
+            let Some((since, awaited)) = wait.upgrade().map(|waiting| (waiting.since, waiting.awaited.clone())) else {
                 continue;
             };
             let abandoned = match awaited {
-                Awaited::Answer(deadline, abandoned) => (since.elapsed() >= deadline).then_some(abandoned),
-                Awaited::Transaction(_) if since.elapsed() < SILENCE => None,
-                Awaited::Transaction(id) => {
+                WaitTarget::Answer(deadline, abandoned) if since.elapsed() >= deadline => Some(abandoned),
+                WaitTarget::Answer(..) => None,
+                WaitTarget::Transaction(_) if since.elapsed() < SILENCE => None,
+                WaitTarget::Transaction(id) => {
                     let probed = self.probe(Some((id, since.elapsed()))).await;
-                    let probed = probed.filter(|_| wait.strong_count() > 0);
+                    if wait.strong_count() == 0 {
+                        // The delivery ended its transaction during the probe.
+                        continue;
+                    }
                     probed.and_then(|(fate, met)| judge(fate, met > since))
                 }
             };
@@ -161,9 +166,9 @@ impl Watchdog {
         None
     }
 
-    /// Returns the transaction's fate, and when the server that has told it was first met. A failed probe proves
-    /// nothing: the server may only have run out of connections.
-    async fn probe(&self, transaction: Sought) -> Option<(Fate, Instant)> {
+    /// Asks the server about a transaction. Returns its state, and when this server first answered a probe. Returns
+    /// `None` if the probe fails, which proves nothing: the server may only have run out of connections.
+    async fn probe(&self, transaction: ProbeTarget) -> Option<(Fate, Instant)> {
         let Probed { server, fate } = timeout(INTERVAL, (self.0.probe)(transaction)).await.ok()?.ok()??;
         let mut known = lock(&self.0.server);
         known.take_if(|(known, _)| *known != server);
@@ -171,44 +176,44 @@ impl Watchdog {
     }
 }
 
-/// Decides on an overdue transaction. `is_new_server` says that the server has changed since the transaction began.
+/// Returns a reason to abandon a long transaction, if any. `is_new_server` means that the server changed since BEGIN.
 fn judge(fate: Fate, is_new_server: bool) -> Option<Abandoned> {
     match fate {
         Fate::Open => None,
         Fate::Orphaned => Some(Abandoned::Server),
-        _ if is_new_server => Some(Abandoned::Server),
+        Fate::Ended | Fate::Committed | Fate::Unknown if is_new_server => Some(Abandoned::Server),
         Fate::Ended => Some(Abandoned::Transaction),
-        // A body that has sent COMMIT itself runs to its end, where the seal reports that.
+        // Let a body that sent COMMIT itself run to its end. The check before the library's COMMIT reports that.
         Fate::Committed | Fate::Unknown => None,
     }
 }
 
 thread_local! {
-    /// The work that this thread is polling. Its connections are taken far below the loop that watches it.
-    static CURRENT: RefCell<Option<Arc<Watched>>> = const { RefCell::new(None) };
+    /// The watched work that this thread is polling. Code deep inside that work registers its waits through this.
+    static CURRENT: RefCell<Option<Arc<WatchedWork>>> = const { RefCell::new(None) };
 }
 
 /// Restores [`CURRENT`], also after a panic.
-struct Entered(Option<Arc<Watched>>);
+struct RestoreCurrent(Option<Arc<WatchedWork>>);
 
-impl Drop for Entered {
+impl Drop for RestoreCurrent {
     fn drop(&mut self) {
         CURRENT.set(self.0.take());
     }
 }
 
-struct Watched {
+struct WatchedWork {
     watchdog: Watchdog,
     waits: Mutex<Vec<Weak<Waiting>>>,
 }
 
 struct Waiting {
     since: Instant,
-    awaited: Awaited,
+    awaited: WaitTarget,
 }
 
 #[derive(Clone)]
-enum Awaited {
+enum WaitTarget {
     Answer(Duration, Abandoned),
     Transaction(TransactionId),
 }
@@ -223,23 +228,23 @@ pub(crate) struct Watch {
 
 impl Watch {
     pub(crate) fn statement(pool: Option<usize>) -> Self {
-        Self::new(pool, || Some(Awaited::Answer(DEADLINE, Abandoned::Statement)))
+        Self::new(pool, || Some(WaitTarget::Answer(DEADLINE, Abandoned::Statement)))
     }
 
-    /// Covers BEGIN and the claim, which may also wait for other deliveries.
+    /// Sets a deadline for BEGIN and the claim. It is longer than a statement's, as they may wait for other deliveries.
     pub(crate) fn claim(pool: Option<usize>, wait: Wait) -> Self {
         let bound = wait.in_flight.milliseconds().unwrap_or_default().unsigned_abs();
         let deadline = DEADLINE + Duration::from_millis(u64::from(bound) + wait.claims as u64);
-        Self::new(pool, || Some(Awaited::Answer(deadline, Abandoned::Claim)))
+        Self::new(pool, || Some(WaitTarget::Answer(deadline, Abandoned::Claim)))
     }
 
     pub(crate) fn transaction<DB: Backend>(pool: Option<usize>, tx_state: &DB::TxState) -> Self {
-        Self::new(pool, || DB::transaction_id(tx_state).map(Awaited::Transaction))
+        Self::new(pool, || DB::transaction_id(tx_state).map(WaitTarget::Transaction))
     }
 
-    fn new(pool: Option<usize>, awaited: impl FnOnce() -> Option<Awaited>) -> Self {
+    fn new(pool: Option<usize>, awaited: impl FnOnce() -> Option<WaitTarget>) -> Self {
         let waiting = CURRENT.with_borrow(|watched| {
-            let watched = watched.as_ref().filter(|it| Some(it.watchdog.0.pool) == pool)?;
+            let watched = watched.as_ref().filter(|work| Some(work.watchdog.0.pool) == pool)?;
             let waiting = Arc::new(Waiting {
                 since: Instant::now(),
                 awaited: awaited()?,

@@ -1,4 +1,5 @@
-//! What a delivery and the loop that has called it tell each other: whether it joins a group, and when the loop stops.
+//! The interface between a delivery and the consumer's loop that called it. The delivery reports whether it waits for
+//! a shared transaction, and the loop tells it when it stops.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,32 +7,32 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 
-/// The end of a loop's grace period.
+/// The deadline of a consumer's loop that is shutting down.
 #[doc(hidden)]
 pub trait Deadline: Send + Sync {
     /// How long the loop still waits for its deliveries, once it is stopping.
     fn time_left(&self) -> Option<Duration>;
 }
 
-/// A loop's limit and timeout for one call of its closure.
+/// Connects one call of a consumer's closure to the concurrency limit and the timeout of its loop.
 #[doc(hidden)]
 pub trait Admission: Send + Sync {
-    /// The closure has started a delivery, with or without `coalesce`.
+    /// Reports that the closure started a delivery, with or without `coalesce`.
     fn delivery_starts(&self);
 
-    /// That delivery has entered its queue, which keeps its transactions within the size of the pool.
+    /// Frees the call's slot in the loop's limit. The delivery entered a queue that bounds its transactions itself.
     fn step_aside(&self);
 
-    /// Waits until the call is within the loop's limit again.
+    /// Waits for a slot in the loop's limit again, after `step_aside`.
     fn come_back(&self) -> BoxFuture<'_, ()>;
 
-    /// The delivery has reached this stage.
+    /// Reports that the delivery reached this stage.
     fn reach(&self, stage: Stage);
 
     /// The message's position, if its loop keeps an order. Only the first delivery of the call gets it.
     fn take_position(&self) -> Option<Position>;
 
-    /// The delivery is in its queue, so the next message of its key may queue behind it.
+    /// Reports that the delivery is queued, so that the next message of its key may queue behind it.
     fn let_follow(&self, link: Arc<Link>);
 }
 
@@ -42,19 +43,19 @@ pub struct Position {
     pub key: u64,
     /// When the loop received the message.
     pub arrived: Instant,
-    /// Set if the message is a *follower*: it has been called before its predecessor was settled. A follower may only run
-    /// after its predecessor, in the same transaction, or once its predecessor has succeeded.
+    /// Set if the message is a *follower*: it has been called before its predecessor was settled. A follower may only
+    /// run after its predecessor, in the same transaction, or once its predecessor has succeeded.
     pub before: Option<Arc<Link>>,
 }
 
 impl Position {
-    /// Whether the message may run, whatever else is in its transaction.
+    /// Whether the message has no predecessor, or one that succeeded, so that it may run in any transaction.
     pub(crate) fn is_next(&self) -> bool {
         (self.before.as_ref()).is_none_or(|before| before.has_succeeded.load(Ordering::Acquire))
     }
 }
 
-/// What a follower knows about its predecessor's delivery.
+/// What the next message of a key knows about this message's delivery: its lane, and whether it succeeded.
 #[doc(hidden)]
 pub struct Link {
     pub(crate) lane: u64,
@@ -65,12 +66,13 @@ pub struct Link {
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// It waits for its turn, so a loop that stops need not wait for it.
+    /// The delivery waits for its turn, so a loop that stops need not wait for it.
     Queued,
-    /// It is at work. Only this time counts towards a timeout.
+    /// The delivery is running. Only this time counts towards a timeout.
     Running,
-    /// It has done its work, and waits for other deliveries.
+    /// The delivery did its work, and waits for the others in its transaction.
     Finishing,
-    /// It is a follower whose predecessor has not succeeded. The loop has to drop the call, and make it again in order.
+    /// The delivery started ahead of a predecessor that did not succeed. The loop has to drop the call, and repeat it
+    /// in order.
     Withdrawn,
 }

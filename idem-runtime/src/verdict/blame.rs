@@ -16,7 +16,7 @@ use crate::verdict::group;
 use crate::verdict::kind::Reason;
 use crate::verdict::policy::{Policy, Rule};
 
-/// What is known about a failure once its error is gone.
+/// The classification of a failure, which can be kept after the error itself is dropped.
 pub(crate) struct Failure {
     /// `Failed`, `InFlight`, `Early`, `Outage` or `Permanent`. The circuit breaker may change `Failed`.
     pub(crate) reason: Reason,
@@ -26,17 +26,18 @@ pub(crate) struct Failure {
     pub(crate) text: String,
     /// Whether an earlier version is in the dead letters.
     pub(crate) is_behind_letter: bool,
-    /// Whether the database takes no writes, as it does not during a failover.
+    /// Whether the database refused a write, as it does during a failover.
     pub(crate) is_read_only: bool,
 }
 
 impl Failure {
-    pub(crate) fn of(error: &(dyn StdError + 'static), policy: &Policy) -> Self {
+    pub(crate) fn from_error(error: &(dyn StdError + 'static), policy: &Policy) -> Self {
         Self::new(error, Error::find(error), policy)
     }
 
-    /// Judges an error that the body returned. A pool in that error is the body's own, so the policy's rules apply.
-    pub(crate) fn of_body(error: &(dyn StdError + 'static), policy: &Policy) -> Self {
+    /// Classifies an error that the body returned. A pool error in it comes from the body's own pool, so the policy's
+    /// rules apply to it.
+    pub(crate) fn from_body_error(error: &(dyn StdError + 'static), policy: &Policy) -> Self {
         Self::new(error, Error::find_certain(error), policy)
     }
 
@@ -44,27 +45,37 @@ impl Failure {
         let cause = links(error).find_map(downcast::<Cause>);
         let mark = links(error).find_map(Mark::of);
         let rule = policy.rule(error);
-        let excuse = match cause {
-            Some(cause) if cause.is_of_order() => Some(Reason::Early),
-            // The message waits for another process. As an outage, it would pause the consumer's other messages.
-            Some(cause) if cause.is_of_unknown_form() => Some(Reason::InFlight),
-            // The next delivery prepares the statement again.
-            _ if matches!(stale(error), Some(Stale::Plan | Stale::Unnamed)) => Some(Reason::InFlight),
-            _ => library.and_then(excuse),
+
+        // First look for causes that are never the message's fault. No rule overrides them.
+        let excuse = if cause.is_some_and(Cause::is_of_order) {
+            Some(Reason::Early)
+        } else if cause.is_some_and(Cause::is_of_unknown_form)
+            || matches!(stale(error), Some(Stale::Plan | Stale::Unnamed))
+        {
+            // A fingerprint of an unknown form has to wait for a process with a newer release, and a stale statement is
+            // prepared again by the next delivery. As outages, they would pause the consumer's other messages.
+            Some(Reason::InFlight)
+        } else {
+            library.and_then(excuse)
         };
+
         let says = mark.and_then(|mark| mark.says);
         let is_declined = matches!(library, Some(Error::EffectFailed { is_declined: true, .. }));
-        let symptom = match says {
-            _ if is_declined => Symptom::Declined,
-            Some(Says::Declined) => Symptom::Declined,
-            Some(Says::Panicked) => Symptom::Panicked,
-            _ if rule.is_none() && links(error).any(is_unreachable) => Symptom::Unreachable,
-            _ => Symptom::Unclear,
+        let symptom = if is_declined || says == Some(Says::Declined) {
+            Symptom::Declined
+        } else if says == Some(Says::Panicked) {
+            Symptom::Panicked
+        } else if rule.is_none() && links(error).any(is_unreachable) {
+            Symptom::Unreachable
+        } else {
+            Symptom::Unclear
         };
+
         let reason = excuse.unwrap_or_else(|| match rule {
             Some(Rule::GiveUp) => Reason::Permanent,
             None if !is_transient(error) => Reason::Permanent,
-            _ if matches!(symptom, Symptom::Declined | Symptom::Panicked) => Reason::Failed,
+            // A decline or a panic counts as an attempt, even if a rule calls the error an outage.
+            Some(Rule::Outage) | None if matches!(symptom, Symptom::Declined | Symptom::Panicked) => Reason::Failed,
             Some(Rule::Outage) => Reason::Outage,
             None if says == Some(Says::Outage) || links(error).any(is_of_a_pool) => Reason::Outage,
             Some(Rule::Retry | Rule::RetryAfter(_)) | None => Reason::Failed,
@@ -83,12 +94,12 @@ impl Failure {
     }
 }
 
-/// What a failure is due to, as far as that decides how its message waits in an inbox.
+/// The cause of a failure, as far as it decides how the message waits in an inbox.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Culprit {
-    /// The database, which all handlers share, has a passing fault.
+    /// The database, which all handlers share, has a transient fault.
     Database,
-    /// A query has found no row, which another message may write.
+    /// A query found no row. Another message may still write that row.
     MissingRow,
     /// Something else, or nothing.
     #[default]
@@ -102,16 +113,19 @@ impl Culprit {
         let library = Error::find(error);
         let of_sqlx = links(error).find_map(downcast::<sqlx::Error>);
         let is_of_provider =
-            matches!(library, Some(Error::EffectFailed { .. })) || links(error).any(|it| Mark::of(it).is_some());
-        match of_sqlx {
-            Some(sqlx::Error::RowNotFound) => Self::MissingRow,
-            _ if (library.is_some() || of_sqlx.is_some()) && !is_of_provider && is_transient(error) => Self::Database,
-            _ => Self::Other,
+            matches!(library, Some(Error::EffectFailed { .. })) || links(error).any(|link| Mark::of(link).is_some());
+
+        if matches!(of_sqlx, Some(sqlx::Error::RowNotFound)) {
+            Self::MissingRow
+        } else if (library.is_some() || of_sqlx.is_some()) && !is_of_provider && is_transient(error) {
+            Self::Database
+        } else {
+            Self::Other
         }
     }
 }
 
-/// The library's errors for which no message is at fault. No rule overrides these.
+/// Returns the reason to report if no message is at fault for this error of the library. No rule overrides it.
 pub(crate) fn excuse(error: &Error) -> Option<Reason> {
     match error {
         Error::OutOfTurn { .. } => Some(Reason::Early),
@@ -125,8 +139,15 @@ pub(crate) fn excuse(error: &Error) -> Option<Reason> {
             step: Step::Execute | Step::Store | Step::Commit,
             ..
         } => None,
-        _ if is_conflict(error) => Some(Reason::InFlight),
-        _ => error.is_transient().then_some(Reason::Outage),
+        other => {
+            if is_conflict(other) {
+                Some(Reason::InFlight)
+            } else if other.is_transient() {
+                Some(Reason::Outage)
+            } else {
+                None
+            }
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use crate::verdict::circuit::{Charge, Circuit, Limits, Ruling, Symptom};
 use crate::verdict::group;
 use crate::verdict::telemetry;
 
-/// How many consumers are remembered, in case a program makes their names from its messages.
+/// The most consumers that the breaker tracks. It is bounded in case a program derives their names from its messages.
 const CONSUMERS: usize = 1000;
 
 /// An outage that a consumer has met: see [`Policy::outages`](crate::Policy::outages).
@@ -33,12 +33,13 @@ struct Consumer {
 }
 
 impl Breaker {
-    /// Notes a transient failure that may or may not be the fault of the message with this hash.
+    /// Records a transient failure of the message with this hash, and decides whether it counts as an attempt.
     pub(crate) fn failed(
         &self,
         name: &str,
         message: u64,
-        (error, symptom): (&str, Symptom),
+        error: &str,
+        symptom: Symptom,
         limits: Limits,
         now: Instant,
     ) -> (Ruling, Charge) {
@@ -51,17 +52,17 @@ impl Breaker {
         (ruling, charge)
     }
 
-    /// Notes a failure that is known to be an outage. Returns how long that has lasted.
+    /// Records a failure that is known to be an outage. Returns how long the outage has lasted.
     pub(crate) fn met_outage(&self, name: &str, error: &str, now: Instant) -> Duration {
         failing(&mut self.lock(), name, now).open(name, error, now)
     }
 
-    /// Notes a delivery of the message with this hash that only waited for an effect.
+    /// Records that a delivery of this message only waited for an effect, so that it is not counted as an attempt.
     pub(crate) fn excuse(&self, name: &str, message: u64, now: Instant) {
         failing(&mut self.lock(), name, now).circuit.excuse(message);
     }
 
-    /// Notes that the message with this hash was processed, or that its provider has answered it.
+    /// Records that the message with this hash was processed or declined, which shows that its provider is up.
     pub(crate) fn succeeded(&self, name: &str, message: u64, now: Instant) {
         if let Some(consumer) = self.lock().get_mut(name) {
             consumer.circuit.succeeded(message, now);
@@ -70,7 +71,11 @@ impl Breaker {
     }
 
     pub(crate) fn outages(&self) -> Vec<Outage> {
-        let mut outages: Vec<_> = self.lock().values().filter_map(|it| it.outage.clone()).collect();
+        let mut outages: Vec<_> = self
+            .lock()
+            .values()
+            .filter_map(|consumer| consumer.outage.clone())
+            .collect();
         outages.sort_by_key(|outage| outage.since);
         outages
     }
@@ -80,11 +85,11 @@ impl Breaker {
     }
 }
 
-/// The state of a consumer that has just failed. A new consumer may displace the one whose last failure is the oldest.
+/// Returns the state of a consumer that just failed. If the map is full, evicts the one whose last failure is oldest.
 fn failing<'a>(consumers: &'a mut HashMap<String, Consumer>, name: &str, now: Instant) -> &'a mut Consumer {
     if consumers.len() >= CONSUMERS
         && !consumers.contains_key(name)
-        && let Some((oldest, consumer)) = consumers.iter_mut().min_by_key(|(_, it)| it.last_failure)
+        && let Some((oldest, consumer)) = consumers.iter_mut().min_by_key(|(_, consumer)| consumer.last_failure)
     {
         consumer.close();
         let oldest = oldest.clone();
@@ -100,7 +105,7 @@ fn failing<'a>(consumers: &'a mut HashMap<String, Consumer>, name: &str, now: In
 }
 
 impl Consumer {
-    /// Reports an outage unless there is one. Returns how long it has lasted.
+    /// Starts and reports an outage, unless one is already open. Returns how long the outage has lasted.
     fn open(&mut self, name: &str, error: &str, now: Instant) -> Duration {
         let outage = self.outage.get_or_insert_with(|| {
             telemetry::circuit_opened(name, error);

@@ -1,18 +1,20 @@
-//! What one consumer's results say about the provider that its messages need. No error's text plays a part.
+//! Infers from one consumer's successes and failures whether the external service that it calls, its *provider*, is
+//! down. The texts of errors play no part.
 //!
-//! While nothing speaks against the provider, a failure is presumed to be the message's fault. Two things do: several
-//! messages that fail in a row, and several that succeed after they had failed. A message that fails at such a time is
-//! *in doubt* until it is settled. The message gets its presumed attempts back, and its failures only count on *proof*
-//! that the provider is up.
+//! Normally, a failure is presumed to be the message's fault. There are two signs of trouble with the provider: several
+//! messages fail in a row, or several succeed after they had failed. A message that fails after such signs is *in
+//! doubt* until it is settled. It gets its presumed attempts back, and its failures only count if there is *proof* that
+//! the provider is up.
 //!
-//! Only new messages give proof, because they are a fair sample. Those that are tried again are not: poison fails while
-//! the provider is up, and one of many waiting messages gets through while it is almost down.
+//! Proof is a run of new messages that succeed, because only new messages are a fair sample. Retried messages are not:
+//! a poison message fails while the provider is up, and one of many waiting messages gets through while it is almost
+//! down.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-/// How many new messages have to succeed in a row. With fewer, a provider that fails often passes too easily. With
-/// more, poison that is a tenth of the traffic rarely meets proof.
+/// How many new messages have to succeed in a row to prove that the provider is up. With fewer, a provider that fails
+/// often would pass too easily. With more, there would rarely be proof when a tenth of the messages are poison.
 const PROOF: u32 = 5;
 
 /// For how long the provider is distrusted after the last sign of trouble, so that a flapping outage is one outage.
@@ -21,7 +23,7 @@ const DISTRUST: Duration = Duration::from_mins(10);
 /// After this time without a failure, a message has probably been settled by another process.
 const STALE: Duration = Duration::from_hours(1);
 
-/// How many failing messages are remembered. Producers control how many there are.
+/// The most failing messages that a circuit tracks. It is bounded because producers control how many there are.
 pub(crate) const CAPACITY: usize = 10_000;
 
 /// What the type of an error says about the provider that the message needs.
@@ -31,7 +33,7 @@ pub(crate) enum Symptom {
     Unclear,
     /// No connection could be made. The provider is down, or the message names a bad host.
     Unreachable,
-    /// The provider has answered, so it is up.
+    /// The provider answered with a refusal, so it is up.
     Declined,
     /// The handler is at fault, whatever the provider does.
     Panicked,
@@ -40,20 +42,20 @@ pub(crate) enum Symptom {
 /// The policy's settings.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
-    /// How many messages are "several".
+    /// How many messages have to fail in a row, or recover, before an outage is suspected.
     pub(crate) threshold: u32,
     /// How long a message may wait for proof.
     pub(crate) proof_timeout: Duration,
 }
 
-/// What the breaker makes of a failure.
+/// How a failure changes the message's count of attempts, and how long the message has been waiting.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Charge {
     /// What to add to the message's failures. Negative if attempts are given back.
     pub(crate) attempts: i64,
     /// For how long the message has waited for an outage to end, or for proof, if it does.
     pub(crate) waited: Option<Duration>,
-    /// How many of the message's failures have counted, if some have not. A broker counts them all.
+    /// How many of the message's failures counted, or `None` if all did. This corrects the broker's own count.
     pub(crate) counted: Option<u32>,
 }
 
@@ -68,9 +70,9 @@ pub(crate) enum Ruling {
 #[derive(Default)]
 pub(crate) struct Circuit {
     failing: HashMap<u64, Message>,
-    /// The messages that were told to come back for an effect in flight.
+    /// The messages that were redelivered only because an effect was still in flight.
     excused: HashSet<u64>,
-    /// How many messages have succeeded, which serves as a clock.
+    /// How many messages succeeded. Comparing two readings tells whether any succeeded in between.
     successes: u64,
     /// How many new messages have succeeded since any message failed for the first time, or recovered.
     streak: u32,
@@ -87,7 +89,7 @@ struct Message {
     /// The circuit's `successes` at the last failure.
     successes: u64,
     failures: u32,
-    /// The failures since the last success of any message, plus one if it was failing before that.
+    /// How often the message failed since any message last succeeded, plus one if it was already failing before.
     rounds: u32,
     /// The failures that have counted, with and without proof.
     proven: u32,
@@ -99,7 +101,7 @@ struct Message {
 }
 
 impl Circuit {
-    /// Notes that the provider has answered the message with this hash.
+    /// Records that the provider answered the message with this hash.
     pub(crate) fn succeeded(&mut self, id: u64, now: Instant) {
         self.successes = self.successes.wrapping_add(1);
         self.in_a_row = 0;
@@ -125,7 +127,7 @@ impl Circuit {
         if known.is_none() {
             self.streak = 0;
         }
-        // Messages that succeed may not need the host that several others cannot reach.
+        // If several messages cannot connect, successes prove nothing: they may not need that host.
         let has_company = is_unreachable && self.has_unreachable(limits.threshold - 1, now);
         let is_proven = follows_success && self.streak >= PROOF && !has_company;
         let waited = now.saturating_duration_since(message.first);
@@ -140,7 +142,7 @@ impl Circuit {
             message.is_in_doubt = true;
         }
 
-        // A call that reaches nobody does no harm, so even a lone message can wait for its first proof.
+        // Let even a single message wait for its first proof if it cannot connect, since such a call does no harm.
         let needs_proof = message.is_in_doubt || is_unreachable && message.proven == 0;
         let counts = must_count || !needs_proof;
         let given_back = if message.is_in_doubt {
@@ -151,8 +153,10 @@ impl Circuit {
         message.failures = message.failures.saturating_add(1);
         message.proven = message.proven.saturating_add(must_count.into());
         message.presumed = message.presumed.saturating_add((counts && !must_count).into());
-        (message.last, message.successes) = (now, self.successes);
-        (message.is_unreachable, message.waits) = (is_unreachable, !counts);
+        message.last = now;
+        message.successes = self.successes;
+        message.is_unreachable = is_unreachable;
+        message.waits = !counts;
         self.remember(id, message, now);
 
         let ruling = if counts {
@@ -163,15 +167,16 @@ impl Circuit {
             Ruling::Undecided
         };
         let counted = message.proven.saturating_add(message.presumed);
+        let differs_from_broker = counted < message.failures || self.excused.contains(&id);
         let charge = Charge {
             attempts: i64::from(counts) - i64::from(given_back),
-            waited: needs_proof.then_some(waited),
-            counted: (counted < message.failures || self.excused.contains(&id)).then_some(counted),
+            waited: if needs_proof { Some(waited) } else { None },
+            counted: if differs_from_broker { Some(counted) } else { None },
         };
         (ruling, charge)
     }
 
-    /// Notes that the broker has counted a delivery of the message with this hash that was no attempt.
+    /// Records that the broker counted a delivery of this message which was not an attempt.
     pub(crate) fn excuse(&mut self, id: u64) {
         if self.excused.len() >= CAPACITY {
             self.excused.clear();
@@ -199,15 +204,15 @@ impl Circuit {
         let unreachable = self
             .failing
             .values()
-            .filter(|it| it.is_unreachable && !it.is_stale(now));
+            .filter(|message| message.is_unreachable && !message.is_stale(now));
         unreachable.take(messages as usize).count() == messages as usize
     }
 
-    /// Keeps the messages that wait, even if that leaves no room for a new one. Otherwise a flood of them would
-    /// displace each other, and none would reach the end of its wait for proof.
+    /// Stores the message's state. If the map is full, messages that wait for proof stay, even if the new one then does
+    /// not fit. Otherwise a flood of them would evict each other, and none would reach the end of its wait.
     fn remember(&mut self, id: u64, message: Message, now: Instant) {
         if self.failing.len() >= CAPACITY {
-            self.failing.retain(|_, it| it.waits && !it.is_stale(now));
+            self.failing.retain(|_, known| known.waits && !known.is_stale(now));
         }
         if self.failing.len() < CAPACITY {
             self.failing.insert(id, message);
@@ -236,9 +241,9 @@ impl Message {
         }
     }
 
-    /// Whether the message goes back to the broker although the circuit is open. If all were held, poison that fills
-    /// the prefetch would keep out the new messages that could close the circuit. Brokers count each return, so this
-    /// happens ever more rarely: in its 2nd, 8th, 32nd, … round.
+    /// Whether to return the message to the broker although the circuit is open. If the consumer held all failing
+    /// messages, poison that fills the prefetch would keep out the new messages that could close the circuit. Brokers
+    /// count each return, so this is only true in the message's 2nd, 8th, 32nd, … round.
     fn makes_room(&self) -> bool {
         self.rounds.is_power_of_two() && self.rounds.trailing_zeros() % 2 == 1
     }

@@ -1,4 +1,4 @@
-//! Sorts errors into groups, so that the same error many times is one line.
+//! Sorts errors into groups by their text, so that operators see a repeated error as one line.
 
 use std::error::Error;
 
@@ -20,7 +20,7 @@ pub fn describe(error: &(dyn Error + 'static)) -> String {
     text
 }
 
-/// An error's text as a letter stores it.
+/// Shortens an error's text to the length that a dead letter stores.
 pub(crate) fn stored(error: &str) -> String {
     shortened(error, MAX_ERROR_BYTES)
 }
@@ -31,7 +31,8 @@ pub(crate) fn pattern(error: &str) -> String {
     pattern_keeping(error, is_status)
 }
 
-/// The pattern of a stored group, from one of its errors. Earlier releases left statuses out, so their groups may mix them.
+/// Returns the pattern of a stored group, given one of its errors. Earlier releases replaced HTTP statuses with `?`
+/// too, so their groups may mix statuses.
 pub(crate) fn pattern_of(group: &str, error: &str) -> String {
     let earlier = pattern_keeping(error, |_, _| false);
     if hash(&earlier) == group {
@@ -62,12 +63,16 @@ fn is_status(before: &str, word: &str) -> bool {
     ) && words.find(|word| word.len() > 1 && *word != "with").is_some_and(is_cue)
 }
 
-/// `is_kept` gets the text before a word with a digit, and that word.
+/// Replaces the variable parts of the text with `?`. A word with a digit stays if `is_kept` returns true for the text
+/// before the word and the word itself.
 fn pattern_keeping(error: &str, is_kept: fn(&str, &str) -> bool) -> String {
     const NAMES: [&str; 6] = ["column ", "constraint ", "field ", "for key ", "relation ", "table "];
     let is_in_word = |c: char| c.is_alphanumeric() || "-_.@".contains(c);
-    let (mut pattern, mut rest) = (String::new(), error);
-    while let Some(first) = rest.chars().next().filter(|_| pattern.len() <= MAX_PATTERN_BYTES) {
+    let mut pattern = String::new();
+    let mut rest = error;
+    while pattern.len() <= MAX_PATTERN_BYTES
+        && let Some(first) = rest.chars().next()
+    {
         // An apostrophe within a word opens no quotation.
         let (length, varies) = if "\"'`".contains(first)
             && !pattern.ends_with(char::is_alphanumeric)
@@ -76,11 +81,10 @@ fn pattern_keeping(error: &str, is_kept: fn(&str, &str) -> bool) -> String {
             (end + 2, !NAMES.iter().any(|name| pattern.ends_with(name)))
         } else if is_in_word(first) {
             let length = rest.find(|c| !is_in_word(c)).unwrap_or(rest.len());
-            let (before, word) = (&error[..error.len() - rest.len()], &rest[..length]);
-            (
-                length,
-                word.contains(|c: char| c.is_numeric() || c == '@') && !is_kept(before, word),
-            )
+            let before = &error[..error.len() - rest.len()];
+            let word = &rest[..length];
+            let is_value = word.contains(|c: char| c.is_numeric() || c == '@') && !is_kept(before, word);
+            (length, is_value)
         } else {
             (first.len_utf8(), false)
         };
@@ -115,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_left_out_and_names_are_kept() {
+    fn error_pattern_replaces_values_but_keeps_names_and_http_statuses() {
         for (error, expected) in [
             ("no account 17 for ann@example.org", "no account ? for ?"),
             ("order 0193b6a2-beef-7000 isn't Ann's", "order ? isn't Ann's"),

@@ -1,14 +1,14 @@
-//! What the delivery of an HTTP request leaves behind, to decide what its client is told.
+//! The notes that the delivery of an HTTP request takes, from which its answer is decided afterwards.
 
 use crate::message::fingerprint;
 
 #[derive(Default)]
 pub(crate) struct HttpTrail {
-    /// The stored value that the delivery has returned.
+    /// The stored response that the delivery returned as a duplicate.
     pub(crate) replayed: Option<String>,
-    /// Whether the request's key was new, and has been claimed only because its action was taken.
+    /// Whether the request's own key was new, and was claimed although its business key was already taken.
     pub(crate) has_new_claim: bool,
-    /// Set if the handler has an effect with the ledger.
+    /// Set if the handler calls a provider and records that call in the ledger.
     pub(crate) ledger: Option<RequestDigests>,
     /// Whether the key is reserved for this request's content.
     pub(crate) has_reservation: bool,
@@ -18,7 +18,7 @@ pub(crate) struct HttpTrail {
     pub(crate) has_met_other_client: bool,
 }
 
-/// How the tables recognize a request that calls a provider.
+/// The digests that identify a request in the tables, if it calls a provider.
 #[derive(Clone)]
 pub(crate) struct RequestDigests {
     /// The word that names the client in the ledger.

@@ -7,13 +7,13 @@ use crate::verdict::circuit::{Charge, Ruling, Symptom};
 use crate::verdict::kind::{Reason, Verdict};
 use crate::verdict::policy::Policy;
 
-/// The longest pause during a known outage, and so the longest that its end goes unnoticed.
+/// The longest pause between retries during a known outage. It bounds how long the end of an outage goes unnoticed.
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
-/// The same while the database is read-only. A failover is soon over, and each try costs only a refused statement.
+/// The longest pause while the database is read-only. A failover is soon over, and a try only costs one statement.
 const LONGEST_FAILOVER_PAUSE: Duration = Duration::from_secs(5);
 
-/// How far a message has got towards being dead-lettered.
+/// How close a message is to becoming a dead letter.
 #[derive(Clone, Copy)]
 pub(crate) struct Standing {
     /// The message's failures, including the current one.
@@ -23,7 +23,7 @@ pub(crate) struct Standing {
 }
 
 impl Policy {
-    /// Shows a failure to the circuit breaker, which may turn it into one that does not count.
+    /// Reports a failure to the circuit breaker. If that suspects an outage, it changes `failure.reason`.
     pub(crate) fn charge(&self, consumer: &str, message: u64, failure: &mut Failure, now: Instant) -> Charge {
         let mut charge = Charge::default();
         match (failure.reason, failure.symptom) {
@@ -36,9 +36,10 @@ impl Policy {
             }
             (Reason::Failed, Symptom::Panicked) | (Reason::Permanent, _) => charge.attempts = 1,
             (Reason::Failed, _) => {
-                let error = (failure.text.as_str(), failure.symptom);
-                let ruling;
-                (ruling, charge) = self.breaker.failed(consumer, message, error, self.limits, now);
+                let (ruling, breaker_charge) =
+                    self.breaker
+                        .failed(consumer, message, &failure.text, failure.symptom, self.limits, now);
+                charge = breaker_charge;
                 failure.reason = match ruling {
                     Ruling::Counts => Reason::Failed,
                     Ruling::Undecided => Reason::Undecided,
@@ -51,14 +52,16 @@ impl Policy {
         charge
     }
 
+    /// Decides whether the message becomes a dead letter, and otherwise how long it waits for its redelivery.
     pub(crate) fn judge(&self, failure: &Failure, charge: Charge, standing: Standing) -> Verdict {
         let reason = match failure.reason {
             Reason::Failed if standing.failures >= standing.limit => Reason::Exhausted,
             Reason::Failed if self.max_age.is_some_and(|age| standing.age > age) => Reason::TooOld,
             reason => reason,
         };
-        // Pausing for as long as the wait has lasted doubles the pause each time. After the first minutes it is a tenth
-        // of the wait, which bounds the calls for a message that is poison after all.
+        // Pause for as long as the message has waited so far, which doubles the pause each time, up to `longest`. After
+        // the first minutes, pause for a tenth of the wait. That bounds the calls for a message that is poison after
+        // all.
         let longest = if failure.is_read_only {
             LONGEST_FAILOVER_PAUSE
         } else {

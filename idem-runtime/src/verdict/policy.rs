@@ -29,6 +29,9 @@ use crate::verdict::circuit::Limits;
 ///         500 => Some(Rule::Retry),
 ///         _ => None,
 ///     });
+///
+/// // For each message from the broker:
+/// let received = idem::Received::new(r#"{"id": "evt-1"}"#).policy(&policy);
 /// ```
 ///
 /// # The circuit breaker
@@ -125,7 +128,7 @@ pub struct FirstLetter<'a> {
 }
 
 impl Policy {
-    /// A policy with the defaults that each method names, and its own circuit breaker.
+    /// Creates a policy with its own circuit breaker. Each method states its default. See [`Policy`] for an example.
     pub fn new() -> Self {
         Self {
             attempts: 10,
@@ -170,8 +173,8 @@ impl Policy {
     }
 
     /// Dead-letters a message that fails when it is older than this, even if it has attempts left. Its age is
-    /// [`Received::age`](crate::Received::age) or, under `attempts`, the time since its first counted failure if that is
-    /// longer. Default: no limit.
+    /// [`Received::age`](crate::Received::age) or, under `attempts`, the time since its first counted failure if that
+    /// is longer. Default: no limit.
     pub fn max_age(mut self, age: Duration) -> Self {
         self.max_age = Some(age);
         self
@@ -232,12 +235,12 @@ impl Policy {
     }
 
     /// How old a delivery may be when it dead-letters its message. The age must be shorter than claims are kept: see
-    /// [`LetterError::TooLate`](crate::error::LetterError::TooLate). The handler's `redelivery` applies if it is shorter.
-    /// Default: that `redelivery`, and otherwise an hour.
+    /// [`LetterError::TooLate`](crate::error::LetterError::TooLate). The handler's `redelivery` applies if it is
+    /// shorter. Default: that `redelivery`, and otherwise an hour.
     ///
-    /// If you give the pruner a shorter window at run time than the handler declares, set this below that window. A body
-    /// that takes longer than this age is never dead-lettered. If the body has not run, the age is also at most the
-    /// difference between the handler's `retain` and `redelivery`.
+    /// If you give the pruner a shorter window at run time than the handler declares, set this below that window. A
+    /// body that takes longer than this age is never dead-lettered. If the body has not run, the age is also at most
+    /// the difference between the handler's `retain` and `redelivery`.
     pub fn give_up_within(mut self, age: Duration) -> Self {
         self.give_up_within = Some(age);
         self
@@ -264,7 +267,7 @@ impl Policy {
         self
     }
 
-    /// The limit of attempts and the longest delay, from which `idem-consume` adds up a redelivery window.
+    /// Returns the limit of attempts and the longest delay, from which `idem-consume` computes a redelivery window.
     #[doc(hidden)]
     #[must_use]
     pub fn bounds(&self) -> (u32, Duration) {
@@ -272,17 +275,25 @@ impl Policy {
     }
 
     pub(crate) fn rule(&self, error: &(dyn StdError + 'static)) -> Option<Rule> {
-        let of_user = self.rules.iter().find_map(|rule| rule(error));
-        let patient = |error: &sqlx::Error| match error {
-            sqlx::Error::RowNotFound => Some(Rule::Retry),
-            _ => (Refusal::of(error.as_database_error()?)? == Refusal::NoTable).then_some(Rule::Outage),
+        if let Some(rule) = self.rules.iter().find_map(|rule| rule(error)) {
+            return Some(rule);
+        }
+        if !self.is_patient {
+            return None;
+        }
+
+        let patient_rule = |error: &sqlx::Error| {
+            if matches!(error, sqlx::Error::RowNotFound) {
+                return Some(Rule::Retry);
+            }
+            let refusal = Refusal::of(error.as_database_error()?)?;
+            if refusal == Refusal::NoTable {
+                Some(Rule::Outage)
+            } else {
+                None
+            }
         };
-        of_user.or_else(|| {
-            links(error)
-                .filter(|_| self.is_patient)
-                .filter_map(downcast)
-                .find_map(patient)
-        })
+        links(error).filter_map(downcast).find_map(patient_rule)
     }
 
     /// The delay after this many failures, without jitter.

@@ -15,7 +15,7 @@ use crate::verdict::judge::Standing;
 use crate::verdict::kind::{Reason, Verdict};
 use crate::verdict::policy::Policy;
 use crate::verdict::telemetry;
-use crate::verdict::timeout::Unfinished;
+use crate::verdict::timeout::UnfinishedCalls;
 
 /// What came from the broker in one delivery: the payload, its headers, and whether it was delivered before.
 ///
@@ -29,6 +29,30 @@ use crate::verdict::timeout::Unfinished;
 /// let received = Received::new(r#"{"id": "evt-1"}"#).attempt(2).header("tenant", "acme");
 /// let result: Result<Outcome<()>, _> = Err(sqlx::Error::PoolTimedOut);
 /// assert!(matches!(received.verdict(&result), Verdict::Redeliver { .. }));
+/// ```
+///
+/// A whole delivery looks like this. If it fails, the verdict says whether to retry the message or to give it up.
+///
+/// ```no_run
+/// # extern crate idem_runtime as idem;
+/// # #[cfg(feature = "sqlite")]
+/// # async fn example(pool: &sqlx::SqlitePool, event_id: &str, payload: Vec<u8>) {
+/// use idem::{Received, Verdict};
+/// use sqlx::SqliteConnection;
+///
+/// let received = Received::new(payload).attempt(1);
+/// let result = idem::once(received.on(pool), "billing", event_id, async |tx: &mut SqliteConnection| {
+///     sqlx::query("UPDATE accounts SET credits = credits + 1").execute(tx).await?;
+///     Ok::<_, sqlx::Error>(())
+/// })
+/// .await;
+///
+/// match received.verdict(&result) {
+///     Verdict::Acknowledge { .. } => println!("acknowledge the message"),
+///     Verdict::Redeliver { after, .. } => println!("have it redelivered after {after:?}"),
+///     Verdict::DeadLetter { reason } => println!("send it to the dead letters: {reason}"),
+/// }
+/// # }
 /// ```
 #[derive(Clone)]
 #[must_use]
@@ -47,28 +71,28 @@ pub(crate) struct Inner {
     pub(crate) policy: Policy,
     /// In a replay, the letter's id and revision.
     pub(crate) letter: Option<(i64, i64)>,
-    /// In a replay, for how long after a message's first failure a consumer still has its claim, if it declares that.
+    /// In a replay, returns how long after a message's first failure a consumer keeps its claim, if it declares that.
     pub(crate) claims_last: fn(&str) -> Option<Duration>,
     /// For a service's batch, what was received for each of its messages.
     pub(crate) members: Vec<Received>,
     pub(crate) trail: Arc<Mutex<Trail>>,
-    unfinished: Arc<Mutex<Unfinished>>,
+    unfinished: Arc<Mutex<UnfinishedCalls>>,
     notes: Arc<Mutex<Vec<Note>>>,
 }
 
-/// What the handlers that were given one delivery have done, for its dead letter and for a service.
+/// A record of what the handlers did during one delivery. A dead letter and a service read it afterwards.
 #[derive(Default)]
 #[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Trail {
     /// Each handler's consumer, the key of its action, and its fingerprint.
     pub(crate) called: Vec<(String, String, Option<fingerprint::Bytes>)>,
-    /// The consumer and the key of each handler that has given the message up.
+    /// The consumer and the key of each handler that made the message a dead letter.
     pub(crate) given_up: Vec<(String, String)>,
     pub(crate) has_published: bool,
-    /// Whether a batch has refused the message, because it has failed before or may have crashed a process.
+    /// Whether a batch refused the message, because it failed before or may have crashed a process.
     pub(crate) runs_alone: bool,
     is_whole_batch: bool,
-    /// In a replay, whether a handler has found the message to be new.
+    /// In a replay, whether a handler found the message to be new.
     pub(crate) was_fresh: bool,
     /// The text of the last failure under `attempts`. The caller gets another error if that gave the message up.
     pub(crate) failure: Option<String>,
@@ -86,7 +110,7 @@ pub(crate) struct Trail {
 /// Returns the `traceparent` and the `tracestate` of the current span, if that belongs to a trace.
 type CurrentSpan = fn() -> Option<(String, String)>;
 
-/// What the delivery to one consumer leaves for the verdict.
+/// What one handler's delivery records, so that `verdict` can use it later.
 struct Note {
     consumer: String,
     message: u64,
@@ -99,7 +123,7 @@ struct Note {
 const CORRELATION: &str = "correlation-id";
 
 impl Received {
-    /// A first delivery of this payload, under a default [`Policy`] that the whole process shares.
+    /// Describes the first delivery of this payload, under a default [`Policy`] that the whole process shares.
     pub fn new(payload: impl Into<Vec<u8>>) -> Self {
         static DEFAULT: LazyLock<Policy> = LazyLock::new(Policy::new);
         let inner = Arc::new(Inner {
@@ -148,18 +172,18 @@ impl Received {
             .is_whole_batch = true;
     }
 
-    /// What was received for the message at this index of a batch, if a service has said so.
+    /// Returns what was received for the message at this index of a batch, if a service provided that.
     pub(crate) fn member(&self, index: usize) -> Option<&Self> {
-        let is_whole = || {
-            index == 0
-                && self
-                    .0
-                    .trail
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .is_whole_batch
-        };
-        self.0.members.get(index).or_else(|| is_whole().then_some(self))
+        if let Some(member) = self.0.members.get(index) {
+            return Some(member);
+        }
+
+        // A single message may be passed as a batch of one, and then stands for its only member.
+        if index != 0 {
+            return None;
+        }
+        let trail = self.0.trail.lock().unwrap_or_else(PoisonError::into_inner);
+        if trail.is_whole_batch { Some(self) } else { None }
     }
 
     /// Sets the broker's flag for a redelivery. Without it, a message that crashes the process is never given up. If
@@ -263,14 +287,14 @@ impl Received {
         self.decide(result, |failure| self.judged(failure))
     }
 
-    /// Like [`verdict`](Self::verdict), for the unchanged result of the only handler that has got this delivery. Any
-    /// verdict that the handler has reached is then the one on this result.
+    /// Like [`verdict`](Self::verdict), if only one handler got this delivery and `result` is its unchanged result. A
+    /// verdict that the handler already reached is then used without comparing the errors.
     #[doc(hidden)]
     pub fn verdict_of_handler<T: Handled, E: AsError<Kind>, Kind>(&self, result: &Result<T, E>) -> Verdict {
         self.decide(result, |_| Some(self.notes().last()?.judged.as_ref()?.1))
     }
 
-    /// `reached` finds the verdict that a handler with `attempts` has reached on a failure.
+    /// Computes the verdict. On a failure, `reached` returns the verdict of a handler with `attempts`, if there is one.
     fn decide<T: Handled, E: AsError<Kind>, Kind>(
         &self,
         result: &Result<T, E>,
@@ -285,12 +309,16 @@ impl Received {
                 Verdict::Acknowledge { reason: Reason::Done }
             }
             Err(error) => {
-                let mut failure = Failure::of(error.as_error(), policy);
+                let mut failure = Failure::from_error(error.as_error(), policy);
                 reached(&failure).unwrap_or_else(|| {
                     let charge = policy.charge(&consumer, message, &mut failure, Instant::now());
                     let failures = self.delivery_count().min(charge.counted.unwrap_or(u32::MAX));
-                    let (limit, age) = (policy.attempts, self.0.age);
-                    policy.judge(&failure, charge, Standing { failures, limit, age })
+                    let standing = Standing {
+                        failures,
+                        limit: policy.attempts,
+                        age: self.0.age,
+                    };
+                    policy.judge(&failure, charge, standing)
                 })
             }
         };
@@ -298,8 +326,8 @@ impl Received {
         verdict
     }
 
-    /// The verdict that a handler with `attempts` has reached. The error in hand may be another one, so only a
-    /// redelivery, which is always safe, is taken on trust.
+    /// Finds the verdict that a handler with `attempts` already reached. The caller may have passed a different error,
+    /// so the verdict is only used if the error's text matches, or if it is a redelivery, which is always safe.
     ///
     /// The text is all that links the two errors. The handler's error has the user's type, in which nothing can be
     /// stored, and a closure may wrap it or turn it into a string before it asks for the verdict.
@@ -336,7 +364,8 @@ impl Received {
         });
     }
 
-    /// Shows a success to the circuit breaker, once: a handler with `attempts` does so before the verdict is asked for.
+    /// Reports a success to the circuit breaker, at most once. A handler with `attempts` calls this itself, and
+    /// `verdict` then calls it again.
     pub(crate) fn succeeded(&self, consumer: &str, message: u64, handled: &impl Handled) {
         let is_known = (self.notes().iter_mut())
             .find(|note| (note.consumer.as_str(), note.message) == (consumer, message))
@@ -346,15 +375,15 @@ impl Received {
         }
     }
 
-    /// Tells the delivery that its call was cancelled by a timeout. Returns whether that has hit a handler with
-    /// `attempts`, which then has to be called again to record it.
+    /// Records that a timeout cancelled this delivery. Returns true if a handler with `attempts` was interrupted. That
+    /// handler then has to be called again, so that it counts the failure.
     #[doc(hidden)]
     #[must_use]
     pub fn time_out(&self, error: &str) -> bool {
         self.unfinished().time_out(error)
     }
 
-    pub(crate) fn unfinished(&self) -> MutexGuard<'_, Unfinished> {
+    pub(crate) fn unfinished(&self) -> MutexGuard<'_, UnfinishedCalls> {
         self.0.unfinished.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -396,14 +425,15 @@ impl Handled for () {
     }
 }
 
-/// The hash by which the circuit breaker tells messages apart. A collision can only misjudge an attempt.
+/// Hashes a message's identity for the circuit breaker. At worst, a collision makes it misjudge an attempt.
 pub(crate) fn hash(message: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     message.hash(&mut hasher);
     hasher.finish()
 }
 
-/// A moment by two clocks: the monotonic one stops while the machine sleeps, and the other can be set back.
+/// A point in time by two clocks, because the monotonic one stops while the machine sleeps and the wall clock can be
+/// set back. `elapsed` takes the longer of the two readings.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Moment(pub(crate) Instant, SystemTime);
 

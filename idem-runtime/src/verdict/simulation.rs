@@ -53,8 +53,9 @@ const IDLE: Scenario = Scenario {
 #[derive(Debug, Default)]
 struct Measures {
     buried: u32,
-    /// For poison in the first half of the traffic, and for any poison.
+    /// The most calls for a poison message in the first half of the traffic.
     early_calls: u32,
+    /// The most calls for any poison message.
     calls: u32,
     /// The longest time from a healthy message's arrival to its success.
     wait: Duration,
@@ -72,7 +73,7 @@ impl Random {
     }
 }
 
-/// Outages and poison share these errors.
+/// Returns a random transient error. Outages and poison both use these, so the text cannot tell them apart.
 fn unclear(random: &mut Random) -> Marked {
     let id: String = (0..8).filter_map(|_| char::from_u32(97 + random.below(26))).collect();
     Marked::transient(match random.below(5) {
@@ -111,18 +112,21 @@ impl Scenario {
     fn measure(self, name: &str, policy: fn() -> Policy) -> Measures {
         let mut worst = Measures::default();
         for seed in 0..SEEDS {
-            // The policy's own jitter has no seed.
+            // Turn the policy's jitter off, because it cannot be seeded.
             self.run(&policy().jitter(0), &mut Random(seed), &mut worst);
         }
         println!("{name}: {worst:?}");
         worst
     }
 
-    /// A loop that holds a message during an outage, and returns it otherwise. Its broker sends the oldest message
-    /// first, which is the worst order for probing.
+    /// Simulates a consumer that holds a failed message during an outage, and otherwise returns it to the broker. The
+    /// broker sends the oldest message first, which is the worst order for finding out whether the provider is up.
     fn run(self, policy: &Policy, random: &mut Random, worst: &mut Measures) {
-        let (start, mut arrived, mut buried) = (Instant::now(), Duration::ZERO, 0);
-        let (mut messages, mut due) = (Vec::new(), BinaryHeap::new());
+        let start = Instant::now();
+        let mut arrived = Duration::ZERO;
+        let mut buried = 0;
+        let mut messages = Vec::new();
+        let mut due = BinaryHeap::new();
         for number in 0..self.messages {
             arrived += Duration::from_millis(random.below(2 * self.gap).into());
             due.push(Reverse((arrived, messages.len())));
@@ -133,18 +137,23 @@ impl Scenario {
                 failures: 0,
             });
         }
-        let (mut held, mut queued, half) = (BTreeSet::new(), BTreeSet::new(), messages.len() / 2);
+
+        let mut held = BTreeSet::new();
+        let mut queued = BTreeSet::new();
+        let half = messages.len() / 2;
         while let Some(Reverse((now, id))) = due.pop() {
             if !held.remove(&id) && held.len() >= PREFETCH {
                 queued.insert(id);
                 continue;
             }
             let message = &mut messages[id];
-            match self.call(policy, random, (id as u64, message), now, start + now) {
+            match self.call(policy, random, id as u64, message, now, start + now) {
                 Verdict::Redeliver { after, reason } => {
                     let after = after * (100 - random.below(51)) / 100;
                     due.push(Reverse((now + after + Duration::from_millis(20), id)));
-                    held.extend((reason == Reason::Outage).then_some(id));
+                    if reason == Reason::Outage {
+                        held.insert(id);
+                    }
                 }
                 Verdict::Acknowledge { .. } => worst.wait = worst.wait.max(now.saturating_sub(message.arrived)),
                 Verdict::DeadLetter { .. } if message.is_poison => {
@@ -165,7 +174,8 @@ impl Scenario {
         self,
         policy: &Policy,
         random: &mut Random,
-        (id, message): (u64, &mut Message),
+        id: u64,
+        message: &mut Message,
         time: Duration,
         now: Instant,
     ) -> Verdict {
@@ -179,7 +189,7 @@ impl Scenario {
             policy.breaker.succeeded("billing", id, now);
             return Verdict::Acknowledge { reason: Reason::Done };
         };
-        let mut failure = Failure::of(&error, policy);
+        let mut failure = Failure::from_error(&error, policy);
         let charge = policy.charge("billing", id, &mut failure, now);
         message.failures = u32::try_from(i64::from(message.failures) + charge.attempts).unwrap_or_default();
         let standing = Standing {
@@ -196,7 +206,7 @@ fn during(is_so: bool, percent: u32) -> u32 {
 }
 
 #[test]
-fn p15_no_outage_buries_a_healthy_message() {
+fn p15_no_outage_dead_letters_a_healthy_message() {
     for (name, scenario) in [
         ("total", BUSY.down(|second| during((60..300).contains(&second), 100))),
         ("nine in ten", BUSY.down(|_| 90)),
@@ -206,7 +216,7 @@ fn p15_no_outage_buries_a_healthy_message() {
         ("flapping slowly", BUSY.down(|second| during(second % 70 < 60, 100))),
         (
             "flapping, sparse",
-            BUSY.every(1000).down(|it| during(it % 120 < 60, 95)),
+            BUSY.every(1000).down(|second| during(second % 120 < 60, 95)),
         ),
         ("idle, for hours", IDLE.down(|second| during(second < 40_000, 100))),
         ("idle, some get through", IDLE.down(|second| during(second < 3600, 95))),
@@ -219,30 +229,32 @@ fn p15_no_outage_buries_a_healthy_message() {
 
 #[test]
 fn p15_poison_gets_a_bounded_number_of_calls() {
-    let (run, some) = (
-        BUSY.poison(|it| during((100..180).contains(&it), 100)),
-        BUSY.poison(|_| 5),
-    );
+    let run = BUSY.poison(|number| during((100..180).contains(&number), 100));
+    let some = BUSY.poison(|_| 5);
     let refused = |_: &mut Random| Marked::transient(io::Error::from(ErrorKind::ConnectionRefused));
     for (name, scenario, most) in [
         ("declines", run.failing_with(|_| Marked::declined("no funds")), ATTEMPTS),
         ("panics", run.failing_with(|_| Marked::panicked()), ATTEMPTS),
-        ("scattered", BUSY.poison(|it| during(it % 20 == 0, 100)), ATTEMPTS),
+        (
+            "scattered",
+            BUSY.poison(|number| during(number % 20 == 0, 100)),
+            ATTEMPTS,
+        ),
         (
             "one bad host",
-            BUSY.poison(|it| during(it == 9, 100)).failing_with(refused),
+            BUSY.poison(|number| during(number == 9, 100)).failing_with(refused),
             10,
         ),
         ("a run", run, 20),
         ("a tenth", BUSY.poison(|_| 10), 30),
         (
             "with an outage",
-            some.down(|it| during((60..200).contains(&it), 100)),
+            some.down(|second| during((60..200).contains(&second), 100)),
             40,
         ),
         (
             "with flapping",
-            some.down(|it| during(it < 200 && it % 20 < 10, 90)),
+            some.down(|second| during(second < 200 && second % 20 < 10, 90)),
             40,
         ),
         ("half", SHORT.poison(|_| 50), MOST_CALLS),
@@ -266,16 +278,18 @@ fn p16_poison_that_fills_the_prefetch_lets_new_messages_through() {
     }
 }
 
-/// Nothing tells these messages from poison.
+/// The breaker cannot distinguish these messages from poison.
 #[test]
-fn an_outage_buries_at_most_two_messages_that_use_up_their_attempts_before_a_third_arrives() {
+fn an_outage_dead_letters_at_most_two_messages_that_use_up_their_attempts_before_a_third_arrives() {
     let slow = IDLE.every(120_000).down(|second| during(second < 7200, 100));
     assert_eq!(slow.measure("slow", Policy::new).buried, 2);
 }
 
 #[test]
 fn a_flood_of_failing_messages_takes_bounded_memory_and_displaces_none_that_waits() {
-    let (mut circuit, limits, start) = (Circuit::default(), Policy::new().limits, Instant::now());
+    let mut circuit = Circuit::default();
+    let limits = Policy::new().limits;
+    let start = Instant::now();
     for id in 0..CAPACITY as u64 + 500 {
         circuit.failed(id, Symptom::Unclear, limits, start);
     }

@@ -29,7 +29,11 @@ pub(crate) fn circuit_opened(consumer: &str, error: &str) {
     #[cfg(feature = "tracing")]
     {
         let group = crate::verdict::group::id(error);
-        let error = crate::telemetry::log::shows_keys().then_some(error);
+        let error = if crate::telemetry::log::shows_keys() {
+            Some(error)
+        } else {
+            None
+        };
         tracing::warn!(target: "idem", consumer, group, error, "outage began");
     }
 }

@@ -1,27 +1,27 @@
-//! How a loop's timeout becomes an attempt of the handler that it has cancelled.
+//! Counts a consumer's timeout as a failed attempt of the handler that it cancelled.
 //!
 //! A cancelled handler cannot record anything. So the loop passes the same `Received` once more, and that handler
 //! records a failure instead of running its body.
 
-/// The handlers with `attempts` that have been given a delivery, and have not ended.
+/// The handlers with `attempts` that were called for a delivery and have not returned.
 #[derive(Default)]
-pub(crate) struct Unfinished {
-    /// Each handler's hash of consumer and key, and whether it had its connection.
+pub(crate) struct UnfinishedCalls {
+    /// Each handler's hash of consumer and key, and whether it got as far as having a connection.
     handlers: Vec<(u64, bool)>,
     /// The error, once the handlers have been cancelled.
     timeout: Option<String>,
 }
 
-/// What an earlier call with the same delivery has left for a handler.
-pub(crate) enum Cancelled {
+/// How far a handler had come when a timeout cancelled its previous call.
+pub(crate) enum Cancellation {
     /// The handler was still waiting for its turn or for the database, which is no fault of the message.
     BeforeStart,
-    /// The handler had started, and has failed with this error.
+    /// The handler had started, so the timeout counts as a failure with this error.
     After(String),
 }
 
-impl Unfinished {
-    /// Returns whether any handler is affected.
+impl UnfinishedCalls {
+    /// Records the timeout. Returns whether it interrupted any handler.
     pub(crate) fn time_out(&mut self, error: &str) -> bool {
         self.timeout = Some(error.to_owned());
         !self.handlers.is_empty()
@@ -31,11 +31,12 @@ impl Unfinished {
         self.timeout.is_some()
     }
 
-    pub(crate) fn called(&mut self, handler: u64) -> Option<Cancelled> {
+    /// Registers a call of this handler. Returns `Some` instead if a timeout cancelled its previous call.
+    pub(crate) fn called(&mut self, handler: u64) -> Option<Cancellation> {
         let earlier = self.handlers.iter().find(|(other, _)| *other == handler);
         match (earlier, &self.timeout) {
-            (Some((_, true)), Some(error)) => Some(Cancelled::After(error.clone())),
-            (Some((_, false)), Some(_)) => Some(Cancelled::BeforeStart),
+            (Some((_, true)), Some(error)) => Some(Cancellation::After(error.clone())),
+            (Some((_, false)), Some(_)) => Some(Cancellation::BeforeStart),
             _ => {
                 self.handlers.push((handler, false));
                 None

@@ -10,8 +10,8 @@ use crate::protocol::connection::{Cleanup, OnCommit};
 use crate::protocol::watchdog::Watch;
 use crate::sqlx_internals::nesting;
 
-/// The connection of an open transaction or savepoint. Until one of its methods has seen the transaction end, dropping
-/// the [`ConnectionGuard`] rolls the transaction back.
+/// The connection of an open transaction or savepoint. Dropping the [`ConnectionGuard`] rolls the transaction back,
+/// unless one of these methods has already ended it.
 pub(crate) struct Armed<'s, DB: Backend> {
     pub(crate) conn: &'s mut DB::Connection,
     cleanup: &'s mut Cleanup<DB>,
@@ -48,12 +48,12 @@ impl<'s, DB: Backend> Armed<'s, DB> {
         self.note_failure(stale(error));
     }
 
-    /// Notes a failure, and why the connection has to be replaced, if it has to.
+    /// Records a failure. `stale` is set if the connection has to be replaced, and says why.
     pub(crate) fn note_failure(&mut self, stale: Option<Stale>) {
         self.cleanup.note_failure(stale);
     }
 
-    /// Lets the watchdog of this pool look for the transaction, until it has ended.
+    /// Lets this pool's watchdog check that the server still has the transaction, until the transaction ends.
     pub(crate) fn watch_transaction(&mut self, pool: Option<usize>) {
         self.cleanup.watch = Watch::transaction::<DB>(pool, &self.cleanup.tx_state);
     }
@@ -67,12 +67,12 @@ impl<'s, DB: Backend> Armed<'s, DB> {
         Ok(())
     }
 
-    /// Has the connection closed in the end, even if its transaction was ended properly.
+    /// If `is_unfit`, makes the guard's drop close the connection, even if its transaction ended properly.
     pub(crate) fn close_if(&mut self, is_unfit: bool) {
         self.cleanup.close |= is_unfit;
     }
 
-    /// Disarms, and calls the [`OnCommit`], if the commit has succeeded.
+    /// After a successful commit, disarms the cleanup and calls the [`OnCommit`]. Otherwise records the error.
     pub(crate) fn after_commit(&mut self, result: &Result<(), Error>) {
         if let Err(error) = result {
             return self.note_error(error);
@@ -84,7 +84,7 @@ impl<'s, DB: Backend> Armed<'s, DB> {
         }
     }
 
-    /// Rolls back after a body. If that fails, abandons the connection and returns the error.
+    /// Rolls back the body's work. If the rollback fails, abandons the connection and returns the rollback's error.
     pub(crate) async fn roll_back_body(&mut self) -> Option<sqlx::Error> {
         let undone = DB::undo(self.conn, &mut self.cleanup.tx_state, self.outer, self.returns_to_pool).await;
         match &undone {

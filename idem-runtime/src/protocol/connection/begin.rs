@@ -8,29 +8,35 @@ use crate::backend::Backend;
 use crate::backend::options::{GroupOptions, InFlight, Isolation};
 use crate::backend::shortcut::Shortcut;
 use crate::backend::transactions::{PipelinedBegin, Prepared};
-use crate::protocol::connection::{Cleanup, ConnectionGuard, Held};
+use crate::protocol::connection::{Cleanup, ConnectionGuard, TransactionHandle};
 use crate::protocol::request::Request;
 use crate::sqlx_internals::nesting;
 
-/// `outer` is sqlx's depth before the transaction. Without a `statement`, a savepoint is set.
+/// In these methods, `outer` is sqlx's depth before the transaction, and a `statement` of `None` sets a savepoint.
 impl<DB: Backend> ConnectionGuard<'_, DB> {
-    /// Whether BEGIN can be left to the claim. Under `retries`, an earlier run may have lowered sqlx's depth.
+    /// Whether BEGIN can be sent in the claim's round trip. That needs sqlx to count exactly one transaction, and under
+    /// `retries`, an earlier run may have lowered that count.
     pub(crate) fn can_pipeline(&self) -> bool {
         self.pipelined.is_some() && nesting::depth::<DB>(self.connection_ref()) == 1
     }
 
     /// Makes the next claim send BEGIN in its own round trip.
     pub(crate) fn pipeline_begin(&mut self, isolation: Option<Isolation>) {
-        let prepared = self.pipelined.clone().filter(|_| self.persistent);
+        let prepared = if self.persistent { self.pipelined.clone() } else { None };
         self.cleanup.tx_state = DB::pipelined(PipelinedBegin {
             begin: DB::begin_outer(isolation),
             prepared: prepared.unwrap_or_else(Prepared::never),
         });
     }
 
-    /// Offers the cheap checks to a delivery in a transaction of its own. Returns their BEGIN, if they have one.
+    /// Lets a delivery with its own transaction use the backend's cheaper form of the transaction checks, if possible.
+    /// Returns the statement to use as BEGIN if that form needs a special one.
     pub(crate) fn take_shortcut(&mut self, request: Request<'_>) -> Option<SqlStr> {
-        let shortcut = Shortcut::of(&self.route).filter(|_| self.persistent && self.letter().is_none())?;
+        let shortcut = Shortcut::of(&self.route)?;
+        if !self.persistent || self.letter().is_some() {
+            return None;
+        }
+
         DB::take_shortcut(
             &mut self.cleanup.tx_state,
             shortcut,
@@ -39,7 +45,7 @@ impl<DB: Backend> ConnectionGuard<'_, DB> {
         )
     }
 
-    /// Makes the transaction that has begun a group's.
+    /// Marks the open transaction as one that a group of deliveries shares.
     pub(crate) fn open_group(&mut self, options: GroupOptions) {
         DB::open_group(&mut self.cleanup.tx_state, options);
     }
@@ -55,11 +61,15 @@ impl<DB: Backend> ConnectionGuard<'_, DB> {
         Ok(())
     }
 
-    /// Begins on the connection itself. The cleanup stays armed, whatever the result.
+    /// Sends BEGIN or SAVEPOINT without creating a `sqlx::Transaction`. The cleanup stays armed, whatever the result.
     pub(crate) async fn begin(&mut self, outer: usize, statement: Option<SqlStr>) -> sqlx::Result<()> {
         let (conn, cleanup) = self.split();
         cleanup.close = outer == 0 && DB::CLOSES;
-        cleanup.outer = (DB::COUNTS_HERE || outer > 0).then_some(outer);
+        cleanup.outer = if DB::COUNTS_HERE || outer > 0 {
+            Some(outer)
+        } else {
+            None
+        };
         let begun = match statement {
             Some(_) => nesting::begin::<DB>(conn, statement).await,
             None => DB::savepoint(conn).await,
@@ -75,7 +85,7 @@ impl<DB: Backend> ConnectionGuard<'_, DB> {
         &mut self,
         outer: usize,
         statement: Option<SqlStr>,
-    ) -> sqlx::Result<(Held<'_, DB>, &mut Cleanup<DB>)> {
+    ) -> sqlx::Result<(TransactionHandle<'_, DB>, &mut Cleanup<DB>)> {
         let (conn, cleanup) = self.split();
         cleanup.outer = Some(outer);
         let begun = match statement {
@@ -83,12 +93,14 @@ impl<DB: Backend> ConnectionGuard<'_, DB> {
             None => DB::nested(conn).await,
         };
         cleanup.is_refused = begun.is_err() && outer > 0;
-        Ok((Held::Transaction(ManuallyDrop::new(begun?)), cleanup))
+        Ok((TransactionHandle::Transaction(ManuallyDrop::new(begun?)), cleanup))
     }
 
-    /// Cleans up after a refused savepoint, which `begin_transaction` cannot do because it has lent the connection out.
+    /// Cleans up if the server refused the savepoint. `begin_transaction` cannot, because its result borrows the guard.
     pub(crate) async fn after_transaction(&mut self) {
-        if let Some(outer) = self.cleanup.outer.filter(|_| self.cleanup.is_refused) {
+        if self.cleanup.is_refused
+            && let Some(outer) = self.cleanup.outer
+        {
             DB::after_failed_savepoint(self.connection(), outer).await;
         }
     }

@@ -1,4 +1,4 @@
-//! One request's delivery, and what has to be checked and stored between its end and the answer.
+//! Wraps the delivery of one HTTP request, and checks and stores its result before the client gets an answer.
 
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -18,37 +18,38 @@ use crate::verdict::admission::Deadline;
 use crate::verdict::http_trail::HttpTrail;
 use crate::verdict::received::Received;
 
-/// How long an answer waits for the removal of its reservation. The pruner removes one that is left.
+/// How long an answer waits for its key's reservation row to be deleted. The pruner removes a row that is left.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How a request's handler has ended.
+/// How a request's handler ended.
 #[derive(Debug)]
 pub enum Ending {
-    /// With a value, its own or a stored one, whose status is below 400.
+    /// The handler returned a value, new or stored, whose status is below 400.
     Success,
-    /// With a value whose status is 400 or above.
+    /// The handler returned a value whose status is 400 or above.
     Refusal,
-    /// With a declined call. The text is the answer to store.
+    /// A provider declined the handler's call. The text is the answer to store.
     Declined(String),
-    /// With [`Error::Mismatch`].
+    /// The delivery failed with [`Error::Mismatch`].
     Mismatch,
-    /// In any other way.
+    /// The delivery failed in any other way.
     Failure,
 }
 
 /// What the client has to be told.
 #[derive(Debug)]
 pub enum Conclusion {
-    /// What the handler has returned.
+    /// Send what the handler returned.
     Unchanged,
-    /// The answer that was stored when this key's call was declined.
+    /// Send this answer, which was stored when a provider declined an earlier request with this key.
     Declined(String),
-    /// That the business key is taken, and not known to be this client's.
+    /// The business key is taken, and is not known to belong to this client.
     OtherClient {
         /// The handler's consumer.
         consumer: String,
     },
-    /// That the request has not run, because a refusal still held its business key. That key is free now.
+    /// The client has to repeat the request. It did not run, because a refused request still held its business key.
+    /// That key is free now.
     Repeat,
 }
 
@@ -57,12 +58,13 @@ pub struct Exchange<DB: Backend> {
     pub(super) pool: Arc<GatedPool<DB>>,
     pub(super) received: Received,
     pub(super) keys: OnceLock<RequestKeys>,
-    /// The turn lasts until the conclusion is stored, so the next request for the action finds that.
+    /// The in-memory lock on the request's action. It is held until the conclusion is stored, so that the next request
+    /// for the action finds the conclusion.
     pub(super) turn: Mutex<Option<Pass>>,
 }
 
 impl<DB: Backend> Exchange<DB> {
-    /// An exchange whose handler begins no call that the deadline could cut off.
+    /// Creates an exchange. Its handler starts no call to a provider that `deadline` could cut off.
     #[must_use]
     pub fn new(pool: Pool<DB>, gate: Box<dyn Gate>, deadline: Option<Arc<dyn Deadline>>) -> Self {
         let received = Received::new([]);
@@ -94,15 +96,24 @@ impl<DB: Backend> Exchange<DB> {
             self.run(&keys.decline(&ledger.content, answer)).await?;
             return Ok(Conclusion::Unchanged);
         }
-        let conclusion = match ending {
-            _ if keys.business.is_none() => return Ok(Conclusion::Unchanged),
-            _ if trail.has_met_other_client => other_client(keys),
-            Ending::Success => self.check_replay(keys, &trail).await?,
-            Ending::Refusal => self.end_refusal(keys, &trail).await?,
-            Ending::Mismatch => self.explain_mismatch(keys, &trail).await?,
-            Ending::Failure if trail.has_new_claim && trail.replayed.is_none() => self.explain_silence(keys).await?,
-            Ending::Declined(_) | Ending::Failure => Conclusion::Unchanged,
+        if keys.business.is_none() {
+            return Ok(Conclusion::Unchanged);
+        }
+
+        let conclusion = if trail.has_met_other_client {
+            other_client(keys)
+        } else {
+            match ending {
+                Ending::Success => self.check_replay(keys, &trail).await?,
+                Ending::Refusal => self.end_refusal(keys, &trail).await?,
+                Ending::Mismatch => self.explain_mismatch(keys, &trail).await?,
+                Ending::Failure if trail.has_new_claim && trail.replayed.is_none() => {
+                    self.explain_silence(keys).await?
+                }
+                Ending::Declined(_) | Ending::Failure => Conclusion::Unchanged,
+            }
         };
+
         if let Some(ledger) = &trail.ledger
             && trail.has_reservation
         {
@@ -133,8 +144,9 @@ impl<DB: Backend> Exchange<DB> {
         Ok(other_client(keys))
     }
 
-    /// Frees the business key, which a value has claimed whatever its status. This follows the commit, because only the
-    /// caller can tell a value's status. If the process dies in between, the action's next request does it.
+    /// Frees the business key after a response with an error status, which claimed it like any other value. This runs
+    /// after the commit, because only the caller can read a value's status. If the process dies in between, the next
+    /// request for the action frees the key.
     async fn end_refusal(&self, keys: &RequestKeys, trail: &HttpTrail) -> Result<Conclusion, Error> {
         match &trail.replayed {
             None => {
@@ -143,8 +155,8 @@ impl<DB: Backend> Exchange<DB> {
                 Ok(Conclusion::Unchanged)
             }
             Some(response) if trail.has_new_claim => {
-                // An earlier release let a refusal keep the business key, and a program may have relied on that to
-                // prevent a second charge.
+                // Keep the business key if an earlier release recorded a call under it. Those releases let a refusal
+                // keep the key, and a program may have relied on that to prevent a second charge.
                 if trail.ledger.is_some() && !self.run(&keys.calls_without_client()).await?.rows.is_empty() {
                     return self.check_replay(keys, trail).await;
                 }
@@ -156,7 +168,8 @@ impl<DB: Backend> Exchange<DB> {
         }
     }
 
-    /// Tells a client that has reused its key from one whose business key another client has used for other content.
+    /// Finds the cause of a fingerprint mismatch: either this client reused its key, or another client used the same
+    /// business key for other content.
     async fn explain_mismatch(&self, keys: &RequestKeys, trail: &HttpTrail) -> Result<Conclusion, Error> {
         if self.run(&keys.own_response()).await?.rows.is_empty()
             && let Some(response) = self.response(&keys.action_response()).await?
@@ -167,8 +180,8 @@ impl<DB: Backend> Exchange<DB> {
         Ok(Conclusion::Unchanged)
     }
 
-    /// Handles a duplicate that has found no response. A refusal may have freed the business key between the claim that
-    /// met it and the read of its response.
+    /// Handles a duplicate that found no stored response. A refused request may have freed the business key between
+    /// this request's claim and its read of the response. In that case, the client has to repeat the request.
     async fn explain_silence(&self, keys: &RequestKeys) -> Result<Conclusion, Error> {
         if let Some(claim) = self.run(&keys.action_response()).await?.rows.pop()
             && claim.optional_bytes(0).map_err(Error::at_claim)?.is_none()
@@ -179,8 +192,8 @@ impl<DB: Backend> Exchange<DB> {
         Ok(Conclusion::Repeat)
     }
 
-    /// Whether the action's call was made for this client, or one of the client's keys has the action's response. The
-    /// second also holds for what earlier releases have stored, but only until that key is pruned.
+    /// Whether the action belongs to this client: its call was made for the client, or one of the client's keys stores
+    /// the same response. The second test also covers rows of earlier releases, but only until that key is pruned.
     async fn is_clients_action(&self, keys: &RequestKeys, trail: &HttpTrail, response: &str) -> Result<bool, Error> {
         if keys.scope().is_empty() {
             return Ok(true);
@@ -199,6 +212,7 @@ impl<DB: Backend> Exchange<DB> {
         Ok(false)
     }
 
+    /// Deletes the business key's claim if it still stores this response, and then retires the action's calls.
     async fn free_action(&self, keys: &RequestKeys, trail: &HttpTrail, response: Option<&str>) -> Result<(), Error> {
         let mut guard = self.connect().await?;
         let nesting = autonomous::begin(&mut guard).await?;

@@ -14,7 +14,7 @@ use crate::sqlx_internals::timeout;
 
 /// The requests that are running on a pool in this process.
 pub trait Gate: Send + Sync {
-    /// Waits until no other request has the turn for this key.
+    /// Waits for the in-memory lock on this key, which one request holds at a time.
     fn turn(&self, consumer: &str, key: &str) -> BoxFuture<'static, Pass>;
 
     /// Waits until requests may take one more of the pool's connections.

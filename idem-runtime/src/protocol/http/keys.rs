@@ -1,8 +1,9 @@
-//! The keys of a request, and the statements on its rows.
+//! Holds the keys of an HTTP request, and builds the SQL statements for its rows.
 //!
 //! A request with an effect has a *reservation* until it ends: a row in the table of claims that binds its key to its
 //! content before any call. The reservation's key is the request's with a `|` after it, which no encoded key can be, so
-//! earlier releases never read it, and their pruners remove it. If the call is declined, the row stays, with the answer.
+//! earlier releases never read it, and their pruners remove it. If the call is declined, the row stays, with the
+//! answer.
 
 use crate::backend::data;
 use crate::backend::ledger::{CLIENT, NOT_APPLIED, REPLACED, UNDONE};
@@ -46,7 +47,8 @@ impl RequestKeys {
     }
 
     fn row(&self, key: &str) -> String {
-        let (consumer, key) = (self.sql.text(&self.consumer), self.sql.text(key));
+        let consumer = self.sql.text(&self.consumer);
+        let key = self.sql.text(key);
         format!("consumer = {consumer} AND message_id = {key}")
     }
 
@@ -54,13 +56,13 @@ impl RequestKeys {
         format!("{}|", self.own)
     }
 
-    /// Selects the action's calls that may have acted.
+    /// Builds a query for the action's calls to providers that may have taken effect.
     fn open_calls(&self) -> String {
         let row = self.row(self.action());
         format!("SELECT 1 FROM idem_effects WHERE {row} AND state NOT IN ('rejected', 'declined')")
     }
 
-    /// Inserts the reservation if the condition holds. `update` is assigned if it exists.
+    /// Builds an upsert of the reservation that applies if `condition` holds. An existing row gets the `update`.
     fn insert_reservation(&self, content: &fingerprint::Bytes, answer: &str, condition: &str, update: &str) -> String {
         let sql = self.sql;
         format!(
@@ -93,8 +95,8 @@ impl RequestKeys {
         format!("SELECT {nonce}, fingerprint, result FROM processed_messages WHERE {row}")
     }
 
-    /// Stores the answer to a declined request. Without a business key, only this key can finish an earlier effect that
-    /// has acted, so it must not be closed then.
+    /// Stores the answer to a request that a provider declined. Without a business key, nothing is stored if an earlier
+    /// call may have taken effect, because only a retry with this key can still finish that call.
     pub(super) fn decline(&self, content: &fingerprint::Bytes, answer: &str) -> String {
         let condition = match self.business {
             Some(_) => "1 = 1".to_owned(),
@@ -106,7 +108,8 @@ impl RequestKeys {
     }
 
     pub(super) fn end_reservation(&self, content: &fingerprint::Bytes) -> String {
-        let (row, content) = (self.row(&self.reservation()), (self.sql.fingerprint)(content));
+        let row = self.row(&self.reservation());
+        let content = (self.sql.fingerprint)(content);
         format!("DELETE FROM processed_messages WHERE {row} AND fingerprint = {content} AND result IS NULL")
     }
 
@@ -130,7 +133,7 @@ impl RequestKeys {
         format!("SELECT result FROM processed_messages WHERE {row}")
     }
 
-    /// Selects the action's calls that may have acted, and whose fingerprint starts with this word.
+    /// Selects the action's calls that may have taken effect and were made for this client, as their fingerprint says.
     pub(super) fn calls_for(&self, client: &str) -> String {
         format!("{} AND fingerprint LIKE '{client} %'", self.open_calls())
     }
@@ -145,7 +148,8 @@ impl RequestKeys {
 
     /// Selects the keys that start with the request's scope, and have this response. `}` is the character after `|`.
     pub(super) fn keys_with_response(&self, response: &str) -> String {
-        let (sql, scope) = (self.sql, self.scope());
+        let sql = self.sql;
+        let scope = self.scope();
         format!(
             "SELECT message_id FROM {} WHERE consumer = {} AND message_id > {} AND message_id < {} AND result = {}",
             self.table,
@@ -156,7 +160,7 @@ impl RequestKeys {
         )
     }
 
-    /// Removes the claim that a request has got only because its action was taken.
+    /// Deletes the claim of the request's own key, which was only kept because the business key was already taken.
     pub(super) fn forget_own(&self) -> String {
         let row = self.row(&self.own);
         format!("DELETE FROM {} WHERE {row} AND result IS NULL", self.table)
@@ -172,8 +176,8 @@ impl RequestKeys {
         format!("DELETE FROM processed_messages WHERE {row} AND {has_response}")
     }
 
-    /// Has the action's next request call its providers with new keys. The results have been applied, so they count as
-    /// undone, which keeps a late answer or a webhook from bringing them back.
+    /// Marks the action's finished calls as undone, so that its next request calls the providers with new keys. Their
+    /// results were already applied, and the mark keeps a late answer or a webhook from applying them again.
     pub(super) fn retire_calls(&self) -> String {
         format!(
             "UPDATE idem_effects SET state = 'declined', result = NULL, error = '{UNDONE}', token = token + 1, \
@@ -184,7 +188,7 @@ impl RequestKeys {
     }
 }
 
-/// An encoded key without its last part, which is the one that the client has chosen.
+/// Returns an encoded key without its last part. The client chose that part, and the rest identifies the client.
 pub(super) fn scope_of(key: &str) -> &str {
     let mut end = 0;
     let mut characters = key.char_indices();

@@ -20,17 +20,18 @@ use crate::sqlx_internals::timeout;
 const NO_FINGERPRINT: &str = "an endpoint needs a `fingerprint`, or a client that reuses a key would get the \
     answer to another request; name the path's parameters and the body, as in `fingerprint = \"(id, &payment)\"`";
 
-/// How long a request waits for its turn if its handler has no `in_flight`, in milliseconds.
+/// How many milliseconds a request waits for another one with the same action, if its handler has no `in_flight`.
 const DEFAULT_WAIT: u32 = 10_000;
 
-/// Even under `in_flight = "fail"`, a request waits this long, because the one before it may only be a replay.
+/// Even under `in_flight = "fail"`, a request waits this many milliseconds, because the request ahead of it may only
+/// be reading a stored response.
 const SHORTEST_WAIT: u32 = 250;
 
 /// A pool that knows when the server stops, lets requests for one action take turns, and refuses a handler without
 /// `fingerprint`. A request has no dead letter, so this source does not fit a handler with `attempts`.
 pub struct HttpSource<DB: Backend> {
     exchange: Arc<Exchange<DB>>,
-    /// How long to wait for the turn. It stays empty if the handler has no fingerprint.
+    /// How long to wait for the lock on the action. It stays `None` if the handler has no fingerprint.
     wait: Cell<Option<Duration>>,
 }
 

@@ -1,4 +1,4 @@
-//! Ends letters without an effect. Their claims stay as discarded, so that a late copy cannot bring them back.
+//! Discards dead letters without running them. Their claims stay, marked as discarded, so that late copies do not run.
 
 use sqlx::Pool;
 
@@ -30,12 +30,15 @@ pub(crate) async fn discard<DB: Backend>(pool: &Pool<DB>, condition: &str, then:
     let select = format!("SELECT id, last_at, state FROM idem_dead_letters WHERE {condition} ORDER BY version, id");
     let mut discarded = Discarded::default();
     for row in autonomous::run_on(pool, &select).await?.rows {
-        let [id, last_at] = [0, 1].map(|column| row.number(column).map_err(Error::at_letters));
-        // A letter that has failed anew since, or a dead one that someone has marked, is not the one that was meant. Other
-        // states are not compared, because discarding a predecessor changes them.
+        let id = row.number(0).map_err(Error::at_letters);
+        let last_at = row.number(1).map_err(Error::at_letters);
+
+        // Skip a letter that failed again after this read, or a dead one that someone marked for replay meanwhile.
+        // Other states are not compared, because discarding an earlier version changes them.
         let is_dead = row.text(2).map_err(Error::at_letters)? == "dead";
         let state = if is_dead { " AND state = 'dead'" } else { "" };
-        let (id, unchanged) = (id?, format!("last_at = {}{state}", last_at?));
+        let id = id?;
+        let unchanged = format!("last_at = {}{state}", last_at?);
         discard_if(pool, id, &unchanged, then, &mut discarded).await?;
     }
     Ok(discarded)
@@ -66,13 +69,15 @@ pub(crate) async fn discard_in<DB: Backend>(
         return Ok(());
     };
     let is_passed = letter.progress.passed_in.is_some();
-    // The message has taken effect, and its replay is about to remove the letter.
+    // Leave the letter alone: its message took effect, and the running replay is about to remove it.
     if is_passed && letter.is_replaying {
         return Ok(());
     }
-    // An archived or passed letter has no tombstones, and its keys may belong to a newer letter by now.
+    // Leave the claims of an archived or already replayed letter alone. It has no tombstones, and its keys may belong
+    // to a newer letter by now.
     let has_tombstones = !letter.is_archived && !is_passed;
-    for key in letter.keys.iter().filter(|_| has_tombstones) {
+    let keys: &[String] = if has_tombstones { &letter.keys } else { &[] };
+    for key in keys {
         let Some(mut claim) = LockedClaim::find::<DB>(conn, &letter.consumer, key).await? else {
             continue;
         };

@@ -69,8 +69,8 @@ impl LockedLetter {
         fill::<DB>(conn, self.id, "headers", &self.progress.encode(&self.headers)).await
     }
 
-    /// Marks the letter of the next version for replay, if it only waits for this one. The new revision keeps a worker
-    /// that has just found that letter too early from sending it back to wait.
+    /// Under `gapless`, marks the letter of the next version for replay if it only waits for this one. The mark raises
+    /// its revision, so that a worker that just found that letter too early cannot send it back to wait.
     pub(crate) async fn wake_successor<DB: Backend>(
         &self,
         conn: &mut DB::Connection,
@@ -78,7 +78,10 @@ impl LockedLetter {
     ) -> sqlx::Result<()> {
         let versions = claim.tombstones.iter().filter_map(|tombstone| tombstone.version);
         let next = versions.filter(|version| Some(*version) > self.version).min();
-        let (Some(next), [key], true) = (next, self.keys.as_slice(), self.is_gapless) else {
+        if !self.is_gapless {
+            return Ok(());
+        }
+        let (Some(next), [key]) = (next, self.keys.as_slice()) else {
             return Ok(());
         };
         let update = format!(
@@ -104,7 +107,7 @@ pub(crate) async fn fill<DB: Backend>(
     DB::query(conn, update).await.map(drop)
 }
 
-/// The `result` of a row that this transaction has just inserted. It is never committed.
+/// A placeholder in the column `result` that identifies a row which this transaction inserted. It is never committed.
 const NEW: &str = "!";
 
 /// A claim's row, locked until the transaction ends.
@@ -121,7 +124,8 @@ impl LockedClaim {
         consumer: &str,
         key: &str,
     ) -> sqlx::Result<Option<Self>> {
-        let (condition, lock) = (claim_row(DB::SYNTAX, consumer, key), DB::SYNTAX.for_update);
+        let condition = claim_row(DB::SYNTAX, consumer, key);
+        let lock = DB::SYNTAX.for_update;
         let select = format!("SELECT version, result FROM processed_messages WHERE {condition} {lock}");
         let Some(row) = DB::query(conn, select).await?.rows.pop() else {
             return Ok(None);
@@ -135,8 +139,8 @@ impl LockedClaim {
         }))
     }
 
-    /// Inserts the row unless it exists, and so waits for a delivery in flight. The caller must save a new row,
-    /// or roll back.
+    /// Inserts the claim's row unless it exists, and locks it. This waits for any delivery that holds the claim
+    /// uncommitted. If the row is new, the caller must save it or roll back.
     pub(crate) async fn insert<DB: Backend>(
         conn: &mut DB::Connection,
         consumer: &str,
@@ -172,8 +176,8 @@ impl LockedClaim {
         Some(self.tombstones.remove(index))
     }
 
-    /// Writes the changes, and starts the claim's retention window again. A version that has been passed no longer
-    /// needs its tombstone.
+    /// Writes the changes, and restarts the claim's retention window. Tombstones of versions up to the claim's own are
+    /// dropped, because the version alone now stops those messages.
     pub(crate) async fn save<DB: Backend>(&self, conn: &mut DB::Connection) -> sqlx::Result<()> {
         let is_needed = |tombstone: &&Tombstone| tombstone.version.is_none() || tombstone.version > self.version;
         let needed = self.tombstones.iter().filter(is_needed);
@@ -181,7 +185,7 @@ impl LockedClaim {
         let update = format!(
             "UPDATE processed_messages SET version = {}, result = {}, processed_at = {} WHERE {}",
             or_null(self.version),
-            DB::SYNTAX.text_or_null((!result.is_empty()).then_some(&result)),
+            DB::SYNTAX.text_or_null(if result.is_empty() { None } else { Some(result.as_str()) }),
             DB::SYNTAX.timestamp,
             self.condition,
         );

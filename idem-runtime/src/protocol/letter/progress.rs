@@ -12,9 +12,9 @@ use crate::message::key::Identity;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
-    /// The letter's revision in the last replay that got past the handler that gave the message up.
+    /// The letter's revision in the last replay in which the handler that had failed on the message got through.
     pub(crate) passed_in: Option<i64>,
-    /// Whether a delivery called other handlers without stopping at this letter, so they may be done too.
+    /// Whether the original delivery called further handlers after it stored this letter, so they may be done too.
     pub(crate) went_on: bool,
     done: Headers,
 }
@@ -38,7 +38,9 @@ impl Progress {
     pub(crate) fn encode(&self, headers: &[(String, Vec<u8>)]) -> Vec<u8> {
         let mut stored = encode_headers(headers);
         if self.passed_in.is_some() || !self.done.is_empty() {
-            let passed_in = self.passed_in.map(|it| (String::new(), it.to_string().into_bytes()));
+            let passed_in = self
+                .passed_in
+                .map(|revision| (String::new(), revision.to_string().into_bytes()));
             stored.extend(PROGRESS.as_bytes());
             stored.extend(encode_headers(passed_in.as_slice()));
             stored.extend(encode_headers(&self.done));
@@ -56,13 +58,15 @@ impl Progress {
         consumers
     }
 
-    /// Records that an action is done. Returns `false` if that was known.
+    /// Records that an action is done. Returns `false` if it was already recorded.
     pub(crate) fn insert(&mut self, action: Identity<'_>) -> bool {
         let version = action.version.map(|version| version.to_string()).unwrap_or_default();
         let key = format!("{version}:{}", action.key);
         let entry = (action.consumer.to_owned(), key.into_bytes());
         let is_new = !self.done.contains(&entry);
-        self.done.extend(is_new.then_some(entry));
+        if is_new {
+            self.done.push(entry);
+        }
         is_new
     }
 }
@@ -99,13 +103,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_stored_form_is_stable_and_no_header_has_it() {
+    fn progress_round_trips_in_its_stored_form_and_no_header_is_mistaken_for_it() {
         let stored = b"1:a5:!idem!idem0:1:77:billing3::m1!went on!";
         let (headers, mut progress) = Progress::decode(stored);
         assert_eq!(headers, [("a".to_owned(), b"!idem".to_vec())]);
         assert_eq!((progress.passed_in, progress.went_on), (Some(7), true));
-        let (consumer, key, version) = ("billing", "m1", None);
-        assert!(!progress.insert(Identity { consumer, key, version }));
+        let action = Identity {
+            consumer: "billing",
+            key: "m1",
+            version: None,
+        };
+        assert!(!progress.insert(action));
         assert_eq!(progress.encode(&headers), stored);
         assert_eq!(Progress::default().encode(&headers), b"1:a5:!idem");
         assert_eq!(Progress::decode(b"0:1:7").1, Progress::default());

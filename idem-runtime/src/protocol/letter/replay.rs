@@ -1,8 +1,8 @@
-//! Makes the claims of a replay. The letter's own handler removes its tombstones, and then claims like any delivery, so
-//! others see the claim go from given up to done in one step.
+//! Claims a message during the replay of its dead letter. The handler that stored the letter removes its tombstones and
+//! claims in one transaction, so other deliveries see the claim go from given up to done in one step.
 //!
-//! A closure may call several handlers, so none of them removes the letter. Each adds itself to the letter's
-//! [progress](super::progress) in its own transaction, and the replayer removes the letter when the closure is done.
+//! A replay may call several handlers, so none of them removes the letter. Each adds itself to the letter's
+//! [progress](super::progress) in its own transaction, and the replayer removes the letter when all are done.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub(crate) struct Replay {
 }
 
 impl Replay {
-    pub(crate) fn of<DB: Backend>(guard: &ConnectionGuard<'_, DB>) -> Option<Self> {
+    pub(crate) fn from_guard<DB: Backend>(guard: &ConnectionGuard<'_, DB>) -> Option<Self> {
         let (id, revision) = guard.letter()?;
         Some(Self {
             id,
@@ -34,19 +34,25 @@ impl Replay {
         })
     }
 
-    /// Whether a handler that is not known to be done may run, now that it has found no claim.
+    /// Checks that a handler other than the letter's own may run, after it found no claim and no recorded progress.
     fn permits(self, letter: &LockedLetter, request: Request<'_>) -> Result<(), LetterError> {
         if letter.keys.is_empty() {
             return Ok(());
         }
-        // Until the own handler has claimed the letter's keys, the closure or the payload may be the wrong one.
+        // Refuse until the letter's own handler has claimed its keys: the closure or the payload may be the wrong one.
         if letter.progress.passed_in != Some(self.revision) {
             return Err(LetterError::OtherMessage);
         }
         let consumer = request.consumer();
         let is_pruned = !matches!(request, Request::Message(message) if message.version.is_some());
-        // Without a declared window, only a handler that may well have run gets the same default as in giving up.
-        let window = (self.claims_last)(consumer).or(letter.progress.went_on.then_some(Duration::from_hours(1)));
+        // Refuse if the handler's claim may have been pruned by now. If it declares no retention, but may have run in
+        // the original delivery, assume one hour, which is also the default for giving a message up.
+        let default_window = if letter.progress.went_on {
+            Some(Duration::from_hours(1))
+        } else {
+            None
+        };
+        let window = (self.claims_last)(consumer).or(default_window);
         if is_pruned && window.is_some_and(|window| letter.age >= window) {
             let consumer = consumer.to_owned();
             return Err(LetterError::Forgotten { consumer });
@@ -75,8 +81,8 @@ pub(crate) async fn claim<DB: Backend>(
         return Err(LetterError::ClaimChanged.into());
     }
     let mut decision = match request {
-        // Look for tombstones even if the handler has no `attempts`. Otherwise a claim that was given up would pass for a
-        // duplicate, and the replay would count as done.
+        // Look for tombstones even if the handler has no `attempts`. Otherwise a claim that was given up would pass for
+        // a duplicate, and the replay would count as done.
         Request::Message(message) => {
             let message = MessageRequest {
                 has_letters: true,
@@ -86,7 +92,7 @@ pub(crate) async fn claim<DB: Backend>(
         }
         Request::Batch(_) => decide::<DB>(conn, tx_state, request, options).await?,
     };
-    // Committing this duplicate would keep a new business key whose action was never done.
+    // Remove a new business key that came with a duplicate. The transaction commits, but that action was never done.
     if let Decision::Duplicate(earlier) = &decision
         && earlier.has_new_action
         && let Some(key) = request.business_key()
@@ -107,8 +113,8 @@ pub(crate) async fn claim<DB: Backend>(
     Ok(decision)
 }
 
-/// Adds the request to the letter's progress. A message that is known to be done is a duplicate even if its claim is
-/// fresh, because the earlier one was pruned.
+/// Adds the request to the letter's progress. If the progress already lists the message, changes a fresh decision to a
+/// duplicate: the claim is only fresh because the earlier one was pruned.
 fn record(letter: &mut LockedLetter, request: Request<'_>, decision: &mut Decision, is_done: bool) {
     match (request, &mut *decision) {
         (Request::Message(message), _) => {
@@ -120,8 +126,12 @@ fn record(letter: &mut LockedLetter, request: Request<'_>, decision: &mut Decisi
         // A batch cannot tell a claim that is done from one that was given up, so only its fresh messages are recorded.
         (Request::Batch(batch), Decision::FreshOf(fresh)) => {
             for (message, is_fresh) in batch.messages.iter().zip(fresh) {
-                let (consumer, key, version) = (batch.consumer, message.key.as_str(), None);
-                *is_fresh = *is_fresh && letter.progress.insert(Identity { consumer, key, version });
+                let action = Identity {
+                    consumer: batch.consumer,
+                    key: message.key.as_str(),
+                    version: None,
+                };
+                *is_fresh = *is_fresh && letter.progress.insert(action);
             }
         }
         (Request::Batch(_), _) => {}
@@ -135,7 +145,7 @@ fn is_for(letter: &LockedLetter, request: Request<'_>) -> bool {
             let keys = message.places().iter().map(|claim| claim.key).collect();
             (keys, message.identity().version)
         }
-        Request::Batch(batch) => (batch.messages.iter().map(|it| it.key.as_str()).collect(), None),
+        Request::Batch(batch) => (batch.messages.iter().map(|entry| entry.key.as_str()).collect(), None),
     };
     let is_claimed = |key: &String| keys.contains(&key.as_str()) && version == letter.version;
     !letter.keys.is_empty() && letter.consumer == request.consumer() && letter.keys.iter().all(is_claimed)
@@ -156,7 +166,7 @@ async fn release<DB: Backend>(conn: &mut DB::Connection, letter: &LockedLetter) 
                 letter.wake_successor::<DB>(conn, &claim).await?;
             }
             (Some(_), None) => LockedClaim::remove::<DB>(conn, &letter.consumer, key).await?,
-            // Another letter has done the action, so its claim decides.
+            // The replay of another letter already did the action, so leave its claim in place.
             (None, None) if letter.business_key.as_ref() == Some(key) => {}
             (None, None) => return Ok(false),
         }
