@@ -22,7 +22,7 @@ async fn p1_waiting_calls_share_a_transaction_and_keep_their_own_events() {
 }
 
 #[tokio::test]
-async fn p2_a_duplicate_in_a_group_is_one_only_if_the_original_commits() {
+async fn p2_a_repeated_message_in_a_group_is_a_duplicate_only_if_the_first_copy_commits() {
     let world = World::new(1).await;
     assert!(is_processed(&world.deliver("old", Act::Pay).await));
     let calls = [("old", Act::Panic), ("new", Act::Pay), ("new", Act::Panic)];
@@ -46,7 +46,7 @@ async fn p2_a_duplicate_in_a_group_is_one_only_if_the_original_commits() {
 }
 
 #[tokio::test]
-async fn p1_no_neighbour_loses_or_doubles_a_message() {
+async fn p1_each_message_of_a_group_is_processed_once_whatever_the_other_bodies_do() {
     let world = World::new(1).await;
     let misdeeds = MISDEEDS.iter().chain(OWN_MISDEEDS).map(|sql| Act::Sql(sql));
     for act in misdeeds.chain([Act::PanicOnce]) {
@@ -62,7 +62,7 @@ async fn p1_no_neighbour_loses_or_doubles_a_message() {
 }
 
 #[tokio::test]
-async fn p6_a_member_that_fails_or_panics_does_so_alone() {
+async fn p6_a_group_member_that_fails_or_panics_does_not_fail_the_others() {
     let world = World::new(1).await;
     for (act, error) in [(Act::Fail, "refused"), (Act::Panic, "panicked")] {
         world.clear().await;
@@ -83,7 +83,7 @@ async fn p6_a_member_that_fails_or_panics_does_so_alone() {
 }
 
 #[tokio::test]
-async fn p5_a_member_that_is_dropped_takes_no_other_along() {
+async fn p5_dropping_a_group_member_does_not_fail_the_others() {
     let (world, has_dropped) = (World::new(1).await, std::cell::Cell::new(false));
     let calls = [("0", Act::Pay), ("1", Act::HangOnce), ("2", Act::Pay), ("3", Act::Pay)].map(async |(id, act)| {
         // One is dropped before its turn, and then one in its body.
@@ -102,7 +102,7 @@ async fn p5_a_member_that_is_dropped_takes_no_other_along() {
 }
 
 #[tokio::test]
-async fn p16_a_slow_member_is_cut_off_and_runs_alone() {
+async fn p16_a_slow_group_member_is_interrupted_and_runs_again_alone() {
     let world = World::new(1).await;
     set_turn_limit(&world.pool, Duration::from_secs(1));
     let calls = [("0", Act::HangOnce), ("1", Act::Pay)].map(|(id, act)| world.deliver(id, act));
@@ -129,7 +129,7 @@ async fn p16_a_member_that_is_no_longer_polled_holds_up_no_other() {
 
 /// SQLite has no server to end the session. There a body that is no longer polled keeps the lock, as it would alone.
 #[tokio::test]
-async fn p16_the_server_ends_a_group_whose_connection_is_with_a_frozen_body() {
+async fn p16_the_server_ends_a_shared_transaction_whose_current_body_is_no_longer_polled() {
     if WIRE.is_none() {
         return;
     }
@@ -161,7 +161,7 @@ async fn poll_until(holds: impl Fn() -> bool) {
 }
 
 #[tokio::test]
-async fn p4_a_lost_commit_is_unknown_for_all_and_a_member_costs_at_most_one_more_round_trip() {
+async fn p4_a_lost_commit_answer_is_commit_unknown_for_all_members_and_each_adds_at_most_one_round_trip() {
     let Some(wire) = WIRE else { return };
     #[idempotent(key = "id", consumer = "billing", coalesce = "lane")]
     async fn plain(#[tx] tx: &mut Conn, id: usize, lane: u8) -> Result<(), idem::Error> {
@@ -246,7 +246,7 @@ async fn a_transaction_a_stored_value_and_a_fingerprint_work_in_a_group() {
 }
 
 #[tokio::test]
-async fn p15_only_the_run_alone_is_an_attempt_and_a_redelivery_joins_a_group_unless_it_has_failed() {
+async fn p15_a_failure_in_a_group_costs_no_attempt_and_a_redelivery_joins_a_group_unless_it_failed_before() {
     #[idempotent(key = "id", consumer = "billing", coalesce = "world.lane", attempts = 1)]
     async fn once(#[tx] tx: &mut Conn, world: &World, id: &str, act: Act) -> anyhow::Result<i64> {
         world.body(tx, id, act).await
@@ -273,7 +273,9 @@ async fn p15_only_the_run_alone_is_an_attempt_and_a_redelivery_joins_a_group_unl
 
     // The message that has failed before takes the later ones of its lane along, so that they do not overtake it.
     world.clear().await;
-    world.execute("INSERT INTO idem_attempts VALUES ('billing', 'h', '-', 0, 0, NULL, 0, 0)").await;
+    world
+        .execute("INSERT INTO idem_attempts VALUES ('billing', 'h', '-', 0, 0, NULL, 0, 0)")
+        .await;
     let calls = ["f", "g", "h", "i"].map(|id| (id, Act::Pay, true));
     assert_eq!(
         world.at_once(calls.map(&deliver)).await,
@@ -315,7 +317,7 @@ async fn p16_a_nested_call_does_not_wait_for_its_caller() {
 
 /// Random acts and repeated ids on several connections. Each lane's messages have to take effect in their order.
 #[tokio::test]
-async fn p1_random_neighbours_in_lanes() {
+async fn p1_random_calls_take_effect_once_and_in_order_within_each_lane() {
     #[idempotent(key = "id", consumer = "billing", coalesce = "lane")]
     async fn in_lane(#[tx] tx: &mut Conn, world: &World, id: &str, lane: u8, act: Act) -> anyhow::Result<i64> {
         world.body(tx, id, act).await
@@ -354,7 +356,7 @@ async fn p1_random_neighbours_in_lanes() {
 
 /// A worker's connection is pipelined, so its groups begin and end differently from a pool's.
 #[tokio::test]
-async fn p1_groups_commit_and_fall_back_on_a_lent_worker() {
+async fn p1_groups_commit_and_fall_back_to_single_calls_on_a_connection_of_workers() {
     // With one lane, no second transaction takes the pool's other connection, or conflicts with the group.
     #[idempotent(key = "id", consumer = "billing", coalesce = "lane")]
     async fn in_lane(tx: &mut Tx<'_, Db>, world: &World, id: &str, lane: u8, act: Act) -> anyhow::Result<i64> {

@@ -63,7 +63,7 @@ fn backlog(messages: usize) -> InMemory {
 }
 
 #[tokio::test]
-async fn p18_effects_keep_to_the_limit_of_the_pool() {
+async fn p18_concurrent_effects_do_not_exceed_the_pool_size() {
     idem::effects::set_namespace("coalescing");
     for shape in ["alone", "after a group", "beside a group"] {
         let (_fixture, pool) = database().await;
@@ -108,7 +108,7 @@ async fn consume_hot(consumer: Consumer, work: &Arc<Work>, stop: impl Future) ->
 }
 
 #[tokio::test]
-async fn p18_only_its_own_time_counts_towards_the_timeout_of_a_call() {
+async fn p18_time_in_the_queue_does_not_count_towards_a_calls_timeout() {
     // The backlog takes longer than the timeout.
     let broker = backlog(100);
     broker.publish_to("work", "hangs", &[], "");
@@ -118,7 +118,7 @@ async fn p18_only_its_own_time_counts_towards_the_timeout_of_a_call() {
 }
 
 #[tokio::test]
-async fn p18_a_stop_does_not_work_off_the_queue() {
+async fn p18_a_stopping_consumer_does_not_process_its_queued_calls() {
     let work = Arc::new(Work::default());
     // More than the queue can take, so the calls that have finished compete with new ones.
     let consumer = Consumer::new("hot", backlog(600), Id::Producer).grace(Duration::from_mins(2));

@@ -41,7 +41,7 @@ mod postgres {
     include!("results_postgres.rs");
 
     #[tokio::test]
-    async fn p1_a_commit_that_gets_around_the_guard_loses_nothing() {
+    async fn p1_a_body_that_manages_to_commit_the_group_loses_no_message_of_the_others() {
         let world = World::new(1).await;
         for act in [Act::Sql, Act::SqlThenPanic].map(|act| act("CLOSE ALL; COMMIT")) {
             world.clear().await;

@@ -85,7 +85,7 @@ async fn assert_same(schema: &str, scripts: &[&str]) -> (World, String) {
 }
 
 #[tokio::test]
-async fn p18_a_later_member_does_not_satisfy_a_foreign_key() {
+async fn p18_a_deferred_foreign_key_is_not_satisfied_by_a_later_members_row() {
     let scripts = ["INSERT INTO children VALUES (1)", "INSERT INTO parents VALUES (1)"];
     let (world, page) = assert_same(&FAMILY.replace("DEFERRED", DEFERRED), &scripts).await;
     if DEFERRED.contains("DEFERRED") {

@@ -12,7 +12,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn p18_the_last_seat_is_sold_once() {
+async fn p18_groups_are_refused_under_repeatable_read_so_the_last_seat_is_sold_once() {
     let mut world = World::with(ACCOUNTS).await;
     world.reconnect(options(&world.fixture, 1, LEVELS[1]));
     let book = |show: u8, comment: &str| {
@@ -90,7 +90,7 @@ async fn p18_a_body_that_ignores_errors_still_gets_its_lock() {
 }
 
 #[tokio::test]
-async fn p18_a_void_run_leaves_nothing_in_its_session() {
+async fn p18_a_rolled_back_group_leaves_no_state_in_its_session() {
     let count = "SET @runs = COALESCE(@runs, 0) + 1; INSERT INTO effects VALUES (@runs)";
     assert_same("DO 0", &[count, "SELECT nonsense"]).await;
 }
@@ -108,7 +108,7 @@ async fn p18_a_table_without_transactions_is_written_once() {
 
 /// Only MariaDB has system-versioned tables.
 #[tokio::test]
-async fn p18_a_history_keeps_every_version() {
+async fn p18_a_history_table_gets_the_same_versions_with_and_without_coalesce() {
     for stamp in ["bigint unsigned", "timestamp(6)"] {
         let schema = format!(
             "CREATE TABLE prices (n int /*M!100304 , since {stamp} AS ROW START, till {stamp} AS ROW END, \
@@ -121,7 +121,7 @@ async fn p18_a_history_keeps_every_version() {
 
 /// With a lock timeout of zero, MariaDB 10.11 answers SKIP LOCKED by rolling back the transaction, but keeps its savepoints.
 #[tokio::test]
-async fn p18_a_body_that_skips_locked_rows_loses_no_other() {
+async fn p18_a_body_that_uses_skip_locked_does_not_lose_the_other_members_work() {
     let world = World::with(ACCOUNTS).await;
     let mut holder = world.observer.begin().await.unwrap();
     run(&mut holder, "UPDATE accounts SET n = 1 WHERE id = 1")

@@ -24,7 +24,7 @@ async fn p18_a_deferred_trigger_sees_its_own_tenant() {
 }
 
 #[tokio::test]
-async fn p18_a_later_member_does_not_satisfy_a_unique_constraint() {
+async fn p18_a_deferred_unique_violation_is_not_hidden_by_a_later_member() {
     let scripts = [
         "SET CONSTRAINTS ALL DEFERRED; INSERT INTO seats VALUES (1), (1)",
         "DELETE FROM seats",
@@ -34,7 +34,7 @@ async fn p18_a_later_member_does_not_satisfy_a_unique_constraint() {
 }
 
 #[tokio::test]
-async fn p18_local_settings_end_with_their_turn() {
+async fn p18_set_local_in_one_body_does_not_apply_to_the_next_member() {
     let schema = "ALTER TABLE effects ALTER id SET DEFAULT concat(current_setting('app.actor', true)); \
         CREATE FUNCTION region() RETURNS text LANGUAGE sql AS $$ SELECT concat(current_setting('app.region', true)) $$";
     for scripts in [
@@ -57,7 +57,7 @@ async fn p18_local_settings_end_with_their_turn() {
 }
 
 #[tokio::test]
-async fn p18_a_setting_that_only_the_body_names_ends_with_its_turn() {
+async fn p18_a_custom_setting_that_only_the_body_names_does_not_apply_to_the_next_member() {
     #[idempotent(key = "id", consumer = "scripts", coalesce)]
     async fn swap(#[tx] tx: &mut Conn, id: &str) -> anyhow::Result<String> {
         let swap = "SELECT concat(current_setting('app.note', true), set_config('app.note', $1, true))";
@@ -99,7 +99,7 @@ async fn p18_a_temporary_table_is_not_shared() {
 }
 
 #[tokio::test]
-async fn p18_a_history_keeps_every_version() {
+async fn p18_a_history_table_gets_the_same_versions_with_and_without_coalesce() {
     for (default, value) in [("''", "txid_current()"), ("''", "now()"), ("now()", "DEFAULT")] {
         let schema = format!(
             "CREATE TABLE prices (n int); ALTER TABLE effects ADD stamp text UNIQUE DEFAULT {default}; \
@@ -113,7 +113,7 @@ async fn p18_a_history_keeps_every_version() {
 }
 
 #[tokio::test]
-async fn p18_no_group_forms_on_one_snapshot() {
+async fn p18_no_group_forms_at_an_isolation_level_with_one_snapshot_per_transaction() {
     let mut world = World::new(1).await;
     for level in &LEVELS[1..] {
         world.delete_all().await;
@@ -125,7 +125,7 @@ async fn p18_no_group_forms_on_one_snapshot() {
 }
 
 #[tokio::test]
-async fn p18_a_shorter_limit_of_the_session_applies_in_a_group() {
+async fn p18_a_shorter_timeout_of_the_session_still_applies_in_a_group() {
     let mut world = World::new(1).await;
     world.reconnect(options(
         &world.fixture,

@@ -100,7 +100,7 @@ fn counting(fixture: &Fixture<Postgres>, connections: u32) -> (PgPool, Arc<Atomi
 }
 
 #[tokio::test]
-async fn a_backlog_passes_connections_on_unless_there_are_no_workers() {
+async fn a_backlog_reuses_connections_between_deliveries_unless_workers_are_turned_off() {
     let (fixture, _) = database().await;
     let (pool, checkouts) = counting(&fixture, 4);
     work_off(&pool, "single", 400, Some(0)).await;
@@ -146,7 +146,7 @@ async fn p16_a_connection_is_checked_out_anew_after_a_failed_delivery() {
 }
 
 #[tokio::test]
-async fn p16_a_stale_prepared_statement_is_no_attempt() {
+async fn p16_a_stale_prepared_statement_does_not_count_as_an_attempt() {
     #[idempotent(key = "id", consumer = "returning", attempts = 1, retain = "forever")]
     async fn returning(tx: &mut PgConnection, MessageId(id): MessageId) -> sqlx::Result<()> {
         let insert = sqlx::query("INSERT INTO effects (id) VALUES ($1) RETURNING *");
@@ -178,7 +178,7 @@ async fn p16_a_stale_prepared_statement_is_no_attempt() {
 }
 
 #[tokio::test]
-async fn p13_effects_come_first_and_a_lent_worker_is_given_up_for_them() {
+async fn p13_an_effect_runs_before_the_body_and_holds_no_connection_during_its_call() {
     idem::effects::set_namespace("coalescing");
     let (fixture, _) = database().await;
     // The provider only gets the one connection if no delivery and no idle worker keeps it during a call.
@@ -203,7 +203,7 @@ async fn p13_effects_come_first_and_a_lent_worker_is_given_up_for_them() {
 }
 
 #[tokio::test]
-async fn several_sets_of_workers_share_one_bound() {
+async fn several_workers_on_one_pool_share_one_limit_of_kept_connections() {
     let (fixture, _) = database().await;
     let (pool, checkouts) = counting(&fixture, 3);
     let [one, other] = [(); 2].map(|()| Workers::new(&pool, 1));

@@ -67,7 +67,7 @@ impl Together {
 }
 
 #[tokio::test]
-async fn p2_fresh_and_duplicates_by_their_place() {
+async fn p2_a_batch_reports_the_indexes_of_its_fresh_and_duplicate_messages() {
     for together in TOGETHER {
         let test = Test::new(1).await;
         let _ = on_connection(&test.pool, "b", Body::Succeeds).await.unwrap();
@@ -207,7 +207,7 @@ async fn p1_a_batch_joins_an_outer_transaction() {
 
 /// More messages than a statement may have parameters on MySQL and SQLite.
 #[tokio::test]
-async fn p2_a_big_batch() {
+async fn p2_a_batch_beyond_the_parameter_limit_processes_each_message_once() {
     let test = Test::new(1).await;
     let all: Vec<_> = (0..12_000).map(|number| format!("message {number}")).collect();
     let known = batch_of(["message 7", "message 9999", "message 11999"]);

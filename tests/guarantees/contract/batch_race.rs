@@ -85,7 +85,7 @@ async fn p2_overlapping_batches_do_not_deadlock() {
 
 /// Batches, and single deliveries of the same messages in any order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_batches_beside_single_deliveries() {
+async fn p2_concurrent_batches_and_single_deliveries_process_each_message_once() {
     let test = Test::new(u32::try_from(WORKERS).unwrap()).await;
     let all: Vec<_> = (0..200).map(|number| format!("message {number}")).collect();
     let barrier = Arc::new(Barrier::new(WORKERS));

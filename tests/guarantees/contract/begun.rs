@@ -6,7 +6,7 @@ use idem_tests::poll_times;
 use super::*;
 
 #[tokio::test]
-async fn p1_what_is_delivered_commits_with_it() {
+async fn p1_deliveries_in_an_outer_transaction_take_effect_when_it_commits() {
     let test = Test::new(2).await;
     for form in FORMS {
         let message = format!("{form:?}");
@@ -34,7 +34,7 @@ async fn p1_what_is_delivered_commits_with_it() {
 }
 
 #[tokio::test]
-async fn p1_its_rollback_and_its_drop_undo_the_claims() {
+async fn p1_rolling_back_or_dropping_an_outer_transaction_undoes_its_claims() {
     let test = Test::new(1).await;
     for form in FORMS {
         for rolls_back in [false, true] {
@@ -56,7 +56,7 @@ async fn p1_its_rollback_and_its_drop_undo_the_claims() {
 }
 
 #[tokio::test]
-async fn p1_on_a_held_connection_it_leaves_that_as_it_was() {
+async fn p1_an_outer_transaction_leaves_the_callers_connection_as_it_was() {
     let test = Test::new(1).await;
     let mut held = test.pool.acquire().await.unwrap();
     for (index, commits) in [true, false, true].into_iter().enumerate() {
@@ -83,7 +83,7 @@ async fn p1_on_a_held_connection_it_leaves_that_as_it_was() {
 
 /// It cannot be nested: its commit would only release a savepoint.
 #[tokio::test]
-async fn p1_it_is_the_outermost() {
+async fn p1_begin_is_refused_inside_another_transaction() {
     let test = Test::new(1).await;
     let mut outer = test.pool.begin().await.unwrap();
     for _ in 0..2 {
@@ -104,7 +104,7 @@ async fn p1_it_is_the_outermost() {
 
 /// If the transaction was ended and begun anew by hand, it is not the one with the deliveries.
 #[tokio::test]
-async fn p1_another_transaction_in_its_place_is_not_committed_for_it() {
+async fn p1_commit_fails_if_the_outer_transaction_was_replaced_by_another() {
     let test = Test::new(1).await;
     for form in FORMS {
         let message = format!("{form:?}");
@@ -127,7 +127,7 @@ async fn p1_another_transaction_in_its_place_is_not_committed_for_it() {
 
 /// As with a time limit around everything.
 #[tokio::test]
-async fn p5_dropped_at_any_point_it_leaves_the_pool_clean() {
+async fn p5_an_outer_transaction_dropped_at_any_point_leaves_the_pool_clean() {
     let test = Test::slow(1).await;
     for answered in [false, true] {
         let mut polls = 0;
@@ -160,7 +160,7 @@ async fn p5_dropped_at_any_point_it_leaves_the_pool_clean() {
 }
 
 #[tokio::test]
-async fn p1_at_a_level() {
+async fn p1_begin_with_runs_the_outer_transaction_at_the_given_isolation_level() {
     let test = Test::new(1).await;
     let mut outer = idem::delivery::begin_with(&test.pool, Isolation::Serializable)
         .await

@@ -18,7 +18,7 @@ const A_SECOND: InFlight = InFlight::Within(Duration::from_secs(1));
 /// Twenty deliveries at once. Each holds the message for most of the limit and then fails, so the others wait for one
 /// holder after another. Without a limit for all holders together, the last would wait for nineteen.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p9_the_bound_is_for_all_holders_together() {
+async fn p9_the_in_flight_timeout_covers_the_waits_for_all_successive_holders_of_a_claim() {
     const HOLDS: Duration = Duration::from_millis(900);
     let test = Test::new(20).await;
     for way in [Way::Once, Way::Claim] {
@@ -81,12 +81,12 @@ enum Lock {
 
 /// A delivery waits for a lock on the whole table no longer than for another delivery.
 #[tokio::test]
-async fn p9_a_lock_on_the_table_is_waited_for_within_the_bound() {
+async fn p9_the_in_flight_timeout_also_limits_the_wait_for_a_table_lock() {
     assert_bounded(false).await;
 }
 
 #[tokio::test]
-async fn p9_a_lock_on_the_table_is_waited_for_within_the_bound_in_a_transaction_of_the_callers() {
+async fn p9_the_in_flight_timeout_also_limits_the_wait_for_a_table_lock_in_an_outer_transaction() {
     assert_bounded(true).await;
 }
 
@@ -188,7 +188,7 @@ async fn all(#[tx] tx: &mut Conn, messages: Vec<String>) -> Result<(), Fail> {
 
 /// The limit also holds for a batch whose messages are claimed one by one after the batch as a whole has failed.
 #[tokio::test]
-async fn p9_the_bound_is_for_the_messages_of_a_batch_together() {
+async fn p9_the_in_flight_timeout_covers_all_messages_of_a_batch_together() {
     let test = Test::new(2).await;
     let in_flight = match test.number(db::WAITS_A_SECOND).await {
         0 => 100,

@@ -28,7 +28,7 @@ async fn deliver<'c>(
 }
 
 #[tokio::test]
-async fn p2_an_equal_id_or_an_equal_action_is_a_duplicate() {
+async fn p2_a_message_with_a_known_id_or_a_known_business_key_is_a_duplicate() {
     for first in WAYS {
         for second in WAYS {
             let test = Test::new(1).await;
@@ -67,7 +67,7 @@ async fn p2_an_equal_id_or_an_equal_action_is_a_duplicate() {
 
 /// This also holds on a held connection, and in an outer transaction that is rolled back.
 #[tokio::test]
-async fn p1_the_kept_id_is_committed_with_its_source() {
+async fn p1_the_new_id_of_a_duplicate_action_is_committed_or_rolled_back_with_its_transaction() {
     for way in WAYS {
         let test = Test::new(2).await;
         let _ = deliver(way, &test.pool, None, "A", Body::Succeeds).await.unwrap();
@@ -89,7 +89,7 @@ async fn p1_the_kept_id_is_committed_with_its_source() {
 }
 
 #[tokio::test]
-async fn p8_another_consumer_has_its_own_actions() {
+async fn p8_two_consumers_each_process_the_same_business_key() {
     let test = Test::new(1).await;
     for consumer in ["billing", "shipping"] {
         let delivery = db::with_business_key(consumer, "id1", "A");
@@ -100,7 +100,7 @@ async fn p8_another_consumer_has_its_own_actions() {
 }
 
 #[tokio::test]
-async fn p7_an_id_is_never_an_action() {
+async fn p7_a_message_id_never_matches_a_business_key_with_the_same_text() {
     for way in WAYS {
         let test = Test::new(1).await;
         for (id, action) in [
@@ -126,7 +126,7 @@ async fn p7_an_id_is_never_an_action() {
 }
 
 #[tokio::test]
-async fn p7_composite_keys() {
+async fn p7_composite_ids_and_business_keys_match_only_if_all_parts_are_equal() {
     let test = Test::new(1).await;
     let deliver = async |id: (&str, u32), action: (&str, &str)| {
         let delivery = db::with_business_key("billing", Some(id), action);
@@ -143,7 +143,7 @@ async fn p7_composite_keys() {
 }
 
 #[tokio::test]
-async fn p2_without_an_id_the_action_decides() {
+async fn p2_a_message_without_an_id_is_deduplicated_by_its_business_key() {
     for way in WAYS {
         let test = Test::new(1).await;
         for (id, action, expected) in [
@@ -163,7 +163,7 @@ async fn p2_without_an_id_the_action_decides() {
 }
 
 #[tokio::test]
-async fn p1_an_error_of_the_body_frees_both() {
+async fn p1_a_body_error_leaves_neither_the_id_nor_the_business_key_claimed() {
     for way in WAYS {
         let test = Test::new(1).await;
         for held in [false, true] {
@@ -186,7 +186,7 @@ async fn p1_an_error_of_the_body_frees_both() {
 }
 
 #[tokio::test]
-async fn p1_both_in_an_outer_transaction() {
+async fn p1_ids_and_business_keys_are_deduplicated_in_an_outer_transaction() {
     for way in WAYS {
         let test = Test::new(1).await;
         let mut outer = test.pool.begin().await.unwrap();

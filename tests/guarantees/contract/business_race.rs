@@ -53,7 +53,7 @@ async fn at_once(test: &Test, pairs: &[(String, String)], joins: bool) -> (usize
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_one_action_under_many_ids_at_once() {
+async fn p2_concurrent_messages_with_one_business_key_are_processed_once() {
     let test = Test::new(8).await;
     for round in 0..10 {
         let action = format!("action {round}");
@@ -76,7 +76,7 @@ fn name(round: u64, what: &str) -> String {
 
 /// Each id twice, and each action under two ids.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_two_actions_under_four_ids_at_once() {
+async fn p2_two_business_keys_under_four_concurrent_ids_are_each_processed_once() {
     let test = Test::new(8).await;
     for round in 0..15 {
         let pairs: Vec<_> = [("1", "A"), ("2", "B"), ("3", "B"), ("4", "A")]
@@ -101,7 +101,7 @@ async fn p2_two_actions_under_four_ids_at_once() {
 /// (id1, A), (id2, B), (id1, B), (id2, A): an id that asks for two actions is a duplicate for the second one, so an
 /// action may be left out, but none is done twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_crossing_ids_and_actions_at_once() {
+async fn p2_concurrent_messages_with_crossed_ids_and_business_keys_run_no_action_twice() {
     let test = Test::new(8).await;
     for round in 0..15 {
         let pairs: Vec<_> = [("1", "A"), ("2", "B"), ("1", "B"), ("2", "A")]

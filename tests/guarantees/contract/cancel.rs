@@ -40,7 +40,7 @@ where
 }
 
 #[tokio::test]
-async fn p5_cancelled_on_a_pool() {
+async fn p5_a_cancelled_delivery_is_all_or_nothing_and_leaves_the_pool_clean() {
     let test = Test::slow(1).await;
     at_every_await(async |form, polls, answered, message| {
         let delivery = deliver(form, &test.pool, &message, Body::Succeeds);
@@ -56,7 +56,7 @@ async fn p5_cancelled_on_a_pool() {
 }
 
 #[tokio::test]
-async fn p5_cancelled_on_a_failing_body() {
+async fn p5_a_cancelled_delivery_with_a_failing_body_commits_nothing() {
     let test = Test::slow(1).await;
     at_every_await(async |form, polls, answered, message| {
         let delivery = deliver(form, &test.pool, &message, Body::Fails);
@@ -70,7 +70,7 @@ async fn p5_cancelled_on_a_failing_body() {
 }
 
 #[tokio::test]
-async fn p5_cancelled_on_a_duplicate() {
+async fn p5_a_cancelled_duplicate_changes_nothing_and_leaves_the_pool_clean() {
     let test = Test::slow(1).await;
     at_every_await(async |form, polls, answered, message| {
         let _ = deliver(form, &test.pool, &message, Body::Succeeds).await.unwrap();
@@ -85,7 +85,7 @@ async fn p5_cancelled_on_a_duplicate() {
 
 /// The held connection comes from a pool, and goes back to it.
 #[tokio::test]
-async fn p5_cancelled_on_a_held_connection_of_a_pool() {
+async fn p5_a_delivery_cancelled_on_the_callers_pooled_connection_leaves_the_pool_clean() {
     let test = Test::slow(1).await;
     at_every_await(async |form, polls, answered, message| {
         let mut held = test.pool.acquire().await.unwrap();
@@ -105,7 +105,7 @@ async fn p5_cancelled_on_a_held_connection_of_a_pool() {
 /// The library cannot close the connection. The next delivery on it works, and leaves it clean; on MySQL its owner must
 /// close it.
 #[tokio::test]
-async fn p5_cancelled_on_a_plain_connection() {
+async fn p5_a_redelivery_succeeds_after_a_cancellation_on_a_plain_connection() {
     let test = Test::slow(1).await;
     at_every_await(async |form, polls, answered, message| {
         let mut held = test.pool.acquire().await.unwrap();
@@ -128,7 +128,7 @@ async fn p5_cancelled_on_a_plain_connection() {
 
 /// The outer transaction is unchanged, or reports that it is not.
 #[tokio::test]
-async fn p5_cancelled_in_an_outer_transaction() {
+async fn p5_a_cancelled_delivery_leaves_the_outer_transaction_intact_or_makes_it_fail() {
     let test = Test::slow(1).await;
     at_every_await(async |form, polls, answered, message| {
         let mut held = test.pool.acquire().await.unwrap();
@@ -176,7 +176,7 @@ async fn p5_cancelled_in_an_outer_transaction() {
 /// On PostgreSQL, a delivery that was rolled back leaves the name of its savepoint behind. If a later delivery is
 /// dropped half-way, its rollback must not go back to that savepoint, which would undo the deliveries in between.
 #[tokio::test]
-async fn p5_cancelled_in_an_outer_transaction_does_not_undo_others() {
+async fn p5_a_delivery_cancelled_in_an_outer_transaction_does_not_undo_earlier_ones() {
     let test = Test::slow(1).await;
     let known = on_connection(&test.pool, "known", Body::Succeeds).await;
     assert!(known.unwrap().is_processed());
@@ -209,7 +209,7 @@ async fn p5_cancelled_in_an_outer_transaction_does_not_undo_others() {
 
 /// A `?` between claim and commit, or a panic, cancels no statement, so a worker can keep its connection.
 #[tokio::test]
-async fn p6_a_held_connection_works_on_after_a_dropped_claim_or_a_panic() {
+async fn p6_the_callers_connection_stays_usable_after_a_dropped_claim_or_a_panic() {
     let test = Test::new(1).await;
     let mut conn = test.pool.acquire().await.unwrap().detach();
     for form in FORMS {

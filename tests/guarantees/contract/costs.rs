@@ -83,7 +83,7 @@ async fn beyond(make: impl Fn(&'static str) -> Delivery<'static>) -> (usize, usi
 }
 
 #[tokio::test]
-async fn an_argument_costs_its_users_only() {
+async fn an_option_adds_round_trips_only_to_deliveries_that_use_it() {
     let plain = |id| db::of("billing", id);
     assert_eq!(beyond(plain).await, (MORE, MORE));
     let business = beyond(|id| db::with_business_key("billing", id, id)).await;
@@ -145,7 +145,7 @@ async fn with_retries(#[tx] tx: &mut Conn, message: &str) -> Result<(), Fail> {
 }
 
 #[tokio::test]
-async fn retries_cost_nothing_where_none_is_needed() {
+async fn the_retries_option_adds_no_round_trip_without_a_conflict() {
     let mut counted = Counted::new().await;
     let mut round_trips = Vec::new();
     for message in ["warm", "warm", "evt-1", "evt-1"] {
@@ -158,7 +158,7 @@ async fn retries_cost_nothing_where_none_is_needed() {
 }
 
 #[tokio::test]
-async fn a_replay_costs_a_statement() {
+async fn storing_or_reading_a_replay_value_costs_one_more_statement() {
     for business_key in [false, true] {
         let mut counted = Counted::new().await;
         let make = |id| {
@@ -189,7 +189,7 @@ async fn a_replay_costs_a_statement() {
 
 /// The statements on a connection that has none prepared.
 #[tokio::test]
-async fn a_plain_delivery_has_one_claim() {
+async fn a_delivery_without_options_sends_one_claim_statement() {
     for form in FORMS {
         for business_key in [false, true] {
             let mut counted = Counted::new().await;

@@ -108,7 +108,7 @@ async fn p10_a_delivery_takes_one_connection() {
 }
 
 #[tokio::test]
-async fn p11_every_source_works() {
+async fn p11_deliveries_work_on_every_kind_of_connection_source() {
     let test = Test::new(2).await;
     for form in FORMS {
         let mut held = test.pool.acquire().await.unwrap();

@@ -39,7 +39,7 @@ impl Test {
 
 /// An operator who has aborted `idem forget` relies on the claim: without it, a redelivery is applied twice.
 #[tokio::test]
-async fn a_removal_that_is_dropped_while_it_waits_removes_nothing() {
+async fn a_claim_removal_that_is_cancelled_while_it_waits_for_a_lock_removes_nothing() {
     let test = Test::new(3).await;
     let operator = idem::operator::Operator::new(&test.pool);
     let table = idem::operator::Table::Plain;
@@ -61,7 +61,7 @@ async fn a_removal_that_is_dropped_while_it_waits_removes_nothing() {
 /// The server keeps waiting until the other delivery ends. Then the connection works as before: with the session's own
 /// settings, and in no transaction.
 #[tokio::test]
-async fn p5_a_wait_that_is_dropped_on_a_held_connection_leaves_no_mark() {
+async fn p5_cancelling_a_wait_for_another_delivery_leaves_the_callers_connection_as_it_was() {
     for in_flight in BOUNDS {
         assert_no_mark_on_a_held_connection(in_flight, true).await;
     }
@@ -102,7 +102,7 @@ pub(crate) async fn assert_no_mark_on_a_held_connection(in_flight: InFlight, has
 }
 
 #[tokio::test]
-async fn p5_a_wait_that_is_dropped_in_an_outer_transaction_leaves_that_as_it_was() {
+async fn p5_cancelling_a_wait_for_another_delivery_leaves_the_outer_transaction_as_it_was() {
     for in_flight in BOUNDS {
         assert_no_mark_in_an_outer_transaction(in_flight, true).await;
     }
@@ -170,7 +170,7 @@ async fn settings(conn: &mut Conn) -> Result<String, sqlx::Error> {
 
 /// A time limit around the caller's whole transaction, including its BEGIN, does not use up a place in the pool.
 #[tokio::test]
-async fn p5_a_whole_transaction_that_is_dropped_while_a_delivery_waits_costs_no_place() {
+async fn p5_dropping_an_outer_transaction_while_its_delivery_waits_leaks_no_pool_slot() {
     assert_costs_no_place(true).await;
 }
 
@@ -206,7 +206,7 @@ async fn assert_costs_no_place(has_verdict: bool) {
 
 /// Without a verdict, the next statement gets the wait's error, once.
 #[tokio::test]
-async fn p5_a_wait_that_is_dropped_and_ends_by_its_bound_leaves_no_mark() {
+async fn p5_a_cancelled_wait_that_later_times_out_leaves_pool_and_transaction_as_they_were() {
     assert_costs_no_place(false).await;
     assert_no_mark_in_an_outer_transaction(SHORT, false).await;
 }

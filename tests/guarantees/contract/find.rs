@@ -62,7 +62,7 @@ async fn each(test: &Test, content: &str, message: &str, ask: fn(&(dyn StdError 
 }
 
 #[tokio::test]
-async fn p9_in_flight_is_found_in_every_type() {
+async fn p9_an_in_flight_error_is_found_inside_every_handler_error_type() {
     let test = Test::new(2).await;
     let first = start(&test.pool, "evt-1").await;
     each(&test, "a", "evt-1", |error| {
@@ -75,7 +75,7 @@ async fn p9_in_flight_is_found_in_every_type() {
 }
 
 #[tokio::test]
-async fn p4_a_mismatch_is_found_in_every_type() {
+async fn p4_a_mismatch_error_is_found_inside_every_handler_error_type() {
     let test = Test::new(1).await;
     assert!(plain(&test.pool, "evt-1", "a").await.unwrap().is_processed());
     each(&test, "b", "evt-1", |error| {
@@ -87,7 +87,7 @@ async fn p4_a_mismatch_is_found_in_every_type() {
 }
 
 #[tokio::test]
-async fn p4_each_other_verdict_is_found_in_every_type() {
+async fn p4_other_library_errors_are_found_inside_every_handler_error_type() {
     let test = Test::new(1).await;
     each(&test, "a", "", |error| {
         let found = idem::Error::find(error);
@@ -115,7 +115,7 @@ async fn p4_each_other_verdict_is_found_in_every_type() {
 
 /// An error from the body itself is not the library's, and is returned unchanged.
 #[tokio::test]
-async fn p4_the_bodys_own_error_is_not_the_librarys() {
+async fn p4_an_error_from_the_body_is_not_mistaken_for_a_library_error() {
     let test = Test::new(1).await;
     let mut conn = test.pool.acquire().await.unwrap();
     run(&mut conn, "CREATE TABLE once (id int PRIMARY KEY)").await.unwrap();

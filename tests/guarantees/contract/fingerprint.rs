@@ -87,7 +87,7 @@ async fn p4_equal_content_is_a_duplicate_and_other_content_a_mismatch() {
 }
 
 #[tokio::test]
-async fn p8_another_consumer_may_have_other_content() {
+async fn p8_two_consumers_may_store_different_fingerprints_for_one_key() {
     let test = Test::new(1).await;
     for (consumer, amount) in [("billing", 1), ("shipping", 2)] {
         let delivery = db::of(consumer, "evt-1").fingerprint(content(amount));
@@ -97,7 +97,7 @@ async fn p8_another_consumer_may_have_other_content() {
 }
 
 #[tokio::test]
-async fn p4_a_claim_without_a_fingerprint_matches_any() {
+async fn p4_a_claim_without_a_fingerprint_matches_any_content() {
     let test = Test::new(1).await;
     for way in WAYS {
         let message = format!("{way:?}");
@@ -123,7 +123,7 @@ async fn pay_and_replay(#[tx] tx: &mut Conn, message: &str, amount: i64) -> Resu
 }
 
 #[tokio::test]
-async fn p4_with_replay() {
+async fn p4_a_stored_value_is_replayed_only_if_the_fingerprint_matches() {
     let test = Test::new(1).await;
     for way in WAYS {
         let message = format!("{way:?}");
@@ -159,7 +159,7 @@ async fn p4_with_replay() {
 
 /// Two ids for one action are one message if their content is equal.
 #[tokio::test]
-async fn p4_with_a_business_key() {
+async fn p4_a_known_business_key_with_other_content_is_a_mismatch() {
     let test = Test::new(1).await;
     let run = async |id, action, amount: i64| {
         let delivery = db::with_business_key("billing", id, action).fingerprint(amount);
@@ -211,7 +211,7 @@ async fn deliver_all(test: &Test, by_hand: bool, messages: &[(&str, i64)]) -> Re
 }
 
 #[tokio::test]
-async fn p4_in_a_batch_a_mismatch_fails_all() {
+async fn p4_one_fingerprint_mismatch_fails_the_whole_batch() {
     for by_hand in [false, true] {
         let test = Test::new(1).await;
         let run = async |messages: &[(&str, i64)]| deliver_all(&test, by_hand, messages).await;
@@ -239,7 +239,7 @@ async fn p4_in_a_batch_a_mismatch_fails_all() {
 /// More messages than a statement may have parameters on any database. Existing claims are read in several statements,
 /// too.
 #[tokio::test]
-async fn p4_in_a_big_batch() {
+async fn p4_a_fingerprint_mismatch_is_found_in_a_batch_beyond_the_parameter_limit() {
     let test = Test::new(1).await;
     let batch = |odd_one: i64| {
         let mut batch = db::batch("billing");

@@ -22,7 +22,7 @@ enum Before {
 /// Whatever exists after the body's rollback, no delivery is `Ok` if nothing of it stays, and no commit is `Ok` without
 /// what was acknowledged before.
 #[tokio::test]
-async fn p3_a_body_that_rolls_back_to_a_savepoint_of_the_callers() {
+async fn p3_work_that_a_body_undid_by_rolling_back_to_the_callers_savepoint_is_never_reported_as_done() {
     let test = Test::new(1).await;
     let known = deliver(Form::Once, &test.pool, "known", Body::Succeeds).await;
     assert!(known.unwrap().is_processed());

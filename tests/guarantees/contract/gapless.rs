@@ -78,7 +78,7 @@ fn assert_expected(result: Result<Outcome<u64>, Fail>, expected: Expected, what:
 }
 
 #[tokio::test]
-async fn p2_versions_follow_each_other() {
+async fn p2_gapless_versions_are_applied_only_in_consecutive_order() {
     let test = Test::new(1).await;
     for way in WAYS {
         for first in [1, 0, -3] {
@@ -124,7 +124,7 @@ async fn p2_versions_follow_each_other() {
 }
 
 #[tokio::test]
-async fn p2_the_first_version_has_to_be_the_first() {
+async fn p2_a_gapless_key_accepts_only_the_declared_first_version_at_the_start() {
     let test = Test::new(1).await;
     for way in WAYS {
         for first in [1, 0, -3] {
@@ -144,7 +144,7 @@ async fn p2_the_first_version_has_to_be_the_first() {
 }
 
 #[tokio::test]
-async fn p2_a_claim_without_a_version_counts_as_none() {
+async fn p2_a_gapless_key_whose_claim_has_no_version_counts_as_not_started() {
     let test = Test::new(1).await;
     for way in WAYS {
         for first in [1, 0, -3] {
@@ -165,7 +165,7 @@ async fn p2_a_claim_without_a_version_counts_as_none() {
 }
 
 #[tokio::test]
-async fn p1_turns_in_an_outer_transaction() {
+async fn p1_gapless_versions_keep_their_order_in_an_outer_transaction() {
     let test = Test::new(1).await;
     for way in WAYS {
         let order = format!("{way:?}");

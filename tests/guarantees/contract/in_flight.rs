@@ -88,7 +88,7 @@ pub(crate) async fn start<'p>(pool: &'p Pool<Db>, message: &str) -> idem::delive
 }
 
 #[tokio::test]
-async fn p9_fails_at_once_or_within_its_bound() {
+async fn p9_a_second_delivery_fails_as_in_flight_at_once_or_after_its_timeout() {
     let test = patient().await;
     for way in WAYS {
         for (in_flight, least) in [(InFlight::Fail, 0), (A_LITTLE, 290)] {
@@ -112,7 +112,7 @@ async fn p9_fails_at_once_or_within_its_bound() {
 
 /// The other delivery ends before the time limit.
 #[tokio::test]
-async fn p9_waits_for_the_verdict() {
+async fn p9_a_second_delivery_waits_until_the_first_commits_or_rolls_back() {
     let test = patient().await;
     for way in WAYS {
         for in_flight in [InFlight::Wait, LONG] {
@@ -145,7 +145,7 @@ async fn p9_waits_for_the_verdict() {
 }
 
 #[tokio::test]
-async fn p9_in_flight_in_an_outer_transaction_leaves_that_usable() {
+async fn p9_an_in_flight_error_leaves_the_outer_transaction_usable() {
     // On SQLite, a transaction that writes blocks every other delivery before it can be in flight.
     if db::WIRE.is_none() {
         return;
@@ -175,7 +175,7 @@ async fn p9_in_flight_in_an_outer_transaction_leaves_that_usable() {
 
 /// Each kind of claim has a time limit while another delivery of the same kind is in flight.
 #[tokio::test]
-async fn p9_every_kind_of_claim_is_bounded() {
+async fn p9_the_in_flight_timeout_applies_to_every_kind_of_claim() {
     let test = patient().await;
     let both = |id| db::with_business_key("billing", id, "action");
     let version = |number: i64| Delivery::of("orders", "order").version(number);

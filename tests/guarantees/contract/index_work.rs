@@ -11,7 +11,7 @@ const MESSAGES: usize = 400;
 const WORKERS: u32 = 4;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p8_work_on_indexes_makes_no_message_permanent() {
+async fn p8_index_maintenance_causes_no_permanent_failure_of_a_message() {
     let test = Test::new(WORKERS + 1).await;
     let at_once = Arc::new(Barrier::new(WORKERS as usize));
     let mut workers = Vec::new();

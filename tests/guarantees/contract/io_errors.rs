@@ -10,7 +10,7 @@ use super::*;
 struct ExportFailed(#[source] std::io::Error);
 
 #[test]
-fn p4_an_io_error_is_transient_where_it_is_of_the_network() {
+fn p4_an_io_error_is_transient_only_if_the_network_or_the_machine_caused_it() {
     for kind in [
         ErrorKind::ConnectionRefused,
         ErrorKind::ConnectionReset,

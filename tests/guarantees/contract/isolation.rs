@@ -72,7 +72,7 @@ async fn level_of_the_session(conn: &mut Conn) -> String {
 }
 
 #[tokio::test]
-async fn p11_the_body_has_the_level_and_the_session_keeps_its_own() {
+async fn p11_the_body_runs_at_the_requested_isolation_level_and_the_session_keeps_its_own() {
     let test = Test::new(1).await;
     let mut conn = test.pool.acquire().await.unwrap();
     let own = level_of_the_session(&mut conn).await;
@@ -95,7 +95,7 @@ async fn p11_the_body_has_the_level_and_the_session_keeps_its_own() {
 }
 
 #[tokio::test]
-async fn p11_a_batch_has_its_level_too() {
+async fn p11_a_batch_runs_at_the_requested_isolation_level() {
     let test = Test::new(1).await;
     for (isolation, name) in LEVELS {
         let message = format!("{isolation:?}");
@@ -111,7 +111,7 @@ async fn p11_a_batch_has_its_level_too() {
 
 /// An open transaction already has its level. SQLite has only one level.
 #[tokio::test]
-async fn p4_a_transaction_with_another_level_is_not_joined() {
+async fn p4_a_delivery_that_sets_an_isolation_level_cannot_join_an_outer_transaction() {
     let test = Test::new(1).await;
     for way in WAYS {
         for (isolation, _) in LEVELS {
@@ -141,7 +141,7 @@ async fn p4_a_transaction_with_another_level_is_not_joined() {
 
 /// On MySQL the level is set before BEGIN: it must not apply to anybody else's transaction.
 #[tokio::test]
-async fn p5_a_cancelled_delivery_leaves_no_level() {
+async fn p5_a_cancelled_delivery_does_not_leave_its_isolation_level_on_the_session() {
     let test = Test::slow(1).await;
     let mut conn = test.pool.acquire().await.unwrap();
     let own = level_of_the_session(&mut conn).await;

@@ -68,7 +68,7 @@ async fn composite(#[tx] tx: &mut Conn, tenant: &str, order: &str) -> Result<u64
 }
 
 #[tokio::test]
-async fn p7_composite_keys_are_injective() {
+async fn p7_composite_keys_with_different_parts_never_collide() {
     let test = Test::new(2).await;
     let keys = [
         ("a", "bc"),

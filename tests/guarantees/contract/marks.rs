@@ -91,7 +91,7 @@ fn assert_verdict<E: StdError + Send + Sync + 'static>(expected: bool, error: im
 }
 
 #[test]
-fn p4_a_handlers_own_word_is_found_through_every_wrapper() {
+fn p4_a_transient_or_permanent_mark_is_found_through_every_error_wrapper() {
     assert_verdict(true, || Billing::Payments(Http(503)));
     assert_verdict(false, || Billing::Payments(Http(404)));
     assert_verdict(false, || Billing::NoPrice);
@@ -106,7 +106,7 @@ fn p4_a_handlers_own_word_is_found_through_every_wrapper() {
 }
 
 #[test]
-fn p4_a_handlers_own_word_comes_before_what_is_behind_it() {
+fn p4_a_transient_or_permanent_mark_overrides_the_errors_source() {
     assert_verdict(true, || Billing::Database(sqlx::Error::RowNotFound));
     assert_verdict(false, || Billing::Database(sqlx::Error::PoolTimedOut));
     assert!(idem::is_transient(&Billing::Database(sqlx::Error::PoolClosed)));
@@ -121,7 +121,7 @@ fn p4_a_handlers_own_word_comes_before_what_is_behind_it() {
 /// A mark around a whole function, or a match arm for all other variants, must not send a message in flight to the dead
 /// letters.
 #[test]
-fn p4_the_librarys_own_error_is_never_overridden() {
+fn p4_a_mark_never_changes_whether_a_library_error_is_transient() {
     let lost = || idem::Error::CommitUnknown(sqlx::Error::WorkerCrashed);
     assert_verdict(true, || Careless::Delivery(lost()));
     assert_verdict(true, || Marked::permanent(lost()));
@@ -131,7 +131,7 @@ fn p4_the_librarys_own_error_is_never_overridden() {
 }
 
 #[tokio::test]
-async fn p4_a_time_limit_is_transient() {
+async fn p4_a_timeout_error_is_transient() {
     let waits = async || {
         let never = std::future::pending::<()>();
         let limited = tokio::time::timeout(Duration::from_millis(1), never).await;
@@ -148,7 +148,7 @@ async fn p4_a_time_limit_is_transient() {
 
 /// A mark does not change the error's text, and the marked error can be taken out again.
 #[test]
-fn a_mark_reads_as_what_it_marks() {
+fn a_marked_error_keeps_its_text_and_can_be_unwrapped() {
     let marked = Marked::transient(Http(503));
     assert_eq!(marked.to_string(), "HTTP 503");
     let links = std::iter::successors(Some(&marked as &dyn StdError), |&error| error.source());
@@ -167,7 +167,7 @@ async fn charges(#[tx] tx: &mut Conn, message: &str, status: u16) -> Result<(), 
 }
 
 #[tokio::test]
-async fn p4_a_handler_that_calls_another_service() {
+async fn p4_a_handler_can_mark_http_503_as_transient_and_404_as_permanent() {
     let test = Test::new(1).await;
     for (status, expected) in [(503, true), (404, false)] {
         let error = charges(&test.pool, "evt-1", status).await.unwrap_err();
@@ -181,7 +181,7 @@ async fn p4_a_handler_that_calls_another_service() {
 
 /// `retry` still retries a marked conflict, unless the handler has marked it as permanent.
 #[tokio::test]
-async fn p4_a_marked_conflict() {
+async fn p4_a_conflict_is_retried_unless_it_is_marked_as_permanent() {
     let test = Test::new(2).await;
     let mut conn = test.pool.acquire().await.unwrap();
     run(&mut conn, db::SNAPSHOTS).await.unwrap();

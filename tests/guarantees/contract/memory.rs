@@ -72,7 +72,7 @@ async fn p3_only_what_was_committed_is_remembered() {
 }
 
 #[tokio::test]
-async fn a_memory_forgets() {
+async fn a_memory_forgets_a_message_when_told_to_or_when_it_expires() {
     let test = Test::new(1).await;
     let runs_again = async |memory: &Memory<Db>, message| {
         sqlx::raw_sql(db::FORGET).execute(&test.pool).await.unwrap();

@@ -51,7 +51,7 @@ async fn p1_the_outer_rollback_undoes_the_claim() {
 }
 
 #[tokio::test]
-async fn p1_a_failing_body_undoes_its_part_only() {
+async fn p1_a_failing_body_in_an_outer_transaction_undoes_only_its_own_writes() {
     let test = Test::new(2).await;
     for form in FORMS {
         let message = format!("{form:?}");
@@ -99,7 +99,7 @@ async fn with_savepoints(tx: &mut Transaction<'_, Db>, message: &str) -> Result<
 }
 
 #[tokio::test]
-async fn p11_savepoints_in_the_body() {
+async fn p11_a_body_can_use_savepoints_in_its_own_and_in_an_outer_transaction() {
     let test = Test::new(2).await;
     assert_eq!(
         with_savepoints(&test.pool, "evt-1").await.unwrap(),
@@ -127,7 +127,7 @@ async fn calls_another(#[tx] tx: &mut Conn, message: &str, body: Body) -> Result
 }
 
 #[tokio::test]
-async fn p1_a_handler_within_a_handler() {
+async fn p1_a_nested_handler_commits_or_rolls_back_with_its_caller() {
     let test = Test::new(1).await;
     assert!(calls_another(&test.pool, "evt-1", Body::Fails).await.is_err());
     assert_eq!(test.claims().await, 0);
@@ -148,7 +148,7 @@ async fn calls_one_that_calls_another(#[tx] tx: &mut Conn, message: &str, body: 
 }
 
 #[tokio::test]
-async fn p1_handlers_within_handlers_that_join_a_transaction() {
+async fn p1_nested_handlers_in_an_outer_transaction_keep_only_the_calls_that_succeeded() {
     let test = Test::new(1).await;
     for body in [Body::Fails, Body::Succeeds] {
         let is_kept = matches!(body, Body::Succeeds);

@@ -52,7 +52,7 @@ async fn p4_one_poisoned_message_does_not_hold_up_the_others() {
 }
 
 #[tokio::test]
-async fn p2_duplicates_are_reported() {
+async fn p2_batch_reports_which_of_its_messages_are_duplicates() {
     let test = Test::new(1).await;
     let _ = on_connection(&test.pool, "a", Body::Succeeds).await.unwrap();
     let calls = AtomicUsize::new(0);
@@ -77,7 +77,7 @@ async fn p2_duplicates_are_reported() {
 }
 
 #[tokio::test]
-async fn p4_a_single_message_and_none() {
+async fn p4_an_empty_batch_has_no_results_and_a_failed_batch_of_one_is_not_retried() {
     let test = Test::new(1).await;
     let calls = AtomicUsize::new(0);
     assert!(batch(&test, &[], &calls).await.is_empty());
@@ -90,7 +90,7 @@ async fn p4_a_single_message_and_none() {
 
 /// A hundred messages do not wait for a hundred timeouts.
 #[tokio::test]
-async fn p4_a_database_out_of_reach_is_asked_once() {
+async fn p4_a_batch_is_not_retried_one_by_one_if_the_database_is_unreachable() {
     let test = Test::new(1).await;
     test.pool.close().await;
     let calls = AtomicUsize::new(0);
@@ -130,7 +130,7 @@ async fn p4_a_database_out_of_reach_is_asked_once() {
 
 /// `#[error(transparent)]` hides that it was the library's own connection, so a second message is tried.
 #[tokio::test]
-async fn p4_a_database_that_goes_out_of_reach_half_way() {
+async fn p4_retrying_one_by_one_stops_when_the_database_becomes_unreachable() {
     let test = Test::new(1).await;
     let messages = batch_of(["a", "b", "poison", "c", "d", "e", "f"]);
     let calls = AtomicUsize::new(0);
@@ -261,7 +261,7 @@ async fn p6_a_message_that_panics_does_not_hold_up_the_others() {
 
 /// This also holds if the handler panics before it has returned a future, and for a single message.
 #[tokio::test]
-async fn p6_a_handler_that_panics_at_once() {
+async fn p6_a_panic_before_the_handler_returns_its_future_does_not_hold_up_the_other_messages() {
     let test = Test::new(1).await;
     for (messages, expected) in [(batch_of(["poison", "a"]), 1), (batch_of(["poison"]), 1)] {
         let pool = test.pool.clone();
@@ -279,7 +279,7 @@ async fn p6_a_handler_that_panics_at_once() {
 
 /// To get results, run the handler in a task, which turns a panic into an error, as the docs say.
 #[tokio::test]
-async fn p6_a_panic_in_a_task_is_that_messages_error() {
+async fn p6_a_panic_in_a_spawned_handler_becomes_the_error_of_that_message_only() {
     let test = Test::new(1).await;
     let messages = batch_of(["a", "poison", "b"]);
     let results: Vec<anyhow::Result<_>> = idem::batch(messages, |messages| {

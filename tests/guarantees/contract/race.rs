@@ -46,14 +46,14 @@ pub(crate) async fn race(test: &Test, rounds: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_many_deliveries_at_once() {
+async fn p2_concurrent_deliveries_process_a_message_once() {
     let test = Test::new(6).await;
     race(&test, 5).await;
 }
 
 /// The workers are further processes of this test, which find the database's URL in their environment.
 #[tokio::test]
-async fn p2_many_processes_at_once() {
+async fn p2_concurrent_processes_process_a_message_once() {
     if let Ok(url) = std::env::var("IDEM_TEST_WORKER") {
         let pool = Pool::connect(&url).await.unwrap();
         for number in 0..40 {
@@ -66,7 +66,11 @@ async fn p2_many_processes_at_once() {
     let workers: Vec<_> = (0..3)
         .map(|_| {
             Command::new(std::env::current_exe().unwrap())
-                .args(["--exact", "contract::race::p2_many_processes_at_once", "--nocapture"])
+                .args([
+                    "--exact",
+                    "contract::race::p2_concurrent_processes_process_a_message_once",
+                    "--nocapture",
+                ])
                 .env("IDEM_TEST_WORKER", &test.fixture.url)
                 .envs(db::variables())
                 .stdout(std::process::Stdio::piped())
@@ -118,7 +122,7 @@ async fn start_holding(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p9_a_delivery_in_flight_is_waited_for_and_no_duplicate() {
+async fn p9_an_uncommitted_delivery_is_waited_for_instead_of_counting_as_a_duplicate() {
     let test = Test::new(2).await;
     for (message, verdict, expected) in [
         ("fails", Body::Fails, Outcome::Processed(7)),
@@ -139,7 +143,7 @@ async fn p9_a_delivery_in_flight_is_waited_for_and_no_duplicate() {
 
 /// When the first rolls back, its waiters compete for the claim; on MariaDB they may deadlock, which is transient.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p9_many_waiters_when_the_first_one_fails() {
+async fn p9_exactly_one_waiting_delivery_processes_the_message_after_the_first_fails() {
     let test = Test::new(9).await;
     for message in ["w1", "w2", "w3", "w4", "w5", "w6"] {
         let (first, end) = start_holding(&test, message).await;

@@ -108,7 +108,7 @@ async fn p2_a_duplicate_gets_the_first_value() {
 }
 
 #[tokio::test]
-async fn p8_another_consumer_has_its_own_value() {
+async fn p8_each_consumer_replays_its_own_stored_value() {
     let test = Test::new(1).await;
     for expected in ["processed", "replayed"] {
         for (number, consumer) in ["billing", "shipping"].into_iter().enumerate() {
@@ -155,7 +155,7 @@ async fn charge(#[tx] tx: &mut Conn, id: Option<&str>, action: &str, value: u8) 
 }
 
 #[tokio::test]
-async fn p2_the_value_is_found_by_either_key() {
+async fn p2_a_stored_value_is_replayed_for_the_same_id_or_the_same_business_key() {
     let test = Test::new(1).await;
     for way in WAYS {
         let name = |what: &str| format!("{what} {way:?}");
@@ -185,7 +185,7 @@ async fn p2_the_value_is_found_by_either_key() {
 }
 
 #[tokio::test]
-async fn p1_values_in_an_outer_transaction() {
+async fn p1_a_value_stored_in_an_outer_transaction_is_replayed() {
     let test = Test::new(1).await;
     for way in WAYS {
         let message = format!("{way:?}");
@@ -202,7 +202,7 @@ async fn p1_values_in_an_outer_transaction() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p9_the_second_of_two_at_once_waits_and_gets_the_value() {
+async fn p9_a_concurrent_duplicate_waits_and_gets_the_first_deliverys_value() {
     let test = Test::new(4).await;
     for round in 0..10 {
         let message = format!("round {round}");

@@ -100,7 +100,7 @@ impl Test {
 }
 
 #[tokio::test]
-async fn p2_a_delivery_that_lost_runs_again() {
+async fn p2_a_delivery_that_lost_a_conflict_runs_again() {
     let (test, others) = Test::new(1).await.with_conflicts().await;
     for kind in KINDS {
         for conflicts in [0, 1, 3] {
@@ -123,7 +123,7 @@ async fn p2_a_delivery_that_lost_runs_again() {
 }
 
 #[tokio::test]
-async fn p4_it_gives_up_after_so_many_runs() {
+async fn p4_a_conflict_is_returned_once_the_retries_are_used_up() {
     let (test, others) = Test::new(1).await.with_conflicts().await;
     for kind in KINDS {
         let message = format!("{kind:?}");
@@ -142,7 +142,7 @@ async fn p4_it_gives_up_after_so_many_runs() {
 }
 
 #[tokio::test]
-async fn p4_another_error_is_not_tried_again() {
+async fn p4_an_error_other_than_a_conflict_is_not_retried() {
     let (test, others) = Test::new(1).await.with_conflicts().await;
     for kind in KINDS {
         // This also holds in a run after a conflict.
@@ -167,7 +167,7 @@ async fn p4_another_error_is_not_tried_again() {
 }
 
 #[tokio::test]
-async fn p4_in_a_transaction_of_the_callers_nothing_is_tried_again() {
+async fn p4_a_conflict_in_an_outer_transaction_is_not_retried() {
     let (test, others) = Test::new(1).await.with_conflicts().await;
     let mut outer = test.pool.begin().await.unwrap();
     let plan = Plan::new(&others, 1, Body::Succeeds);
@@ -181,7 +181,7 @@ async fn p4_in_a_transaction_of_the_callers_nothing_is_tried_again() {
 }
 
 #[tokio::test]
-async fn p11_on_a_held_connection_it_runs_again() {
+async fn p11_a_conflict_on_the_callers_connection_is_retried() {
     let (test, others) = Test::new(1).await.with_conflicts().await;
     let mut held = test.pool.acquire().await.unwrap();
     for message in ["evt-1", "evt-2"] {
@@ -221,7 +221,7 @@ handlers! {
 }
 
 #[tokio::test]
-async fn p4_whatever_the_error_type() {
+async fn p4_a_conflict_is_retried_with_every_handler_error_type() {
     let (test, others) = Test::new(1).await.with_conflicts().await;
     let plan = || Plan::new(&others, 1, Body::Succeeds);
     let two = Outcome::Processed(2);
@@ -237,7 +237,7 @@ async fn p4_whatever_the_error_type() {
 
 /// The delivery is dropped at every await point of two runs, and in the wait between them.
 #[tokio::test]
-async fn p5_cancelled_in_any_run() {
+async fn p5_a_delivery_cancelled_in_or_between_retries_leaves_the_pool_clean() {
     let (test, others) = Test::slow(1).await.with_conflicts().await;
     for kind in KINDS {
         let mut polls = 0;

@@ -70,7 +70,7 @@ async fn on_conn(#[tx] tx: &mut Conn, message: &str, parts: &[Part]) -> Result<V
 }
 
 #[tokio::test]
-async fn p1_a_part_that_fails_is_undone_and_the_rest_commits() {
+async fn p1_a_savepoint_that_fails_is_undone_and_the_rest_commits() {
     let test = Test::new(2).await;
     let parts = [
         Part::Succeeds,
@@ -114,7 +114,7 @@ async fn p1_a_part_that_fails_is_undone_and_the_rest_commits() {
 
 /// On PostgreSQL this aborts the savepoint; the other databases continue.
 #[tokio::test]
-async fn p3_an_error_that_was_dropped_in_a_part() {
+async fn p3_an_ignored_error_in_a_savepoint_does_not_stop_the_rest_from_committing() {
     let test = Test::new(1).await;
     let outcome = on_tx(&test.pool, "evt-1", &[Part::Swallows, Part::Succeeds]).await;
     let done = vec![!db::ABORTS, true];
@@ -141,7 +141,7 @@ async fn nests(tx: &mut Tx<'_, Db>, message: &str, inner: Part, outer: Part) -> 
 }
 
 #[tokio::test]
-async fn p1_parts_of_parts() {
+async fn p1_a_nested_savepoint_is_kept_only_if_it_and_its_parent_succeed() {
     let test = Test::new(1).await;
     for inner in [Part::Succeeds, Part::Refuses, Part::Fails, Part::Forgets] {
         for outer in [Part::Succeeds, Part::Refuses, Part::Fails, Part::Forgets] {
@@ -160,7 +160,7 @@ async fn p1_parts_of_parts() {
 }
 
 #[tokio::test]
-async fn p3_outside_of_a_transaction_there_are_no_parts() {
+async fn p3_a_savepoint_outside_a_transaction_fails_without_running() {
     let test = Test::new(1).await;
     let mut conn = test.pool.acquire().await.unwrap();
     let part = async |conn: &mut Conn| Part::Succeeds.run(conn, "evt-1").await;

@@ -47,7 +47,7 @@ async fn cancels(
 
 /// The rollback that follows is the delivery's, and must not be taken for the part's.
 #[tokio::test]
-async fn p5_a_delivery_that_fails_after_a_dropped_part_is_undone() {
+async fn p5_a_delivery_that_fails_after_a_cancelled_savepoint_is_rolled_back_completely() {
     let test = Test::slow(1).await;
     for polls in 0..14 {
         for (part, nests) in PARTS {
@@ -69,7 +69,7 @@ async fn p5_a_delivery_that_fails_after_a_dropped_part_is_undone() {
 /// On MySQL a statement that is dropped half-way leaves the connection out of step: the delivery fails, and none of it
 /// is applied.
 #[tokio::test]
-async fn p5_a_part_that_is_dropped_half_way_leaves_the_transaction_as_it_was() {
+async fn p5_a_cancelled_savepoint_leaves_the_transaction_as_it_was() {
     let test = Test::slow(1).await;
     for (part, nests) in PARTS {
         let (mut polls, mut kept) = (0, 0);

@@ -9,7 +9,7 @@ use sqlx::{AssertSqlSafe, Connection as _};
 use crate::contract::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_under_every_default_isolation_level() {
+async fn p2_concurrent_deliveries_process_a_message_once_at_every_default_isolation_level() {
     for level in ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"] {
         let mut test = Test::new(1).await;
         let set = format!("{} {level}", db::SET_ISOLATION);
@@ -71,7 +71,7 @@ async fn is_killed_on_transaction(
 }
 
 #[tokio::test]
-async fn p4_killed_in_the_body_and_before_the_commit() {
+async fn p4_a_connection_killed_in_the_body_or_before_commit_is_transient_and_commits_nothing() {
     let test = Test::new(1).await;
     for goes_on in [true, false] {
         for form in [Form::Connection, Form::Transaction] {
@@ -94,7 +94,7 @@ async fn p4_killed_in_the_body_and_before_the_commit() {
 }
 
 #[tokio::test]
-async fn p4_killed_before_the_claim() {
+async fn p4_a_connection_killed_before_the_claim_is_a_transient_error() {
     let mut test = Test::new(1).await;
     // Without the ping on acquire, the delivery is the first to notice.
     let options = test.fixture.options(1).test_before_acquire(false);
@@ -143,7 +143,7 @@ async fn p4_a_worker_keeps_its_connection_until_it_breaks() {
 
 /// The connection is cut while an answer is on its way, so the client cannot know the result.
 #[tokio::test]
-async fn p4_the_answer_is_lost() {
+async fn p4_a_connection_cut_during_an_answer_is_a_transient_error() {
     let mut test = Test::new(1).await;
     let url = test.fixture.url.clone();
     let proxy = Proxy::start(db::WIRE.unwrap(), &url, Duration::ZERO).await;
@@ -180,7 +180,7 @@ async fn p4_the_answer_is_lost() {
 
 /// The round trips of the body's only statement, and those that the library adds.
 #[tokio::test]
-async fn round_trips() {
+async fn a_delivery_takes_the_expected_number_of_round_trips() {
     let mut test = Test::new(1).await;
     let url = test.fixture.url.clone();
     let proxy = Proxy::start(db::WIRE.unwrap(), &url, Duration::ZERO).await;

@@ -50,7 +50,7 @@ async fn version(tx: &mut Tx<'_, Db>, message: &str, version: u32) -> Result<Tol
 }
 
 #[tokio::test]
-async fn p11_tx_knows_the_delivery() {
+async fn p11_tx_exposes_the_consumer_and_the_keys_of_its_delivery() {
     let test = Test::new(1).await;
     let outcome = plain(&test.pool, "evt-1").await.unwrap();
     assert_eq!(outcome, Outcome::Processed(expected(&["evt-1"])));
@@ -81,7 +81,7 @@ impl Test {
 }
 
 #[tokio::test]
-async fn p11_tx_on_every_source() {
+async fn p11_a_handler_with_tx_works_on_every_kind_of_connection_source() {
     let test = Test::new(2).await;
     let mut held = test.pool.acquire().await.unwrap();
     assert!(plain(&mut held, "held").await.unwrap().is_processed());

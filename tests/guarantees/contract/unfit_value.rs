@@ -96,7 +96,7 @@ async fn measure(#[tx] tx: &mut Conn, message: &str, value: f64) -> Result<f64, 
 
 /// JSON stores this value as `null`.
 #[tokio::test]
-async fn p1_a_value_that_would_not_come_back_undoes_the_delivery() {
+async fn p1_a_value_that_could_not_be_decoded_again_undoes_the_delivery() {
     let test = Test::new(1).await;
     for way in WAYS {
         for value in [f64::NAN, f64::INFINITY] {
@@ -147,7 +147,7 @@ async fn summarize(#[tx] tx: &mut Conn, message: &str, value: Measured) -> Resul
 }
 
 #[tokio::test]
-async fn p1_a_value_that_would_come_back_as_another_one_undoes_the_delivery() {
+async fn p1_a_value_that_would_decode_to_a_different_value_undoes_the_delivery() {
     let test = Test::new(1).await;
     for way in WAYS {
         for (number, value) in [
@@ -235,7 +235,7 @@ async fn p1_a_run_that_lost_its_transaction_stores_no_value() {
 
 /// The value of one version would get in the way of the next, and that of a batch would belong to none of its messages.
 #[tokio::test]
-async fn p4_a_claim_without_a_place_for_a_value_takes_none() {
+async fn p4_storing_a_value_with_a_version_or_a_batch_is_refused() {
     let test = Test::new(1).await;
     for version in [1, 2] {
         let delivery = Delivery::of("billing", "aggregate").version(version);

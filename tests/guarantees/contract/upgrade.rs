@@ -64,7 +64,7 @@ async fn plain_deliveries_work_on_an_older_table() {
 
 /// Claims in an older table get their own time even before anybody migrates, unlike its default.
 #[tokio::test]
-async fn p12_a_claim_in_an_older_table_is_as_old_as_itself() {
+async fn p12_a_claim_in_an_unmigrated_table_gets_the_time_of_its_statement() {
     let test = older().await;
     let forget = "DELETE FROM processed_messages";
     run(&mut test.pool.acquire().await.unwrap(), forget).await.unwrap();
@@ -174,7 +174,7 @@ async fn migrate_upgrades_in_many_processes_at_once() {
 
 /// These statements are for users with their own migrations.
 #[tokio::test]
-async fn the_statements_upgrade_an_older_table() {
+async fn the_exported_sql_upgrades_an_older_table() {
     let test = older().await;
     let mut conn = test.pool.acquire().await.unwrap();
     run(&mut conn, db::ADD_COLUMNS).await.unwrap();

@@ -34,7 +34,7 @@ impl Test {
 }
 
 #[tokio::test]
-async fn p2_newer_is_processed_equal_a_duplicate_and_older_stale() {
+async fn p2_a_newer_version_is_processed_an_equal_one_is_a_duplicate_and_an_older_one_is_stale() {
     let test = Test::new(1).await;
     for way in WAYS {
         let order = format!("{way:?}");
@@ -71,7 +71,7 @@ async fn p2_newer_is_processed_equal_a_duplicate_and_older_stale() {
 }
 
 #[tokio::test]
-async fn p2_the_lowest_version_comes_first() {
+async fn p2_negative_versions_down_to_i64_min_are_ordered_like_any_others() {
     let test = Test::new(1).await;
     for way in WAYS {
         let order = format!("{way:?}");
@@ -96,7 +96,7 @@ async fn unsigned(#[tx] tx: &mut Conn, order: &str, version: u64) -> Result<u64,
 }
 
 #[tokio::test]
-async fn p4_a_version_beyond_64_bits_with_sign_is_found_before_a_connection_is_taken() {
+async fn p4_a_version_above_i64_max_is_refused_before_a_connection_is_taken() {
     let test = Test::new(1).await;
     let greatest = i64::MAX.unsigned_abs();
     let outcome = unsigned(&test.pool, "order", greatest).await.unwrap();
@@ -168,7 +168,7 @@ async fn p8_each_consumer_has_its_own_version() {
 
 /// Retention depends on the claim's time.
 #[tokio::test]
-async fn p12_a_new_version_makes_the_claim_new() {
+async fn p12_a_new_version_updates_the_claims_time() {
     let test = Test::new(1).await;
     for way in WAYS {
         let order = format!("{way:?}");
@@ -189,7 +189,7 @@ async fn p12_a_new_version_makes_the_claim_new() {
 }
 
 #[tokio::test]
-async fn p1_versions_in_an_outer_transaction() {
+async fn p1_versions_are_compared_and_applied_in_an_outer_transaction() {
     let test = Test::new(1).await;
     for way in WAYS {
         let order = format!("{way:?}");
@@ -212,7 +212,7 @@ async fn p1_versions_in_an_outer_transaction() {
 
 /// A key that was claimed without a version has none, so the next delivery with a version is claimed.
 #[tokio::test]
-async fn p2_a_claim_without_a_version() {
+async fn p2_a_key_claimed_without_a_version_accepts_any_first_version() {
     let test = Test::new(1).await;
     for way in WAYS {
         let order = format!("{way:?}");
@@ -230,7 +230,7 @@ async fn p2_a_claim_without_a_version() {
 }
 
 #[tokio::test]
-async fn p4_what_a_version_does_not_go_with() {
+async fn p4_a_version_with_a_business_key_a_fingerprint_or_replay_is_refused() {
     let test = Test::new(1).await;
     test.pool.close().await;
     let plain = || Delivery::of("orders", "order");

@@ -57,7 +57,7 @@ async fn p1_a_nested_commit_on_a_worker_commits_nothing() {
 }
 
 #[tokio::test]
-async fn p3_a_worker_seals() {
+async fn p3_a_body_that_rolls_back_on_a_worker_fails_with_transaction_lost() {
     let test = Test::new(1).await;
     let mut worker = Worker::new(&test.pool);
     for sql in ["ROLLBACK", "ROLLBACK; BEGIN"] {
@@ -80,7 +80,7 @@ async fn p3_a_worker_seals() {
 }
 
 #[tokio::test]
-async fn p5_cancelled_on_a_worker() {
+async fn p5_a_worker_stays_usable_after_a_delivery_is_cancelled_at_any_point() {
     let test = Test::slow(1).await;
     let mut worker = Worker::new(&test.pool);
     assert!(on_connection(&mut worker, "first", Body::Succeeds).await.is_ok());
@@ -159,7 +159,7 @@ async fn p2_every_argument_works_on_a_worker() {
 }
 
 #[tokio::test]
-async fn p7_a_worker_keeps_the_keys_of_a_batch() {
+async fn p7_a_worker_stores_the_keys_of_a_batch_unchanged() {
     const KEYS: [&str; 10] = ["NULL", "a", " a ", "a,b", "a\",\"b", "{a}", "\\", "\\\"", "'", "é\n"];
     let test = Test::new(2).await;
     let mut worker = Worker::new(&test.pool);
@@ -179,7 +179,7 @@ async fn p7_a_worker_keeps_the_keys_of_a_batch() {
 }
 
 #[tokio::test]
-async fn p4_a_worker_lets_go_of_a_closed_pool() {
+async fn p4_a_worker_fails_with_a_transient_error_once_its_pool_is_closed() {
     let test = Test::new(1).await;
     let mut worker = Worker::new(&test.pool);
     assert!(on_connection(&mut worker, "evt-1", Body::Succeeds).await.is_ok());
