@@ -19,92 +19,93 @@ mod written;
 
 pub(crate) use crate::args::each::Each;
 pub(crate) use crate::args::in_flight::InFlight;
-pub(crate) use crate::args::numbers::Retries;
+pub(crate) use crate::args::numbers::{ArgumentSpans, Retries};
 use crate::args::reader::{Reader, skip_to_comma};
 pub(crate) use crate::args::window::{CENTURY, Window};
-pub(crate) use crate::args::written::Written;
+pub(crate) use crate::args::written::ExprWithText;
 
-/// One row per argument: its name, how it is written, and what reads it.
+/// One argument: its name, an example of it for error messages, and the function that reads its value into [`Args`].
 type Row = (&'static str, &'static str, fn(&mut Args, &mut Reader<'_, '_>));
 
 const ARGUMENTS: [Row; 24] = [
-    ("key", "key = \"event.id\"", |args, it| {
-        args.key = it.written();
+    ("key", "key = \"event.id\"", |args, reader| {
+        args.key = reader.expression_with_text();
     }),
-    ("consumer", "consumer = \"billing\"", |args, it| {
-        args.consumer = consumer::read(it);
+    ("consumer", "consumer = \"billing\"", |args, reader| {
+        args.consumer = consumer::read(reader);
     }),
-    ("business_key", "business_key = \"event.order_id\"", |args, it| {
-        args.business_key = it.expression();
+    ("business_key", "business_key = \"event.order_id\"", |args, reader| {
+        args.business_key = reader.expression();
     }),
-    ("replay", "replay", |_, it| {
-        it.flag(" to have a duplicate return what the first delivery returned");
+    ("replay", "replay", |_, reader| {
+        reader.flag(" to have a duplicate return what the first delivery returned");
     }),
-    ("fingerprint", "fingerprint = \"event.amount\"", |args, it| {
-        args.fingerprint = it.expression();
+    ("fingerprint", "fingerprint = \"event.amount\"", |args, reader| {
+        args.fingerprint = reader.expression();
     }),
-    ("version", "version = \"event.version\"", |args, it| {
-        args.version = it.expression();
+    ("version", "version = \"event.version\"", |args, reader| {
+        args.version = reader.expression();
     }),
-    ("gapless", "gapless = 1", |args, it| {
-        args.gapless = numbers::gapless(it);
+    ("gapless", "gapless = 1", |args, reader| {
+        args.gapless = numbers::gapless(reader);
     }),
-    ("in_flight", "in_flight = \"fail\"", |args, it| {
-        args.in_flight = in_flight::read(it);
+    ("in_flight", "in_flight = \"fail\"", |args, reader| {
+        args.in_flight = in_flight::read(reader);
     }),
-    ("isolation", "isolation = \"serializable\"", |args, it| {
-        args.isolation = isolation::read(it);
+    ("isolation", "isolation = \"serializable\"", |args, reader| {
+        args.isolation = isolation::read(reader);
     }),
-    ("retries", "retries = 3", |args, it| {
-        args.retries = numbers::retries(it);
+    ("retries", "retries = 3", |args, reader| {
+        args.retries = numbers::retries(reader);
     }),
-    ("attempts", "attempts = 5", |args, it| {
-        args.attempts = numbers::attempts(it);
+    ("attempts", "attempts = 5", |args, reader| {
+        args.attempts = numbers::attempts(reader);
     }),
-    ("letter_retain", "letter_retain = \"30d\"", |args, it| {
-        args.letter_retain = window::retain(it);
+    ("letter_retain", "letter_retain = \"30d\"", |args, reader| {
+        args.letter_retain = window::retain(reader);
     }),
-    ("each", "each = \"event in events\"", |args, it| {
-        args.each = each::read(it);
+    ("each", "each = \"event in events\"", |args, reader| {
+        args.each = each::read(reader);
     }),
-    ("coalesce", "coalesce = \"event.account\"", |args, it| {
-        if !it.is_at_end() {
-            args.lane = it.expression();
+    ("coalesce", "coalesce = \"event.account\"", |args, reader| {
+        if !reader.is_at_end() {
+            args.lane = reader.expression();
         }
     }),
-    ("retain", "retain = \"7d\"", |args, it| {
-        args.retain = window::retain(it);
+    ("retain", "retain = \"7d\"", |args, reader| {
+        args.retain = window::retain(reader);
     }),
-    ("redelivery", "redelivery = \"4d\"", |args, it| {
-        args.redelivery = window::redelivery(it);
+    ("redelivery", "redelivery = \"4d\"", |args, reader| {
+        args.redelivery = window::redelivery(reader);
     }),
-    ("business_retain", "business_retain = \"365d\"", |args, it| {
-        args.business_retain = window::retain(it);
+    ("business_retain", "business_retain = \"365d\"", |args, reader| {
+        args.business_retain = window::retain(reader);
     }),
-    ("time", "time = \"event.time\"", |args, it| {
-        args.time = it.written();
+    ("time", "time = \"event.time\"", |args, reader| {
+        args.time = reader.expression_with_text();
     }),
-    ("from_plain", "from_plain", |_, it| {
-        it.flag(" while claims move from the plain table into daily partitions");
+    ("from_plain", "from_plain", |_, reader| {
+        reader.flag(" while claims move from the plain table into daily partitions");
     }),
-    ("pool", "pool = \"self.pool\"", |args, it| {
-        args.pool = it.expression();
+    ("pool", "pool = \"self.pool\"", |args, reader| {
+        args.pool = reader.expression();
     }),
-    ("received", "received = \"received\"", |args, it| {
-        args.received = it.expression();
+    ("received", "received = \"received\"", |args, reader| {
+        args.received = reader.expression();
     }),
-    ("allow_pool", "allow_pool", |_, it| {
-        it.flag(" to permit a pool among the parameters");
+    ("allow_pool", "allow_pool", |_, reader| {
+        reader.flag(" to permit a pool among the parameters");
     }),
-    ("keep_type", "keep_type", |_, it| {
-        it.flag(" to return `Result<(), E>` as declared, without an `Outcome`");
+    ("keep_type", "keep_type", |_, reader| {
+        reader.flag(" to return `Result<(), E>` as declared, without an `Outcome`");
     }),
-    ("crate", "crate = \"my_crate::idem\"", |args, it| {
-        args.root = it.value("the path of the library", Path::parse_mod_style);
+    ("crate", "crate = \"my_crate::idem\"", |args, reader| {
+        args.root = reader.value("the path of the library", Path::parse_mod_style);
     }),
 ];
 
-/// What is meant by a name that other libraries use, too different from ours to be found as a typo.
+/// Maps the name that other libraries use for an option to our argument. These names are too different from ours to be
+/// found as typos.
 fn synonym(name: &str) -> Option<&'static str> {
     match name {
         "retry" => Some("retries"),
@@ -118,40 +119,51 @@ fn synonym(name: &str) -> Option<&'static str> {
     }
 }
 
-/// The arguments as they were written. An argument with an invalid value has no value here. It was reported and counts
-/// as written, so it is not also reported as missing.
+/// The parsed arguments of one `#[idempotent(..)]`.
+///
+/// An argument with an invalid value is `None` here, and its error was already reported. [`Args::has`] still returns
+/// `true` for that argument, so that it is not also reported as missing.
 #[derive(Default)]
 pub(crate) struct Args {
-    pub(crate) key: Option<Written>,
+    pub(crate) key: Option<ExprWithText>,
     pub(crate) consumer: Option<LitStr>,
     pub(crate) business_key: Option<Expr>,
     pub(crate) fingerprint: Option<Expr>,
     pub(crate) version: Option<Expr>,
-    /// The first version.
+    /// The version that each key starts with.
     pub(crate) gapless: Option<Expr>,
     pub(crate) in_flight: Option<InFlight>,
-    /// The name of the variant in the runtime.
+    /// The variant of the runtime's `Isolation`, such as `Serializable`.
     pub(crate) isolation: Option<Ident>,
     pub(crate) retries: Option<Retries>,
     pub(crate) attempts: Option<Literal>,
     pub(crate) letter_retain: Option<Window>,
     pub(crate) each: Option<Each>,
-    /// The value of `coalesce`.
+    /// The value of `coalesce`. Calls with the same value share a *lane*, and so stay on one connection.
     pub(crate) lane: Option<Expr>,
     pub(crate) retain: Option<Window>,
     pub(crate) redelivery: Option<Window>,
     pub(crate) business_retain: Option<Window>,
-    pub(crate) time: Option<Written>,
+    pub(crate) time: Option<ExprWithText>,
     pub(crate) pool: Option<Expr>,
     pub(crate) received: Option<Expr>,
-    /// The path of the library.
+    /// The value of `crate`: the path under which the user imports the library.
     pub(crate) root: Option<Path>,
-    /// The arguments in their written order, including those recognised behind a typo.
+    /// The name and the token of each argument, in source order. A misspelt argument is listed under its correct name.
     written: Vec<(&'static str, Ident)>,
-    /// The first value without a name.
+    /// The first value that the user gave without a name, as in `#[idempotent("billing")]`.
     positional: Option<TokenTree>,
 }
 
+/// Two arguments that are both present, in source order.
+pub(crate) struct ArgumentPair<'a> {
+    pub(crate) first: &'static str,
+    pub(crate) second: &'static str,
+    /// The token of the second argument's name, on which an error about the pair is shown.
+    pub(crate) second_token: &'a Ident,
+}
+
+/// Parses all arguments. After a wrong argument, parsing continues at the next comma, so that `errors` gets every error.
 pub(crate) fn parse(tokens: TokenStream, errors: &mut Errors) -> Args {
     let mut args = Args::default();
     let parser = |input: ParseStream<'_>| {
@@ -170,7 +182,7 @@ pub(crate) fn parse(tokens: TokenStream, errors: &mut Errors) -> Args {
 }
 
 impl Args {
-    /// The name of an argument, with the span where it is written.
+    /// Returns the token of an argument's name, whose span errors can point at, or `None` if the argument is absent.
     pub(crate) fn written(&self, name: &str) -> Option<&Ident> {
         self.written
             .iter()
@@ -182,15 +194,21 @@ impl Args {
         self.written(name).is_some()
     }
 
-    /// Two arguments in their written order, if both are present, and the span of the second.
-    pub(crate) fn both(&self, pair: [&str; 2]) -> Option<(&'static str, &'static str, &Ident)> {
-        let mut both = self.written.iter().filter(|(name, _)| pair.contains(name));
-        let ((first, _), (second, at)) = (both.next()?, both.next()?);
-        Some((first, second, at))
+    /// Returns these two arguments in source order, or `None` unless both are present.
+    pub(crate) fn both(&self, one: &str, other: &str) -> Option<ArgumentPair<'_>> {
+        let mut present = self.written.iter().filter(|(name, _)| *name == one || *name == other);
+        let (first, _) = present.next()?;
+        let (second, second_token) = present.next()?;
+        Some(ArgumentPair {
+            first,
+            second,
+            second_token,
+        })
     }
 
-    /// Leaves out the arguments that do not change the handler's signature, because some were reported as wrong.
-    pub(crate) fn of_signature(mut self) -> Self {
+    /// Drops all arguments except those that shape the handler's signature. After an error, the attribute expands with
+    /// only these, so that the handler's callers get no follow-up errors.
+    pub(crate) fn keep_signature_only(mut self) -> Self {
         self.written
             .retain(|(name, _)| ["each", "pool", "keep_type"].contains(name));
         Self {
@@ -200,6 +218,7 @@ impl Args {
         }
     }
 
+    /// Parses one argument, up to but not including its comma.
     fn parse_one(&mut self, input: ParseStream<'_>, errors: &mut Errors) -> syn::Result<()> {
         if !input.peek(Ident::peek_any) {
             let value: TokenTree = input.parse()?;
@@ -217,19 +236,20 @@ impl Args {
                 errors.at(&name, format!("`{name}` is given twice; keep the one you mean"));
             }
             Some((argument, form, read)) => {
-                let mut it = Reader {
+                let mut reader = Reader {
                     name: &name,
                     form,
                     input,
                     errors,
                 };
-                read(self, &mut it);
+                read(self, &mut reader);
                 self.written.push((argument, name));
             }
         }
         Ok(())
     }
 
+    /// Reports an unknown argument, and suggests the name that the user probably meant.
     fn unknown(&mut self, at: &Ident, errors: &mut Errors) {
         let name = at.to_string();
         let meant = synonym(&name).or_else(|| nearest(&name, ARGUMENTS.map(|(argument, ..)| argument)));
@@ -243,34 +263,43 @@ impl Args {
         }
     }
 
-    /// Reports what is missing, in a form that can be pasted. `example` is an expression over a parameter of the
-    /// handler; the handler starts at `item`.
+    /// Reports a missing `key` or `consumer`, with a fix that the user can paste. `example` is a key over one of the
+    /// handler's parameters, and `item` is the span of the handler's `fn`.
     pub(crate) fn check_present(&self, example: &str, item: Span, errors: &mut Errors) {
-        let (key, consumer) = (!self.has("key"), !self.has("consumer"));
+        let lacks_key = !self.has("key");
+        let lacks_consumer = !self.has("consumer");
+
         if let Some(value) = &self.positional {
             // A value without a name is probably meant for the missing argument.
-            let form = match (key, consumer) {
-                (true, false) => format!("`key = {value}`"),
-                (false, true) => format!("`consumer = {value}`"),
-                _ => format!("`key = \"{example}\", consumer = \"billing\"`"),
+            let form = if lacks_key && !lacks_consumer {
+                format!("`key = {value}`")
+            } else if lacks_consumer && !lacks_key {
+                format!("`consumer = {value}`")
+            } else {
+                format!("`key = \"{example}\", consumer = \"billing\"`")
             };
             let text = format!("arguments are named, so that key and consumer cannot be mixed up; write {form}");
             return errors.at(value, text);
         }
-        let fault = match (key, consumer) {
-            (true, true) => format!(
+
+        let fault = if lacks_key && lacks_consumer {
+            format!(
                 "`#[idempotent]` needs to know what identifies a message and who consumes it; write `#[idempotent(key = \"{example}\", consumer = \"billing\")]`"
-            ),
-            (true, false) => format!(
+            )
+        } else if lacks_key {
+            format!(
                 "`key` is missing: it is the same in every delivery of a message, and differs between messages; add `key = \"{example}\"`"
-            ),
-            (false, true) => "`consumer` is missing: the name that keeps this handler's claims apart from those of other handlers; add `consumer = \"billing\"`".to_owned(),
-            (false, false) => return,
+            )
+        } else if lacks_consumer {
+            "`consumer` is missing: the name that keeps this handler's claims apart from those of other handlers; add `consumer = \"billing\"`".to_owned()
+        } else {
+            return;
         };
         errors.at_attribute(item, fault);
     }
 }
 
+/// Lists the names of all arguments, for an error message.
 fn names() -> String {
     ARGUMENTS.map(|(name, ..)| format!("`{name}`")).join(", ")
 }

@@ -1,4 +1,4 @@
-//! Refuses misuse that the tokens alone reveal.
+//! Reports the mistakes in a handler that can be found from its tokens, without type information.
 
 use crate::args::Args;
 use crate::errors::Errors;
@@ -20,18 +20,20 @@ mod windows;
 use crate::check::batch::Batch;
 use crate::check::scope::Scope;
 
-/// Checks the arguments against the handler and against each other.
+/// Checks the arguments against the handler and against each other. Returns the batch if the handler has a valid
+/// `each`.
 pub(crate) fn check(args: &Args, handler: &Handler, errors: &mut Errors) -> Option<Batch> {
     pool::check(args, handler, errors);
     let each = args.each.as_ref();
     let batch = each.and_then(|each| Batch::find(each, handler, errors));
-    let scope = Scope::of_message(handler, batch.as_ref());
+    let scope = Scope::for_message(handler, batch.as_ref());
     args.check_present(&scope.example("id"), handler.item.sig.fn_token.span, errors);
-    // If `each` is wrong, the names of a message are unknown.
+    // Skip the expressions if `each` is invalid, because the variables that they may use are then unknown.
     if batch.is_some() || !args.has("each") {
         expression::check(args, &scope, errors);
     }
-    // With `each`, `coalesce` itself is refused.
+    // `coalesce` and `retries` may run the body again, so it must not change its parameters. `coalesce` with `each` is
+    // skipped here, because `combinations::check` refuses that pair.
     if args.has("coalesce") && !args.has("each") {
         handler.refuse_mutable("coalesce", errors);
         handler.refuse_mutable_references(errors);

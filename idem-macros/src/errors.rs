@@ -10,13 +10,15 @@ use quote::ToTokens;
 pub(crate) struct Errors(Vec<syn::Error>);
 
 impl Errors {
+    /// Adds an error that rustc shows on these tokens.
     pub(crate) fn at(&mut self, tokens: impl ToTokens, message: impl Display) {
         self.push(syn::Error::new_spanned(tokens, message));
     }
 
-    /// Reports on the attribute as a whole, for an argument that is missing.
+    /// Adds an error on the attribute as a whole, such as a missing argument. `item` is any span in the user's code.
     pub(crate) fn at_attribute(&mut self, item: Span, message: impl Display) {
-        // With the user's own hygiene, rustc omits its note that the error originates in a macro.
+        // Give the span the hygiene of the user's code, so that rustc omits its note that the error originates in a
+        // macro.
         let span = Span::call_site().resolved_at(item);
         self.push(syn::Error::new(span, message));
     }
@@ -69,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nearest_names() {
+    fn a_typo_finds_the_nearest_name_and_an_unrelated_word_finds_none() {
         let names = ["key", "consumer", "allow_pool"];
         assert_eq!(nearest("keys", names), Some("key"));
         assert_eq!(nearest("kye", names), Some("key"));

@@ -1,4 +1,4 @@
-//! The steps of the attribute: parse, check, print.
+//! Runs the three steps of the attribute: parse, check, and print the expansion.
 
 use proc_macro2::TokenStream;
 use quote::quote;
@@ -12,11 +12,11 @@ use crate::handler::{self, Handler};
 use crate::render;
 use crate::types;
 
-/// The whole attribute, on tokens that tests can create too.
+/// Expands `#[idempotent]`. It takes `proc_macro2`'s tokens, so that unit tests can call it.
 pub(crate) fn idempotent(args: TokenStream, item: &TokenStream) -> TokenStream {
     let mut errors = Errors::default();
     let written = args.clone();
-    let args = args::parse(args, &mut errors);
+    let mut args = args::parse(args, &mut errors);
     let Some(function) = handler::parse(item, &mut errors) else {
         let errors = errors.into_compile_error();
         return quote!(#errors #item);
@@ -27,10 +27,12 @@ pub(crate) fn idempotent(args: TokenStream, item: &TokenStream) -> TokenStream {
     }
     let mut handler = Handler::new(function, &mut errors);
     let batch = check(&args, &handler, &mut errors);
-    // After an error the arguments are left out, so a parameter that only they use would seem unused.
-    let quiet = (!errors.is_empty()).then(|| quote!(#[allow(unused_variables)]));
-    let args = if errors.is_empty() { args } else { args.of_signature() };
+
+    let mut quiet = TokenStream::new();
     if !errors.is_empty() {
+        // Expand without the arguments. A parameter that only they use then seems unused, so silence that warning.
+        args = args.keep_signature_only();
+        quiet = quote!(#[allow(unused_variables)]);
         handler.stub_effects();
         handler
             .item
@@ -38,16 +40,21 @@ pub(crate) fn idempotent(args: TokenStream, item: &TokenStream) -> TokenStream {
             .retain(|attribute| !route::is_debug_handler(attribute));
     }
     let errors = errors.into_compile_error();
+
     // Even if the arguments are wrong, callers of a valid handler see its final signature, which avoids follow-up
     // errors.
-    let function = match handler.transaction.as_ref().filter(|_| handler.is_sound) {
-        Some(transaction) => render::handler(&handler, transaction, &args, batch.as_ref()),
-        None => repaired(handler.item),
+    let function = if handler.is_sound
+        && let Some(transaction) = &handler.transaction
+    {
+        render::handler(&handler, transaction, &args, batch.as_ref())
+    } else {
+        repaired(handler.item)
     };
     quote!(#errors #quiet #function)
 }
 
-/// `#[effect]` on an item. On a handler's parameter it is never expanded, since [`idempotent`] removes it first.
+/// Reports an `#[effect]` on an item. On a handler's parameter it is never expanded, since [`idempotent`] removes it
+/// first.
 pub(crate) fn effect(item: &TokenStream) -> TokenStream {
     let mut errors = Errors::default();
     errors.at_attribute(item.span(), handler::misplaced::EFFECT);
@@ -55,7 +62,8 @@ pub(crate) fn effect(item: &TokenStream) -> TokenStream {
     quote!(#errors #item)
 }
 
-/// The user's function, so that editors can go on, without a second error for what was already reported.
+/// Prints a function that cannot be expanded, so that editors still see it. Adds a missing `async` or lifetime, so that
+/// rustc does not repeat an error that the attribute has reported.
 fn repaired(mut function: ItemFn) -> TokenStream {
     let returns_future = matches!(&function.sig.output, ReturnType::Type(_, ty)
         if matches!(**ty, Type::ImplTrait(_)) || types::returns_boxed_future(ty));

@@ -22,11 +22,11 @@ pub(crate) struct Handler {
     /// Whether the signature can be rewritten despite other errors.
     pub(crate) is_sound: bool,
     pub(crate) transaction: Option<Transaction>,
-    /// The effects in their order, which are no longer among the parameters of `item`.
+    /// The `#[effect]` parameters, in source order. They were removed from the signature of `item`.
     pub(crate) effects: Vec<Effect>,
 }
 
-/// Parses the item under the attribute. `None` if it is not a function with a body, which is reported.
+/// Parses the item under the attribute. Reports an error and returns `None` if it is not a function with a body.
 pub(crate) fn parse(item: &TokenStream, errors: &mut Errors) -> Option<ItemFn> {
     if let Ok(function) = syn::parse2(item.clone()) {
         return Some(function);
@@ -46,8 +46,12 @@ pub(crate) fn parse(item: &TokenStream, errors: &mut Errors) -> Option<ItemFn> {
 }
 
 impl Handler {
+    /// Checks the function's signature, and takes its effects and its transaction parameter apart from the rest.
     pub(crate) fn new(mut item: ItemFn, errors: &mut Errors) -> Self {
-        let is_ours = |it: &mut Attribute| it.path().segments.last().is_some_and(|it| it.ident == "idempotent");
+        let is_ours = |attribute: &mut Attribute| {
+            let name = attribute.path().segments.last();
+            name.is_some_and(|name| name.ident == "idempotent")
+        };
         for second in item.attrs.extract_if(.., is_ours) {
             errors.at(
                 second,
@@ -56,7 +60,8 @@ impl Handler {
         }
         let effects = effects::take(&mut item.sig, errors);
         misplaced::take(&mut item, errors);
-        let before = errors.count();
+
+        let errors_before = errors.count();
         check_kind(&item.sig, errors);
         let transaction = transaction::find(&mut item.sig, errors);
         if let Some(transaction) = &transaction {
@@ -64,7 +69,7 @@ impl Handler {
         }
         Self {
             item,
-            is_sound: errors.count() == before,
+            is_sound: errors.count() == errors_before,
             transaction,
             effects,
         }
@@ -73,7 +78,8 @@ impl Handler {
     /// After an error, turns the effects into variables, so that the body still finds them.
     pub(crate) fn stub_effects(&mut self) {
         for Effect { parameter, .. } in self.effects.drain(..) {
-            let (pattern, ty) = (parameter.pat, parameter.ty);
+            let pattern = parameter.pat;
+            let ty = parameter.ty;
             let ty = find_impl_trait(&ty).map_or_else(|| ty.to_token_stream(), |_| quote::quote!(()));
             let stub = quote::quote!(let #pattern: #ty = ::core::option::Option::None.unwrap(););
             self.item
@@ -87,10 +93,13 @@ impl Handler {
     pub(crate) fn parameters(&self) -> impl Iterator<Item = &FnArg> {
         let transaction = self.transaction.as_ref().map(|tx| tx.index);
         let inputs = self.item.sig.inputs.iter().enumerate();
-        inputs.filter_map(move |(place, input)| (Some(place) != transaction).then_some(input))
+        inputs
+            .filter(move |(index, _)| Some(*index) != transaction)
+            .map(|(_, input)| input)
     }
 
-    /// The names that these parameters bind, including `self`, with their `mut`.
+    /// Returns each name that the [`parameters`](Self::parameters) bind, including `self`, after its `mut` token if it
+    /// has one.
     pub(crate) fn names(&self) -> impl Iterator<Item = (Option<Token![mut]>, Ident)> {
         self.parameters().flat_map(|input| match input {
             FnArg::Receiver(receiver) => vec![(receiver.mutability, receiver.self_token.into())],
@@ -101,7 +110,8 @@ impl Handler {
         })
     }
 
-    /// Refuses parameters that the first run of a body could change for the second.
+    /// Refuses `mut` parameters. `argument` lets the body run again, and the second run would see the first run's
+    /// changes.
     pub(crate) fn refuse_mutable(&self, argument: &str, errors: &mut Errors) {
         for (mutability, name) in self.names().filter(|(mutability, _)| mutability.is_some()) {
             let text = format!(
@@ -111,12 +121,15 @@ impl Handler {
         }
     }
 
-    /// Refuses `&mut` parameters, whose changes a group's rollback would not undo.
+    /// Refuses `&mut` parameters under `coalesce`. If the shared transaction is rolled back, the body runs again, but
+    /// its changes through the reference remain.
     pub(crate) fn refuse_mutable_references(&self, errors: &mut Errors) {
         for input in self.parameters() {
             let is_mutable = match input {
                 FnArg::Receiver(receiver) => text(receiver).contains("mut ") && receiver.mutability.is_none(),
-                FnArg::Typed(input) => matches!(&*input.ty, Type::Reference(it) if it.mutability.is_some()),
+                FnArg::Typed(input) => {
+                    matches!(&*input.ty, Type::Reference(reference) if reference.mutability.is_some())
+                }
             };
             if is_mutable {
                 let fault = "with `coalesce` the body may run again because of another message, and what it has changed through this `&mut` would not be rolled back; take a `&`, and return the change as the handler's value";
@@ -126,9 +139,10 @@ impl Handler {
     }
 }
 
-/// The handler must be `async` and return a `Result`.
+/// Checks that the handler is an `async fn` that returns a `Result`.
 fn check_kind(signature: &Signature, errors: &mut Errors) {
-    let (name, is_async) = (&signature.ident, signature.asyncness.is_some());
+    let name = &signature.ident;
+    let is_async = signature.asyncness.is_some();
     if let ReturnType::Type(_, ty) = &signature.output {
         if !is_async && returns_boxed_future(ty) {
             return errors.at(
@@ -163,6 +177,7 @@ fn check_kind(signature: &Signature, errors: &mut Errors) {
     }
 }
 
+/// Returns the error message for a handler that returns `value` instead of a `Result`.
 fn no_result(value: &str) -> String {
     format!(
         "a handler returns a `Result`: `Ok` commits and lets the message be acknowledged, `Err` rolls back and lets it be redelivered; write `-> Result<{value}, sqlx::Error>`, or your own error type with `From<idem::Error>`"

@@ -1,4 +1,4 @@
-//! Describes a handler in a form that survives harmless edits, for the record of declarations.
+//! Computes a handler's *normal form*: a description that harmless edits, such as renaming a parameter, do not change.
 //!
 //! Users' databases store this form, and startup compares it with the running program's. So **it must never change** for
 //! code that has not changed, whatever the version of idem, of `syn` or of rustc. `normal_form/tests.rs` has golden values.
@@ -13,7 +13,7 @@ use syn::{Expr, ExprMethodCall, UnOp};
 
 use crate::args::Args;
 use crate::handler::{Effect, Handler};
-use crate::normal_form::scope::{Scope, Value};
+use crate::normal_form::scope::{Value, Variables};
 
 /// Methods that give the same key as their receiver.
 const CONVERSIONS: [&str; 9] = [
@@ -28,10 +28,10 @@ const CONVERSIONS: [&str; 9] = [
     "to_vec",
 ];
 
-/// What decides which messages are duplicates, a hash of the body, and the message's type if the key shows it. Each value
-/// comes with its name.
+/// Returns the handler's normal form, as pairs of a name and a value. They cover the arguments that decide which
+/// messages are duplicates, the message's type if the key shows it, and a hash of the body.
 pub(crate) fn parts(handler: &Handler, args: &Args) -> Vec<(&'static str, String)> {
-    let scope = Scope::new(handler, args.each.as_ref());
+    let scope = Variables::new(handler, args.each.as_ref());
     let key = args.key.as_ref().map(|key| &key.expression);
     let expressions = [
         ("key", key),
@@ -57,8 +57,8 @@ pub(crate) fn parts(handler: &Handler, args: &Args) -> Vec<(&'static str, String
     parts
 }
 
-/// What names an effect's provider, without the methods that adjust its timeouts. It is empty if the provider is built in
-/// place, as in `Provider::once()`.
+/// Returns the name of an effect's provider, such as `STRIPE`, without any methods that adjust its timeouts. The result
+/// is empty if the provider is built in place, as in `Provider::once()`.
 pub(crate) fn provider(effect: &Effect) -> String {
     let Some(mut via) = effect.args.via.as_ref().map(bare) else {
         return String::new();
@@ -77,15 +77,16 @@ pub(crate) fn provider(effect: &Effect) -> String {
     segments.join("::")
 }
 
-/// The type from which the key reads its first field, such as `Order` for a `Json<Order>`.
-fn message_type(key: &Expr, scope: &Scope<'_>) -> Option<String> {
+/// Returns the name of the type from which the key reads its first field, such as `Order` for a `Json<Order>`.
+fn message_type(key: &Expr, scope: &Variables<'_>) -> Option<String> {
     match bare(key) {
         Expr::Tuple(tuple) => tuple.elems.iter().find_map(|part| message_type(part, scope)),
         other => value(other, scope).message_type(),
     }
 }
 
-/// The calls of effects count as a part of the body, because a split may move nothing else.
+/// Hashes the body together with the `call` of each effect. Startup uses the hash to detect work that was moved to
+/// another handler, and an effect may be all that was moved.
 fn body_hash(handler: &Handler) -> String {
     let mut code = handler.item.block.to_token_stream();
     for effect in &handler.effects {
@@ -94,11 +95,13 @@ fn body_hash(handler: &Handler) -> String {
     tokens::hash(code)
 }
 
-fn text(expression: &Expr, scope: &Scope<'_>) -> String {
+fn text(expression: &Expr, scope: &Variables<'_>) -> String {
     value(expression, scope).text()
 }
 
-fn value<'h>(expression: &Expr, scope: &Scope<'h>) -> Value<'h> {
+/// Resolves an expression to its normal form. Borrows and conversions are dropped, and each parameter's name is
+/// replaced with the name of its type.
+fn value<'h>(expression: &Expr, scope: &Variables<'h>) -> Value<'h> {
     let list = |expressions: &mut dyn Iterator<Item = &Expr>| {
         let texts: Vec<String> = expressions.map(|expression| text(expression, scope)).collect();
         texts.join(", ")
@@ -117,7 +120,8 @@ fn value<'h>(expression: &Expr, scope: &Scope<'h>) -> Value<'h> {
         )),
         Expr::Call(call) => Value::Text(format!("{}({})", text(&call.func, scope), list(&mut call.args.iter()))),
         other => {
-            // A name alone keeps its value's type, so that a field of it can be resolved.
+            // If the expression is just a variable, return its `Value` with its type, so that a field access on it can
+            // be resolved. Otherwise resolve the variables inside its text.
             let written = tokens::text(other.to_token_stream(), &|_| None);
             let resolve = |name: &str| scope.get(name).map(|bound| bound.text());
             scope

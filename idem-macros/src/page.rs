@@ -19,13 +19,17 @@ pub(crate) fn read(root: &Path, name: &str) -> io::Result<String> {
 
 type ReadFile<'r> = &'r dyn Fn(&str) -> io::Result<Vec<u8>>;
 
+/// Converts Markdown for rustdoc: drops the title, raises the other headings by one level, and rewrites the links.
+/// `folder` is the file's folder in the repository.
 fn convert(text: &str, folder: &str, read_file: ReadFile<'_>) -> io::Result<String> {
-    let (mut page, mut is_code) = (String::new(), false);
-    // rustdoc gives the page its own title.
+    let mut page = String::new();
+    let mut is_code = false;
+    // Skip the first line, which is the title, because rustdoc gives the page its own.
     for line in text.lines().skip(1) {
         if line.trim_start().starts_with("```") {
             is_code = !is_code;
-            // The suite `guide` compiles these blocks, so rustdoc need not mark them as untested.
+            // Remove `,ignore`, for which rustdoc would mark the block as untested. The test suite `guide` compiles
+            // these blocks.
             page += line.trim_end_matches(",ignore");
         } else if is_code {
             page += line;
@@ -38,6 +42,8 @@ fn convert(text: &str, folder: &str, read_file: ReadFile<'_>) -> io::Result<Stri
     Ok(page)
 }
 
+/// Appends a line of prose to `page`, and rewrites its links. A link that has no target in the API docs becomes plain
+/// text.
 fn push_prose(page: &mut String, mut line: &str, folder: &str, read_file: ReadFile<'_>) -> io::Result<()> {
     while let Some((before, rest)) = line.split_once("](")
         && let Some((link, after)) = rest.split_once(')')
@@ -54,7 +60,7 @@ fn push_prose(page: &mut String, mut line: &str, folder: &str, read_file: ReadFi
     Ok(())
 }
 
-/// Where a link leads in the API's pages. Files that are in no package, such as the tests, have no address.
+/// Returns a link's target in the API docs, or `None` for a file that is in no published package, such as a test.
 fn address(link: &str, folder: &str, read_file: ReadFile<'_>) -> io::Result<Option<String>> {
     if link.starts_with('#') || link.contains(':') {
         return Ok(Some(link.to_owned()));
@@ -83,7 +89,7 @@ fn address(link: &str, folder: &str, read_file: ReadFile<'_>) -> io::Result<Opti
     })
 }
 
-/// rustdoc copies no images, so the page has to contain them.
+/// Encodes an image as a `data:` URL. rustdoc does not copy images, so the page has to embed them.
 fn data_url(name: &str, image: &[u8]) -> String {
     let extension = name.rsplit('.').next().unwrap_or_default();
     let mut url = format!("data:image/{},", extension.replace("svg", "svg+xml"));
@@ -102,7 +108,7 @@ mod tests {
     use super::convert;
 
     #[test]
-    fn a_chapter_gets_rustdocs_headings_and_links() -> std::io::Result<()> {
+    fn a_chapters_headings_and_links_are_rewritten_for_rustdoc() -> std::io::Result<()> {
         for (chapter, page) in [
             ("## Section", "# Section"),
             ("```rust,ignore\n## a[0](b)\n```", "```rust\n## a[0](b)\n```"),

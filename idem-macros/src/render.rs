@@ -5,7 +5,7 @@ use quote::{ToTokens, quote, quote_spanned};
 use syn::spanned::Spanned;
 use syn::{AttrStyle, FnArg, ItemFn, ReturnType, Type, parse_quote};
 
-use crate::args::Args;
+use crate::args::{Args, ArgumentSpans};
 use crate::check::batch::Batch;
 use crate::handler::{Handler, Transaction};
 use crate::types;
@@ -21,8 +21,8 @@ mod signature;
 
 use crate::render::runtime_path::{RuntimePath, own};
 
-/// What the expansion is generated from.
-struct Delivery<'a> {
+/// Everything that is needed to print the code for one handler's delivery.
+struct DeliveryPrinter<'a> {
     item: &'a ItemFn,
     transaction: &'a Transaction,
     /// What the handler returns.
@@ -33,12 +33,13 @@ struct Delivery<'a> {
     runtime: RuntimePath,
 }
 
-/// `async fn f(tx: &mut C, ..) -> Result<T, E> { body }` becomes
-/// `async fn f(tx: impl Source<..>, ..) -> Result<Outcome<T>, E>` around the body, as `expansion.md` shows.
+/// Prints the expanded handler. `async fn f(tx: &mut C, ..) -> Result<T, E> { body }` becomes `async fn f(tx: impl
+/// Source<..>, ..) -> Result<Outcome<T>, E>` around the body, as `expansion.md` shows.
 pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args, batch: Option<&Batch>) -> TokenStream {
-    let item = &lifetimes::without_those_of(&handler.item, transaction.index);
+    let item = &lifetimes::remove_for_parameter(&handler.item, transaction.index);
     let attrs = item.attrs.iter().map(|attribute| {
-        // An inner attribute would be invalid in this position.
+        // syn also lists the inner attributes (`#![..]`) here. Print them as outer ones, since they now precede the
+        // function.
         let mut attribute = attribute.clone();
         attribute.style = AttrStyle::Outer;
         attribute
@@ -48,7 +49,8 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
         ReturnType::Type(_, result) => result,
         ReturnType::Default => &unit,
     };
-    let delivery = Delivery {
+
+    let delivery = DeliveryPrinter {
         item,
         transaction,
         result,
@@ -58,6 +60,7 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
         runtime: RuntimePath::new(args.root.clone()),
     };
     let runtime = &delivery.runtime;
+
     let vis = &item.vis;
     let outer = signature::outer(item.sig.clone(), transaction, args, batch, &handler.effects, runtime);
     let key = args.key.as_ref();
@@ -76,9 +79,11 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
     let steps = steps(&delivery);
     let mut lints = TokenStream::new();
     if types::lacks_lifetime(&transaction.ty) {
-        // The delivery chooses the lifetime, so there is nothing for the user to write.
+        // Allow `Transaction<DB>` without a lifetime: the library lends the transaction, so the user has no lifetime to
+        // name.
         lints = quote!(#[allow(elided_lifetimes_in_paths)]);
     }
+
     quote! {
         #(#attrs)* #lints #vis #outer {
             #register
@@ -92,8 +97,8 @@ pub(crate) fn handler(handler: &Handler, transaction: &Transaction, args: &Args,
     }
 }
 
-/// The statements that encode the message, deliver it, and return the outcome.
-fn steps(delivery: &Delivery<'_>) -> TokenStream {
+/// Prints the statements that encode the message's key, run the delivery, and return the outcome.
+fn steps(delivery: &DeliveryPrinter<'_>) -> TokenStream {
     let args = delivery.args;
     let runtime = &delivery.runtime;
     let message = match (&args.key, delivery.batch) {
@@ -101,7 +106,8 @@ fn steps(delivery: &Delivery<'_>) -> TokenStream {
         (Some(key), None) => message::one(args, &key.expression, runtime),
         (None, _) => message::unknown(args.has("each"), runtime),
     };
-    let [runs, ended] = ["runs", "ended"].map(own);
+    let runs = own("runs");
+    let ended = own("ended");
     let outcome = match args.written("keep_type") {
         Some(at) => quote_spanned!(at.span()=> without_outcome),
         None if args.has("each") => quote!(outcome_of_batch),
@@ -122,15 +128,18 @@ fn steps(delivery: &Delivery<'_>) -> TokenStream {
     }
 }
 
-/// How values are stored. A missing feature of the library is reported on `replay`, and an unsuitable type on the type.
+/// Prints the codec with which `replay` stores the handler's value. Its spans make rustc report a missing feature on
+/// `replay`, and a type that cannot be serialized on that type.
 fn codec(span: Span, result: &Type, runtime: &RuntimePath) -> TokenStream {
-    let (codec, private, value) = (own("codec"), runtime.at(span), body::value_type(result, runtime));
+    let codec = own("codec");
+    let private = runtime.at(span);
+    let value = body::value_type(result, runtime);
     let call = quote_spanned!(span=> #private::replay::<#value>());
     quote!(let #codec = #private::Some(#call);)
 }
 
-/// Only PostgreSQL has the table by days. If the type does not name PostgreSQL, the type checker has to prove it; an
-/// error is shown on `time`.
+/// Prints a compile-time check that the database supports `time`, whose daily partitions need PostgreSQL. rustc reports
+/// a failure on `time`. Returns `None` if the transaction's type already names PostgreSQL.
 fn by_day(span: Span, transaction: &Type, runtime: &RuntimePath) -> Option<TokenStream> {
     if types::database(transaction) == Some("Postgres") {
         return None;
@@ -140,19 +149,24 @@ fn by_day(span: Span, transaction: &Type, runtime: &RuntimePath) -> Option<Token
     Some(quote_spanned!(span=> #private::by_day::<#database>();))
 }
 
-impl Delivery<'_> {
-    /// The span of the argument that lets the body run again, if there is one.
-    fn runs_again(&self) -> Option<[Span; 2]> {
-        let coalesce = self.args.written("coalesce").map(|at| [at.span(); 2]);
-        self.args.retries.as_ref().map(|retries| retries.spans).or(coalesce)
+impl DeliveryPrinter<'_> {
+    /// Returns the spans of `retries` or `coalesce`, which let the body run again, or `None` if the body runs only once.
+    fn runs_again(&self) -> Option<ArgumentSpans> {
+        if let Some(retries) = &self.args.retries {
+            return Some(retries.spans);
+        }
+        let span = self.args.written("coalesce")?.span();
+        Some(ArgumentSpans { start: span, end: span })
     }
 
+    /// Whether the delivery has more than one step, because effects precede the body, or the body may run again.
     fn is_in_steps(&self) -> bool {
         self.args.has("retries") || self.args.has("coalesce") || !self.handler.effects.is_empty()
     }
 
-    /// Whether a service may ask the handler to count attempts that it does not declare. A service can only call a function
-    /// whose first parameter is the transaction, and which owns all others.
+    /// Whether the expansion needs the code that counts attempts although the handler has no `attempts`. A service
+    /// gives such handlers a default limit. It can only call a function whose first parameter is the transaction, and
+    /// whose other parameters are owned.
     fn may_be_asked_to_count(&self) -> bool {
         let is_owned = |input: &FnArg| matches!(input, FnArg::Typed(typed) if !matches!(*typed.ty, Type::Reference(_)));
         let has_obstacle = ["attempts", "pool", "time"].into_iter().any(|name| self.args.has(name));
@@ -162,9 +176,12 @@ impl Delivery<'_> {
             && !body::error_borrows(self.result)
     }
 
-    /// The statement that counts the attempt, if there may be one to count.
+    /// Prints the statement that records how the attempt ended. Returns `None` if this handler's attempts are never
+    /// counted.
     fn count(&self) -> Option<TokenStream> {
-        let [runs, ended, view] = ["runs", "ended", "view"].map(own);
+        let runs = own("runs");
+        let ended = own("ended");
+        let view = own("view");
         let message = self.message();
         if self.args.has("attempts") {
             let view = body::about_error("view", &quote!(, _), self.result, &self.runtime);
@@ -182,7 +199,7 @@ impl Delivery<'_> {
         })
     }
 
-    /// The code that begins a delivery, runs the body, and finishes the delivery.
+    /// Prints a delivery that has no effects, and runs the body at most once.
     fn once(&self) -> TokenStream {
         let private = self.runtime.path();
         let ended = own("ended");
@@ -194,30 +211,41 @@ impl Delivery<'_> {
         }
     }
 
-    /// The effects, and then the runs. Whichever comes first takes the source.
+    /// Prints a delivery that resolves its effects, and then runs the body, in a loop if it may run again. The caller's
+    /// source of connections is kept in an `Option`, from which the first step takes it.
     fn in_steps(&self) -> TokenStream {
-        let (private, [source, ended]) = (self.runtime.path(), ["source", "ended"].map(own));
+        let private = self.runtime.path();
+        let source = own("source");
+        let ended = own("ended");
         let (new_runs, first) = self.runs_and_source();
         let mut steps = self.run(&quote!(#source.take()));
         let mut new_retries = None;
         if let Some(retries) = &self.args.retries {
             let conflicts = body::about_error("conflicts", &quote!(, _), self.result, &self.runtime);
-            let (name, number) = (own("retries"), &retries.number);
+            let name = own("retries");
+            let number = &retries.number;
             new_retries = Some(quote!(let mut #name = #private::Retries::new(#number, #conflicts);));
         }
+
         let all = &self.handler.effects;
         if let Some(spans) = self.runs_again() {
             steps = self.again(&steps, spans);
-            // In a batch, the body gets the fresh messages under their parameter's name.
+            // Check that the body consumes no parameter. A batch needs no check, because its body gets the new messages
+            // in a fresh variable with the parameter's name.
             let probes = pools::reusable(self.handler, all, &self.item.block, &self.runtime);
-            if let Some(probes) = probes.filter(|_| self.batch.is_none()) {
+            if self.batch.is_none()
+                && let Some(probes) = probes
+            {
                 steps = quote!({ #probes #steps });
             }
         }
+
+        // Each effect wraps the code that follows it, so start with the last one.
         for effect in all.iter().rev() {
             steps = effects::before(&steps, effect, all, self.transaction, &self.codec(), &self.runtime);
             if let Some(read) = &effect.args.read {
-                let (earlier, read) = (all.split_at(effect.place).0, parse_quote!({ #read }));
+                let earlier = all.split_at(effect.place).0;
+                let read = parse_quote!({ #read });
                 let probes = pools::reusable(self.handler, earlier, &read, &self.runtime);
                 steps = quote!({ #probes #steps });
             }
@@ -230,10 +258,15 @@ impl Delivery<'_> {
         }
     }
 
-    /// A run in a loop. The loop has the span of the argument that asks for it, so an error about a parameter that the
-    /// body consumes is shown there.
-    fn again(&self, run: &TokenStream, [start, end]: [Span; 2]) -> TokenStream {
-        let (private, [runs, retries, ended]) = (self.runtime.path(), ["runs", "retries", "ended"].map(own));
+    /// Wraps one run of the body in a loop, which ends when the result is final. The loop has the spans of `retries` or
+    /// `coalesce`, so rustc shows an error about a consumed parameter on that argument.
+    fn again(&self, run: &TokenStream, spans: ArgumentSpans) -> TokenStream {
+        let private = self.runtime.path();
+        let runs = own("runs");
+        let retries = own("retries");
+        let ended = own("ended");
+
+        // `check` returns `Some` if the result is final. Otherwise `next` is skipped, and the loop repeats.
         let unless_again = |next: TokenStream, check: TokenStream| quote!(if let #private::Some(#ended) = #check(#ended).await { #next });
         let mut last = quote!(break #ended;);
         if self.args.retries.is_some() {
@@ -243,15 +276,17 @@ impl Delivery<'_> {
             last = unless_again(last, quote!(#runs.confirm));
         }
         let mut run_again = Group::new(Delimiter::Brace, quote!(let #ended = #run; #last));
-        run_again.set_span(end);
-        quote_spanned!(start=> loop #run_again)
+        run_again.set_span(spans.end);
+        quote_spanned!(spans.start=> loop #run_again)
     }
 
-    /// The name of the encoded message or batch, and of the function that makes its request.
+    /// Returns the name of the variable that holds the encoded message or batch. The runtime's function that turns it
+    /// into a request has the same name.
     fn message(&self) -> Ident {
         own(if self.args.has("each") { "messages" } else { "message" })
     }
 
+    /// Prints the codec for the handler's value: the variable `codec` with `replay`, and otherwise `None`.
     fn codec(&self) -> TokenStream {
         let private = self.runtime.path();
         if self.args.has("replay") {
@@ -261,34 +296,41 @@ impl Delivery<'_> {
         }
     }
 
-    /// The statements that set up the runs, and the expression for the first run's source.
+    /// Returns the statements that create `runs`, which tracks the delivery across runs of the body, and then the
+    /// expression for the source of its first connection.
     fn runs_and_source(&self) -> (TokenStream, TokenStream) {
-        let (private, ty) = (
-            self.runtime.path(),
-            lifetimes::replaced(&self.transaction.ty, "'static"),
-        );
-        let [runs, pool, counted] = ["runs", "pool", "source"].map(own);
-        let (mut statements, mut borrowed) = (TokenStream::new(), self.pool());
-        // Keeps the value that the pool is borrowed from alive beyond one statement.
+        let private = self.runtime.path();
+        let ty = lifetimes::replaced(&self.transaction.ty, "'static");
+        let runs = own("runs");
+        let pool = own("pool");
+        let counted = own("source");
+        let mut statements = TokenStream::new();
+        let mut borrowed = self.pool();
+        // Bind the pool to a variable if several statements use it, so that a temporary that it borrows from stays
+        // alive.
         if self.args.has("pool") && (self.is_in_steps() || self.args.has("attempts")) {
             statements.extend(quote!(let #pool = #borrowed;));
             borrowed = pool.into_token_stream();
         }
         statements.extend(quote!(let mut #runs = #private::Runs::of::<#ty>();));
         if self.args.has("coalesce") {
-            let (consumer, lane) = (&self.args.consumer, message::lane(self.args, &self.runtime));
+            let consumer = &self.args.consumer;
+            let lane = message::lane(self.args, &self.runtime);
             statements.extend(quote!(#runs.coalesce(#consumer, #lane);));
         }
+
         let mut source = self.source(&borrowed);
         if let Some(received) = &self.args.received {
-            let (private, received) = (self.runtime.at(received.span()), message::borrow(received));
+            let private = self.runtime.at(received.span());
+            let received = message::borrow(received);
             source = quote!(#private::Received::on(#received, #source));
         }
         if let Some(attempts) = &self.args.attempts {
             statements.extend(quote!(let #counted = #runs.counting(#source, #attempts);));
             source = counted.into_token_stream();
         } else if self.may_be_asked_to_count() {
-            let [view, failed] = ["view", "failed"].map(own);
+            let view = own("view");
+            let failed = own("failed");
             let message = self.message();
             statements.extend(quote! {
                 let #view = #runs.counting_if_asked(&#source, #private::viewer(#failed).view());
@@ -298,27 +340,34 @@ impl Delivery<'_> {
         (statements, source)
     }
 
+    /// Prints the call that takes a connection, begins a transaction, and claims the message.
     fn begin(&self, source: &TokenStream) -> TokenStream {
         let private = self.runtime.path();
-        let [runs, failed] = ["runs", "failed"].map(own);
-        let (message, codec) = (self.message(), self.codec());
+        let runs = own("runs");
+        let failed = own("failed");
+        let message = self.message();
+        let codec = self.codec();
         quote!(#runs.begin(#source, #private::#message(&#message), #failed, #codec).await)
     }
 
-    /// One run, as an expression.
+    /// Prints one run as an expression: claim the message, run the body unless it is a duplicate, and commit or roll
+    /// back.
     fn run(&self, source: &TokenStream) -> TokenStream {
-        let (private, begin) = (self.runtime.path(), self.begin(source));
-        let [delivery, span, value, ended] = ["delivery", "span", "result", "ended"].map(own);
-        // Binds the new messages to the parameter's own pattern.
+        let private = self.runtime.path();
+        let begin = self.begin(source);
+        let delivery = own("delivery");
+        let span = own("span");
+        let value = own("result");
+        let ended = own("ended");
+        // In a batch, rebind the parameter to the messages that are not duplicates.
         let fresh = self.batch.map(|batch| {
-            let (pattern, messages) = (&batch.messages, message::located(batch));
+            let pattern = &batch.messages;
+            let messages = message::located(batch);
             quote!(let #pattern = #delivery.fresh(#messages);)
         });
-        let (pattern, ty) = (
-            &self.transaction.pattern,
-            lifetimes::replaced(&self.transaction.ty, "'_"),
-        );
-        // rustc suggests `&mut *tx` for a second use only if `tx` is a variable of the body itself.
+        let pattern = &self.transaction.pattern;
+        let ty = lifetimes::replaced(&self.transaction.ty, "'_");
+        // Bind `tx` inside the body. rustc suggests `&mut *tx` after a move only for a variable of the body itself.
         let transaction = own("transaction");
         let body = body::body(
             &quote!(let #pattern = #transaction;),
@@ -327,9 +376,12 @@ impl Delivery<'_> {
             self.runs_again().is_some(),
             &self.runtime,
         );
-        let (probe, failed) = (body::probe(self.result), own("failed"));
+
+        let probe = body::probe(self.result);
+        let failed = own("failed");
         let returned = body::as_result(&value, self.result, &self.runtime);
-        let (watch, body) = (own("watch"), quote!(#span.within(#body)));
+        let watch = own("watch");
+        let body = quote!(#span.within(#body));
         let finish = quote!(#delivery.finish(#returned, #private::#probe(#failed).classify()).await);
         let (new_watch, steps) = if self.args.has("coalesce") {
             let steps = quote! {
@@ -343,6 +395,7 @@ impl Delivery<'_> {
         } else {
             (None, quote!(let #value = #body.await; #finish))
         };
+
         quote! {
             match #begin {
                 #private::Err(#ended) => #ended,
@@ -357,17 +410,20 @@ impl Delivery<'_> {
         }
     }
 
-    /// Where the transaction comes from: the caller, or a pool that is already borrowed.
+    /// Prints the source of the delivery's connection: the caller's argument or, with the argument `pool`, that
+    /// borrowed pool.
     fn source(&self, pool: &impl ToTokens) -> TokenStream {
         if !self.args.has("pool") {
             return signature::source_name(self.transaction).into_token_stream();
         }
         let span = self.args.pool.as_ref().map_or_else(Span::call_site, Spanned::span);
-        let (private, ty) = (self.runtime.at(span), &self.transaction.ty);
+        let private = self.runtime.at(span);
+        let ty = &self.transaction.ty;
         let database = signature::database(ty, ty.span(), &self.runtime);
         quote_spanned!(span=> #private::pool::<#database>(#pool))
     }
 
+    /// Prints a borrow of the argument `pool`. If that was invalid, prints a placeholder that only has to type-check.
     fn pool(&self) -> TokenStream {
         let private = self.runtime.path();
         let pool = self.args.pool.as_ref();

@@ -1,10 +1,11 @@
-//! What the tokens alone say about a type.
+//! Recognises types, such as transactions and pools, by how they are written. A macro has no type information.
 
 use quote::{ToTokens, quote};
 use syn::punctuated::Punctuated;
 use syn::visit::{self, Visit};
 use syn::{GenericArgument, Pat, PatIdent, PathArguments, PathSegment, Token, Type, TypeImplTrait, TypeParamBound};
 
+/// Whether the type is written like a connection or a transaction, including those that [`unsupported`] refuses.
 pub(crate) fn is_transaction(ty: &Type) -> bool {
     const CONNECTIONS: [&str; 5] = [
         "PgConnection",
@@ -17,21 +18,21 @@ pub(crate) fn is_transaction(ty: &Type) -> bool {
     let Some(segment) = last_segment(ty) else {
         return false;
     };
-    // `<Postgres as sqlx::Database>::Connection`
+    // A qualified path counts if it ends like `<Postgres as sqlx::Database>::Connection`.
     if matches!(ty, Type::Path(path) if path.qself.is_some()) {
         return segment.ident == "Connection";
     }
-    // `idem::Tx<'_, DB>`, but not a `Tx<'_>`, which may be an alias of anything.
+    // Accept `Tx<'_, DB>`, but not `Tx<'_>`, which may be the user's alias of anything.
     let is_tx = segment.ident == "Tx" && generic_types(segment).next().is_some();
     is_one_of(segment, &CONNECTIONS) || (is_tx || is_one_of(segment, &TRANSACTIONS)) && is_of_sqlx(segment)
 }
 
-/// A type named `Tx`.
+/// Whether the type is named `Tx`.
 pub(crate) fn is_tx(ty: &Type) -> bool {
     last_segment(ty).is_some_and(|segment| segment.ident == "Tx")
 }
 
-/// `Tx<DB>` or `Transaction<DB>`, with a database but without a lifetime.
+/// Whether the type is `Tx<DB>` or `Transaction<DB>`, with a database but without a lifetime.
 pub(crate) fn lacks_lifetime(ty: &Type) -> bool {
     last_segment(ty).is_some_and(|segment| {
         is_one_of(segment, &["Tx", "Transaction"])
@@ -39,7 +40,8 @@ pub(crate) fn lacks_lifetime(ty: &Type) -> bool {
     })
 }
 
-/// A payment may also be called `Transaction`, but it has no lifetime and no database.
+/// Whether a type named like a transaction has a lifetime or a database among its arguments. That tells it from a
+/// user's own `Transaction`, such as a payment.
 fn is_of_sqlx(transaction: &PathSegment) -> bool {
     const DATABASES: [&str; 4] = ["Postgres", "MySql", "Sqlite", "Any"];
     arguments(transaction)
@@ -52,6 +54,7 @@ fn is_of_sqlx(transaction: &PathSegment) -> bool {
         })
 }
 
+/// Returns an error message if the type is a `PoolConnection` or uses the `Any` driver, which handlers cannot take.
 pub(crate) fn unsupported(ty: &Type) -> Option<&'static str> {
     let segment = last_segment(ty)?;
     let name = &segment.ident;
@@ -72,7 +75,7 @@ pub(crate) fn unsupported(ty: &Type) -> Option<&'static str> {
     None
 }
 
-/// A pool, even behind references and pointers, or in an extractor of a web framework.
+/// Whether the type is one of sqlx's pools, also behind references and pointers, or in a web framework's extractor.
 pub(crate) fn is_pool(ty: &Type) -> bool {
     const POOLS: [&str; 5] = ["Pool", "PgPool", "MySqlPool", "SqlitePool", "AnyPool"];
     let ty = referent(ty);
@@ -84,7 +87,7 @@ pub(crate) fn is_pool(ty: &Type) -> bool {
     is_one_of(segment, &POOLS) && !is_bare || generic_types(segment).any(is_pool)
 }
 
-/// SeaORM's pool, even behind references and pointers, or in an extractor.
+/// Whether the type is SeaORM's pool, also behind references, in an `Arc`, or in an extractor.
 pub(crate) fn is_orm_pool(ty: &Type) -> bool {
     const WRAPPERS: [&str; 4] = ["Arc", "Data", "Extension", "State"];
     last_segment(referent(ty)).is_some_and(|segment| {
@@ -107,7 +110,8 @@ pub(crate) fn database(ty: &Type) -> Option<&'static str> {
     }
 }
 
-/// Types that are certainly not a `Result`. For names that may be aliases, the type checker decides, by a trait.
+/// Whether the type is certainly not a `Result`. Other names may be aliases, so a trait bound in the expansion checks
+/// those.
 pub(crate) fn is_not_a_result(ty: &Type) -> bool {
     const OTHERS: [&str; 21] = [
         "Option", "Outcome", "Vec", "Box", "String", "str", "bool", "char", "i8", "i16", "i32", "i64", "i128", "isize",
@@ -120,7 +124,7 @@ pub(crate) fn is_not_a_result(ty: &Type) -> bool {
     }
 }
 
-/// `Pin<Box<dyn Future<..> ..>>`
+/// Whether the type looks like `Pin<Box<dyn Future<..>>>`, which `#[async_trait]` makes methods return.
 pub(crate) fn returns_boxed_future(ty: &Type) -> bool {
     last_segment(ty).is_some_and(|pin| {
         pin.ident == "Pin"
@@ -130,7 +134,7 @@ pub(crate) fn returns_boxed_future(ty: &Type) -> bool {
     })
 }
 
-/// `T` of `impl Future<Output = T>`.
+/// Returns the `T` of `impl Future<Output = T>`.
 pub(crate) fn future_output(ty: &TypeImplTrait) -> Option<&Type> {
     let arguments = ty.bounds.iter().find_map(|bound| match bound {
         TypeParamBound::Trait(bound) => arguments(bound.path.segments.last()?),
@@ -142,6 +146,7 @@ pub(crate) fn future_output(ty: &TypeImplTrait) -> Option<&Type> {
     })
 }
 
+/// Returns the first `impl Trait` in the type or in its generic arguments.
 pub(crate) fn find_impl_trait(ty: &Type) -> Option<&Type> {
     match ty {
         Type::ImplTrait(_) => Some(ty),
@@ -150,7 +155,8 @@ pub(crate) fn find_impl_trait(ty: &Type) -> Option<&Type> {
 }
 
 /// Whether this looks like `Result<T, E>` or `Result<T>`. An alias with that name may take its parameters in another
-/// order; in case of doubt the type checker resolves it, which is always right but makes the docs harder to read.
+/// order, so a doubtful case returns `false`. The expansion then lets the type checker find `T` and `E`, which is
+/// always right, but makes the handler's signature in the docs harder to read.
 fn is_plain_result(ty: &Type) -> bool {
     let (Type::Path(path), Some(segment)) = (bare(ty), last_segment(ty)) else {
         return false;
@@ -183,16 +189,19 @@ pub(crate) fn value_of_result(ty: &mut Type) -> Option<&mut Type> {
 
 /// The second type argument of a path named `Result`: the handler's error.
 pub(crate) fn error_of_result(ty: &Type) -> Option<&Type> {
-    let segment = last_segment(ty).filter(|_| is_plain_result(ty))?;
-    generic_types(segment).nth(1)
+    if !is_plain_result(ty) {
+        return None;
+    }
+    generic_types(last_segment(ty)?).nth(1)
 }
 
-/// `T` of `Vec<T>`.
+/// Returns the `T` of `Vec<T>`.
 pub(crate) fn vec_item(ty: &Type) -> Option<&Type> {
     let segment = last_segment(ty).filter(|segment| segment.ident == "Vec")?;
     generic_types(segment).next()
 }
 
+/// Returns the `T` of `&mut T`.
 pub(crate) fn mutable_reference(ty: &Type) -> Option<&Type> {
     match bare(ty) {
         Type::Reference(reference) if reference.mutability.is_some() => Some(&reference.elem),
@@ -200,6 +209,7 @@ pub(crate) fn mutable_reference(ty: &Type) -> Option<&Type> {
     }
 }
 
+/// Returns the type behind any number of references.
 pub(crate) fn referent(ty: &Type) -> &Type {
     match bare(ty) {
         Type::Reference(reference) => referent(&reference.elem),
@@ -246,7 +256,7 @@ pub(crate) fn generic_types(segment: &PathSegment) -> impl Iterator<Item = &Type
         })
 }
 
-/// Tokens as a person would write them.
+/// Prints tokens for an error message, without the spaces that `TokenStream` puts around punctuation.
 pub(crate) fn text(tokens: impl ToTokens) -> String {
     let mut text = quote!(#tokens).to_string();
     for (spaced, tight) in [
@@ -262,7 +272,7 @@ pub(crate) fn text(tokens: impl ToTokens) -> String {
     text
 }
 
-/// The places where a pattern binds a name.
+/// Returns each variable that a pattern binds.
 pub(crate) fn bindings(pattern: &Pat) -> Vec<&PatIdent> {
     let mut bindings = Bindings::default();
     bindings.visit_pat(pattern);

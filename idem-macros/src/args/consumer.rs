@@ -4,11 +4,12 @@ use syn::LitStr;
 
 use crate::args::reader::Reader;
 
-/// The longest name of a consumer, as in `idem_runtime::message::MAX_CONSUMER_BYTES`; a test compares the two.
+/// The maximum length of a consumer's name. This crate cannot import `idem_runtime::message::MAX_CONSUMER_BYTES`, so a
+/// test checks that the two constants are equal.
 const MAX_CONSUMER_BYTES: usize = 255;
 
-pub(super) fn read(it: &mut Reader<'_, '_>) -> Option<LitStr> {
-    let name = it.string(
+pub(super) fn read(reader: &mut Reader<'_, '_>) -> Option<LitStr> {
+    let name = reader.string(
         "the consumer is a name in quotes, because claims are stored under it",
         |_| "billing".to_owned(),
     )?;
@@ -32,7 +33,7 @@ pub(super) fn read(it: &mut Reader<'_, '_>) -> Option<LitStr> {
     } else {
         return Some(name);
     };
-    it.refuse(name, fault)
+    reader.refuse(name, fault)
 }
 
 #[cfg(test)]
@@ -40,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_is_the_runtimes() {
+    fn the_limit_on_a_consumers_name_equals_the_runtimes_limit() {
         let runtime = include_str!("../../../idem-runtime/src/message/consumer.rs");
         assert!(runtime.contains(&format!("pub const MAX_CONSUMER_BYTES: usize = {MAX_CONSUMER_BYTES};")));
     }

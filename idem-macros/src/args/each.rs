@@ -5,7 +5,7 @@ use syn::{Expr, Ident, Pat, Token};
 
 use crate::args::reader::Reader;
 
-/// `event in events`
+/// The value of `each`, such as `event in events`.
 pub(crate) struct Each {
     /// The pattern for one message.
     pub(crate) pattern: Pat,
@@ -13,8 +13,8 @@ pub(crate) struct Each {
     pub(crate) messages: Ident,
 }
 
-pub(super) fn read(it: &mut Reader<'_, '_>) -> Option<Each> {
-    it.value("of the form `message in parameter`", parse)
+pub(super) fn read(reader: &mut Reader<'_, '_>) -> Option<Each> {
+    reader.value("of the form `message in parameter`", parse)
 }
 
 fn parse(input: ParseStream<'_>) -> syn::Result<Each> {

@@ -1,4 +1,4 @@
-//! The arguments of `#[effect(..)]`.
+//! Parses the arguments of `#[effect(..)]`.
 
 use syn::ext::IdentExt as _;
 use syn::parse::ParseStream;
@@ -8,29 +8,31 @@ use crate::args::reader::{Reader, skip_to_comma};
 use crate::errors::{Errors, nearest};
 use crate::types::text;
 
+/// One argument: its name, an example of it for error messages, and the function that reads its value.
 type Row = (&'static str, &'static str, fn(&mut EffectArgs, &mut Reader<'_, '_>));
 
 const ARGUMENTS: [Row; 7] = [
-    ("via", "via = \"STRIPE\"", |args, it| args.via = it.expression()),
-    ("request", "request = \"order.amount\"", |args, it| {
-        args.request = it.expression();
+    ("via", "via = \"STRIPE\"", |args, reader| args.via = reader.expression()),
+    ("request", "request = \"order.amount\"", |args, reader| {
+        args.request = reader.expression();
     }),
-    ("read", "read = \"unpaid(tx, order.id)\"", |args, it| {
-        args.read = it.expression();
+    ("read", "read = \"unpaid(tx, order.id)\"", |args, reader| {
+        args.read = reader.expression();
     }),
-    ("call", "call = \"stripe.charge(key, order)\"", |args, it| {
-        args.call = it.expression();
+    ("call", "call = \"stripe.charge(key, order)\"", |args, reader| {
+        args.call = reader.expression();
     }),
-    ("find", "find = \"stripe.find(key)\"", |args, it| {
-        args.find = it.expression();
+    ("find", "find = \"stripe.find(key)\"", |args, reader| {
+        args.find = reader.expression();
     }),
-    ("name", "name = \"charge\"", |args, it| args.name = name(it)),
-    ("no_ledger", "no_ledger", |args, it| {
-        it.flag(" to rely on the provider's memory alone");
-        args.no_ledger = Some(it.name.clone());
+    ("name", "name = \"charge\"", |args, reader| args.name = name(reader)),
+    ("no_ledger", "no_ledger", |args, reader| {
+        reader.flag(" to rely on the provider's memory alone");
+        args.no_ledger = Some(reader.name.clone());
     }),
 ];
 
+/// The parsed arguments of one `#[effect(..)]`. An argument with an invalid value is `None`.
 #[derive(Default)]
 pub(crate) struct EffectArgs {
     pub(crate) via: Option<Expr>,
@@ -43,8 +45,10 @@ pub(crate) struct EffectArgs {
     written: Vec<&'static str>,
 }
 
+/// Parses an `#[effect(..)]` attribute, and reports a missing `via` or `call`.
 pub(crate) fn parse(attribute: &Attribute, errors: &mut Errors) -> EffectArgs {
-    let (mut args, before) = (EffectArgs::default(), errors.count());
+    let mut args = EffectArgs::default();
+    let errors_before = errors.count();
     if let Meta::List(list) = &attribute.meta {
         let parsed = list.parse_args_with(|input: ParseStream<'_>| {
             while !input.is_empty() {
@@ -65,15 +69,16 @@ pub(crate) fn parse(attribute: &Attribute, errors: &mut Errors) -> EffectArgs {
         (_, None) => "`call` is missing: the future that causes the effect; add `call = \"stripe.charge(key, order)\"`",
         _ => return args,
     };
-    // After another error, the missing argument is probably the one that was reported.
-    if errors.count() == before {
+    // Report the missing argument only if there was no other error. Otherwise it is probably the argument that was just
+    // reported as misspelt or invalid.
+    if errors.count() == errors_before {
         errors.at(attribute.path(), missing);
     }
     args
 }
 
 impl EffectArgs {
-    /// The names that the attribute adds for `call`.
+    /// Returns the variables that the attribute defines for the `call` expression.
     pub(crate) fn given_to_call(&self) -> &'static [&'static str] {
         if self.request.is_some() || self.read.is_some() {
             &["key", "request"]
@@ -122,11 +127,12 @@ impl EffectArgs {
     }
 }
 
-fn name(it: &mut Reader<'_, '_>) -> Option<LitStr> {
-    let name = it.string("an effect's name goes in quotes", |value| text(value))?;
+/// Reads `name`, under which the effect is stored in the table of effects.
+fn name(reader: &mut Reader<'_, '_>) -> Option<LitStr> {
+    let name = reader.string("an effect's name goes in quotes", |value| text(value))?;
     let value = name.value();
     if !(1..=255).contains(&value.len()) || value.contains(|c: char| c.is_whitespace() || c.is_control()) {
-        return it.refuse(
+        return reader.refuse(
             name,
             "an effect's name is stored, and has 1 to 255 bytes without whitespace; write `name = \"charge\"`",
         );

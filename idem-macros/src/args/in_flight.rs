@@ -9,7 +9,7 @@ use crate::duration;
 use crate::errors::nearest;
 use crate::types::text;
 
-/// What a delivery does when the same message is in flight.
+/// What a delivery does while another delivery is processing the same message.
 pub(crate) enum InFlight {
     Wait,
     Fail,
@@ -18,11 +18,12 @@ pub(crate) enum InFlight {
 
 const WORDS: [&str; 2] = ["wait", "fail"];
 
-/// The longest wait. By then every broker has redelivered the message, and the waiting connection is needed elsewhere.
+/// The longest wait that `in_flight` accepts. After an hour, every broker has redelivered the message, and other work
+/// needs the waiting connection.
 const LONGEST: Duration = Duration::from_hours(1);
 
-pub(super) fn read(it: &mut Reader<'_, '_>) -> Option<InFlight> {
-    let value = it.string("the value of `in_flight` goes in quotes", quoted)?;
+pub(super) fn read(reader: &mut Reader<'_, '_>) -> Option<InFlight> {
+    let value = reader.string("the value of `in_flight` goes in quotes", quoted)?;
     let written = value.value();
     let fault = match written.as_str() {
         "wait" => return Some(InFlight::Wait),
@@ -35,7 +36,7 @@ pub(super) fn read(it: &mut Reader<'_, '_>) -> Option<InFlight> {
             Ok(_) => "a delivery waits for at most one hour, because brokers redeliver long before that; write `in_flight = \"1h\"` or less, or leave it out".to_owned(),
             Err(fault) => fault.advise("in_flight", "5s"),
         },
-        // The words of SQL and of other libraries.
+        // SQL and other libraries use these words for what we call `fail`.
         "nowait" | "no_wait" | "no wait" | "skip" | "error" | "reject" => {
             format!("there is no `in_flight = {written:?}`; to fail at once, write `in_flight = \"fail\"`")
         }
@@ -48,10 +49,11 @@ pub(super) fn read(it: &mut Reader<'_, '_>) -> Option<InFlight> {
             ),
         },
     };
-    it.refuse(value, fault)
+    reader.refuse(value, fault)
 }
 
-/// `fail` and `5s` only lack quotes, and `5` also lacks a unit.
+/// Guesses the string that the user meant by an unquoted value: `fail` and `5s` only lack quotes, and `5` also lacks a
+/// unit.
 fn quoted(value: &Expr) -> String {
     match (value, integer(value)) {
         (_, Some(number)) if number.suffix().is_empty() => format!("{}s", number.base10_digits()),

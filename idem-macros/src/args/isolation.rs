@@ -6,7 +6,7 @@ use crate::args::reader::Reader;
 use crate::errors::nearest;
 use crate::types::text;
 
-/// The names in SQL and in the runtime.
+/// Each isolation level's name in SQL, and its variant of the runtime's `Isolation`.
 const LEVELS: [(&str, &str); 4] = [
     ("read uncommitted", "ReadUncommitted"),
     ("read committed", "ReadCommitted"),
@@ -14,8 +14,9 @@ const LEVELS: [(&str, &str); 4] = [
     ("serializable", "Serializable"),
 ];
 
-pub(super) fn read(it: &mut Reader<'_, '_>) -> Option<Ident> {
-    let level = it.string("the value of `isolation` goes in quotes", |value| {
+/// Reads a level's SQL name, and returns the name of its variant in the runtime.
+pub(super) fn read(reader: &mut Reader<'_, '_>) -> Option<Ident> {
+    let level = reader.string("the value of `isolation` goes in quotes", |value| {
         let name = text(value).to_lowercase();
         let name = name.rsplit("::").next().unwrap_or_default();
         let meant = nearest(name, LEVELS.map(|(sql, _)| sql));
@@ -32,5 +33,5 @@ pub(super) fn read(it: &mut Reader<'_, '_>) -> Option<Ident> {
         Some(meant) => format!("write `isolation = \"{meant}\"`"),
         None => format!("the levels are `{}`", LEVELS.map(|(sql, _)| sql).join("`, `")),
     };
-    it.refuse(level, format!("there is no isolation level `{written}`; {advice}"))
+    reader.refuse(level, format!("there is no isolation level `{written}`; {advice}"))
 }

@@ -9,13 +9,14 @@ use syn::parse::discouraged::Speculative;
 use syn::parse::{Parse, ParseStream};
 use syn::{Expr, ExprLit, Ident, Lit, LitInt, LitStr, Token};
 
-use crate::args::written::Written;
+use crate::args::written::ExprWithText;
 use crate::errors::Errors;
 
-/// An argument whose name was read, and whose value comes next. An invalid value is reported, and read as `None`.
+/// Reads the value of one argument, whose name was already parsed. Each method reports an invalid value to `errors`,
+/// and then returns `None`.
 pub(super) struct Reader<'a, 'p> {
     pub(super) name: &'a Ident,
-    /// How the argument is written.
+    /// An example of the argument for error messages, such as `retries = 3`.
     pub(super) form: &'static str,
     pub(super) input: ParseStream<'p>,
     pub(super) errors: &'a mut Errors,
@@ -40,29 +41,30 @@ impl Reader<'_, '_> {
         self.value("an expression", Expr::parse)
     }
 
-    /// An expression, with its text.
-    pub(super) fn written(&mut self) -> Option<Written> {
+    /// Reads an expression, and keeps its source text.
+    pub(super) fn expression_with_text(&mut self) -> Option<ExprWithText> {
         let (expression, quoted) = self.quoted_or_bare("an expression", Expr::parse)?;
-        Some(Written::new(expression, quoted.as_ref()))
+        Some(ExprWithText::new(expression, quoted.as_ref()))
     }
 
-    /// The value after `=`, either in a string or bare.
+    /// Reads the value after `=`, which may be quoted or bare. `what` describes the expected value in an error message.
     pub(super) fn value<T>(&mut self, what: &str, parse: impl Fn(ParseStream<'_>) -> syn::Result<T>) -> Option<T> {
         self.quoted_or_bare(what, parse).map(|(value, _)| value)
     }
 
-    /// The value, and the string around it, if there is one.
+    /// Like [`value`](Self::value), but also returns the string literal if the value was quoted.
     fn quoted_or_bare<T>(
         &mut self,
         what: &str,
         parse: impl Fn(ParseStream<'_>) -> syn::Result<T>,
     ) -> Option<(T, Option<LitStr>)> {
         self.equals()?;
+
+        // A string counts as quotes around the value only if the argument ends after it, which `"a".len()` does not.
         let ahead = self.input.fork();
-        let quoted = ahead
-            .parse::<LitStr>()
-            .ok()
-            .filter(|_| ahead.is_empty() || ahead.peek(Token![,]) || ahead.peek(Ident::peek_any));
+        let string = ahead.parse::<LitStr>().ok();
+        let is_whole_value = ahead.is_empty() || ahead.peek(Token![,]) || ahead.peek(Ident::peek_any);
+        let quoted = if is_whole_value { string } else { None };
         let Some(text) = quoted else {
             let parsed = parse(self.input);
             return Some((self.finish(what, parsed)?, None));
@@ -75,10 +77,11 @@ impl Reader<'_, '_> {
         Some((self.finish(what, parsed)?, Some(text)))
     }
 
-    /// The value after `=` as written, for arguments whose string is not an expression.
+    /// Reads the value after `=` without parsing the inside of a string, for arguments that take a literal.
     pub(super) fn literal(&mut self) -> Option<Expr> {
         self.equals()?;
-        // A literal that the user's own macro passes on comes in an invisible group.
+        // If the user's `macro_rules!` passes the literal to the attribute, rustc wraps it in an invisible group.
+        // Unwrap that group.
         let parsed = self.input.parse().map(|value| match value {
             Expr::Group(group) => *group.expr,
             value => value,
@@ -86,7 +89,8 @@ impl Reader<'_, '_> {
         self.finish("a value", parsed)
     }
 
-    /// A string. `quoted` turns any other value into the text that was probably meant.
+    /// Reads a string literal. Any other value is reported with `reason`, and `quoted` guesses the string that the user
+    /// meant by it.
     pub(super) fn string(&mut self, reason: &str, quoted: impl Fn(&Expr) -> String) -> Option<LitStr> {
         match self.literal()? {
             Expr::Lit(ExprLit {
@@ -99,6 +103,7 @@ impl Reader<'_, '_> {
         }
     }
 
+    /// Consumes the `=`. Reports an error and returns `None` if the `=` or the value is missing.
     fn equals(&mut self) -> Option<()> {
         let name = self.name;
         if !self.input.peek(Token![=]) {
@@ -113,7 +118,8 @@ impl Reader<'_, '_> {
 
     /// Ends the argument, and reports anything that follows its value.
     fn finish<T>(&mut self, what: &str, parsed: syn::Result<T>) -> Option<T> {
-        let (name, form) = (self.name, self.form);
+        let name = self.name;
+        let form = self.form;
         let value = match parsed {
             Ok(value) => value,
             Err(error) => {
@@ -134,7 +140,7 @@ impl Reader<'_, '_> {
         self.refuse_with_form(rest, format!("the value of `{name}` ends before this"))
     }
 
-    /// Reports a wrong value, which is then read as `None`.
+    /// Reports a wrong value, and returns `None` for the caller to pass on.
     pub(super) fn refuse<T>(&mut self, value: impl ToTokens, fault: impl Display) -> Option<T> {
         self.errors.at(value, fault);
         None
@@ -146,11 +152,12 @@ impl Reader<'_, '_> {
     }
 }
 
-/// The name of the next argument, if one with a value follows.
+/// Returns the next argument's name if the input continues with `name =`. Consumes nothing.
 pub(super) fn next_argument(input: ParseStream<'_>) -> Option<Ident> {
     let ahead = input.fork();
     let name = ahead.call(Ident::parse_any).ok()?;
-    (ahead.peek(Token![=]) && !ahead.peek(Token![==])).then_some(name)
+    let is_assigned = ahead.peek(Token![=]) && !ahead.peek(Token![==]);
+    if is_assigned { Some(name) } else { None }
 }
 
 pub(super) fn integer(value: &Expr) -> Option<&LitInt> {
@@ -162,8 +169,8 @@ pub(super) fn integer(value: &Expr) -> Option<&LitInt> {
     }
 }
 
-/// Skips the rest of an argument, which was already reported. If the comma is missing, the next argument is read
-/// anyway.
+/// Skips past the next comma. Any tokens before it belong to an argument whose error was already reported. If the comma
+/// is missing, this stops at the next `name =` that names one of `arguments`, so that argument is still parsed.
 pub(super) fn skip_to_comma(input: ParseStream<'_>, arguments: &[&str]) -> syn::Result<()> {
     let is_argument = |name: Ident| arguments.iter().any(|argument| name == argument);
     while !input.is_empty() && !next_argument(input).is_some_and(is_argument) {

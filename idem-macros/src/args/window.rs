@@ -17,20 +17,20 @@ pub(crate) struct Window {
     pub(crate) value: LitStr,
 }
 
-/// Anything longer is as good as `forever`, and databases run out of dates.
+/// The longest finite window. A longer one is as good as `forever`, and could exceed the range of dates in a database.
 pub(crate) const CENTURY: Duration = Duration::from_hours(100 * 365 * 24);
 
 const FOREVER: &str = "forever";
 
-/// `retain`, `business_retain` and `letter_retain`.
-pub(super) fn retain(it: &mut Reader<'_, '_>) -> Option<Window> {
-    let name = it.name;
+/// Reads `retain`, `business_retain` or `letter_retain`: a duration, or `"forever"`.
+pub(super) fn retain(reader: &mut Reader<'_, '_>) -> Option<Window> {
+    let name = reader.name;
     let (example, noun, harm) = match name.to_string().as_str() {
         "retain" => ("7d", "claim", "cannot stop a redelivery"),
         "letter_retain" => ("30d", "dead letter", "is a lost message"),
         _ => ("365d", "claim", "cannot stop a redelivery"),
     };
-    let value = string(it, example)?;
+    let value = string(reader, example)?;
     let written = value.value();
     let fault = match written.to_lowercase().as_str() {
         FOREVER if written == FOREVER => {
@@ -47,16 +47,16 @@ pub(super) fn retain(it: &mut Reader<'_, '_>) -> Option<Window> {
             let endless = format!(
                 "`{written}` is longer than a century; to keep {noun}s forever, write `{name} = \"{FOREVER}\"`"
             );
-            return bounded(it, value, example, zero, endless);
+            return bounded(reader, value, example, zero, endless);
         }
     };
-    it.refuse(value, fault)
+    reader.refuse(value, fault)
 }
 
-/// `redelivery`
-pub(super) fn redelivery(it: &mut Reader<'_, '_>) -> Option<Window> {
+/// Reads `redelivery`, which has to be a finite duration.
+pub(super) fn redelivery(reader: &mut Reader<'_, '_>) -> Option<Window> {
     let example = "4d";
-    let value = string(it, example)?;
+    let value = string(reader, example)?;
     let zero = format!(
         "if the broker never redelivered, there would be nothing to remember; write how long yours may redeliver, as in `redelivery = \"{example}\"`"
     );
@@ -64,13 +64,13 @@ pub(super) fn redelivery(it: &mut Reader<'_, '_>) -> Option<Window> {
         "if the broker redelivers forever, claims must be kept forever: write `retain = \"{FOREVER}\"`, and leave `redelivery` out"
     );
     if nearest(&value.value().to_lowercase(), [FOREVER]).is_some() {
-        return it.refuse(value, endless);
+        return reader.refuse(value, endless);
     }
-    bounded(it, value, example, zero, endless)
+    bounded(reader, value, example, zero, endless)
 }
 
-/// A window that ends. `zero` and `endless` are the errors for one that is too short or too long.
-fn bounded(it: &mut Reader<'_, '_>, value: LitStr, example: &str, zero: String, endless: String) -> Option<Window> {
+/// Parses a finite window. `zero` is the error message for a window of zero, and `endless` for one over a century.
+fn bounded(reader: &mut Reader<'_, '_>, value: LitStr, example: &str, zero: String, endless: String) -> Option<Window> {
     let written = value.value();
     let fault = match duration::parse(&written) {
         Ok(Duration::ZERO) => zero,
@@ -80,19 +80,20 @@ fn bounded(it: &mut Reader<'_, '_>, value: LitStr, example: &str, zero: String, 
         }
         Ok(_) => endless,
         Err(fault) => match with_unit(written.trim()) {
-            Some(meant) => format!("{fault}; write `{} = \"{meant}\"`", it.name),
-            None => fault.advise(&it.name.to_string(), example),
+            Some(meant) => format!("{fault}; write `{} = \"{meant}\"`", reader.name),
+            None => fault.advise(&reader.name.to_string(), example),
         },
     };
-    it.refuse(value, fault)
+    reader.refuse(value, fault)
 }
 
-fn string(it: &mut Reader<'_, '_>, example: &str) -> Option<LitStr> {
-    let reason = format!("the value of `{}` goes in quotes", it.name);
-    it.string(&reason, |value| quoted(value).unwrap_or_else(|| example.to_owned()))
+fn string(reader: &mut Reader<'_, '_>, example: &str) -> Option<LitStr> {
+    let reason = format!("the value of `{}` goes in quotes", reader.name);
+    reader.string(&reason, |value| quoted(value).unwrap_or_else(|| example.to_owned()))
 }
 
-/// `7d` and `forever` only lack quotes, and `7` also lacks a unit.
+/// Guesses the string that the user meant by an unquoted value: `7d` and `forever` only lack quotes, and `7` also lacks
+/// a unit.
 fn quoted(value: &Expr) -> Option<String> {
     if let Some(number) = integer(value) {
         if number.suffix().is_empty() {
@@ -104,16 +105,16 @@ fn quoted(value: &Expr) -> Option<String> {
             Err(fault) => fault.meant().map(str::to_owned),
         };
     }
-    // Also `Retain::Forever`.
+    // Match the end of a path, so that `Retain::Forever` is recognised too.
     let is_forever = matches!(value, Expr::Path(_)) && text(value).to_lowercase().ends_with(FOREVER);
-    is_forever.then(|| FOREVER.to_owned())
+    if is_forever { Some(FOREVER.to_owned()) } else { None }
 }
 
 /// Guesses the unit of a bare number: `7` means days, but `604800` means the seconds of a week.
 fn with_unit(number: &str) -> Option<String> {
     let number: u64 = number.parse().ok().filter(|number| *number > 0)?;
-    let days = number <= 366;
-    let unit = if days { 24 * 60 * 60 } else { 1 };
+    let means_days = number <= 366;
+    let unit = if means_days { 24 * 60 * 60 } else { 1 };
     let length = Duration::from_secs(number.saturating_mul(unit));
     Some(duration::write(length))
 }

@@ -1,16 +1,18 @@
-//! Keeps the text of an expression as the user wrote it, for errors and for the registry.
+//! Keeps an expression's text as the user wrote it, for error messages and for the registry of handlers.
+
+use std::ops::Range;
 
 use proc_macro2::{Delimiter, Group, Span, TokenStream, TokenTree};
 use quote::ToTokens;
 use syn::{Expr, LitStr};
 
 /// An expression, with its text as the user wrote it.
-pub(crate) struct Written {
+pub(crate) struct ExprWithText {
     pub(crate) expression: Expr,
     pub(crate) text: String,
 }
 
-impl Written {
+impl ExprWithText {
     pub(super) fn new(expression: Expr, quoted: Option<&LitStr>) -> Self {
         let text = match quoted.map(LitStr::value) {
             Some(text) if text.contains('\n') => text.split_whitespace().collect::<Vec<_>>().join(" "),
@@ -51,7 +53,7 @@ impl Printer {
             Delimiter::Parenthesis => ("(", ")"),
             Delimiter::Bracket => ("[", "]"),
             Delimiter::Brace => ("{", "}"),
-            // The user's own macro adds this group around what it passes on.
+            // rustc adds this invisible group around an expression that the user's `macro_rules!` passes on.
             Delimiter::None => return self.print(group.stream()),
         };
         self.print_token(open, group.span_open());
@@ -60,7 +62,8 @@ impl Printer {
     }
 
     fn print_token(&mut self, token: &str, span: Span) {
-        let (start, end) = places(span).unzip();
+        let extent = extent(span);
+        let start = extent.as_ref().map(|extent| extent.start);
         let is_apart = start.is_none() || self.end != start;
         let is_tight = self.text.ends_with(['.', '(', '['])
             || self.text.ends_with("::")
@@ -69,15 +72,16 @@ impl Printer {
             self.text.push(' ');
         }
         self.text.push_str(token);
-        self.end = end;
+        self.end = extent.map(|extent| extent.end);
     }
 }
 
-/// Where a token starts and ends. Tokens in tests have no location.
-fn places(span: Span) -> Option<(Place, Place)> {
+/// Returns where a token starts and ends in the source. Returns `None` in unit tests, where tokens have no location.
+fn extent(span: Span) -> Option<Range<Place>> {
+    if !proc_macro::is_available() {
+        return None;
+    }
     let place = |span: proc_macro::Span| (span.line(), span.column());
-    proc_macro::is_available().then(|| {
-        let span = span.unwrap();
-        (place(span.start()), place(span.end()))
-    })
+    let span = span.unwrap();
+    Some(place(span.start())..place(span.end()))
 }

@@ -5,16 +5,17 @@ use quote::ToTokens;
 use syn::visit::{self, Visit};
 use syn::{Expr, ExprCall, ExprMethodCall, ExprPath, Ident};
 
-/// The names in the standard library, `chrono`, `time` and `uuid`.
+/// The functions that read the current time in the standard library, `chrono`, `time` and `uuid`.
 const CLOCKS: [&str; 7] = ["now", "today", "now_utc", "now_local", "now_v1", "now_v6", "now_v7"];
 
-/// The first call of a clock in an expression, as in `event.time.unwrap_or_else(Utc::now)`.
+/// Returns the first use of a clock in an expression, as in `event.time.unwrap_or_else(Utc::now)`.
 pub(super) fn find(expression: &Expr) -> Option<TokenStream> {
     let mut clock = Clock::default();
     clock.visit_expr(expression);
     clock.0
 }
 
+/// A visitor that keeps the first use of a clock.
 #[derive(Default)]
 struct Clock(Option<TokenStream>);
 
@@ -27,10 +28,13 @@ impl Clock {
 }
 
 impl Visit<'_> for Clock {
-    /// A path with a single name is a variable, which may hold anything.
+    /// Checks paths such as `Utc::now`. A single name such as `now` is skipped, because it is a variable that may hold
+    /// anything.
     fn visit_expr_path(&mut self, path: &ExprPath) {
         let segments = &path.path.segments;
-        if let Some(last) = segments.last().filter(|_| segments.len() > 1) {
+        if segments.len() > 1
+            && let Some(last) = segments.last()
+        {
             self.note(&last.ident, path);
         }
     }

@@ -13,14 +13,15 @@ pub(crate) struct Batch {
     pub(crate) pattern: Pat,
     /// The names that the pattern binds.
     pub(crate) names: Vec<String>,
-    /// The parameter's own pattern for the messages.
+    /// The binding that holds all messages, such as `events` or `mut events`.
     pub(crate) messages: PatIdent,
-    /// The parameter's type: that of the messages, or of a type from which the pattern takes them.
+    /// The type of that parameter: a `Vec`, or a wrapper that the parameter's pattern unpacks, as in `Json(events)`.
     pub(crate) ty: Type,
 }
 
 impl Batch {
-    /// Finds the parameter, and refuses a type that cannot hold a selection of the messages.
+    /// Finds the parameter that `each` names. The body gets only the messages that are not duplicates, so this refuses
+    /// a type that cannot be rebuilt from them, such as a slice.
     pub(crate) fn find(each: &Each, handler: &Handler, errors: &mut Errors) -> Option<Self> {
         let pattern = &each.pattern;
         let names: Vec<String> = bindings(pattern).iter().map(|name| name.ident.to_string()).collect();
@@ -44,10 +45,12 @@ impl Batch {
             report_missing(each, handler, errors);
             return None;
         };
-        // A name inside a pattern has a different type than the parameter.
+        // Check the type only if the name is the whole parameter. In `Json(events): Json<..>`, `events` has another
+        // type.
         let is_whole = matches!(&**pat, Pat::Ident(_));
         if is_whole && is_no_vec(ty) {
-            let (name, item) = (&messages.ident, item(ty));
+            let name = &messages.ident;
+            let item = item(ty);
             let text = format!(
                 "the handler takes the messages by value, because it gets only the fresh ones: write `{name}: Vec<{item}>`, or `{name}: Vec<&{item}>` for a slice, which callers pass as `.iter().collect()`"
             );
@@ -72,6 +75,7 @@ impl Batch {
     }
 }
 
+/// Reports that `each` names no parameter, and suggests one.
 fn report_missing(each: &Each, handler: &Handler, errors: &mut Errors) {
     let name = each.messages.to_string();
     let parameters = handler.names().map(|(_, name)| name.to_string());
@@ -93,7 +97,7 @@ fn report_missing(each: &Each, handler: &Handler, errors: &mut Errors) {
     errors.at(&each.messages, format!("{fault}; {hint}"));
 }
 
-/// A type that holds messages without owning them, or not in a `Vec`. An alias may be a `Vec`.
+/// Whether the type is certainly not an owned `Vec`. Any named type passes, because it may be an alias of a `Vec`.
 fn is_no_vec(ty: &Type) -> bool {
     matches!(
         bare(ty),
@@ -101,7 +105,7 @@ fn is_no_vec(ty: &Type) -> bool {
     )
 }
 
-/// The type of one message, as it should appear in the `Vec`.
+/// Returns the type of one message, for the `Vec<..>` that the error message suggests.
 fn item(ty: &Type) -> String {
     match referent(ty) {
         Type::Slice(slice) => text(&slice.elem),

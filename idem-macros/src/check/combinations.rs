@@ -1,10 +1,10 @@
-//! Refuses arguments that make no sense together, or without another.
+//! Refuses arguments that exclude each other, and arguments that lack another one that they require.
 
-use crate::args::Args;
+use crate::args::{Args, ArgumentPair};
 use crate::check::scope::Scope;
 use crate::errors::Errors;
 
-/// Two arguments that cannot be combined, the reason, and what to write instead.
+/// Pairs of arguments that cannot be combined. The third element gives the reason, and says what to write instead.
 const CONFLICTS: [(&str, &str, &str); 17] = [
     (
         "attempts",
@@ -93,34 +93,35 @@ const CONFLICTS: [(&str, &str, &str); 17] = [
     ),
 ];
 
-/// An argument that only makes sense with another one.
-struct Need {
+/// Says that `argument` requires the argument `other`.
+struct Requirement {
     argument: &'static str,
     other: &'static str,
     /// What is wrong without the other argument.
     reason: &'static str,
-    /// A field for an example of the other argument.
+    /// The field name for an example of `other`, such as `order_id` in `business_key = "event.order_id"`.
     field: &'static str,
-    /// An argument that rules out the other one.
+    /// An argument that excludes `other`. If the handler has it, the error advises removing `argument` instead of
+    /// adding `other`.
     without: Option<&'static str>,
 }
 
-const NEEDS: [Need; 3] = [
-    Need {
+const REQUIREMENTS: [Requirement; 3] = [
+    Requirement {
         argument: "gapless",
         other: "version",
         reason: "says that no version is missing, but there is no version",
         field: "version",
         without: None,
     },
-    Need {
+    Requirement {
         argument: "business_retain",
         other: "business_key",
         reason: "says how long business keys are kept, but there is no business key",
         field: "order_id",
         without: Some("each"),
     },
-    Need {
+    Requirement {
         argument: "from_plain",
         other: "time",
         reason: "is for moving claims into daily partitions, but nothing says which day a message belongs to",
@@ -129,32 +130,40 @@ const NEEDS: [Need; 3] = [
     },
 ];
 
-/// Reports arguments that make no sense together, on the later of the two, and those that make no sense alone.
+/// Reports each conflicting pair on its later argument, and then each argument that lacks the one it requires.
 pub(crate) fn check(args: &Args, scope: &Scope, errors: &mut Errors) {
     let mut refused = Vec::new();
     for (one, other, reason) in CONFLICTS {
-        if let Some((first, second, at)) = args.both([one, other]) {
+        if let Some(pair) = args.both(one, other) {
+            let ArgumentPair {
+                first,
+                second,
+                second_token,
+            } = pair;
             refused.extend([first, second]);
-            errors.at(at, format!("`{second}` cannot be combined with `{first}`: {reason}"));
+            errors.at(
+                second_token,
+                format!("`{second}` cannot be combined with `{first}`: {reason}"),
+            );
         }
     }
-    for need in NEEDS {
-        let Need {
+    for requirement in REQUIREMENTS {
+        let Requirement {
             argument,
             other,
             reason,
             ..
-        } = need;
+        } = requirement;
         let Some(at) = args.written(argument) else {
             continue;
         };
         if args.has(other) || refused.contains(&argument) {
             continue;
         }
-        let advice = if need.without.is_some_and(|without| args.has(without)) {
+        let advice = if requirement.without.is_some_and(|without| args.has(without)) {
             format!("leave `{argument}` out")
         } else {
-            format!("add `{other} = \"{}\"`", scope.example(need.field))
+            format!("add `{other} = \"{}\"`", scope.example(requirement.field))
         };
         errors.at(at, format!("`{argument}` {reason}; {advice}"));
     }

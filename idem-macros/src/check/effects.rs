@@ -4,13 +4,13 @@ use quote::ToTokens as _;
 use syn::{Expr, FnArg, Ident, Type};
 
 use crate::args::Args;
-use crate::check::names::{Names, Wrong, mentions};
+use crate::check::names::{Misuse, Names, mentions};
 use crate::check::scope::Scope;
 use crate::errors::Errors;
 use crate::handler::{Effect, Handler};
 use crate::types::{bindings, find_impl_trait, text};
 
-/// Arguments that no effect combines with.
+/// The arguments that a handler with an effect cannot have, each with the reason.
 const CONFLICTS: [(&str, &str); 2] = [
     (
         "each",
@@ -23,7 +23,8 @@ const CONFLICTS: [(&str, &str); 2] = [
     ),
 ];
 
-/// Arguments under which an effect needs its ledger.
+/// The arguments that exclude `no_ledger`, each with the reason. The *ledger* is the table that records an effect's
+/// calls.
 const NEED_LEDGER: [(&str, &str); 2] = [
     (
         "attempts",
@@ -37,21 +38,26 @@ const NEED_LEDGER: [(&str, &str); 2] = [
 
 pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
     for (argument, reason) in CONFLICTS {
-        if let Some(at) = args.written(argument).filter(|_| !handler.effects.is_empty()) {
+        if !handler.effects.is_empty()
+            && let Some(at) = args.written(argument)
+        {
             errors.at(at, format!("`{argument}` cannot be combined with an effect: {reason}"));
         }
     }
-    let mut scope = Scope::of_handler(handler);
+
+    let mut scope = Scope::for_handler(handler);
     for effect in &handler.effects {
         let (earlier, later) = handler.effects.split_at(effect.place);
-        parameter(effect, earlier, &scope, args, errors);
-        ledger(effect, args, errors);
+        check_parameter(effect, earlier, &scope, args, errors);
+        check_no_ledger(effect, args, errors);
         let checker = Checker {
             handler,
             scope: &scope,
             later,
         };
-        checker.expressions(effect, errors);
+        checker.check_expressions(effect, errors);
+
+        // Later effects may use the result of this one.
         scope.message.extend(
             bindings(&effect.parameter.pat)
                 .iter()
@@ -60,8 +66,11 @@ pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
     }
 }
 
-fn parameter(effect: &Effect, earlier: &[Effect], scope: &Scope, args: &Args, errors: &mut Errors) {
-    let (pattern, ty, name) = (&effect.parameter.pat, &effect.parameter.ty, effect.name());
+/// Checks the name, the mutability and the type of an effect's parameter.
+fn check_parameter(effect: &Effect, earlier: &[Effect], scope: &Scope, args: &Args, errors: &mut Errors) {
+    let pattern = &effect.parameter.pat;
+    let ty = &effect.parameter.ty;
+    let name = effect.name();
     let names = bindings(pattern);
     let is_taken = |name: &Ident| {
         scope
@@ -77,10 +86,8 @@ fn parameter(effect: &Effect, earlier: &[Effect], scope: &Scope, args: &Args, er
     } else if let Some(name) = names.iter().find(|name| is_taken(&name.ident)) {
         errors.at(name, "another parameter has this name; rename one");
     }
-    if let Some(mutability) = names
-        .iter()
-        .find_map(|name| name.mutability)
-        .filter(|_| args.has("retries"))
+    if args.has("retries")
+        && let Some(mutability) = names.iter().find_map(|name| name.mutability)
     {
         errors.at(mutability, "with `retries` the body may run again, and would find this result as the previous run left it; remove this `mut`, and clone it in the body");
     }
@@ -89,22 +96,21 @@ fn parameter(effect: &Effect, earlier: &[Effect], scope: &Scope, args: &Args, er
     }
 }
 
-fn ledger(effect: &Effect, args: &Args, errors: &mut Errors) {
+/// Refuses `no_ledger` if another argument needs the record of calls, or if the handler lacks `redelivery`.
+fn check_no_ledger(effect: &Effect, args: &Args, errors: &mut Errors) {
     let Some(at) = &effect.args.no_ledger else {
         return;
     };
-    let own = [
-        (
-            &effect.args.find,
-            "find",
-            "nothing records that there is a call to ask about",
-        ),
-        (&effect.args.read, "read", "a skip could hide an earlier call"),
-    ];
-    let own = own
-        .into_iter()
-        .find_map(|(it, name, reason)| it.as_ref().map(|_| (name, reason)));
-    if let Some((other, reason)) = NEED_LEDGER.into_iter().find(|(other, _)| args.has(other)).or(own) {
+    let conflict_in_effect = if effect.args.find.is_some() {
+        Some(("find", "nothing records that there is a call to ask about"))
+    } else if effect.args.read.is_some() {
+        Some(("read", "a skip could hide an earlier call"))
+    } else {
+        None
+    };
+    let conflict_in_handler = NEED_LEDGER.into_iter().find(|(other, _)| args.has(other));
+
+    if let Some((other, reason)) = conflict_in_handler.or(conflict_in_effect) {
         errors.at(
             at,
             format!("`no_ledger` cannot be combined with `{other}`: {reason}; leave `no_ledger` out"),
@@ -122,21 +128,23 @@ pub(crate) fn uses(expression: &Expr, name: &str) -> bool {
         batch: None,
         transaction: None,
     };
-    Names::of(expression, &scope).mention_message
+    Names::collect(expression, &scope).mention_message
 }
 
+/// Checks the expressions of one effect: `via`, `request`, `read`, `call` and `find`.
 struct Checker<'a> {
     handler: &'a Handler,
-    /// The parameters, and the earlier effects.
+    /// The names that the effect may use: the handler's parameters, and the results of earlier effects.
     scope: &'a Scope,
-    /// This effect, and those after it.
+    /// This effect and the ones after it, whose results do not exist yet.
     later: &'a [Effect],
 }
 
 impl Checker<'_> {
-    fn expressions(&self, Effect { args, .. }: &Effect, errors: &mut Errors) {
+    fn check_expressions(&self, Effect { args, .. }: &Effect, errors: &mut Errors) {
         if let Some(via) = &args.via
-            && (Names::of(via, self.scope).mention_message || mentions(via.to_token_stream(), &["Self".to_owned()]))
+            && (Names::collect(via, self.scope).mention_message
+                || mentions(via.to_token_stream(), &["Self".to_owned()]))
         {
             errors.at(via, "the provider is checked at compile time, so it is a constant outside the `impl`; declare `const STRIPE: Provider = Provider::keyed(..)`, and write `via = \"STRIPE\"`");
         }
@@ -158,60 +166,71 @@ impl Checker<'_> {
         }
     }
 
-    /// `given` are the names that the attribute adds for this expression.
+    /// Returns the error message for the first mistake in an expression, if it has one. `given` lists the variables
+    /// that the attribute defines for the expression, such as `key`.
     fn fault(&self, argument: &str, expression: &Expr, given: &[&str]) -> Option<String> {
         let is_used = |name: &Ident| !given.iter().any(|given| name == given) && uses(expression, &name.to_string());
         let scope = Scope {
             message: self.scope.message.clone(),
             others: given.iter().map(ToString::to_string).collect(),
             batch: None,
-            transaction: self.scope.transaction.clone().filter(|_| argument != "read"),
+            // Only `read` may use the transaction parameter, which there is a read-only connection.
+            transaction: if argument == "read" {
+                None
+            } else {
+                self.scope.transaction.clone()
+            },
         };
         let mut later = self.later.iter().flat_map(|effect| bindings(&effect.parameter.pat));
         let is_known = |name: &str| scope.message.iter().any(|known| known == name);
-        Some(
-            if let Some(name) = later.find(|name| is_used(&name.ident) && !is_known(&name.ident.to_string())) {
-                format!(
-                    "`{}` has no value yet, because effects run in the order of their parameters; use only earlier ones",
-                    name.ident
-                )
-            } else if let Some(name) = self.mutable().find(is_used) {
-                format!(
-                    "`{name}` is mutable, but a redelivery may skip the call, so the body cannot rely on what `{argument}` changes; take it by `&`, and return what the body needs"
-                )
-            } else if let Some((wrong, path)) = Names::of(expression, &scope).worst() {
-                match (wrong, text(path)) {
-                (Wrong::Transaction, _) => "an effect runs before the transaction begins, so that no connection waits for it; query the database in `read = \"unpaid(tx, order.id)\"`, and pass its `request` to `call`".to_owned(),
+        let is_awaited = matches!(expression, Expr::Await(_) | Expr::Try(_));
+
+        let fault = if let Some(name) = later.find(|name| is_used(&name.ident) && !is_known(&name.ident.to_string())) {
+            format!(
+                "`{}` has no value yet, because effects run in the order of their parameters; use only earlier ones",
+                name.ident
+            )
+        } else if let Some(name) = self.mutable().find(is_used) {
+            format!(
+                "`{name}` is mutable, but a redelivery may skip the call, so the body cannot rely on what `{argument}` changes; take it by `&`, and return what the body needs"
+            )
+        } else if let Some((wrong, path)) = Names::collect(expression, &scope).worst() {
+            match (wrong, text(path)) {
+                (Misuse::Transaction, _) => "an effect runs before the transaction begins, so that no connection waits for it; query the database in `read = \"unpaid(tx, order.id)\"`, and pass its `request` to `call`".to_owned(),
                 (_, name) => format!("`{argument}` names `{name}`, which is not a parameter of the handler; {}", scope.hint(&name, "")),
             }
-            } else if argument == "request" && matches!(expression, Expr::Await(_) | Expr::Try(_)) {
-                "`request` is a plain value, and takes no `.await` or `?`; for a future, write `read` in its place, and return `Ok(Some(request))`".to_owned()
-            } else if argument == "read" && matches!(expression, Expr::Await(_) | Expr::Try(_)) {
-                "`read` takes no `.await` or `?`, because the attribute awaits it and records its error; leave it out"
-                    .to_owned()
-            } else if matches!(expression, Expr::Await(_) | Expr::Try(_)) {
-                format!(
-                    "`{argument}` takes no `.await` or `?`: the attribute awaits `call` and `find` under a time limit, and records their errors; leave it out"
-                )
-            } else if argument == "call" && is_known("key") {
-                "in `call` and `find`, `key` is the effect's idempotency key, which hides the parameter `key`; rename the parameter".to_owned()
-            } else if argument == "call" && given.contains(&"request") && !uses(expression, "request") {
-                "`call` ignores `request`, so a repetition could send something else under the same key; pass it on, as in `call = \"stripe.charge(key, request)\"`".to_owned()
-            } else {
-                return None;
-            },
-        )
+        } else if argument == "request" && is_awaited {
+            "`request` is a plain value, and takes no `.await` or `?`; for a future, write `read` in its place, and return `Ok(Some(request))`".to_owned()
+        } else if argument == "read" && is_awaited {
+            "`read` takes no `.await` or `?`, because the attribute awaits it and records its error; leave it out"
+                .to_owned()
+        } else if is_awaited {
+            format!(
+                "`{argument}` takes no `.await` or `?`: the attribute awaits `call` and `find` under a time limit, and records their errors; leave it out"
+            )
+        } else if argument == "call" && is_known("key") {
+            "in `call` and `find`, `key` is the effect's idempotency key, which hides the parameter `key`; rename the parameter".to_owned()
+        } else if argument == "call" && given.contains(&"request") && !uses(expression, "request") {
+            "`call` ignores `request`, so a repetition could send something else under the same key; pass it on, as in `call = \"stripe.charge(key, request)\"`".to_owned()
+        } else {
+            return None;
+        };
+        Some(fault)
     }
 
-    /// The parameters that are `mut` or `&mut`.
+    /// Returns the names of the parameters that are `mut` or `&mut`.
     fn mutable(&self) -> impl Iterator<Item = Ident> {
         self.handler.parameters().flat_map(|input| match input {
             FnArg::Receiver(receiver) => {
                 let is_mutable = mentions(receiver.to_token_stream(), &["mut".to_owned()]);
-                Vec::from_iter(is_mutable.then(|| receiver.self_token.into()))
+                if is_mutable {
+                    vec![Ident::from(receiver.self_token)]
+                } else {
+                    Vec::new()
+                }
             }
             FnArg::Typed(input) => {
-                let is_mutable = matches!(&*input.ty, Type::Reference(it) if it.mutability.is_some());
+                let is_mutable = matches!(&*input.ty, Type::Reference(reference) if reference.mutability.is_some());
                 let names = bindings(&input.pat).into_iter();
                 names
                     .filter(|name| is_mutable || name.mutability.is_some())

@@ -4,12 +4,12 @@ use syn::Expr;
 
 use crate::args::Args;
 use crate::check::arrival;
-use crate::check::names::{Names, Wrong};
+use crate::check::names::{Misuse, Names};
 use crate::check::scope::Scope;
 use crate::errors::Errors;
 use crate::types::text;
 
-/// An argument that is an expression over the handler's parameters.
+/// Describes one argument that is an expression over the handler's parameters, with the phrases for its error messages.
 struct Subject {
     argument: &'static str,
     /// The argument's name in error messages.
@@ -23,6 +23,7 @@ struct Subject {
     parts: Parts,
 }
 
+/// Whether an argument's value may be a tuple.
 enum Parts {
     /// Tuples are allowed, up to the longest one that implements the required trait.
     AtMost(usize),
@@ -30,13 +31,15 @@ enum Parts {
     One(&'static str),
 }
 
-const MANY: &str = "a constant makes every message a duplicate of the first, a generated id hides duplicates";
+/// Why a key must come from the message.
+const KEY_FROM_MESSAGE: &str =
+    "a constant makes every message a duplicate of the first, a generated id hides duplicates";
 
 const KEY: Subject = Subject {
     argument: "key",
     noun: "the key",
     field: "id",
-    constant: MANY,
+    constant: KEY_FROM_MESSAGE,
     shared: "",
     parts: Parts::AtMost(8),
 };
@@ -45,7 +48,7 @@ const BUSINESS_KEY: Subject = Subject {
     argument: "business_key",
     noun: "the business key",
     field: "order_id",
-    constant: MANY,
+    constant: KEY_FROM_MESSAGE,
     shared: "",
     parts: Parts::AtMost(8),
 };
@@ -104,7 +107,8 @@ pub(super) fn check(args: &Args, scope: &Scope, errors: &mut Errors) {
 }
 
 impl Subject {
-    /// Reports certain errors: a constant, a name that is not a parameter, the transaction.
+    /// Reports an expression that is certainly wrong: it is a constant, reads a clock as `time`, uses the transaction,
+    /// or uses a name that is not a parameter.
     fn check(&self, expression: &Expr, scope: &Scope, errors: &mut Errors) {
         let Self { argument, noun, .. } = self;
         let example = format!("as in `{argument} = \"{}\"`", scope.example(self.field));
@@ -117,19 +121,22 @@ impl Subject {
             );
             return errors.at(clock, text);
         }
-        let faults = errors.count();
+
+        let errors_before = errors.count();
         self.check_length(expression, errors);
-        if errors.count() > faults {
+        if errors.count() > errors_before {
             return;
         }
-        let names = Names::of(expression, scope);
-        let (worst, parameters) = (names.worst(), scope.list());
+
+        let names = Names::collect(expression, scope);
+        let worst = names.worst();
+        let parameters = scope.list();
         let name = worst.map(|(_, path)| text(&path.path)).unwrap_or_default();
         let fault = match worst {
-            Some((Wrong::Transaction, _)) => format!(
+            Some((Misuse::Transaction, _)) => format!(
                 "{noun} is taken from the transaction, which is new in every delivery; take it from the message, {example}"
             ),
-            Some((Wrong::Batch, _)) => format!(
+            Some((Misuse::Batch, _)) => format!(
                 "{noun} belongs to one message, and `{name}` holds all of them; take it from {parameters}, {example}"
             ),
             Some(_) => {
@@ -152,7 +159,7 @@ impl Subject {
         }
     }
 
-    /// Longer tuples do not implement the traits.
+    /// Refuses a tuple where a single value is needed, and a tuple that is too long to implement the runtime's trait.
     fn check_length(&self, expression: &Expr, errors: &mut Errors) {
         let Self { argument, noun, .. } = self;
         match (expression, &self.parts) {

@@ -7,30 +7,33 @@ use syn::{Expr, ExprCall, ExprMethodCall, ExprPath, Ident, Macro, PatIdent};
 use crate::check::scope::Scope;
 use crate::types::Bindings;
 
-/// The names in an expression, without the fields and methods after them.
+/// A visitor that collects the variables in an expression, and notes which of them the scope does not allow.
 pub(super) struct Names<'a> {
     scope: &'a Scope,
-    /// What patterns within the expression bind: closures, `match`, `let`.
+    /// The variables that the expression binds itself, in a closure, a `match` or a `let`.
     bound: Vec<&'a PatIdent>,
+    /// Every single-word name in the expression, including functions, but not fields or methods.
     pub(super) all: Vec<&'a Ident>,
-    wrong: Vec<(Wrong, &'a ExprPath)>,
+    wrong: Vec<(Misuse, &'a ExprPath)>,
     /// Whether the expression depends on the message.
     pub(super) mention_message: bool,
 }
 
-/// What is wrong with a name, the worst first.
+/// Why a name is not allowed in an expression. The variants are ordered from the most to the least serious.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Wrong {
+pub(super) enum Misuse {
+    /// The name is the transaction parameter.
     Transaction,
-    /// The parameter with all messages.
+    /// The name is the parameter that holds all messages of a batch.
     Batch,
+    /// The name is not a parameter.
     Unknown,
-    /// Unknown, but possibly a function, as in `.map(line_id)`.
+    /// The name is not a parameter, but it is passed to a call, so it may be a function, as in `.map(line_id)`.
     UnknownArgument,
 }
 
 impl<'a> Names<'a> {
-    pub(super) fn of(expression: &'a Expr, scope: &'a Scope) -> Self {
+    pub(super) fn collect(expression: &'a Expr, scope: &'a Scope) -> Self {
         let mut bindings = Bindings::default();
         bindings.visit_expr(expression);
         let mut names = Self {
@@ -44,13 +47,15 @@ impl<'a> Names<'a> {
         names
     }
 
-    /// The first name of the worst kind. An unknown argument only counts if the expression names no parameter.
-    pub(super) fn worst(&self) -> Option<(Wrong, &'a ExprPath)> {
+    /// Returns the most serious misuse, and the first name that commits it. `UnknownArgument` is ignored if the
+    /// expression also uses a parameter, because the name is then probably a function.
+    pub(super) fn worst(&self) -> Option<(Misuse, &'a ExprPath)> {
         let worst = self.wrong.iter().copied().min_by_key(|(wrong, _)| *wrong);
-        worst.filter(|(wrong, _)| *wrong != Wrong::UnknownArgument || !self.mention_message)
+        worst.filter(|(wrong, _)| *wrong != Misuse::UnknownArgument || !self.mention_message)
     }
 
-    fn note(&mut self, path: &'a ExprPath, unknown: Wrong) {
+    /// Records one name. `unknown` is the misuse to record if the scope does not have that name.
+    fn note(&mut self, path: &'a ExprPath, unknown: Misuse) {
         let Some(ident) = path.path.get_ident() else {
             return;
         };
@@ -61,9 +66,9 @@ impl<'a> Names<'a> {
         if self.scope.message.contains(&name) {
             self.mention_message = true;
         } else if self.scope.batch.as_ref() == Some(&name) {
-            self.wrong.push((Wrong::Batch, path));
+            self.wrong.push((Misuse::Batch, path));
         } else if self.scope.transaction.as_ref() == Some(&name) {
-            self.wrong.push((Wrong::Transaction, path));
+            self.wrong.push((Misuse::Transaction, path));
         } else if is_variable && !is_bound && !self.scope.others.contains(&name) {
             self.wrong.push((unknown, path));
         }
@@ -72,7 +77,7 @@ impl<'a> Names<'a> {
     fn visit_arguments(&mut self, arguments: impl IntoIterator<Item = &'a Expr>) {
         for argument in arguments {
             match argument {
-                Expr::Path(path) => self.note(path, Wrong::UnknownArgument),
+                Expr::Path(path) => self.note(path, Misuse::UnknownArgument),
                 other => self.visit_expr(other),
             }
         }
@@ -81,7 +86,7 @@ impl<'a> Names<'a> {
 
 impl<'a> Visit<'a> for Names<'a> {
     fn visit_expr_path(&mut self, path: &'a ExprPath) {
-        self.note(path, Wrong::Unknown);
+        self.note(path, Misuse::Unknown);
     }
 
     fn visit_expr_call(&mut self, call: &'a ExprCall) {
@@ -103,7 +108,7 @@ impl<'a> Visit<'a> for Names<'a> {
     }
 }
 
-/// Whether the tokens of a macro name a parameter, including `{name` in a format string.
+/// Whether the tokens contain the name of one of these parameters, also as `{name` in a format string.
 pub(super) fn mentions(tokens: TokenStream, parameters: &[String]) -> bool {
     tokens.into_iter().any(|token| match token {
         TokenTree::Ident(name) => parameters.contains(&name.to_string()),

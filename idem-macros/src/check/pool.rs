@@ -5,7 +5,7 @@ use syn::visit::{self, Visit};
 use syn::{Expr, FnArg, Item, Macro, PatType, Token};
 
 use crate::args::Args;
-use crate::check::names::{Names, Wrong};
+use crate::check::names::{Misuse, Names};
 use crate::check::scope::Scope;
 use crate::errors::Errors;
 use crate::handler::Handler;
@@ -13,17 +13,18 @@ use crate::types::{bindings, is_pool, text};
 
 /// Without `allow_pool`, refuses a body that uses the transaction's own pool, and other pools among the parameters.
 pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
-    let scope = Scope::of_handler(handler);
-    let source = args.pool.as_ref().map(|pool| Names::of(pool, &scope));
-    // A source may be a static or come from a function, but a misspelt name and the transaction are still errors.
+    let scope = Scope::for_handler(handler);
+    let source = args.pool.as_ref().map(|pool| Names::collect(pool, &scope));
+    // `pool` need not name a parameter, since it may be a static or a function call. So only report an unknown
+    // variable, or the transaction.
     match source.as_ref().and_then(Names::worst) {
-        Some((Wrong::Transaction, path)) => {
+        Some((Misuse::Transaction, path)) => {
             return errors.at(
                 path,
                 "a transaction has no pool; name a pool, as in `pool = \"self.pool\"`",
             );
         }
-        Some((Wrong::Unknown, path)) => {
+        Some((Misuse::Unknown, path)) => {
             let name = text(&path.path);
             let hint = scope.hint(&name, " or a static");
             let text = format!("the pool is `{name}`, which is not a parameter of the handler; {hint}");
@@ -31,14 +32,19 @@ pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
         }
         _ => {}
     }
-    // If `pool` is wrong, it is unknown which pool is meant. A pool in place of the transaction was reported.
-    if args.has("allow_pool") || args.has("pool") && source.is_none() || handler.transaction.is_none() {
+    // Skip the search after an earlier error. If `pool` is invalid, we do not know which pool to look for. If there is
+    // no transaction, a pool in its place was already reported.
+    let is_pool_invalid = args.has("pool") && source.is_none();
+    if args.has("allow_pool") || is_pool_invalid || handler.transaction.is_none() {
         return;
     }
+
     if let Some(pool) = &args.pool {
         let pool = text(owner(pool));
-        Uses { pool, errors }.visit_block(&handler.item.block);
+        PoolUseReporter { pool, errors }.visit_block(&handler.item.block);
     }
+
+    // Refuse each parameter that is a pool, except those from which `pool` takes the transaction.
     let sources = source.map(|names| names.all).unwrap_or_default();
     for input in &handler.item.sig.inputs {
         if let FnArg::Typed(PatType { pat, ty, .. }) = input
@@ -53,27 +59,27 @@ pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
     }
 }
 
-/// The expression without what only borrows or clones it.
+/// Strips borrows, dereferences and clones from an expression, so that `&self.pool.clone()` becomes `self.pool`.
 fn owner(pool: &Expr) -> &Expr {
     match pool {
-        Expr::Reference(it) => owner(&it.expr),
-        Expr::Unary(it) => owner(&it.expr),
-        Expr::Paren(it) => owner(&it.expr),
-        Expr::Group(it) => owner(&it.expr),
-        Expr::MethodCall(it) if ["clone", "as_ref", "get_ref"].iter().any(|name| it.method == name) => {
-            owner(&it.receiver)
+        Expr::Reference(reference) => owner(&reference.expr),
+        Expr::Unary(unary) => owner(&unary.expr),
+        Expr::Paren(paren) => owner(&paren.expr),
+        Expr::Group(group) => owner(&group.expr),
+        Expr::MethodCall(call) if ["clone", "as_ref", "get_ref"].iter().any(|name| call.method == name) => {
+            owner(&call.receiver)
         }
         _ => pool,
     }
 }
 
 /// Reports each use of the pool in a body.
-struct Uses<'a> {
+struct PoolUseReporter<'a> {
     pool: String,
     errors: &'a mut Errors,
 }
 
-impl Visit<'_> for Uses<'_> {
+impl Visit<'_> for PoolUseReporter<'_> {
     fn visit_expr(&mut self, expression: &Expr) {
         if text(expression) != self.pool {
             return visit::visit_expr(self, expression);
@@ -92,5 +98,6 @@ impl Visit<'_> for Uses<'_> {
             .for_each(|argument| self.visit_expr(argument));
     }
 
+    /// Skips nested items, which cannot see the handler's parameters.
     fn visit_item(&mut self, _: &Item) {}
 }

@@ -6,8 +6,9 @@ use crate::check::scope::Scope;
 use crate::errors::Errors;
 use crate::handler::Handler;
 
-/// With `pool` there is no source to carry what was received, so `received` names it. Without `pool`, the
-/// source carries it.
+/// Checks that the handler can reach the `Received`, which holds the payload for a dead letter. Callers normally pass
+/// it with the transaction's source, as `received.on(&pool)`. A handler with `pool` has no such parameter, so its
+/// argument `received` has to name one.
 pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
     const ADVICE: &str = "add a parameter `received: &idem::Received`, and write `received = \"received\"`";
     match (args.written("received"), args.written("attempts"), args.has("pool")) {
@@ -20,9 +21,9 @@ pub(super) fn check(args: &Args, handler: &Handler, errors: &mut Errors) {
             format!("`attempts` needs the payload for a dead letter, and with `pool` no source carries it; {ADVICE}"),
         ),
         _ => {
-            let scope = Scope::of_handler(handler);
+            let scope = Scope::for_handler(handler);
             if let Some(received) = &args.received
-                && let names = Names::of(received, &scope)
+                && let names = Names::collect(received, &scope)
                 && (names.worst().is_some() || !names.mention_message)
             {
                 errors.at(

@@ -1,7 +1,7 @@
 //! Explains why a handler is not a route of axum.
 //!
-//! The error for `post(handler)` is axum's own, and only suggests `#[debug_handler]`. So the advice is given to whoever
-//! follows that suggestion.
+//! The error for `post(handler)` comes from axum, so we cannot change it. It suggests adding `#[debug_handler]`, so this
+//! check gives our advice when it finds that attribute.
 
 use syn::Attribute;
 

@@ -1,4 +1,4 @@
-//! The names that an argument's expression may use, and the advice for an unknown one.
+//! Lists the names that an argument's expression may use, and words the advice for an unknown name.
 
 use crate::check::batch::Batch;
 use crate::errors::nearest;
@@ -6,7 +6,8 @@ use crate::handler::{Handler, Transaction};
 
 /// The names that an argument's expression can use.
 pub(crate) struct Scope {
-    /// The names of which the expression must use at least one: the parameters, or those that the pattern of `each` binds.
+    /// The names that hold the message. The expression must use at least one. They are the handler's parameters or, in
+    /// a batch, the variables of `each`'s pattern.
     pub(crate) message: Vec<String>,
     /// The names that the expression may use as well: with `each`, the other parameters.
     pub(crate) others: Vec<String>,
@@ -16,8 +17,8 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
-    /// The scope of an argument that belongs to the whole handler.
-    pub(crate) fn of_handler(handler: &Handler) -> Self {
+    /// Returns the scope for an argument that is evaluated once per call, such as `pool`.
+    pub(crate) fn for_handler(handler: &Handler) -> Self {
         Self {
             message: handler.names().map(|(_, name)| name.to_string()).collect(),
             others: Vec::new(),
@@ -26,9 +27,9 @@ impl Scope {
         }
     }
 
-    /// The scope of an argument that belongs to one message.
-    pub(crate) fn of_message(handler: &Handler, batch: Option<&Batch>) -> Self {
-        let mut scope = Self::of_handler(handler);
+    /// Returns the scope for an argument that is evaluated for each message, such as `key`.
+    pub(crate) fn for_message(handler: &Handler, batch: Option<&Batch>) -> Self {
+        let mut scope = Self::for_handler(handler);
         if let Some(batch) = batch {
             let messages = batch.messages.ident.to_string();
             scope.others = std::mem::replace(&mut scope.message, batch.names.clone());
@@ -51,13 +52,13 @@ impl Scope {
         }
     }
 
-    /// An example for an error message: a field of the first name, if there is one.
+    /// Builds an example for an error message, such as `order.id`, from the first parameter's name and `field`.
     pub(crate) fn example(&self, field: &str) -> String {
         let first = self.message.iter().find(|name| *name != "self");
         format!("{}.{field}", first.map_or("event", String::as_str))
     }
 
-    /// The available names, as part of a sentence.
+    /// Lists the names that hold the message, as part of an error message.
     pub(crate) fn list(&self) -> String {
         let names: Vec<String> = self.message.iter().map(|name| format!("`{name}`")).collect();
         match names.as_slice() {
@@ -66,7 +67,8 @@ impl Scope {
         }
     }
 
-    /// What to write instead of an unknown name. `more` ends the sentence if no name is close.
+    /// Suggests what to write instead of an unknown name. If no name is similar, the hint lists all names, and ends
+    /// with `more`.
     pub(crate) fn hint(&self, unknown: &str, more: &str) -> String {
         let names = self.message.iter().chain(&self.others);
         match nearest(unknown, names.map(String::as_str)) {

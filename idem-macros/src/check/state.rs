@@ -1,8 +1,9 @@
-//! Finds where a body may reach a pool through its state, and where it consumes a parameter. Released programs reach
-//! pools, so that is only a warning.
+//! Finds the places where a body may reach a pool through its parameters, and where it consumes a parameter.
 //!
-//! The expansion repeats each suspect outside the body. That must never fail to compile, so a name is left alone
-//! wherever the body may have given it another meaning, and so is code under an attribute such as `cfg`.
+//! Such a pool only causes a warning, because an error would break programs that compiled with earlier releases.
+//!
+//! The expansion repeats each suspect expression outside the body, where the type checker examines it. That copy must
+//! always compile. So the search skips a name that the body may have rebound, and code under an attribute such as `cfg`.
 
 use std::collections::HashMap;
 
@@ -27,6 +28,7 @@ const OF_SEA_ORM: [&str; 5] = ["delete", "exec", "insert", "save", "update"];
 /// The methods of a pool that take no connection.
 const GAUGES: [&str; 4] = ["get_database_backend", "is_closed", "num_idle", "size"];
 
+/// An expression in the body that is, or may be, a pool.
 pub(crate) enum Suspect {
     /// The tokens show that it is a pool.
     Evident(Span),
@@ -34,6 +36,7 @@ pub(crate) enum Suspect {
     Place(TokenStream, Span),
 }
 
+/// Finds the expressions in the handler's body that may be pools.
 pub(crate) fn suspects(handler: &Handler) -> Vec<Suspect> {
     let mut finder = finder(handler.parameters());
     finder.transaction = handler.transaction.as_ref().and_then(Transaction::name);
@@ -41,14 +44,18 @@ pub(crate) fn suspects(handler: &Handler) -> Vec<Suspect> {
     finder.found
 }
 
-/// The parameters, the results of effects, and their fields that this code evidently passes on by value.
+/// Finds the parameters, the results of effects, and their fields that `code` evidently passes on by value.
 pub(crate) fn consumed(handler: &Handler, effects: &[Effect], code: &Block) -> Vec<Expr> {
-    let effects: Vec<FnArg> = effects.iter().map(|it| FnArg::Typed(it.parameter.clone())).collect();
+    let effects: Vec<FnArg> = effects
+        .iter()
+        .map(|effect| FnArg::Typed(effect.parameter.clone()))
+        .collect();
     let mut finder = finder(handler.parameters().chain(&effects));
     finder.visit_block(code);
     finder.consumed
 }
 
+/// Creates a visitor that tracks the variables which these parameters bind.
 fn finder<'a>(parameters: impl Iterator<Item = &'a FnArg>) -> Finder {
     let mut finder = Finder::default();
     for input in parameters {
@@ -56,7 +63,7 @@ fn finder<'a>(parameters: impl Iterator<Item = &'a FnArg>) -> Finder {
             FnArg::Receiver(_) => drop(finder.names.insert("self".to_owned(), false)),
             FnArg::Typed(input) => {
                 let mut names = bindings(&input.pat);
-                // A unit struct in a pattern looks like a binding.
+                // Drop capitalised names, because syn parses a unit struct in a pattern as a binding.
                 names.retain(|name| !name.ident.to_string().starts_with(char::is_uppercase));
                 let is_pool = names.len() == 1 && is_orm_pool(&input.ty);
                 finder
@@ -68,12 +75,15 @@ fn finder<'a>(parameters: impl Iterator<Item = &'a FnArg>) -> Finder {
     finder
 }
 
+/// A visitor that collects the suspected pools and the consumed parameters of a body.
 #[derive(Default)]
 struct Finder {
-    /// The names that still mean parameters, and whether their type is written as SeaORM's pool.
+    /// The names that still refer to parameters at this point in the body. The value is `true` if the parameter's type
+    /// is SeaORM's pool.
     names: HashMap<String, bool>,
     /// The name of the transaction parameter.
     transaction: Option<String>,
+    /// Whether the current statement has an attribute, which may remove it from the build.
     is_under_attribute: bool,
     found: Vec<Suspect>,
     consumed: Vec<Expr>,
@@ -94,26 +104,31 @@ impl Finder {
         }
     }
 
-    /// For a parameter or one of its fields, whether it is evidently a pool.
+    /// Returns `None` unless the expression is a parameter or one of its fields. Otherwise returns whether its declared
+    /// type shows that it is a pool.
     fn place(&self, expression: &Expr) -> Option<bool> {
         match expression {
-            Expr::Path(it) if it.attrs.is_empty() => self.names.get(&it.path.get_ident()?.to_string()).copied(),
-            Expr::Field(it) if it.attrs.is_empty() => {
-                Some(self.place(&it.base)? && matches!(it.member, Member::Unnamed(_)))
+            Expr::Path(path) if path.attrs.is_empty() => self.names.get(&path.path.get_ident()?.to_string()).copied(),
+            Expr::Field(field) if field.attrs.is_empty() => {
+                Some(self.place(&field.base)? && matches!(field.member, Member::Unnamed(_)))
             }
             _ => None,
         }
     }
 
-    /// Whether this call's argument is a pool, although the type checker cannot be asked about it.
+    /// Whether the shape of a call shows that its argument is a pool, as in `query.execute(state.pool())`. The
+    /// expansion cannot repeat such an argument for the type checker.
     fn takes_pool(&self, call: &ExprMethodCall, argument: &Expr) -> bool {
         let is_of = |methods: &[&str]| methods.iter().any(|method| call.method == method);
         match argument {
             // `&tx` is a mistake that rustc explains by itself.
             Expr::Reference(reference) if self.transaction == Some(text(&reference.expr)) => false,
             // Of sqlx's executors, only a pool is passed by shared reference.
-            Expr::Reference(it) => {
-                it.mutability.is_none() && self.place(&it.expr).is_none() && is_of(&OF_SQLX) && is_query(&call.receiver)
+            Expr::Reference(reference) => {
+                reference.mutability.is_none()
+                    && self.place(&reference.expr).is_none()
+                    && is_of(&OF_SQLX)
+                    && is_query(&call.receiver)
             }
             Expr::MethodCall(getter) => {
                 let name = getter.method.to_string();
@@ -125,7 +140,8 @@ impl Finder {
         }
     }
 
-    /// Forgets each name that these tokens could bind. A name before a dot is only used.
+    /// Stops tracking each name that these tokens could rebind. A name before a dot is kept, because that is a use and
+    /// not a binding.
     fn forget(&mut self, tokens: TokenStream) {
         let mut tokens = tokens.into_iter().peekable();
         while let Some(token) = tokens.next() {
@@ -142,9 +158,9 @@ impl Finder {
 /// Whether a chain of calls starts with one of sqlx's functions or macros that make a query.
 fn is_query(expression: &Expr) -> bool {
     let path = match expression {
-        Expr::MethodCall(it) => return is_query(&it.receiver),
-        Expr::Macro(it) => &it.mac.path,
-        Expr::Call(it) => match &*it.func {
+        Expr::MethodCall(call) => return is_query(&call.receiver),
+        Expr::Macro(call) => &call.mac.path,
+        Expr::Call(call) => match &*call.func {
             Expr::Path(function) => &function.path,
             _ => return false,
         },
@@ -160,9 +176,10 @@ impl Visit<'_> for Finder {
     fn visit_expr(&mut self, expression: &Expr) {
         let Some(is_evident) = self.place(expression) else {
             match expression {
-                // A place in here may be the field of a union.
+                // Skip `unsafe` blocks: they may read a field of a union, which the expansion could not repeat in safe
+                // code.
                 Expr::Unsafe(_) => {}
-                // What these bind is not visible after them.
+                // These expressions open a scope, so restore the tracked names when it ends.
                 Expr::Block(_)
                 | Expr::Closure(_)
                 | Expr::ForLoop(_)
@@ -176,11 +193,11 @@ impl Visit<'_> for Finder {
                 _ => visit::visit_expr(self, expression),
             }
             return match expression {
-                Expr::Call(it) => self.consume(&it.args),
-                Expr::MethodCall(it) => self.consume(&it.args),
-                Expr::Struct(it) => self.consume(it.fields.iter().map(|field| &field.expr)),
-                Expr::Tuple(it) => self.consume(&it.elems),
-                Expr::ForLoop(it) => self.consume([&*it.expr]),
+                Expr::Call(call) => self.consume(&call.args),
+                Expr::MethodCall(call) => self.consume(&call.args),
+                Expr::Struct(literal) => self.consume(literal.fields.iter().map(|field| &field.expr)),
+                Expr::Tuple(tuple) => self.consume(&tuple.elems),
+                Expr::ForLoop(for_loop) => self.consume([&*for_loop.expr]),
                 _ => {}
             };
         };
@@ -196,7 +213,7 @@ impl Visit<'_> for Finder {
     }
 
     fn visit_expr_method_call(&mut self, call: &ExprMethodCall) {
-        // Most places are values for a query, and leaving them out keeps the expansion small.
+        // Skip the argument of `bind`. It is a value for a query, and checking each one would bloat the expansion.
         if call.method == "bind" && call.attrs.is_empty() {
             return self.visit_expr(&call.receiver);
         }
@@ -225,7 +242,8 @@ impl Visit<'_> for Finder {
         self.is_under_attribute = true;
     }
 
-    /// The value comes before the pattern, for `let db = db.clone()`.
+    /// Visits the value before the pattern, so that in `let db = db.clone()`, the right side still counts as the
+    /// parameter.
     fn visit_local(&mut self, local: &Local) {
         self.is_under_attribute |= !local.attrs.is_empty();
         if let Some(init) = &local.init {
@@ -246,10 +264,14 @@ impl Visit<'_> for Finder {
             .path
             .segments
             .last()
-            .is_some_and(|it| it.ident == "join" || it.ident == "try_join");
-        match is_join.then(|| call.parse_body_with(Punctuated::<Expr, Token![,]>::parse_terminated)) {
-            Some(Ok(futures)) => futures.iter().for_each(|future| self.visit_expr(future)),
-            _ => self.forget(call.tokens.clone()),
+            .is_some_and(|name| name.ident == "join" || name.ident == "try_join");
+        if is_join && let Ok(futures) = call.parse_body_with(Punctuated::<Expr, Token![,]>::parse_terminated) {
+            for future in &futures {
+                self.visit_expr(future);
+            }
+        } else {
+            // Any other macro may rebind the names that are passed to it.
+            self.forget(call.tokens.clone());
         }
     }
 

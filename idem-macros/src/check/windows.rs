@@ -10,7 +10,8 @@ const FOUR_DAYS: Duration = Duration::from_hours(4 * 24);
 
 /// Refuses windows that let a message run twice: its claim would be gone while the broker may still redeliver it.
 pub(crate) fn check(args: &Args, errors: &mut Errors) {
-    // Versions have no windows, and `business_retain` needs a business key. Both were already reported.
+    // A handler with `version` cannot have windows, and `business_retain` needs a business key. Skip both cases,
+    // because `combinations::check` has reported them.
     if args.has("version") {
         return;
     }
@@ -28,18 +29,18 @@ pub(crate) fn check(args: &Args, errors: &mut Errors) {
             continue;
         };
         if !args.has("redelivery") {
-            // One error is enough.
-            return errors.at(value, unknown(noun, *retain));
+            // Stop here, so that a second window does not report the missing `redelivery` again.
+            return errors.at(value, missing_redelivery(noun, *retain));
         }
         if let Some(redelivery) = redelivery.filter(|redelivery| retain <= redelivery) {
-            errors.at(value, hole(argument, noun, *retain, redelivery));
+            errors.at(value, too_short(argument, noun, *retain, redelivery));
         }
     }
 }
 
-/// The error for a missing redelivery window.
-fn unknown(noun: &str, retain: Duration) -> String {
-    // The example must pass this check.
+/// Returns the error message for a handler that has a finite `retain`, but no `redelivery`.
+fn missing_redelivery(noun: &str, retain: Duration) -> String {
+    // Suggest a `redelivery` below `retain`, so that following the advice does not cause the next error.
     let example = if retain > FOUR_DAYS { FOUR_DAYS } else { retain / 2 };
     format!(
         "`redelivery` is missing, so {noun} may not be kept long enough: a message redelivered after its claim is \
@@ -48,14 +49,16 @@ fn unknown(noun: &str, retain: Duration) -> String {
     )
 }
 
-fn hole(argument: &str, noun: &str, retain: Duration, redelivery: Duration) -> String {
+/// Returns the error message for a window that does not exceed `redelivery`.
+fn too_short(argument: &str, noun: &str, retain: Duration, redelivery: Duration) -> String {
     let twice = redelivery.saturating_mul(2);
     let longer = if twice <= CENTURY {
         duration::write(twice)
     } else {
         "forever".to_owned()
     };
-    let [retain, redelivery] = [retain, redelivery].map(duration::write);
+    let retain = duration::write(retain);
+    let redelivery = duration::write(redelivery);
     format!(
         "{noun} are gone after {retain}, but the broker may redeliver for {redelivery}: a message redelivered after its claim is gone runs a second time; keep them longer, as in `{argument} = \"{longer}\"`"
     )

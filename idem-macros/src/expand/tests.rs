@@ -22,7 +22,7 @@ mod windows;
 
 const SNAPSHOT: &str = include_str!("../../expansion.md");
 
-/// The runtime has the sequence of a delivery as a function, for people to read.
+/// The runtime's `sequence.rs` spells out a delivery's steps for readers. This keeps it in step with the expansion.
 #[test]
 fn the_expansion_has_the_steps_of_the_runtimes_sequence() {
     let steps = |code: &str| {

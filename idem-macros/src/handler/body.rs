@@ -14,7 +14,8 @@ const COMMIT: &str = "the handler's transaction is committed together with its c
 const ROLLBACK: &str = "the handler's transaction is rolled back once the body returns `Err`; return an error instead \
                         of calling `rollback()`, or use `idem::savepoint` to undo only some writes";
 
-/// Replaces each wrong call with its error. The call has to go, or rustc would report it again.
+/// Replaces each `tx.commit()`, `tx.rollback()` and `tx.publish(..).await` in the body with a `compile_error!`. If the
+/// call stayed, rustc would report it a second time.
 pub(super) fn refuse_wrong_calls(body: &mut Block, transaction: &Transaction) {
     let Some(name) = transaction.name() else { return };
     let mut shadowing = Shadowing {
@@ -22,18 +23,18 @@ pub(super) fn refuse_wrong_calls(body: &mut Block, transaction: &Transaction) {
         is_possible: false,
     };
     shadowing.visit_block(body);
-    // The name may then stand for a nested transaction, which the body does have to commit.
+    // If the body may rebind the name, refuse nothing: it could be a nested transaction, which the body has to commit.
     if shadowing.is_possible {
         return;
     }
-    let mut calls = Calls {
+    let mut calls = WrongCallReplacer {
         name: &name,
         is_tx: is_tx(&transaction.ty),
     };
     calls.visit_block_mut(body);
 }
 
-/// Finds out whether a body may give a name another meaning.
+/// A visitor that finds out whether a body may bind `name` again.
 struct Shadowing<'a> {
     name: &'a str,
     is_possible: bool,
@@ -50,7 +51,7 @@ impl Visit<'_> for Shadowing<'_> {
     }
 }
 
-/// Whether a macro could bind the name in these tokens. A name before a dot or after a `*` is only used.
+/// Whether a macro with these tokens could bind `name`. A name before a dot or after a `*` is a use, not a binding.
 fn may_bind(tokens: TokenStream, name: &str) -> bool {
     let tokens: Vec<TokenTree> = tokens.into_iter().collect();
     let is_mark = |index: Option<usize>, mark: char| matches!(index.and_then(|index| tokens.get(index)), Some(TokenTree::Punct(punct)) if punct.as_char() == mark);
@@ -63,13 +64,15 @@ fn may_bind(tokens: TokenStream, name: &str) -> bool {
     })
 }
 
-struct Calls<'a> {
+/// A visitor that replaces the wrong calls on the transaction, whose parameter is called `name`.
+struct WrongCallReplacer<'a> {
     name: &'a str,
     /// Whether the transaction is a `Tx`. On a connection, `publish` can only be the user's own method.
     is_tx: bool,
 }
 
-impl Calls<'_> {
+impl WrongCallReplacer<'_> {
+    /// Returns the error if the expression is one of the wrong calls.
     fn fault(&self, expression: &Expr) -> Option<syn::Error> {
         if let Expr::Await(awaited) = expression {
             let call = self.call(&awaited.base)?;
@@ -92,7 +95,8 @@ impl Calls<'_> {
         Some(syn::Error::new_spanned(&call.method, text))
     }
 
-    /// The expression as the call of a method on the transaction.
+    /// Returns the method call if the expression calls a method on the transaction. It also looks through the `?` of
+    /// `tx.publish(..)?`.
     fn call<'e>(&self, expression: &'e Expr) -> Option<&'e ExprMethodCall> {
         match expression {
             Expr::MethodCall(call) if self.is_transaction(&call.receiver) => Some(call),
@@ -112,13 +116,13 @@ impl Calls<'_> {
     }
 }
 
-impl VisitMut for Calls<'_> {
+impl VisitMut for WrongCallReplacer<'_> {
     fn visit_expr_mut(&mut self, expression: &mut Expr) {
         let Some(error) = self.fault(expression) else {
             return visit_mut::visit_expr_mut(self, expression);
         };
         let error = error.into_compile_error();
-        // The parentheses keep it an expression at the start of a statement.
+        // Wrap the error in parentheses, so that it still parses as an expression at the start of a statement.
         let replacement = if let Expr::Await(ExprAwait { base, .. }) = expression {
             // The call of `publish` stays, so that the names in it are still used.
             quote!(({ let _ = #base; #error }))

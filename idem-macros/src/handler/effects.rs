@@ -16,8 +16,9 @@ pub(crate) struct Effect {
 }
 
 impl Effect {
-    /// The name in the ledger, or nothing if the parameter is a pattern. Leading underscores do not count, so silencing
-    /// an unused result does not rename its effect.
+    /// Returns the name under which the effect is stored: its `name` argument, or else its parameter's name. The result
+    /// is empty for a pattern without `name`. Leading underscores are dropped, so that silencing an unused result does
+    /// not rename the effect.
     pub(crate) fn name(&self) -> String {
         let own = match &*self.parameter.pat {
             Pat::Ident(name) => name.ident.unraw().to_string().trim_start_matches('_').to_owned(),
@@ -27,12 +28,12 @@ impl Effect {
     }
 }
 
-/// `#[effect]` or `#[idem::effect]`.
+/// Whether the attribute is `#[effect]` or `#[idem::effect]`.
 pub(super) fn is_effect(attribute: &Attribute) -> bool {
     matches!(text(attribute.path()).as_str(), "effect" | "idem::effect")
 }
 
-/// Removes the effects from the parameters.
+/// Removes the `#[effect]` parameters from the signature, and returns them in order.
 pub(super) fn take(signature: &mut Signature, errors: &mut Errors) -> Vec<Effect> {
     let mut effects = Vec::new();
     for pair in std::mem::take(&mut signature.inputs).into_pairs() {

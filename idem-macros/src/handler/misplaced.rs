@@ -1,4 +1,4 @@
-//! `#[effect]` and `#[tx]` anywhere but on a parameter, where rustc would only say that it does not know them.
+//! Reports an `#[effect]` or `#[tx]` that is not on a parameter. rustc would only call it an unknown attribute.
 
 use proc_macro2::TokenTree;
 use quote::ToTokens as _;
@@ -17,11 +17,12 @@ const MARK: &str = "`#[tx]` goes on the handler's parameter that is its transact
 
 /// Reports and removes the misplaced attributes.
 pub(super) fn take(handler: &mut ItemFn, errors: &mut Errors) {
-    // With a transaction among the parameters, a `#[tx]` on the handler may be another crate's macro.
+    // Report a `#[tx]` on the function only if no parameter is a transaction. Otherwise it may be another crate's
+    // macro.
     if !transaction::is_among(&handler.sig) {
         for mark in handler.attrs.extract_if(.., |attribute| is_mark(attribute)) {
             errors.at(mark.path(), MARK);
-            // The handler is then not also said to lack a transaction.
+            // Move the mark to the first `&mut` parameter, to avoid a second error about a missing transaction.
             let alias = handler.sig.inputs.iter_mut().find_map(|input| match input {
                 FnArg::Typed(input) if mutable_reference(&input.ty).is_some() => Some(input),
                 _ => None,
@@ -40,9 +41,11 @@ pub(super) fn take(handler: &mut ItemFn, errors: &mut Errors) {
     search.visit_block_mut(&mut handler.block);
 }
 
+/// A visitor that reports and removes misplaced attributes.
 struct Search<'a> {
     errors: &'a mut Errors,
-    /// On and in an item, an attribute of the same name may be another crate's, so it has to have our arguments.
+    /// Whether the visitor is on or inside an item. There, `#[effect]` or `#[tx]` may belong to another crate, so only
+    /// an `#[effect]` with `via` or `call` is reported.
     in_item: bool,
 }
 
@@ -58,7 +61,8 @@ impl Search<'_> {
         Some(syn::Error::new_spanned(attribute.path(), text))
     }
 
-    /// The error as an expression. It replaces one that may use `key`, and rustc says no more about its value.
+    /// Returns a `compile_error!` expression if one of the attributes is misplaced. It replaces the annotated
+    /// expression, which may use the undefined variable `key`, and so prevents follow-up errors.
     fn replacement(&self, attributes: &[Attribute]) -> Option<Expr> {
         let error = attributes.iter().find_map(|attribute| self.error(attribute))?;
         Some(Expr::Verbatim(error.into_compile_error()))
@@ -104,7 +108,7 @@ impl VisitMut for Search<'_> {
         self.in_item = outside;
     }
 
-    /// A function in the body may be a handler itself.
+    /// Skips the signatures of nested functions, because they may be handlers with their own `#[effect]` parameters.
     fn visit_signature_mut(&mut self, _: &mut Signature) {}
 }
 
@@ -113,7 +117,8 @@ fn has_our_arguments(attribute: &Attribute) -> bool {
     matches!(&attribute.meta, Meta::List(list) if list.tokens.clone().into_iter().any(is_ours))
 }
 
-/// The attributes in front of an expression, whichever part of it they belong to.
+/// Returns the attributes in front of an expression. It parses the tokens again, because syn may attach those
+/// attributes to a subexpression.
 fn attributes_of(expression: &Expr) -> Vec<Attribute> {
     let leading = |input: ParseStream<'_>| {
         let attributes = Attribute::parse_outer(input);

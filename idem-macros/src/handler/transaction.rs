@@ -9,8 +9,9 @@ use crate::types::{
     bindings, is_pool, is_transaction, is_tx, lacks_lifetime, mutable_reference, referent, text, unsupported,
 };
 
-/// `tx: &mut PgConnection`, without its `#[tx]`.
+/// The handler's transaction parameter, such as `tx: &mut PgConnection`.
 pub(crate) struct Transaction {
+    /// The parameter's position in the signature, not counting effects.
     pub(crate) index: usize,
     pub(crate) pattern: Pat,
     /// The type after the `&mut`.
@@ -26,8 +27,9 @@ impl Transaction {
 
 /// Finds the transaction parameter, and removes its `#[tx]`.
 pub(super) fn find(signature: &mut Signature, errors: &mut Errors) -> Option<Transaction> {
-    // The database of a `Tx` may be an alias or a type parameter. But beside a transaction, a `Tx<Event>` may be anything,
-    // such as the sender of a channel.
+    // If no parameter is clearly a transaction, treat the first `Tx<T>` as ours, because `T` may be an alias of a
+    // database or a type parameter. Next to a clear transaction, a `Tx<Event>` may be anything, such as the sender of a
+    // channel.
     if !is_among(signature) {
         add_lifetime(signature, |_| true);
     }
@@ -89,14 +91,20 @@ pub(crate) fn add_lifetime(signature: &mut Signature, wanted: fn(&Type) -> bool)
     }
 }
 
-/// An attribute sees parameters before `#[cfg]` has removed any. If a transaction has a condition, this returns the
-/// function with and without it, each under this attribute again, for the compiler to choose from.
+/// Splits a function whose transaction parameter has a `#[cfg]` into two: one with that parameter, and one without.
+/// Each gets the matching `#[cfg]` and `attribute`, so the compiler picks one and expands it again. This is needed
+/// because an attribute macro sees parameters before `#[cfg]` has removed any.
+///
+/// Returns `None` if no transaction parameter has a `#[cfg]`.
 pub(crate) fn by_cfg(function: &ItemFn, attribute: &TokenStream) -> Option<TokenStream> {
     let mut with = function.clone();
     let (index, condition) = with.sig.inputs.iter_mut().enumerate().find_map(|(index, input)| {
         let FnArg::Typed(input) = input else { return None };
-        let find = |name| input.attrs.iter().position(|it| it.path().is_ident(name));
-        let cfg = find("cfg").filter(|_| find("tx").is_some() || is_transaction(referent(&input.ty)))?;
+        let find = |name| input.attrs.iter().position(|attribute| attribute.path().is_ident(name));
+        let cfg = find("cfg")?;
+        if find("tx").is_none() && !is_transaction(referent(&input.ty)) {
+            return None;
+        }
         Some((index, input.attrs.remove(cfg).meta.require_list().ok()?.tokens.clone()))
     })?;
     let mut without = function.clone();
@@ -112,17 +120,19 @@ pub(super) fn is_among(signature: &Signature) -> bool {
     })
 }
 
+/// Whether the attribute is `#[tx]`, which marks a parameter whose type is an alias as the transaction.
 pub(super) fn is_mark(attribute: &Attribute) -> bool {
     attribute.path().is_ident("tx")
 }
 
+/// Removes `#[tx]` from the attributes, and returns whether it was there.
 fn take_mark(attributes: &mut Vec<Attribute>) -> bool {
     let before = attributes.len();
     attributes.retain(|attribute| !is_mark(attribute));
     attributes.len() < before
 }
 
-/// Why the handler cannot write through a parameter that is meant as its transaction.
+/// Returns an error message if the type of a transaction parameter is unusable, for example because it is not `&mut`.
 fn fault(input: &PatType) -> Option<String> {
     let target = referent(&input.ty);
     if let Some(advice) = unsupported(target) {
@@ -131,7 +141,8 @@ fn fault(input: &PatType) -> Option<String> {
     if mutable_reference(&input.ty).is_some() {
         return None;
     }
-    let (parameter, name) = (text(&input.pat), text(target));
+    let parameter = text(&input.pat);
+    let name = text(target);
     let parameter = parameter.trim_start_matches("mut ");
     Some(if let Type::Reference(_) = &*input.ty {
         format!(
@@ -148,12 +159,17 @@ fn fault(input: &PatType) -> Option<String> {
     })
 }
 
-/// The advice for a handler without a transaction.
+/// Returns the error message for a handler without a transaction parameter.
 fn missing(signature: &Signature) -> String {
     let alias = signature.inputs.iter().find_map(|input| match input {
         FnArg::Typed(input) if mutable_reference(&input.ty).is_some() => Some(text(input)),
         _ => None,
     });
+    let takes_pool = signature
+        .inputs
+        .iter()
+        .any(|input| matches!(input, FnArg::Typed(typed) if is_pool(&typed.ty)));
+
     match alias {
         Some(alias) if alias.ends_with("&mut Tx") => format!(
             "`Tx` needs its database; write `{alias}<Postgres>` (or `MySql`, `Sqlite`), or if this type is your own alias, mark it: `#[tx] {alias}`"
@@ -162,7 +178,7 @@ fn missing(signature: &Signature) -> String {
             "cannot tell which parameter is the transaction; if the type is an alias, mark it: `#[tx] {alias}`; \
              otherwise add `tx: &mut PgConnection`"
         ),
-        None if signature.inputs.iter().any(|it| matches!(it, FnArg::Typed(it) if is_pool(&it.ty))) => "a handler writes through a transaction, which a pool would bypass; declare `tx: &mut PgConnection` (or `&mut MySqlConnection`, `&mut SqliteConnection`), for which callers pass `&pool`".to_owned(),
+        None if takes_pool => "a handler writes through a transaction, which a pool would bypass; declare `tx: &mut PgConnection` (or `&mut MySqlConnection`, `&mut SqliteConnection`), for which callers pass `&pool`".to_owned(),
         None => "the handler has no transaction to write to; add a parameter `tx: &mut PgConnection` (or `&mut MySqlConnection`, `&mut SqliteConnection`, `&mut sqlx::Transaction<'_, DB>`, `&mut idem::Tx<'_, DB>`)".to_owned(),
     }
 }

@@ -9,15 +9,16 @@ use crate::args::Each;
 use crate::handler::Handler;
 use crate::types::{generic_types, last_segment, referent, vec_item};
 
-/// Types that hold a value without giving it a meaning.
+/// Wrapper types that the normal form looks through, so that `Arc<Order>` reads like `Order`.
 const CONTAINERS: [&str; 5] = ["Arc", "Box", "Cow", "Option", "Rc"];
 
-/// Types whose names say nothing about which value they hold. A change from one to another does not change a key.
+/// Types whose names say nothing about which value they hold. The normal form calls them all `parameter`, so changing
+/// one to another is not seen as a change of the key.
 const PLAIN: [&str; 15] = [
     "String", "str", "Uuid", "i8", "i16", "i32", "i64", "i128", "isize", "u8", "u16", "u32", "u64", "u128", "usize",
 ];
 
-/// Extractors that read the same data however often a handler has them.
+/// Extractors that read the same data each time, so that two parameters of such a type need not be told apart.
 const EXTRACTORS: [&str; 5] = ["Bytes", "Headers", "Json", "Key", "MessageId"];
 
 /// What an expression or a name stands for.
@@ -43,6 +44,7 @@ impl<'h> Value<'h> {
         }
     }
 
+    /// Returns the value of one field of this value.
     pub(super) fn field(self, member: &Member) -> Self {
         let field = match member {
             Member::Named(name) => name.unraw().to_string(),
@@ -66,7 +68,8 @@ impl<'h> Value<'h> {
         }
     }
 
-    /// The innermost type of the parameter, if this is one of its fields.
+    /// If this value is a field of a parameter, returns the name of that parameter's innermost type: `Order` for
+    /// `Json<Order>`.
     pub(super) fn message_type(&self) -> Option<String> {
         let Self::Inner { path, ty } = self else {
             return None;
@@ -75,7 +78,12 @@ impl<'h> Value<'h> {
         while let Some(inner) = generic_types(segment).next().map(referent).and_then(last_segment) {
             segment = inner;
         }
-        path.contains('.').then(|| segment.ident.unraw().to_string())
+        let is_field = path.contains('.');
+        if is_field {
+            Some(segment.ident.unraw().to_string())
+        } else {
+            None
+        }
     }
 
     /// One element of this `Vec`.
@@ -87,10 +95,10 @@ impl<'h> Value<'h> {
     }
 }
 
-/// The names that a handler's parameters and its `each` bind.
-pub(super) struct Scope<'h>(BTreeMap<String, Value<'h>>);
+/// Maps each variable that a handler's parameters and its `each` bind to the value that it stands for.
+pub(super) struct Variables<'h>(BTreeMap<String, Value<'h>>);
 
-impl<'h> Scope<'h> {
+impl<'h> Variables<'h> {
     pub(super) fn new(handler: &'h Handler, each: Option<&Each>) -> Self {
         let mut scope = Self(BTreeMap::new());
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
@@ -118,6 +126,7 @@ impl<'h> Scope<'h> {
         self.0.get(name).cloned()
     }
 
+    /// Adds the variables of a pattern that matches `value`.
     fn bind(&mut self, pattern: &Pat, value: Value<'h>) {
         match pattern {
             Pat::Ident(binding) => {
@@ -162,11 +171,12 @@ fn name(ty: &Type) -> String {
     }
 }
 
-/// An element of a tuple, unless another has a type of the same name. Then only their positions tell them apart.
+/// Returns the type of a tuple's element, so that the normal form can name the element by its type. Returns `None` if
+/// `ty` is no tuple, or if another element's type has the same name, because only positions then tell them apart.
 fn tuple_element<'h>(ty: &'h Type, index: &str) -> Option<&'h Type> {
     let Type::Tuple(tuple) = ty else { return None };
     let element = tuple.elems.iter().nth(index.parse().ok()?)?;
     let has_name = |other: &&Type| name(content(other)) == name(content(element));
     let is_unique = tuple.elems.iter().filter(has_name).count() == 1;
-    is_unique.then_some(element)
+    if is_unique { Some(element) } else { None }
 }

@@ -3,10 +3,11 @@
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use syn::ext::IdentExt as _;
 
-/// Gives the text that stands for a name, unless the name stands for itself.
+/// A function that returns the replacement for a name, or `None` to print the name unchanged.
 pub(super) type Resolve<'r> = &'r dyn Fn(&str) -> Option<String>;
 
-/// The tokens as text, with a space only between two words, and without trailing commas, which rustfmt adds and removes.
+/// Prints the tokens with a space only between two words. Trailing commas are dropped, because rustfmt adds and removes
+/// them.
 pub(super) fn text(tokens: TokenStream, resolve: Resolve<'_>) -> String {
     let mut text = String::new();
     write(tokens, resolve, &mut text);

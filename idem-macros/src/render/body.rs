@@ -8,9 +8,11 @@ use syn::{Block, Stmt, Type};
 use crate::render::runtime_path::RuntimePath;
 use crate::types;
 
-/// The body as an async block, which starts by telling the type checker what it returns. An async closure could do that
-/// in its signature, but then rustc reports a wrong `Ok(..)` as a mismatch of two async blocks. A body that may run
-/// again only borrows the parameters. `first` goes before the user's statements.
+/// Prints the body as an async block, with `first` before the user's statements.
+///
+/// The block starts with an unreachable `return`, which tells the type checker its result type. An async closure could
+/// declare that type in its signature, but rustc would then report a wrong `Ok(..)` as a mismatch of two async blocks.
+/// If `runs_again` is set, the block borrows the parameters instead of moving them.
 pub(super) fn body(
     first: &TokenStream,
     block: &Block,
@@ -24,7 +26,7 @@ pub(super) fn body(
         .iter()
         .take_while(|statement| matches!(statement, Stmt::Item(_)))
         .count();
-    // After the user's items, because clippy expects these first.
+    // Insert our statements after the user's leading items, or clippy would warn of items after statements.
     let (items, statements) = block.stmts.split_at(items);
     let mut body = Group::new(
         Delimiter::Brace,
@@ -39,29 +41,33 @@ pub(super) fn body(
     );
     body.set_span(block.brace_token.span.join());
     if runs_again {
-        // The type checker reports here what a second run would lack.
+        // Put `async` on the body's opening brace, where rustc then reports a value that a second run would lack.
         let start = block.brace_token.span.open();
         return quote_spanned!(start=> async #body);
     }
     quote!(async move #body)
 }
 
-/// A call with the error type, such as `failed::<E>()`, spanned so that an unmet bound of `E` is shown on `E`.
+/// Prints a call of a runtime function that is generic over the handler's error type, such as `failed::<E>()`. `others`
+/// holds further generic arguments. The call has the span of `E`, so rustc shows an unmet bound there.
 pub(super) fn about_error(function: &str, others: &TokenStream, result: &Type, runtime: &RuntimePath) -> TokenStream {
     let error = types::error_of_result(result).map_or_else(
         || {
-            let (span, private) = (result.span(), runtime.at(result.span()));
+            let span = result.span();
+            let private = runtime.at(result.span());
             quote_spanned!(span=> #private::ErrorOf<#result>)
         },
         ToTokens::to_token_stream,
     );
-    let (span, private) = (error.span(), runtime.at(error.span()));
+    let span = error.span();
+    let private = runtime.at(error.span());
     let function = Ident::new(function, span);
     quote_spanned!(span=> #private::#function::<#error #others>())
 }
 
-/// The function that inspects the error type. A type that borrows is left alone: `Box<dyn Error + 'a>` would be taken
-/// for its `'static` form, and fail to compile.
+/// Returns the name of the runtime function that classifies the handler's error. An error type that borrows gets
+/// `opaque`, which does not inspect it: `probe` would take `Box<dyn Error + 'a>` for its `'static` form, and fail to
+/// compile.
 pub(super) fn probe(result: &Type) -> TokenStream {
     if error_borrows(result) {
         quote!(opaque)
@@ -77,21 +83,23 @@ pub(super) fn error_borrows(result: &Type) -> bool {
     text.replace("'static", "").contains('\'')
 }
 
-/// The type of the handler's value.
+/// Prints the `T` of the handler's `Result<T, E>`. For an alias, it prints a type that resolves to `T`.
 pub(super) fn value_type(result: &Type, runtime: &RuntimePath) -> TokenStream {
     let mut named = result.clone();
     if let Some(value) = types::value_of_result(&mut named) {
         return value.to_token_stream();
     }
-    let (span, private) = (result.span(), runtime.at(result.span()));
+    let span = result.span();
+    let private = runtime.at(result.span());
     quote_spanned!(span=> #private::ValueOf<#result>)
 }
 
-/// The value as a `Result`. The type checker is needed only if the type is an alias.
+/// Prints the variable `value` as a plain `Result`. If the return type is an alias, a trait converts it.
 pub(super) fn as_result(value: &Ident, result: &Type, runtime: &RuntimePath) -> TokenStream {
     if types::error_of_result(result).is_some() {
         return value.to_token_stream();
     }
-    let (span, private) = (result.span(), runtime.at(result.span()));
+    let span = result.span();
+    let private = runtime.at(result.span());
     quote_spanned!(span=> #private::HandlerResult::into_result(#value))
 }

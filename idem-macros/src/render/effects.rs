@@ -10,11 +10,12 @@ use crate::args::effect::EffectArgs;
 use crate::check::effects::uses;
 use crate::handler::{Effect, Transaction};
 use crate::render::message::borrow;
-use crate::render::runtime_path::{RuntimePath, own};
+use crate::render::runtime_path::{RuntimePath, own, own_at};
 use crate::render::signature;
 use crate::types::bindings;
 
-/// `match runs.effect(..).await { Ok(charge) => rest, Err(ended) => ended }`
+/// Prints the code that resolves one effect and then runs `rest`, in the shape `match runs.effect(..).await {
+/// Ok(charge) => rest, Err(ended) => ended }`.
 pub(super) fn before(
     rest: &TokenStream,
     effect: &Effect,
@@ -23,20 +24,39 @@ pub(super) fn before(
     codec: &TokenStream,
     runtime: &RuntimePath,
 ) -> TokenStream {
-    let (private, args, name) = (runtime.path(), &effect.args, effect.name());
-    let (pattern, ty, provider) = (&effect.parameter.pat, &effect.parameter.ty, constant(effect));
-    let [runs, source, message, failed, ended, built] =
-        ["runs", "source", "message", "failed", "ended", "effect"].map(own);
-    let [answer, sent, called, stored, receive] = ["answer", "sent", "called", "stored", "receive"].map(own);
-    let (at_type, reads) = (runtime.at(ty.span()), own("reads"));
+    let private = runtime.path();
+    let args = &effect.args;
+    let name = effect.name();
+    let pattern = &effect.parameter.pat;
+    let ty = &effect.parameter.ty;
+    let provider = constant(effect);
+    let runs = own("runs");
+    let source = own("source");
+    let message = own("message");
+    let failed = own("failed");
+    let ended = own("ended");
+    let built = own("effect");
+    let answer = own("answer");
+    let sent = own("sent");
+    let called = own("called");
+    let stored = own("stored");
+    let receive = own("receive");
+    let at_type = runtime.at(ty.span());
+    let reads = own("reads");
+
     let method = Ident::new(if args.read.is_some() { "optional" } else { "stored" }, ty.span());
     let parameter = quote_spanned!(ty.span()=> #at_type::answers::parameter::<#ty, _>(&#answer).#method());
-    let (present, request) = match &args.read {
+    let RequestCode {
+        variable: present,
+        statements: request,
+    } = match &args.read {
         Some(expression) => read(expression, transaction, runtime),
         None => request(args.request.as_ref(), runtime),
     };
     let arguments = quote!(#source.take(), &#message, #failed, #codec, #built);
-    // `receive` converts to the parameter's type: the effect itself, or with `read` its optional value.
+
+    // `receive` converts to the parameter's declared type. Without `read`, it is applied to the effect before the call.
+    // With `read`, it is applied to the optional result after the call.
     let (bound, value, run) = if args.read.is_some() {
         let both = quote!((#receive, #built));
         (
@@ -55,6 +75,7 @@ pub(super) fn before(
     let find = args.find.iter().map(|find| closure("found", find, args, runtime));
     let ledger = args.no_ledger.as_ref().map(|_| quote!(.without_ledger()));
     let names = all.iter().map(Effect::name);
+
     quote! {{
         let #answer = #private::answers::answer();
         #request
@@ -74,42 +95,70 @@ pub(super) fn before(
     }}
 }
 
-/// The name of the request and its codec, and the statements that define it.
-fn request(expression: Option<&Expr>, runtime: &RuntimePath) -> (Ident, TokenStream) {
-    let (span, request) = expression.map_or((Span::call_site(), quote!(&())), |it| (it.span(), borrow(it)));
-    let (private, at_request) = (runtime.path(), runtime.at(span));
-    let [lent, present] = ["lent", "present"].map(|name| Ident::new(name, Span::mixed_site().located_at(span)));
+/// The code that prepares an effect's request.
+struct RequestCode {
+    /// The variable that holds the request and its codec.
+    variable: Ident,
+    /// The statements that define that variable.
+    statements: TokenStream,
+}
+
+/// Prints the code for the argument `request`. An effect without one has the request `()`.
+fn request(expression: Option<&Expr>, runtime: &RuntimePath) -> RequestCode {
+    let (span, request) = match expression {
+        Some(expression) => (expression.span(), borrow(expression)),
+        None => (Span::call_site(), quote!(&())),
+    };
+    let private = runtime.path();
+    let at_request = runtime.at(span);
+    let lent = own_at("lent", span);
+    let present = own_at("present", span);
     let with_codec = quote_spanned!(span=> #at_request::effects::request(#at_request::effects::Lent(#lent).value()));
     let statements = quote! {
         use #private::effects::Plain as _;
         let #lent = #request;
         let #present = #with_codec;
     };
-    (present, statements)
+    RequestCode {
+        variable: present,
+        statements,
+    }
 }
 
-/// Like [`request`], for `read`. The statements also define `reads`, whose closure borrows the parameters.
-fn read(expression: &Expr, transaction: &Transaction, runtime: &RuntimePath) -> (Ident, TokenStream) {
-    let (span, reads) = (expression.span(), own("reads"));
-    let (private, database) = (
-        runtime.at(span),
-        signature::database(&transaction.ty, transaction.ty.span(), runtime),
-    );
-    let [inferred, present, connection, future] = ["request", "present", "connection", "future"]
-        .map(|name| Ident::new(name, Span::mixed_site().located_at(span)));
+/// Like [`request`], for the argument `read`. The statements also define `reads`, the closure that runs the user's
+/// query. That closure borrows the handler's parameters.
+fn read(expression: &Expr, transaction: &Transaction, runtime: &RuntimePath) -> RequestCode {
+    let span = expression.span();
+    let reads = own("reads");
+    let private = runtime.at(span);
+    let database = signature::database(&transaction.ty, transaction.ty.span(), runtime);
+    let inferred = own_at("request", span);
+    let present = own_at("present", span);
+    let connection = own_at("connection", span);
+    let future = own_at("future", span);
+
+    // If the expression uses the transaction's name, bind that name to the read-only connection.
     let name = bindings(&transaction.pattern).pop().map(|name| &name.ident);
     let name = name.filter(|name| uses(expression, &name.to_string())).into_iter();
+
     let answer = quote_spanned!(span=> #private::answers::returned(&#private::answers::answer(), #future.await).read());
     let block = quote!(async { #(let #name = { #connection };)* let #inferred = match #expression { #future => #answer }; #inferred });
     let boxed = quote_spanned!(span=> #private::answers::boxed(#block));
     let closure = quote_spanned!(span=> #private::answers::reading::<#database, _, _>(|#connection, _| #boxed));
     let stored = quote_spanned!(span=> #closure.stored::<#database>());
-    (present.clone(), quote!(let (#present, #reads) = #stored;))
+    let statements = quote!(let (#present, #reads) = #stored;);
+    RequestCode {
+        variable: present,
+        statements,
+    }
 }
 
-/// `|call| async { let key = &call.key; expression.await }`, which owns the call and borrows the parameters.
+/// Prints the closure for `call` or `find`, in the shape `|call| async { let key = &call.key; expression.await }`. Its
+/// future owns `call`, and borrows the handler's parameters. `method` is `called` for `call`, and `found` for `find`.
 fn closure(method: &str, expression: &Expr, args: &EffectArgs, runtime: &RuntimePath) -> TokenStream {
-    let (span, call, future) = (expression.span(), own("call"), own("future"));
+    let span = expression.span();
+    let call = own("call");
+    let future = own("future");
     let given = if method == "called" {
         args.given_to_call()
     } else {
@@ -124,8 +173,10 @@ fn closure(method: &str, expression: &Expr, args: &EffectArgs, runtime: &Runtime
             quote!(let #local = &#call.#local;)
         }
     });
-    let [inferred, awaited] = ["answer", "future"].map(|name| Ident::new(name, Span::mixed_site().located_at(span)));
-    let (private, method) = (runtime.at(span), Ident::new(method, span));
+    let inferred = own_at("answer", span);
+    let awaited = own_at("future", span);
+    let private = runtime.at(span);
+    let method = Ident::new(method, span);
     let answer = quote_spanned!(span=> #private::answers::returned(&#inferred, #awaited.await).#method());
     // The `match` keeps temporaries such as `&key.uuid()` alive during the call, and the `let` drops them before `call`.
     let answered = own("answered");
@@ -139,12 +190,15 @@ fn closure(method: &str, expression: &Expr, args: &EffectArgs, runtime: &Runtime
     }
 }
 
-/// The provider as a constant, whose evaluation fails on the token at fault if the effect would not be safe.
+/// Prints the effect's provider as a constant, with compile-time assertions that the effect cannot act twice. Each
+/// assertion has the span of the argument that the user would have to change.
 pub(super) fn proof(effect: &Effect, args: &Args, runtime: &RuntimePath) -> TokenStream {
     let (Some(via), Some(call)) = (&effect.args.via, &effect.args.call) else {
         return TokenStream::new();
     };
-    let (private, provider, name) = (runtime.path(), constant(effect), effect.name());
+    let private = runtime.path();
+    let provider = constant(effect);
+    let name = effect.name();
     let mut checks = vec![(
         via.span(),
         quote!(#provider.leaves_time()),
@@ -155,7 +209,8 @@ pub(super) fn proof(effect: &Effect, args: &Args, runtime: &RuntimePath) -> Toke
         checks.push((call.span(), quote!(!#provider.is_keyed()), text.to_owned()));
     }
     if let Some(window) = &args.redelivery {
-        let (length, text) = (window.length.unwrap_or_default().as_millis(), window.value.value());
+        let length = window.length.unwrap_or_default().as_millis();
+        let text = window.value.value();
         if let Some(at) = &effect.args.no_ledger {
             let text = format!(
                 "the broker may redeliver for {text}, and the provider does not remember keys that long, with its margin and timeout to spare, so `{name}` could happen twice; leave `no_ledger` out"
@@ -178,6 +233,7 @@ pub(super) fn proof(effect: &Effect, args: &Args, runtime: &RuntimePath) -> Toke
     }
 }
 
+/// Returns the name of the constant that holds the effect's provider.
 pub(super) fn constant(effect: &Effect) -> Ident {
     own(&format!("__IDEM_PROVIDER_{}", effect.place))
 }

@@ -1,42 +1,46 @@
-//! Lifetimes of the transaction parameter. The delivery lends the transaction, so the caller no longer chooses them.
+//! Removes the transaction parameter's lifetimes. The library lends the transaction, so callers cannot choose them.
 
 use proc_macro2::{TokenStream, TokenTree};
 use quote::{ToTokens, quote};
 use syn::visit_mut::{self, VisitMut};
 use syn::{GenericArgument, GenericParam, Ident, Item, ItemFn, Lifetime, Type, TypeReference};
 
-/// The function without the lifetimes that only its parameter at this index needs.
-pub(super) fn without_those_of(function: &ItemFn, index: usize) -> ItemFn {
+/// Returns the function without the lifetimes that only its parameter at `index` uses.
+pub(super) fn remove_for_parameter(function: &ItemFn, index: usize) -> ItemFn {
     let mut function = function.clone();
     let ItemFn { sig, block, .. } = &mut function;
     let mut others: Vec<_> = sig.inputs.iter().collect();
-    let (transaction, output) = (others.remove(index), &sig.output);
+    let transaction = others.remove(index);
+    let output = &sig.output;
     let shared = named(quote!(#(#others)* #output));
     let mut own = named(transaction.to_token_stream());
     own.retain(|name| name != "static" && !shared.contains(name));
     Infer(&own).visit_block_mut(block);
-    // Removing `'a: 'b` may leave `'b` unused.
+    // Repeat once for each lifetime, because removing `'a: 'b` may leave `'b` unused.
     for _ in &own {
-        let (generics, bounds) = (&sig.generics, &sig.generics.where_clause);
+        let generics = &sig.generics;
+        let bounds = &sig.generics.where_clause;
         let used = named(quote!(#generics #bounds #block));
         let is_unused = |name: &Ident| own.contains(name) && used.iter().filter(|used| *used == name).count() == 1;
         let params = std::mem::take(&mut sig.generics.params).into_iter();
-        let kept = params.filter(|param| !matches!(param, GenericParam::Lifetime(it) if is_unused(&it.lifetime.ident)));
+        let kept = params
+            .filter(|param| !matches!(param, GenericParam::Lifetime(declared) if is_unused(&declared.lifetime.ident)));
         sig.generics.params = kept.collect();
     }
     function
 }
 
-/// The type with this lifetime in place of every other but `'static`.
+/// Returns the type with each lifetime except `'static` replaced with `by`.
 pub(super) fn replaced(ty: &Type, by: &'static str) -> Type {
     let mut ty = ty.clone();
     Replace(by).visit_type_mut(&mut ty);
     ty
 }
 
-/// Each mention of a lifetime, including those in calls of macros.
+/// Lists each mention of a lifetime in the tokens, including those inside macro calls.
 fn named(tokens: TokenStream) -> Vec<Ident> {
-    let (mut names, mut follows_quote) = (Vec::new(), false);
+    let mut names = Vec::new();
+    let mut follows_quote = false;
     for token in tokens {
         match &token {
             TokenTree::Group(group) => names.extend(named(group.stream())),
@@ -58,7 +62,8 @@ impl VisitMut for Replace {
     }
 }
 
-/// Leaves these lifetimes to inference. Labels and nested items may have the same names, and are not changed.
+/// A visitor that elides these lifetimes in a body, so that rustc infers them. It skips labels and nested items, which
+/// may have the same names.
 struct Infer<'a>(&'a [Ident]);
 
 impl VisitMut for Infer<'_> {
@@ -69,7 +74,9 @@ impl VisitMut for Infer<'_> {
 
     fn visit_generic_argument_mut(&mut self, argument: &mut GenericArgument) {
         match argument {
-            GenericArgument::Lifetime(it) if self.0.contains(&it.ident) => Replace("'_").visit_lifetime_mut(it),
+            GenericArgument::Lifetime(lifetime) if self.0.contains(&lifetime.ident) => {
+                Replace("'_").visit_lifetime_mut(lifetime);
+            }
             _ => visit_mut::visit_generic_argument_mut(self, argument),
         }
     }

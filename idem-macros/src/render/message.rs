@@ -9,9 +9,11 @@ use crate::args::{Args, InFlight};
 use crate::check::batch::Batch;
 use crate::render::runtime_path::{RuntimePath, own};
 
-/// The statements that encode a delivery's keys and its other arguments, before a connection is taken.
+/// Prints the statement that encodes one message's keys and the other arguments. It runs before a connection is taken.
 pub(super) fn one(args: &Args, key: &Expr, runtime: &RuntimePath) -> TokenStream {
-    let (private, message, consumer) = (runtime.path(), own("message"), &args.consumer);
+    let private = runtime.path();
+    let message = own("message");
+    let consumer = &args.consumer;
     let delivery = if let Some(business_key) = &args.business_key {
         let key = encoded("optional_key", "part", key, runtime);
         let business_key = encoded("key", "part", business_key, runtime);
@@ -20,28 +22,47 @@ pub(super) fn one(args: &Args, key: &Expr, runtime: &RuntimePath) -> TokenStream
         let key = encoded("key", "part", key, runtime);
         quote!(#private::Delivery::of(#consumer, #key))
     };
-    let fingerprint = fingerprint(args, runtime);
-    // A method for an argument that is not given is repeated zero times.
-    let version = args.version.iter().map(|version| call("version", version, runtime));
-    let gapless = args.gapless.iter();
-    let replaying = args.has("replay").then(|| quote!(.replaying()));
-    let letters = args.has("attempts").then(|| quote!(.with_letters()));
-    let (time, options) = (time(args, runtime), options(args, runtime));
-    quote! {
-        let #message = #delivery #fingerprint #(.version(#version))* #(.gapless_from(#gapless))*
-            #time #replaying #letters #options;
+
+    let mut calls = TokenStream::new();
+    calls.extend(fingerprint(args, runtime));
+    if let Some(version) = &args.version {
+        let version = call("version", version, runtime);
+        calls.extend(quote!(.version(#version)));
     }
+    if let Some(first_version) = &args.gapless {
+        calls.extend(quote!(.gapless_from(#first_version)));
+    }
+    calls.extend(time(args, runtime));
+    if args.has("replay") {
+        calls.extend(quote!(.replaying()));
+    }
+    if args.has("attempts") {
+        calls.extend(quote!(.with_letters()));
+    }
+    calls.extend(options(args, runtime));
+
+    quote!(let #message = #delivery #calls;)
 }
 
-/// The statements that encode the keys and other arguments of each message of a batch.
+/// Prints the statements that encode the key and the other arguments of each message in a batch.
 pub(super) fn batch(args: &Args, key: &Expr, batch: &Batch, runtime: &RuntimePath) -> TokenStream {
-    let (private, message, consumer) = (runtime.path(), own("messages"), &args.consumer);
+    let private = runtime.path();
+    let message = own("messages");
+    let consumer = &args.consumer;
     let key = encoded("key", "part", key, runtime);
-    let (fingerprint, time) = (fingerprint(args, runtime), time(args, runtime));
-    let (pattern, messages) = (&batch.pattern, located(batch));
+    let fingerprint = fingerprint(args, runtime);
+    let time = time(args, runtime);
+    let pattern = &batch.pattern;
+    let messages = located(batch);
+
     let mut options = options(args, runtime);
-    options.extend(args.has("attempts").then(|| quote!(.with_letters())));
-    let options = (!options.is_empty()).then(|| quote!(let #message = #message #options;));
+    if args.has("attempts") {
+        options.extend(quote!(.with_letters()));
+    }
+    if !options.is_empty() {
+        options = quote!(let #message = #message #options;);
+    }
+
     let all = quote_spanned!(messages.span()=> &#messages);
     quote! {
         let mut #message = #private::Batch::of(#consumer);
@@ -52,14 +73,15 @@ pub(super) fn batch(args: &Args, key: &Expr, batch: &Batch, runtime: &RuntimePat
     }
 }
 
-/// The number of the message's lane, as an `Option`.
+/// Prints the message's lane, which is the hash of `coalesce`'s value, as an `Option`.
 pub(super) fn lane(args: &Args, runtime: &RuntimePath) -> TokenStream {
     let private = runtime.path();
     let lane = args.lane.as_ref().map(|lane| encoded("lane", "lane", lane, runtime));
     lane.map_or_else(|| quote!(#private::None), |lane| quote!(#private::Some(#lane)))
 }
 
-/// Replaces arguments that were reported as wrong; it only has to type-check.
+/// Prints a placeholder for the message after an error in the arguments. The code never runs, and only has to
+/// type-check.
 pub(super) fn unknown(is_batch: bool, runtime: &RuntimePath) -> TokenStream {
     let private = runtime.path();
     if is_batch {
@@ -70,7 +92,8 @@ pub(super) fn unknown(is_batch: bool, runtime: &RuntimePath) -> TokenStream {
     quote!(let #message = #private::Delivery::of("unknown", #private::key("unknown"));)
 }
 
-/// The parameter with the messages, spanned so that errors about its type are shown on the type.
+/// Returns the name of the parameter that holds a batch, with the span of its type, so that rustc shows type errors
+/// there.
 pub(super) fn located(batch: &Batch) -> Ident {
     let mut messages = batch.messages.ident.clone();
     messages.set_span(batch.ty.span().resolved_at(messages.span()));
@@ -88,7 +111,7 @@ fn time(args: &Args, runtime: &RuntimePath) -> Option<TokenStream> {
     Some(quote!(.time(#time)))
 }
 
-/// The arguments that a batch accepts as well.
+/// Prints the builder calls that a single message and a batch have in common.
 fn options(args: &Args, runtime: &RuntimePath) -> TokenStream {
     let private = runtime.path();
     let in_flight = args.in_flight.as_ref().and_then(|in_flight| match in_flight {
@@ -100,12 +123,16 @@ fn options(args: &Args, runtime: &RuntimePath) -> TokenStream {
         }
     });
     let isolation = args.isolation.iter();
-    let from_plain = args.has("from_plain").then(|| quote!(.from_plain()));
-    quote!(#in_flight #(.isolation(#private::Isolation::#isolation))* #from_plain)
+    let mut calls = quote!(#in_flight #(.isolation(#private::Isolation::#isolation))*);
+    if args.has("from_plain") {
+        calls.extend(quote!(.from_plain()));
+    }
+    calls
 }
 
-/// `key(&event.id)`, or `key(&(part(&event.source), part(&event.id)))` for a tuple, spanned so that type errors are
-/// shown on the expression.
+/// Prints the call that encodes an expression: `key(&event.id)`, or `key(&(part(&event.source), part(&event.id)))` for
+/// a tuple. `function` and `part` name those two runtime functions. The spans make rustc show type errors on the
+/// expression.
 fn encoded(function: &str, part: &str, expression: &Expr, runtime: &RuntimePath) -> TokenStream {
     match bare(expression) {
         Expr::Tuple(tuple) => {
@@ -130,7 +157,8 @@ fn call(function: &str, argument: &Expr, runtime: &RuntimePath) -> TokenStream {
 }
 
 fn call_with(function: &str, argument: &TokenStream, span: Span, runtime: &RuntimePath) -> TokenStream {
-    let (private, function) = (runtime.at(span), Ident::new(function, span));
+    let private = runtime.at(span);
+    let function = Ident::new(function, span);
     quote_spanned!(span=> #private::#function(#argument))
 }
 
@@ -143,6 +171,7 @@ fn bare(expression: &Expr) -> &Expr {
     }
 }
 
+/// Prints `&expression`, with parentheses only where precedence may need them.
 pub(super) fn borrow(expression: &Expr) -> TokenStream {
     let expression = bare(expression);
     match expression {

@@ -10,14 +10,21 @@ use crate::check::state::{Suspect, consumed, suspects};
 use crate::handler::{Effect, Handler};
 use crate::render::runtime_path::RuntimePath;
 
-/// The block never runs. It ends in `return`, so that its pointers do not keep the parameters in the handler's future.
+/// Prints a block that makes rustc warn about each pool that the body reaches through a parameter.
+///
+/// The block never runs. It ends in `return`, so that its raw pointers do not keep the parameters in the handler's
+/// future.
 pub(super) fn warnings(handler: &Handler, args: &Args, runtime: &RuntimePath) -> Option<TokenStream> {
-    // There is no key after an error, which may be about the same pool.
+    // A missing key means that an error was reported. Add no warning then, because it might be about the same pool.
     if args.has("allow_pool") || args.key.is_none() {
         return None;
     }
     let private = runtime.path();
     let suspects = suspects(handler);
+    if suspects.is_empty() {
+        return None;
+    }
+
     let probes = suspects.iter().map(|suspect| {
         let (probe, span) = match suspect {
             Suspect::Evident(span) => (quote!(evident()), span),
@@ -26,21 +33,27 @@ pub(super) fn warnings(handler: &Handler, args: &Args, runtime: &RuntimePath) ->
         let used = Ident::new("used", *span);
         quote!(#private::pools::#probe.#used();)
     });
-    (!suspects.is_empty()).then(|| quote!(if false { #(#probes)* return #private::returns(); }))
+    Some(quote!(if false { #(#probes)* return #private::returns(); }))
 }
 
-/// Like [`warnings`], for code that may run again, after these effects. rustc's own error would speak of a loop or a
-/// closure that the user cannot see.
+/// Prints a block that fails to compile if `code`, which may run again, consumes a parameter or the result of one of
+/// `effects`. rustc's own error would speak of a loop or a closure that the user cannot see.
 pub(super) fn reusable(
     handler: &Handler,
     effects: &[Effect],
     code: &Block,
     runtime: &RuntimePath,
 ) -> Option<TokenStream> {
-    let (private, places) = (runtime.path(), consumed(handler, effects, code));
+    let private = runtime.path();
+    let places = consumed(handler, effects, code);
+    if places.is_empty() {
+        return None;
+    }
+
     let probes = places.iter().map(|place| {
-        let (span, private) = (place.span(), runtime.at(place.span()));
+        let span = place.span();
+        let private = runtime.at(place.span());
         quote_spanned!(span=> #private::reusable(&raw const #place);)
     });
-    (!places.is_empty()).then(|| quote!(if false { #(#probes)* return #private::returns(); }))
+    Some(quote!(if false { #(#probes)* return #private::returns(); }))
 }

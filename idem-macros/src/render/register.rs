@@ -4,58 +4,86 @@ use proc_macro2::{Ident, Literal, Span, TokenStream};
 use quote::quote;
 use syn::ext::IdentExt;
 
-use crate::args::{Args, Window, Written};
+use crate::args::{Args, ExprWithText, Window};
 use crate::handler::{Effect, Handler};
 use crate::normal_form;
 use crate::render::effects::constant;
 use crate::render::runtime_path::RuntimePath;
 
-/// The call that registers a handler, with the facts that the pruner, the doctor and the record of declarations need.
-pub(super) fn call(handler: &Handler, args: &Args, key: &Written, runtime: &RuntimePath) -> TokenStream {
-    let name = &handler.item.sig.ident;
-    let effects = &handler.effects;
-    let (private, consumer) = (runtime.path(), &args.consumer);
-    let (name, key) = (name.unraw().to_string(), &key.text);
-    let [retain, business_retain, letter_retain] = [&args.retain, &args.business_retain, &args.letter_retain]
-        .map(|window| window.iter().map(|window| kept(window, runtime)));
-    let redelivery = args.redelivery.iter().filter_map(milliseconds);
-    let [business_key, version, each, coalesce] = ["business_key", "version", "each", "coalesce"].map(|argument| {
-        let said = Ident::new(argument, Span::call_site());
-        args.has(argument).then(|| quote!(.#said()))
-    });
-    let declared = effects
-        .iter()
-        .filter(|effect| effect.args.via.is_some() && effect.args.call.is_some());
-    let providers = declared.map(constant);
-    let effects: Vec<String> = effects
+/// Prints the call that adds a handler to the program's registry. The pruner, the doctor and the check for unsafe changes
+/// read its arguments from there.
+pub(super) fn call(handler: &Handler, args: &Args, key: &ExprWithText, runtime: &RuntimePath) -> TokenStream {
+    let private = runtime.path();
+    let consumer = &args.consumer;
+    let name = handler.item.sig.ident.unraw().to_string();
+    let key = &key.text;
+    let mut builder = quote!(#private::Handler::new(#consumer, #name, #key));
+
+    if let Some(window) = &args.retain {
+        let retain = kept(window, runtime);
+        builder.extend(quote!(.retain(#retain)));
+    }
+    if let Some(redelivery) = args.redelivery.as_ref().and_then(milliseconds) {
+        builder.extend(quote!(.redelivery_ms(#redelivery)));
+    }
+    if args.has("business_key") {
+        builder.extend(quote!(.business_key()));
+    }
+    if let Some(window) = &args.business_retain {
+        let retain = kept(window, runtime);
+        builder.extend(quote!(.business_retain(#retain)));
+    }
+
+    for argument in ["version", "gapless", "each", "coalesce"] {
+        if args.has(argument) {
+            let method = Ident::new(argument, Span::call_site());
+            builder.extend(quote!(.#method()));
+        }
+    }
+    if let Some(time) = &args.time {
+        let time = &time.text;
+        builder.extend(quote!(.time(#time)));
+    }
+    if let Some(attempts) = &args.attempts {
+        builder.extend(quote!(.attempts(#attempts)));
+    }
+    if let Some(window) = &args.letter_retain {
+        let retain = kept(window, runtime);
+        builder.extend(quote!(.letter_retain(#retain)));
+    }
+
+    let recorded_effects: Vec<String> = handler
+        .effects
         .iter()
         .filter(|effect| effect.args.no_ledger.is_none())
         .map(Effect::name)
         .collect();
-    let effects = (!effects.is_empty()).then(|| quote!(.effects(&[#(#effects),*])));
-    let gapless = args.has("gapless").then(|| quote!(.gapless()));
-    let isolation = args
-        .isolation
-        .iter()
-        .filter(|_| args.has("coalesce"))
-        .map(Ident::to_string);
-    let pool = (args.has("coalesce") && args.has("allow_pool")).then(|| quote!(.coalesce_with_pool()));
-    let attempts = args.attempts.iter();
-    let time = args.time.iter().map(|time| &time.text);
-    let declaration = declaration(handler, args, runtime);
-    quote! {
-        #private::register!(
-            #private::Handler::new(#consumer, #name, #key)
-                #(.retain(#retain))* #(.redelivery_ms(#redelivery))* #business_key
-                #(.business_retain(#business_retain))* #version #gapless #each #coalesce #(.time(#time))*
-                #(.attempts(#attempts))* #(.letter_retain(#letter_retain))* #effects
-                #(.calls_for(#providers.longest_call()))* #(.group_isolation(#isolation))* #pool
-                #declaration
-        );
+    if !recorded_effects.is_empty() {
+        builder.extend(quote!(.effects(&[#(#recorded_effects),*])));
     }
+    for effect in &handler.effects {
+        if effect.args.via.is_some() && effect.args.call.is_some() {
+            let provider = constant(effect);
+            builder.extend(quote!(.calls_for(#provider.longest_call())));
+        }
+    }
+
+    if args.has("coalesce") {
+        if let Some(isolation) = &args.isolation {
+            let isolation = isolation.to_string();
+            builder.extend(quote!(.group_isolation(#isolation)));
+        }
+        if args.has("allow_pool") {
+            builder.extend(quote!(.coalesce_with_pool()));
+        }
+    }
+
+    builder.extend(declaration(handler, args, runtime));
+    quote!(#private::register!(#builder);)
 }
 
-/// The calls that add the handler's normal form, and the providers of its effects.
+/// Prints the builder calls that add the handler's normal form and its effects' providers, which startup compares with
+/// the database's record.
 fn declaration(handler: &Handler, args: &Args, runtime: &RuntimePath) -> TokenStream {
     let private = runtime.path();
     let (names, values): (Vec<_>, Vec<_>) = normal_form::parts(handler, args).into_iter().unzip();
@@ -73,7 +101,7 @@ fn declaration(handler: &Handler, args: &Args, runtime: &RuntimePath) -> TokenSt
     calls
 }
 
-/// How long claims are kept.
+/// Prints a window as the runtime's `Retain`.
 fn kept(window: &Window, runtime: &RuntimePath) -> TokenStream {
     let private = runtime.path();
     milliseconds(window).map_or_else(

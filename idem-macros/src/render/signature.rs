@@ -13,7 +13,8 @@ use crate::render::lifetimes;
 use crate::render::runtime_path::RuntimePath;
 use crate::types;
 
-/// The name by which `#[instrument(skip(..))]` and the docs know the parameter, if it has one.
+/// Returns the name of the parameter that replaces the transaction. It keeps the user's name if there is one, because
+/// `#[instrument(skip(..))]` and the docs refer to it.
 pub(super) fn source_name(transaction: &Transaction) -> Ident {
     match &transaction.pattern {
         Pat::Ident(pattern) => pattern.ident.clone(),
@@ -21,7 +22,8 @@ pub(super) fn source_name(transaction: &Transaction) -> Ident {
     }
 }
 
-/// The signature that callers see.
+/// Rewrites the signature for callers. The transaction parameter becomes an `impl Source`, or is removed under `pool`,
+/// and the value is wrapped in an `Outcome`.
 pub(super) fn outer(
     mut outer: Signature,
     transaction: &Transaction,
@@ -36,25 +38,32 @@ pub(super) fn outer(
         outer.inputs = others.map(|(_, input)| input).collect();
     } else {
         let span = transaction.ty.span();
-        let (name, private) = (source_name(transaction), runtime.at(span));
+        let name = source_name(transaction);
+        let private = runtime.at(span);
         let database = database(&transaction.ty, span, runtime);
-        let source = match (args.has("attempts"), effects) {
-            (true, _) => quote_spanned!(span=> ReceivedSource),
-            (false, [_, ..]) => quote_spanned!(span=> effects::EffectSource),
-            (false, []) => quote_spanned!(span=> Source),
+        let source = if args.has("attempts") {
+            quote_spanned!(span=> ReceivedSource)
+        } else if effects.is_empty() {
+            quote_spanned!(span=> Source)
+        } else {
+            quote_spanned!(span=> effects::EffectSource)
         };
         outer.inputs[transaction.index] =
             parse_quote_spanned!(span=> #name: impl #private::#source<'_, Database = #database>);
     }
+
     if let Some(batch) = batch {
-        // The binding of the fresh messages carries the `mut`.
+        // Remove `mut` from the batch's parameter. The body gets the new messages in a second binding, which has the
+        // `mut`.
         let inputs = outer.inputs.iter_mut();
-        inputs.for_each(|input| Unmutable(&batch.messages.ident).visit_fn_arg_mut(input));
+        inputs.for_each(|input| MutRemover(&batch.messages.ident).visit_fn_arg_mut(input));
     }
+
     if let ReturnType::Type(_, result) = &mut outer.output
         && !args.has("keep_type")
     {
-        let (span, private) = (result.span(), runtime.at(result.span()));
+        let span = result.span();
+        let private = runtime.at(result.span());
         let name = if args.has("each") { "BatchOutcome" } else { "Outcome" };
         if let Some(value) = types::value_of_result(result) {
             let name = Ident::new(name, span);
@@ -67,8 +76,9 @@ pub(super) fn outer(
     outer
 }
 
-/// The database by name, if the type names it: a missing feature is then a single error that names the feature. For an
-/// alias, the type checker resolves it. Errors are shown at `span`.
+/// Prints the database of a transaction's type, with errors shown at `span`. If the type names its database, this
+/// prints that name, so that a missing feature causes one error that names the feature. For an alias, it prints a type
+/// that resolves to the database.
 pub(super) fn database(ty: &Type, span: Span, runtime: &RuntimePath) -> TokenStream {
     let private = runtime.at(span);
     if let Some(name) = types::database(ty) {
@@ -80,9 +90,9 @@ pub(super) fn database(ty: &Type, span: Span, runtime: &RuntimePath) -> TokenStr
 }
 
 /// Removes the `mut` from one name.
-struct Unmutable<'a>(&'a Ident);
+struct MutRemover<'a>(&'a Ident);
 
-impl VisitMut for Unmutable<'_> {
+impl VisitMut for MutRemover<'_> {
     fn visit_pat_ident_mut(&mut self, pattern: &mut PatIdent) {
         if pattern.ident == *self.0 {
             pattern.mutability = None;

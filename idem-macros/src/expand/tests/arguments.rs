@@ -31,7 +31,7 @@ pub(super) const ALL: &str =
     "async fn add(tx: &mut PgConnection, mut events: Vec<Event>) -> Result<i64, Error> { Ok(1) }";
 
 #[test]
-fn what_is_said_of_the_message() {
+fn business_key_fingerprint_in_flight_and_isolation_become_builder_calls() {
     let expanded = expansion(
         "key = event.id, consumer = \"billing\", business_key = \"(event.order_id, \\\"charge\\\")\",
         fingerprint = (event.amount, (event.currency, event.sign as u8)), in_flight = \"1m30s\", isolation = \"serializable\"",
@@ -75,7 +75,7 @@ fn what_is_said_of_the_message() {
 }
 
 #[test]
-fn replay_passes_a_codec() {
+fn replay_passes_a_codec_for_the_result_to_the_runtime() {
     let expanded = expansion("key = event.id, consumer = \"billing\", replay", ONE);
     contains(
         &expanded,
@@ -95,7 +95,7 @@ fn replay_passes_a_codec() {
 }
 
 #[test]
-fn retries_are_a_loop() {
+fn retries_wrap_the_delivery_in_a_loop() {
     let expanded = expansion("key = event.id, consumer = \"billing\", retries = 3", ONE);
     contains(
         &expanded,
@@ -145,7 +145,7 @@ fn retries_are_a_loop() {
 }
 
 #[test]
-fn a_batch_is_claimed_at_once() {
+fn each_claims_all_messages_in_one_batch() {
     let expanded = expansion(
         "key = event.id, consumer = \"billing\", each = \"event in events\"",
         ALL,
@@ -191,7 +191,7 @@ fn a_batch_is_claimed_at_once() {
 }
 
 #[test]
-fn with_a_pool_the_parameter_vanishes() {
+fn pool_removes_the_transaction_parameter_from_the_signature() {
     let expanded = expansion("key = event.id, consumer = \"billing\", pool = \"self.pool\"", ONE);
     contains(
         &expanded,
@@ -223,7 +223,7 @@ fn with_a_pool_the_parameter_vanishes() {
 }
 
 #[test]
-fn the_library_may_be_elsewhere() {
+fn crate_replaces_the_librarys_path_in_the_expansion() {
     for root in ["crate::deps::idem", "\"crate::deps::idem\""] {
         let attribute = format!("crate = {root}, key = event.id, consumer = \"billing\", retries = 1, replay");
         let expanded = expansion(&attribute, ONE);
@@ -242,7 +242,7 @@ fn the_library_may_be_elsewhere() {
 }
 
 #[test]
-fn tx_is_a_transaction() {
+fn each_spelling_of_tx_is_recognised_as_the_transaction() {
     for (ty, database) in [
         ("Tx<'_, Postgres>", quote!(P::Postgres)),
         ("Tx<Postgres>", quote!(P::Postgres)),

@@ -3,8 +3,7 @@
 use super::values::{BATCH, fails_as, faults_of};
 
 #[test]
-#[allow(clippy::too_many_lines, reason = "a table of cases")]
-fn each() {
+fn each_accepts_patterns_over_a_parameter_and_refuses_other_forms() {
     for good in [
         "each = event in events, key = event.id",
         "each = \"event in events\", key = \"(tenant, event.id)\"",

@@ -3,7 +3,7 @@
 use super::values::{BATCH, HANDLER, fail, fails_as, faults_of};
 
 #[test]
-fn combinations() {
+fn conflicting_pairs_of_arguments_are_refused_in_either_order() {
     let arguments = [
         "business_key = event.order_id",
         "replay",
@@ -31,7 +31,8 @@ fn combinations() {
                 if faults.is_empty() {
                     continue;
                 }
-                let [first, second] = [first, second].map(|argument| name(argument));
+                let first = name(first);
+                let second = name(second);
                 let text = format!("`{second}` cannot be combined with `{first}`: ");
                 assert_eq!(faults.len(), 1, "{faults:?}");
                 assert!(faults[0].starts_with(&text), "{}", faults[0]);
@@ -65,7 +66,7 @@ fn combinations() {
 }
 
 #[test]
-fn what_makes_no_sense_alone() {
+fn an_argument_is_refused_without_the_one_that_it_requires() {
     fail("gapless", "add `version = \"event.version\"`");
     // An invalid or misspelt `version` is not also reported as missing.
     fail("gapless, version = 3", "mentions no parameter");
@@ -78,12 +79,12 @@ fn what_makes_no_sense_alone() {
         "business_retain = \"365\", redelivery = \"4d\", business_key = event.order",
         "has no unit",
     );
-    // Nor is the broker's window.
+    // `redelivery` is not also reported as missing either.
     fail("business_retain = \"365d\"", "there is no business key");
     fail("from_plain", "add `time = \"event.time\"`");
     fail("from_plain, time = 3", "mentions no parameter");
     fail("from_plain, timestamp = event.time", "did you mean `time`?");
-    // Advice must not lead to the next error.
+    // The error must not advise an argument that would cause the next error.
     fails_as(
         &faults_of(
             BATCH,
@@ -103,7 +104,7 @@ fn what_makes_no_sense_alone() {
 }
 
 #[test]
-fn versions_have_no_windows_and_no_days() {
+fn version_is_refused_with_retain_redelivery_or_time() {
     for (argument, fault) in [
         ("retain = \"1d\"", "would then count as new"),
         ("redelivery = \"1d\"", "however long the broker redelivers"),
@@ -114,7 +115,7 @@ fn versions_have_no_windows_and_no_days() {
 }
 
 #[test]
-fn several_are_refused_at_once() {
+fn several_conflicting_arguments_are_all_reported() {
     let all = faults_of(
         BATCH,
         "key = event.id, each = event in events, replay, retries = 3, version = event.version, gapless, fingerprint = event.amount",

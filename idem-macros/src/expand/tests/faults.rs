@@ -15,7 +15,7 @@ fn key(key: &str) -> Vec<String> {
 }
 
 #[test]
-fn keys_from_the_message_pass() {
+fn keys_that_use_a_parameter_are_accepted() {
     for good in [
         "event.id",
         "id",
@@ -44,7 +44,7 @@ fn keys_from_the_message_pass() {
 }
 
 #[test]
-fn other_keys_do_not() {
+fn constant_generated_and_misspelt_keys_are_refused() {
     for (bad, part) in [
         ("\"paid\"", "mentions no parameter"),
         ("42", "mentions no parameter"),
@@ -73,7 +73,7 @@ fn other_keys_do_not() {
 }
 
 #[test]
-fn the_example_names_a_parameter_of_the_handler() {
+fn the_error_for_a_missing_key_suggests_one_of_the_handlers_parameters() {
     let faults = faults(
         "consumer = \"billing\"",
         "&self, tx: &mut PgConnection, paid: OrderPaid",
@@ -92,7 +92,7 @@ fn every_fault_is_reported_at_once() {
 }
 
 #[test]
-fn any_is_refused() {
+fn a_transaction_of_sqlxs_any_driver_is_refused() {
     for ty in [
         "AnyConnection",
         "Transaction<'_, Any>",
@@ -108,7 +108,7 @@ fn any_is_refused() {
 }
 
 #[test]
-fn advice_is_printed_as_one_would_write_it() {
+fn types_in_error_messages_are_printed_without_extra_spaces() {
     for (parameter, advice) in [
         (
             "mut tx: Transaction<'_, Postgres>",

@@ -4,7 +4,7 @@
 use super::*;
 
 #[test]
-fn attributes_and_visibility_stay() {
+fn the_expansion_keeps_the_handlers_attributes_and_visibility() {
     let expanded = expand(
         "#[idempotent(key = event.id, consumer = \"billing\")]
         /// Adds.
@@ -26,7 +26,7 @@ fn attributes_and_visibility_stay() {
 }
 
 #[test]
-fn a_lifetime_of_the_transaction_alone_goes() {
+fn a_lifetime_that_only_the_transaction_uses_is_removed() {
     let expanded = expand(
         "#[idempotent(key = event.id, consumer = \"billing\")]
         async fn add<'t, 'e, T>(tx: &'t mut Transaction<'t, Postgres>, event: &'e T) -> Result<&'e T, Error> {
@@ -42,7 +42,7 @@ fn a_lifetime_of_the_transaction_alone_goes() {
 }
 
 #[test]
-fn leading_items_stay_first() {
+fn items_at_the_start_of_the_body_stay_before_the_generated_statements() {
     let expanded = expand(
         "#[idempotent(key = event.id, consumer = \"billing\")]
         async fn add(tx: &mut PgConnection, event: &Event) -> Result<(), Error> {
@@ -52,12 +52,13 @@ fn leading_items_stay_first() {
         }",
     );
     let text = pretty(&expanded);
-    let [item, hint] = ["const STEP", "if false"].map(|part| text.find(part).unwrap());
+    let item = text.find("const STEP").unwrap();
+    let hint = text.find("if false").unwrap();
     assert!(item < hint, "{text}");
 }
 
 #[test]
-fn without_a_name_the_source_gets_one() {
+fn an_unnamed_transaction_parameter_is_named_source() {
     let expanded = expand(
         "#[idempotent(key = event.id, consumer = \"billing\")]
         async fn add(_: &mut MySqlConnection, event: &Event) -> Result<(), Error> {

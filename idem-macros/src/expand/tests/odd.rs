@@ -7,7 +7,7 @@ use super::*;
 const HANDLER: &str = "async fn add(tx: &mut PgConnection, event: &Event) -> Result<(), Error> { Ok(()) }";
 
 #[test]
-fn odd_arguments_are_errors() {
+fn malformed_arguments_give_an_error_and_no_panic() {
     let odd = [
         "",
         ",",
@@ -149,7 +149,7 @@ fn odd_arguments_are_errors() {
 }
 
 #[test]
-fn odd_items_are_errors() {
+fn malformed_functions_give_an_error_and_no_panic() {
     let odd = [
         "",
         ";",
@@ -205,7 +205,7 @@ fn odd_items_are_errors() {
 
 /// rustc's own parser, which runs first, has to cope with the same depth.
 #[test]
-fn deep_nests_are_survived() {
+fn a_key_nested_64_levels_deep_does_not_overflow_the_stack() {
     let deep = |open: &str, close: &str| format!("{}event.id{}", open.repeat(64), close.repeat(64));
     for (open, close) in [("(", ")"), ("&", ""), ("-", ""), ("f(", ")"), ("(", ",)")] {
         let key = deep(open, close);

@@ -171,7 +171,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1500))]
 
     #[test]
-    fn nearly_valid_attributes_and_handlers(
+    fn randomly_edited_handlers_expand_to_valid_rust_or_an_error(
         arguments in prop::sample::select(&ARGUMENTS[..]),
         handler in prop::sample::select(&HANDLERS[..]),
         of_arguments in edits(),
@@ -185,7 +185,7 @@ proptest! {
     }
 
     #[test]
-    fn any_tokens(
+    fn random_tokens_as_arguments_expand_to_valid_rust_or_an_error(
         arguments in prop::collection::vec(prop::sample::select(&TOKENS[..]), 0..12),
         text in "\\PC{0,24}",
         handler in prop::sample::select(&HANDLERS[..]),

@@ -13,7 +13,7 @@ fn registered(arguments: &str) -> String {
 }
 
 #[test]
-fn handlers_are_listed() {
+fn a_handler_is_registered_with_its_arguments() {
     for (arguments, said) in [
         ("key = event.id", ""),
         (
@@ -44,7 +44,7 @@ fn handlers_are_listed() {
 }
 
 #[test]
-fn keys_are_listed_as_they_are_written() {
+fn a_key_is_registered_as_the_user_wrote_it() {
     for (key, listed) in [
         ("event.id", "event.id"),
         ("\"event.id\"", "event.id"),
@@ -67,14 +67,14 @@ fn keys_are_listed_as_they_are_written() {
 }
 
 #[test]
-fn a_raw_name_is_listed_without_its_prefix() {
+fn a_raw_identifier_is_registered_without_its_prefix() {
     let handler = ONE.replace("add", "r#match");
     let expanded = expansion("key = event.id, consumer = \"billing\"", &handler);
     contains(&expanded, &[quote!(P::Handler::new("billing", "match", "event.id"))]);
 }
 
 #[test]
-fn nothing_is_listed_that_is_wrong() {
+fn a_handler_with_an_invalid_argument_is_not_registered() {
     for wrong in ["retain = \"7d\"", "kee = 3", "time = 3", "key = 7"] {
         let tokens = args(&format!("consumer = \"billing\", key = event.id, {wrong}"));
         let expanded = idempotent(tokens, &ONE.parse().unwrap()).to_string();
@@ -84,7 +84,7 @@ fn nothing_is_listed_that_is_wrong() {
 }
 
 #[test]
-fn a_message_has_its_time() {
+fn time_is_passed_to_the_delivery_of_a_single_message() {
     let expanded = expansion(
         "key = event.id, consumer = \"billing\", business_key = event.order, time = (event.meta.time()), from_plain, fingerprint = event.amount, in_flight = \"fail\", replay",
         ONE,
@@ -122,7 +122,7 @@ fn a_message_has_its_time() {
 }
 
 #[test]
-fn each_message_of_a_batch_has_its_time() {
+fn time_is_evaluated_for_each_message_of_a_batch() {
     let expanded = expansion(
         "key = event.id, consumer = \"billing\", each = event in events, time = *event.time, fingerprint = event.amount, from_plain, isolation = \"serializable\"",
         ALL,
@@ -144,7 +144,7 @@ fn each_message_of_a_batch_has_its_time() {
 }
 
 #[test]
-fn the_list_is_in_the_library_wherever_it_is() {
+fn registration_uses_the_path_that_crate_gives() {
     let expanded = expansion(
         "crate = deps::idem, key = event.id, consumer = \"billing\", retain = \"7d\", redelivery = \"1d\", time = event.time",
         &ONE.replace("PgConnection", "MySqlConnection"),

@@ -30,7 +30,7 @@ pub(super) fn fails_as(faults: &[String], arguments: &str, part: &str) {
 }
 
 #[test]
-fn expressions() {
+fn business_key_fingerprint_and_version_must_be_expressions_over_the_message() {
     pass("business_key = \"(event.order_id, \\\"charge\\\")\"");
     pass("business_key = event.order_id()");
     pass("fingerprint = event");
@@ -65,7 +65,7 @@ fn expressions() {
 }
 
 #[test]
-fn flags() {
+fn a_flag_is_accepted_alone_and_refused_with_a_value() {
     pass("replay");
     pass("version = event.version, gapless");
     pass("time = event.time, from_plain");
@@ -76,7 +76,7 @@ fn flags() {
 }
 
 #[test]
-fn first_versions() {
+fn gapless_accepts_only_a_plain_i64_literal() {
     for first in [
         "0",
         "1",
@@ -104,7 +104,7 @@ fn first_versions() {
 }
 
 #[test]
-fn retries() {
+fn retries_accepts_only_a_number_from_1_to_10() {
     pass("retries = 1");
     pass("retries = 10");
     fail("retries = 0", "leave `retries` out");
@@ -130,7 +130,7 @@ fn retries() {
 }
 
 #[test]
-fn in_flight() {
+fn in_flight_accepts_wait_fail_or_a_duration_up_to_an_hour() {
     for good in ["wait", "fail", "1ms", "500ms", "5s", "2m", "1m30s", "1h", "3600s"] {
         pass(&format!("in_flight = {good:?}"));
     }
@@ -163,7 +163,7 @@ fn in_flight() {
 }
 
 #[test]
-fn other_libraries_names_are_known() {
+fn an_option_name_from_another_library_gets_our_argument_suggested() {
     fail("retry = 3", "did you mean `retries`?");
     fail("timeout = \"5s\"", "did you mean `in_flight`?");
     fail("batch = \"event in events\"", "did you mean `each`?");
@@ -191,7 +191,7 @@ fn other_libraries_names_are_known() {
 }
 
 #[test]
-fn isolation() {
+fn isolation_accepts_sql_names_in_any_case_and_corrects_typos() {
     for good in [
         "serializable",
         "repeatable read",
@@ -222,7 +222,7 @@ fn isolation() {
 }
 
 #[test]
-fn pools() {
+fn pool_accepts_fields_statics_and_calls_but_no_unknown_variable() {
     for good in [
         "self.pool",
         "\"self.pools.main()\"",
@@ -249,7 +249,7 @@ fn pools() {
 }
 
 #[test]
-fn roots() {
+fn crate_accepts_only_a_module_path() {
     for good in ["idem", "\"::idem\"", "crate::deps::idem", "\"super::idem\"", "r#idem"] {
         pass(&format!("crate = {good}"));
     }

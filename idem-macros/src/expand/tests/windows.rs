@@ -9,7 +9,7 @@ fn retain(value: &str) -> Vec<String> {
 }
 
 #[test]
-fn windows() {
+fn valid_durations_and_forever_are_accepted_as_windows() {
     for good in ["7d", "4d1ms", "97h", "4d1h", "5760m1s", "36500d", "forever"] {
         assert_eq!(retain(&format!("{good:?}")), [""; 0], "{good}");
         let business = format!("business_retain = {good:?}, business_key = event.order, {LIMIT}");
@@ -28,7 +28,7 @@ fn windows() {
 
 #[test]
 #[allow(clippy::too_many_lines, reason = "a table of cases")]
-fn windows_that_are_none() {
+fn an_invalid_window_is_refused_with_a_suggestion() {
     for (bad, part) in [
         ("\"7\"", "`7` has no unit; write `retain = \"7d\"`"),
         ("\"604800\"", "`604800` has no unit; write `retain = \"7d\"`"),
@@ -104,7 +104,7 @@ fn windows_that_are_none() {
 }
 
 #[test]
-fn a_window_that_the_broker_outlasts_is_refused() {
+fn retain_that_does_not_exceed_redelivery_is_refused() {
     for (retain, redelivery, longer) in [
         ("3d", "4d", "8d"),
         ("4d", "4d", "8d"),
@@ -132,7 +132,7 @@ fn a_window_that_the_broker_outlasts_is_refused() {
 }
 
 #[test]
-fn without_the_brokers_window_nobody_can_tell() {
+fn a_finite_retain_without_redelivery_is_refused() {
     let part = "add your broker's limit, as in `redelivery = \"4d\"`";
     fail("retain = \"7d\"", part);
     fail("business_retain = \"365d\", business_key = event.order", part);
@@ -146,7 +146,7 @@ fn without_the_brokers_window_nobody_can_tell() {
 }
 
 #[test]
-fn times_of_arrival_are_refused() {
+fn a_time_that_reads_the_clock_is_refused() {
     for clock in [
         "now()",
         "SystemTime::now()",
@@ -177,15 +177,15 @@ fn times_of_arrival_are_refused() {
     }
 }
 
-/// A variable may hold a day from the message; what the caller puts there cannot be checked.
+/// A parameter named `today` may hold the message's day. The attribute cannot see what callers pass, so it accepts it.
 #[test]
-fn a_parameter_that_is_called_as_a_clock_is_none() {
+fn a_parameter_named_like_a_clock_is_accepted_as_time() {
     let handler = HANDLER.replace("event: &Event", "event: &Event, today: Day");
     assert_eq!(faults_of(&handler, "key = event.id, time = today"), [""; 0]);
 }
 
 #[test]
-fn the_time_of_a_message_in_a_batch() {
+fn time_in_a_batch_must_come_from_the_single_message() {
     for good in ["event.time", "(event.time)", "self.time_of(event, tenant)"] {
         let arguments = format!("each = event in events, key = event.id, time = {good}, from_plain");
         assert_eq!(faults_of(BATCH, &arguments), [""; 0], "{good}");
