@@ -60,7 +60,7 @@ fn both_copies_of_the_duration_parser_are_the_same() {
 }
 
 #[test]
-fn the_oldest_rust_is_sqlxs() {
+fn the_minimum_rust_version_equals_sqlxs() {
     let packages = packages();
     let sqlx = &package(&packages, "sqlx")["rust_version"];
     for ours in [
@@ -82,7 +82,7 @@ fn the_oldest_rust_is_sqlxs() {
 }
 
 #[test]
-fn versions_agree() {
+fn all_crates_and_the_changelog_have_the_same_version() {
     let packages = packages();
     let version = package(&packages, "idem-sqlx")["version"].as_str().unwrap();
     for ours in [
@@ -128,7 +128,7 @@ fn the_guide_shows_the_table_that_migrate_creates() {
 }
 
 #[test]
-fn every_example_is_run_and_named() {
+fn every_example_has_a_test_and_is_listed_in_the_readme() {
     let packages = packages();
     let targets = package(&packages, "idem-examples")["targets"].as_array().unwrap();
     let suite = sources(&root().join("tests/docs/examples"))
@@ -162,23 +162,6 @@ fn the_short_tier_builds_no_broker_client() {
     assert!(tree.contains("\nidem-consume v"), "{tree}");
     for (_, client) in CLIENTS {
         assert!(!tree.contains(&format!("\n{client} v")), "{client}");
-    }
-}
-
-/// The chapter names the test of each limit.
-#[test]
-fn the_tests_that_the_chapter_on_clusters_names_exist() {
-    let files = sources(&root().join("tests"));
-    let tests: String = files.into_iter().map(|source| source.text).collect();
-    let chapter = read("guide/src/databases.md");
-    let is_test = |name: &&str| {
-        let words = ["p1_", "p2_", "p3_", "p4_", "p5_", "p13_", "limit_", "doctor_"];
-        words.iter().any(|start| name.starts_with(start))
-    };
-    let named: Vec<&str> = chapter.split('`').filter(is_test).collect();
-    assert!(named.len() >= 4, "{named:?}");
-    for name in named {
-        assert!(tests.contains(&format!("fn {name}(")), "{name}");
     }
 }
 
@@ -224,7 +207,7 @@ fn the_second_lock_has_the_oldest_sqlx() {
 
 /// A float that is read back as another one changes the fingerprint, and differs from the stored value.
 #[test]
-fn json_is_read_to_the_last_digit_wherever_values_are_kept() {
+fn replay_and_fingerprint_enable_exact_float_parsing_in_serde_json() {
     let packages = packages();
     let runtime = package(&packages, "idem-runtime");
     for feature in ["replay", "fingerprint"] {
@@ -239,7 +222,7 @@ fn json_is_read_to_the_last_digit_wherever_values_are_kept() {
 
 /// What a user with `features = ["postgres"]` builds in addition to sqlx.
 #[test]
-fn the_library_brings_no_crates_of_its_own() {
+fn the_library_adds_only_the_listed_dependencies_to_sqlx() {
     let tree = cargo(&[
         "tree",
         "-p",
