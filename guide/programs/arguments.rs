@@ -10,7 +10,7 @@ async fn top_up(tx: &mut PgConnection, request: &str) -> sqlx::Result<i64> {
 }
 
 #[tokio::test]
-async fn a_duplicate_gets_the_first_answer() -> anyhow::Result<()> {
+async fn with_replay_a_duplicate_gets_the_first_result() -> anyhow::Result<()> {
     let db = crate::sandbox::open().await?;
     idem::migrate(&db.pool).await?;
     assert_eq!(top_up(&db.pool, "req-1").await?, Outcome::Processed(10));

@@ -44,7 +44,7 @@ impl Listener for Billing {
 }
 
 #[tokio::test]
-async fn methods_take_their_own_pool() -> anyhow::Result<()> {
+async fn methods_with_the_pool_argument_deduplicate_without_a_transaction_from_the_caller() -> anyhow::Result<()> {
     let db = migrated().await?;
     let billing = Billing { pool: db.pool.clone(), accounts: Accounts };
     assert!(billing.paid("evt-1", 100).await?.is_processed());
@@ -148,7 +148,7 @@ async fn actix_web_answers_a_duplicate() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn a_migration_of_your_own_is_enough() -> anyhow::Result<()> {
+async fn handlers_work_on_a_table_that_your_own_migration_created() -> anyhow::Result<()> {
     let db = sandbox::open().await?;
     sqlx::raw_sql(idem::sql::POSTGRES).execute(&db.pool).await?;
     assert!(credit(&db.pool, "evt-1").await?.is_processed());
@@ -200,7 +200,7 @@ async fn old_and_new_processes_share_the_old_inbox() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn a_view_frees_the_name_of_the_table() -> anyhow::Result<()> {
+async fn an_old_table_named_processed_messages_can_be_renamed_behind_a_view() -> anyhow::Result<()> {
     let db = sandbox::open().await?;
     let pool = &db.pool;
     sqlx::raw_sql("CREATE TABLE processed_messages (id text PRIMARY KEY)").execute(pool).await?;

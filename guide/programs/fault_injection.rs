@@ -15,7 +15,7 @@ async fn add_credits(tx: &mut PgConnection, id: &str) -> sqlx::Result<()> {
 }
 
 #[tokio::test]
-async fn a_handler_is_proven() -> anyhow::Result<()> {
+async fn a_correct_handler_passes_fault_injection() -> anyhow::Result<()> {
     let db = crate::sandbox::open().await?;
     let pool = db.pool.clone();
     idem::migrate(&pool).await?;
@@ -55,7 +55,7 @@ impl FakeStripe {
 }
 
 #[tokio::test]
-async fn an_effect_is_proven() -> anyhow::Result<()> {
+async fn a_handler_with_an_effect_passes_fault_injection() -> anyhow::Result<()> {
     let db = crate::sandbox::open().await?;
     let pool = db.pool.clone();
     idem::migrate(&pool).await?;

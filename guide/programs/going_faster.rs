@@ -44,7 +44,7 @@ async fn credit(tx: &mut PgConnection, id: &str) -> sqlx::Result<()> {
 }
 
 #[tokio::test]
-async fn each_way_credits_once() -> anyhow::Result<()> {
+async fn a_worker_a_single_statement_and_the_cache_each_credit_once() -> anyhow::Result<()> {
     let db = crate::sandbox::open().await?;
     let pool = db.pool.clone();
     idem::migrate(&pool).await?;

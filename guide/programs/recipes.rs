@@ -110,7 +110,7 @@ fn service(pool: &SqlitePool) -> Service<Sqlite, Cards> {
 }
 
 #[test]
-fn the_recipes_work() -> anyhow::Result<()> {
+fn each_recipes_handler_processes_its_messages() -> anyhow::Result<()> {
     crate::sandbox::in_own_process(run_all)
 }
 

@@ -72,7 +72,7 @@ fn few_shared_files_of_the_runtime_name_a_database() {
 }
 
 #[test]
-fn only_code_counts_as_naming_a_database() {
+fn the_check_for_database_names_looks_only_at_code() {
     for (text, is_found) in [
         ("impl Backend for sqlx::Postgres {}", true),
         ("fn f(_: &PgPool) {}", true),
@@ -112,7 +112,7 @@ fn files_with_internals_of_sqlx(src: &Path) -> Vec<String> {
 
 /// sqlx promises neither of these names, so one file has all that a new version of sqlx can break.
 #[test]
-fn one_file_names_the_internals_of_sqlx() {
+fn only_one_file_uses_the_internals_of_sqlx() {
     let mut files = in_the_product(files_with_internals_of_sqlx);
     files.retain(|file| file != "idem-runtime/src/sqlx_internals.rs");
     assert_none(
@@ -184,7 +184,7 @@ fn the_console_has_no_sql() {
 }
 
 #[test]
-fn sql_is_told_from_advice() {
+fn the_sql_check_tells_statements_from_advice_in_messages() {
     for (code, is_found) in [
         ("f(\"SELECT consumer FROM processed_messages\")", true),
         ("concat!(\"SELECT \", now!())", true),

@@ -61,7 +61,7 @@ fn no_link_is_dead() {
 }
 
 #[test]
-fn dead_links_are_found() {
+fn the_link_check_finds_dead_links() {
     for (text, is_dead) in [
         ("[a](../b.md), [a](../b.md#the-keep_type-word), [a](..)", false),
         ("# Own\n[a](#own), [a](https://example.org/c.md)", false),
@@ -100,12 +100,12 @@ fn unreadable(root: &Path) -> Vec<String> {
 }
 
 #[test]
-fn the_manual_reads_well_in_the_repository() {
+fn the_guide_is_plain_markdown_that_renders_without_rustdoc() {
     assert_none("the manual is plain Markdown", &unreadable(root()));
 }
 
 #[test]
-fn what_only_rustdoc_can_show_is_found() {
+fn the_markdown_check_finds_syntax_that_only_rustdoc_renders() {
     for (text, is_found) in [
         ("# A\n```rust\n#[test]\n```\n```sh\n# a comment\n```", false),
         ("A summary.", true),
@@ -142,7 +142,7 @@ fn every_rust_block_quotes_a_program() {
 }
 
 #[test]
-fn a_misquote_is_found() {
+fn the_quote_check_finds_a_code_block_that_is_in_no_program() {
     for (code, is_found) in [
         ("a();\nb();", false),
         ("c();", false),

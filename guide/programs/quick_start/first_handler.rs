@@ -22,6 +22,6 @@ async fn main() -> sqlx::Result<()> {
 }
 
 #[test]
-fn credits_once() -> sqlx::Result<()> {
+fn the_first_handler_credits_a_repeated_message_once() -> sqlx::Result<()> {
     main()
 }

@@ -68,7 +68,7 @@ OK: each of the 90 events is in the ledger once."
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn batch_measures_three_ways_and_counts_what_is_on_the_wire() {
+async fn batch_measure_runs_three_variants_with_the_expected_round_trips() {
     let fixture = Fixture::<Postgres>::new().await;
     let proxy = Proxy::start(Wire::Postgres, &fixture.url, Duration::ZERO).await;
     let url = proxy.url(&fixture.url);
@@ -113,7 +113,7 @@ fn statements<'o>(stdout: &'o str, name: &str) -> &'o str {
 }
 
 #[test]
-fn batch_says_what_it_does_not_understand_and_that_no_server_answers() {
+fn batch_reports_bad_arguments_and_an_unreachable_server() {
     let nowhere = "postgres://postgres:secret@127.0.0.1:1/postgres";
     let run = |url: &str, arguments: &[&str]| -> Output { command(url, arguments).output().unwrap() };
     for arguments in [&["measures"][..], &["measure", "1", "2"]] {

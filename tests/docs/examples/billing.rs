@@ -86,7 +86,7 @@ fn transfer(id: &str, invoice: &str) -> String {
 }
 
 #[test]
-fn it_needs_no_server_and_stops_at_ctrl_c() {
+fn billing_runs_without_a_server_and_stops_at_ctrl_c() {
     let (mut billing, address) = start(&build("billing"), None, "billing");
     let requests = [issue("a"), issue("a"), pay("a"), pay("a"), transfer("t", "a")];
     let statuses = requests.map(|request| send(address, &request).unwrap());
@@ -99,7 +99,7 @@ fn it_needs_no_server_and_stops_at_ctrl_c() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p16_after_sigterm_it_is_unready_and_still_answers() {
+async fn p16_after_sigterm_billing_is_unready_but_still_answers_requests() {
     let (program, fixture) = (build("billing"), Fixture::<Postgres>::new().await);
     for url in [None, Some(fixture.url.as_str())] {
         let admin = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
@@ -117,14 +117,14 @@ async fn p16_after_sigterm_it_is_unready_and_still_answers() {
 }
 
 #[test]
-fn its_wiring_has_at_most_thirty_lines() {
+fn billing_sets_up_its_service_in_at_most_thirty_lines() {
     let source = include_str!("../../../examples/billing/service.rs");
     let lines = source.lines().filter(|line| !line.is_empty()).count();
     assert!(lines <= 30, "{lines}");
 }
 
 #[test]
-fn its_own_tests_pass() {
+fn the_billing_examples_own_tests_pass() {
     let mut cargo = Command::new(env!("CARGO"));
     let cargo = outside_cargo(&mut cargo).args(["test", "--locked", "--workspace", "--all-features"]);
     let output = cargo.args(["--example", "billing"]).output().unwrap();

@@ -269,7 +269,7 @@ fn quickstart_exits_with_1_if_the_balances_are_not_the_sums() {
 }
 
 #[tokio::test]
-async fn existing_code_shows_what_it_says() {
+async fn existing_code_prints_the_expected_outcomes() {
     // Reports a missing server.
     let fixture = Fixture::<Postgres>::new().await;
     let start = || {
@@ -326,7 +326,7 @@ OK: every order counts once for each consumer.
 }
 
 #[test]
-fn existing_code_says_that_no_server_answers() {
+fn existing_code_reports_an_unreachable_server() {
     let run = |url: &str| {
         let mut command = Command::new(&*EXISTING_CODE);
         command.env("DATABASE_URL", url).output().unwrap()
@@ -343,7 +343,7 @@ fn existing_code_says_that_no_server_answers() {
 
 /// The build trusts `.sqlx`, so a table that has changed would only fail at run time.
 #[tokio::test]
-async fn existing_code_has_query_data_that_are_true() {
+async fn existing_codes_offline_query_data_matches_its_schema() {
     let fixture = Fixture::<Postgres>::new().await;
     let pool = fixture.pool(1).await;
     let mut conn = pool.acquire().await.unwrap();
@@ -395,7 +395,7 @@ async fn existing_code_has_query_data_that_are_true() {
 
 /// The handwritten version loses the message and acknowledges it. With idem it is an error.
 #[tokio::test]
-async fn by_hand_loses_what_idem_does_not() {
+async fn by_hand_loses_a_message_for_which_idem_returns_an_error() {
     let fixture = Fixture::<Postgres>::new().await;
     let output = Command::new(&*BY_HAND)
         .env("DATABASE_URL", &fixture.url)

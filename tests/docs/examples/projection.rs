@@ -53,7 +53,7 @@ fn balances(stdout: &str) -> BTreeMap<String, i64> {
 }
 
 #[test]
-fn projection_applies_the_latest_and_every_change_in_turn() {
+fn projection_ends_with_the_latest_balances_and_all_changes_in_order() {
     for seed in 0..20 {
         let output = projection(&[&seed.to_string()]);
         let stdout = succeeded(&output);
@@ -131,7 +131,7 @@ fn projection_exits_with_1_when_the_balances_are_not_the_latest() {
 }
 
 #[test]
-fn projection_says_what_it_does_not_understand() {
+fn projection_reports_bad_arguments() {
     let usage = "usage: projection [SEED [unversioned]]";
     for arguments in [&["1", "2"][..], &["1", "unversioned", "3"]] {
         assert_eq!(failed(&projection(arguments)), usage);

@@ -17,7 +17,7 @@ fn run(database: &str, arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn retention_prunes_what_is_past_its_window_and_shows_the_hole_of_a_short_one() {
+fn retention_prunes_expired_claims_and_shows_that_a_short_window_repeats_a_message() {
     let output = run("postgres://nobody@127.0.0.1:1/nowhere", &[]);
     let stdout = succeeded(&output);
     // Only the time of the claim differs between runs.
@@ -53,7 +53,7 @@ OK: within the window once; past it a second time, which is why a window exceeds
 }
 
 #[tokio::test]
-async fn retention_measures_and_counts_what_is_gone_and_what_is_there() {
+async fn retention_measure_on_postgres_removes_only_the_expired_claims() {
     let fixture = Fixture::<Postgres>::new().await;
     let mut command = Command::new(&*RETENTION);
     let command = command
@@ -106,7 +106,7 @@ async fn retention_measures_and_counts_what_is_gone_and_what_is_there() {
 }
 
 #[tokio::test]
-async fn retention_measures_mysql_too() {
+async fn retention_measure_on_mysql_removes_only_the_expired_claims() {
     let fixture = Fixture::<MySql>::new().await;
     let output = run(&fixture.url, &["measure", "20000", "2000"]);
     let stdout = succeeded(&output);
@@ -119,7 +119,7 @@ async fn retention_measures_mysql_too() {
 }
 
 #[test]
-fn retention_says_what_it_does_not_understand_and_that_no_server_answers() {
+fn retention_reports_bad_arguments_and_an_unreachable_server() {
     let nowhere = "postgres://postgres:secret@127.0.0.1:1/postgres";
     for arguments in [&["measures"][..], &["measure", "1"], &["measure", "1", "2", "3"]] {
         let output = run(nowhere, arguments);

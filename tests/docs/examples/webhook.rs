@@ -253,7 +253,7 @@ impl Answer {
 
 /// The example from the specification's own test suite, so the two halves cannot share an error.
 #[test]
-fn the_signature_is_that_of_standard_webhooks() {
+fn the_signature_matches_the_standard_webhooks_test_vector() {
     let signature = signature(
         SECRET,
         "msg_p5jXN8AQM9LWM0D4loKWxJek",
@@ -264,7 +264,7 @@ fn the_signature_is_that_of_standard_webhooks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_repetition_gets_the_first_answer() {
+async fn a_repeated_webhook_gets_the_first_response() {
     let stage = Stage::start().await;
     assert!(!stage.send("pay-1", ALICE).is_receipt(100).is_replayed());
     assert!(!stage.send("pay-2", ALICE).is_receipt(200).is_replayed());
@@ -292,7 +292,7 @@ async fn a_repetition_gets_the_first_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_believed_is_refused() {
+async fn a_webhook_with_a_missing_or_invalid_signature_is_refused() {
     let stage = Stage::start().await;
     let send = |request: Request| request.send(&stage.address);
     // One time for all, because a signature depends on the second.
@@ -370,7 +370,7 @@ async fn what_cannot_be_believed_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p2_p9_of_twenty_at_once_one_is_processed_and_the_others_do_not_wait() {
+async fn p2_p9_of_twenty_concurrent_copies_one_is_processed_and_the_others_do_not_wait() {
     let stage = Stage::start().await;
     // While the first one is blocked, the others are answered.
     let held = stage.hold_alice().await;
@@ -454,7 +454,7 @@ async fn p3_p5_killed_or_hung_up_on_at_any_point_each_payment_counts_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_signal_lets_the_service_answer_what_is_in_work() {
+async fn after_a_stop_signal_running_requests_still_get_their_responses() {
     let mut stage = Stage::start().await;
     for (signal, balance) in [("TERM", 100), ("INT", 200)] {
         let held = stage.hold_alice().await;
@@ -476,7 +476,7 @@ async fn a_signal_lets_the_service_answer_what_is_in_work() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p4_faults_are_503_if_they_may_pass_and_500_if_not() {
+async fn p4_transient_errors_get_503_and_permanent_ones_500() {
     let mut stage = Stage::start().await;
     // The answer to COMMIT is lost, so the outcome is unknown until the next delivery.
     let proxy = Proxy::start(Wire::Postgres, &stage.fixture.url, Duration::ZERO).await;
@@ -534,7 +534,7 @@ async fn sign_prints_a_request_that_is_accepted() {
 }
 
 #[test]
-fn what_is_missing_at_the_start_is_said() {
+fn startup_reports_a_missing_setting_or_server() {
     let run = |change: &dyn Fn(&mut Command) -> &mut Command| -> Output {
         let mut command = command("postgres://postgres:secret@127.0.0.1:1/postgres");
         change(&mut command).output().unwrap()
@@ -575,7 +575,7 @@ async fn a_signed_body_cannot_forge_a_log_line() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_send_an_idempotency_key() {
+async fn requests_with_the_same_idempotency_key_take_effect_once() {
     let stage = Stage::start().await;
     let request = |body: &str| Request {
         path: "/payments",

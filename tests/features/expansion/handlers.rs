@@ -223,7 +223,7 @@ where
 }
 
 #[tokio::test]
-async fn they_run() -> anyhow::Result<()> {
+async fn handlers_with_each_kind_of_signature_return_the_expected_outcomes() -> anyhow::Result<()> {
     let pool = pool().await;
     let event = event();
     assert_eq!(plain(&pool, &event).await?, Outcome::Processed(42));
@@ -265,7 +265,7 @@ async fn they_run() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn they_are_spawned() -> anyhow::Result<()> {
+async fn handlers_with_each_kind_of_signature_can_run_in_spawned_tasks() -> anyhow::Result<()> {
     let pool = pool().await;
     let mut tasks = tokio::task::JoinSet::new();
     for id in 0..3_u8 {

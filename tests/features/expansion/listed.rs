@@ -170,7 +170,7 @@ fn listed(consumer: &str) -> &'static Handler {
 }
 
 #[test]
-fn handlers_are_listed_whether_or_not_they_run() {
+fn handlers_are_in_the_registry_even_if_they_never_run() {
     let module = module_path!();
     let own = |handler: &&Handler| handler.module.starts_with(module);
     assert_eq!(idem::retention::handlers().filter(own).count(), 12);
@@ -202,7 +202,7 @@ fn handlers_are_listed_whether_or_not_they_run() {
 }
 
 #[test]
-fn windows_and_forms_are_listed() {
+fn the_registry_has_each_handlers_windows_and_arguments() {
     let plain = listed("listed_plain");
     assert_eq!(plain.retain, Some(Retain::For(7 * DAY)));
     assert_eq!(plain.redelivery, Some(4 * DAY));
@@ -230,7 +230,7 @@ fn windows_and_forms_are_listed() {
 
 /// The contract tests these with a server; here there is none.
 #[tokio::test]
-async fn days_compile() -> anyhow::Result<()> {
+async fn handlers_with_time_compile_and_fail_without_a_server() -> anyhow::Result<()> {
     let options = sqlx::postgres::PgPoolOptions::new().acquire_timeout(Duration::from_millis(50));
     let nowhere = options.connect_lazy("postgres://postgres@127.0.0.1:1")?;
     let first = event("a");
@@ -241,7 +241,7 @@ async fn days_compile() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn they_run() -> anyhow::Result<()> {
+async fn registered_handlers_run_also_when_nested_in_a_function() -> anyhow::Result<()> {
     #[idempotent(key = "id", consumer = "listed_nested", retain = "forever")]
     async fn nested(tx: &mut SqliteConnection, id: u8) -> Answer {
         add(tx, i64::from(id)).await

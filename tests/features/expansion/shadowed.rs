@@ -155,7 +155,7 @@ async fn by_day(
 }
 
 #[tokio::test]
-async fn shadowed_names_do_not_matter() {
+async fn a_handler_works_where_the_user_shadows_standard_names_and_macros() {
     let _ = (
         Result, Option, Some, None, Ok, Err, Box, Send, Future, From, Into, Outcome, Source, Handler, Retain, Time,
     );

@@ -147,7 +147,7 @@ async fn missing_tables_and_a_late_copy_each_make_one_event() {
 }
 
 #[tokio::test]
-async fn waiting_too_long_for_a_suspect_makes_one_event() {
+async fn timing_out_behind_a_message_suspected_of_crashes_logs_one_event() {
     in_own_process(async || {
         let (watch, _fixture, pool) = set_up().await;
         let (received, is_alone) = (Received::new("").redelivered(true), Notify::new());
@@ -171,7 +171,7 @@ async fn waiting_too_long_for_a_suspect_makes_one_event() {
 }
 
 #[tokio::test]
-async fn a_loop_is_counted_until_it_is_dropped() {
+async fn the_gauge_counts_a_background_loop_until_it_is_dropped() {
     let (watch, _fixture, pool) = set_up().await;
     drop_tables(&pool).await;
     let failed = Notify::new();

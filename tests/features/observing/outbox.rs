@@ -58,7 +58,7 @@ pub(crate) async fn provoke(watch: &Watch, pool: &Pool<Db>) -> Vec<Fields> {
 }
 
 #[tokio::test]
-async fn each_trouble_of_a_relay_makes_one_event() {
+async fn each_kind_of_relay_failure_logs_one_event() {
     let (watch, _fixture, pool) = set_up().await;
     let [refused, dead, outage, failed] = Box::pin(provoke(&watch, &pool)).await.try_into().unwrap();
     for (event, level, message, error) in [

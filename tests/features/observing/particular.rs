@@ -22,7 +22,7 @@ async fn an_aborted_transaction_makes_one_event() {
 }
 
 #[tokio::test]
-async fn a_missing_day_makes_one_event() {
+async fn a_message_without_a_daily_partition_logs_one_event() {
     let (watch, _fixture, pool) = set_up().await;
     Days::new(&pool).retain(DAY * 2).ahead(0).create().await.unwrap();
     let now = SystemTime::now();
@@ -78,7 +78,7 @@ async fn an_unfit_mysql_makes_one_event() {
 }
 
 #[test]
-fn every_variant_of_the_error_is_provoked() {
+fn every_error_variant_is_covered_by_a_test_of_its_log_event() {
     let tests = [
         include_str!("effects.rs"),
         include_str!("events.rs"),
@@ -103,7 +103,7 @@ fn every_variant_of_the_error_is_provoked() {
 }
 
 #[tokio::test]
-async fn a_repeated_claim_is_a_retry_and_no_failure() {
+async fn a_repeated_claim_is_counted_as_a_retry_and_not_as_a_failure() {
     const WAITS: &str = "SELECT 1 FROM pg_stat_activity \
         WHERE wait_event = 'transactionid' AND application_name = current_setting('application_name')";
     let (watch, _fixture, pool) = set_up().await;
@@ -126,7 +126,7 @@ async fn a_repeated_claim_is_a_retry_and_no_failure() {
 }
 
 #[tokio::test]
-async fn a_pruner_that_is_busy_or_fails_has_not_caught_up() {
+async fn a_busy_or_failed_pruner_run_does_not_count_as_caught_up() {
     let (watch, _fixture, pool) = set_up().await;
     let pruner = Pruner::new(&pool).default_window(DAY);
     let old = "INSERT INTO processed_messages (consumer, message_id, processed_at) VALUES ('old', 'a', '2001-01-01')";

@@ -19,7 +19,7 @@ use crate::settings::{REFERENCE, read};
 use crate::workload::{self, Bounds, Round};
 
 #[tokio::test]
-async fn prometheus_answers_the_reference_the_dashboard_and_the_alerts() {
+async fn the_documented_queries_dashboard_and_alerts_work_in_prometheus() {
     let (watch, _fixture, pool) = set_up().await;
     sqlx::raw_sql(workload::TABLES).execute(&pool).await.unwrap();
     let (mut rounds, mut pages, started) = (Vec::new(), Vec::new(), Instant::now());

@@ -36,7 +36,7 @@ pub(crate) async fn in_own_process(test: impl AsyncFnOnce()) {
 }
 
 #[tokio::test]
-async fn keys_can_be_hidden() {
+async fn hide_keys_removes_keys_and_error_texts_from_the_log() {
     in_own_process(async || {
         let (watch, _fixture, pool) = set_up().await;
         let quotes = "CREATE TRIGGER t BEFORE INSERT ON processed_messages BEGIN SELECT RAISE(ABORT, 'secret'); END";
@@ -75,7 +75,7 @@ async fn hidden_keys_stay_out_of_the_events_of_letters() {
 }
 
 #[tokio::test]
-async fn the_consumer_label_is_bounded() {
+async fn consumers_beyond_the_limit_share_one_metric_label() {
     in_own_process(async || {
         let (watch, _fixture, pool) = set_up().await;
         pool.close().await;
@@ -105,7 +105,7 @@ async fn an_event_names_its_message_even_if_spans_are_filtered_out() {
 /// Without the dependency, no code that uses it can be compiled. `protocol/trace.rs` asserts at compile time that
 /// what remains has no size and no destructor.
 #[test]
-fn without_the_features_nothing_is_compiled() {
+fn tracing_and_metrics_are_not_dependencies_without_their_features() {
     let others = "postgres,mysql,sqlite,uuid,chrono,time,replay,fingerprint,archive,testing";
     for feature in ["", "metrics", "tracing"] {
         let mut cargo = Command::new(env!("CARGO"));
@@ -118,7 +118,7 @@ fn without_the_features_nothing_is_compiled() {
 }
 
 #[test]
-fn the_table_of_metrics_is_made_from_the_catalog() {
+fn the_documented_table_of_metrics_matches_the_codes_catalog() {
     const HEAD: &str = "| Metric | Instrument | Unit | Labels | Meaning |";
     let reference = read(REFERENCE);
     let (before, rest) = reference.split_once(HEAD).unwrap();

@@ -111,7 +111,7 @@ fn assert_span(fields: &Fields, key: &str, outcome: &str) {
 }
 
 #[tokio::test]
-async fn a_span_says_what_came_of_the_delivery() {
+async fn a_deliverys_span_records_its_outcome() {
     let (_fixture, pool, recorder, _guard) = set_up().await;
     handler(&pool, 1, true).await.unwrap_err();
     assert_span(&recorder.take_one(), "1", "failed");
@@ -157,7 +157,7 @@ async fn retried(tx: &mut SqliteConnection, id: u32) -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn the_arguments_have_outcomes_of_their_own() {
+async fn spans_record_the_outcomes_that_arguments_such_as_replay_add() {
     let (_fixture, pool, recorder, _guard) = set_up().await;
     for outcome in ["processed", "replayed", "replayed"] {
         let _ = replays(&pool, 1).await.unwrap();
@@ -210,7 +210,7 @@ async fn a_batch_has_one_span() {
 }
 
 #[tokio::test]
-async fn so_do_the_other_forms() {
+async fn deliveries_without_the_attribute_have_one_span_too() {
     let (_fixture, pool, recorder, _guard) = set_up().await;
     for outcome in ["processed", "duplicate"] {
         let once = idem::once(&pool, "billing", "once", async |_: &mut SqliteConnection| {

@@ -14,7 +14,7 @@ use stateright::{Checker, Expectation, Model, Path};
 const DEEPEST: usize = 20;
 
 #[test]
-fn the_protocol_keeps_its_promises() {
+fn the_delivery_protocol_holds_its_invariants_in_every_interleaving() {
     for (messages, faults) in [(1, 0), (1, 2), (1, 4), (2, 0), (2, 1), (2, 2)] {
         let world = World {
             messages,
@@ -41,7 +41,7 @@ fn the_protocol_keeps_its_promises() {
 }
 
 #[test]
-fn without_any_one_of_its_parts_it_does_not() {
+fn removing_any_rule_of_the_delivery_protocol_breaks_an_invariant() {
     for mutation in Mutation::ALL {
         for promise in breaks(mutation) {
             breaks_in(mutation, promise);

@@ -38,7 +38,7 @@ const FAILING_COPIES: World = World {
 };
 
 #[test]
-fn counts_keep_their_promises() {
+fn crash_counting_holds_its_invariants_in_every_interleaving() {
     let messages = &[Poison, Innocent, Failing];
     holds("poison, innocent and failing", World { messages, ..ONE });
     holds("poison and innocent, two processes", World { processes: 2, ..POISON });
@@ -48,7 +48,7 @@ fn counts_keep_their_promises() {
 }
 
 #[test]
-fn without_any_one_part_they_do_not() {
+fn removing_any_rule_of_crash_counting_breaks_an_invariant() {
     for (mutation, mut world, promise) in [
         (Mutation::CompanyCounts, POISON, INNOCENT),
         (Mutation::CountBeforeLock, POISON, INNOCENT),
@@ -67,7 +67,7 @@ fn without_any_one_part_they_do_not() {
 }
 
 #[test]
-fn a_second_copy_may_crash_uncounted() {
+fn two_copies_in_one_process_can_exceed_the_bound_on_crashes() {
     breaks("two copies in one process", World { copies: 2, ..POISON }, BOUNDED);
 }
 
@@ -112,7 +112,7 @@ fn a_live_run_looks_like_a_crash_to_another_process() {
 }
 
 #[test]
-fn enough_bad_luck_looks_like_poison() {
+fn repeated_kills_or_outages_can_dead_letter_a_healthy_message() {
     breaks("four kills", World { kills: 4, ..ONE }, INNOCENT);
     breaks("two outages beside poison", World { outages: 2, ..POISON }, INNOCENT);
 }

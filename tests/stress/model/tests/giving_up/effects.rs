@@ -43,7 +43,7 @@ const ONCE_SETTLES: World = World {
 };
 
 #[test]
-fn the_ledger_keeps_its_promises() {
+fn effects_hold_their_invariants_for_every_kind_of_provider() {
     holds("once", ONCE);
     holds(
         "once, `find`",
@@ -58,7 +58,7 @@ fn the_ledger_keeps_its_promises() {
 }
 
 #[test]
-fn it_keeps_them_when_something_changes_between_two_attempts() {
+fn effects_hold_their_invariants_after_a_deploy_a_correction_or_a_refund() {
     holds("keyed, `find` added or removed", FIND_ADDED);
     holds("keyed, payload corrected", CORRECTED);
     holds("keyed, charge refunded", REFUNDED);
@@ -71,13 +71,13 @@ const FOUR_CALLS: World = World {
 };
 
 #[test]
-fn a_new_key_after_the_window_is_safe() {
+fn calling_with_a_new_key_after_the_providers_window_charges_once() {
     holds("keyed, `find`, settle time, four calls", FOUR_CALLS);
 }
 
 /// The checker found this run, but the search takes too long to repeat.
 #[test]
-fn the_old_key_after_the_window_is_not() {
+fn reusing_the_old_key_after_the_providers_window_can_charge_twice() {
     use Action::{Answer, Arrive, Decide, Die, Forget, Release, Send, Start, Take, Tick};
     use Outcome::{Charge, Decline};
     let world = World {
@@ -106,7 +106,7 @@ fn the_old_key_after_the_window_is_not() {
 }
 
 #[test]
-fn without_any_one_part_it_does_not() {
+fn removing_any_rule_of_effects_breaks_an_invariant() {
     for (mutation, mut world, promise) in [
         (Mutation::NoFence, KEYED, CHARGED_ONCE),
         (Mutation::StartedUncommitted, KEYED, CHARGED_ONCE),
@@ -163,14 +163,14 @@ fn deliveries_of_one_action_never_call_under_two_keys() {
 }
 
 #[test]
-fn a_skip_hides_no_call() {
+fn a_read_that_skips_the_effect_never_hides_an_earlier_call() {
     for case in [Case::Plain, Case::ByDay, Case::WrongOperator] {
         holds(&format!("`{case:?}`"), reading::World { case, mutation: None });
     }
 }
 
 #[test]
-fn a_skip_needs_each_of_its_rules() {
+fn removing_any_rule_for_skipped_effects_breaks_an_invariant() {
     use reading::Mutation;
     for (mutation, case, promise) in [
         (Mutation::ReadsAfterCall, Case::Plain, NOT_HIDDEN),

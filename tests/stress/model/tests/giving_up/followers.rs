@@ -5,12 +5,12 @@ use idem_model::followers::{IN_ORDER, Mutation, SETTLED_IN_ORDER, World};
 use crate::{breaks, holds};
 
 #[test]
-fn followers_keep_their_order() {
+fn messages_of_one_key_stay_in_order_when_they_share_a_transaction() {
     holds("four messages of one key", World { mutation: None });
 }
 
 #[test]
-fn every_rule_for_followers_is_needed() {
+fn removing_any_rule_for_sharing_a_transaction_breaks_a_keys_order() {
     for (mutation, promise) in [
         (Mutation::GathersAnyone, IN_ORDER),
         (Mutation::RunsAloneAnyway, IN_ORDER),

@@ -14,7 +14,7 @@ const EQUAL: World = World { keys: &[0, 0], ..TWO };
 const COUNTED: World = World { counts: true, ..TWO };
 
 #[test]
-fn a_group_keeps_its_promises() {
+fn coalesced_deliveries_hold_their_invariants_in_every_interleaving() {
     for keys in [&[0, 1][..], &[0, 0], &[0, 1, 2], &[0, 0, 1], &[0, 1, 0], &[0, 1, 1]] {
         holds(&format!("keys {keys:?}"), World { keys, ..TWO });
     }
@@ -24,7 +24,7 @@ fn a_group_keeps_its_promises() {
 }
 
 #[test]
-fn without_any_one_part_it_does_not() {
+fn removing_any_rule_of_coalescing_breaks_an_invariant() {
     for (mutation, mut world, promise) in [
         (Mutation::NoFence, TWO, CLAIMED),
         (Mutation::NoCheckBetweenTurns, TWO, ONCE),

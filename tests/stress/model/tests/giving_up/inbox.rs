@@ -16,7 +16,7 @@ fn p19_waiting_messages_take_effect_once_and_in_order() {
 }
 
 #[test]
-fn p19_every_part_of_the_inbox_is_needed() {
+fn p19_removing_any_rule_of_the_inbox_breaks_an_invariant() {
     for (mutation, promise) in [
         (Mutation::AcknowledgeFirst, KEPT),
         (Mutation::OwnRowsOnly, ORDER),

@@ -12,12 +12,12 @@ const FAILURES: World = World {
 };
 
 #[test]
-fn letters_keep_their_promises() {
+fn dead_letters_hold_their_invariants_in_every_interleaving() {
     holds("given up after failures, retention just over the window", FAILURES);
 }
 
 #[test]
-fn without_any_one_part_they_do_not() {
+fn removing_any_rule_of_dead_letters_breaks_an_invariant() {
     for (mutation, promise) in [
         (Mutation::LetterWithoutClaim, NEVER_DOUBLED),
         (Mutation::ConditionalPut, NEVER_DOUBLED),
@@ -37,7 +37,7 @@ fn without_any_one_part_they_do_not() {
 }
 
 #[test]
-fn giving_up_without_a_body_needs_a_lower_age_limit() {
+fn dead_lettering_without_running_the_body_is_safe_only_with_a_lower_age_limit() {
     let mut world = World {
         suspects: true,
         mutation: Some(Mutation::SameAgeLimit),
@@ -53,7 +53,7 @@ fn giving_up_without_a_body_needs_a_lower_age_limit() {
 }
 
 #[test]
-fn a_letter_of_several_handlers_needs_its_progress_and_its_age() {
+fn a_dead_letter_of_several_handlers_replays_safely_only_with_its_progress_and_age() {
     use several::Mutation::{FirstHandlerRemoves, NoLetterAge, NoProgress};
     let world = |swallows, mutation| several::World { swallows, mutation };
     holds("two handlers", world(false, None));
@@ -68,7 +68,7 @@ fn a_letter_of_several_handlers_needs_its_progress_and_its_age() {
 }
 
 #[test]
-fn two_messages_for_one_action_need_a_tombstone_each() {
+fn two_dead_letters_with_one_business_key_are_safe_only_with_a_tombstone_each() {
     use shared::Mutation::{FirstDropDiscards, ReplayWithoutClaim, SecondNotKept};
     holds("two messages for one action", shared::World { mutation: None });
     for (mutation, promise) in [

@@ -54,7 +54,7 @@ const REFUSALS: World = World {
 };
 
 #[test]
-fn the_outbox_keeps_its_promises() {
+fn the_outbox_holds_its_invariants_with_late_commits_and_frozen_relays() {
     holds("late commits, two keys", LATE);
     holds("late commits, one key without a lock that goes on", UNLOCKED);
     holds("a frozen relay", FROZEN);
@@ -66,7 +66,7 @@ fn the_outbox_keeps_its_promises() {
 }
 
 #[test]
-fn without_any_one_part_it_does_not() {
+fn removing_any_rule_of_the_outbox_breaks_an_invariant() {
     for (world, mutation, promise) in [
         (LATE, Mutation::PositionBeforeLock, IN_ORDER),
         (LATE, Mutation::CachedPositions, IN_ORDER),

@@ -5,7 +5,7 @@ use idem_model::replicas::{Mutation, REACHED, World};
 use crate::{breaks, holds};
 
 #[test]
-fn p20_a_new_handler_gets_every_message() {
+fn p20_a_handler_added_in_a_rolling_deploy_gets_every_message() {
     let world = World {
         replicas: 2,
         has_slow_commits: false,
@@ -15,7 +15,7 @@ fn p20_a_new_handler_gets_every_message() {
 }
 
 #[test]
-fn p20_every_part_of_a_deploy_is_needed() {
+fn p20_removing_any_rule_of_a_rolling_deploy_breaks_an_invariant() {
     for mutation in [
         Mutation::NoLease,
         Mutation::LeaseFromAnswer,
