@@ -163,7 +163,7 @@ pub(crate) struct ArgumentPair<'a> {
     pub(crate) second_token: &'a Ident,
 }
 
-/// Parses all arguments. After a wrong argument, parsing continues at the next comma, so that `errors` gets every error.
+/// Parses all arguments. After a wrong one, parsing continues at the next comma, so that all errors are found.
 pub(crate) fn parse(tokens: TokenStream, errors: &mut Errors) -> Args {
     let mut args = Args::default();
     let parser = |input: ParseStream<'_>| {

@@ -84,7 +84,7 @@ mod types;
 /// | axum's `Handler<_, _>` is not satisfied | A handler is not a route. Write `post(endpoint(&pool, handler))` for requests, or pass it to `on` for messages and webhooks. |
 /// | patterns `Replayed(_)` and `Stale` not covered | They only occur with `replay` and `version`. `_ =>` acknowledges them like a duplicate. |
 /// | method has 1 type parameter but its trait declaration has 0 | The transaction parameter is generic for callers; `pool = "self.pool"` removes it. |
-/// | a suggestion by rustc that replaces a whole quoted expression | To rustc a string is one token. ExprWithText bare (`key = event.id`), it points into the expression. |
+/// | a suggestion by rustc that replaces a whole quoted expression | To rustc a string is one token. Written bare (`key = event.id`), it points into the expression. |
 /// | expected `Postgres`, found `MySql` | The pool belongs to a different database from the handler's. |
 /// | the item is gated behind the `postgres` (`mysql`, `sqlite`) feature | Enable that feature of `idem-sqlx`. This is the first error; the others follow from it. |
 /// | no function named `json_lines` (or `json_lines_gz`) found for `Archive` | They need the feature `archive`. |

@@ -150,7 +150,7 @@ fn by_day(span: Span, transaction: &Type, runtime: &RuntimePath) -> Option<Token
 }
 
 impl DeliveryPrinter<'_> {
-    /// Returns the spans of `retries` or `coalesce`, which let the body run again, or `None` if the body runs only once.
+    /// Returns the spans of `retries` or `coalesce`, which let the body run again, or `None` if it runs only once.
     fn runs_again(&self) -> Option<ArgumentSpans> {
         if let Some(retries) = &self.args.retries {
             return Some(retries.spans);

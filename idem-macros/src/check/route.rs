@@ -1,6 +1,6 @@
 //! Explains why a handler is not a route of axum.
 //!
-//! The error for `post(handler)` comes from axum, so we cannot change it. It suggests adding `#[debug_handler]`, so this
+//! The error for `post(handler)` comes from axum, so we cannot change it. It suggests `#[debug_handler]`, so this
 //! check gives our advice when it finds that attribute.
 
 use syn::Attribute;

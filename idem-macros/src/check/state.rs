@@ -3,7 +3,7 @@
 //! Such a pool only causes a warning, because an error would break programs that compiled with earlier releases.
 //!
 //! The expansion repeats each suspect expression outside the body, where the type checker examines it. That copy must
-//! always compile. So the search skips a name that the body may have rebound, and code under an attribute such as `cfg`.
+//! always compile. So this skips a name that the body may have rebound, and code under an attribute such as `cfg`.
 
 use std::collections::HashMap;
 

@@ -10,7 +10,7 @@ use crate::normal_form;
 use crate::render::effects::constant;
 use crate::render::runtime_path::RuntimePath;
 
-/// Prints the call that adds a handler to the program's registry. The pruner, the doctor and the check for unsafe changes
+/// Prints the call that adds a handler to the registry. The pruner, the doctor and the check for unsafe changes
 /// read its arguments from there.
 pub(super) fn call(handler: &Handler, args: &Args, key: &ExprWithText, runtime: &RuntimePath) -> TokenStream {
     let private = runtime.path();

@@ -27,7 +27,6 @@ fn valid_durations_and_forever_are_accepted_as_windows() {
 }
 
 #[test]
-#[allow(clippy::too_many_lines, reason = "a table of cases")]
 fn an_invalid_window_is_refused_with_a_suggestion() {
     for (bad, part) in [
         ("\"7\"", "`7` has no unit; write `retain = \"7d\"`"),
