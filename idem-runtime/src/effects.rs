@@ -1,4 +1,4 @@
-//! Effects outside the database.
+//! Effects: calls to other systems that must act once for each message, and the ledger, the table that records them.
 
 pub(crate) mod checks;
 #[cfg(feature = "effects")]

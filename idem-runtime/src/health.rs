@@ -59,10 +59,11 @@ impl Health {
 #[derive(Clone)]
 pub struct Monitor {
     task: &'static str,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<MonitorState>>,
 }
 
-struct State {
+struct MonitorState {
+    /// How many loops with this monitor are running.
     running: usize,
     /// When the monitor was made, or the last loop ended.
     idle_since: SystemTime,
@@ -70,6 +71,7 @@ struct State {
     wait: Option<Condition>,
 }
 
+/// Something that keeps work from progressing. It becomes a stall once it has lasted for `tolerance`.
 struct Obstacle {
     condition: Condition,
     began: Instant,
@@ -85,16 +87,21 @@ impl Monitor {
             let reason = format!("the {} is not running", self.task);
             Some(Condition::new(reason, state.idle_since))
         } else {
-            let overdue = state.obstacles.values().filter(|it| it.began.elapsed() >= it.tolerance);
-            overdue.min_by_key(|it| it.began).map(|it| it.condition.clone())
+            let overdue = state
+                .obstacles
+                .values()
+                .filter(|obstacle| obstacle.began.elapsed() >= obstacle.tolerance);
+            let oldest = overdue.min_by_key(|obstacle| obstacle.began);
+            oldest.map(|obstacle| obstacle.condition.clone())
         };
+
         let wait = state.wait.clone();
         Health { stall, wait }
     }
 
-    /// `task` names the work in reasons and in metrics.
+    /// Creates the monitor of a loop that is not running yet. `task` names the work in reasons and in metrics.
     pub(crate) fn new(task: &'static str) -> Self {
-        let state = State {
+        let state = MonitorState {
             running: 0,
             idle_since: SystemTime::now(),
             obstacles: BTreeMap::new(),
@@ -107,17 +114,20 @@ impl Monitor {
     /// Counts the loop as running until it ends or is dropped, and keeps the metric current even if the loop hangs.
     pub(crate) async fn watch<T>(&self, work: impl Future<Output = T>) -> T {
         self.state().running += 1;
-        let mut running = Running {
+        let mut running = RunningGuard {
             monitor: self,
             is_counted: false,
         };
+
         let reporting = async move {
             loop {
                 running.count_as_stalled(!self.health().is_healthy());
                 sleep(Duration::from_secs(1)).await;
             }
         };
-        let (work, reporting) = (pin!(work), pin!(reporting));
+
+        let work = pin!(work);
+        let reporting = pin!(reporting);
         select(work, reporting).await.factor_first().0
     }
 
@@ -130,7 +140,8 @@ impl Monitor {
             began: Instant::now(),
             tolerance,
         });
-        (obstacle.condition.reason, obstacle.tolerance) = (reason, tolerance);
+        obstacle.condition.reason = reason;
+        obstacle.tolerance = tolerance;
     }
 
     pub(crate) fn clear(&self, cause: &'static str) {
@@ -144,7 +155,7 @@ impl Monitor {
         state.wait = reason.map(|reason| Condition::new(reason, since));
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, MonitorState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -155,13 +166,14 @@ impl fmt::Debug for Monitor {
     }
 }
 
-struct Running<'m> {
+/// A guard that counts a loop as running until it is dropped.
+struct RunningGuard<'m> {
     monitor: &'m Monitor,
     /// Whether the metric counts this loop as stalled.
     is_counted: bool,
 }
 
-impl Running<'_> {
+impl RunningGuard<'_> {
     fn count_as_stalled(&mut self, is_stalled: bool) {
         #[cfg(feature = "metrics")]
         crate::telemetry::catalog::BACKGROUND_STALLED
@@ -172,7 +184,7 @@ impl Running<'_> {
     }
 }
 
-impl Drop for Running<'_> {
+impl Drop for RunningGuard<'_> {
     fn drop(&mut self) {
         self.count_as_stalled(false);
         let mut state = self.monitor.state();

@@ -1,4 +1,5 @@
-//! The history: who has changed a letter, an effect, an event or a claim, and what the change replaced.
+//! The history: an audit log of who changed a dead letter, an effect, an event or a claim, and what the change
+//! replaced.
 //!
 //! The table is optional, so everything here also works if it is missing, or if the user has no right to it.
 #![cfg_attr(

@@ -24,14 +24,18 @@ pub struct Agenda {
     pub next_retry: Option<Duration>,
 }
 
-/// Looks at the marked letters, at these queues of the inbox and, if asked to, at the outbox. Work is added to one table
-/// before it leaves another, so a single statement cannot miss it.
+/// Finds the pending work among the marked dead letters, in these queues of the inbox and, if `reads_outbox`, in the
+/// outbox. It uses a single statement, which cannot miss work that moves, because work is added to one table before it
+/// leaves another.
 pub async fn agenda<DB: Backend>(pool: &Pool<DB>, queues: &[String], reads_outbox: bool) -> Result<Agenda, Error> {
-    let (sql, now) = (DB::SYNTAX, DB::SYNTAX.now);
+    let sql = DB::SYNTAX;
+    let now = DB::SYNTAX.now;
+
     // Each row has the time until it is due, and 1 if it is a retry.
     let mut selects = vec!["SELECT 0, 0 FROM idem_dead_letters WHERE state = 'replay'".to_owned()];
     if !queues.is_empty() {
-        // A row is left out if it waits for another: for the first of its lane, or for one that has paused its handler.
+        // Leave out rows that wait for another row: for the first row of their key, or for one whose outage paused
+        // their handler.
         selects.push(format!(
             "SELECT CASE WHEN owner = 0 THEN coalesce(due_at - {now}, 0) ELSE 0 END, \
                CASE WHEN state = 'delayed' THEN 0 ELSE 1 END FROM idem_inbox AS i WHERE {} \
@@ -42,6 +46,7 @@ pub async fn agenda<DB: Backend>(pool: &Pool<DB>, queues: &[String], reads_outbo
             one_of("queue", queues.iter().map(|queue| sql.text(queue)))
         ));
     }
+
     if reads_outbox {
         // Dead letters are left out, and so are the events that wait behind a block of their key.
         selects.push(format!(
@@ -51,10 +56,11 @@ pub async fn agenda<DB: Backend>(pool: &Pool<DB>, queues: &[String], reads_outbo
                OR NOT EXISTS (SELECT 1 FROM idem_outbox_blocks h WHERE h.holds = o.key_hash))"
         ));
     }
+
     let mut agenda = Agenda::default();
     for row in autonomous::run_on(pool, &selects.join(" UNION ALL ")).await?.rows {
-        let [due, is_retry] = [0, 1].map(|column| row.number(column).map_err(Error::at_inbox));
-        let (due, is_retry) = (span(due?), is_retry? == 1);
+        let due = span(row.number(0).map_err(Error::at_inbox)?);
+        let is_retry = row.number(1).map_err(Error::at_inbox)? == 1;
         let next = if is_retry {
             &mut agenda.next_retry
         } else {
@@ -73,7 +79,8 @@ pub async fn exempt<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
     exempted.map_err(Error::database(Step::Doctor))
 }
 
-/// Moves the times of waiting messages, events, attempts and effects into the past. No loop may be running.
+/// Simulates the passing of `time`, by moving the times of waiting messages, events, attempts and effects into the
+/// past. No loop may be running.
 #[cfg(feature = "testing")]
 pub async fn advance<DB: Backend>(pool: &Pool<DB>, time: Duration) -> Result<(), Error> {
     const TIMES: [(&str, &[&str]); 5] = [
@@ -94,5 +101,5 @@ pub async fn advance<DB: Backend>(pool: &Pool<DB>, time: Duration) -> Result<(),
 /// An event with this id, as a publisher would get it.
 #[cfg(feature = "testing")]
 pub fn outgoing(id: &str, event: crate::event::draft::Event) -> Result<crate::outbox::Outgoing, Error> {
-    Ok(crate::outbox::Outgoing::of_row(event.0?.into_row(&id)?))
+    Ok(crate::outbox::Outgoing::from_row(event.0?.into_row(&id)?))
 }

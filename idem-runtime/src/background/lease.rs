@@ -12,12 +12,13 @@ use crate::protocol::autonomous::{self, Failed};
 
 /// The right to do some work until a time on the database's clock.
 ///
-/// A frozen holder cannot know that its lease has passed to another. So each holder gets a higher token, and whatever
-/// it writes must be conditional on its [`fence`](Self::fence).
+/// A holder that was frozen cannot know that another process took its lease. So each holder gets a higher fencing
+/// token, and all its writes must include the condition from [`fence`](Self::fence).
 pub(crate) struct Lease<'p, DB: Backend> {
     pool: &'p Pool<DB>,
     /// The condition that the lease's row has this holder's token.
     pub(crate) ours: String,
+    /// Converts a database error into the error of the work that the lease is for.
     failed: Failed,
     length: Duration,
     renewed: Instant,
@@ -39,6 +40,7 @@ impl<'p, DB: Backend> Lease<'p, DB> {
         let Some(row) = autonomous::run_on_or(pool, &take, failed).await?.rows.pop() else {
             return Ok(None);
         };
+
         let token = row.number(0).map_err(failed)?;
         let ours = is_held_by(sql, name, owner, token);
         Ok(Some(Self {
@@ -50,7 +52,7 @@ impl<'p, DB: Backend> Lease<'p, DB> {
         }))
     }
 
-    /// A condition that holds until someone else has taken the lease.
+    /// Returns an SQL condition that is true until another process takes the lease.
     pub(crate) fn fence(&self) -> String {
         format!("EXISTS (SELECT 1 FROM idem_leases WHERE {})", self.ours)
     }
@@ -64,7 +66,8 @@ impl<'p, DB: Backend> Lease<'p, DB> {
         self.end_in(self.length).await
     }
 
-    /// Lets the next holder start at once. A lease that is dropped instead runs out.
+    /// Ends the lease, so that the next holder can start at once. A lease that is merely dropped expires in its own
+    /// time.
     pub(crate) async fn release(self) {
         self.end_in(Duration::ZERO).await.ok();
     }
@@ -75,7 +78,8 @@ impl<'p, DB: Backend> Lease<'p, DB> {
     }
 }
 
-/// The statements that create a lease if it is new, and give it to this owner with a higher token if it has run out.
+/// Returns statements that create the lease's row if it is missing and, if the lease has expired, give it to this owner
+/// with a higher token.
 pub(crate) fn take_statements(sql: &Syntax, name: &str, owner: i64, length: Duration) -> String {
     let name = sql.text(name);
     let now = sql.now;
@@ -88,7 +92,7 @@ pub(crate) fn take_statements(sql: &Syntax, name: &str, owner: i64, length: Dura
     )
 }
 
-/// The condition that a row is this lease, and that nobody else has taken it since.
+/// Returns the SQL condition for this lease's row, which matches only until another process takes the lease.
 pub(crate) fn is_held_by(sql: &Syntax, name: &str, owner: i64, token: i64) -> String {
     format!("name = {} AND owner = {owner} AND token = {token}", sql.text(name))
 }

@@ -1,4 +1,4 @@
-//! The deadlines and the health of work that is done in runs: the pruner's and the replayer's.
+//! Timeouts and health for the pruner and the replayer, which both work in periodic runs.
 
 use std::future::poll_fn;
 use std::io;
@@ -16,7 +16,7 @@ use crate::error::step::Step;
 use crate::health::Monitor;
 use crate::sqlx_internals::{sleep, timeout};
 
-/// How much longer the next try may take after one has timed out.
+/// After a timeout, the next try may take this many times as long.
 pub(crate) const GROWTH: u32 = 4;
 
 const LONGEST: Duration = Duration::from_hours(24);
@@ -24,20 +24,20 @@ const LONGEST: Duration = Duration::from_hours(24);
 /// How long a run may go on after its pool was closed.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// The causes of a stall.
+/// The causes under which the monitor tracks a stall: runs that keep failing, and a single wait that lasts too long.
 const FAILING: &str = "failing";
 const WAITING: &str = "waiting";
 
-/// Watches one kind of background work. Clones share the monitor, and what was learnt about the database.
+/// Times out and monitors one kind of background work. Clones share the monitor, and the measured response times.
 #[derive(Clone)]
 pub(crate) struct Supervisor {
     pub(crate) monitor: Monitor,
     timeout: Duration,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<SupervisorState>>,
 }
 
 #[derive(Default)]
-struct State {
+struct SupervisorState {
     /// How long an answer may take, if the database is known to need longer than the timeout.
     needed: Duration,
     /// The longest wait for an answer since the last complete run.
@@ -82,7 +82,8 @@ impl Supervisor {
     /// limit then grows, so a statement that is merely slow succeeds later. `pause` is the work's longest sleep.
     pub(crate) async fn bounded<T>(&self, pause: Duration, work: impl Future<Output = T>) -> Result<T, Silence> {
         let limit = self.timeout.max(self.state().needed);
-        let (mut wait, mut since) = (None, Instant::now());
+        let mut wait = None;
+        let mut since = Instant::now();
         let ended = unless_silent(limit.saturating_add(pause), Box::pin(work), || {
             self.answered(std::mem::replace(&mut since, Instant::now()));
             drop(wait.take());
@@ -104,14 +105,15 @@ impl Supervisor {
         state.longest = state.longest.max(sent_at.elapsed());
     }
 
-    /// Makes health false if the guard outlives the timeout by more than `pause`.
+    /// Starts a wait that lasts until the guard is dropped. The monitor reports a stall once it exceeds the timeout
+    /// plus `pause`.
     pub(crate) fn wait(&self, reason: String, pause: Duration) -> Wait<'_> {
         self.monitor
             .obstruct(WAITING, reason, self.timeout.saturating_add(pause));
         Wait(&self.monitor)
     }
 
-    /// Notes a run that has left work waiting. Health is false once runs have done so for the timeout.
+    /// Notes a run that left work undone. The monitor reports a stall once runs have kept doing so for the timeout.
     pub(crate) fn failed(&self, reason: String) {
         let since = *self.state().failing_since.get_or_insert_with(Instant::now);
         let is_overdue = since.elapsed() >= self.timeout;
@@ -119,25 +121,26 @@ impl Supervisor {
         self.monitor.obstruct(FAILING, reason, tolerance);
     }
 
-    /// Notes progress in a run, which may take hours after an outage. If the run fails too, the stall is back at once.
+    /// Clears the stall when a run makes progress, since a run may take hours after an outage. If that run fails too,
+    /// the stall returns at once.
     pub(crate) fn moved(&self) {
         self.monitor.clear(FAILING);
     }
 
-    /// Notes a run that has left the work to another process.
+    /// Notes a run that left the work to another process. This counts as healthy.
     pub(crate) fn stood_by(&self) {
         self.state().failing_since = None;
         self.moved();
     }
 
-    /// Notes a run that has done all its work, and so shows how long the database needs.
+    /// Notes a run that did all its work. Later runs allow at least twice this run's longest wait for an answer.
     pub(crate) fn completed(&self) {
         self.stood_by();
         let mut state = self.state();
         state.needed = (std::mem::take(&mut state.longest) * 2).min(LONGEST);
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, SupervisorState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -151,7 +154,7 @@ impl Drop for Wait<'_> {
     }
 }
 
-/// How long the database has failed to answer.
+/// The error of [`Supervisor::bounded`]: the database did not answer for this long.
 pub(crate) struct Silence(Duration);
 
 impl Silence {
@@ -162,7 +165,7 @@ impl Silence {
     }
 }
 
-/// A transient error for a deadline of the library's own.
+/// Builds the transient error for one of the library's own timeouts.
 pub(crate) fn timed_out(step: Step, what: String) -> Error {
     Error::database(step)(io::Error::new(io::ErrorKind::TimedOut, what).into())
 }
@@ -179,7 +182,8 @@ async fn unless_silent<T>(limit: Duration, work: impl Future<Output = T>, mut wa
         task: Mutex::new(Waker::noop().clone()),
     });
     let waker = Waker::from(Arc::clone(&signal));
-    let (mut work, mut timer) = (pin!(work), pin!(sleep(limit)));
+    let mut work = pin!(work);
+    let mut timer = pin!(sleep(limit));
     poll_fn(|context| {
         signal.task().clone_from(context.waker());
         if signal.is_woken.swap(false, Ordering::SeqCst) {
@@ -194,7 +198,8 @@ async fn unless_silent<T>(limit: Duration, work: impl Future<Output = T>, mut wa
     .await
 }
 
-/// Tells the work's wake-ups from the others of its task.
+/// The work's own waker. It notes that the work was woken, rather than another future of the same task, and then wakes
+/// that task.
 struct Signal {
     is_woken: AtomicBool,
     task: Mutex<Waker>,

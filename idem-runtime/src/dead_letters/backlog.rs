@@ -35,7 +35,9 @@ impl<DB: Backend> DeadLetters<DB> {
         let mut backlogs = Vec::new();
         for consumer in self.consumers().await? {
             let name = DB::SYNTAX.text(&consumer);
-            // With `state = …` the order would be that of the ids, and PostgreSQL might scan the table for it.
+
+            // Select the state with a range. With `state = …`, the order would be that of the ids alone, and PostgreSQL
+            // might scan the table to get it.
             let counts = [State::Dead, State::Waiting, State::Replay].map(|state| {
                 format!(
                     "(SELECT count(*) FROM (SELECT 1 AS one FROM idem_dead_letters WHERE consumer = {name} \

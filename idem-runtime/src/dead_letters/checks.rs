@@ -1,4 +1,4 @@
-//! Finds dead letters that will not be replayed or removed.
+//! The doctor's checks of dead letters: they find letters that will never be replayed or removed.
 
 use std::time::Duration;
 
@@ -25,6 +25,7 @@ pub(crate) async fn examine<DB: Backend>(
             Some(Retain::For(window)) => letters.overdue(window).await?,
             Some(Retain::Forever) => None,
         });
+
         // A program without any handler, such as the command line, cannot tell whether a handler is gone.
         if handlers().next().is_some() && handlers().all(|handler| handler.consumer != consumer) {
             findings.extend(letters.without_handler().await?);
@@ -35,7 +36,7 @@ pub(crate) async fn examine<DB: Backend>(
     Ok(())
 }
 
-/// The letters of one consumer.
+/// Runs the checks on the letters of one consumer.
 struct Letters<'a, DB: Backend> {
     conn: &'a mut DB::Connection,
     consumer: &'a str,
@@ -70,7 +71,7 @@ impl<DB: Backend> Letters<'_, DB> {
     }
 
     async fn without_handler(&mut self) -> sqlx::Result<Option<Finding>> {
-        // A letter without a key may bear the name of a consumer loop, whose handlers have other names.
+        // Ignore letters without a key. They may be stored under the name of a consumer loop, which no handler has.
         let with_key = "state <> 'archived' AND coalesce(message_id, business_key) IS NOT NULL";
         Ok(self.find(with_key).await?.map(|letters| {
             Finding::note(
@@ -83,7 +84,8 @@ impl<DB: Backend> Letters<'_, DB> {
     }
 
     async fn without_worker(&mut self) -> sqlx::Result<Option<Finding>> {
-        let (lease, now) = (DB::SYNTAX.text(&format!("replay {}", self.consumer)), DB::SYNTAX.now);
+        let lease = DB::SYNTAX.text(&format!("replay {}", self.consumer));
+        let now = DB::SYNTAX.now;
         let idle = format!(
             "state = 'replay' AND NOT EXISTS (SELECT 1 FROM idem_leases WHERE name = {lease} AND ends_at > {now} - 60000)"
         );
@@ -101,13 +103,16 @@ impl<DB: Backend> Letters<'_, DB> {
 
     async fn without_claim(&mut self) -> sqlx::Result<Option<Finding>> {
         let pinned = format!("l.version IS NOT NULL OR c.version = {PINNED}");
-        // Another letter may have done the action, so any claim of the business key will do.
-        let [key, business_key] = [("message_id", pinned.as_str()), ("business_key", "1 = 1")].map(|(key, fits)| {
+        let lacks_claim = |key: &str, fits: &str| {
             format!(
                 "l.{key} IS NOT NULL AND (SELECT count(*) FROM processed_messages AS c WHERE c.consumer = l.consumer \
                  AND c.message_id = l.{key} AND ({fits})) = 0"
             )
-        });
+        };
+
+        let key = lacks_claim("message_id", &pinned);
+        // Accept any claim of the business key, because the replay of another letter may have completed it.
+        let business_key = lacks_claim("business_key", "1 = 1");
         let is_passed = is_passed(DB::SYNTAX);
         let gone = format!("state <> 'archived' AND ({key} OR {business_key}) AND NOT ({is_passed})");
         Ok(self.find(&gone).await?.map(|letters| {
@@ -123,7 +128,8 @@ impl<DB: Backend> Letters<'_, DB> {
         }))
     }
 
-    /// The start of a sentence about the letters that meet this condition, if any do.
+    /// Counts the letters that meet this condition. Returns the start of a finding's text ("the consumer … has 3 dead
+    /// letters"), or `None` if there are none.
     async fn find(&mut self, condition: &str) -> sqlx::Result<Option<String>> {
         let consumer = self.consumer;
         let select = format!(
@@ -133,7 +139,8 @@ impl<DB: Backend> Letters<'_, DB> {
         let Some(row) = DB::query(self.conn, select).await?.rows.pop() else {
             return Ok(None);
         };
-        let (letters, id) = (counted(row.number(0)?.unsigned_abs(), "dead letter"), row.number(1)?);
+        let letters = counted(row.number(0)?.unsigned_abs(), "dead letter");
+        let id = row.number(1)?;
         Ok(Some(format!("the consumer `{consumer}` has {letters} (first id {id})")))
     }
 }

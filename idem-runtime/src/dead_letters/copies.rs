@@ -13,10 +13,11 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::letter::locked::claim_row;
 use crate::protocol::request::MessageRequest;
 
-/// How many copies one letter keeps. Each is compared with every further one.
+/// The most copies that one letter keeps. The limit is low because each new copy is compared with all earlier ones.
 const MOST_COPIES: usize = 20;
 
-/// Returns `false` if the payload is new and the history cannot take it, so that it needs a letter of its own.
+/// Stores the payload in the history, unless the message's letters or the history have it already. Returns `false` if
+/// the payload is new and the history cannot take it, so that it needs a letter of its own.
 pub(super) async fn keep<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     message: &MessageRequest<'_>,
@@ -31,18 +32,22 @@ pub(super) async fn keep<DB: Backend>(
     let mut stored = letters
         .iter()
         .flat_map(|row| [row.optional_bytes(1), row.optional_bytes(2)]);
-    let is_payload = |stored: sqlx::Result<Option<Vec<u8>>>| stored.is_ok_and(|it| it.as_deref() == Some(payload));
-    let Some(first) = letters
-        .first()
-        .filter(|_| !payload.is_empty() && !stored.any(is_payload))
-    else {
+    let is_payload =
+        |stored: sqlx::Result<Option<Vec<u8>>>| stored.is_ok_and(|bytes| bytes.as_deref() == Some(payload));
+    let Some(first) = letters.first() else {
         return Ok(true);
     };
+
+    if payload.is_empty() || stored.any(is_payload) {
+        return Ok(true);
+    }
+
     let letter = first.number(0).map_err(Error::at_letters)?;
     let recorder = Recorder::new(guard, "the producer").await?;
     if !recorder.is_active {
         return Ok(false);
     }
+
     let select = format!(
         "SELECT CASE WHEN length(replacement) = {} THEN replacement END FROM idem_history WHERE letter = {letter} AND action = '{}'",
         payload.len(),
@@ -52,14 +57,17 @@ pub(super) async fn keep<DB: Backend>(
     if copies.iter().any(|row| is_payload(row.optional_bytes(0))) {
         return Ok(true);
     }
+
     if copies.len() >= MOST_COPIES {
         return Ok(false);
     }
+
     let subject = Subject {
         business_key: message.business_key.as_ref().map(EncodedKey::as_str).map(str::to_owned),
         letter: Some(letter),
         ..Subject::message(Some(message.consumer), id)
     };
+
     let nesting = autonomous::begin(guard).await?;
     let written = recorder
         .write_with::<DB>(guard.connection(), Action::Copy, &subject, [&[], payload])

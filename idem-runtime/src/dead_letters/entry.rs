@@ -63,6 +63,7 @@ impl Letter {
     }
 }
 
+/// Reads an error's text from a binary column.
 pub(crate) fn error(row: &dyn Row, column: usize) -> sqlx::Result<String> {
     Ok(String::from_utf8_lossy(&row.optional_bytes(column)?.unwrap_or_default()).into_owned())
 }
@@ -111,7 +112,7 @@ impl Contents {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum State {
-    /// Someone has to decide.
+    /// The letter stays until an operator replays or discards it, or until it expires.
     Dead,
     /// The letter is replayed as soon as the letter of an earlier version is gone (`gapless`).
     Waiting,
@@ -124,7 +125,7 @@ pub enum State {
 impl State {
     const ALL: [Self; 4] = [Self::Dead, Self::Waiting, Self::Replay, Self::Archived];
 
-    /// The state with this name. One that this release does not know counts as dead.
+    /// Parses a state. A name that this release does not know counts as dead.
     pub(crate) fn named(name: &str) -> Self {
         let state = Self::ALL.into_iter().find(|known| known.name() == name);
         state.unwrap_or(Self::Dead)

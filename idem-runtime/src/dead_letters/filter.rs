@@ -97,8 +97,8 @@ impl Filter {
         self.and(format!("last_at < {}", milliseconds(time)))
     }
 
-    /// Only letters that leave nothing behind: no effect of their message has happened, or may have, without being
-    /// applied. The pruner discards only these.
+    /// Only letters that are safe to drop: their message has no effect that happened, or may have happened, without
+    /// being applied. The pruner discards only these.
     pub fn settled(mut self) -> Self {
         self.is_settled = true;
         self
@@ -114,10 +114,12 @@ impl Filter {
             Some(state) => format!("state = '{state}'"),
             None => "state <> 'archived'".to_owned(),
         };
+
         let mut conditions = self.conditions.clone();
         for key in self.keys.iter().map(|key| sql.text(key)) {
             conditions.and(format!("(message_id = {key} OR {})", has_id(sql, &key)));
         }
+
         for key in self.effects.iter().map(|key| sql.text(key)) {
             let effect = format!(
                 "effect_key = {key} AND ((e.consumer, e.message_id) = ({ACTION}) OR {})",
@@ -125,6 +127,7 @@ impl Filter {
             );
             conditions.and(format!("EXISTS (SELECT 1 FROM idem_effects AS e WHERE {effect})"));
         }
+
         if self.is_settled {
             conditions.and(ledger::is_settled(sql));
         }

@@ -1,4 +1,5 @@
-//! Dead-letters a message: its claim and its letter go into one transaction, and the primary key decides.
+//! Dead-letters a message. Its claim and its letter are written in one transaction, so the claim's primary key decides
+//! a race with a delivery that succeeds.
 
 use std::time::Duration;
 
@@ -44,36 +45,40 @@ pub enum Put {
 pub(crate) enum Why {
     Failed(Reason),
     Crashed,
-    /// An earlier version is a letter.
+    /// An earlier version of the message's key is a dead letter (`gapless`).
     Waits,
     /// Another message with its business key or its version was dead-lettered.
     Follows,
-    /// The message has a letter with another payload, and the history cannot keep this one.
+    /// The message already has a letter with another payload, and the history table cannot store the new payload.
     Copy,
+    /// The program called `DeadLetters::put` or `put_without_key`.
     Put,
     /// The message has not failed, and only waits for a process that can run its handler.
     HandedOver,
 }
 
-/// How many letters may wait behind the first of a key. Each takes room in the key's row, so the broker keeps the rest.
+/// How many letters may wait behind the first letter of a key. Each adds a tombstone to the key's claim row, so further
+/// messages stay with the broker.
 const MOST_WAITING: usize = 1000;
 
 /// A message that is about to be dead-lettered.
 pub(crate) struct GiveUp<'a> {
-    /// If the message has no key at all, only the letter is written.
+    /// The message's consumer and keys. If it has no key at all, only the letter is written, and no claim.
     message: &'a MessageRequest<'a>,
     received: &'a Received,
     why: Why,
     error: &'a str,
     pub(crate) started: Moment,
+    /// Whether this delivery held the message's claim while its body ran.
     pub(crate) has_held_claim: bool,
-    /// The failures and crashes so far, and the database's time of the first.
+    /// The failures and crashes so far.
     pub(crate) attempts: u32,
+    /// When the message first failed, in milliseconds on the database's clock.
     pub(crate) first_at: Option<i64>,
 }
 
-/// What became of the message, with its tombstone unless the claim has decided against a letter.
-type Decided = (Put, Option<Tombstone>);
+/// What became of the message and, if it is dead-lettered, its tombstone: the mark on its claim that stops late copies.
+type GiveUpOutcome = (Put, Option<Tombstone>);
 
 impl<'a> GiveUp<'a> {
     /// Describes a message whose body has never run.
@@ -90,15 +95,17 @@ impl<'a> GiveUp<'a> {
         }
     }
 
+    /// Locks the message's claims and stores its letter in one transaction, unless a claim shows that it needs none.
     pub(crate) fn run<DB: Backend>(
         self,
         guard: &'a mut ConnectionGuard<'_, DB>,
-    ) -> BoxFuture<'a, Result<Decided, Error>> {
+    ) -> BoxFuture<'a, Result<GiveUpOutcome, Error>> {
         Box::pin(async move {
             if !self.received.0.is_from_database {
                 let size = self.received.payload().len() + encode_headers(self.received.headers()).len();
                 check_size(size, self.error)?;
             }
+
             let headers = self.progress(guard).await?.encode(self.received.headers());
             let nesting = autonomous::begin(guard).await?;
             let claims = self.claim::<DB>(guard.connection()).await;
@@ -107,7 +114,7 @@ impl<'a> GiveUp<'a> {
                     Session::on(guard, nesting).roll_back().await;
                     return self.keep_copy(guard, decided).await;
                 }
-                // Checked only now that the claim is held: the process may freeze at any earlier point.
+                // Check the time only while the claim is locked, because the process may freeze at any earlier point.
                 Ok(Ok(claims)) if !claims.is_empty() && self.is_too_late() => {
                     Err(LetterError::TooLate(Cause::too_late()).into())
                 }
@@ -117,18 +124,20 @@ impl<'a> GiveUp<'a> {
                     .map_err(Error::at_letters),
                 Err(error) => Err(error),
             };
+
             let (id, tombstone, is_first) = autonomous::end(guard, nesting, written).await?;
             self.report(id, tombstone.attempts, is_first);
             Ok((Put::Stored(id), Some(tombstone)))
         })
     }
 
-    /// Keeps the payload of a message that turns out to have a letter already, if it differs from that letter's.
+    /// Handles a message that needs no new letter. If it already has a letter with another payload, stores the new
+    /// payload in the history or, failing that, as a second letter.
     async fn keep_copy<DB: Backend>(
         mut self,
         guard: &'a mut ConnectionGuard<'_, DB>,
-        decided: Decided,
-    ) -> Result<Decided, Error> {
+        decided: GiveUpOutcome,
+    ) -> Result<GiveUpOutcome, Error> {
         let has_letter = decided.1.is_some_and(|tombstone| !tombstone.is_discarded);
         if !has_letter || self.why == Why::Copy || copies::keep(guard, self.message, self.received.payload()).await? {
             return Ok(decided);
@@ -138,9 +147,10 @@ impl<'a> GiveUp<'a> {
         self.run(guard).await
     }
 
-    /// Finds the other handlers that were given this delivery, and are done.
+    /// Finds the other handlers that already processed this delivery, so that a replay does not run them again.
     async fn progress<DB: Backend>(&self, guard: &mut ConnectionGuard<'_, DB>) -> Result<Progress, Error> {
-        let (sql, called) = (DB::SYNTAX, self.received.trail().called.clone());
+        let sql = DB::SYNTAX;
+        let called = self.received.trail().called.clone();
         let mut progress = Progress::default();
         for (consumer, key, fingerprint) in &called {
             let version = None;
@@ -148,6 +158,7 @@ impl<'a> GiveUp<'a> {
             if action == self.message.identity() {
                 continue;
             }
+
             let fingerprint = fingerprint.as_ref().map_or("fingerprint".to_owned(), sql.fingerprint);
             let select = format!(
                 "SELECT 1 FROM processed_messages WHERE {} AND (result IS NULL OR result NOT LIKE '!%') \
@@ -158,7 +169,8 @@ impl<'a> GiveUp<'a> {
                 Ok(result) if !result.rows.is_empty() => _ = progress.insert(action),
                 // The handlers may have their claims in another database than the letters.
                 Err(Error::Letter(LetterError::NoTables(_))) => {}
-                // The other handler may still be running. Only the replay of a letter with a key reads this mark.
+                // The other handler has no claim, but may still be running. Note that the closure went on to it, but
+                // only for a letter with a key, since no other replay reads this flag.
                 Ok(_) => progress.went_on = !self.message.name().is_empty(),
                 Err(error) => return Err(error),
             }
@@ -166,14 +178,20 @@ impl<'a> GiveUp<'a> {
         Ok(progress)
     }
 
-    /// Locks the message's claims, unless one of them decides against a letter.
-    async fn claim<DB: Backend>(&self, conn: &mut DB::Connection) -> Result<Result<Vec<LockedClaim>, Decided>, Error> {
-        let (message, version) = (self.message, self.message.identity().version);
+    /// Inserts or locks the message's claims. Returns the inner `Err` if a claim shows that no letter is needed,
+    /// because the message was processed or already dead-lettered.
+    async fn claim<DB: Backend>(
+        &self,
+        conn: &mut DB::Connection,
+    ) -> Result<Result<Vec<LockedClaim>, GiveUpOutcome>, Error> {
+        let message = self.message;
+        let version = self.message.identity().version;
         let mut claims = Vec::new();
         for claim_key in message.places() {
             let claim = LockedClaim::insert::<DB>(conn, message.consumer, claim_key.key, message.fingerprint).await;
             let claim = claim.map_err(Error::at_claim)?;
             if let Some(earlier) = claim.tombstones.iter().find(|earlier| earlier.version == version) {
+                // The key has a tombstone for this version. Find out whether this same message left it.
                 let is_own = match (message.id(), version) {
                     (Some(id), _) => id == claim_key.key && (self.why != Why::Copy || earlier.is_discarded),
                     // A version that was dropped stays so, whatever its payload.
@@ -189,6 +207,7 @@ impl<'a> GiveUp<'a> {
                 claims.push(claim);
                 continue;
             }
+
             let needs_letter = match version {
                 Some(_) if self.why == Why::Follows => false,
                 Some(version) if self.why == Why::Waits => {
@@ -198,26 +217,33 @@ impl<'a> GiveUp<'a> {
                 Some(_) => claim.version < version,
                 None => claim.is_new,
             };
+
             if !needs_letter {
                 return Ok(Err((Put::Done, None)));
             }
             claims.push(claim);
         }
-        // The letter that the message was to follow is gone, so the message may run after all.
+
+        // The letter of the other message with this business key is gone, so this message needs no letter and may run.
         if self.why == Why::Follows && claims.iter().all(|claim| claim.is_new) {
             return Ok(Err((Put::Done, None)));
         }
         Ok(Ok(claims))
     }
 
-    /// Whether a letter of the same action has this payload, which is all that identifies a message without an id.
+    /// Whether a letter with the same business key or version has this payload. Only the payload can identify a message
+    /// that has no id.
     async fn has_letter<DB: Backend>(&self, conn: &mut DB::Connection) -> sqlx::Result<bool> {
-        let (sql, action, payload) = (DB::SYNTAX, self.message.identity(), self.received.payload());
-        let (consumer, key) = (sql.text(action.consumer), sql.text(action.key));
+        let sql = DB::SYNTAX;
+        let action = self.message.identity();
+        let payload = self.received.payload();
+        let consumer = sql.text(action.consumer);
+        let key = sql.text(action.key);
         let of_action = match action.version {
             Some(version) => format!("message_id = {key} AND version = {version}"),
             None => format!("message_id IS NULL AND business_key = {key}"),
         };
+
         let select = format!(
             "SELECT payload FROM idem_dead_letters WHERE consumer = {consumer} AND {of_action} AND length(payload) = {}",
             payload.len()
@@ -230,7 +256,8 @@ impl<'a> GiveUp<'a> {
         Ok(false)
     }
 
-    /// Whether another delivery's claim could have been made and pruned since this one started.
+    /// Whether this delivery is so old that another delivery could have processed the message, and its claim been
+    /// pruned, in the meantime. A letter would then let a replay apply the message twice.
     fn is_too_late(&self) -> bool {
         let own = handlers().filter(|handler| handler.consumer == self.message.consumer);
         let windows = own.filter_map(|handler| self.window(handler));
@@ -238,8 +265,9 @@ impl<'a> GiveUp<'a> {
         self.message.version.is_none() && self.started.elapsed() >= window.unwrap_or(Duration::from_hours(1))
     }
 
-    /// A delivery whose body ran has held the claim, so any other claim is newer. Without a body, another may be a whole
-    /// redelivery window older, and is pruned that much sooner.
+    /// Returns how long after its start this delivery may still dead-letter the message. If its body ran, it held the
+    /// claim, so any other claim is newer. Otherwise another claim may be a whole redelivery window older, and is
+    /// pruned that much sooner.
     fn window(&self, handler: &Handler) -> Option<Duration> {
         let redelivery = handler.redelivery?;
         Some(match handler.retain {
@@ -248,7 +276,8 @@ impl<'a> GiveUp<'a> {
         })
     }
 
-    /// Returns the letter's id, its tombstone, and whether it is the first of its group.
+    /// Inserts the letter, adds its tombstone to the claims, and deletes the count of attempts. Returns the letter's
+    /// id, its tombstone, and whether it is the first letter of its error group.
     async fn write<DB: Backend>(
         &self,
         conn: &mut DB::Connection,
@@ -265,6 +294,7 @@ impl<'a> GiveUp<'a> {
             attempts: letter.count(1)?,
             first_at: letter.number(2)?,
         };
+
         let unprunable = self.message.version.map_or(PINNED, ClaimedVersion::floor);
         for mut claim in claims {
             claim.tombstones.push(tombstone);
@@ -275,12 +305,15 @@ impl<'a> GiveUp<'a> {
         Ok((id, tombstone, others.is_empty()))
     }
 
-    /// Selects another letter of the group if there is one, then inserts and returns this one.
+    /// Returns two statements. The first selects a row if the error group already has a letter. The second inserts this
+    /// letter, and returns its row.
     fn insert(&self, sql: &Syntax, headers: &[u8]) -> String {
         let message = self.message;
-        let (consumer, group, now) = (sql.text(message.consumer), group::id(self.error), sql.now);
-        let [key, business_key] =
-            [&message.key, &message.business_key].map(|key| sql.text_or_null(key.as_ref().map(EncodedKey::as_str)));
+        let consumer = sql.text(message.consumer);
+        let group = group::id(self.error);
+        let now = sql.now;
+        let key = sql.text_or_null(message.key.as_ref().map(EncodedKey::as_str));
+        let business_key = sql.text_or_null(message.business_key.as_ref().map(EncodedKey::as_str));
         format!(
             "SELECT 1 FROM idem_dead_letters WHERE consumer = {consumer} AND error_group = '{group}' AND state <> 'archived' LIMIT 1; \
              INSERT INTO idem_dead_letters \
@@ -304,14 +337,17 @@ impl<'a> GiveUp<'a> {
         )
     }
 
+    /// Logs and counts the new letter. If it is the first of its error group, also calls the policy's hook.
     fn report(&self, id: i64, attempts: u32, is_first: bool) {
-        let (consumer, group) = (self.message.consumer, &group::id(self.error));
+        let consumer = self.message.consumer;
+        let group = &group::id(self.error);
         let letter = FirstLetter {
             id,
             consumer,
             group,
             error: self.error,
         };
+
         let reason = match self.why {
             Why::Failed(reason) => reason.name(),
             Why::Crashed => "crashed",

@@ -1,4 +1,4 @@
-//! Removes the replays and drops that nobody follows any more.
+//! Prunes old jobs. A job records the plan and the progress of an operator's replay or drop of many letters.
 
 use std::time::Duration;
 
@@ -26,10 +26,13 @@ pub(crate) async fn prune<DB: Backend>(run: &Context<'_, DB>, pruned: &Pruned) -
         let result = autonomous::run_if_possible(&mut guard, table, &statement).await?;
         result.map(|result| read_all(&result, |row| row.number(0))).transpose()
     };
-    let (now, kept) = (DB::SYNTAX.now, KEPT_FOR.as_millis());
+
+    let now = DB::SYNTAX.now;
+    let kept = KEPT_FOR.as_millis();
     let old = format!("SELECT id FROM idem_jobs WHERE version = {VERSION} AND seen_at < {now} - {kept}");
     for job in execute(&JOBS, old).await?.unwrap_or_default() {
         let of_job = format!("FROM idem_job_letters WHERE job = {job}");
+
         loop {
             let letters = execute(&JOB_LETTERS, format!("SELECT letter {of_job} LIMIT 500")).await?;
             let Some(letters) = letters else { return Ok(()) };

@@ -1,7 +1,7 @@
 //! Marks letters for replay.
 //!
-//! A replay calls an undone effect again, which would charge a customer who was refunded. So such a letter is only
-//! marked if the filter names it alone.
+//! A replay calls an undone effect again, which would charge a customer who was refunded. So a letter with such an
+//! effect is marked only if the filter selects that single letter by its id.
 
 use sqlx::Pool;
 
@@ -14,15 +14,15 @@ use crate::error::Error;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 
-/// The condition that a letter has an undone effect. Marking needs no right to the ledger, so the condition is false for a
-/// user who cannot read it.
+/// Returns the SQL condition that a letter has an undone effect. If the ledger is missing or this user cannot read it,
+/// the condition is always false, so that marking needs no privilege on the ledger.
 pub(crate) async fn undone_condition<DB: Backend>(pool: &Pool<DB>) -> Result<String, Error> {
     let mut guard = ConnectionGuard::of_pool(pool).await?;
     let probed = autonomous::run_if_possible(&mut guard, &EFFECTS, &EFFECTS.probe()).await?;
     Ok(probed.map_or_else(|| "(1 = 0)".to_owned(), |_| has_undone(DB::SYNTAX)))
 }
 
-/// The statement that marks the letters which meet this condition.
+/// Returns an UPDATE that marks the letters which meet this condition. `rate` limits their replays per second.
 pub(crate) fn statement(condition: &str, rate: Option<u32>) -> String {
     // With `sql_safe_updates`, MySQL wants a condition on a key.
     format!(
@@ -38,7 +38,9 @@ pub(crate) async fn unless_undone<DB: Backend>(
     rate: Option<u32>,
 ) -> Result<u64, Error> {
     let update = statement(&format!("{condition} AND NOT {}", undone_condition(pool).await?), rate);
-    // Undoing locks the letter. A statement that had waited for that lock would still read the ledger as it was before.
+
+    // Lock the letters in a statement of their own. Undoing an effect locks its letter too, and an UPDATE that waited
+    // for that lock would still see the ledger as it was before the undo.
     let lock = format!(
         "SELECT count(*) FROM (SELECT id FROM idem_dead_letters WHERE {condition} {}) AS locked",
         DB::SYNTAX.for_update

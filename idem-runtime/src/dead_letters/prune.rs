@@ -36,13 +36,17 @@ async fn discard_past<DB: Backend>(
     window: Duration,
     pruned: &mut Pruned,
 ) -> Result<(), Error> {
-    let (past, limit) = (past(DB::SYNTAX, consumer, window), run.chunk.min(LARGEST_CHUNK));
-    // A letter is the only way to complete a message that has been charged for, so such a letter is kept.
+    let past = past(DB::SYNTAX, consumer, window);
+    let limit = run.chunk.min(LARGEST_CHUNK);
+
+    // Keep letters whose message has an unsettled effect, such as a charge. A replay is the only way to complete that
+    // message.
     let due = if run.has_table(&EFFECTS).await? {
         format!("{past} AND (state = 'archived' OR {})", is_settled(DB::SYNTAX))
     } else {
         past.clone()
     };
+
     let mut id = 0;
     loop {
         let select = format!("SELECT id FROM idem_dead_letters WHERE {due} AND id > {id} ORDER BY id LIMIT {limit}");
@@ -50,6 +54,7 @@ async fn discard_past<DB: Backend>(
         if rows.is_empty() {
             return Ok(());
         }
+
         for row in rows {
             id = row.number(0).map_err(Error::at_letters)?;
             let mut discarded = Discarded::default();
@@ -65,9 +70,10 @@ async fn discard_past<DB: Backend>(
     }
 }
 
-/// The condition for the letters that a pruner with this window discards.
+/// Returns the SQL condition for the consumer's unmarked letters that last failed more than `window` ago.
 pub(crate) fn past(sql: &Syntax, consumer: &str, window: Duration) -> String {
     let window = i64::try_from(window.as_millis()).unwrap_or(i64::MAX);
-    let (consumer, now) = (sql.text(consumer), sql.now);
+    let consumer = sql.text(consumer);
+    let now = sql.now;
     format!("consumer = {consumer} AND state <> 'replay' AND last_at < {now} - {window}")
 }

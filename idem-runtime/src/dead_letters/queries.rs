@@ -12,6 +12,7 @@ use crate::protocol::autonomous;
 use crate::protocol::letter::locked::{claim_row, fill};
 use crate::verdict::group;
 
+/// Fails if a letter of this size is too large to store. The error includes `reason`, why the message failed.
 pub(crate) fn check_size(bytes: usize, reason: &str) -> Result<(), LetterError> {
     if bytes > MAX_LETTER_BYTES {
         return Err(LetterError::TooLarge {
@@ -22,12 +23,14 @@ pub(crate) fn check_size(bytes: usize, reason: &str) -> Result<(), LetterError> 
     Ok(())
 }
 
-/// Runs an UPDATE of one letter and, if that finds it, sets a column in the same transaction. Returns whether it did.
+/// Runs an UPDATE of one letter and, if it matches, sets `column` to `value` in the same transaction. Returns whether
+/// the UPDATE matched.
 pub(crate) async fn change<DB: Backend>(
     pool: &Pool<DB>,
     id: i64,
     update: String,
-    (column, value): (&str, &[u8]),
+    column: &str,
+    value: &[u8],
 ) -> Result<bool, Error> {
     let mut tx = autonomous::Transaction::begin(pool).await?;
     let changed = match DB::query(tx.connection(), update).await {
@@ -55,7 +58,7 @@ pub(crate) async fn select<DB: Backend, T>(
 /// How many names [`consumers_in`] returns at most.
 pub(crate) const MOST_CONSUMERS: usize = 1000;
 
-/// The first consumers that have rows in a table, in order. Costs one look-up in an index for each.
+/// Returns the consumers that have rows in a table, sorted, up to [`MOST_CONSUMERS`]. Each costs one index lookup.
 pub(crate) async fn consumers_in<DB: Backend>(pool: &Pool<DB>, table: &str) -> Result<Vec<String>, Error> {
     let mut names: Vec<String> = Vec::new();
     while names.len() < MOST_CONSUMERS {

@@ -53,7 +53,7 @@ use crate::verdict::received::Received;
 #[must_use = "a worker does nothing until it is run"]
 pub struct Replayer<'h, DB: Backend> {
     pool: Pool<DB>,
-    handlers: BTreeMap<String, Handler<'h, DB>>,
+    handlers: BTreeMap<String, ReplayHandler<'h, DB>>,
     policy: Policy,
     every: Duration,
     lease: Duration,
@@ -71,12 +71,14 @@ pub trait Holds<DB: Backend>: Send + Sync {
     fn holds(&self, letter: &Replaying<DB>) -> Option<String>;
 }
 
-struct Handler<'h, DB: Backend> {
-    /// Whose dead letters the handler replays, in the order of their ids.
+/// A closure that replays letters, as [`Replayer::on`] registered it.
+struct ReplayHandler<'h, DB: Backend> {
+    /// The consumers whose dead letters the closure replays, in the order of the letters' ids.
     consumers: Vec<String>,
     deliver: Deliver<'h, DB>,
     settings: FindSettings<'h, DB>,
-    /// The pass that an outage has ended. The next run continues it, so one dead letter cannot hold up the others.
+    /// The pass that an outage interrupted. The next run continues it instead of starting over, so that one failing
+    /// letter cannot block the letters after it.
     interrupted: Mutex<Option<Pass>>,
 }
 
@@ -90,11 +92,12 @@ type FindSettings<'h, DB> = Box<dyn Fn(&Replaying<DB>) -> LetterSettings + Send 
 struct Pass {
     /// The dead letters that were tried, and may still be marked.
     tried: HashSet<i64>,
-    /// The lanes in which a dead letter has stayed marked, so that the later ones have to wait.
+    /// The lanes (ordering keys) in which a dead letter stayed marked. Their later letters have to wait.
     held_lanes: HashSet<Vec<u8>>,
 }
 
-/// Returns the failure if there is one, and whether it was a conflict with another transaction.
+/// The user's closure with its types erased. It returns `None` on success, and otherwise the failure and whether that
+/// was a conflict with another transaction.
 type Deliver<'h, DB> = Box<dyn Fn(Replaying<DB>) -> BoxFuture<'h, Option<(Failure, bool)>> + Send + Sync + 'h>;
 
 impl<'h, DB: Backend> Replayer<'h, DB> {
@@ -140,7 +143,8 @@ impl<'h, DB: Backend> Replayer<'h, DB> {
         E: AsError<Kind>,
     {
         let deliver: Deliver<'h, DB> = Box::new(move |letter| {
-            let (received, result) = (letter.received.clone(), handler(letter));
+            let received = letter.received.clone();
+            let result = handler(letter);
             Box::pin(async move {
                 let error = result.await.err()?;
                 let error = error.as_error();
@@ -148,7 +152,7 @@ impl<'h, DB: Backend> Replayer<'h, DB> {
             })
         });
         let name = consumers.first().cloned().unwrap_or_default();
-        let handler = Handler {
+        let handler = ReplayHandler {
             consumers,
             deliver,
             settings: Box::new(settings),
@@ -212,7 +216,7 @@ impl<'h, DB: Backend> Replayer<'h, DB> {
         self.supervisor.monitor.clone()
     }
 
-    /// Gives the library's own statements their deadline.
+    /// Runs one of the replayer's own statements, and fails if the database stays silent for the timeout.
     async fn bounded<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         let ended = self.supervisor.bounded(Duration::ZERO, work).await;
         ended.map_err(|silence| silence.at(Step::Letters))?

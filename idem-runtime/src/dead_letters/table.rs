@@ -25,8 +25,8 @@ use crate::protocol::request::MessageRequest;
 use crate::verdict::group;
 use crate::verdict::received::Received;
 
-/// Programmatic access to the dead letters. Tools for operators should use `operator::Actions`, which also shows the
-/// consequences of a change first, and records it.
+/// Lists, replays and discards dead letters: the messages that were given up, and stored with their payloads. Tools for
+/// operators should use `operator::Actions`, which also shows the consequences of a change first, and records it.
 ///
 /// ```no_run
 /// # extern crate idem_runtime as idem;
@@ -35,10 +35,18 @@ use crate::verdict::received::Received;
 /// use idem::failures::Filter;
 ///
 /// let letters = idem::DeadLetters::new(pool);
+///
+/// // See what failed, grouped by consumer and error.
 /// for group in letters.groups(&Filter::all()).await? {
 ///     println!("{} letters of {}: {}", group.letters, group.consumer, group.error);
 /// }
-/// letters.replay(&Filter::all().consumer("billing")).await?;
+///
+/// // After fixing the cause, mark one consumer's letters. A service or a `DeadLetters::worker` replays them.
+/// let marked = letters.replay(&Filter::all().consumer("billing")).await?;
+/// println!("{marked} letters will be replayed");
+///
+/// // Drop a letter whose message must never take effect.
+/// letters.discard(&Filter::all().ids([17])).await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -125,7 +133,8 @@ impl<DB: Backend> DeadLetters<DB> {
 
     /// At most `limit` dead letters, in the order of their ids. [`Filter::after`] selects the next page.
     pub async fn list(&self, filter: &Filter, limit: u32) -> Result<Vec<Letter>, Error> {
-        let (columns, condition) = (Letter::COLUMNS, filter.condition(DB::SYNTAX));
+        let columns = Letter::COLUMNS;
+        let condition = filter.condition(DB::SYNTAX);
         let query = format!("SELECT {columns} FROM idem_dead_letters WHERE {condition} ORDER BY id LIMIT {limit}");
         select(&self.pool, &query, Letter::read).await
     }
@@ -147,7 +156,7 @@ impl<DB: Backend> DeadLetters<DB> {
         self.groups_of(&newest).await
     }
 
-    /// `letters` follows a FROM.
+    /// Groups letters by consumer and error. `letters` is the SQL after `FROM` that selects them.
     async fn groups_of(&self, letters: &str) -> Result<Vec<Group>, Error> {
         let query = format!(
             "SELECT error_group, consumer, error, letters, earliest, latest, sample, highest FROM idem_dead_letters JOIN (\
@@ -198,7 +207,7 @@ impl<DB: Backend> DeadLetters<DB> {
         check_size(payload.len(), "it corrects a letter")?;
         let mark = format!("UPDATE idem_dead_letters SET {MARK} WHERE id = {id} AND state <> 'archived'");
         format::check(&self.pool, Step::Letters).await?;
-        change(&self.pool, id, mark, ("corrected", payload)).await
+        change(&self.pool, id, mark, "corrected", payload).await
     }
 
     /// Deletes dead letters, so their messages never take effect. Each claim stays as *discarded* for another retention
@@ -224,7 +233,8 @@ impl<DB: Backend> DeadLetters<DB> {
     /// It also fails for an invalid key, for a delivery with a `time`, and with
     /// [`TooLarge`](crate::error::LetterError::TooLarge) or [`TooLate`](crate::error::LetterError::TooLate).
     pub async fn put(&self, delivery: Delivery<'_>, received: &Received, reason: impl Display) -> Result<Put, Error> {
-        let (delivery, reason) = (delivery.with_letters(), format!("{reason:#}"));
+        let delivery = delivery.with_letters();
+        let reason = format!("{reason:#}");
         self.store(delivery.request()?, received, &reason).await
     }
 
@@ -237,7 +247,8 @@ impl<DB: Backend> DeadLetters<DB> {
         received: &Received,
         reason: impl Display,
     ) -> Result<Put, Error> {
-        let (message, reason) = (MessageRequest::new(consumer, None)?, format!("{reason:#}"));
+        let message = MessageRequest::new(consumer, None)?;
+        let reason = format!("{reason:#}");
         self.store(&message, received, &reason).await
     }
 

@@ -18,10 +18,14 @@ use crate::verdict::policy::FirstLetter;
 /// Returns a key or the text of an error, unless the program hides those from its logs.
 #[cfg(feature = "tracing")]
 pub(crate) fn shown(text: &str) -> Option<&str> {
-    (shows_keys() && !text.is_empty()).then_some(text)
+    if shows_keys() && !text.is_empty() {
+        Some(text)
+    } else {
+        None
+    }
 }
 
-/// `is_detail` says that a service logs the dead letter too.
+/// Counts and logs a new dead letter. If `is_detail`, a service logs the letter too, so this event is only `info`.
 pub(crate) fn given_up(
     message: &MessageRequest<'_>,
     letter: &FirstLetter<'_>,
@@ -29,12 +33,16 @@ pub(crate) fn given_up(
     attempts: u32,
     is_detail: bool,
 ) {
-    let (id, consumer, group, error) = (letter.id, letter.consumer, letter.group, letter.error);
+    let id = letter.id;
+    let consumer = letter.consumer;
+    let group = letter.group;
+    let error = letter.error;
     #[cfg(feature = "metrics")]
     LETTERS_STORED.series(&[label(consumer), reason]).counter().increment(1);
     #[cfg(feature = "tracing")]
     {
-        let (key, error) = (shown(message.name()), shown(error));
+        let key = shown(message.name());
+        let error = shown(error);
         if is_detail {
             tracing::info!(target: "idem", consumer, key, letter = id, group, reason, attempts, error, "message given up");
         } else {
@@ -44,7 +52,10 @@ pub(crate) fn given_up(
 }
 
 pub(crate) fn new_group(letter: &FirstLetter<'_>, is_detail: bool) {
-    let (id, consumer, group, error) = (letter.id, letter.consumer, letter.group, letter.error);
+    let id = letter.id;
+    let consumer = letter.consumer;
+    let group = letter.group;
+    let error = letter.error;
     #[cfg(feature = "metrics")]
     LETTER_GROUPS.series(&[label(consumer)]).counter().increment(1);
     #[cfg(feature = "tracing")]
@@ -65,7 +76,8 @@ pub(crate) fn replayed(consumer: &str, letter: i64, outcome: &'static str, error
 pub(crate) fn replayer_failed(error: &Error) {
     #[cfg(feature = "tracing")]
     {
-        let (kind, error) = (ErrorFields::of(error).kind, error.to_string());
+        let kind = ErrorFields::of(error).kind;
+        let error = error.to_string();
         tracing::warn!(target: "idem", kind, error = shown(&error), "replaying failed");
     }
 }
@@ -84,10 +96,12 @@ pub(crate) async fn measure<DB: crate::backend::Backend>(
         let name = DB::SYNTAX.text(consumer);
         format!("SELECT {counts} FROM idem_dead_letters WHERE consumer = {name}")
     };
+
     let selects: Vec<String> = consumers.iter().map(select).collect();
     if selects.is_empty() {
         return Ok(());
     }
+
     let rows = crate::protocol::autonomous::run_on(pool, &selects.join("; "))
         .await?
         .rows;

@@ -1,4 +1,5 @@
-//! Finds effects that need an operator's decision, and settings under which one can happen twice.
+//! The doctor's checks of the ledger: they find effects that need an operator's decision, and settings under which an
+//! effect can happen twice.
 
 use crate::backend::Backend;
 use crate::backend::ledger::{LedgerSql, NOT_APPLIED, REPLACED, name_of};
@@ -11,6 +12,7 @@ pub(crate) async fn examine<DB: Backend>(conn: &mut DB::Connection, findings: &m
     if DB::query(conn, any.to_owned()).await?.rows.is_empty() {
         return Ok(false);
     }
+
     let ledger = LedgerSql::of::<DB>(conn).await?;
     let status = ledger.status();
     for group in groups::<DB>(conn, &format!("{status} = 'unanswered' AND {}", ledger.is_quiet())).await? {
@@ -20,6 +22,7 @@ pub(crate) async fn examine<DB: Backend>(conn: &mut DB::Connection, findings: &m
             "repeat each request, or deliver or replay each message; or check with the provider, and record the outcome with `idem effects settle`",
         ));
     }
+
     for group in groups::<DB>(conn, &format!("{status} IN ('uncertain', 'too_old')")).await? {
         findings.push(Finding::warning(
             "effect-outcome",
@@ -30,6 +33,7 @@ pub(crate) async fn examine<DB: Backend>(conn: &mut DB::Connection, findings: &m
             "check each with its provider, and record the outcome with `idem effects settle`",
         ));
     }
+
     // A redelivery usually completes a stranded effect in much less than an hour.
     let stranded = format!("{status} = 'stranded' AND ends_at < {} - 3600000", DB::SYNTAX.now);
     for group in groups::<DB>(conn, &stranded).await? {
@@ -39,10 +43,14 @@ pub(crate) async fn examine<DB: Backend>(conn: &mut DB::Connection, findings: &m
             "fix what makes the messages fail, and deliver or replay them; or undo each effect, and record that with `idem effects settle --undone`",
         ));
     }
+
     let under_way = format!("{status} NOT IN ('applied', 'not_done') AND NOT ({REPLACED})");
     for group in groups::<DB>(conn, &under_way).await? {
-        // A program without a handler for the consumer, such as the command line, cannot tell whether the name is gone.
-        let mut own = handlers().filter(|it| it.consumer == group.consumer).peekable();
+        // Warn only if this program has handlers for the consumer. A program without any, such as the command line,
+        // cannot tell whether the effect's name is still in use.
+        let mut own = handlers()
+            .filter(|handler| handler.consumer == group.consumer)
+            .peekable();
         if own.peek().is_some() && own.all(|handler| !handler.effects.contains(&group.effect.as_str())) {
             findings.push(Finding::warning(
                 "effect-name",
@@ -74,14 +82,15 @@ pub(crate) fn require_durability(findings: &mut [Finding]) {
     }
 }
 
-/// The entries that one effect of one consumer has.
+/// A summary of the ledger's entries for one effect of one consumer.
 struct Tally {
     consumer: String,
     effect: String,
-    /// The start of a sentence about the entries.
+    /// The start of a finding's text: "the consumer … has 3 calls of the effect …".
     text: String,
 }
 
+/// Counts the unapplied entries that meet the SQL condition, for each consumer and effect.
 async fn groups<DB: Backend>(conn: &mut DB::Connection, condition: &str) -> sqlx::Result<Vec<Tally>> {
     let select = format!(
         "SELECT consumer, effect, count(*), min(effect_key) FROM idem_effects AS e \
@@ -89,7 +98,8 @@ async fn groups<DB: Backend>(conn: &mut DB::Connection, condition: &str) -> sqlx
     );
     let rows = DB::query(conn, select).await?.rows;
     let groups = rows.iter().map(|row| {
-        let (consumer, effect) = (row.text(0)?, name_of(&row.text(1)?).to_owned());
+        let consumer = row.text(0)?;
+        let effect = name_of(&row.text(1)?).to_owned();
         let key = row.text(3)?.to_uppercase();
         let calls = counted(row.number(2)?.unsigned_abs(), "call");
         let text = format!("the consumer `{consumer}` has {calls} of the effect `{effect}` (such as {key})");

@@ -100,7 +100,7 @@ pub struct Effect<'a, T> {
     pub(crate) decode: fn(&str) -> Result<T, InvalidValue>,
 }
 
-/// An effect with JSON in place of its types.
+/// An [`Effect`] with its types erased: requests and results are JSON.
 pub(crate) struct Calls<'a> {
     pub(crate) name: &'a str,
     pub(crate) provider: Provider,
@@ -119,11 +119,11 @@ pub(crate) type Json = Result<String, String>;
 /// The request of an effect that declares none, or whose `read` has returned none.
 pub(crate) const NO_REQUEST: &str = "null";
 
-/// Reads a stored request as the present type, and writes it again.
+/// Deserializes a stored request as the request's current type, and serializes it again.
 pub(crate) type Reread<'a> = Box<dyn Fn(&str) -> Json + Send + Sync + 'a>;
 
 /// The user's `call` or `find`. None of the user's code runs until the future is polled.
-pub(crate) type Invoke<'a, T> = Box<dyn FnOnce(Sent) -> BoxFuture<'a, Answer<T>> + Send + 'a>;
+pub(crate) type Invoke<'a, T> = Box<dyn FnOnce(KeyedRequest) -> BoxFuture<'a, Answer<T>> + Send + 'a>;
 
 /// The user's `find`, which returns its result as JSON.
 pub(crate) type Find<'a> = Invoke<'a, Found<Json>>;
@@ -131,8 +131,8 @@ pub(crate) type Find<'a> = Invoke<'a, Found<Json>>;
 /// What a `call` or a `find` has answered.
 pub(crate) type Answer<T> = Result<T, Failed>;
 
-/// A key, and the request for it as JSON.
-pub(crate) struct Sent {
+/// An idempotency key, and the request to send under it as JSON.
+pub(crate) struct KeyedRequest {
     pub(crate) key: EffectKey,
     pub(crate) request: String,
 }
@@ -146,7 +146,7 @@ pub struct Call<R> {
     /// The request, read back from its JSON, so every call with this key gets the same. A field under `#[serde(skip)]`
     /// has its default: see [`request_or`](Self::request_or).
     pub request: R,
-    /// Whether the JSON is that of the request that this delivery has given.
+    /// Whether the stored request has the same JSON as the request that this delivery built.
     is_present: bool,
 }
 
@@ -159,9 +159,9 @@ impl<R> Call<R> {
         }
     }
 
-    /// The value that this delivery gave to [`Effect::new`], which you pass again here, if its JSON is the stored one.
-    /// Otherwise the stored [`request`](Self::request). So fields under `#[serde(skip)]` keep their values, unless a
-    /// repetition has to send an earlier request.
+    /// Returns `present`, the value that this delivery gave to [`Effect::new`], if its JSON equals the stored request.
+    /// Otherwise returns the stored [`request`](Self::request). So fields under `#[serde(skip)]` keep their values,
+    /// unless a repetition has to send an earlier request.
     pub fn request_or<'a>(&'a self, present: &'a R) -> &'a R {
         if self.is_present { present } else { &self.request }
     }
@@ -197,11 +197,17 @@ impl<'a, T: 'a> Effect<'a, T> {
         Fut: Future<Output = Result<T, E>> + Send + 'a,
         E: Into<Failed>,
     {
-        let request = request.map_or_else(|| Ok(NO_REQUEST.to_owned()), |it| (codec.encode)(it).map_err(unfit));
-        let reread: Reread<'a> =
-            Box::new(move |stored| (codec.decode)(stored).and_then(|it| (codec.encode)(&it)).map_err(unfit));
+        let request = match request {
+            Some(request) => (codec.encode)(request).map_err(unfit),
+            None => Ok(NO_REQUEST.to_owned()),
+        };
+
+        let reread: Reread<'a> = Box::new(move |stored| {
+            let decoded = (codec.decode)(stored).map_err(unfit)?;
+            (codec.encode)(&decoded).map_err(unfit)
+        });
         let present = request.clone();
-        let call: Invoke<'a, Json> = Box::new(move |Sent { key, request }| {
+        let call: Invoke<'a, Json> = Box::new(move |KeyedRequest { key, request }| {
             Box::pin(async move {
                 let is_present = present.is_ok_and(|present| present == request);
                 let request = (codec.decode)(&request).map_err(unfit);
@@ -235,7 +241,7 @@ impl<'a, T: 'a> Effect<'a, T> {
         E: Into<Failed>,
     {
         let encode = self.encode;
-        self.calls.find = Some(Box::new(move |Sent { key, .. }| {
+        self.calls.find = Some(Box::new(move |KeyedRequest { key, .. }| {
             Box::pin(async move {
                 Ok(match find(Call::new(key, (), true)).await.map_err(Into::into)? {
                     Found::Done(value) => Found::Done(encode(&value).map_err(unfit)),
@@ -272,7 +278,7 @@ impl<T> fmt::Debug for Effect<'_, T> {
     }
 }
 
-/// Why a value cannot be stored or read, as the end of a sentence about it.
+/// Says why a value cannot be stored or read, in words that follow a subject such as "its request".
 pub(crate) fn unfit(invalid: InvalidValue) -> String {
     match invalid {
         InvalidValue::Encode { reason } => format!("cannot be serialized ({reason})"),
@@ -336,6 +342,7 @@ impl Failed {
         Self::new(Kind::Indeterminate, error)
     }
 
+    /// Converts the failure into the delivery's error. An unknown outcome always becomes transient.
     pub(crate) fn into_error(self, effect: &str) -> Error {
         let is_unknown = matches!(self.kind, Kind::Unknown | Kind::Indeterminate);
         let source = if is_unknown && !is_transient(&*self.source) {

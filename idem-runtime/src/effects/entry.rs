@@ -33,7 +33,8 @@ pub struct Entry {
     pub first_at: SystemTime,
     /// Whether a newer key has taken the place of this one.
     pub is_replaced: bool,
-    /// Whether the call is known to be for an HTTP request, which nobody but its client delivers again.
+    /// Whether the call is known to be for an HTTP request. No broker redelivers those; only the client can repeat
+    /// them.
     pub is_for_request: bool,
 }
 
@@ -44,12 +45,14 @@ impl Entry {
         matches!(self.status, Status::NotDone | Status::Replaced) && self.error.as_deref() == Some(UNDONE)
     }
 
-    /// The columns that [`read`](Self::read) expects before the status.
+    /// The columns that [`read`](Self::read) expects. The query selects the row's status after them.
     pub(crate) const COLUMNS: &str =
         "effect_key, consumer, message_id, effect, request, result, error, first_at, fingerprint";
 
     pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
-        let (key, effect, status) = (EffectKey::read(row, 0)?, row.text(3)?, row.text(9)?);
+        let key = EffectKey::read(row, 0)?;
+        let effect = row.text(3)?;
+        let status = row.text(9)?;
         Ok(Self {
             key,
             consumer: row.text(1)?,
@@ -85,7 +88,7 @@ pub enum Status {
     NotDone,
     /// The effect's message has been processed.
     Applied,
-    /// The effect has got a new key, because nothing happened under this one, or that was undone.
+    /// The effect got a new key, because the call under this key did nothing or was undone.
     Replaced,
 }
 
@@ -107,7 +110,7 @@ impl Status {
         !matches!(self, Self::NotDone | Self::Applied | Self::Replaced)
     }
 
-    /// The status with this name. One that this release does not know counts as uncertain.
+    /// Parses a status. A name that this release does not know counts as uncertain.
     pub(crate) fn named(name: &str) -> Self {
         let status = Self::ALL.into_iter().find(|known| known.name() == name);
         status.unwrap_or(Self::Uncertain)

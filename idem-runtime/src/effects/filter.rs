@@ -70,7 +70,7 @@ impl Filter {
         self
     }
 
-    /// `status` is the expression for a row's status.
+    /// Returns the filter as an SQL condition. `status` is the SQL expression that computes a row's status.
     pub(crate) fn condition(&self, sql: &Syntax, status: &str) -> String {
         let status = match self.status {
             Some(wanted @ (Status::Applied | Status::Replaced)) => format!("{status} = '{wanted}'"),

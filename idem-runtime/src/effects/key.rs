@@ -32,7 +32,7 @@ use crate::message::tenant::Tenant;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct EffectKey(u128);
 
-/// <https://www.crockford.com/base32.html>
+/// The digits of Crockford's base 32: <https://www.crockford.com/base32.html>
 const DIGITS: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 
 static NAMESPACE: OnceLock<String> = OnceLock::new();
@@ -54,6 +54,7 @@ pub(crate) fn namespace() -> Option<&'static str> {
 }
 
 impl EffectKey {
+    /// Hashes the inputs into a key. `generation` counts how often the effect needed a new key.
     pub(crate) fn derive(
         namespace: &str,
         tenant: Option<&Tenant>,
@@ -67,8 +68,10 @@ impl EffectKey {
         let parts = ["idem effect", namespace, consumer, key, &version, effect, &generation];
         let mut digest = Sha256::new();
         for part in parts.into_iter().chain(tenant.map(Tenant::name)) {
+            // The length prefix keeps `"ab", "c"` from hashing like `"a", "bc"`.
             digest.update(format!("{}:{part}", part.len()));
         }
+
         let bytes = digest.finalize().into_iter().take(16);
         let bits = bytes.fold(0, |bits, byte| bits << 8 | u128::from(byte));
         // Set the version and the variant of a UUID.
@@ -80,13 +83,13 @@ impl EffectKey {
         key.map_err(|error| sqlx::Error::Decode(Box::new(error)))
     }
 
-    /// The form in which the ledger keeps a key that was replaced. It is in lower case, so that a statement about a
-    /// call under way, also one of an earlier release, never finds that row.
+    /// Returns the text under which the ledger keeps this key after a newer key replaced it. The text is in lower case,
+    /// so statements about a running call, including those of earlier releases, never match the replaced row.
     pub(crate) fn replaced(self) -> String {
         self.to_string().to_lowercase()
     }
 
-    /// The condition for this key's row, whether or not the key was replaced.
+    /// Returns the SQL condition for this key's row in the ledger, whether or not a newer key replaced it.
     pub(crate) fn row(self) -> String {
         format!("effect_key IN ('{self}', '{}')", self.replaced())
     }
@@ -165,10 +168,13 @@ mod tests {
         EffectKey::derive(namespace, None, Identity { consumer, key, version }, effect, generation)
     }
 
-    /// Another key for the same effect would charge again.
+    /// If a release derived another key for the same effect, the provider would charge again.
     #[test]
     fn p13_a_tenants_keys_never_change() {
-        let (tenant, consumer, key, version) = (Tenant::new("acme").ok(), "billing", "42", None);
+        let tenant = Tenant::new("acme").ok();
+        let consumer = "billing";
+        let key = "42";
+        let version = None;
         let key = EffectKey::derive(
             "shop",
             tenant.as_ref(),
@@ -195,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn p13_every_part_counts_and_none_runs_into_the_next() {
+    fn p13_keys_differ_if_any_input_or_the_boundary_between_inputs_differs() {
         let usual = ["shop", "billing", "refund:42", "charge"];
         let keys = std::collections::BTreeSet::from([
             key(usual, None, 0),

@@ -1,12 +1,12 @@
-//! What this process remembers about effects by their names: which it runs, and their permits for concurrent calls.
+//! Process-wide state about effects: which names run without the attribute, and the semaphores that limit their calls.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use crate::sqlx_internals::AsyncSemaphore;
 
-/// The consumers and names of effects that no attribute declares. Each runs before the handler that follows it, which
-/// can therefore tell it from an effect that an earlier program has left in the ledger.
+/// The consumer and name of each effect that this process ran through `Delivery::effect`. A handler that runs
+/// afterwards finds such an effect's row in the ledger, and uses this set to tell it from an effect that was renamed.
 static WITHOUT_ATTRIBUTE: Mutex<BTreeSet<(String, String)>> = Mutex::new(BTreeSet::new());
 
 pub(crate) fn note(consumer: &str, effect: &str) {
@@ -19,7 +19,8 @@ pub(crate) fn is_noted(consumer: &str, effect: &str) -> bool {
     noted.contains(&(consumer.to_owned(), effect.to_owned()))
 }
 
-/// The permits that bound the concurrent calls of an effect. All running deliveries with the same bound share them.
+/// Returns the semaphore that limits an effect to this many concurrent calls. All running deliveries with the same
+/// effect name and limit share it.
 pub(crate) fn permits(effect: &str, calls: u16) -> Arc<AsyncSemaphore> {
     static IN_USE: Mutex<Vec<(String, u16, Weak<AsyncSemaphore>)>> = Mutex::new(Vec::new());
     let mut in_use = IN_USE.lock().unwrap_or_else(PoisonError::into_inner);

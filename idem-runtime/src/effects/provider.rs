@@ -9,9 +9,16 @@ use std::time::Duration;
 /// use std::time::Duration;
 /// use idem::effects::Provider;
 ///
+/// // Stripe recognises a repeated idempotency key for 24 hours, so a call without an answer is simply repeated.
 /// const STRIPE: Provider = Provider::keyed(Duration::from_hours(24));
+///
+/// // A mail server has no such keys, so a call without an answer is not repeated.
 /// const SMTP: Provider = Provider::once().timeout(Duration::from_mins(2));
 /// ```
+///
+/// Pass the constant as `via` to `#[effect]`, or to [`Effect::new`](crate::effects::Effect::new). If a call's outcome
+/// is unknown and the call cannot safely be repeated, the delivery fails with `Error::EffectUncertain` or
+/// `Error::EffectTooOld`, until the outcome is recorded in the [`Ledger`](crate::effects::Ledger).
 ///
 /// # If a worker stops
 ///
@@ -74,8 +81,8 @@ impl Provider {
         }
     }
 
-    /// The end of the window in which nothing is sent, because a request takes time to arrive and clocks differ.
-    /// Default: a tenth of the window, and an hour at most.
+    /// Stops repeating requests this long before the provider's window ends, because a request takes time to arrive and
+    /// clocks differ. Default: a tenth of the window, and an hour at most.
     pub const fn margin(mut self, margin: Duration) -> Self {
         self.margin = margin;
         self
@@ -122,7 +129,7 @@ impl Provider {
     }
 }
 
-/// What the attribute checks at compile time.
+/// The attribute's expansion calls these methods to check a provider's settings at compile time.
 #[doc(hidden)]
 impl Provider {
     #[must_use]

@@ -17,12 +17,12 @@ use crate::protocol::session::Session;
 use crate::pruning::{Context, PruneError};
 use crate::registry::retain::Retain;
 
-/// The rows of a chunk pass through memory if they go into a file, with up to 128 KiB each.
+/// The most rows in one chunk. Rows that are archived to a file pass through memory, with up to 128 KiB each.
 const LARGEST_CHUNK: u32 = 500;
 
 const ARCHIVED: &str = "consumer, message_id, effect, effect_key, state, request, result, first_at";
 
-/// Marks the rows whose messages are done. Returns `None` if there is no ledger.
+/// Marks the ledger's rows as applied if their messages were processed. Returns `None` if there is no ledger.
 ///
 /// Reads first, and then writes by key: on MySQL, a write that looks at claims would wait for those in flight.
 pub(crate) async fn mark_applied<DB: Backend>(run: &Context<'_, DB>) -> Result<Option<LedgerSql>, Error> {
@@ -30,9 +30,10 @@ pub(crate) async fn mark_applied<DB: Backend>(run: &Context<'_, DB>) -> Result<O
     if !autonomous::exists(&mut guard, &EFFECTS).await? {
         return Ok(None);
     }
+
     let ledger = autonomous::ledger(&mut guard).await?;
     drop(guard);
-    // No message uses a result that has turned up under a replaced key, so that row stays stranded.
+    // Never mark a result that arrived under a replaced key. No handler used it, so its row stays stranded.
     let is_unused = format!("({REPLACED} AND state = 'done')");
     let unmarked = format!(
         "applied = {NOT_APPLIED} AND NOT {is_unused} AND {}",
@@ -51,6 +52,7 @@ pub(crate) async fn mark_applied<DB: Backend>(run: &Context<'_, DB>) -> Result<O
     Ok(Some(ledger))
 }
 
+/// Removes and archives the rows that are past their retention window and have no claim, one consumer at a time.
 pub(crate) async fn prune<DB: Backend>(
     run: &Context<'_, DB>,
     ledger: LedgerSql,
@@ -68,7 +70,7 @@ pub(crate) async fn prune<DB: Backend>(
         for past in past_effects(run, &consumer, now) {
             let unclaimed = format!("{past} AND NOT {} AND NOT ({has_successor})", ledger.has_claim());
             while let Some(keys) = effects_where(run, &unclaimed).await.map_err(PruneError::Database)? {
-                // A delivery that has come meanwhile has set `seen_at`.
+                // Check `past` again while removing, because a delivery may have updated `seen_at` since the search.
                 let removed = remove_effects(run, archive, &format!("{keys} AND {past}")).await?;
                 if removed == 0 {
                     break;
@@ -81,7 +83,8 @@ pub(crate) async fn prune<DB: Backend>(
     Ok(())
 }
 
-/// The conditions for rows that are past their claims' windows, and whose message was done or that did nothing.
+/// Returns SQL conditions for the consumer's rows that are older than their claims' retention window, and either were
+/// applied or belong to a call that did nothing.
 fn past_effects<DB: Backend>(run: &Context<'_, DB>, consumer: &str, now: i64) -> Vec<String> {
     let mut conditions = Vec::new();
     for (retain, applied, like) in [
@@ -99,9 +102,10 @@ fn past_effects<DB: Backend>(run: &Context<'_, DB>, consumer: &str, now: i64) ->
     conditions
 }
 
-/// The ledger's next consumer, at the cost of one lookup, and the database's time.
+/// Returns the next consumer that has rows in the ledger, with one index lookup, and the database's current time.
 async fn consumer_after<DB: Backend>(run: &Context<'_, DB>, consumer: &str) -> Result<Option<(String, i64)>, Error> {
-    let (now, consumer) = (DB::SYNTAX.now, DB::SYNTAX.text(consumer));
+    let now = DB::SYNTAX.now;
+    let consumer = DB::SYNTAX.text(consumer);
     let select =
         format!("SELECT consumer, {now} FROM idem_effects WHERE consumer > {consumer} ORDER BY consumer LIMIT 1");
     let row = autonomous::run_on(run.pool, &select).await?.rows.pop();
@@ -109,7 +113,8 @@ async fn consumer_after<DB: Backend>(run: &Context<'_, DB>, consumer: &str) -> R
     next.transpose().map_err(Error::at_letters)
 }
 
-/// Names one chunk of the rows that meet this condition by their keys, if any do.
+/// Finds one chunk of the rows that meet this condition. Returns a condition that lists their keys, or `None` if there
+/// are no such rows.
 async fn effects_where<DB: Backend>(run: &Context<'_, DB>, condition: &str) -> Result<Option<String>, Error> {
     let limit = run.chunk.min(LARGEST_CHUNK);
     let select = format!("SELECT effect_key FROM idem_effects AS e WHERE {condition} LIMIT {limit}");
@@ -131,6 +136,7 @@ async fn remove_effects<DB: Backend>(
         }
         autonomous::begin(&mut guard).await
     };
+
     let nesting = nesting.await.map_err(PruneError::Database)?;
     let taken = take_effects::<DB>(guard.connection(), archive.takes(), condition).await;
     let mut session = Session::on(&mut guard, nesting);
@@ -145,19 +151,22 @@ async fn remove_effects<DB: Backend>(
     Err(error)
 }
 
-/// Deletes rows. Returns how many, and those that a file has to get.
+/// Deletes the rows that meet the condition, after copying them if the archive is a table. Returns how many it deleted
+/// and, if the archive is a file, the lines to write there.
 async fn take_effects<DB: Backend>(
     conn: &mut DB::Connection,
     takes: Takes,
     condition: &str,
 ) -> sqlx::Result<(u64, Vec<Line>)> {
     let is_for_file = takes == Takes::Rows;
-    let (contents, lock) = (if is_for_file { ARCHIVED } else { "1" }, DB::SYNTAX.for_update);
+    let contents = if is_for_file { ARCHIVED } else { "1" };
+    let lock = DB::SYNTAX.for_update;
     let select = format!("SELECT effect_key, {contents} FROM idem_effects WHERE {condition} {lock}");
     let rows = DB::query(conn, select).await?.rows;
     let Some(keys) = by_keys::<DB>(&rows)? else {
         return Ok((0, Vec::new()));
     };
+
     if takes == Takes::Copies {
         let copy = format!(
             "INSERT INTO idem_effects_archive ({ARCHIVED}, archived_at) SELECT {ARCHIVED}, {} FROM idem_effects WHERE {keys}",
@@ -165,16 +174,25 @@ async fn take_effects<DB: Backend>(
         );
         DB::query(conn, copy).await?;
     }
+
     let deleted = DB::query(conn, format!("DELETE FROM idem_effects WHERE {keys}")).await?;
-    let lines = rows.iter().filter(|_| is_for_file).map(|row| line(&**row));
-    Ok((deleted.changed, lines.collect::<sqlx::Result<_>>()?))
+    let mut lines = Vec::new();
+    if is_for_file {
+        for row in &rows {
+            lines.push(line(&**row)?);
+        }
+    }
+    Ok((deleted.changed, lines))
 }
 
-/// The condition for the effects whose keys are in the first column, unless there are none.
+/// Returns an SQL condition that lists the effect keys in the rows' first column, or `None` if there are no rows.
 fn by_keys<DB: Backend>(rows: &[Box<dyn Row>]) -> sqlx::Result<Option<String>> {
     let keys = rows.iter().map(|row| Ok(DB::SYNTAX.text(&row.text(0)?)));
     let keys = keys.collect::<sqlx::Result<Vec<_>>>()?;
-    Ok((!keys.is_empty()).then(|| format!("effect_key IN ({})", keys.join(", "))))
+    if keys.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(format!("effect_key IN ({})", keys.join(", "))))
 }
 
 fn line(row: &dyn Row) -> sqlx::Result<Line> {

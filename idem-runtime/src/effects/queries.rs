@@ -1,4 +1,4 @@
-//! The statements on an effect's row in the ledger.
+//! Builds the SQL statements that change an effect's row in the ledger.
 //!
 //! Each change can safely be repeated, and the row is read back *after* its commit, in the same packet: a cluster
 //! may confirm the commit of a transaction that it has already taken away.
@@ -10,9 +10,9 @@ use crate::backend::ledger::{NOT_APPLIED, REPLACED, UNDONE, has_undone};
 use crate::backend::letters::MARK;
 use crate::backend::syntax::{Syntax, or_null};
 use crate::backend::transactions::random_number;
-use crate::effects::effect::{Calls, Json, Sent};
+use crate::effects::effect::{Calls, Json, KeyedRequest};
 use crate::effects::key::EffectKey;
-use crate::effects::record::{Content, Record, SKIPPED, State, WITH_FIND};
+use crate::effects::record::{Content, LedgerState, Record, SKIPPED, WITH_FIND};
 use crate::error::Error;
 use crate::message::fingerprint::Digest;
 use crate::message::time::day::Day;
@@ -20,61 +20,76 @@ use crate::protocol::failpoints;
 use crate::protocol::request::MessageRequest;
 use crate::verdict::group;
 
-/// How much of an effect's name fits into its column beside a space and a key.
+/// The row of a replaced key has `"{name} {key}"` in its column `effect`. This many bytes remain for the name.
 const NAME_OF_REPLACED: usize = 255 - 27;
 
-/// The statements of one delivery on one effect.
+/// Builds the SQL that one delivery sends for one effect. Most fields are fragments of SQL.
 pub(crate) struct Statements {
     sql: &'static Syntax,
-    /// The values of the primary key, and the day.
+    /// The SQL values for the columns `consumer`, `message_id`, `effect` and `day`.
     values: String,
-    /// The conditions for the message's rows, for this effect's, and for other calls that may have acted.
+    /// The condition for all of the message's rows in the ledger.
     rows: String,
+    /// The condition for this effect's row.
     row: String,
+    /// The condition for the message's other rows whose calls may have acted.
     others: String,
     name: String,
-    /// The message's claims, from the word FROM on.
+    /// The FROM and WHERE clauses that select the message's claims.
     claims: String,
     fingerprint: Option<Digest>,
     pub(crate) content: Content,
-    /// In a replay, the further condition that the letter is still this worker's.
+    /// In a replay, an extra condition that no other worker took over the dead letter. Otherwise empty.
     letter: String,
+    /// A random number that identifies this delivery as the holder of the row's lease.
     owner: i64,
+    /// The length of the lease, in milliseconds.
     lease: u128,
+    /// For how many milliseconds a request may be repeated under its key. `None` if the provider has no keys.
     window: Option<u128>,
-    /// What each change adds to the token.
+    /// What each change adds to the row's fencing token: 1, or [`WITH_FIND`] if the effect has a `find`.
     step: i64,
-    /// The state and the error with which `start` and `take` open a key.
-    opens_as: (State, Option<&'static str>),
+    /// The state that `start` and `take` write: "started" for a call, and "declined" for a skip.
+    opening_state: LedgerState,
+    /// The error that `start` and `take` write. Only a skip has one.
+    opening_error: Option<&'static str>,
 }
 
 impl Statements {
+    /// In a replay, `letter` has the id and the revision of the dead letter.
     pub(crate) fn new(
         sql: &'static Syntax,
         message: &MessageRequest<'_>,
         calls: &Calls<'_>,
         letter: Option<(i64, i64)>,
     ) -> Self {
-        let (name, provider) = (calls.name, calls.provider);
-        let [consumer, key, effect] = [message.consumer, message.identity().key, name].map(|text| sql.text(text));
-        // A call from before the handler had a business key is under the message's own.
+        let name = calls.name;
+        let provider = calls.provider;
+        let consumer = sql.text(message.consumer);
+        let key = sql.text(message.identity().key);
+        let effect = sql.text(name);
+
+        // A call that was made before the handler had a business key is stored under the message's own key.
         let own = sql.text(message.key.as_ref().map_or(message.identity().key, |own| own.as_str()));
         let plain = message.places().into_iter().filter(|claim| claim.day.is_none());
         let keys: Vec<String> = plain.map(|claim| sql.text(claim.key)).collect();
-        let keys = or_null((!keys.is_empty()).then(|| keys.join(", ")));
+        let keys = or_null(if keys.is_empty() { None } else { Some(keys.join(", ")) });
         let is_replay = letter.is_some();
         let letter = letter.map(|(id, revision)| {
             format!(" AND EXISTS (SELECT 1 FROM idem_dead_letters WHERE id = {id} AND revision = {revision})")
         });
+
+        // A replay ignores the claim that marks its own message as dead-lettered.
         let unless = if is_replay {
             " AND (result IS NULL OR result NOT LIKE '!:given_up:%')"
         } else {
             ""
         };
+
         let owner = random_number().max(1);
         failpoints::leases(owner);
-        // A corrected payload is meant to differ.
-        let fingerprint = message.fingerprint.filter(|_| !is_replay);
+        // A replay does not compare fingerprints, because an operator may have corrected the payload on purpose.
+        let fingerprint = if is_replay { None } else { message.fingerprint };
         Self {
             sql,
             values: format!("{consumer}, {key}, {effect}, {}", or_null(message.day.map(Day::number))),
@@ -97,32 +112,36 @@ impl Statements {
             lease: provider.lease.as_millis(),
             window: provider.usable().map(|usable| usable.as_millis()),
             step: if calls.find.is_some() { WITH_FIND } else { 1 },
-            opens_as: (State::Started, None),
+            opening_state: LedgerState::Started,
+            opening_error: None,
         }
     }
 
     /// Makes [`start`](Self::start) and [`take`](Self::take) record a skip, which needs no lease.
     pub(crate) fn skip_instead(&mut self) {
-        (self.opens_as, self.lease) = ((State::Declined, Some(SKIPPED)), 0);
+        self.opening_state = LedgerState::Declined;
+        self.opening_error = Some(SKIPPED);
+        self.lease = 0;
     }
 
-    /// Changes the row if it still has this token.
+    /// Returns an UPDATE that locks the row and raises its token, but matches only if the row still has this token.
     pub(crate) fn fence(&self, token: i64) -> String {
         let row = &self.row;
         format!("UPDATE idem_effects SET token = token + 1 WHERE {row} AND token = {token}")
     }
 
-    /// Changes the row if it still has the result of the call with this key.
+    /// Like [`fence`](Self::fence), but matches only if the row still has the result of the call with this key.
     pub(crate) fn fence_result(&self, key: EffectKey) -> String {
         let row = &self.row;
         format!("UPDATE idem_effects SET token = token + 1 WHERE {row} AND state = 'done' AND effect_key = '{key}'")
     }
 
+    /// Whether this delivery holds the record's lease, and so may call the provider.
     pub(crate) fn holds(&self, record: &Record) -> bool {
-        record.owner == self.owner && record.state == State::Started
+        record.owner == self.owner && record.state == LedgerState::Started
     }
 
-    /// Fails if the effect may have been called for other content under the same key.
+    /// Compares the message's fingerprint with the stored one. Fails if they differ and the stored call may have acted.
     pub(crate) fn compare(&self, record: &Record) -> Result<(), Error> {
         match (&self.fingerprint, record.content.fingerprint()) {
             (Some(ours), Some(stored)) if record.state.may_have_acted() => Error::unless_same(ours.compare(&stored)),
@@ -130,16 +149,23 @@ impl Statements {
         }
     }
 
-    /// The column `fingerprint` as a constant.
+    /// Returns the SQL literal for the column `fingerprint`.
     fn fingerprint(&self) -> String {
         self.sql.text_or_null(self.content.column(None).as_deref())
     }
 
-    /// Records "started" unless the message has a claim or the row exists. An existing row [ages](Self::ageing).
-    pub(crate) fn start(&self, call: &Sent) -> String {
-        let (sql, values, claims, letter) = (self.sql, &self.values, &self.claims, &self.letter);
-        let (owner, lease, window) = (self.owner, self.lease, or_null(self.window));
-        let (state, error) = (self.opens_as.0.name(), sql.text_or_null(self.opens_as.1));
+    /// Returns an INSERT that records the call as started and takes its lease, unless the message has a claim. If the
+    /// row exists already, the statement only [updates its age](Self::ageing).
+    pub(crate) fn start(&self, call: &KeyedRequest) -> String {
+        let sql = self.sql;
+        let values = &self.values;
+        let claims = &self.claims;
+        let letter = &self.letter;
+        let owner = self.owner;
+        let lease = self.lease;
+        let window = or_null(self.window);
+        let state = self.opening_state.name();
+        let error = sql.text_or_null(self.opening_error);
         let token = if self.step == WITH_FIND { WITH_FIND } else { 0 };
         format!(
             "INSERT INTO idem_effects (consumer, message_id, effect, day, state, error, effect_key, request, fingerprint, \
@@ -158,14 +184,18 @@ impl Statements {
 
     /// Like [`start`](Self::start), for a delivery that has no request yet, and so inserts nothing.
     pub(crate) fn touch(&self) -> String {
-        let (ageing, row, claims) = (self.ageing(), &self.row, &self.claims);
+        let ageing = self.ageing();
+        let row = &self.row;
+        let claims = &self.claims;
         format!("UPDATE idem_effects SET {ageing} WHERE {row} AND NOT EXISTS (SELECT 1 {claims})")
     }
 
-    /// The assignments by which a row ages by the time that has passed, so a clock that steps back cannot make it
-    /// younger. It also takes on a shorter window, so that its status agrees with what this delivery decides.
+    /// Returns SQL assignments that add the time since the last delivery to the row's `age`. The age only grows, so a
+    /// clock that steps back cannot lengthen the provider's window. They also lower `max_age` to this delivery's
+    /// window, so that the status which operators see agrees with what this delivery decides.
     fn ageing(&self) -> String {
-        let (now, limit) = (self.sql.now, self.window.unwrap_or(0));
+        let now = self.sql.now;
+        let limit = self.window.unwrap_or(0);
         format!(
             "age = idem_effects.age + CASE WHEN {now} > idem_effects.seen_at THEN {now} - idem_effects.seen_at ELSE 0 END, \
              max_age = CASE WHEN idem_effects.max_age > {limit} THEN {limit} ELSE idem_effects.max_age END, \
@@ -173,15 +203,23 @@ impl Statements {
         )
     }
 
-    /// Takes the lease, unless anything has happened since the record was read. With a call, the window starts again.
-    pub(crate) fn take(&self, seen: &Record, afresh: Option<&(i64, Sent)>) -> String {
-        let (sql, row, claims, letter) = (self.sql, &self.row, &self.claims, &self.letter);
-        let (owner, lease) = (self.owner, self.lease);
-        let (state, error) = (self.opens_as.0.name(), sql.text_or_null(self.opens_as.1));
+    /// Returns an UPDATE that takes the row's lease, unless the row changed since `seen` was read. If `afresh` has a
+    /// generation and a request, these replace the stored ones, and the provider's window starts again.
+    pub(crate) fn take(&self, seen: &Record, afresh: Option<&(i64, KeyedRequest)>) -> String {
+        let sql = self.sql;
+        let row = &self.row;
+        let claims = &self.claims;
+        let letter = &self.letter;
+        let owner = self.owner;
+        let lease = self.lease;
+        let state = self.opening_state.name();
+        let error = sql.text_or_null(self.opening_error);
         let mut token = seen.token.saturating_add(self.step);
-        let (mut restart, mut keep) = (String::new(), String::new());
-        if let Some((generation, Sent { key, request })) = afresh {
-            // No earlier request can act, so it no longer matters how those were sent.
+        let mut restart = String::new();
+        let mut keep = String::new();
+        if let Some((generation, KeyedRequest { key, request })) = afresh {
+            // Round the token down to a multiple of the step, which forgets whether earlier requests had a `find`. None
+            // of those requests can act any more.
             token -= token % self.step;
             restart = format!(
                 ", generation = {generation}, effect_key = '{key}', request = {}, fingerprint = {}, error = {error}, \
@@ -202,9 +240,12 @@ impl Statements {
         )
     }
 
-    /// Gives the key that this worker has just replaced a row of its own.
+    /// Returns an INSERT that keeps the key which this worker just replaced in a row of its own, so that a late success
+    /// under that key can still be recorded.
     fn keep_replaced(&self, old: &Record) -> String {
-        let (sql, row, owner) = (self.sql, &self.row, self.owner);
+        let sql = self.sql;
+        let row = &self.row;
+        let owner = self.owner;
         let end = self.name.floor_char_boundary(NAME_OF_REPLACED);
         let name = self.name.get(..end).unwrap_or_default();
         let error = old.result.as_ref().err().filter(|error| !error.is_empty());
@@ -223,42 +264,47 @@ impl Statements {
         )
     }
 
-    /// Notes that this delivery's payload was refused, so that an operator can accept the call for it.
+    /// Returns an UPDATE that notes which payload was refused, so that an operator can accept the stored call for it.
     pub(crate) fn refuse(&self, seen: &Record) -> String {
         let column = self
             .sql
             .text_or_null(seen.content.column(Some(&self.content)).as_deref());
-        let (row, token) = (&self.row, seen.token);
+        let row = &self.row;
+        let token = seen.token;
         format!("UPDATE idem_effects SET fingerprint = {column} WHERE {row} AND token = {token}")
     }
 
+    /// Returns an UPDATE that extends this delivery's lease.
     pub(crate) fn renew(&self) -> String {
         self.fenced(&format!("ends_at = {} + {}", self.sql.now, self.lease))
     }
 
-    /// Ends the lease after a call without a result.
-    pub(crate) fn release(&self, state: State, error: &str) -> String {
-        let (state, error) = (state.name(), data::text(&group::stored(error)));
+    /// Returns an UPDATE that stores the state and the error of a call without a result, and ends the lease.
+    pub(crate) fn release(&self, state: LedgerState, error: &str) -> String {
+        let state = state.name();
+        let error = data::text(&group::stored(error));
         let now = self.sql.now;
         self.fenced(&format!(
             "state = '{state}', error = {error}, owner = 0, ends_at = {now}"
         ))
     }
 
+    /// Returns an UPDATE that makes these changes only while this delivery is still the row's owner.
     fn fenced(&self, changes: &str) -> String {
         let Self { step, row, owner, .. } = self;
         format!("UPDATE idem_effects SET {changes}, token = token + {step} WHERE {row} AND owner = {owner}")
     }
 
-    /// A success is a fact, so it needs no lease, but it counts only for its own key. The first result wins.
+    /// Returns an UPDATE that stores the result of the call with this key, unless a result is stored already. It does
+    /// not check the lease, because the provider acted no matter who holds the lease now.
     pub(crate) fn finish(&self, key: EffectKey, result: &Json) -> String {
         let condition = format!("{} AND {} AND result IS NULL", self.rows, key.row());
         finish(result, "", &condition)
     }
 }
 
-/// Records that the effects which meet this condition are done, even if their result cannot be stored, unless they were
-/// undone. `more` has further assignments, each after a comma.
+/// Returns an UPDATE that marks the effects which meet this condition as done, even if their result cannot be stored.
+/// It skips effects that were undone. `more` has further assignments, each after a comma.
 pub(crate) fn finish(result: &Json, more: &str, condition: &str) -> String {
     let error = data::text_or_null(result.as_ref().err().map(String::as_str));
     let result = data::text_or_null(result.as_deref().ok());
@@ -269,15 +315,18 @@ pub(crate) fn finish(result: &Json, more: &str, condition: &str) -> String {
     )
 }
 
-/// Undoes the pruner's note that this key's message is done, since that message has come again.
+/// Returns an UPDATE that marks this key's row as not applied. The pruner may have marked it as applied, but the
+/// message is being delivered again.
 pub(crate) fn reopen(key: EffectKey) -> String {
     format!("UPDATE idem_effects SET applied = {NOT_APPLIED} WHERE effect_key = '{key}'")
 }
 
-/// Marks the letter of the effect's message for replay, unless another of its effects was undone.
+/// Returns an UPDATE that marks the dead letter of the effect's message for replay, unless another effect of that
+/// message was undone.
 pub(crate) fn wake_letter(sql: &Syntax, key: EffectKey) -> String {
-    let [consumer, message] = ["consumer", "message_id"]
-        .map(|column| format!("(SELECT {column} FROM idem_effects WHERE effect_key = '{key}')"));
+    let select = |column: &str| format!("(SELECT {column} FROM idem_effects WHERE effect_key = '{key}')");
+    let consumer = select("consumer");
+    let message = select("message_id");
     format!(
         "UPDATE idem_dead_letters SET {MARK} \
          WHERE consumer = {consumer} AND state IN ('dead', 'replay') AND coalesce(business_key, message_id) = {message} \

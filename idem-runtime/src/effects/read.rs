@@ -19,8 +19,8 @@ pub trait Reads<DB: Backend>: Send + Sync {
     fn read<'t>(&'t self, conn: &'t mut DB::Connection) -> BoxFuture<'t, Answer<Option<Json>>>;
 }
 
-/// What the handler's transaction has to run before its body is told that an effect was skipped, or gets a result that
-/// another request may use up first.
+/// An UPDATE that locks the effect's row in the handler's transaction, and checks that the row did not change. It runs
+/// before the body is told that the effect was skipped, or gets a result that another HTTP request may use up first.
 #[derive(Clone)]
 pub(crate) struct Fence {
     pub(super) effect: String,
@@ -28,21 +28,19 @@ pub(crate) struct Fence {
 }
 
 impl Fence {
-    /// Fails if the row has changed since the skip. Otherwise locks it, and raises its token, so that no rival can
-    /// start a call unless this transaction rolls back.
+    /// Runs the UPDATE, and fails with `InFlight` if the row changed since it was read. Otherwise the row is locked and
+    /// has a higher token, so no other delivery can start a call unless this transaction rolls back.
     pub(crate) async fn pass<DB: Backend>(self, conn: &mut DB::Connection) -> Result<(), Error> {
-        match DB::query(conn, self.statement)
-            .await
-            .map_err(Error::at_letters)?
-            .changed
-        {
-            0 => Err(Error::effect_in_flight(&self.effect, std::time::Duration::ZERO)),
-            _ => Ok(()),
+        let updated = DB::query(conn, self.statement).await.map_err(Error::at_letters)?;
+        if updated.changed == 0 {
+            return Err(Error::effect_in_flight(&self.effect, std::time::Duration::ZERO));
         }
+        Ok(())
     }
 }
 
-/// Runs `read` in a transaction that is rolled back. A write would be lost with it, so that is an error.
+/// Runs `read` in a transaction that is always rolled back. Fails the effect if `read` tries to write, because the
+/// write would be lost.
 pub(super) async fn read_only<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     read: &dyn Reads<DB>,
@@ -50,12 +48,14 @@ pub(super) async fn read_only<DB: Backend>(
     let level = autonomous::begin_reading(guard).await?;
     let before = changes::<DB>(guard.connection()).await;
     let answer = read.read(guard.connection()).await;
-    let has_changed = matches!((before, changes::<DB>(guard.connection()).await), (Some(a), Some(b)) if a != b);
+    let after = changes::<DB>(guard.connection()).await;
+    let has_changed = before.is_some() && after.is_some() && before != after;
     Session::on(guard, level).roll_back().await;
     if has_changed || answer.as_ref().is_err_and(|failed| is_refused_write(&*failed.source)) {
         let why = "it has tried to write or to lock rows, but may only read; do that in the handler's body";
         return Ok(Err(Failed::rejected(why)));
     }
+
     if !guard.is_usable() {
         let source = answer.map_or_else(|failed| failed.source, |_| "its connection has broken".into());
         return Ok(Err(Failed::rejected(Marked::transient(source))));
@@ -63,7 +63,8 @@ pub(super) async fn read_only<DB: Backend>(
     Ok(answer.inspect_err(|failed| guard.note_error(&*failed.source)))
 }
 
-/// How many rows the connection has written, on a database that has no read-only transactions.
+/// Returns how many rows the connection has written so far, or `None` if the database has read-only transactions and so
+/// needs no such count.
 async fn changes<DB: Backend>(conn: &mut DB::Connection) -> Option<i64> {
     let counted = DB::query(conn, DB::SYNTAX.count_changes?.to_owned()).await;
     counted.ok()?.rows.first()?.number(0).ok()

@@ -11,15 +11,16 @@ use crate::effects::effect::Json;
 use crate::effects::key::EffectKey;
 use crate::protocol::failpoints;
 
-/// What a program with `find` adds to the token. All others add 1, earlier releases too. So the token is a multiple of
-/// this only as long as every request under the key was sent with a `find`.
+/// A delivery whose effect has a `find` adds this to the row's token at each change. Other deliveries, and earlier
+/// releases, add 1. So the token is a multiple of this only if every request under the key was sent with a `find`.
 pub(crate) const WITH_FIND: i64 = 1 << 32;
 
-/// The error of a declined row whose key was never sent, because `read` has skipped the call.
+/// The text in the column `error` that marks a skip: `read` returned no request, so the key was never sent.
 pub(crate) const SKIPPED: &str = "it was skipped";
 
+/// What the ledger knows about the requests that were sent under one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum LedgerState {
     /// A request may have acted, or may still.
     Started,
     /// A request may have acted, and the provider answers this key with a stored error.
@@ -28,10 +29,11 @@ pub(crate) enum State {
     Rejected,
     /// No request with this key has acted, or ever will.
     Declined,
+    /// A request acted.
     Done,
 }
 
-impl State {
+impl LedgerState {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Started => "started",
@@ -47,31 +49,38 @@ impl State {
     }
 }
 
+/// An effect's row in the ledger, as a delivery reads it.
 pub(crate) struct Record {
-    pub(crate) state: State,
+    pub(crate) state: LedgerState,
     pub(crate) key: EffectKey,
+    /// How often the effect needed a new key.
     pub(crate) generation: i64,
+    /// The delivery that holds the lease, or 0.
     pub(crate) owner: i64,
+    /// The fencing token, by which a delivery notices that another one changed the row.
     pub(crate) token: i64,
     pub(crate) request: String,
+    /// The result, or else the column `error`.
     pub(crate) result: Json,
     pub(crate) content: Content,
-    /// How much of the window is used up.
+    /// How long ago the provider's window for this key started.
     pub(crate) age: Duration,
-    /// The usable window at its shortest since the key was first sent. `None` if the provider knew no keys then.
+    /// The shortest window, less its margin, that any delivery declared since the key was first sent. `None` if the
+    /// provider was declared without keys at that time.
     pub(crate) max_age: Option<Duration>,
+    /// When the lease ends or ended, in milliseconds on the database's clock.
     ends_at: i64,
     now: i64,
 }
 
 /// Another row of the same message, whose call may have acted.
-pub(crate) struct Other {
+pub(crate) struct OtherRow {
     pub(crate) message: String,
     pub(crate) effect: String,
     pub(crate) key: EffectKey,
 }
 
-impl Other {
+impl OtherRow {
     pub(crate) const COLUMNS: &str = "message_id, effect, effect_key";
 
     pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
@@ -88,12 +97,22 @@ impl Record {
 
     pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
         let state = row.text(1)?;
-        let mut known = [State::Started, State::Rejected, State::Declined, State::Done].into_iter();
+        let mut known = [
+            LedgerState::Started,
+            LedgerState::Rejected,
+            LedgerState::Declined,
+            LedgerState::Done,
+        ]
+        .into_iter();
         let owner = row.number(4)?;
-        // The testing kit does not wait for the lease of a worker that it has killed, nor for its call to settle.
+
+        // If the testing kit killed the lease's owner, treat the lease as long over. A test then waits neither for the
+        // lease nor for the provider's settle time.
         let is_long_over = owner != 0 && failpoints::is_dead(owner);
         Ok(Self {
-            state: known.find(|known| known.name() == state).unwrap_or(State::Spoiled),
+            state: known
+                .find(|known| known.name() == state)
+                .unwrap_or(LedgerState::Spoiled),
             key: EffectKey::read(row, 2)?,
             generation: row.number(3)?,
             owner,
@@ -101,7 +120,7 @@ impl Record {
             request: row.text(6)?,
             result: row.optional_text(7)?.ok_or(row.text(8)?),
             content: Content::read(row.optional_text(9)?.as_deref()),
-            // A cluster may have taken away the statement that brings `age` up to date.
+            // Add the time since `seen_at`, because a cluster may have rolled back the statement that updates `age`.
             age: span(row.number(10)?) + span(row.number(14)?.saturating_sub(row.number(13)?)),
             ends_at: if is_long_over { 0 } else { row.number(11)? },
             max_age: row.optional_number(12)?.map(span),
@@ -109,25 +128,30 @@ impl Record {
         })
     }
 
-    /// Whether `find` can see every request under this key. An earlier one may lack what `find` searches for.
+    /// Whether every request under this key was sent while the effect had a `find`. A request from before that may lack
+    /// what `find` searches for.
     pub(crate) fn was_sent_with_find(&self) -> bool {
         self.token > 0 && self.token % WITH_FIND == 0
     }
 
     pub(crate) fn is_undone(&self) -> bool {
-        self.state == State::Declined && self.result.as_ref().is_err_and(|error| error == UNDONE)
+        self.state == LedgerState::Declined && self.result.as_ref().is_err_and(|error| error == UNDONE)
     }
 
     pub(crate) fn is_skipped(&self) -> bool {
-        self.state == State::Declined && self.result.as_ref().is_err_and(|error| error == SKIPPED)
+        self.state == LedgerState::Declined && self.result.as_ref().is_err_and(|error| error == SKIPPED)
     }
 
     /// What is left of the lease, if someone holds it.
     pub(crate) fn leased_for(&self) -> Option<Duration> {
-        (self.owner != 0 && self.ends_at > self.now).then(|| span(self.ends_at - self.now))
+        if self.owner != 0 && self.ends_at > self.now {
+            Some(span(self.ends_at - self.now))
+        } else {
+            None
+        }
     }
 
-    /// For how long nothing can have been sent.
+    /// Returns the time since the last lease ended. No request can have been sent during that time.
     pub(crate) fn quiet_for(&self) -> Duration {
         span(self.now.saturating_sub(self.ends_at))
     }
@@ -158,7 +182,11 @@ impl Content {
         let mut content = Self::default();
         for word in column.into_iter().flat_map(|column| column.split(' ')) {
             if let Some(payload) = word.strip_prefix(PAYLOAD) {
-                content.correction = (payload != ORIGINAL).then(|| payload.to_owned());
+                content.correction = if payload == ORIGINAL {
+                    None
+                } else {
+                    Some(payload.to_owned())
+                };
             } else if word.starts_with(CLIENT) || word.starts_with(REQUEST) {
                 content.origin.push(word.to_owned());
             } else if !word.starts_with(REFUSED) {
@@ -168,16 +196,16 @@ impl Content {
         content
     }
 
-    /// The column's value, with the content of a delivery that was refused.
+    /// Formats the column `fingerprint`. `refused` is the content of a delivery that was refused, to be noted as well.
     pub(crate) fn column(&self, refused: Option<&Self>) -> Option<String> {
         let payload = self.correction.as_ref().map(|digest| format!("{PAYLOAD}{digest}"));
         let refused = refused.map(|other| format!("{REFUSED}{}", other.correction.as_deref().unwrap_or(ORIGINAL)));
         let words = [self.fingerprint.clone(), payload, refused];
         let words: Vec<String> = self.origin.iter().cloned().chain(words.into_iter().flatten()).collect();
-        (!words.is_empty()).then(|| words.join(" "))
+        if words.is_empty() { None } else { Some(words.join(" ")) }
     }
 
-    /// The fingerprint's bytes. Malformed digits give none, which no fingerprint equals.
+    /// Decodes the stored fingerprint. Malformed digits give an empty vector, which matches no message.
     pub(crate) fn fingerprint(&self) -> Option<Vec<u8>> {
         Some(hex::decode(self.fingerprint.as_ref()?).unwrap_or_default())
     }
@@ -187,7 +215,8 @@ pub(crate) fn digest(payload: &[u8]) -> String {
     hex::encode(Sha256::digest(payload))
 }
 
-/// The assignment that lets the call count for the payload that was last refused. The later word wins.
+/// Returns an SQL assignment that accepts the stored call for the payload that was last refused. It turns the word
+/// `refused:` into a second `payload:`, and [`Content::read`] uses the last one.
 pub(crate) fn accept_refused() -> String {
     format!("fingerprint = replace(fingerprint, '{REFUSED}', '{PAYLOAD}')")
 }

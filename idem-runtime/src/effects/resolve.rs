@@ -15,13 +15,13 @@ use crate::backend::Backend;
 use crate::backend::claims::Stored;
 use crate::backoff::Retries;
 use crate::dead_letters::queries::read_all;
-use crate::effects::effect::{Calls, Failed, Find, Found, Invoke, Json, Reread, Sent};
+use crate::effects::effect::{Calls, Failed, Find, Found, Invoke, Json, KeyedRequest, Reread};
 use crate::effects::key::{EffectKey, namespace};
 use crate::effects::provider::Provider;
 use crate::effects::queries::Statements;
-use crate::effects::queries::run::{Change, Seen};
+use crate::effects::queries::run::{Change, Snapshot};
 use crate::effects::read::{Fence, Reads};
-use crate::effects::record::{Other, Record, State, digest};
+use crate::effects::record::{LedgerState, OtherRow, Record, digest};
 use crate::effects::resolve::deadline::{Deadline, TimedCall};
 use crate::effects::resolve::next::{Next, next, pause};
 use crate::effects::resolve::request::HttpRequest;
@@ -39,22 +39,26 @@ use crate::protocol::slot::ConnectionSlot;
 use crate::sqlx_internals::timeout;
 use crate::verdict::received::Moment;
 
-pub(crate) enum Resolved {
+/// What a delivery has after it resolved an effect.
+pub(crate) enum Resolution {
+    /// The call with this key has this result. The handler's transaction must pass the fence, if there is one.
     Done(EffectKey, Json, Option<Fence>),
     /// The message has these claims, so nothing was called.
     Claimed(Vec<Stored>),
-    /// The message's claim is not fresh, so nothing was called.
+    /// A trial claim showed that the handler must not run, so nothing was called.
     Decided(Decision),
+    /// The effect's `read` skipped the call. The handler's transaction must pass the fence.
     Skipped(Fence),
 }
 
+/// Gets the effect's result for this message, and calls the provider only if that cannot act twice.
 pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
     slot: &'a mut ConnectionSlot<'_, DB>,
     message: &'a MessageRequest<'a>,
     calls: Calls<'e>,
     read: Option<&'a dyn Reads<DB>>,
     http: Option<HttpRequest>,
-) -> BoxFuture<'a, Result<Resolved, Error>> {
+) -> BoxFuture<'a, Result<Resolution, Error>> {
     const NO_NAMESPACE: &str =
         "its key needs a namespace; call `idem::effects::set_namespace(\"shop-production\")` at start-up";
     Box::pin(async move {
@@ -67,17 +71,22 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
             (None, _) => Err(Failed::rejected(Marked::outage(NO_NAMESPACE))),
             (_, Err(why)) => Err(Failed::rejected(format!("its request {why}"))),
         };
+
         let (namespace, request) = match ready {
             Ok(ready) => ready,
             Err(failed) => {
-                // A message that has a claim needs no call, so it is not refused.
+                // Report the failure only if the message has no claim. A duplicate needs no call, so it does not fail.
                 let claims = statements.run(slot, Change::None).await?.claims;
-                let claimed = (!claims.is_empty()).then_some(Resolved::Claimed(claims));
-                return claimed.ok_or_else(|| failed.into_error(name));
+                if claims.is_empty() {
+                    return Err(failed.into_error(name));
+                }
+                return Ok(Resolution::Claimed(claims));
             }
         };
         slot.note_store().await;
-        // Wait before "started" is recorded. Otherwise a delivery that ends meanwhile would leave its effect uncertain.
+
+        // Wait for a concurrency permit before "started" is recorded. Otherwise a delivery that is cancelled while it
+        // waits would leave its effect uncertain.
         let permits = calls.provider.concurrency.map(|most| names::permits(name, most));
         let _permit = match (permits.as_ref().and_then(|permits| permits.try_acquire(1)), &permits) {
             (None, Some(permits)) => {
@@ -86,6 +95,7 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
             }
             (permit, _) => permit,
         };
+
         let mut resolver = Resolver {
             slot,
             message,
@@ -101,6 +111,7 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
             can_find: calls.find.is_some(),
             http,
         };
+
         if calls.has_ledger {
             resolver.with_ledger(calls.call, calls.find).await
         } else {
@@ -109,7 +120,7 @@ pub(crate) fn resolve<'a, 'e: 'a, DB: Backend>(
     })
 }
 
-/// The digest of the payload, if this is the replay of a letter that has another one than it came with.
+/// Returns the digest of the corrected payload, if this delivery replays a dead letter whose payload was corrected.
 async fn correction<DB: Backend>(slot: &mut ConnectionSlot<'_, DB>) -> Result<Option<String>, Error> {
     let Some((id, _)) = slot.letter() else {
         return Ok(None);
@@ -122,7 +133,7 @@ async fn correction<DB: Backend>(slot: &mut ConnectionSlot<'_, DB>) -> Result<Op
     Ok(corrected.as_deref().map(digest))
 }
 
-/// Claims the message, and rolls back if it is fresh.
+/// Finds out whether the handler would run, by inserting the message's claim. A fresh claim is rolled back again.
 pub(crate) async fn try_claim<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     message: &MessageRequest<'_>,
@@ -137,56 +148,75 @@ pub(crate) async fn try_claim<DB: Backend>(
     Ok(decision)
 }
 
+/// The state of one delivery while it resolves one effect.
 struct Resolver<'a, 'c, DB: Backend> {
     slot: &'a mut ConnectionSlot<'c, DB>,
     message: &'a MessageRequest<'a>,
     name: &'a str,
     namespace: &'a str,
     provider: Provider,
+    /// The names of all the handler's effects, if it has the attribute.
     declared: Option<&'a [&'a str]>,
     request: String,
-    /// Replaces `request` whenever it is certain that no call has acted.
+    /// The user's `read`. It runs whenever no earlier call can have acted, and its value replaces `request`.
     read: Option<&'a dyn Reads<DB>>,
     reread: Reread<'a>,
     statements: Statements,
-    /// The message's other rows, as the last statement saw them.
-    others: Vec<Other>,
+    /// The message's other rows in the ledger, as the last statement read them.
+    others: Vec<OtherRow>,
     can_find: bool,
     http: Option<HttpRequest>,
 }
 
 impl<DB: Backend> Resolver<'_, '_, DB> {
-    async fn with_ledger(&mut self, call: Invoke<'_, Json>, find: Option<Find<'_>>) -> Result<Resolved, Error> {
+    /// Records the call as started and makes it. If an earlier delivery started it, decides whether to call again.
+    async fn with_ledger(&mut self, call: Invoke<'_, Json>, find: Option<Find<'_>>) -> Result<Resolution, Error> {
         let (requested, record) = match self.start().await? {
             Ok(started) => started,
             Err(resolved) => return Ok(resolved),
         };
+
         if self.statements.holds(&record) {
             return self.call(call, record, requested, None).await;
         }
-        let found = match find.filter(|_| record.state.may_have_acted()) {
+
+        // An earlier delivery left the row without a result. Ask the provider whether that call acted.
+        let find = if record.state.may_have_acted() {
+            find
+        } else {
+            drop(find);
+            None
+        };
+
+        let found = match find {
             Some(find) => self.find(find, &record).await?,
             None => None,
         };
+
         if let Some(Found::Done(result)) = &found {
             return self.finish(record.key, result).await;
         } else if found.is_some() {
             failpoints::stage(Stage::NotFound).await;
         }
-        // A message can be processed without a result only after a skip, and the statements do not see claims by day.
+
+        // After a skip, another delivery may have processed the message although the row has no result. The ledger's
+        // statements do not see claims in the table by days, so check for such a claim separately.
         if record.is_skipped() && self.message.day.is_some() {
             let decision = failpoints::spared(try_claim(self.slot.guard().await?, self.message)).await?;
             if !decision.is_fresh() {
-                return Ok(Resolved::Decided(decision));
+                return Ok(Resolution::Decided(decision));
             }
         }
+
         let next = next(&self.provider, &record, found.as_ref());
         if matches!(next, Next::Afresh | Next::NewKey)
             && let Some(skipped) = self.read_or_skip(Some(&record)).await?
         {
             return Ok(skipped);
         }
-        let (mut afresh, mut window) = (None, None);
+
+        let mut afresh = None;
+        let mut window = None;
         match next {
             Next::Repeat(left) => {
                 self.check_payload(&record).await?;
@@ -194,11 +224,12 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
                 window = Some(Deadline(requested, left));
             }
             Next::Afresh if self.can_keep_key(&record) => {
-                let (key, request) = (record.key, record.request.clone());
-                afresh = Some((record.generation, Sent { key, request }));
+                let key = record.key;
+                let request = record.request.clone();
+                afresh = Some((record.generation, KeyedRequest { key, request }));
             }
             Next::Afresh | Next::NewKey => {
-                afresh = Some((record.generation + 1, self.first_call(record.generation + 1)));
+                afresh = Some((record.generation + 1, self.new_request(record.generation + 1)));
             }
             Next::Wait(time) => return Err(Error::effect_in_flight(self.name, pause(&record, time))),
             Next::Uncertain => {
@@ -206,11 +237,14 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
                 return Err(self.uncertain(record.key));
             }
             Next::TooOld => {
-                let (effect, key) = (self.name.to_owned(), record.key.to_string());
+                let effect = self.name.to_owned();
+                let key = record.key.to_string();
                 return Err(Error::EffectTooOld { effect, key });
             }
         }
         self.require_time()?;
+
+        // Take the lease, and call only if no other worker changed the row first.
         let take = self.statements.take(&record, afresh.as_ref());
         let requested = Moment::now();
         match self.change(&take).await? {
@@ -219,10 +253,11 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         }
     }
 
-    /// Goes on from the row that another worker has changed first.
-    async fn overtaken(&mut self, record: Option<Record>) -> Result<Resolved, Error> {
+    /// Handles a lost race for the row: returns the other worker's result if it is stored, and otherwise fails with
+    /// `InFlight`.
+    async fn overtaken(&mut self, record: Option<Record>) -> Result<Resolution, Error> {
         match record {
-            Some(record) if record.state == State::Done => self.done(record).await,
+            Some(record) if record.state == LedgerState::Done => self.done(record).await,
             other => {
                 let lease = other.and_then(|record| record.leased_for());
                 Err(Error::effect_in_flight(self.name, lease.unwrap_or_default()))
@@ -230,33 +265,38 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         }
     }
 
-    /// Records "started", or waits as `in_flight` allows for another worker's lease. Returns the record, and a moment
-    /// before it was read.
-    async fn start(&mut self) -> Result<Result<(Moment, Record), Resolved>, Error> {
+    /// Records the call as started. If another worker holds the lease, waits for as long as `in_flight` allows. The
+    /// inner `Ok` has the row, after a moment from before it was read. The inner `Err` means that no call is needed.
+    async fn start(&mut self) -> Result<Result<(Moment, Record), Resolution>, Error> {
         let wait = Request::Message(self.message).in_flight().milliseconds();
         let wait = Duration::from_millis(wait.unwrap_or(10_000).unsigned_abs().into());
         let deadline = Deadline(Moment::now(), wait);
-        let (mut has_request, mut backoff) = (self.read.is_none(), Retries::new(u32::MAX));
+        let mut has_request = self.read.is_none();
+        let mut backoff = Retries::new(u32::MAX);
         self.require_time()?;
         self.reserve().await?;
+
         loop {
             self.require_time()?;
             let start = if has_request {
-                self.statements.start(&self.first_call(0))
+                self.statements.start(&self.new_request(0))
             } else {
                 self.statements.touch()
             };
+
             let requested = Moment::now();
-            let Seen { record, claims, .. } = self.run(Change::First(&start)).await?;
+            let Snapshot { record, claims, .. } = self.run(Change::First(&start)).await?;
             if !claims.is_empty() {
-                return Ok(Err(Resolved::Claimed(claims)));
+                return Ok(Err(Resolution::Claimed(claims)));
             }
+
             if let Some(record) = &record {
                 self.check_client(record)?;
                 self.statements.compare(record)?;
             }
+
             let lease = match record {
-                Some(record) if record.state == State::Done => return self.done(record).await.map(Err),
+                Some(record) if record.state == LedgerState::Done => return self.done(record).await.map(Err),
                 Some(record) => match self.wait_for_other(&record) {
                     Some(lease) => lease,
                     None => return Ok(Ok((requested, record))),
@@ -268,9 +308,10 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
                     has_request = true;
                     continue;
                 }
-                // Another node of a cluster has won, and its row has not arrived yet.
+                // Another node of a cluster inserted the row first, and it is not visible on this node yet.
                 None => Duration::ZERO,
             };
+
             if deadline.left().is_zero() {
                 return Err(Error::effect_in_flight(self.name, lease));
             }
@@ -280,7 +321,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         }
     }
 
-    /// For how long another worker may still be busy with the record.
+    /// Returns how long another worker may still be busy with the record, or `None` if this delivery need not wait.
     fn wait_for_other(&self, record: &Record) -> Option<Duration> {
         if self.statements.holds(record) {
             return None;
@@ -289,6 +330,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         lease.or_else(|| self.http.as_ref()?.wait_for_answer(record))
     }
 
+    /// In an HTTP endpoint, binds the request's idempotency key to its content. Does nothing elsewhere.
     async fn reserve(&mut self) -> Result<(), Error> {
         match &self.http {
             Some(http) => http.reserve(self.slot, self.name).await,
@@ -296,6 +338,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         }
     }
 
+    /// In an HTTP endpoint, fails if the stored call may have acted for another client.
     fn check_client(&self, record: &Record) -> Result<(), Error> {
         match &self.http {
             Some(http) => http.check_client(self.slot, record),
@@ -306,25 +349,29 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
     /// Asks the provider about the record's key. Returns `None` if that fails, but the call can be repeated anyway.
     async fn find(&mut self, find: Find<'_>, record: &Record) -> Result<Option<Found<Json>>, Error> {
         self.slot.release();
-        let (started, limit) = (Instant::now(), Deadline(Moment::now(), self.provider.timeout));
-        let (key, request) = (record.key, String::new());
-        let found = TimedCall::within(find(Sent { key, request }), limit).await;
+        let started = Instant::now();
+        let limit = Deadline(Moment::now(), self.provider.timeout);
+        let key = record.key;
+        let request = String::new();
+        let found = TimedCall::within(find(KeyedRequest { key, request }), limit).await;
         telemetry::found(self.message.consumer, self.name, key, &found, started);
-        // If the delivery ends here, `attempts` records that on this connection.
+
+        // Take a connection again: if the delivery ends here, `attempts` needs one to record the outcome.
         self.slot.guard().await.ok();
         match found {
             Ok(found) => Ok(Some(found)),
-            // A repetition under the same key is safe whatever `find` would have said.
+            // Ignore the failure of `find`: repeating the request under the same key is safe whatever the answer.
             Err(_) if matches!(next::<()>(&self.provider, record, None), Next::Repeat(_)) => Ok(None),
             Err(failed) => Err(match next(&self.provider, record, Some(&Found::<()>::NotSeen)) {
-                // No answer would allow a call yet, so the question must not cost the message an attempt.
+                // Even "not seen" would not allow a call yet, so report a wait, which costs the message no attempt.
                 Next::Wait(time) => Error::effect_in_flight(self.name, pause(record, time)),
                 _ => Failed::unknown(failed.source).into_error(self.name),
             }),
         }
     }
 
-    /// Fails if the loop's stop could cut a call off. This comes before each statement that records a call as started.
+    /// Fails if the consumer is shutting down and has less time left than a call may take. This check precedes each
+    /// statement that records a call as started, because a call that is cut off has an unknown outcome.
     fn require_time(&self) -> Result<(), Error> {
         match self.slot.time_left() {
             Some(left) if left < self.provider.timeout => Err(Error::effect_put_off(self.name)),
@@ -332,20 +379,23 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         }
     }
 
+    /// Commits a statement, and returns the effect's row as it is afterwards.
     async fn change(&mut self, change: &str) -> Result<Option<Record>, Error> {
         Ok(self.run(Change::Later(change)).await?.record)
     }
 
-    async fn run(&mut self, change: Change<'_>) -> Result<Seen, Error> {
+    async fn run(&mut self, change: Change<'_>) -> Result<Snapshot, Error> {
         let mut seen = self.statements.run(self.slot, change).await?;
         self.others = std::mem::take(&mut seen.others);
         Ok(seen)
     }
 
-    fn first_call(&self, generation: i64) -> Sent {
-        let (tenant, identity) = (self.slot.route.tenant.as_ref(), self.message.identity());
+    /// Returns the current request with the key of this generation.
+    fn new_request(&self, generation: i64) -> KeyedRequest {
+        let tenant = self.slot.route.tenant.as_ref();
+        let identity = self.message.identity();
         let key = EffectKey::derive(self.namespace, tenant, identity, self.name, generation);
         let request = self.request.clone();
-        Sent { key, request }
+        KeyedRequest { key, request }
     }
 }

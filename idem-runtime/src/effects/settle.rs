@@ -1,4 +1,4 @@
-//! Records what became of a call, within a transaction.
+//! Records the outcome of a call that an operator or a webhook reports, within the caller's transaction.
 
 use crate::backend::Backend;
 use crate::backend::ledger::{UNDONE, is_replaced};
@@ -26,17 +26,18 @@ pub enum Settled {
     NoSuchKey,
 }
 
-/// What someone has found out about a call.
+/// The outcome of a call, as an operator or a webhook reports it.
 pub(crate) enum Answer {
     /// The call returned this JSON.
     Done(String),
-    /// The same, in place of any stored result.
+    /// The call returned this JSON, which replaces any stored result.
     Replace(String),
     NotDone,
-    /// Has the expression for a row's status.
+    /// The call acted and was undone. The text is the SQL expression that computes a row's status.
     Undone(String),
 }
 
+/// Records the outcome for this key. If it is done or not done, also marks the message's dead letter for replay.
 pub(crate) async fn settle<DB: Backend>(
     conn: &mut DB::Connection,
     key: EffectKey,
@@ -45,7 +46,8 @@ pub(crate) async fn settle<DB: Backend>(
     let sql = DB::SYNTAX;
     let update = match finding {
         Answer::Done(result) => {
-            // A row that is done and has no request was erased, and a repeated webhook must not fill it again.
+            // Skip a row that is done and has no request: an operator erased its data, and a repeated webhook must not
+            // store the result again.
             let condition = format!(
                 "{} AND result IS NULL AND NOT (state = 'done' AND request IS NULL)",
                 key.row()
@@ -53,8 +55,8 @@ pub(crate) async fn settle<DB: Backend>(
             finish(&Ok(result), "", &condition)
         }
         Answer::Replace(result) => finish(&Ok(result), &format!(", {}", accept_refused()), &key.row()),
-        // Earlier releases keep the error of an undone key for the next one. `error` is assigned first, because MySQL
-        // assigns in order.
+        // Clear a leftover "undone" error, which earlier releases carry over to the next key. `error` is assigned
+        // before `state`, because on MySQL an assignment sees the ones before it.
         Answer::NotDone => format!(
             "UPDATE idem_effects SET error = CASE WHEN state <> 'declined' AND error = '{UNDONE}' THEN NULL ELSE error END, \
                state = 'declined', owner = 0, token = token + 1 \
@@ -63,10 +65,13 @@ pub(crate) async fn settle<DB: Backend>(
         ),
         Answer::Undone(status) => return undo::<DB>(conn, key, &status).await,
     };
+
     if DB::query(conn, update).await?.changed > 0 {
         DB::query(conn, wake_letter(sql, key)).await?;
         return Ok(Settled::Now);
     }
+
+    // Nothing changed, so read the row to report why.
     let query = format!("SELECT state, error, effect FROM idem_effects WHERE {}", key.row());
     Ok(match DB::query(conn, query).await?.rows.pop() {
         Some(row) if row.text(0)? == "done" => Settled::AlreadyDone,
@@ -76,18 +81,22 @@ pub(crate) async fn settle<DB: Backend>(
     })
 }
 
-/// Also takes the mark off the message's letters, because their replay would call the provider again.
+/// Records that a stranded effect was undone. Also unmarks the message's dead letters, because their replay would call
+/// the provider again.
 async fn undo<DB: Backend>(conn: &mut DB::Connection, key: EffectKey, status: &str) -> sqlx::Result<Settled> {
     lock::<DB>(conn, key).await?;
     let marked = lock_letters::<DB>(conn, key).await?;
+
     // The status is read without a lock: on MySQL, a locking read of claims would wait for those in flight.
     let query = format!("SELECT {status} FROM idem_effects AS e WHERE {}", key.row());
     let Some(row) = DB::query(conn, query).await?.rows.pop() else {
         return Ok(Settled::NoSuchKey);
     };
+
     if Status::named(&row.text(0)?) != Status::Stranded {
         return Ok(Settled::NotStranded);
     }
+
     let update = format!(
         "UPDATE idem_effects SET state = 'declined', result = NULL, error = '{UNDONE}', token = token + 1, seen_at = {} WHERE {}",
         DB::SYNTAX.now,

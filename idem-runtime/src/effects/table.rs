@@ -30,11 +30,20 @@ use crate::protocol::connection::ConnectionGuard;
 /// ```no_run
 /// # extern crate idem_runtime as idem;
 /// # #[cfg(feature = "sqlite")]
-/// # async fn example(pool: &sqlx::SqlitePool) -> Result<(), idem::Error> {
-/// use idem::effects::{Filter, Ledger, Status};
+/// # async fn example(pool: &sqlx::SqlitePool, key: idem::effects::EffectKey) -> Result<(), idem::Error> {
+/// use idem::effects::{Filter, Ledger, Settled, Status};
 ///
-/// for entry in Ledger::new(pool).list(&Filter::all().status(Status::Stranded), 100).await? {
+/// let ledger = Ledger::new(pool);
+///
+/// // Find the effects that happened although their messages were never processed.
+/// for entry in ledger.list(&Filter::all().status(Status::Stranded), 100).await? {
 ///     println!("{} of {} returned {:?}", entry.effect, entry.message, entry.result);
+/// }
+///
+/// // A webhook reports that the call with this key succeeded. Store what `call` would have returned.
+/// let charge_id = "ch_1042".to_owned();
+/// if ledger.settle(&key, &charge_id).await? == Settled::NoSuchKey {
+///     println!("{key} belongs to another deployment, or was pruned");
 /// }
 /// # Ok(())
 /// # }
@@ -165,7 +174,8 @@ impl<DB: Backend> Ledger<DB> {
     ///
     /// Those of [`list`](Self::list).
     pub async fn show(&self, key: &EffectKey) -> Result<Option<Entry>, Error> {
-        let (status, condition) = (self.status().await?, key.row());
+        let status = self.status().await?;
+        let condition = key.row();
         Ok(self.entries(&status, &condition, 1).await?.pop())
     }
 
@@ -219,7 +229,7 @@ impl<DB: Backend> Ledger<DB> {
         self.change(*key, Answer::Undone(self.status().await?)).await
     }
 
-    /// The expression for a row's status.
+    /// Returns the SQL expression that computes a row's status.
     pub(crate) async fn status(&self) -> Result<String, Error> {
         Ok(self.sql().await?.status())
     }
@@ -270,7 +280,8 @@ impl<DB: Backend> DeadLetters<DB> {
     /// Those of [`Ledger::list`].
     pub async fn effects(&self, filter: &LetterFilter) -> Result<Vec<Entry>, Error> {
         let ledger = Ledger::new(&self.pool);
-        let (status, letters) = (ledger.status().await?, filter.condition(DB::SYNTAX));
+        let status = ledger.status().await?;
+        let letters = filter.condition(DB::SYNTAX);
         let condition = format!(
             "applied = {NOT_APPLIED} AND {status} <> 'applied' \
              AND ((e.consumer, e.message_id) IN (SELECT {ACTION} FROM idem_dead_letters WHERE {letters}) \

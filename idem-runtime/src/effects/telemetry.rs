@@ -19,7 +19,7 @@ pub(crate) fn called<T>(consumer: &str, effect: &str, key: EffectKey, answer: &A
         Err(Kind::Declined) => "declined",
         Err(Kind::Indeterminate) => "indeterminate",
     };
-    report(consumer, effect, key, ["call", outcome], started);
+    report(consumer, effect, key, "call", outcome, started);
 }
 
 pub(crate) fn found<T>(consumer: &str, effect: &str, key: EffectKey, found: &Answer<Found<T>>, started: Instant) {
@@ -29,10 +29,17 @@ pub(crate) fn found<T>(consumer: &str, effect: &str, key: EffectKey, found: &Ans
         Ok(Found::NotSeen) => "not_seen",
         Err(_) => "unknown",
     };
-    report(consumer, effect, key, ["find", outcome], started);
+    report(consumer, effect, key, "find", outcome, started);
 }
 
-fn report(consumer: &str, effect: &str, key: EffectKey, [operation, outcome]: [&'static str; 2], started: Instant) {
+fn report(
+    consumer: &str,
+    effect: &str,
+    key: EffectKey,
+    operation: &'static str,
+    outcome: &'static str,
+    started: Instant,
+) {
     let duration = started.elapsed();
     #[cfg(feature = "metrics")]
     EFFECT_DURATION

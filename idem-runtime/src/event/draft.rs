@@ -16,17 +16,33 @@ use crate::message::tenant::Tenant;
 /// [`Claim::publish`](crate::delivery::Claim::publish) or [`publish`](crate::publish()), which also report what is wrong
 /// with it.
 ///
-/// ```
+/// ```no_run
 /// # extern crate idem_runtime as idem;
+/// # #[cfg(feature = "sqlite")]
+/// # async fn example(pool: &sqlx::SqlitePool) -> Result<(), idem::Error> {
 /// let event = idem::Event::new("orders.shipped", &["parcel-1", "parcel-2"])
-///     .key(42)
+///     .key(42) // Events with the same key are sent in order.
 ///     .topic("orders")
 ///     .header("tenant", "acme");
+///
+/// // In a handler, write `tx.publish(event)?` instead.
+/// let mut transaction = idem::begin(pool).await?;
+/// idem::publish(&mut transaction, event).await?;
+/// transaction.commit().await?;
+/// # Ok(())
+/// # }
 /// ```
+///
+/// # Errors
+///
+/// The builder's methods never fail. An invalid event, such as one with an empty name or a reserved header, keeps its
+/// first error, and publishing it fails with [`Error::InvalidEvent`](crate::Error::InvalidEvent) before anything is
+/// written.
 #[derive(Clone)]
 #[must_use = "an event does nothing until it is published"]
 pub struct Event(pub(crate) Result<Draft, InvalidEvent>);
 
+/// The fields of an [`Event`] that is valid so far.
 #[derive(Clone)]
 pub(crate) struct Draft {
     pub(crate) name: String,
@@ -156,9 +172,9 @@ impl Event {
 }
 
 impl Draft {
-    /// The id that [`Event::id_from`] asks for.
+    /// Derives the id from the key given to [`Event::id_from`], or returns `None` if none was given.
     pub(crate) fn id(&self, tenant: Option<&Tenant>) -> Option<EventId> {
-        Some(EventId::of_key(tenant, self.id_from.as_ref()?.as_str(), &self.name))
+        Some(EventId::for_key(tenant, self.id_from.as_ref()?.as_str(), &self.name))
     }
 
     pub(crate) fn into_row(mut self, id: &impl ToString) -> Result<EventRow, InvalidEvent> {
@@ -167,10 +183,12 @@ impl Draft {
         if !self.headers.contains_key(TRACEPARENT) {
             self.headers.remove(TRACESTATE);
         }
+
         let milliseconds = |time: SystemTime| {
             let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
             i64::try_from(since.as_nanos().div_ceil(1_000_000)).unwrap_or(i64::MAX)
         };
+
         let row = EventRow {
             key_hash: key_hash(self.key.as_deref().unwrap_or(&id)),
             id,
@@ -181,13 +199,14 @@ impl Draft {
             headers: serde_json::to_string(&self.headers).map_err(|error| InvalidEvent::Payload(error.to_string()))?,
             not_before: self.not_before.map(milliseconds),
         };
+
         match row.bytes() {
             ..=MAX_EVENT_BYTES => Ok(row),
             bytes => Err(InvalidEvent::TooLarge(bytes)),
         }
     }
 
-    /// Sets a header unless the user has.
+    /// Sets a header, unless it is already set or `value` is `None`.
     pub(crate) fn or_header(&mut self, name: &str, value: Option<&str>) {
         if let Some(value) = value {
             self.headers.entry(name.to_owned()).or_insert_with(|| value.to_owned());
@@ -197,11 +216,14 @@ impl Draft {
 
 /// Validates a name, topic or key. 255 bytes are the limit of a short string in AMQP.
 pub(crate) fn label(part: &'static str, text: String) -> Result<String, InvalidEvent> {
-    let fault = match text.len() {
-        0 => "is empty",
-        256.. => "is too long",
-        _ if text.contains(char::is_control) => "contains a control character",
-        _ => return Ok(text),
+    let fault = if text.is_empty() {
+        "is empty"
+    } else if text.len() > 255 {
+        "is too long"
+    } else if text.contains(char::is_control) {
+        "contains a control character"
+    } else {
+        return Ok(text);
     };
     Err(InvalidEvent::Label { part, fault })
 }

@@ -55,15 +55,18 @@ pub(crate) fn is_value(value: &str) -> bool {
     !value.is_empty() && !value.contains(char::is_control)
 }
 
-/// A header of the message that is handled. A header that could not travel on is left out, since its producer must not
-/// be able to fail the delivery with it.
+/// Returns a header of the message that is being handled, for its events to inherit. An invalid or overlong value is
+/// ignored, so that the message's producer cannot make the delivery fail with it.
 pub(crate) fn inherited<'r>(received: Option<&'r Received>, name: &str) -> Option<&'r str> {
     let value = str::from_utf8(decode::header(received?.headers(), name)?).ok()?;
-    (is_value(value) && value.len() <= MAX_INHERITED_BYTES).then_some(value)
+    if !is_value(value) || value.len() > MAX_INHERITED_BYTES {
+        return None;
+    }
+    Some(value)
 }
 
-/// A message's key as a header's value.
-pub(crate) fn of_key(key: &str) -> String {
+/// Converts a message's key into a valid header value, by escaping control characters.
+pub(crate) fn from_key(key: &str) -> String {
     if is_value(key) {
         key.to_owned()
     } else {

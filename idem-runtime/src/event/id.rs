@@ -23,7 +23,8 @@ use crate::message::tenant::Tenant;
 pub struct EventId(Uuid);
 
 impl EventId {
-    pub(crate) fn of_message(tenant: Option<&Tenant>, identity: Identity<'_>, name: &str, number: usize) -> Self {
+    /// Derives the id of an event in a delivery. `number` counts the message's earlier events with the same name.
+    pub(crate) fn for_message(tenant: Option<&Tenant>, identity: Identity<'_>, name: &str, number: usize) -> Self {
         let version = identity.version.map(|version| version.to_string()).unwrap_or_default();
         let number = number.to_string();
         Self::derive(
@@ -32,7 +33,8 @@ impl EventId {
         )
     }
 
-    pub(crate) fn of_key(tenant: Option<&Tenant>, key: &str, name: &str) -> Self {
+    /// Derives the id that `Event::id_from` asks for.
+    pub(crate) fn for_key(tenant: Option<&Tenant>, key: &str, name: &str) -> Self {
         Self::derive(tenant, &["idem event of a key", key, name])
     }
 
@@ -47,7 +49,8 @@ impl EventId {
     }
 }
 
-/// The 63 bits that stand for a key in the table. If two keys collide, their events merely wait for each other.
+/// Hashes an ordering key into the 63 bits that the table stores. If two keys collide, their events merely wait for
+/// each other.
 pub(crate) fn key_hash(key: &str) -> i64 {
     i64::try_from(digest([key]) >> 65).unwrap_or_default()
 }
@@ -93,28 +96,28 @@ mod tests {
     use super::*;
 
     fn id([consumer, key, name]: [&str; 3], version: Option<i64>, number: usize) -> EventId {
-        EventId::of_message(None, Identity { consumer, key, version }, name, number)
+        EventId::for_message(None, Identity { consumer, key, version }, name, number)
     }
 
-    /// With another id, receivers would apply an event again. With another hash, a key's events would overtake those
-    /// that an older program wrote.
+    /// If a release derived other ids, receivers would apply events again. If it derived other hashes, a key's new
+    /// events could overtake those that an older program wrote.
     #[test]
     fn p14_ids_and_hashes_never_change() {
         let id = id(["shipping", "42", "orders.shipped"], None, 0);
         assert_eq!(id.to_string(), "c0fa47d5-661a-87a4-89a1-733c649c9efa");
         assert_eq!(id.to_string().parse(), Ok(id));
         assert_eq!(
-            EventId::of_key(None, "42", "orders.placed").to_string(),
+            EventId::for_key(None, "42", "orders.placed").to_string(),
             "e36c3a8f-30d5-8c3d-a8f3-f4c3e035faf6"
         );
         let tenant = Tenant::new("acme").ok();
-        let id = EventId::of_key(tenant.as_ref(), "42", "orders.placed");
+        let id = EventId::for_key(tenant.as_ref(), "42", "orders.placed");
         assert_eq!(id.to_string(), "2eda5498-0a46-8d39-8542-ceed5ef6dfff");
         assert_eq!(key_hash("42"), 7_248_587_962_382_808_208);
     }
 
     #[test]
-    fn p14_every_part_counts_and_none_runs_into_the_next() {
+    fn p14_ids_differ_if_any_input_or_the_boundary_between_inputs_differs() {
         let usual = ["shipping", "order:42", "sent1"];
         let ids = std::collections::BTreeSet::from([
             id(usual, None, 1),
@@ -125,7 +128,7 @@ mod tests {
             id(["shipping:order", "42", "sent1"], None, 1),
             id(["shipping", "|order:42", "sent1"], None, 1),
             id(["billing", "order:42", "sent1"], None, 1),
-            EventId::of_key(None, "order:42", "sent1"),
+            EventId::for_key(None, "order:42", "sent1"),
         ]);
         assert_eq!(ids.len(), 9);
     }

@@ -1,4 +1,5 @@
-//! Collects the events of a delivery until its seal, with what they inherit from the message that is handled.
+//! Buffers the events that a handler publishes until just before COMMIT, and gives them their ids and inherited
+//! headers.
 
 use std::collections::HashMap;
 
@@ -16,19 +17,21 @@ use crate::verdict::received::Received;
 /// The bytes that the INSERT needs for each event, beside its content.
 const OVERHEAD: usize = 128;
 
+/// The events that a delivery published, and that are not yet written to the outbox.
 pub(crate) struct Pending {
     pub(crate) route: Route,
     origin: Origin,
     pub(crate) rows: Vec<EventRow>,
-    /// For each row, the message and the name under which it is counted.
+    /// For each row, its entry in `counts`.
     counted: Vec<(String, String)>,
+    /// How many events each message's key published under each name. The count goes into the next event's id.
     counts: HashMap<(String, String), usize>,
     bytes: usize,
-    /// Set if the writes that belong to some of the events may or may not have been rolled back.
+    /// Set if it is unknown whether a savepoint with some of the events was rolled back. The delivery must then fail.
     pub(crate) is_in_doubt: bool,
 }
 
-/// What is being handled. Keys are in their stored form.
+/// The message or the batch that is being handled. Keys are in their stored form.
 pub(crate) enum Origin {
     Message {
         /// The business key, or else the message's key.
@@ -54,6 +57,7 @@ impl Pending {
         }
     }
 
+    /// Validates and buffers an event, and returns its id.
     pub(crate) fn push(
         &mut self,
         consumer: &str,
@@ -70,24 +74,26 @@ impl Pending {
                     .as_ref()
                     .and_then(|key| keys.get_key_value(key.as_str()));
                 let (key, index) = found.ok_or(InvalidEvent::NoMessage)?;
-                // What was received for the whole batch need not be this event's message.
+                // Inherit headers only from this event's own message, not from what was received for the whole batch.
                 received = received.and_then(|received| received.member(*index));
                 (key, None, key)
             }
         };
+
         if let Some(received) = received.or(whole) {
             received.trail().has_published = true;
         }
+
         let counted = (key.clone(), draft.name.clone());
         let number = self.counts.get(&counted).copied().unwrap_or(0);
         let identity = Identity { consumer, key, version };
         let tenant = self.route.tenant.as_ref();
         let id = draft
             .id(tenant)
-            .unwrap_or_else(|| EventId::of_message(tenant, identity, &draft.name, number));
+            .unwrap_or_else(|| EventId::for_message(tenant, identity, &draft.name, number));
 
         let inherited = |name| headers::inherited(received, name);
-        let cause = inherited(MESSAGE_ID).map_or_else(|| headers::of_key(cause), str::to_owned);
+        let cause = inherited(MESSAGE_ID).map_or_else(|| headers::from_key(cause), str::to_owned);
         draft.or_header(CAUSATION_ID, Some(&cause));
         draft.or_header(CORRELATION_ID, inherited(CORRELATION_ID).or(Some(&cause)));
         carry_current_span(&mut draft, received);
@@ -123,7 +129,7 @@ impl Pending {
         Ok(())
     }
 
-    /// Forgets all but the first events, as if they had never been published.
+    /// Keeps the first `length` events, and forgets the rest as if they had never been published.
     pub(crate) fn truncate(&mut self, length: usize) {
         let length = length.min(self.rows.len());
         for (row, counted) in self.rows.drain(length..).zip(self.counted.drain(length..)) {
@@ -138,8 +144,8 @@ const MOST_ENTRIES: usize = 32;
 /// Longer entries are the first to go from a `tracestate` that is too long.
 const LONG_ENTRY: usize = 128;
 
-/// Makes the current span the event's parent, unless the user has set one. A `tracestate` that could not travel is left
-/// to [`inherit_trace_context`], which shortens it.
+/// Makes the current span the event's parent, unless the user set a `traceparent`. An invalid or overlong `tracestate`
+/// is not set here; [`inherit_trace_context`] sets a shortened one.
 fn carry_current_span(draft: &mut Draft, received: Option<&Received>) {
     if draft.headers.contains_key(TRACEPARENT) {
         return;
@@ -148,7 +154,9 @@ fn carry_current_span(draft: &mut Draft, received: Option<&Received>) {
     if let Some((parent, state)) = current_span.and_then(|current_span| current_span()) {
         let can_travel = headers::is_value(&state) && state.len() <= MAX_INHERITED_BYTES;
         draft.or_header(TRACEPARENT, Some(&parent));
-        draft.or_header(TRACESTATE, can_travel.then_some(&state));
+        if can_travel {
+            draft.or_header(TRACESTATE, Some(&state));
+        }
     }
 }
 
@@ -169,7 +177,7 @@ fn trace_id(traceparent: &str) -> Option<&str> {
     traceparent.split('-').nth(1)
 }
 
-/// All headers `tracestate` as one list, shortened by whole entries.
+/// Joins all `tracestate` headers into one list, and drops whole entries until it fits the limits.
 fn trace_state(received: &Received) -> Option<String> {
     let lists = received.headers().iter();
     let mut entries: Vec<_> = lists
@@ -184,5 +192,10 @@ fn trace_state(received: &Received) -> Option<String> {
         let long = entries.iter().rposition(|entry| entry.len() > LONG_ENTRY);
         entries.remove(long.unwrap_or(entries.len() - 1));
     }
-    (!entries.is_empty()).then(|| entries.join(","))
+
+    if entries.is_empty() {
+        None
+    } else {
+        Some(entries.join(","))
+    }
 }

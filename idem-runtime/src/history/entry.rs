@@ -63,7 +63,8 @@ impl Record {
         })
     }
 
-    /// What was done, in words that follow the name of whoever did it. They quote no key and no payload.
+    /// Describes the change in words that follow the actor's name, such as "dropped dead letter 7". The text contains
+    /// no message key and no payload.
     #[must_use]
     pub fn summary(&self) -> String {
         let letter = self.letter.unwrap_or_default();

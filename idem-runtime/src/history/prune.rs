@@ -11,7 +11,7 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::pruning::Context;
 use crate::registry::retain::Retain;
 
-/// MariaDB scans the table for a list of a thousand ids.
+/// The most records that one statement deletes. With a list of a thousand ids, MariaDB would scan the table.
 const LARGEST_CHUNK: u32 = 500;
 
 pub(crate) async fn prune<DB: Backend>(
@@ -23,18 +23,22 @@ pub(crate) async fn prune<DB: Backend>(
     if !run.has_table(&HISTORY_TABLE).await? {
         return Ok(());
     }
+
     let window = i64::try_from(window.as_millis()).unwrap_or(i64::MAX);
     let mut due = format!(
         "version = {VERSION} AND acted_at < (SELECT {} - {window})",
         DB::SYNTAX.now
     );
-    // A producer's copy belongs to its letter, so it stays for as long as the letter does.
+
+    // Keep a payload that the producer sent again for as long as its dead letter exists, since an operator may still
+    // replay it.
     if run.has_table(&LETTERS).await? {
         due = format!(
             "{due} AND (action <> '{}' OR NOT EXISTS (SELECT 1 FROM idem_dead_letters AS l WHERE l.id = h.letter))",
             Action::Copy.name()
         );
     }
+
     let limit = run.chunk.min(LARGEST_CHUNK);
     let select = format!("SELECT id FROM idem_history AS h WHERE {due} LIMIT {limit}");
     loop {

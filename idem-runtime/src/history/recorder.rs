@@ -22,7 +22,8 @@ pub(crate) struct Subject {
 }
 
 impl Subject {
-    /// A change or a namespace. Its name takes the consumer's place, since it stands for the consumers that it affects.
+    /// The subject for an accepted change to a handler, or for a namespace. Its name goes into the column `consumer`,
+    /// since it stands for the consumers that it affects.
     pub(crate) fn named(name: &str) -> Self {
         Self {
             consumer: Some(name.to_owned()),
@@ -32,13 +33,16 @@ impl Subject {
 
     /// The message with this stored key, which may be a business key.
     pub(crate) fn message(consumer: Option<&str>, key: &str) -> Self {
-        let is_business_key = key.starts_with('|');
-        Self {
+        let mut subject = Self {
             consumer: consumer.map(str::to_owned),
-            key: (!is_business_key).then(|| key.to_owned()),
-            business_key: is_business_key.then(|| key.to_owned()),
             ..Self::default()
+        };
+        if key.starts_with('|') {
+            subject.business_key = Some(key.to_owned());
+        } else {
+            subject.key = Some(key.to_owned());
         }
+        subject
     }
 }
 
@@ -49,7 +53,8 @@ pub(crate) struct Recorder<'w> {
 }
 
 impl<'w> Recorder<'w> {
-    /// Tries the table outside the change's transaction, which a refusal would abort.
+    /// Checks whether this user can write to the history. Call it before the change's transaction begins, because a
+    /// failed INSERT would abort that transaction.
     pub(crate) async fn new<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, who: &'w str) -> Result<Self, Error> {
         let columns = Record::COLUMNS;
         let probe = format!(
@@ -84,7 +89,7 @@ impl<'w> Recorder<'w> {
         Some(insert(&rows.join(", ")))
     }
 
-    /// Records an action with the data that it replaced, and the replacement.
+    /// Records an action with its data. `contents` has the data that was replaced, and then the replacement.
     pub(crate) async fn write_with<DB: Backend>(
         &self,
         conn: &mut DB::Connection,
@@ -106,7 +111,7 @@ impl<'w> Recorder<'w> {
 
     fn values(&self, sql: &Syntax, action: Action, subject: &Subject) -> String {
         let text = |text: &Option<String>| sql.text_or_null(text.as_deref());
-        // The id of a letter without a key comes from a header, and may have any length.
+        // Leave out a key that is too long. A letter without a key has its id from a header, which may have any length.
         let key = subject.key.as_deref().filter(|key| key.len() <= MAX_KEY_BYTES);
         let values = [
             sql.now.to_owned(),

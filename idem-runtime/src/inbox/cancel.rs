@@ -38,13 +38,17 @@ impl<DB: Backend> Queue<DB> {
         let found = select::<DB>(transaction, format!("{of_id} AND {cancellable}")).await?;
         let mut removed = delete::<DB>(transaction, &found, &cancellable).await?;
         if removed < found.len() as u64 {
-            // Somebody else was faster, and may have sent the id again. Only a locking read sees past the snapshot.
+            // Another transaction changed a row first, and may have sent the id again. Search again with a locking
+            // read, since only that sees past this transaction's snapshot.
             let latest = select::<DB>(transaction, format!("{of_id} {}", sql.for_update)).await?;
             removed += delete::<DB>(transaction, &latest, &cancellable).await?;
         }
+
         if removed == 0 {
             return Ok(false);
         }
+
+        // The cancellation came in time only if no other row with this id is left.
         let others = select::<DB>(transaction, format!("{of_id} AND {in_queue}")).await?;
         Ok(others.is_empty())
     }

@@ -1,4 +1,5 @@
-//! Finds messages that nobody takes from the inbox, and waits that hold back the pruner.
+//! The doctor's checks of the inbox: they find messages that no process takes, and long waits that hold back the
+//! pruner.
 //!
 //! Every start runs these checks, so they only read the rows that are next in turn for each handler.
 
@@ -27,6 +28,7 @@ pub(crate) async fn examine<DB: Backend>(conn: &mut DB::Connection, findings: &m
     Ok(())
 }
 
+/// Warns if a message of the group is overdue, or has waited for very long.
 fn judge(group: Group) -> Option<Finding> {
     let whom = group.handler.map(|name| format!(" for `{name}`")).unwrap_or_default();
     let has = format!(
@@ -35,19 +37,22 @@ fn judge(group: Group) -> Option<Finding> {
         if group.may_be_more { "at least " } else { "" },
         counted(group.messages, "message")
     );
-    let (what, remedy) = match group.state {
-        State::Ready | State::Outage if group.overdue > LAG => (
+    let is_overdue = matches!(group.state, State::Ready | State::Outage) && group.overdue > LAG;
+    let (what, remedy) = if is_overdue {
+        (
             format!("{has}, and one has been due for {}", write(group.overdue)),
             "run a service with that inbox and handler, and check its health; or drop them with `idem inbox drop`",
-        ),
-        _ if group.oldest > LONG_WAIT => (
+        )
+    } else if group.oldest > LONG_WAIT {
+        (
             format!(
                 "{has}, and one has waited for {}; all claims are kept that much longer",
                 write(group.oldest)
             ),
             "see why with `idem inbox list`, and fix the cause; or drop them with `idem inbox drop`",
-        ),
-        _ => return None,
+        )
+    } else {
+        return None;
     };
     Some(Finding::warning("inbox-lag", what, remedy))
 }

@@ -15,7 +15,7 @@ impl<DB: Backend> Queue<DB> {
         run(&self.pool, &[select]).await.map(drop)
     }
 
-    /// How many copies wait for each handler. It reads all copies, so nothing may wait for it.
+    /// Counts the waiting copies of each handler. This reads all copies and may be slow, so nothing should wait for it.
     pub async fn copies(&self) -> Result<Vec<(String, u64)>, Error> {
         let select = format!(
             "SELECT handler, count(*) FROM idem_inbox {} WHERE queue = {} AND handler > '' GROUP BY handler",
@@ -43,7 +43,8 @@ impl<DB: Backend> Queue<DB> {
         Ok(!run_by_index(&self.pool, &[selects.join("; ")]).await?.rows.is_empty())
     }
 
-    /// A number that stands for the oldest snapshot, if the table has many dead rows, and the database tells.
+    /// Returns a number that identifies the server's oldest snapshot. Returns `None` if the table has few dead rows, or
+    /// the database does not report snapshots.
     pub async fn oldest_snapshot(&self) -> Result<Option<i64>, Error> {
         let Some(select) = DB::INBOX.oldest_snapshot else {
             return Ok(None);

@@ -28,9 +28,9 @@ pub enum State {
     Delayed,
     /// An earlier message of its key has to go first.
     Behind,
-    /// Its handler has failed, and has attempts left.
+    /// Its handler failed, and has attempts left.
     Failed,
-    /// Its handler has met an outage.
+    /// Its handler met an outage.
     Outage,
     /// An earlier version is still to come.
     Early,
@@ -70,7 +70,8 @@ impl State {
         }
     }
 
-    /// A row's present state. Its column has the reason for its last wait, which a paused handler makes last.
+    /// Returns the SQL expression for a row's current state. The column `state` only has the reason for the row's last
+    /// wait. A due row counts as ready, unless that reason is an outage: its handler may still be paused.
     fn expression(sql: &Syntax) -> String {
         format!(
             "CASE WHEN {} THEN 'postdated' \
@@ -136,7 +137,8 @@ impl Entry {
         let mut error = row.optional_text(8)?;
         let mut held_up_by = None;
         if let Some(handler) = error.as_deref().and_then(holder) {
-            // The text stays in the table after the wait has ended.
+            // Name the other handler only while the copy is behind it. The text stays in the column after the wait
+            // ends.
             if state == State::Behind {
                 held_up_by = Some(handler.to_owned());
             }
@@ -269,9 +271,11 @@ impl Filter {
         if !has_table(pool).await? {
             return Ok(Vec::new());
         }
+
         let Some(most_read) = self.most_read else {
             return select(pool, Entry::select(sql, self, limit), Entry::read).await;
         };
+
         let mut positions = Vec::new();
         for table in self.first_rows(pool, most_read).await? {
             let query = format!("SELECT id FROM {table} WHERE {}", self.has_state(sql));
@@ -310,7 +314,7 @@ impl Filter {
         Ok(groups)
     }
 
-    /// For each queue and handler, a table of the first rows that meet all conditions but the state.
+    /// Returns one subquery for each queue and handler, with the first rows that meet all conditions except the state.
     async fn first_rows<DB: Backend>(&self, pool: &Pool<DB>, limit: u32) -> Result<Vec<String>, Error> {
         let sql = DB::SYNTAX;
         let mut guard = ConnectionGuard::of_pool(pool).await?;

@@ -30,6 +30,7 @@ impl<DB: Backend> Queue<DB> {
         let now = DB::SYNTAX.now;
         let time = i64::try_from(milliseconds(time)).unwrap_or(i64::MAX);
         let due = format!("CASE WHEN {now} < {time} THEN {time} ELSE {now} END");
+
         // The search takes no lock, and each row is changed by its primary key. So MySQL locks no gap in an index.
         let select = format!(
             "SELECT id, CASE WHEN {IS_UNTAKEN} THEN 1 ELSE 0 END FROM idem_inbox WHERE {} ORDER BY id",
@@ -43,6 +44,7 @@ impl<DB: Backend> Queue<DB> {
                 }
                 positions.push(row.number(0)?);
             }
+
             for position in &positions {
                 let update = format!(
                     "UPDATE idem_inbox SET due_at = {due}, sent_at = {due}, waits_from = {due} \
@@ -74,7 +76,7 @@ impl<DB: Backend> Queue<DB> {
         event: Event,
         consumer: &str,
     ) -> Result<bool, Error> {
-        // `send` reports an id that is no valid key.
+        // Skip the check if the id is not a valid key. `send` reports an invalid id.
         if let Ok(key) = EncodedKey::new(id) {
             // A claim is committed before its message leaves the inbox, so a single statement cannot miss both.
             let select = format!(

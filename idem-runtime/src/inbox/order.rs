@@ -1,4 +1,5 @@
-//! Reads the lanes of waiting copies, for a message that has to keep its key's order.
+//! Looks up whether earlier messages of a key wait in the inbox, so that a new message can keep the key's order. A
+//! *copy* is a message that waits for one handler, and a *lane* is the queue of one key's copies for that handler.
 
 use crate::backend::Backend;
 use crate::error::Error;
@@ -6,14 +7,14 @@ use crate::inbox::entry::State;
 use crate::inbox::queue::Queue;
 use crate::inbox::reasons::MISSING_ROW;
 use crate::inbox::row::Taken;
-use crate::inbox::statements::{MOST_IDS, id_lists, of_first, read, run_by_index};
+use crate::inbox::statements::{MOST_IDS, id_lists, on_first_row, read, run_by_index};
 
 /// The first row of a lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FirstCopy {
     /// The row's id.
     pub position: i64,
-    /// Whether its handler has last failed because a query found no row.
+    /// Whether its handler last failed because a query found no row.
     pub is_row_missing: bool,
 }
 
@@ -33,6 +34,7 @@ impl<DB: Backend> Queue<DB> {
     pub async fn look_up(&self, lanes: &[i64], handlers: &[&str]) -> Result<Occupied, Error> {
         let mut statements: Vec<String> = lanes.chunks(MOST_IDS).map(Self::select_firsts).collect();
         statements.extend(handlers.chunks(MOST_IDS).map(|names| self.select_handlers(names)));
+
         // The statements return one row for each lane, and then one for each handler.
         let rows = run_by_index(&self.pool, &statements).await?.rows;
         let (lane_rows, handler_rows) = rows.split_at(lanes.len().min(rows.len()));
@@ -40,6 +42,7 @@ impl<DB: Backend> Queue<DB> {
             let Some(position) = row.optional_number(1)? else {
                 return Ok(None);
             };
+
             let is_row_missing = row.number(2)? != 0;
             Ok(Some((
                 row.number(0)?,
@@ -56,6 +59,8 @@ impl<DB: Backend> Queue<DB> {
         })
     }
 
+    /// Returns a query with one row for each lane: the lane, the id of its first row, and whether that failed on a
+    /// missing row.
     fn select_firsts(lanes: &[i64]) -> String {
         // Earlier releases store a missing row as any other failure, so only the error's text shows it in their rows.
         let not_found = DB::SYNTAX.text(&format!("%{}%", sqlx::Error::RowNotFound));
@@ -66,12 +71,13 @@ impl<DB: Backend> Queue<DB> {
         let lanes: Vec<String> = lanes.iter().map(|lane| format!("SELECT {lane} AS lane")).collect();
         format!(
             "SELECT l.lane, {}, {} FROM ({}) AS l",
-            of_first("h.id"),
-            of_first(&is_row_missing),
+            on_first_row("h.id"),
+            on_first_row(&is_row_missing),
             lanes.join(" UNION ALL ")
         )
     }
 
+    /// Returns a query with one row for each handler: its name if it has copies, and otherwise `NULL`.
     fn select_handlers(&self, handlers: &[&str]) -> String {
         let select = |handler: &&str| format!("SELECT {} AS handler", DB::SYNTAX.text(handler));
         let handlers: Vec<String> = handlers.iter().map(select).collect();
@@ -101,8 +107,8 @@ impl<DB: Backend> Queue<DB> {
         read(&run_by_index(&self.pool, &[select]).await?.rows, Taken::read)
     }
 
-    /// Makes those of these copies due that wait for another handler, so that each looks again whether it has to. A locked
-    /// copy is skipped, and keeps its due time.
+    /// Makes these copies due now if they wait for another handler, so that each checks again whether it still has to
+    /// wait. A locked copy is skipped, and keeps its due time.
     pub async fn wake_held_up(&self, positions: Vec<i64>) -> Result<(), Error> {
         let now = DB::SYNTAX.now;
         let update = |ids: String| {

@@ -22,7 +22,35 @@ pub(crate) fn wake() {
     WAKEUP.notify(usize::MAX);
 }
 
-/// The sending side of an inbox. `idem-consume`'s `Inbox` adds the consumer, webhooks and the relay's publisher.
+/// Sends messages to an inbox, a durable queue in your database. `idem-consume`'s `Inbox` adds the consumer, webhooks
+/// and the relay's publisher.
+///
+/// A message commits or rolls back together with your other writes, and can be delayed:
+///
+/// ```no_run
+/// # extern crate idem_runtime as idem;
+/// # #[cfg(feature = "sqlite")]
+/// # async fn example(pool: &sqlx::SqlitePool) -> Result<(), idem::Error> {
+/// use std::time::{Duration, SystemTime};
+/// use idem::Event;
+/// use idem::inbox::Queue;
+///
+/// let queue = Queue::new(pool, "shop");
+/// let tomorrow = SystemTime::now() + Duration::from_hours(24);
+///
+/// let mut tx = idem::begin(pool).await?;
+/// queue.send(&mut tx, "welcome-42", Event::new("users.welcome", &42)).await?;
+/// queue.send(&mut tx, "remind-42", Event::new("users.remind", &42).not_before(tomorrow)).await?;
+/// tx.commit().await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+///
+/// [`send`](Self::send) writes nothing if the event is invalid ([`Error::InvalidEvent`]) or no transaction is open
+/// ([`Error::OuterTransaction`]). It fails with [`Error::Database`] if the database fails, or the table `idem_inbox`
+/// does not exist.
 #[derive(Debug)]
 pub struct Queue<DB: Backend> {
     pub(crate) pool: Pool<DB>,
@@ -79,7 +107,7 @@ impl<DB: Backend> Queue<DB> {
         let written = Box::pin(DB::write_if_open(transaction, insert)).await;
         wake();
         let is_written = written.map_err(Error::at_inbox)?;
-        is_written.then_some(()).ok_or_else(Error::outer_transaction)
+        if is_written { Ok(()) } else { Err(Error::outer_transaction()) }
     }
 
     pub(super) fn insert(&self, rows: &[NewRow]) -> Result<String, Error> {
@@ -92,15 +120,16 @@ impl<DB: Backend> Queue<DB> {
         ))
     }
 
-    /// The condition for this queue's rows, in a search by id. The expression keeps the planner from reading the whole
-    /// queue by its other index.
+    /// Returns the SQL condition for this queue's rows, for a search by message id. The `coalesce` keeps the planner
+    /// from reading the whole queue through the index on `queue`.
     pub(super) fn is_in_queue(&self) -> String {
         format!("coalesce(queue, '') = {}", DB::SYNTAX.text(self.name()))
     }
 
-    /// The condition for this handler's copies, or for the messages if the name is empty.
+    /// Returns the SQL condition for this handler's waiting copies or, if `handler` is empty, for the queue's messages.
     pub(super) fn rows_of(&self, handler: &str) -> String {
-        let [queue, handler] = [&self.name, handler].map(|text| DB::SYNTAX.text(text));
+        let queue = DB::SYNTAX.text(&self.name);
+        let handler = DB::SYNTAX.text(handler);
         format!("queue = {queue} AND handler = {handler}")
     }
 }

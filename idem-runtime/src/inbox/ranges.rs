@@ -16,8 +16,9 @@ pub(super) async fn handlers<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Re
     Ok(conditions)
 }
 
-/// A table of one handler's `rows`: up to `limit` that sleep, that are due, and that are not due yet. The column `is_cut`
-/// is 1 in a range that has reached the limit.
+/// Returns a subquery with the first rows that meet the condition `rows`, up to `limit` of each kind: rows without a
+/// due time, rows that are due, and rows that are not due yet. The column `is_cut` is 1 for a kind that reached the
+/// limit.
 pub(super) fn first_rows<DB: Backend>(rows: &str, limit: u32) -> String {
     // PostgreSQL only uses its clock for an index if a subquery reads it.
     let now = format!("(SELECT {})", DB::SYNTAX.now);

@@ -1,6 +1,6 @@
 //! The reasons for a wait that the table records beyond the states that operators see.
 
-/// The stored state of a copy whose handler has found a row missing. Operators see it as [`State::Failed`].
+/// The stored state of a copy whose handler failed because a query found no row. Operators see it as [`State::Failed`].
 pub(super) const MISSING_ROW: &str = "missing_row";
 
 /// The text around a handler's name in the `error` of a copy that waits for that handler.

@@ -19,7 +19,8 @@ use crate::protocol::letter::progress::{Headers, decode_headers, encode_headers}
 /// The layout of the rows that this release writes and takes.
 pub(super) const VERSION: u32 = 1;
 
-/// The number that rows share if they have to run one after the other. If two keys collide, they merely wait for each other.
+/// Returns a row's lane: the hash that rows share if they have to run one after the other. If two keys collide, they
+/// merely wait for each other.
 #[must_use]
 pub fn lane(queue: &str, handler: &str, key: &[u8]) -> i64 {
     key_hash(&format!("{queue}\0{handler}\0{}", key.escape_ascii()))
@@ -63,7 +64,7 @@ impl NewRow {
         label("inbox", queue.to_owned())?;
         let row = event.0?.into_row(&label("id", id.to_owned())?)?;
         let not_before = row.not_before;
-        let mut message = Self::of_event(queue, &Outgoing::of_row(row));
+        let mut message = Self::of_event(queue, &Outgoing::from_row(row));
         if let Some(time) = not_before {
             message.timing = Timing::At(time);
             message.lane = None;
@@ -94,7 +95,7 @@ impl NewRow {
     #[must_use]
     pub fn copy(handler: &str, [id, topic]: [&str; 2], message: Content<'_>, lane: Option<i64>, wait: Wait) -> Self {
         let (payload, headers, sent) = message;
-        // A NUL is stored as three bytes.
+        // Replace NULs before cutting the text to its column's size, because each replacement takes three bytes.
         let shown = |text: &str, bytes| {
             let text = text.replace('\0', "\u{fffd}");
             text[..text.floor_char_boundary(bytes)].to_owned()
@@ -103,7 +104,7 @@ impl NewRow {
             handler: handler.to_owned(),
             id: shown(id, MAX_KEY_BYTES),
             topic: shown(topic, 255),
-            lane: lane.filter(|_| wait.holds_key),
+            lane: if wait.holds_key { lane } else { None },
             headers: encode_headers(headers),
             payload: payload.to_vec(),
             timing: Timing::After(wait, sent),
@@ -130,8 +131,10 @@ impl NewRow {
         self.payload.len() + self.headers.len()
     }
 
+    /// Returns the row's SQL values in parentheses, in the order of [`COLUMNS`](Self::COLUMNS).
     pub(super) fn values(&self, sql: &Syntax, queue: &str) -> String {
         let now = sql.now;
+        // The values of the columns from `state` to `due_at`.
         let timing = match &self.timing {
             Timing::Now => format!("'{}', 1, 0, NULL, {now}, {now}, {now}", State::Ready.name()),
             Timing::At(time) => {

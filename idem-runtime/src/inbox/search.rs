@@ -1,12 +1,13 @@
 //! Finds the rows that are due, at a cost that depends neither on locked rows nor on deleted ones.
 //!
-//! An old snapshot keeps deleted rows in the index, before the live ones. So a search starts at a *floor*, just below
-//! what the last one has found. A row can still appear lower down: its transaction commits late, or another process wakes
-//! or releases it. Nothing announces that, so now and then a *sweep* searches without a floor. Sweeps take a fixed share
-//! of the time, and so are frequent for as long as they are cheap.
+//! An old snapshot keeps deleted rows in the index, before the live ones. So a search starts at a *floor*, a due time
+//! just below what the last search found. A row can still appear below the floor, if its transaction commits late, or
+//! another process wakes or releases it. Nothing announces that, so now and then a *sweep* searches without a floor.
+//! Sweeps take a fixed share of the time, and so are frequent for as long as they are cheap.
 //!
-//! A search takes no locks, and thus also finds rows that somebody has locked. If it keeps finding one that cannot be
-//! taken, it passes over locked rows for a while. Doing that always would turn each search into a write.
+//! A search takes no locks, so it also finds rows that another transaction has locked. If it keeps finding a row that
+//! cannot be leased, it skips locked rows for a while. It does not always skip them, because that would turn each
+//! search into a write.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,25 +17,27 @@ use crate::backend::query::Row;
 use crate::error::Error;
 use crate::inbox::queue::Queue;
 use crate::inbox::row::VERSION;
-use crate::inbox::statements::{numbers, of_first, read, run_by_index};
+use crate::inbox::statements::{numbers, on_first_row, read, run_by_index};
 
 /// How many milliseconds a floor stays behind the clock. A transaction that commits within this time needs no sweep.
 const MARGIN: i64 = 1000;
 /// The pause after a sweep, as a multiple of its duration.
 const SWEEP_PAUSE_FACTOR: u32 = 50;
 const LONGEST_SWEEP_PAUSE: Duration = Duration::from_secs(5);
-/// A lock that is held for less than this is probably that of another process, which is taking the row.
+/// A lock that is held for less than this probably belongs to another process that is leasing the row.
 const BRIEF_LOCK: Duration = Duration::from_millis(100);
 /// For how long searches pass over locked rows, before one checks whether that is still necessary.
 const SKIP_FOR: Duration = Duration::from_secs(1);
 
 /// A row that is due.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Due {
+pub(super) struct DueRow {
     pub(super) id: i64,
+    /// The row's due time, in milliseconds on the database's clock.
     pub(super) since: i64,
     pub(super) lane: Option<i64>,
     pub(super) bytes: usize,
+    /// Whether no earlier row of its key is in the inbox.
     pub(super) is_first: bool,
 }
 
@@ -46,7 +49,7 @@ pub(super) struct Search {
     next_sweep: Option<Instant>,
     last_sweep_took: Duration,
     missed: Option<MissedRow>,
-    /// Whether the last search has passed over locked rows.
+    /// Whether the last search skipped locked rows.
     skips_locked: bool,
 }
 
@@ -58,7 +61,7 @@ struct MissedRow {
     last_found: Instant,
 }
 
-/// What follows from the rows that were found, and could not be taken.
+/// Whether a lock kept the last search's rows from being leased.
 pub(super) enum Obstacle {
     None,
     /// A row is locked, so another search would find the same. The lock may end at any moment.
@@ -74,30 +77,36 @@ impl Search {
         queue: &Queue<DB>,
         handlers: &[&str],
         limit: usize,
-    ) -> Result<Vec<Due>, Error> {
+    ) -> Result<Vec<DueRow>, Error> {
         let began = Instant::now();
         let is_locked = self.locked_for() >= BRIEF_LOCK;
         self.skips_locked = is_locked && self.missed.as_ref().is_some_and(MissedRow::is_recent);
-        // The locked row may be below the floor by now.
+
+        // To check whether the row is still locked, search without a floor, since the row may be below the floor by
+        // now.
         let checks_lock = is_locked && !self.skips_locked;
         let is_sweep = DB::SYNTAX.is_embedded || checks_lock || self.next_sweep.is_none_or(|next| next <= began);
         if is_sweep {
             self.floors.clear();
         }
+
         let mut selects = vec![format!("SELECT {}", DB::SYNTAX.now)];
         selects.extend(handlers.iter().map(|handler| self.select(queue, handler, limit)));
         let rows = run_by_index(&queue.pool, &[selects.join("; ")]).await?.rows;
         if is_sweep {
             self.plan_sweep(began.elapsed());
         }
+
         let (clock, rows) = rows.split_at(rows.len().min(1));
         let now = numbers(clock)?.pop().unwrap_or_default();
-        let mut due = read(rows, |row| Ok((row.text(4)?, Due::read(row)?)))?;
+        let mut due = read(rows, |row| Ok((row.text(4)?, DueRow::read(row)?)))?;
         for handler in handlers {
             let earliest = due.iter().find(|(name, _)| name == handler);
             let floor = earliest.map_or(now, |(_, row)| row.since).min(now - MARGIN);
             self.floors.insert((*handler).to_owned(), floor);
         }
+
+        // Interleave the handlers: first each handler's first row, then each one's second, and so on.
         let mut turns: BTreeMap<String, usize> = BTreeMap::new();
         due.sort_by_cached_key(|(handler, _)| *turns.entry(handler.clone()).and_modify(|turn| *turn += 1).or_default());
         Ok(due.into_iter().map(|(_, row)| row).collect())
@@ -112,32 +121,35 @@ impl Search {
             "SELECT l.id, l.lane, l.size, CASE WHEN l.lane IS NULL THEN l.id ELSE {} END, l.handler, l.due_at \
              FROM idem_inbox AS l {} WHERE {} {from_floor} AND due_at <= (SELECT {}) AND version <= {VERSION} \
              ORDER BY l.due_at, l.id LIMIT {limit} {lock}",
-            of_first("h.id"),
+            on_first_row("h.id"),
             DB::INBOX.due_index,
             queue.rows_of(handler),
             DB::SYNTAX.now
         )
     }
 
-    /// One slow sweep may only have waited for a connection, so the faster of the last two counts.
+    /// Schedules the next sweep. The faster of the last two sweeps sets the pause, because one slow sweep may only have
+    /// waited for a connection.
     fn plan_sweep(&mut self, took: Duration) {
         let pause = took.min(self.last_sweep_took) * SWEEP_PAUSE_FACTOR;
         self.next_sweep = Some(Instant::now() + pause.min(LONGEST_SWEEP_PAUSE));
         self.last_sweep_took = took;
     }
 
-    /// Makes the next search find a row that has been given this due time.
+    /// Lowers the floors, so that the next search finds a row that just got this due time.
     pub(super) fn lower_floors(&mut self, due_at: i64) {
         for floor in self.floors.values_mut() {
             *floor = due_at.min(*floor);
         }
     }
 
-    /// Takes the first row of the last search that was not leased, for any reason other than a lack of room.
+    /// Notes the first row that the last search found but could not lease, for any reason other than a lack of room. If
+    /// the same row is missed repeatedly, it is taken to be locked.
     pub(super) fn note_miss(&mut self, id: Option<i64>) -> Obstacle {
         if self.skips_locked {
             return Obstacle::None;
         }
+
         let now = Instant::now();
         let Some(missed) = self.missed.as_mut().filter(|missed| Some(missed.id) == id) else {
             self.missed = id.map(|id| MissedRow {
@@ -168,7 +180,7 @@ impl MissedRow {
     }
 }
 
-impl Due {
+impl DueRow {
     fn read(row: &dyn Row) -> sqlx::Result<Self> {
         Ok(Self {
             id: row.number(0)?,

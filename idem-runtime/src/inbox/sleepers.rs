@@ -1,4 +1,5 @@
-//! Wakes the rows that have become the first of their lanes, and looks for those that were left asleep.
+//! Wakes sleeping rows. A row *sleeps*, without a due time, while it is behind another row of its key. It has to be
+//! woken once it is the first of that lane.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,12 +10,12 @@ use crate::backend::Backend;
 use crate::backend::query::Row;
 use crate::error::Error;
 use crate::inbox::queue::Queue;
-use crate::inbox::statements::{SLEEPER, id_lists, numbers, of_first, read, run_by_index};
+use crate::inbox::statements::{SLEEPER, id_lists, numbers, on_first_row, read, run_by_index};
 
 /// How many sleeping rows one statement reads. An outage can put millions to sleep.
 const PAGE: i64 = 1000;
 
-/// The first rows that one subscription has found asleep.
+/// The rows that one subscription found asleep although they are the first of their lanes.
 #[derive(Debug, Default)]
 pub(super) struct Sleepers {
     /// The rows to wake, and when they were found. One that is locked stays here until it has been woken.
@@ -25,7 +26,7 @@ pub(super) struct Sleepers {
 }
 
 impl Sleepers {
-    /// Takes the result of a query for [`SLEEPER`]. Returns whether it has any row to wake.
+    /// Adds the ids from a query for [`SLEEPER`] to the rows to wake. Returns whether there were any.
     pub(super) fn add(&mut self, rows: &[Box<dyn Row>]) -> Result<bool, Error> {
         let ids = numbers(rows)?;
         for id in &ids {
@@ -34,7 +35,7 @@ impl Sleepers {
         Ok(!ids.is_empty())
     }
 
-    /// Wakes those that are not locked, and returns the earliest of their due times.
+    /// Wakes the found rows that are not locked, and returns the earliest of their due times.
     pub(super) async fn wake<DB: Backend>(&mut self, pool: &Pool<DB>) -> Result<Option<i64>, Error> {
         let wake = |ids: String| {
             let update = (DB::INBOX.update_unlocked)("due_at = waits_from", &format!("{ids} AND due_at IS NULL"));
@@ -48,7 +49,8 @@ impl Sleepers {
         Ok(due_times.into_values().flatten().min())
     }
 
-    /// Reads the next page of each handler's sleeping rows. After the last page, the search rests for `pause`.
+    /// Looks for first rows that were left asleep, in the next page of each handler's sleeping rows. After the last
+    /// page, it does nothing for `pause`.
     pub(super) async fn search<DB: Backend>(
         &mut self,
         queue: &Queue<DB>,
@@ -61,6 +63,7 @@ impl Sleepers {
             }
             self.cursors = handlers.iter().map(|handler| ((*handler).to_owned(), 0)).collect();
         }
+
         let select = |(handler, cursor): (&String, &i64)| {
             format!(
                 "SELECT {}, handler, last_id, sleeping FROM ( \
@@ -69,12 +72,13 @@ impl Sleepers {
                      ORDER BY {} LIMIT {PAGE} \
                    ) AS page_rows GROUP BY lane, handler \
                  ) AS l",
-                of_first(SLEEPER),
+                on_first_row(SLEEPER),
                 DB::INBOX.due_index,
                 queue.rows_of(handler),
                 DB::INBOX.order_of_sleepers
             )
         };
+
         let statements: Vec<String> = self.cursors.iter().map(select).collect();
         let rows = run_by_index(&queue.pool, &statements).await?.rows;
         self.add(&rows)?;

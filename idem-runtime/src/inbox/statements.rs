@@ -1,4 +1,4 @@
-//! Sends the inbox's statements, and has the queries on lanes.
+//! Sends the inbox's statements, and builds the queries for the first row of a lane (the queue of one key).
 //!
 //! Each change is sent together with its COMMIT, so a frozen process holds no lock.
 
@@ -17,7 +17,10 @@ pub(super) const MOST_IDS: usize = 400;
 
 /// Runs the statements in one round trip. Each commits before the next begins, and has to be safe to repeat.
 pub(super) async fn run<DB: Backend>(pool: &Pool<DB>, statements: &[String]) -> Result<QueryResult, Error> {
-    let statements: Vec<String> = statements.iter().map(|it| (DB::SYNTAX.committed)(it)).collect();
+    let statements: Vec<String> = statements
+        .iter()
+        .map(|statement| (DB::SYNTAX.committed)(statement))
+        .collect();
     let mut guard = ConnectionGuard::of_pool(pool).await?;
     let mut conflicts = 0;
     loop {
@@ -28,7 +31,7 @@ pub(super) async fn run<DB: Backend>(pool: &Pool<DB>, statements: &[String]) -> 
     }
 }
 
-/// Like [`run`], for statements that have to follow the indexes. Without any, it takes no connection.
+/// Like [`run`], but tells the planner to prefer indexes. If there are no statements, it takes no connection.
 pub(super) async fn run_by_index<DB: Backend>(pool: &Pool<DB>, statements: &[String]) -> Result<QueryResult, Error> {
     if statements.is_empty() {
         return Ok(QueryResult::default());
@@ -38,8 +41,8 @@ pub(super) async fn run_by_index<DB: Backend>(pool: &Pool<DB>, statements: &[Str
     run(pool, &statements).await
 }
 
-/// The condition for these rows. A query should add `ORDER BY id`, which makes PostgreSQL use the primary key. It would
-/// drop that order for a single value, so the first id is repeated.
+/// Returns the SQL condition for the rows with these ids. A query should add `ORDER BY id`, which makes PostgreSQL use
+/// the primary key. PostgreSQL would drop that order for a single value, so the first id is repeated.
 pub(super) fn id_list(ids: &[i64]) -> String {
     one_of("id", ids.iter().chain(ids.first()))
 }
@@ -64,9 +67,9 @@ pub(super) fn numbers(rows: &[Box<dyn Row>]) -> Result<Vec<i64>, Error> {
         .collect())
 }
 
-/// An expression on the first row `h` of the lane `l.lane`. A row that has been taken stays first, even if a transaction
-/// with a lower id commits late.
-pub(super) fn of_first(expression: &str) -> String {
+/// Returns a subquery that evaluates `expression` on the first row `h` of the lane `l.lane`. A row that was leased once
+/// stays first, even if a transaction with a lower id commits late.
+pub(super) fn on_first_row(expression: &str) -> String {
     // MySQL sorts the whole lane unless the order names it and the index is forced. To the others, the hint is a comment.
     format!(
         "(SELECT {expression} FROM idem_inbox AS h /*!50720 FORCE INDEX (idem_inbox_lane) */ \
@@ -74,7 +77,7 @@ pub(super) fn of_first(expression: &str) -> String {
     )
 }
 
-/// The id of the lane's first row, if that sleeps.
+/// The id of a lane's first row if that row *sleeps*, which means that it has no due time. Otherwise `NULL`.
 pub(super) const SLEEPER: &str = "CASE WHEN h.due_at IS NULL THEN h.id END";
 
 /// Queries that return one row for each lane, with this expression on its first row.
@@ -83,7 +86,7 @@ pub(super) fn firsts(lanes: &[i64], expression: &str) -> Vec<String> {
         let lanes: Vec<String> = lanes.iter().map(|lane| format!("SELECT {lane} AS lane")).collect();
         format!(
             "SELECT {} FROM ({}) AS l",
-            of_first(expression),
+            on_first_row(expression),
             lanes.join(" UNION ALL ")
         )
     };

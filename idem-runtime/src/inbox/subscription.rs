@@ -1,9 +1,10 @@
 //! Leases the rows of one queue that are due, in their keys' order, and settles them.
 //!
-//! Only the first row of a lane is taken. One that is found behind it is put to *sleep*: it loses its due time, so that
-//! no later search reads it. Whoever removes a row, or puts one to sleep, commits that and then looks whether the lane's
-//! first row sleeps. Of two that race, at least one sees the other's change, so no lock is needed. A periodic search
-//! wakes what a crash or an operator has left asleep. `tests/stress/model/src/inbox.rs` checks this protocol.
+//! Only the first row of a *lane*, the queue of one key, is leased. A row that is found behind it is put to *sleep*: it
+//! loses its due time, so that no later search reads it. A process that removes a row, or puts one to sleep, commits
+//! that change and then checks whether the lane's first row sleeps. If two processes race, at least one sees the
+//! other's change, so no lock is needed. A periodic search wakes the rows that a crash or an operator left asleep.
+//! `tests/stress/model/src/inbox.rs` checks this protocol.
 //!
 //! No statement waits for a row, since a user's transaction may hold it for any time. Each change names its rows by their
 //! ids, and skips those that are locked. A settlement or a wake-up that was skipped is repeated until it succeeds.
@@ -16,41 +17,43 @@ use crate::backend::transactions::random_number;
 use crate::error::Error;
 use crate::inbox::queue::Queue;
 use crate::inbox::row::Taken;
-use crate::inbox::search::{Due, Obstacle, Search};
+use crate::inbox::search::{DueRow, Obstacle, Search};
 use crate::inbox::sleepers::Sleepers;
 use crate::inbox::statements::{MOST_IDS, SLEEPER, firsts, id_list, id_lists, numbers, read, run_by_index};
 use crate::inbox::wait::Wait;
 
-/// One process's hold on a queue. After an error, call [`release`](Self::release) before anything else.
+/// Leases and settles the rows of one queue for one process. After an error, call [`release`](Self::release) before
+/// anything else.
 #[derive(Debug)]
 pub struct Subscription<DB: Backend> {
     queue: Queue<DB>,
     owner: String,
     lease: Duration,
-    /// The rows that are leased, or may be, as they were found.
-    held: BTreeMap<i64, Due>,
+    /// By id, the rows that this subscription leased, including those whose lease statement got no response.
+    held: BTreeMap<i64, DueRow>,
     /// Those of the held rows whose settlement is not committed yet.
     settlements: BTreeMap<i64, Settlement>,
     search: Search,
     sleepers: Sleepers,
     extended: Instant,
-    /// Whether the last search has met more followers than rows to take.
+    /// Whether the last search found more followers, rows behind the first of their lane, than rows to lease. The next
+    /// search then reads a full page, to put the followers to sleep quickly.
     meets_followers: bool,
 }
 
-/// A row's position, and why it waits again. Without a wait, it is done.
+/// A row's position, and why it has to wait again. `None` means that the row is done, and is deleted.
 pub type Settled = (i64, Option<Wait>);
 
 #[derive(Debug)]
 struct Settlement {
-    row: Due,
+    row: DueRow,
     wait: Option<Wait>,
     asked_at: Instant,
 }
 
 #[allow(clippy::missing_errors_doc, reason = "each method fails if the database does")]
 impl<DB: Backend> Subscription<DB> {
-    /// A subscription whose rows return to the queue if it is not heard of for `lease`.
+    /// Creates a subscription. Its rows return to the queue if it does not renew their leases within `lease`.
     #[must_use]
     pub fn new(queue: Queue<DB>, lease: Duration) -> Self {
         Self {
@@ -94,20 +97,24 @@ impl<DB: Backend> Subscription<DB> {
             self.search = Search::default();
             return Ok((Vec::new(), false));
         }
+
         let room = room.min(MOST_IDS);
         let limit = if self.meets_followers { MOST_IDS } else { room };
         let due = self.search.due(&self.queue, handlers, limit).await?;
-        // A row of our own is due again if its lease could not be extended.
-        let (own, due): (Vec<Due>, Vec<Due>) = due.into_iter().partition(|row| self.held.contains_key(&row.id));
-        let (first, mut followers): (Vec<Due>, Vec<Due>) = due.iter().partition(|row| row.is_first || !is_ordered);
+
+        // Leave out the rows that we already hold. They show up as due again if their lease could not be extended.
+        let (own, due): (Vec<DueRow>, Vec<DueRow>) = due.into_iter().partition(|row| self.held.contains_key(&row.id));
+        let (first, mut followers): (Vec<DueRow>, Vec<DueRow>) =
+            due.iter().partition(|row| row.is_first || !is_ordered);
         followers.truncate(MOST_IDS);
         self.meets_followers = followers.len() > first.len();
-        let fits = |row: &&Due| {
+        let fits = |row: &&DueRow| {
             let left = bytes;
             bytes = bytes.saturating_sub(row.bytes);
             left > 0
         };
-        let chosen: Vec<Due> = first.iter().take(room).take_while(fits).copied().collect();
+
+        let chosen: Vec<DueRow> = first.iter().take(room).take_while(fits).copied().collect();
         let (taken, has_sleepers) = self.lease_rows(&chosen, &followers).await?;
         let has_more = due.len() >= limit || taken.len() < first.len() || has_sleepers;
 
@@ -122,16 +129,17 @@ impl<DB: Backend> Subscription<DB> {
     }
 
     /// Leases the chosen rows, and puts the followers to sleep. Also returns whether a first row has to be woken.
-    async fn lease_rows(&mut self, chosen: &[Due], followers: &[Due]) -> Result<(Vec<Taken>, bool), Error> {
+    async fn lease_rows(&mut self, chosen: &[DueRow], followers: &[DueRow]) -> Result<(Vec<Taken>, bool), Error> {
         let update = DB::INBOX.update_unlocked;
-        let ids = |rows: &[Due]| id_list(&rows.iter().map(|row| row.id).collect::<Vec<_>>());
-        let still_due = |rows: &[Due]| format!("{} AND due_at <= {}", ids(rows), DB::SYNTAX.now);
+        let ids = |rows: &[DueRow]| id_list(&rows.iter().map(|row| row.id).collect::<Vec<_>>());
+        let still_due = |rows: &[DueRow]| format!("{} AND due_at <= {}", ids(rows), DB::SYNTAX.now);
         let lanes = Vec::from_iter(followers.iter().filter_map(|row| row.lane).collect::<BTreeSet<_>>());
         let mut statements = Vec::new();
         if !followers.is_empty() {
             statements.push(update("due_at = NULL, owner = 0", &still_due(followers)));
             statements.extend(firsts(&lanes, SLEEPER));
         }
+
         if !chosen.is_empty() {
             // MySQL's assignments see the earlier ones, so `is_fresh` is read first.
             let lease = format!(
@@ -147,7 +155,8 @@ impl<DB: Backend> Subscription<DB> {
                 Taken::COLUMNS
             ));
         }
-        // The answer may be lost, so the rows count as held before it arrives.
+
+        // Count the rows as held before sending, so that `release` covers them even if the response is lost.
         self.held.extend(chosen.iter().map(|row| (row.id, *row)));
         let rows = run_by_index(&self.queue.pool, &statements).await?.rows;
         let (sleepers, taken) = rows.split_at(lanes.len().min(rows.len()));
@@ -178,9 +187,11 @@ impl<DB: Backend> Subscription<DB> {
             };
             self.settlements.insert(*id, settlement);
         }
+
         if self.settlements.is_empty() {
             return Ok(Vec::new());
         }
+
         let mut changes = Vec::new();
         let mut done = Vec::new();
         let mut lanes = Vec::new();
@@ -188,13 +199,15 @@ impl<DB: Backend> Subscription<DB> {
             if wait.as_ref().is_none_or(|wait| !wait.holds_key) {
                 lanes.extend(row.lane);
             }
+
             match wait {
                 Some(wait) => changes.push(self.wait_again(row, wait)),
                 None => done.push(row.id),
             }
         }
         changes.extend(id_lists(done).map(|ids| (DB::INBOX.delete_unlocked)(&self.ours(&ids))));
-        // What is still ours after these changes was locked.
+
+        // Find the rows that we still own after these changes. They were locked, so the changes skipped them.
         let find_locked = |ids: String| format!("SELECT id FROM idem_inbox WHERE {} ORDER BY id", self.ours(&ids));
         changes.extend(id_lists(self.settlements.keys().copied()).map(find_locked));
         let mut statements = vec![changes.join("; ")];
@@ -210,6 +223,7 @@ impl<DB: Backend> Subscription<DB> {
                 self.settlements.insert(id, settlement);
                 continue;
             }
+
             if settlement.wait.as_ref().is_some_and(keeps_its_place) {
                 self.search.lower_floors(settlement.row.since);
             }
@@ -220,13 +234,14 @@ impl<DB: Backend> Subscription<DB> {
     }
 
     /// The statement that gives a row its next due time.
-    fn wait_again(&self, row: &Due, wait: &Wait) -> String {
+    fn wait_again(&self, row: &DueRow, wait: &Wait) -> String {
         let sql = DB::SYNTAX;
         let due = if keeps_its_place(wait) {
             row.since.to_string()
         } else {
             wait.due(sql)
         };
+
         let assignments = format!(
             "owner = 0, due_at = {due}, state = '{}', attempt = {}, error = coalesce({}, error), lane = {}",
             wait.stored_state(),
@@ -237,7 +252,8 @@ impl<DB: Backend> Subscription<DB> {
         (DB::INBOX.update_unlocked)(&assignments, &self.ours(&id_list(&[row.id])))
     }
 
-    /// Wakes the rows whose turn has come. If it is time, also extends the leases, and looks for rows that were left asleep.
+    /// Wakes the rows that became the first of their lanes. When it is time, also extends the leases, and looks for
+    /// rows that were left asleep.
     pub async fn keep(&mut self, handlers: &[&str]) -> Result<(), Error> {
         if self.extended.elapsed() >= self.lease / 3 {
             self.extended = Instant::now();
@@ -255,7 +271,8 @@ impl<DB: Backend> Subscription<DB> {
         self.queue.check_table().await?;
         self.sleepers.wake(&self.queue.pool).await?;
         self.update_held("owner = 0, due_at = waits_from").await?;
-        // A locked row still names its owner. With a new number, it cannot be mistaken for one that was leased again.
+        // Start over with a new owner id. A locked row keeps the old one, and must not be mistaken for a row that we
+        // leased again.
         *self = Self::new(self.queue.clone(), self.lease);
         Ok(())
     }
@@ -266,7 +283,8 @@ impl<DB: Backend> Subscription<DB> {
         run_by_index(&self.queue.pool, &statements).await.map(drop)
     }
 
-    /// After a failover, an id may belong to another message. So even a deletion asks for the owner.
+    /// Adds the condition that this subscription owns the rows. Even deletions need it, because after a failover an id
+    /// may belong to another message.
     fn ours(&self, rows: &str) -> String {
         format!("{rows} AND owner = {}", self.owner)
     }
@@ -276,7 +294,8 @@ impl<DB: Backend> Subscription<DB> {
     }
 }
 
-/// Only a row that was not tried keeps its place. Otherwise one that always fails could take every turn.
+/// Whether a returned row keeps its old due time, and so its place in the queue. Only a row that was not tried does,
+/// because a row that always fails could otherwise take every turn.
 fn keeps_its_place(wait: &Wait) -> bool {
     wait.error.is_none() && wait.after.is_zero()
 }

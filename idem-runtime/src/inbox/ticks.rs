@@ -22,10 +22,10 @@ pub struct Ticks {
     pub unfinished: Option<String>,
 }
 
-/// How far one cron expression has come. Earlier releases share its row, and know only `last`.
+/// The progress of one cron expression. Earlier releases use the same row, but know only `last`.
 #[derive(Debug)]
 pub struct Expression {
-    /// The expression, as the program has written it.
+    /// The expression, as the program wrote it.
     pub cron: String,
     /// No tick up to this time is due any more.
     pub last: SystemTime,
@@ -33,14 +33,15 @@ pub struct Expression {
     pub seen: SystemTime,
 }
 
-/// A `schedule` is a type, a space and an expression.
+/// In these methods, a `schedule` is the message's type, a space, and the cron expression.
 #[doc(hidden)]
 #[allow(clippy::missing_errors_doc, reason = "each method fails if the database does")]
 impl<DB: Backend> Queue<DB> {
     /// Reads the state of this type's schedules.
     pub async fn ticks(&self, kind: &str) -> Result<Ticks, Error> {
         let sql = DB::SYNTAX;
-        // A tick's id continues with its year.
+        // A tick's id is its type, an `@` and its time, which starts with the year. So all ticks sort between `@2` and
+        // `@3`.
         let head = format!(
             "SELECT {}, (SELECT message_id FROM idem_inbox WHERE message_id > {} AND message_id < {} AND {} \
                AND state <> 'delayed' ORDER BY message_id LIMIT 1)",
@@ -91,7 +92,7 @@ impl<DB: Backend> Queue<DB> {
         run(&self.pool, &[self.advance(schedule, tick)]).await.map(drop)
     }
 
-    /// Adds the message of a tick, unless that tick or a later one has had its message.
+    /// Adds the message of a tick, unless a message was already added for that tick or a later one.
     pub async fn tick(&self, schedule: &str, tick: SystemTime, message: NewRow) -> Result<(), Error> {
         let insert = self.insert(&[message])?;
         let advance = self.advance(schedule, tick);
@@ -106,6 +107,7 @@ impl<DB: Backend> Queue<DB> {
         tx.end(ticked, Error::at_inbox).await.inspect(|()| wake())
     }
 
+    /// Returns an UPDATE that records `tick` as the schedule's last, and matches only if the recorded tick is earlier.
     fn advance(&self, schedule: &str, tick: SystemTime) -> String {
         let name = DB::SYNTAX.text(&self.schedule(schedule));
         let tick = milliseconds(tick);

@@ -7,7 +7,7 @@ use crate::backend::syntax::Syntax;
 use crate::inbox::entry::State;
 use crate::inbox::reasons::MISSING_ROW;
 
-/// The longest wait. It keeps the database's arithmetic from overflowing.
+/// Waits are capped at this length, so that the database's arithmetic cannot overflow.
 pub(super) const LONGEST: Duration = Duration::from_hours(24 * 365 * 100);
 
 /// Why a handler's copy waits, and for how long.
@@ -36,10 +36,12 @@ impl Wait {
         }
     }
 
+    /// Returns the SQL expression for the time at which the wait ends.
     pub(super) fn due(&self, sql: &Syntax) -> String {
         format!("{} + {}", sql.now, self.after.min(LONGEST).as_millis())
     }
 
+    /// Returns the SQL value of the error, cut to 2,000 bytes.
     pub(super) fn error(&self) -> String {
         data::text_or_null(
             self.error

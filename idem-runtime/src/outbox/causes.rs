@@ -1,4 +1,5 @@
-//! Finds the events that a message has caused. No index leads there, so the search starts at the time of its claim.
+//! Finds the events that a message caused. No index maps a message to its events, so the search starts at the time of
+//! the message's claim.
 
 use std::time::{Duration, SystemTime};
 
@@ -53,7 +54,8 @@ impl<DB: Backend> Outbox<DB> {
         let first = self.first_position(since).await?;
         let waiting = format!("FROM outbox WHERE position >= {first} ORDER BY position");
         let sent = format!("FROM idem_outbox_sent WHERE sent_at >= {since} ORDER BY sent_at");
-        let (identity, mut caused) = (Identity { consumer, key, version }, Caused::default());
+        let identity = Identity { consumer, key, version };
+        let mut caused = Caused::default();
         for (rows, filter) in [(waiting, Filter::all()), (sent, Filter::all().state(State::Sent))] {
             let examined = format!("(SELECT position, id, type, headers {rows} LIMIT {EXAMINED}) AS o");
             let (positions, is_partial) = self.positions_among(&examined, identity).await?;
@@ -67,7 +69,8 @@ impl<DB: Backend> Outbox<DB> {
         Ok(caused)
     }
 
-    /// The positions of the message's events among the `examined` rows, and whether a limit was reached.
+    /// Returns the positions of the message's events among the rows of the subquery `examined`, and whether the search
+    /// reached a limit.
     async fn positions_among(&self, examined: &str, identity: Identity<'_>) -> Result<(Vec<i64>, bool), Error> {
         // Only MySQL and MariaDB run the casts in the comments, which make them compare bytes.
         let name = "/*! CAST( */ o.type /*! AS BINARY) */";
@@ -76,11 +79,14 @@ impl<DB: Backend> Outbox<DB> {
         if names.is_empty() {
             return Ok((Vec::new(), false));
         }
-        let (tenant, mut ids) = (Route::of(&self.pool).tenant, Vec::new());
+
+        let tenant = Route::of(&self.pool).tenant;
+        let mut ids = Vec::new();
         for (name, _) in &names {
-            let id = |number| EventId::of_message(tenant.as_ref(), identity, name, number);
+            let id = |number| EventId::for_message(tenant.as_ref(), identity, name, number);
             ids.extend((0..MOST as usize).map(|number| format!("'{}'", id(number))));
         }
+
         let header = format!("\"{CAUSATION_ID}\":{}", serde_json::Value::from(identity.key));
         let headers = "/*! CAST( */ o.headers /*! AS BINARY) */";
         let query = format!(
@@ -98,7 +104,8 @@ impl<DB: Backend> Outbox<DB> {
     async fn first_position(&self, since: u128) -> Result<i64, Error> {
         /// The bisection stops once so few positions are left that examining them costs less than another query.
         const CLOSE_ENOUGH: i64 = 500;
-        let (mut low, mut high) = (0, self.last_position(false).await?);
+        let mut low = 0;
+        let mut high = self.last_position(false).await?;
         while high - low > CLOSE_ENOUGH {
             let middle = low.midpoint(high);
             let query = format!("SELECT published_at FROM outbox WHERE position >= {middle} ORDER BY position LIMIT 1");

@@ -43,25 +43,27 @@ impl Brief {
         })
     }
 
-    /// What all copies of one event share.
+    /// Returns the id and the topic, which are the same in all copies of one event.
     pub(crate) fn identity(&self) -> (String, String) {
         (self.id.clone(), self.topic.clone())
     }
 }
 
-/// Makes the events that meet this condition on `position` due, with all their attempts.
+/// Returns an UPDATE that makes events due now and resets their attempts. `page` is a condition on `position`.
 pub(crate) fn retry(sql: &Syntax, page: &str) -> String {
     let now = sql.now;
     format!("UPDATE idem_outbox_blocks SET due_at = {now}, retried_at = {now}, attempts = 0 WHERE {page}")
 }
 
-/// Deletes the events, or the copies of sent events, that meet this condition on `position`.
+/// Returns statements that delete events or, if `are_sent`, the copies of sent events. `page` is a condition on
+/// `position`.
 pub(crate) fn discard<DB: Backend>(page: &str, are_sent: bool) -> String {
     let delete = DB::OUTBOX.delete;
     if are_sent {
         return delete("idem_outbox_sent", page);
     }
-    // Only the relay that owns the key removes a block, since it has to go back for the events behind it.
+    // Make the events' blocks due instead of deleting them. The relay that owns the key deletes a block, because it
+    // must then go back and read the events that waited behind it.
     let now = DB::SYNTAX.now;
     format!(
         "{}; UPDATE idem_outbox_blocks SET due_at = {now} WHERE {page}",
@@ -83,6 +85,7 @@ pub(crate) async fn resend<DB: Backend>(
     DB::query(conn, (DB::OUTBOX.lock_sent)(&positions)).await?;
     let ids = one_of("o.id", copies.iter().map(|copy| sql.text(&copy.id)));
     let hashes = one_of("o.key_hash", copies.iter().map(|copy| copy.key_hash));
+
     // One statement reads both tables, so it cannot miss an event that a relay is moving between them.
     let select = format!(
         "SELECT o.id, {topic} FROM outbox o WHERE {hashes} AND {ids} \
@@ -93,6 +96,7 @@ pub(crate) async fn resend<DB: Backend>(
     for row in DB::query(conn, select).await?.rows {
         known.insert((row.text(0)?, row.text(1)?));
     }
+
     let wanted = copies.iter().filter(|copy| known.insert(copy.identity()));
     let wanted: Vec<i64> = wanted.map(|copy| copy.position).collect();
     let insert = format!(

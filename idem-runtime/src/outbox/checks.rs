@@ -1,4 +1,5 @@
-//! Finds events that do not leave, and settings under which they leave out of order, twice, or without their commit.
+//! The doctor's checks of the outbox: they find events that are not being sent, and settings under which events are
+//! sent out of order, twice, or although their commit is lost.
 
 use std::time::Duration;
 
@@ -18,15 +19,16 @@ const WITHOUT_OWNER: Duration = Duration::from_mins(1);
 
 const LAG: Duration = Duration::from_mins(5);
 
-/// Finds a consumer that forgets an event too early. A receiver may process an event at once, while the last copy leaves
-/// at `max_age` and is redelivered for a while after that.
+/// Warns if a consumer prunes its claims while the relay may still resend an event. The consumer may process the event
+/// at once, while the relay sends its last copy at `max_age`, and the broker redelivers that copy for a while longer.
 pub(crate) fn age(max_age: Duration, windows: &Windows) -> Option<Finding> {
     let limits = handlers().filter_map(|handler| match windows.retain_of(handler.consumer)? {
         Retain::For(retain) => Some((retain.saturating_sub(handler.redelivery?), handler.consumer)),
         Retain::Forever => None,
     });
     let (limit, consumer) = limits.min().filter(|(limit, _)| *limit < max_age)?;
-    let (limit, max_age) = (duration::write(limit), duration::write(max_age));
+    let limit = duration::write(limit);
+    let max_age = duration::write(max_age);
     Some(Finding::warning(
         "outbox-age",
         format!(
@@ -38,14 +40,14 @@ pub(crate) fn age(max_age: Duration, windows: &Windows) -> Option<Finding> {
     ))
 }
 
-/// The purpose of the outbox's tables, if they exist. A table that is called `outbox` may be another program's, so only
-/// the other names count.
+/// Returns what to examine the outbox for, or `None` if the database has no outbox. It looks only for the tables named
+/// `idem_outbox_*`, because a table called `outbox` may belong to another program.
 pub(crate) async fn purpose<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result<Option<Purpose>> {
     let find = format!("{}; {}", BLOCKS.find(DB::SYNTAX), SENT.find(DB::SYNTAX));
     Ok(DB::query(conn, find).await?.rows.pop().map(|_| Purpose::outbox(false)))
 }
 
-/// Checks the outbox that the search path finds, if it has a purpose, and then the outboxes of other schemas.
+/// Checks the outbox on the search path, unless `purpose` is `None`, and then the outboxes of other schemas.
 pub(crate) async fn examine<DB: Backend>(
     conn: &mut DB::Connection,
     tables: &Tables,
@@ -69,6 +71,7 @@ async fn examine_own<DB: Backend>(
         finding.severity = Severity::Error;
         finding.what += "; it may also undo a delivery whose events have already been sent";
     }
+
     if let Some(missing) = tables.missing_of(OUTBOX_TABLES) {
         findings.push(Finding::error(
             "side-tables",
@@ -77,11 +80,13 @@ async fn examine_own<DB: Backend>(
         ));
     }
     findings.extend(shared_leases::<DB>(conn).await?);
-    // Another finding says why a table cannot be read.
+
+    // Skip the tables that cannot be read. Another finding reports those.
     let is_readable = |name| tables.readable.contains(&name);
     if is_readable(OUTBOX.name) {
         findings.extend(DB::examine_outbox(conn, purpose).await?);
     }
+
     if [OUTBOX.name, BLOCKS.name, LEASES.name].into_iter().all(is_readable) {
         for row in DB::query(conn, Status::select(DB::SYNTAX)).await?.rows {
             let status = Status::read(&*row)?;
@@ -92,6 +97,7 @@ async fn examine_own<DB: Backend>(
     Ok(())
 }
 
+/// Warns if the oldest due event has waited too long, with or without a relay for its key.
 fn lag(status: Status) -> Option<Finding> {
     let oldest = status.oldest?;
     let waited = duration::write(Duration::from_mins(oldest.as_secs() / 60));
@@ -105,16 +111,21 @@ fn lag(status: Status) -> Option<Finding> {
             "run `Outbox::relay` in one of your programs; or, if one is running, check its errors",
         ));
     }
-    (oldest > LAG).then(|| {
-        Finding::warning(
-            "outbox-lag",
-            format!("an event has been due for {waited}, although relays are running; once it is older than their `max_age`, it becomes a dead letter"),
-            "find it with `idem outbox list`; if no earlier event blocks its key, check the broker and the relays' \
-             errors, or run more relays",
-        )
-    })
+
+    if oldest <= LAG {
+        return None;
+    }
+    Some(Finding::warning(
+        "outbox-lag",
+        format!(
+            "an event has been due for {waited}, although relays are running; once it is older than their `max_age`, it becomes a dead letter"
+        ),
+        "find it with `idem outbox list`; if no earlier event blocks its key, check the broker and the relays' \
+         errors, or run more relays",
+    ))
 }
 
+/// Warns about dead-lettered and refused events.
 fn blocks(status: Status, findings: &mut Vec<Finding>) {
     let held = format!(
         "refused and dead-lettered events block {}",
@@ -131,6 +142,7 @@ fn blocks(status: Status, findings: &mut Vec<Finding>) {
              with `idem outbox drop --state dead`",
         ));
     }
+
     if status.refused > 0 {
         findings.push(Finding::warning(
             "outbox-refused",

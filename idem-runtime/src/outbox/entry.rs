@@ -28,9 +28,11 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// The columns that [`read`](Self::read) expects, of an event `o` in this state and its block `b`.
+    /// Returns the columns that [`read`](Self::read) expects, for an event `o` and its block `b`. Sent events have no
+    /// block.
     pub(super) fn columns(state: Option<State>) -> String {
-        let (name, event) = (State::OF_ROW, Outgoing::COLUMNS);
+        let name = State::OF_ROW;
+        let event = Outgoing::COLUMNS;
         match state {
             Some(State::Sent) => format!("o.position, 'sent', 0, NULL, NULL, NULL, {event}"),
             _ => format!("o.position, {name}, b.attempts, b.due_at, b.holds, b.error, {event}"),
@@ -70,11 +72,11 @@ impl State {
     /// Every state.
     pub const ALL: [Self; 5] = [Self::Waiting, Self::Later, Self::Refused, Self::Dead, Self::Sent];
 
-    /// The name of the state of an event `o` with its block `b`.
+    /// The SQL expression that computes the name of an event's state, from the event `o` and its block `b`.
     pub(super) const OF_ROW: &str = "CASE WHEN b.position IS NOT NULL AND b.due_at IS NULL THEN 'dead' \
         WHEN b.error IS NOT NULL THEN 'refused' WHEN o.not_before IS NOT NULL THEN 'later' ELSE 'waiting' END";
 
-    /// The state with this name. One that this release does not know counts as waiting.
+    /// Parses a state. A name that this release does not know counts as waiting.
     pub(super) fn named(name: &str) -> Self {
         let state = Self::ALL.into_iter().find(|known| known.name() == name);
         state.unwrap_or(Self::Waiting)

@@ -89,11 +89,12 @@ impl Filter {
         self
     }
 
-    /// The FROM and WHERE clauses, which call an event `o` and its block `b`.
+    /// Returns the FROM and WHERE clauses. They call an event `o`, and its row in `idem_outbox_blocks` `b`.
     pub(super) fn clauses(&self, sql: &Syntax) -> String {
         let (tables, state) = match self.state {
             Some(State::Sent) => ("idem_outbox_sent o", "1 = 1".to_owned()),
-            // These events all have a block. Saying so lets the database start from the few blocks.
+            // Refused and dead events always have a block. The redundant condition lets the planner start from that
+            // small table.
             Some(state @ (State::Refused | State::Dead)) => (
                 WITH_BLOCKS,
                 format!("b.position IS NOT NULL AND {} = '{state}'", State::OF_ROW),
@@ -105,6 +106,7 @@ impl Filter {
             Some(state) => (WITH_BLOCKS, format!("{} = '{state}'", State::OF_ROW)),
             None => (WITH_BLOCKS, "1 = 1".to_owned()),
         };
+
         let state = match (self.holds_key, self.state) {
             (false, _) => state,
             (true, Some(State::Sent)) => "1 = 0".to_owned(),

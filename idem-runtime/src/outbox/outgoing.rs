@@ -30,7 +30,8 @@ impl Outgoing {
         /*! CAST( */ o.aggregateid /*! AS BINARY) */, /*! CAST( */ o.type /*! AS BINARY) */, o.payload, \
         /*! CAST( */ o.headers /*! AS BINARY) */, o.published_at";
 
-    /// The topic's column alone, as exact as in [`COLUMNS`](Self::COLUMNS). A comparison with it also heeds trailing spaces.
+    /// The topic's column, with the same cast as in [`COLUMNS`](Self::COLUMNS). The cast also makes trailing spaces
+    /// count in a comparison.
     pub(super) const TOPIC: &str = "/*! CAST( */ o.aggregatetype /*! AS BINARY) */";
 
     /// Reads the [`COLUMNS`](Self::COLUMNS), which start at the index `at`.
@@ -47,8 +48,8 @@ impl Outgoing {
         })
     }
 
-    /// An event that goes straight into an inbox.
-    pub(crate) fn of_row(row: EventRow) -> Self {
+    /// Converts an event that was never stored in the outbox, such as one that is sent directly to an inbox.
+    pub(crate) fn from_row(row: EventRow) -> Self {
         Self {
             id: row.id,
             topic: row.topic,
@@ -101,7 +102,8 @@ impl Outgoing {
     /// `traceparent` and `tracestate`, as far as it has them, and the user's own.
     pub fn headers(&self) -> impl Iterator<Item = (&str, &str)> {
         let own = [(MESSAGE_ID, self.id()), (EVENT_NAME, self.name())];
-        // With CloudEvents, the subject is among the attributes, whose prefix depends on the protocol.
+        // With CloudEvents, leave out the stored subject. It is sent as an attribute, whose prefix depends on the
+        // protocol.
         let stored = self.headers.iter().flatten();
         let stored = stored.filter(|(name, _)| *name != SUBJECT || self.cloud_events.is_empty());
         own.into_iter()
@@ -149,9 +151,12 @@ impl Outgoing {
 }
 
 fn rfc_3339(milliseconds: i64) -> Option<String> {
-    let (seconds, fraction) = (milliseconds / 1000, milliseconds % 1000);
+    let seconds = milliseconds / 1000;
+    let fraction = milliseconds % 1000;
     let day = Day::of_unix(seconds).ok()?;
-    let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+    let hour = seconds / 3600 % 24;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
     Some(format!("{day}T{hour:02}:{minute:02}:{second:02}.{fraction:03}Z"))
 }
 

@@ -25,6 +25,7 @@ impl SentPruner {
             return Ok(());
         }
         let pruned = self.remove_copies(session, keep).await;
+        // After a full batch, more copies are probably due, so continue in the next round.
         self.next = match pruned {
             Ok(COPIES) => None,
             Ok(_) => Some(Instant::now() + Duration::from_secs(1)),
@@ -34,7 +35,9 @@ impl SentPruner {
     }
 
     async fn remove_copies<DB: Backend>(&mut self, session: &Session<'_, DB>, keep: Duration) -> Result<usize, Error> {
-        let (from, now, keep) = (self.pruned, DB::SYNTAX.now, millis(keep));
+        let from = self.pruned;
+        let now = DB::SYNTAX.now;
+        let keep = millis(keep);
         let select = format!(
             "SELECT sent_at FROM idem_outbox_sent WHERE sent_at >= {from} AND sent_at < (SELECT {now} - {keep}) \
              ORDER BY sent_at LIMIT {COPIES}"

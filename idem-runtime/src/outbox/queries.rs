@@ -11,15 +11,16 @@ use crate::outbox::publisher::UNAVAILABLE;
 /// for the rows of open transactions: <https://mariadb.com/kb/en/conversion-of-big-in-predicates-into-subqueries/>
 pub(super) const PAGE: usize = 500;
 
-/// Each event `o`, with its block `b` if it has one. A block records why an event is out of turn.
+/// Joins each event `o` with its *block* `b`, if it has one. A block records that an event is not sent in its normal
+/// turn, because it backs off, is a dead letter, or is delayed.
 pub(super) const WITH_BLOCKS: &str = "outbox o LEFT JOIN idem_outbox_blocks b ON b.position = o.position";
 
-/// The condition that a block `b` waits for the broker to come back.
+/// Returns the SQL condition that the event with the block `b` was postponed because the broker was unavailable.
 pub(super) fn awaits_broker() -> String {
     format!("b.due_at IS NOT NULL AND b.error LIKE '{UNAVAILABLE}%'")
 }
 
-/// Makes the statements follow the indexes, because a scan of the table would pass over the deleted rows.
+/// Prefixes the statements with the database's setting that prefers indexes. A table scan would also read deleted rows.
 pub(super) fn by_index<DB: Backend>(statements: &str) -> String {
     [DB::OUTBOX.by_index, statements].concat()
 }
@@ -29,7 +30,7 @@ pub(super) fn read_rows<T>(result: &QueryResult, read: fn(&dyn Row) -> sqlx::Res
     rows.collect()
 }
 
-/// A duration for SQL, where adding it to a time must not overflow.
+/// Converts a duration to milliseconds for SQL, capped so that adding it to a time cannot overflow.
 pub(super) fn millis(duration: Duration) -> u128 {
     duration.as_millis().min(1 << 50)
 }

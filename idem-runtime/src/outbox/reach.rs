@@ -23,12 +23,13 @@ const WITHOUT_RELAY: u32 = 60_000;
 /// How many schemas one transaction looks into. The transaction keeps a lock on each of their tables.
 const SCHEMAS_AT_ONCE: usize = 50;
 
-/// The other schemas in which events are due and no relay runs. One pool for all tenants publishes into these, but its
-/// relay only reads the outbox of its own search path.
+/// Returns the other schemas in which events are due and no relay runs. This happens if all tenants share one pool: it
+/// publishes into each tenant's schema, but its relay only reads the outbox on its own search path.
 pub(crate) async fn without_relay<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result<Vec<String>> {
     let Some(sql) = &DB::OUTBOX.schemas else {
         return Ok(Vec::new());
     };
+
     let names = |result: QueryResult| {
         result
             .rows
@@ -36,10 +37,11 @@ pub(crate) async fn without_relay<DB: Backend>(conn: &mut DB::Connection) -> sql
             .map(|row| row.text(0))
             .collect::<sqlx::Result<Vec<_>>>()
     };
+
     let mut schemas = Vec::new();
     for others in names(DB::query(conn, (sql.others)()).await?)?.chunks(SCHEMAS_AT_ONCE) {
         match DB::query(conn, (sql.without_relay)(others, WITHOUT_RELAY)).await {
-            // A schema was dropped just now. The next look no longer lists it.
+            // A schema was dropped since it was listed. Skip this chunk; the next check no longer lists that schema.
             Err(error) if codes::of(&error) == ErrorClass::NoTable => {}
             result => schemas.extend(names(result?)?),
         }
@@ -71,10 +73,13 @@ pub(crate) async fn shared_leases<DB: Backend>(conn: &mut DB::Connection) -> sql
     let Some(sql) = &DB::OUTBOX.schemas else {
         return Ok(None);
     };
+
     let Some(row) = DB::query(conn, sql.shared_leases.to_owned()).await?.rows.pop() else {
         return Ok(None);
     };
-    let (own, shared) = (row.text(0)?, row.text(1)?);
+
+    let own = row.text(0)?;
+    let shared = row.text(1)?;
     Ok(Some(Finding::error(
         "search-path",
         format!(
@@ -87,36 +92,43 @@ pub(crate) async fn shared_leases<DB: Backend>(conn: &mut DB::Connection) -> sql
 /// The monitor's name for events that no relay reads.
 const UNSEEN: &str = "unseen";
 
-/// Makes a relay's health false, and reports an error at each look, while events may wait that no relay reads.
+/// Checks periodically for events that no relay reads. While there may be some, it marks the relay as stalled, and
+/// reports an error at each check. `shortest_timeout` is the least time that a check gets.
 pub(super) async fn watch<DB: Backend>(
     pool: &Pool<DB>,
     monitor: &Monitor,
-    (interval, least): (Duration, Duration),
+    interval: Duration,
+    shortest_timeout: Duration,
     report: impl Fn(&Error),
 ) -> Infallible {
-    let mut deadline = least;
+    let mut deadline = shortest_timeout;
+
     loop {
         let started = Instant::now();
         let look = async {
             check_own(pool).await?;
             require_none(unrelayed(&schemas_without_relay(pool).await?).into_iter().collect())
         };
+
         match timeout(deadline, look).await {
             Ok(Ok(())) => monitor.clear(UNSEEN),
             Ok(Err(error @ Error::Unfit { .. })) => {
                 monitor.obstruct(UNSEEN, error.to_string(), Duration::ZERO);
                 report(&error);
             }
-            // The relay meets the same trouble with the database, and reports it.
+            // Ignore other failures of the database. The relay's loop meets them too, and reports them.
             Ok(Err(_)) | Err(_) => {}
         }
-        // A look into many schemas may be slow.
-        deadline = (started.elapsed() * 2).min(Duration::from_mins(10)).max(least);
+
+        // Give the next check twice as long as this one took, because checking many schemas may be slow.
+        deadline = (started.elapsed() * 2)
+            .min(Duration::from_mins(10))
+            .max(shortest_timeout);
         sleep(interval.clamp(Duration::from_millis(100), Duration::from_secs(30))).await;
     }
 }
 
-/// Fails if the pool's own outbox may be seen, or relayed, only in part.
+/// Fails if row-level security may hide rows of this pool's outbox, or if it shares its leases with another outbox.
 pub(super) async fn check_own<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
     if DB::OUTBOX.schemas.is_none() {
         return Ok(());

@@ -1,7 +1,17 @@
-//! The relay and its builder. `run` is its loop: it leases `ranges`, `read`s events as far as the `watermark` allows,
-//! passes them to the `lanes` of their keys, which `send` them, and `record`s what became of them. `calls` tells
-//! whether a failure is the event's own. `fetch` bounds a read in bytes, `share` bounds the permits of retries and of
-//! topics with `outages`, and `progress` derives the relay's health.
+//! The relay, which sends the outbox's events to a broker, and its builder.
+//!
+//! | Module | What it does |
+//! |---|---|
+//! | `run` | The relay's loop. |
+//! | `ranges` | Leases a share of the keys for this relay. |
+//! | `read` | Reads events, with cursors that advance as far as the `watermark` allows. |
+//! | `fetch` | Limits the bytes that one read loads. |
+//! | `lanes` | Queues the events in memory, with one queue (a *lane*) for each key. |
+//! | `send` | Publishes one event, and decides its fate. |
+//! | `calls` | Finds out which event caused a failure of the publisher. |
+//! | `outages`, `share` | Track failing topics, and limit how many concurrent calls those and retries may take. |
+//! | `record` | Deletes confirmed events, and writes a *block* (a row of `idem_outbox_blocks`) for each that waits. |
+//! | `progress` | Derives the relay's health. |
 
 mod calls;
 mod fetch;
@@ -45,6 +55,44 @@ pub use crate::outbox::relay::settings::DEFAULT_MAX_AGE;
 /// Run one in any number of processes, all with the same publisher and settings. The relays share the keys, and take
 /// over from one that dies. A relay uses one or two connections of the pool at a time. If it has had to queue for one,
 /// it keeps that for up to nine times as long. It never holds a transaction open while it publishes.
+///
+/// # Example
+///
+/// A service runs a relay for you. Without a service, create one with [`Outbox::relay`], and run it:
+///
+/// ```no_run
+/// # extern crate idem_runtime as idem;
+/// use std::time::Duration;
+/// use idem::outbox::{Outgoing, PublishError, Publisher};
+///
+/// // `idem-outbox` has publishers for real brokers.
+/// struct Stdout;
+///
+/// impl Publisher for Stdout {
+///     async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
+///         println!("{} to {}", event.id(), event.topic());
+///         Ok(())
+///     }
+/// }
+///
+/// # #[cfg(feature = "sqlite")]
+/// async fn relay_events(pool: &sqlx::SqlitePool, stop: impl Future<Output = ()> + Send) -> Result<(), idem::Error> {
+///     let outbox = idem::Outbox::new(pool);
+///     outbox.migrate().await?;
+///
+///     let relay = outbox
+///         .relay(Stdout)
+///         .attempts(5)
+///         .backoff(Duration::from_secs(1), Duration::from_secs(60))
+///         .on_error(|error| eprintln!("relay: {error}"));
+///     relay.run(stop).await
+/// }
+/// # fn main() {}
+/// ```
+///
+/// [`run`](Self::run) outlasts outages of the broker and of the database, and fails only when the pool is closed. An
+/// event that the broker refuses is retried with backoff. After its last [attempt](Self::attempts) it becomes a dead
+/// letter, and the later events of its key wait until you [retry](Outbox::retry) or [discard](Outbox::discard) it.
 ///
 /// # How it works
 ///
@@ -96,7 +144,7 @@ pub struct Relay<DB: Backend, P> {
 }
 
 impl<DB: Backend> Outbox<DB> {
-    /// A relay from this outbox to the publisher.
+    /// Creates a [`Relay`] that sends this outbox's events to the publisher. It does nothing until you run it.
     pub fn relay<P: Publisher>(&self, publisher: P) -> Relay<DB, P> {
         Relay {
             outbox: self.clone(),
@@ -119,29 +167,39 @@ impl<DB: Backend, P: Publisher> Relay<DB, P> {
     ///
     /// [`Error::Database`] once the pool is closed.
     pub async fn run(&self, stop: impl Future<Output = ()> + Send) -> Result<(), Error> {
-        let (pool, notified) = (&self.outbox.pool, Wakeup::new());
+        let pool = &self.outbox.pool;
+        let notified = Wakeup::new();
         let notifications = async {
-            match DB::NOTIFICATIONS
-                .filter(|_| self.settings.notifications)
-                .map(|it| it.listen)
+            if self.settings.notifications
+                && let Some(listen) = DB::NOTIFICATIONS.map(|notifications| notifications.listen)
             {
-                Some(listen) => {
-                    join(self.outbox.notify_others(), listen(pool, &notified, DEADLINE))
-                        .await
-                        .0
-                }
-                None => pending().await,
+                join(self.outbox.notify_others(), listen(pool, &notified, DEADLINE))
+                    .await
+                    .0
+            } else {
+                pending().await
             }
         };
-        let (session, stop) = (Session::new(pool, self.settings.database_timeout), stop.shared());
+
+        let session = Session::new(pool, self.settings.database_timeout);
+        let stop = stop.shared();
         let run = Run::new(&session, &self.publisher, &self.settings).until(stop.clone(), &notified, &self.monitor);
         let grace = async {
             stop.await;
             sleep(self.settings.grace).await;
         };
-        let times = (self.settings.stall_after, self.settings.database_timeout);
-        let unseen = reach::watch(pool, &self.monitor, times, |error| self.settings.report(error));
-        let (grace, beside) = (pin!(grace), Box::pin(join(notifications, unseen)));
+
+        let unseen = reach::watch(
+            pool,
+            &self.monitor,
+            self.settings.stall_after,
+            self.settings.database_timeout,
+            |error| self.settings.report(error),
+        );
+        let grace = pin!(grace);
+        let beside = Box::pin(join(notifications, unseen));
+
+        // The tasks beside the loop never end, so the right side completes only when the grace period is over.
         match select(Box::pin(self.monitor.watch(Box::pin(run))), select(grace, beside)).await {
             Either::Left((result, _)) => result,
             Either::Right(_) => Ok(()),
@@ -176,7 +234,8 @@ impl<DB: Backend, P: Publisher> Relay<DB, P> {
     /// The first [`Error::Database`], which includes a missed [deadline](Self::database_timeout). [`Error::Unfit`],
     /// after it has sent what it sees, for the same reasons as [`Outbox::status`].
     pub async fn flush(&self) -> Result<u64, Error> {
-        let (pool, deadline) = (&self.outbox.pool, self.settings.database_timeout);
+        let pool = &self.outbox.pool;
+        let deadline = self.settings.database_timeout;
         let session = Session::new(pool, deadline);
         let sent = Box::pin(Run::new(&session, &self.publisher, &self.settings).flush()).await?;
         drop(session);

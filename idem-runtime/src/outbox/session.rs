@@ -20,20 +20,21 @@ use crate::protocol::{autonomous, checkout};
 /// How long a wait on the database may take at first, unless the relay is told otherwise.
 pub(super) const DEADLINE: Duration = Duration::from_secs(10);
 
-/// A deadline doubles whenever it is missed, so that a slow statement succeeds in the end, up to this factor.
+/// A timeout doubles each time it is exceeded, so that a slow statement eventually succeeds. It grows by at most this
+/// factor.
 const GROWTH: u32 = 64;
 
 /// After waiting for a connection, the session keeps it for up to this many times as long as it waited.
 const TENURE: u32 = 9;
 
-/// Runs one statement after the other on the same connection, because a busy pool would make each of them queue.
+/// Runs the relay's statements on one connection that it keeps, so that each statement need not queue at a busy pool.
 pub(super) struct Session<'p, DB: Backend> {
     pub(super) pool: &'p Pool<DB>,
     deadline: Duration,
-    state: Mutex<State<DB>>,
+    state: Mutex<SessionState<DB>>,
 }
 
-struct State<DB: Backend> {
+struct SessionState<DB: Backend> {
     /// The connection, and until when the session keeps it between rounds.
     held: Option<(PoolConnection<DB>, Instant)>,
     /// The current deadline for each purpose.
@@ -42,41 +43,56 @@ struct State<DB: Backend> {
 
 impl<'p, DB: Backend> Session<'p, DB> {
     pub(super) fn new(pool: &'p Pool<DB>, deadline: Duration) -> Self {
-        let state = Mutex::new(State {
+        let state = Mutex::new(SessionState {
             held: None,
             deadlines: HashMap::new(),
         });
         Self { pool, deadline, state }
     }
 
-    /// Runs statements as one transaction. `purpose` completes "a request to", and has a deadline of its own.
+    /// Runs statements as one transaction, and decodes their rows. `purpose` names them in the timeout's error ("a
+    /// request to read events"), and each purpose has its own adaptive timeout.
     pub(super) async fn select<T>(
         &self,
         purpose: &'static str,
         statements: &str,
         read: fn(&dyn Row) -> sqlx::Result<T>,
     ) -> Result<Vec<T>, Error> {
-        // Closing a pool waits for the connections that are in use.
-        let held = self.state().held.take().filter(|_| !self.pool.is_closed());
+        let mut held = self.state().held.take();
+        if self.pool.is_closed() {
+            // Give the connection back, because closing a pool waits for the connections that are in use.
+            held = None;
+        }
+
         let (mut connection, until) = match held {
             Some(held) => held,
             None => self.connect().await?,
         };
+
         let queried = async {
             let mut guard = ConnectionGuard::held_of_pool(&mut connection);
-            // A connection whose request is dropped at any point must be closed, and not return to the pool.
+            // Arm the guard to close the connection if this future is dropped, so that it never returns to the pool in
+            // the middle of a request.
             if DB::CLOSES {
                 guard.close();
             }
+
             let result = autonomous::send_or(&mut guard, (DB::SYNTAX.committed)(statements), Error::at_outbox).await;
             Ok((result, guard.is_usable()))
         };
+
         let answer = self.in_time(purpose, queried).await;
         let (result, is_usable) = answer.unwrap_or_else(|late| (Err(late), false));
         if !is_usable {
             checkout::close_idle(self.pool);
         }
-        self.state().held = is_usable.then_some((connection, until));
+
+        if is_usable {
+            self.state().held = Some((connection, until));
+        } else {
+            drop(connection);
+            self.state().held = None;
+        }
         read_rows(&result?, read)
     }
 
@@ -85,21 +101,25 @@ impl<'p, DB: Backend> Session<'p, DB> {
         self.select(purpose, statements, |_| Ok(())).await.map(drop)
     }
 
-    /// Returns the connection to the pool, unless getting it has taken so long that the relay would mostly queue.
+    /// Returns the connection to the pool between rounds. If getting it took long, the session keeps it for a while,
+    /// since the relay would otherwise spend most of its time in the pool's queue.
     pub(super) fn rest(&self) {
         if let Some((mut connection, _)) = self.state().held.take_if(|(_, until)| *until <= Instant::now()) {
             checkout::release(&mut connection);
         }
     }
 
+    /// Acquires a connection. Also returns until when the session may keep it between rounds.
     async fn connect(&self) -> Result<(PoolConnection<DB>, Instant), Error> {
         let started = Instant::now();
         let connection = self.in_time("get a connection", checkout::acquire(self.pool)).await?;
-        // The smaller the pool, the more its other users miss one connection.
+        // Keep a small pool's connection for a shorter time, because its other users depend on it more.
         let others = self.pool.options().get_max_connections().saturating_sub(1);
         Ok((connection, Instant::now() + started.elapsed() * others.min(TENURE)))
     }
 
+    /// Runs `wait` under the timeout of its purpose. That timeout doubles when it is exceeded, and shrinks after a fast
+    /// answer.
     async fn in_time<T>(
         &self,
         purpose: &'static str,
@@ -112,6 +132,7 @@ impl<'p, DB: Backend> Session<'p, DB> {
             Ok(_) => deadline.min(started.elapsed() * 4),
             Err(_) => deadline.saturating_mul(2),
         };
+
         let next = next.clamp(self.deadline, self.deadline.saturating_mul(GROWTH));
         self.state().deadlines.insert(purpose, next);
         result.unwrap_or_else(|_| {
@@ -121,7 +142,7 @@ impl<'p, DB: Backend> Session<'p, DB> {
         })
     }
 
-    fn state(&self) -> MutexGuard<'_, State<DB>> {
+    fn state(&self) -> MutexGuard<'_, SessionState<DB>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

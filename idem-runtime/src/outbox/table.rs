@@ -25,8 +25,9 @@ use crate::outbox::status::Status;
 use crate::protocol::autonomous;
 use crate::sqlx_internals::sleep;
 
-/// Programmatic access to the events in the outbox. Tools for operators should use `operator::Actions`, which also shows
-/// the consequences of a change first, and records it.
+/// The outbox: a table of events that commit with your transactions, until a [`relay`](Self::relay) sends them to a
+/// broker. Use this type to create the tables, to start a relay, and to inspect, retry or discard events. Tools for
+/// operators should use `operator::Actions`, which also shows the consequences of a change first, and records it.
 ///
 /// ```no_run
 /// # extern crate idem_runtime as idem;
@@ -36,7 +37,16 @@ use crate::sqlx_internals::sleep;
 ///
 /// let outbox = idem::Outbox::new(pool);
 /// outbox.migrate().await?;
-/// outbox.retry(&Filter::all().state(State::Dead).topic("orders")).await?;
+///
+/// // See which events the broker refused until they ran out of attempts.
+/// let dead = Filter::all().state(State::Dead).topic("orders");
+/// for entry in outbox.list(&dead, 100).await? {
+///     println!("{}: {:?}", entry.event.id(), entry.error);
+/// }
+///
+/// // After fixing the cause, let the relay send them again.
+/// let retried = outbox.retry(&dead).await?;
+/// println!("{retried} events are due again");
 /// # Ok(())
 /// # }
 /// ```
@@ -100,7 +110,8 @@ impl<DB: Backend> Outbox<DB> {
 
     /// At most `limit` events with their payloads, by position. [`Filter::after`] selects the next page.
     pub async fn list(&self, filter: &Filter, limit: u32) -> Result<Vec<Entry>, Error> {
-        let (columns, clauses) = (Entry::columns(filter.state), filter.clauses(DB::SYNTAX));
+        let columns = Entry::columns(filter.state);
+        let clauses = filter.clauses(DB::SYNTAX);
         let select = format!("SELECT {columns} {clauses} ORDER BY o.position LIMIT {limit}");
         self.select(&select, Entry::read).await
     }
@@ -125,7 +136,7 @@ impl<DB: Backend> Outbox<DB> {
         if are_sent {
             return self.change(filter, statements).await;
         }
-        // Events that wait behind a block are deleted first. Otherwise the relay would start to send them.
+        // Delete the events that block their keys last. Otherwise the relay would start to send the events behind them.
         let behind = self
             .change(&filter.clone().and("b.holds IS NULL".to_owned()), statements)
             .await?;
@@ -143,6 +154,7 @@ impl<DB: Backend> Outbox<DB> {
         let filter = filter.clone().state(State::Sent).and(format!("o.position <= {newest}"));
         let mut after = 0;
         let mut resent = 0;
+
         loop {
             let copies = self.briefs(&filter.clone().after(after), PAGE).await?;
             let Some(last) = copies.last() else { return Ok(resent) };
@@ -177,20 +189,24 @@ impl<DB: Backend> Outbox<DB> {
         }
     }
 
-    /// Runs statements for one page of events after the other, given the condition on their `position`. Events that
-    /// arrive meanwhile are left alone.
+    /// Changes the selected events page by page, and returns how many. `statements` builds the SQL for one page from a
+    /// condition on `position`. Events that are published meanwhile are left alone.
     async fn change(&self, filter: &Filter, statements: impl Fn(&str) -> String) -> Result<u64, Error> {
         format::check(&self.pool, Step::Outbox).await?;
         let last = self.numbers("max(o.position)", filter, "").await?.pop();
         let filter = filter.clone().and(format!("o.position <= {}", last.unwrap_or(0)));
-        let (mut after, mut changed) = (0, 0);
+        let mut after = 0;
+        let mut changed = 0;
+
         loop {
-            let (rest, order) = (filter.clone().after(after), format!("ORDER BY o.position LIMIT {PAGE}"));
+            let rest = filter.clone().after(after);
+            let order = format!("ORDER BY o.position LIMIT {PAGE}");
             let page = self.numbers("o.position", &rest, &order).await?;
             let Some(&last) = page.last() else {
                 return Ok(changed);
             };
-            (after, changed) = (last, changed + page.len() as u64);
+            after = last;
+            changed += page.len() as u64;
             autonomous::run_on_or(&self.pool, &statements(&one_of("position", page)), Error::at_outbox).await?;
             wakeup::wake();
         }

@@ -34,7 +34,9 @@ pub(super) fn refused(event: &Outgoing, attempts: u32, is_dead: bool, error: &st
     ended(if is_dead { "given_up" } else { "refused" });
     #[cfg(feature = "tracing")]
     {
-        let (id, topic, error) = (event.id(), event.topic(), shows_keys().then_some(error));
+        let id = event.id();
+        let topic = event.topic();
+        let error = if shows_keys() { Some(error) } else { None };
         if is_dead {
             tracing::error!(target: "idem", id, topic, attempts, error, "event given up");
         } else {

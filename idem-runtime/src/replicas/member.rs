@@ -1,11 +1,12 @@
 //! Writes one process's report, and reads the others' routes and the pauses.
 //!
-//! What a process reads is *leased*: it may act on it until [`LEASE`] after it has sent the report. A report commits its
-//! row before it reads. So a newcomer that finds no live row knows that every later report will find its own, and one that
-//! finds such a row only has to wait for one lease.
+//! What a process reads is *leased*: it may act on it until [`LEASE`] after it sent the report. A report commits the
+//! process's row before it reads the other rows. So if a new process finds no live row, every later report of another
+//! process will see the new one. If it does find a live row, it only has to wait for one lease, after which that
+//! process has seen it.
 //!
-//! While one report is still writing, the next ones only read, so that slow commits neither queue up on the row nor use up
-//! the lease. Such a read counts only if it first finds the process's own row so recent that it stays live for a whole lease.
+//! While one report is still writing, the next reports only read, so that slow commits neither queue up on the row nor
+//! use up the lease. Such a read counts only if the process's own row is recent enough to stay live for a whole lease.
 //! `tests/stress/model/src/replicas.rs` checks this protocol.
 
 use std::fmt;
@@ -31,7 +32,8 @@ use crate::verdict::received::Moment;
 /// For how long a process may act on what it has read. It is also the time in which a pause takes effect.
 pub const LEASE: Duration = Duration::from_secs(5);
 
-/// How old the process's row may be for a read to begin a lease. The last second allows for clocks that differ in rate.
+/// A report that only reads renews the lease only if the process's own row is younger than this. One second is
+/// subtracted for clocks that run at different rates.
 const OLDEST_ROW: Duration = SILENT_AFTER
     .saturating_sub(LEASE)
     .saturating_sub(Duration::from_secs(1));
@@ -39,7 +41,7 @@ const OLDEST_ROW: Duration = SILENT_AFTER
 /// The first column of the query that finds the process's own row.
 const OWN_ROW: i64 = 3;
 
-/// One process's row.
+/// Writes this process's row in `idem_processes`, and reads what it has to know about the other replicas.
 pub struct Member<DB: Backend> {
     pool: Pool<DB>,
     id: i64,
@@ -60,12 +62,12 @@ impl<DB: Backend> fmt::Debug for Member<DB> {
     }
 }
 
-/// What one report has read.
+/// What one report read about the other replicas and the pauses. It is valid for [`LEASE`].
 #[derive(Debug)]
 pub struct Knowledge {
     asked: Moment,
-    /// The processes of the service whose routes differ from this one's, and whose handlers are owed their messages.
-    /// They come without their reports.
+    /// The service's processes whose routes differ from this one's. This process must keep messages for the handlers
+    /// that only they have. Their `report` fields are empty.
     pub others: Vec<Process>,
     /// The service's pauses.
     pub pauses: Vec<Pause>,
@@ -107,7 +109,7 @@ impl<DB: Backend> Member<DB> {
         self.id
     }
 
-    /// A number that stands for the process's routes.
+    /// A hash of the process's routes.
     #[must_use]
     pub fn routes_hash(&self) -> i64 {
         key_hash(&self.routes)
@@ -117,12 +119,15 @@ impl<DB: Backend> Member<DB> {
     pub async fn report(&self, presence: Presence, report: &Report) -> Result<Option<Knowledge>, Error> {
         let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
         let exchange = self.exchange(&mut guard, presence, report);
-        // A late answer is of no use. But closing a connection to a database in memory would lose the database.
+
+        // Give up after one lease, since a later answer would already be expired. An embedded database gets no timeout:
+        // that would close the connection, and lose a database in memory.
         let exchanged = if DB::SYNTAX.is_embedded {
             exchange.await
         } else {
             timeout(LEASE, exchange).await.map_err(|_| late())?
         };
+
         match exchanged {
             Err(Error::Database { source, .. }) if is_unusable(&source) => {
                 self.has_tables.store(false, Relaxed);
@@ -145,13 +150,16 @@ impl<DB: Backend> Member<DB> {
         let sql = DB::SYNTAX;
         let service = sql.text(&self.service);
         let permit = self.writing.try_acquire(1);
-        // A start and a stop are reported once, so they always write.
+
+        // Skip the write while an earlier report is still writing. A start or a stop always writes, because it is
+        // reported only once.
         let only_reads = permit.is_none() && presence == Presence::Running;
         let first = if only_reads {
             self.find_own_row()
         } else {
             self.upsert(presence, report)
         };
+
         let statements = [
             first,
             Process::select(sql, "NULL", &self.others()),
@@ -178,7 +186,8 @@ impl<DB: Backend> Member<DB> {
         )
     }
 
-    /// The row is written whole each time, because an operator or a failover may have removed it.
+    /// Returns an upsert of the process's row. It can insert the whole row each time, because an operator or a failover
+    /// may have removed it.
     fn upsert(&self, presence: Presence, report: &Report) -> String {
         let sql = DB::SYNTAX;
         let now = sql.now;
@@ -196,8 +205,9 @@ impl<DB: Backend> Member<DB> {
         )
     }
 
-    /// The condition for [`Knowledge::others`]. A process that is gone may be restarting, so its routes linger. They do not
-    /// if it was never ready, or if it has stopped in order and this process is younger, and so has replaced it.
+    /// Returns the SQL condition for [`Knowledge::others`]. A process that disappeared still counts for [`LINGER`],
+    /// since it may be restarting. It does not if it never became ready, or if it shut down gracefully and this process
+    /// started later, and so replaced it.
     fn others(&self) -> String {
         let sql = DB::SYNTAX;
         format!(
@@ -226,7 +236,7 @@ impl<DB: Backend> Member<DB> {
         let gone = read(&result, Process::TAG, Process::read)?;
         let replaced = gone
             .iter()
-            .filter(|it| it.consumers.iter().all(is_own) && it.losses().next().is_none());
+            .filter(|process| process.consumers.iter().all(is_own) && process.losses().next().is_none());
         let ids: Vec<i64> = replaced.map(|process| process.id).collect();
         if !ids.is_empty() {
             let delete = format!("DELETE FROM idem_processes WHERE {} AND {is_gone}", one_of("id", ids));

@@ -40,7 +40,7 @@ pub struct Pause {
     pub handler: Option<String>,
     /// When the pause began, by the database's clock.
     pub since: SystemTime,
-    /// Who has asked for it.
+    /// Who paused it.
     pub who: String,
     /// The reason that they gave.
     pub why: String,

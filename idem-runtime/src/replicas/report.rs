@@ -1,4 +1,5 @@
-//! One process's row. Routes and reports are stored as JSON, so rename no field, and give each new one a default.
+//! A process's row in `idem_processes`. Routes and reports are stored as JSON, so rename no field, and give each new
+//! field a default.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,29 +15,30 @@ use crate::replicas::statements::VERSION;
 /// A process that has not reported for this long is silent.
 pub(super) const SILENT_AFTER: Duration = Duration::from_secs(15);
 
-/// For how long the others keep messages for the handlers of a process that is gone, since it may be restarting.
+/// After a process disappears, the other replicas keep messages for its handlers for this long, since it may be
+/// restarting.
 pub(super) const LINGER: Duration = Duration::from_mins(10);
 
-/// For how long a broker's loss needs attention.
+/// For how long it is shown that a broker dropped messages.
 const LOSS_SHOWN: Duration = Duration::from_hours(24);
 
-/// A process of a service, as it has last reported.
+/// A process of a service, as it last reported itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Process {
-    /// A random number, which the process has drawn at its start.
+    /// A random number, which the process drew at its start.
     pub id: i64,
     /// As in [`Address`].
     pub service: String,
     /// Whether it is running.
     pub presence: Presence,
-    /// When it has first reported, by the database's clock.
+    /// When the process first reported, by the database's clock.
     pub started: SystemTime,
-    /// How long ago it has last reported.
+    /// The time since the process last reported.
     pub silence: Duration,
     /// Its consumers, with their routes.
     pub consumers: Vec<Consumer>,
-    /// What it has said about itself.
+    /// The process's host, version, health and figures.
     pub report: Report,
 }
 
@@ -50,7 +52,7 @@ pub enum Presence {
     Running,
     /// It has not reported for 15 seconds. It may be dead, frozen, or cut off from the database.
     Silent,
-    /// It has stopped in order.
+    /// It shut down gracefully.
     Stopped,
 }
 
@@ -72,12 +74,16 @@ impl Presence {
         matches!(self, Self::Starting | Self::Running)
     }
 
-    pub(super) fn of(state: &str, silence: Duration) -> Self {
-        match state {
-            "stopped" => Self::Stopped,
-            _ if silence >= SILENT_AFTER => Self::Silent,
-            "starting" => Self::Starting,
-            _ => Self::Running,
+    /// Derives the presence from a row's column `state`, and the time since its last report.
+    pub(super) fn from_state(state: &str, silence: Duration) -> Self {
+        if state == "stopped" {
+            Self::Stopped
+        } else if silence >= SILENT_AFTER {
+            Self::Silent
+        } else if state == "starting" {
+            Self::Starting
+        } else {
+            Self::Running
         }
     }
 }
@@ -93,7 +99,7 @@ pub struct Consumer {
     pub queue: String,
     /// Whether its messages may wait in the inbox.
     pub has_inbox: bool,
-    /// Stands for the way in which it finds a message's type. Processes with the same text find the same types.
+    /// Describes how the consumer finds a message's type. Processes with the same text find the same types.
     pub reading: String,
     /// Its handlers.
     pub handlers: Vec<Handler>,
@@ -186,7 +192,7 @@ pub struct Part {
 pub struct Note {
     /// What the condition is. It may quote a handler's error.
     pub reason: String,
-    /// How long before the report it has begun.
+    /// How many seconds before the report the condition began.
     pub seconds: u64,
 }
 
@@ -230,7 +236,7 @@ impl Process {
         losses.filter(|(_, loss)| self.age(loss) < LOSS_SHOWN)
     }
 
-    /// How long ago one of its conditions has begun.
+    /// Returns how long ago a condition in this process's report began.
     #[must_use]
     pub fn age(&self, note: &Note) -> Duration {
         self.silence.saturating_add(Duration::from_secs(note.seconds))
@@ -242,7 +248,8 @@ impl Process {
         self.presence == Presence::Silent && self.silence < LINGER
     }
 
-    /// Selects the rows that meet this condition, the latest first. `report` is an expression for that column.
+    /// Returns a query for the rows that meet this condition, the latest first. `report` is the SQL for the column
+    /// `report`: its name, or `NULL` to leave the reports out.
     pub(super) fn select(sql: &Syntax, report: &str, condition: &str) -> String {
         format!(
             "SELECT {}, id, service, state, started_at, {} - seen_at, routes, {report} FROM idem_processes \
@@ -252,13 +259,13 @@ impl Process {
         )
     }
 
-    /// One row that somebody has damaged must not stop every process, so it counts as having no routes.
+    /// Decodes a row. Invalid JSON counts as empty, so that one damaged row does not stop every process that reads it.
     pub(super) fn read(row: &dyn Row) -> sqlx::Result<Self> {
         let silence = span(row.number(5)?);
         Ok(Self {
             id: row.number(1)?,
             service: row.text(2)?,
-            presence: Presence::of(&row.text(3)?, silence),
+            presence: Presence::from_state(&row.text(3)?, silence),
             started: time_of(row.number(4)?),
             silence,
             consumers: serde_json::from_str(&row.text(6)?).unwrap_or_default(),

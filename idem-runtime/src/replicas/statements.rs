@@ -10,12 +10,15 @@ use crate::protocol::connection::ConnectionGuard;
 /// The layout of the rows that this release writes and reads.
 pub(crate) const VERSION: u32 = 1;
 
-/// Runs the statements in one packet, after their data. Each commits before the next begins.
+/// Sends the statements together, after any data that they refer to. Each commits before the next begins.
 pub(crate) async fn run<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     statements: &[String],
 ) -> Result<QueryResult, Error> {
-    let statements: Vec<String> = statements.iter().map(|it| (DB::SYNTAX.committed)(it)).collect();
+    let statements: Vec<String> = statements
+        .iter()
+        .map(|statement| (DB::SYNTAX.committed)(statement))
+        .collect();
     autonomous::send_or(guard, statements.join("; "), Error::at_replicas).await
 }
 
@@ -25,7 +28,7 @@ pub(crate) async fn exist<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> R
     Ok(run(guard, &finds).await?.rows.len() == finds.len())
 }
 
-/// Reads those rows of several queries whose first column has this number.
+/// Decodes the rows of one query from a result that has several. Each query selects its own `tag` as the first column.
 pub(super) fn read<T>(
     result: &QueryResult,
     tag: i64,
@@ -36,7 +39,7 @@ pub(super) fn read<T>(
     read.map_err(Error::at_replicas)
 }
 
-/// As much of a name as its column takes.
+/// Makes a name fit its column: replaces NULs, and cuts it to 255 bytes.
 pub(crate) fn name(text: &str) -> String {
     let text = text.replace('\0', "\u{fffd}");
     text[..text.floor_char_boundary(255)].to_owned()

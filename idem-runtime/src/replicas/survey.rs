@@ -21,9 +21,9 @@ use crate::replicas::statements::{exist, read, run};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Replicas {
-    /// The 2,000 processes that have reported last, by service and in the order of their starts.
+    /// The 2,000 processes that reported most recently, sorted by service and then by their start.
     pub processes: Vec<Process>,
-    /// The pauses that hold.
+    /// The pauses that are in force.
     pub pauses: Vec<Pause>,
 }
 
@@ -35,7 +35,7 @@ pub struct Summary {
     pub address: Address,
     /// How many live processes run it.
     pub processes: usize,
-    /// How long ago any process that has run it has last reported.
+    /// The time since the latest report of any process that ran it.
     pub silence: Duration,
     /// The `consumer` of each handler, and how many live processes have that handler.
     pub handlers: BTreeMap<String, usize>,
@@ -44,7 +44,7 @@ pub struct Summary {
     pub backlog: Option<u64>,
     /// The age of the oldest message in a process or in the inbox. Brokers do not tell the age of theirs.
     pub oldest: Option<Duration>,
-    /// How many calls of handlers have succeeded since the live processes have started, including duplicates.
+    /// How many calls of handlers succeeded since the live processes started, including duplicates.
     pub succeeded: u64,
     /// How many have failed.
     pub failed: u64,
@@ -107,7 +107,7 @@ impl Replicas {
                 replicas.entry(process.address(consumer)).or_default().push(process);
             }
         }
-        let summary = |(address, processes): (_, Vec<_>)| Summary::of(address, &processes, inbox, self);
+        let summary = |(address, processes): (_, Vec<_>)| Summary::new(address, &processes, inbox, self);
         replicas.into_iter().map(summary).collect()
     }
 
@@ -115,8 +115,8 @@ impl Replicas {
     #[must_use]
     pub fn absent_services(&self) -> Vec<(&str, Duration)> {
         let services = self.processes.chunk_by(|one, other| one.service == other.service);
-        let absent = services.filter(|processes| !processes.iter().any(|it| it.presence.is_live()));
-        let last = absent.filter_map(|processes| processes.iter().min_by_key(|it| it.silence));
+        let absent = services.filter(|processes| !processes.iter().any(|process| process.presence.is_live()));
+        let last = absent.filter_map(|processes| processes.iter().min_by_key(|process| process.silence));
         last.map(|process| (process.service.as_str(), process.silence))
             .collect()
     }
@@ -128,6 +128,7 @@ impl Replicas {
         if self.live().next().is_none() {
             return Vec::new();
         }
+
         let consumers = || self.live().flat_map(|process| &process.consumers);
         let mut found: BTreeMap<(&String, bool), u64> = BTreeMap::new();
         for group in inbox {
@@ -137,11 +138,16 @@ impl Replicas {
                 *found.entry((name, true)).or_default() += group.messages;
             }
         }
+
         for Backlog { consumer, marked, .. } in letters.iter().filter(|backlog| backlog.marked > 0) {
-            if !consumers().any(|it| it.name == *consumer || it.handlers.iter().any(|it| it.consumer == *consumer)) {
+            let is_handled = consumers().any(|live| {
+                live.name == *consumer || live.handlers.iter().any(|handler| handler.consumer == *consumer)
+            });
+            if !is_handled {
                 found.insert((consumer, false), *marked);
             }
         }
+
         let unhandled = found.into_iter().map(|((handler, is_in_inbox), messages)| Unhandled {
             handler: handler.clone(),
             messages,
@@ -175,30 +181,38 @@ impl Replicas {
 }
 
 impl Summary {
-    fn of(address: Address, processes: &[&Process], inbox: &[Group], all: &Replicas) -> Self {
+    /// Adds up the reports of the `processes` that ran this consumer, and its rows in the inbox.
+    fn new(address: Address, processes: &[&Process], inbox: &[Group], all: &Replicas) -> Self {
         let live = || processes.iter().filter(|process| process.presence.is_live());
         let mut handlers = BTreeMap::new();
         for process in live() {
-            let consumer = process.consumers.iter().find(|it| process.address(it) == address);
-            let own = consumer.iter().flat_map(|it| &it.handlers);
-            let names: BTreeSet<&String> = own.map(|it| &it.consumer).collect();
+            let consumer = process
+                .consumers
+                .iter()
+                .find(|consumer| process.address(consumer) == address);
+            let own = consumer.iter().flat_map(|consumer| &consumer.handlers);
+            let names: BTreeSet<&String> = own.map(|handler| &handler.consumer).collect();
             for name in names {
                 *handlers.entry(name.clone()).or_default() += 1;
             }
         }
+
         let loads = live().flat_map(|process| &process.report.loads);
         let loads: Vec<&Load> = loads.filter(|load| load.consumer == address.consumer).collect();
         let sum = |of: fn(&Load) -> u64| loads.iter().map(|load| of(load)).fold(0, u64::saturating_add);
         let is_inbox = address.queue.starts_with("idem_inbox ");
         let is_own = |group: &&Group| match &group.handler {
-            // Only the copies that another service takes are left out.
+            // Count a handler's copies unless a live process of another service takes them.
             Some(handler) => {
                 handlers.is_empty() || handlers.contains_key(handler) || all.lacks_process(&group.queue, Some(handler))
             }
             None => is_inbox && group.state != State::Delayed,
         };
+
         let groups = inbox.iter().filter(|group| group.queue == address.consumer);
         let groups: Vec<&Group> = groups.filter(is_own).collect();
+        // Each process reports the broker's whole backlog, so take the largest. Add them up only if they cover separate
+        // partitions.
         let at_broker = loads.iter().filter_map(|load| load.backlog);
         let outside = if is_inbox {
             Some(0)
@@ -207,6 +221,7 @@ impl Summary {
         } else {
             at_broker.max()
         };
+
         let held = if is_inbox { 0 } else { sum(|load| load.unsettled) };
         let stored: u64 = groups.iter().map(|group| group.messages).sum();
         let ages = loads
@@ -214,7 +229,11 @@ impl Summary {
             .filter_map(|load| load.oldest_seconds.map(Duration::from_secs));
         Self {
             processes: live().count(),
-            silence: processes.iter().map(|it| it.silence).min().unwrap_or_default(),
+            silence: processes
+                .iter()
+                .map(|process| process.silence)
+                .min()
+                .unwrap_or_default(),
             backlog: outside.map(|outside| outside.saturating_add(held).saturating_add(stored)),
             oldest: ages.chain(groups.iter().map(|group| group.oldest)).max(),
             succeeded: sum(|load| load.succeeded),

@@ -8,7 +8,7 @@ use crate::background::lease::Lease;
 use crate::background::supervisor::GROWTH;
 use crate::dead_letters::entry::{Contents, State};
 use crate::dead_letters::queries::{change, read_all};
-use crate::dead_letters::replayer::{Handler, Pass, Replayer, Replaying};
+use crate::dead_letters::replayer::{Pass, ReplayHandler, Replayer, Replaying};
 use crate::delivery::fallback::caught;
 use crate::duration::write;
 use crate::error::Error;
@@ -21,10 +21,10 @@ use crate::verdict::circuit::Symptom;
 use crate::verdict::group;
 use crate::verdict::kind::Reason;
 
-/// How many replays in a row may crash. A letter that kills the process must not keep doing so.
+/// After this many crashed replays in a row, a letter is unmarked, so that it cannot keep killing the process.
 const MOST_CRASHES: u32 = 3;
 
-/// A letter's first replay is dropped after this many timeouts.
+/// A letter's first replay is cancelled after this many times the replayer's `timeout`.
 const TIMEOUTS_OF_A_REPLAY: u32 = 10;
 
 const CORRECTED_DUPLICATE: &str = "the corrected payload is a duplicate of a message that was already processed, so \
@@ -34,14 +34,15 @@ const CORRECTED_DUPLICATE: &str = "the corrected payload is a duplicate of a mes
 pub(super) enum End {
     Done,
     Failed(String),
-    /// The letter has to wait for an earlier version, which may be a later letter of its lane.
+    /// The letter has to wait for an earlier version of its key, and gets this state. That version may be in a letter
+    /// with a higher id.
     Early(State, String),
-    /// The letter has to wait for an effect, or for an earlier letter of its lane.
+    /// The letter has to wait for an effect, or for an earlier letter with the same ordering key.
     Postponed(String),
-    /// Another transaction is in the way.
+    /// The replay conflicted with another transaction, such as a concurrent delivery of the message.
     Blocked(String),
     Outage(String),
-    /// The replay was dropped, and stays counted as a crash.
+    /// The replay timed out and was cancelled. It counts as a crash.
     Hung(String),
 }
 
@@ -50,31 +51,32 @@ impl<DB: Backend> Replayer<'_, DB> {
         self.bounded(autonomous::run_on(&self.pool, statement)).await
     }
 
-    /// Returns the letter's consumer and its end, or `None` if the letter or the lease is someone else's by now.
+    /// Replays one letter, and deletes or updates it. Returns the letter's consumer and how the replay ended, or `None`
+    /// if another worker took over the letter or the lease.
     pub(super) async fn replay(
         &self,
         id: i64,
-        handler: &Handler<'_, DB>,
+        handler: &ReplayHandler<'_, DB>,
         lease: &Lease<'_, DB>,
         pass: &mut Pass,
     ) -> Result<Option<(String, End)>, Error> {
         if let Some(held) = self.held(id, handler, pass).await? {
             return Ok(Some(held));
         }
+
         let began = Instant::now();
         let Some(started) = self.start(id, lease).await? else {
             return Ok(None);
         };
-        let Started {
+
+        let ReplayStart {
             contents,
             revision,
             crashes,
             rate,
         } = started;
-        let is_corrected = contents
-            .original
-            .as_ref()
-            .is_some_and(|original| original != contents.received.payload());
+        let original = contents.original.as_ref();
+        let is_corrected = original.is_some_and(|original| original != contents.received.payload());
         let ours = format!("id = {id} AND revision = {revision}");
         let (replaying, lane) = self.replaying(contents, revision, handler);
         let letter = &replaying.letter;
@@ -82,6 +84,9 @@ impl<DB: Backend> Replayer<'_, DB> {
         let consumer = letter.consumer.clone();
         let has_version = letter.version.is_some();
         let received = replaying.received.clone();
+
+        // Hold the letter's lane, the queue of its ordering key. If it is held already, an earlier letter is still
+        // marked.
         let is_held = lane.as_ref().is_some_and(|lane| !pass.held_lanes.insert(lane.clone()));
         let mut end = if is_held {
             End::Postponed("an earlier letter of its key has to be replayed first".to_owned())
@@ -95,7 +100,9 @@ impl<DB: Backend> Replayer<'_, DB> {
             let ended = timeout(limit, Self::deliver(replaying, handler)).await;
             ended.unwrap_or_else(|_| End::Hung(format!("its replay has not ended within {}", write(limit))))
         };
-        // An `Ok` alone does not prove that the letter's own handler is done.
+
+        // Check that the handler which dead-lettered the message committed during this replay. The closure can return
+        // `Ok` without calling it.
         if let End::Done = end
             && has_key
             && self.passed_in(id).await? != Some(revision)
@@ -104,17 +111,22 @@ impl<DB: Backend> Replayer<'_, DB> {
                 "the closure returned Ok, but did not pass letter.source() to the letter's handler, or ignored its error".to_owned(),
             );
         }
-        // Nothing ties a letter without a key to its message, so a correction may have made it another one. After a
-        // crash, the duplicate is more likely the work of the earlier replay.
+
+        // Keep a corrected letter without a key if its replay was only a duplicate: the correction may have turned it
+        // into another message, which was already processed. After a crash (`crashes` counts this replay too), the
+        // duplicate more likely comes from the crashed replay, and is accepted.
         if matches!(end, End::Done) && !has_key && is_corrected && crashes == 1 && received.was_only_duplicate() {
             end = End::Failed(CORRECTED_DUPLICATE.to_owned());
         }
-        // Only a letter that still holds a version is woken by its predecessor.
+
+        // Keep the letter marked if it has no version, or if its own handler is done. The earlier version's letter
+        // would never wake such a letter from the state `Waiting`.
         if let End::Early(state @ State::Waiting, _) = &mut end
             && (!has_version || self.passed_in(id).await?.is_some())
         {
             *state = State::Replay;
         }
+
         let is_ours = match &end {
             End::Done => {
                 let delete = format!("DELETE FROM idem_dead_letters WHERE {ours}");
@@ -125,18 +137,22 @@ impl<DB: Backend> Replayer<'_, DB> {
             End::Postponed(_) | End::Blocked(_) | End::Outage(_) => self.postpone(&ours, State::Replay).await?,
             End::Hung(_) => true,
         };
-        if let (Some(lane), End::Done | End::Failed(_) | End::Early(..)) = (lane, &end) {
+
+        if let Some(lane) = lane
+            && matches!(end, End::Done | End::Failed(_) | End::Early(..))
+        {
             pass.held_lanes.remove(&lane);
         }
         self.keep_rate(rate, began).await;
-        Ok(is_ours.then_some((consumer, end)))
+        if is_ours { Ok(Some((consumer, end))) } else { Ok(None) }
     }
 
-    /// The end of a letter that has to wait. Nothing is written, because another version of the program may be replaying it.
+    /// Asks the service whether this process must leave the letter alone. If so, returns its consumer and the reason.
+    /// Nothing is written, because another version of the program may be replaying the letter.
     pub(super) async fn held(
         &self,
         id: i64,
-        handler: &Handler<'_, DB>,
+        handler: &ReplayHandler<'_, DB>,
         pass: &mut Pass,
     ) -> Result<Option<(String, End)>, Error> {
         let Some(holds) = &self.holds else { return Ok(None) };
@@ -144,6 +160,7 @@ impl<DB: Backend> Replayer<'_, DB> {
         let Some(contents) = read_all(&self.query(&select).await?, Contents::read)?.pop() else {
             return Ok(None);
         };
+
         let (replaying, lane) = self.replaying(contents, 0, handler);
         Ok(holds.holds(&replaying).map(|why| {
             pass.held_lanes.extend(lane);
@@ -151,6 +168,7 @@ impl<DB: Backend> Replayer<'_, DB> {
         }))
     }
 
+    /// Sleeps for the rest of this replay's share of a second. A rate of 0 means no limit.
     async fn keep_rate(&self, per_second: u32, began: Instant) {
         if let Some(period) = Duration::from_secs(1).checked_div(per_second) {
             let pause = sleep(period.saturating_sub(began.elapsed()));
@@ -158,8 +176,9 @@ impl<DB: Backend> Replayer<'_, DB> {
         }
     }
 
-    /// Counts the replay in a commit of its own, which outlives a crash, and reads the letter.
-    async fn start(&self, id: i64, lease: &Lease<'_, DB>) -> Result<Option<Started>, Error> {
+    /// Counts the replay as a crash in advance, in a commit of its own, and reads the letter. Returns `None` if the
+    /// letter is no longer marked, or the lease is lost.
+    async fn start(&self, id: i64, lease: &Lease<'_, DB>) -> Result<Option<ReplayStart>, Error> {
         let columns = format!("{}, revision, crashes, rate", Contents::columns());
         let update = format!(
             "UPDATE idem_dead_letters SET attempts = attempts + CASE WHEN crashes < {MOST_CRASHES} THEN 1 ELSE 0 END, \
@@ -167,15 +186,15 @@ impl<DB: Backend> Replayer<'_, DB> {
             lease.fence(),
             (DB::SYNTAX.returning)(&columns, "idem_dead_letters", &format!("id = {id}")),
         );
-        Ok(read_all(&self.query(&update).await?, Started::read)?.pop())
+        Ok(read_all(&self.query(&update).await?, ReplayStart::read)?.pop())
     }
 
-    /// The letter as its handler gets it, and its lane.
+    /// Builds the letter as its handler gets it. Also returns its lane, the ordering key, if it has one.
     fn replaying(
         &self,
         contents: Contents,
         revision: i64,
-        handler: &Handler<'_, DB>,
+        handler: &ReplayHandler<'_, DB>,
     ) -> (Replaying<DB>, Option<Vec<u8>>) {
         let Contents { letter, received, .. } = contents;
         let received = received.attempt(letter.attempts);
@@ -190,7 +209,8 @@ impl<DB: Backend> Replayer<'_, DB> {
         (replaying, lane)
     }
 
-    async fn deliver(replaying: Replaying<DB>, handler: &Handler<'_, DB>) -> End {
+    /// Runs the user's closure, and classifies its result or its panic.
+    async fn deliver(replaying: Replaying<DB>, handler: &ReplayHandler<'_, DB>) -> End {
         match caught(false, || (handler.deliver)(replaying)).await {
             Ok(None) => End::Done,
             Ok(Some((failure, is_conflict))) => match failure.reason {
@@ -211,7 +231,7 @@ impl<DB: Backend> Replayer<'_, DB> {
         }
     }
 
-    /// The revision in which the letter's own handler was last seen to be done.
+    /// Returns the letter's revision at the time when the handler that dead-lettered it last completed, if it ever did.
     async fn passed_in(&self, id: i64) -> Result<Option<i64>, Error> {
         let select = format!("SELECT headers FROM idem_dead_letters WHERE id = {id}");
         let mut stored = read_all(&self.query(&select).await?, |row| row.optional_bytes(0))?;
@@ -219,6 +239,8 @@ impl<DB: Backend> Replayer<'_, DB> {
         Ok(Progress::decode(&stored).1.passed_in)
     }
 
+    /// Gives the letter this state, and takes back the attempt and the crash that `start` counted. Returns `false` if
+    /// another worker changed the letter.
     async fn postpone(&self, ours: &str, state: State) -> Result<bool, Error> {
         let update = format!(
             "UPDATE idem_dead_letters SET state = '{state}', attempts = attempts - 1, crashes = 0 WHERE {ours}"
@@ -226,6 +248,7 @@ impl<DB: Backend> Replayer<'_, DB> {
         Ok(self.query(&update).await?.changed > 0)
     }
 
+    /// Makes the letter dead again, with its new error. Returns `false` if another worker changed the letter.
     async fn unmark(&self, id: i64, ours: &str, error: &str) -> Result<bool, Error> {
         let update = format!(
             "UPDATE idem_dead_letters SET state = 'dead', revision = revision + 1, last_at = {}, error_group = '{}' WHERE {ours}",
@@ -233,13 +256,13 @@ impl<DB: Backend> Replayer<'_, DB> {
             group::id(error),
         );
         let error = group::stored(error);
-        self.bounded(change(&self.pool, id, update, ("error", error.as_bytes())))
+        self.bounded(change(&self.pool, id, update, "error", error.as_bytes()))
             .await
     }
 }
 
-/// For how long after a message's first failure this consumer is sure to have its claim, by what its handlers declare.
-/// The claim may be a whole redelivery window older than that failure.
+/// Returns how long after a message's first failure this consumer's claim is certain to exist: the shortest `retain`
+/// less `redelivery` among its handlers. The claim may be a whole redelivery window older than that failure.
 fn claims_last(consumer: &str) -> Option<Duration> {
     let own = handlers().filter(|handler| handler.consumer == consumer);
     let windows = own.filter_map(|handler| {
@@ -251,7 +274,8 @@ fn claims_last(consumer: &str) -> Option<Duration> {
     windows.min()
 }
 
-struct Started {
+/// A letter as it is read at the start of its replay.
+struct ReplayStart {
     contents: Contents,
     revision: i64,
     /// The crashes in a row, counting this replay as one.
@@ -260,7 +284,7 @@ struct Started {
     rate: u32,
 }
 
-impl Started {
+impl ReplayStart {
     fn read(row: &dyn Row) -> sqlx::Result<Self> {
         Ok(Self {
             contents: Contents::read(row)?,

@@ -1,4 +1,4 @@
-//! Goes through the marked letters, and tells the monitor about those that stay.
+//! The replayer's loop: it replays the marked letters, and reports those that stay marked to the health monitor.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -16,14 +16,15 @@ use crate::dead_letters::entry::State;
 use crate::dead_letters::queries::read_all;
 use crate::dead_letters::replayer::replay::End;
 use crate::dead_letters::replayer::untried::{PAGE, first_untried};
-use crate::dead_letters::replayer::{Handler, Pass, Replayer, Replays};
+use crate::dead_letters::replayer::{Pass, ReplayHandler, Replayer, Replays};
 use crate::dead_letters::telemetry;
 use crate::error::Error;
 use crate::error::step::Step;
 use crate::verdict::group;
 use crate::{format, reach};
 
-/// Lets a stop wait for the replay that is under way. At any other time, the loop can simply be dropped.
+/// Flags for a graceful shutdown. While the loop holds a lease, a shutdown waits for the current replay to end. At any
+/// other time, the loop is simply dropped.
 #[derive(Default)]
 struct Shutdown {
     has_lease: AtomicBool,
@@ -38,14 +39,16 @@ impl Shutdown {
 
 /// What a run has done so far.
 #[derive(Default)]
-struct Run {
+struct RunTally {
     replays: Replays,
-    /// Why letters are still marked, by their ids: those that should have moved, and those that wait on purpose.
+    /// By id, why a letter is still marked although it should have been replayed. These make the replayer unhealthy.
     stuck: BTreeMap<i64, String>,
+    /// By id, why a letter waits on purpose, such as for an earlier version. These leave the replayer healthy.
     waiting: BTreeMap<i64, String>,
 }
 
-impl Run {
+impl RunTally {
+    /// Counts how a replay ended and, if the letter stays marked, remembers why.
     fn note(&mut self, consumer: &str, id: i64, end: &End) {
         let (count, outcome, error) = match end {
             End::Done => (&mut self.replays.done, "done", None),
@@ -56,7 +59,9 @@ impl Run {
         telemetry::replayed(consumer, id, outcome, error);
         self.stuck.remove(&id);
         self.waiting.remove(&id);
-        // A handler's error may hold personal data, and health is often served without a login.
+
+        // Keep only the error's pattern, without ids and quoted values. A handler's error may hold personal data, and
+        // health is often served without a login.
         let (letters, why) = match end {
             End::Early(State::Replay, error) | End::Postponed(error) => (&mut self.waiting, group::pattern(error)),
             End::Blocked(error) | End::Outage(error) => (&mut self.stuck, group::pattern(error)),
@@ -96,6 +101,7 @@ impl<DB: Backend> Replayer<'_, DB> {
         }
     }
 
+    /// Replays at the configured interval, until a shutdown is requested or the pool is closed.
     async fn runs(&self, shutdown: &Shutdown) -> Result<(), Error> {
         let runs = async {
             let mut schedule = Schedule::start("replayer", &self.pool, self.every);
@@ -121,8 +127,9 @@ impl<DB: Backend> Replayer<'_, DB> {
         self.replay_marked(&Shutdown::default()).await
     }
 
+    /// Makes one run over all handlers, and updates the health monitor.
     async fn replay_marked(&self, shutdown: &Shutdown) -> Result<Replays, Error> {
-        let mut run = Run::default();
+        let mut run = RunTally::default();
         let mut result = Ok(());
         for (name, handler) in &self.handlers {
             let replayed = self.under_lease(name, handler, &mut run, shutdown).await;
@@ -131,11 +138,13 @@ impl<DB: Backend> Replayer<'_, DB> {
             }
             result = result.and(replayed.inspect_err(telemetry::replayer_failed));
         }
+
         let tables = [LETTERS.name, LEASES.name];
         if result.is_ok() {
             let seen = self.bounded(reach::check_pool(&self.pool, &tables, Step::Letters));
             result = seen.await.inspect_err(telemetry::replayer_failed);
         }
+
         let error = result.as_ref().err().map(ToString::to_string);
         match error.or(run.stuck.into_values().next()) {
             Some(reason) => self.supervisor.failed(reason),
@@ -145,11 +154,13 @@ impl<DB: Backend> Replayer<'_, DB> {
         result.map(|()| run.replays)
     }
 
+    /// Takes the handler's lease and replays its letters. Does nothing if no letter is ready, or another process holds
+    /// the lease.
     async fn under_lease(
         &self,
         name: &str,
-        handler: &Handler<'_, DB>,
-        run: &mut Run,
+        handler: &ReplayHandler<'_, DB>,
+        run: &mut RunTally,
         shutdown: &Shutdown,
     ) -> Result<(), Error> {
         if self.has_work(handler, run).await? {
@@ -159,7 +170,7 @@ impl<DB: Backend> Replayer<'_, DB> {
             if let Some(mut lease) = taken.await? {
                 shutdown.has_lease.store(true, Relaxed);
                 let drained = self.drain(handler, &mut lease, run, shutdown).await;
-                // A lease that is not released runs out.
+                // Ignore a failure to release: the lease then expires by itself.
                 self.supervisor.bounded(Duration::ZERO, lease.release()).await.ok();
                 shutdown.has_lease.store(false, Relaxed);
                 drained?;
@@ -170,8 +181,9 @@ impl<DB: Backend> Replayer<'_, DB> {
         Ok(())
     }
 
-    /// Whether any marked letter need not wait. This takes no lease, which would keep out the process that can replay the others.
-    async fn has_work(&self, handler: &Handler<'_, DB>, run: &mut Run) -> Result<bool, Error> {
+    /// Whether this process may replay any of the marked letters now. The check takes no lease, because that would lock
+    /// out another process which can replay the letters that this one must leave alone.
+    async fn has_work(&self, handler: &ReplayHandler<'_, DB>, run: &mut RunTally) -> Result<bool, Error> {
         let mut after = 0;
         loop {
             let ids = self.marked(handler, after).await?;
@@ -187,26 +199,35 @@ impl<DB: Backend> Replayer<'_, DB> {
         }
     }
 
-    /// Goes through the letters again for as long as that gets any done, since one may have waited for another.
+    /// Makes passes over the marked letters until a pass completes none. Several passes may be needed, because a letter
+    /// can wait for another one.
     async fn drain(
         &self,
-        handler: &Handler<'_, DB>,
+        handler: &ReplayHandler<'_, DB>,
         lease: &mut Lease<'_, DB>,
-        run: &mut Run,
+        run: &mut RunTally,
         shutdown: &Shutdown,
     ) -> Result<(), Error> {
         let interrupted = || handler.interrupted.lock().unwrap_or_else(PoisonError::into_inner);
         let resumed = interrupted().take();
-        let mut done = resumed.is_none().then_some(run.replays.done);
+
+        // A resumed pass has no starting count, so a full pass always follows it.
+        let mut done_before_pass = if resumed.is_some() {
+            None
+        } else {
+            Some(run.replays.done)
+        };
+
         let mut pass = resumed.unwrap_or_default();
         loop {
             let ids = first_untried(&pass.tried, |after| self.marked(handler, after)).await?;
             if ids.is_empty() {
-                if done.replace(run.replays.done) == Some(run.replays.done) {
+                if done_before_pass.replace(run.replays.done) == Some(run.replays.done) {
                     return Ok(());
                 }
                 pass = Pass::default();
             }
+
             for id in ids {
                 if shutdown.is_requested() || !self.bounded(lease.keep()).await? {
                     return Ok(());
@@ -225,7 +246,7 @@ impl<DB: Backend> Replayer<'_, DB> {
                         *interrupted() = Some(pass);
                         return Ok(());
                     }
-                    // A run over many blocked letters can take hours, so the monitor cannot wait for its end.
+                    // Report the blocked letter at once, because a run over many such letters can take hours.
                     (_, Some(reason)) => self.supervisor.failed(reason.clone()),
                     (_, None) => {}
                 }
@@ -233,8 +254,9 @@ impl<DB: Backend> Replayer<'_, DB> {
         }
     }
 
-    /// A page of marked letters, by id. Each consumer has its own subquery, which the index answers without sorting.
-    async fn marked(&self, handler: &Handler<'_, DB>, after: i64) -> Result<Vec<i64>, Error> {
+    /// Returns a page of the ids of marked letters above `after`, in order. Each consumer has its own subquery, which
+    /// the index answers without sorting.
+    async fn marked(&self, handler: &ReplayHandler<'_, DB>, after: i64) -> Result<Vec<i64>, Error> {
         let page = format!("ORDER BY id LIMIT {PAGE}");
         let is_open = |consumer: &&String| !self.holds.as_ref().is_some_and(|holds| holds.holds_all(consumer));
         let consumers: Vec<&String> = handler.consumers.iter().filter(is_open).collect();
@@ -244,13 +266,14 @@ impl<DB: Backend> Replayer<'_, DB> {
                 "SELECT id FROM idem_dead_letters WHERE consumer = {consumer} AND state = 'replay' AND id > {after} {page}"
             )
         };
+
         let select = match &consumers[..] {
             [] => return Ok(Vec::new()),
             [consumer] => of_consumer(consumer),
             all => {
                 let pages = all
                     .iter()
-                    .map(|it| format!("SELECT id FROM ({}) AS page", of_consumer(it)));
+                    .map(|consumer| format!("SELECT id FROM ({}) AS page", of_consumer(consumer)));
                 format!("{} {page}", pages.collect::<Vec<_>>().join(" UNION ALL "))
             }
         };

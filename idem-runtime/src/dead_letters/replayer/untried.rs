@@ -1,4 +1,4 @@
-//! Finds the marked letters that a pass tries next, so that none overtakes an earlier one that was marked with it.
+//! Finds the marked letters to replay next, so that letters which were marked together are replayed in their order.
 
 use std::collections::HashSet;
 
@@ -7,16 +7,18 @@ use crate::error::Error;
 /// The most ids that one query returns.
 pub(super) const PAGE: usize = 200;
 
-/// The first marked letters that are not among the `tried` ones. `marked` reads the page of ids above a given one.
+/// Returns the lowest ids of marked letters that are not in `tried`. `marked` reads the page of ids above a given id.
 ///
-/// Letters can be marked between two queries. The second would then return the later of them, although the first has missed
-/// the earlier. So a result from beyond the first page only counts once another search has confirmed it.
+/// An operator may mark several letters between the queries for two pages. The second query would then return the later
+/// letters, although the first missed the earlier ones. So a result from beyond the first page is returned only after a
+/// second search from the start found the same ids.
 pub(super) async fn first_untried<F>(tried: &HashSet<i64>, marked: impl Fn(i64) -> F) -> Result<Vec<i64>, Error>
 where
     F: Future<Output = Result<Vec<i64>, Error>>,
 {
     let mut unconfirmed = Vec::new();
     let mut after = 0;
+
     loop {
         let mut ids = marked(after).await?;
         let end_of_full_page = ids.get(PAGE - 1).copied();

@@ -1,4 +1,4 @@
-//! Sends a statement, and reads its row back.
+//! Sends a statement to the ledger, and reads the effect's row back.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use crate::backend::tables::EFFECTS;
 use crate::backend::transactions::next_nonce;
 use crate::backoff::Retries;
 use crate::effects::queries::Statements;
-use crate::effects::record::{Other, Record};
+use crate::effects::record::{OtherRow, Record};
 use crate::error::Error;
 use crate::protocol::autonomous;
 use crate::protocol::failpoints;
@@ -19,20 +19,21 @@ const DESYNCED: &str = "the connection returned the answer to another statement"
 /// What to commit before the rows are read.
 #[derive(Clone, Copy)]
 pub(crate) enum Change<'a> {
-    /// Reads the claims, and whether there is a ledger.
+    /// Commit nothing. Read only the message's claims, and whether the ledger exists.
     None,
-    /// Reads the claims and the message's rows.
+    /// Commit nothing. Read the message's claims and its rows in the ledger.
     Look,
-    /// The statement before any call. Nothing is at stake yet, so it waits for a lock only once.
+    /// Commit the delivery's first statement. No call was made yet, so a lock timeout is returned instead of retried.
     First(&'a str),
+    /// Commit a later statement, such as one that stores a result. It is retried for up to ten minutes.
     Later(&'a str),
 }
 
-/// What a statement has found.
+/// The message's rows in the ledger and its claims, as they were read after a change.
 #[derive(Default)]
-pub(crate) struct Seen {
+pub(crate) struct Snapshot {
     pub(crate) record: Option<Record>,
-    pub(crate) others: Vec<Other>,
+    pub(crate) others: Vec<OtherRow>,
     pub(crate) claims: Vec<Stored>,
     pub(crate) has_ledger: bool,
 }
@@ -40,15 +41,18 @@ pub(crate) struct Seen {
 impl Statements {
     /// Commits a change and reads the row back, with the message's claims.
     ///
-    /// A lost result could leave an effect uncertain for no reason, so the change is tried again on another connection.
+    /// After a transient error, the change is retried on another connection, because a result that is not stored could
+    /// leave the effect uncertain.
     pub(crate) async fn run<DB: Backend>(
         &self,
         slot: &mut ConnectionSlot<'_, DB>,
         change: Change<'_>,
-    ) -> Result<Seen, Error> {
+    ) -> Result<Snapshot, Error> {
         let is_later = matches!(change, Change::Later(_));
         let timeout = Duration::from_secs(if is_later { 600 } else { 30 });
-        let (started, mut backoff) = (Instant::now(), Retries::new(u32::MAX));
+        let started = Instant::now();
+        let mut backoff = Retries::new(u32::MAX);
+
         loop {
             match self.once(slot, change).await {
                 Err(error @ Error::InFlight(_)) if !is_later => return Err(error),
@@ -59,10 +63,21 @@ impl Statements {
         }
     }
 
-    async fn once<DB: Backend>(&self, slot: &mut ConnectionSlot<'_, DB>, change: Change<'_>) -> Result<Seen, Error> {
-        let (sql, row, others, claims) = (self.sql, &self.row, &self.others, &self.claims);
-        // Each row starts with a nonce or its negative, which shows the query that the row answers.
-        let (first, second) = (next_nonce(), next_nonce());
+    /// Makes one attempt of [`run`](Self::run).
+    async fn once<DB: Backend>(
+        &self,
+        slot: &mut ConnectionSlot<'_, DB>,
+        change: Change<'_>,
+    ) -> Result<Snapshot, Error> {
+        let sql = self.sql;
+        let row = &self.row;
+        let others = &self.others;
+        let claims = &self.claims;
+
+        // Each query selects a nonce or its negative first. That shows which query a row answers, and that the row is
+        // not left over from an earlier statement.
+        let first = next_nonce();
+        let second = next_nonce();
         let ledger = match (change, DB::MAY_READ_LEDGER) {
             (Change::None, Some(may_read)) => format!("SELECT -{second} WHERE {may_read}"),
             (Change::None, None) => format!("SELECT -{second} FROM ({}) AS ledger", EFFECTS.find(sql)),
@@ -70,17 +85,19 @@ impl Statements {
                 "SELECT {first}, {}, {} FROM idem_effects WHERE {row}; SELECT {second}, {} FROM idem_effects WHERE {others}",
                 Record::COLUMNS,
                 sql.now,
-                Other::COLUMNS
+                OtherRow::COLUMNS
             ),
         };
+
         let change = match change {
             Change::None | Change::Look => String::new(),
             Change::First(change) | Change::Later(change) => (sql.committed)(change) + "; ",
         };
+
         let queries = format!("{ledger}; SELECT -{first}, message_id, fingerprint, result {claims}");
         let statements = change + &sql.read(&queries);
         let result = failpoints::spared(autonomous::send(slot.outside_transaction().await?, statements)).await?;
-        let seen = result.rows.iter().try_fold(Seen::default(), |mut seen, row| {
+        let seen = result.rows.iter().try_fold(Snapshot::default(), |mut seen, row| {
             match row.number(0)? {
                 found if found == first => seen.record = Some(Record::read(&**row)?),
                 found if found == -first => seen.claims.push(Stored {
@@ -89,7 +106,7 @@ impl Statements {
                     fingerprint: row.optional_bytes(2)?,
                     result: row.optional_text(3)?.map(String::into_bytes),
                 }),
-                found if found == second => seen.others.push(Other::read(&**row)?),
+                found if found == second => seen.others.push(OtherRow::read(&**row)?),
                 found if found == -second => seen.has_ledger = true,
                 _ => return Err(sqlx::Error::Protocol(DESYNCED.to_owned())),
             }

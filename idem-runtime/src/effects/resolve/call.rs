@@ -1,15 +1,15 @@
-//! The call itself, and what is recorded about its answer.
+//! Calls an effect's provider, and records the answer in the ledger.
 
 use std::time::{Duration, Instant};
 
 use crate::backend::Backend;
 use crate::backoff::Retries;
-use crate::effects::effect::{Answer, Failed, Invoke, Json, Kind, Sent};
+use crate::effects::effect::{Answer, Failed, Invoke, Json, KeyedRequest, Kind};
 use crate::effects::key::EffectKey;
-use crate::effects::queries::run::{Change, Seen};
-use crate::effects::record::{Record, State};
+use crate::effects::queries::run::{Change, Snapshot};
+use crate::effects::record::{LedgerState, Record};
 use crate::effects::resolve::deadline::{Deadline, TimedCall};
-use crate::effects::resolve::{Resolved, Resolver};
+use crate::effects::resolve::{Resolution, Resolver};
 use crate::effects::{queries, telemetry};
 use crate::error::Error;
 use crate::protocol::autonomous;
@@ -28,22 +28,29 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         record: Record,
         requested: Moment,
         repeats_until: Option<Deadline>,
-    ) -> Result<Resolved, Error> {
-        let (key, request, token) = (record.key, record.request, record.token);
-        // What a request that does nothing leaves behind: an earlier one may still act.
-        let unchanged = repeats_until.map_or(State::Rejected, |_| State::Started);
+    ) -> Result<Resolution, Error> {
+        let key = record.key;
+        let request = record.request;
+        let token = record.token;
+
+        // The state to store if this request does nothing. In a repetition it stays "started", because the earlier
+        // request may still act.
+        let unchanged = repeats_until.map_or(LedgerState::Rejected, |_| LedgerState::Started);
         if let Some((rival, error)) = self.rival() {
             let release = self.statements.release(unchanged, &error.to_string());
             self.change(&format!("{release}; {}", queries::reopen(rival))).await?;
             return Err(error);
         }
         failpoints::stage(Stage::Started).await;
+
+        // The call must end at its timeout, or when the provider's window ends if that is sooner.
         let window = repeats_until.or(self.provider.usable().map(|usable| Deadline(requested, usable)));
         let timeout = Deadline(Moment::now(), self.provider.timeout);
         let sooner = window.filter(|window| window.left() < timeout.left());
         let limit = sooner.unwrap_or(timeout);
-        let (started, lease) = (Instant::now(), Deadline(requested, self.provider.lease));
-        let call = TimedCall::new(call(Sent { key, request }), limit, lease);
+        let started = Instant::now();
+        let lease = Deadline(requested, self.provider.lease);
+        let call = TimedCall::new(call(KeyedRequest { key, request }), limit, lease);
         let answer = self.renewing(call, requested, token).await;
         telemetry::called(self.message.consumer, self.name, key, &answer, started);
         let failed = match answer {
@@ -55,26 +62,41 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             }
             Err(failed) => failed,
         };
+
         let state = match failed.kind {
             Kind::Rejected => unchanged,
-            Kind::Unknown => State::Started,
-            Kind::Declined => State::Declined,
-            Kind::Indeterminate => State::Spoiled,
+            Kind::Unknown => LedgerState::Started,
+            Kind::Declined => LedgerState::Declined,
+            Kind::Indeterminate => LedgerState::Spoiled,
         };
+
         let release = self.statements.release(state, &describe(&*failed.source));
-        let is_stuck = state == State::Spoiled || state == State::Started && !self.provider.is_keyed();
-        match self.change(&release).await? {
-            Some(record) if record.state == State::Done => self.done(record).await,
-            _ if is_stuck && !self.can_find => Err(self.uncertain(key)),
-            // This request did nothing, but an earlier one may have.
-            _ if state == State::Started => Err(Failed::unknown(failed.source).into_error(self.name)),
-            _ => Err(failed.into_error(self.name)),
+        let cannot_repeat = state == LedgerState::Spoiled || state == LedgerState::Started && !self.provider.is_keyed();
+
+        // Another worker or a webhook may have stored a result meanwhile.
+        if let Some(record) = self.change(&release).await?
+            && record.state == LedgerState::Done
+        {
+            return self.done(record).await;
         }
+
+        if cannot_repeat && !self.can_find {
+            return Err(self.uncertain(key));
+        }
+
+        if state == LedgerState::Started {
+            // Even if this request did nothing, an earlier one may have acted.
+            return Err(Failed::unknown(failed.source).into_error(self.name));
+        }
+        Err(failed.into_error(self.name))
     }
 
+    /// Waits for the provider's answer, and renews the lease each time a third of it has passed.
     async fn renewing(&mut self, mut call: TimedCall<'_, Json>, requested: Moment, mut token: i64) -> Answer<Json> {
-        let (lease, renew) = (self.provider.lease, self.statements.renew());
-        // Getting the lease may have used up much of it.
+        let lease = self.provider.lease;
+        let renew = self.statements.renew();
+
+        // Count the first third from when the lease was requested, because getting it may have taken long.
         let mut wait = Deadline(requested, lease / 3).left();
         loop {
             self.slot.release();
@@ -84,6 +106,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
             wait = lease / 3;
             let sent = Moment::now();
             match call.beside(self.change(&renew)).await {
+                // Another worker took the lease, so end the call now.
                 Ok(Some(record)) if !self.statements.holds(&record) => call.set_lease(Deadline(sent, Duration::ZERO)),
                 Ok(Some(record)) if record.token > token => {
                     token = record.token;
@@ -95,20 +118,25 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         }
     }
 
-    pub(super) async fn finish(&mut self, key: EffectKey, result: &Json) -> Result<Resolved, Error> {
-        let (finish, mut backoff) = (self.statements.finish(key, result), Retries::new(5));
+    /// Stores the call's result, and returns whichever result was stored first.
+    pub(super) async fn finish(&mut self, key: EffectKey, result: &Json) -> Result<Resolution, Error> {
+        let finish = self.statements.finish(key, result);
+        let mut backoff = Retries::new(5);
+
         loop {
-            let Seen { record, claims, .. } = self.run(Change::Later(&finish)).await?;
-            // Another delivery has given the message up meanwhile, perhaps as uncertain.
+            let Snapshot { record, claims, .. } = self.run(Change::Later(&finish)).await?;
+            // If another delivery dead-lettered the message meanwhile, perhaps as uncertain, mark the letter for
+            // replay.
             if let Some(record) = &record
-                && record.state == State::Done
+                && record.state == LedgerState::Done
                 && claims.iter().any(|claim| !tombstones(claim).is_empty())
             {
                 autonomous::run(self.slot.guard().await?, &queries::wake_letter(DB::SYNTAX, record.key)).await?;
             }
+
             match record {
-                Some(record) if record.state == State::Done => return self.done(record).await,
-                // A cluster has taken the transaction away.
+                Some(record) if record.state == LedgerState::Done => return self.done(record).await,
+                // The result is missing although its commit was confirmed, as can happen in a cluster. Write it again.
                 Some(record) if record.key == key && !record.is_undone() && backoff.is_left() => backoff.wait().await,
                 _ => {
                     let failed = Failed::unknown("it was done, but the ledger did not take its result");
@@ -118,29 +146,34 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         }
     }
 
-    /// Calls without a record. The provider recognises a repetition, since its keys outlast all redeliveries.
-    pub(super) async fn without_ledger(&mut self, call: Invoke<'_, Json>) -> Result<Resolved, Error> {
+    /// Calls the provider without writing to the ledger (`no_ledger`). The provider recognises a repeated call, because
+    /// it remembers keys for longer than the broker redelivers.
+    pub(super) async fn without_ledger(&mut self, call: Invoke<'_, Json>) -> Result<Resolution, Error> {
         if self.slot.is_replay() {
             return Err(Error::Combination(
                 "a dead letter cannot be replayed to an effect with `no_ledger`, because the provider may have forgotten its key",
             ));
         }
-        let (started, limit) = (Instant::now(), Deadline(Moment::now(), self.provider.timeout));
-        let Seen { claims, has_ledger, .. } = self.run(Change::None).await?;
+
+        let started = Instant::now();
+        let limit = Deadline(Moment::now(), self.provider.timeout);
+        let Snapshot { claims, has_ledger, .. } = self.run(Change::None).await?;
         if !claims.is_empty() {
-            return Ok(Resolved::Claimed(claims));
+            return Ok(Resolution::Claimed(claims));
         }
-        // An earlier program may have called with the ledger, under another key than the first.
+
+        // If the ledger has rows for this message, keep using it. An earlier version of the program wrote them, and may
+        // have moved on from the first key.
         if has_ledger && (self.run(Change::Look).await?.record.is_some() || self.rival().is_some()) {
             return self.with_ledger(call, None).await;
         }
         self.require_time()?;
         self.slot.release();
-        let first @ Sent { key, .. } = self.first_call(0);
+        let first @ KeyedRequest { key, .. } = self.new_request(0);
         let answer = TimedCall::within(call(first), limit).await;
         telemetry::called(self.message.consumer, self.name, key, &answer, started);
         let result = answer.map_err(|failed| failed.into_error(self.name))?;
         failpoints::stage(Stage::Answered).await;
-        Ok(Resolved::Done(key, result, None))
+        Ok(Resolution::Done(key, result, None))
     }
 }

@@ -1,4 +1,4 @@
-//! Refuses to go on if a deploy or an operator has changed something that an earlier call depends on.
+//! Fails a delivery if a deploy or an operator changed something that an earlier call of the effect depends on.
 
 use serde_json::Value;
 
@@ -8,12 +8,13 @@ use crate::effects::effect::NO_REQUEST;
 use crate::effects::key::EffectKey;
 use crate::effects::names;
 use crate::effects::read::Fence;
-use crate::effects::record::{Other, Record};
+use crate::effects::record::{OtherRow, Record};
 use crate::effects::resolve::request::HttpRequest;
-use crate::effects::resolve::{Resolved, Resolver};
+use crate::effects::resolve::{Resolution, Resolver};
 use crate::error::Error;
 
 impl<DB: Backend> Resolver<'_, '_, DB> {
+    /// Returns the error for a call whose outcome is unknown, and which cannot safely be repeated.
     pub(super) fn uncertain(&self, key: EffectKey) -> Error {
         let reason = format!(
             "and another call could repeat it; ask its provider, then run `idem effects settle {key}`, or use `idem::effects::Ledger`"
@@ -21,11 +22,12 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         refusal(self.name, key, reason)
     }
 
-    /// Hands on a stored result.
-    pub(super) async fn done(&mut self, record: Record) -> Result<Resolved, Error> {
+    /// Returns the stored result, after checking that the call was made for this client and this payload.
+    pub(super) async fn done(&mut self, record: Record) -> Result<Resolution, Error> {
         self.check_client(&record)?;
         self.check_payload(&record).await?;
-        // Another request may apply this result in a refusal, and free the business key before this one claims it.
+        // Make the handler's transaction check that the result is still stored. Another HTTP request may use this
+        // result, reply with a refusal, and so free the business key before this request claims it.
         let mut fence = None;
         if self.http.as_ref().is_some_and(HttpRequest::has_business_key) {
             fence = Some(Fence {
@@ -33,7 +35,7 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
                 statement: self.statements.fence_result(record.key),
             });
         }
-        Ok(Resolved::Done(record.key, record.result, fence))
+        Ok(Resolution::Done(record.key, record.result, fence))
     }
 
     /// Fails if the body would see another payload than the call was made for.
@@ -53,14 +55,15 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
 
     /// Whether the call was made for another payload than this delivery has.
     ///
-    /// A request that differs proves nothing, since it may contain the time. One that is the same shows that the
-    /// correction does not concern the call, unless the effect declares none.
+    /// A correction is harmless if it leaves the effect's request the same, unless the effect declares no request. A
+    /// different request alone does not show a correction, since a request may contain the time.
     fn is_for_other_payload(&self, record: &Record) -> bool {
         let is_same_request = record.request == self.request && self.request != NO_REQUEST;
         record.content.correction != self.statements.content.correction && !is_same_request
     }
 
-    /// Fails unless the request's present type keeps all that is stored, so that a repetition sends the same.
+    /// Fails if the stored request loses a value when it is read as the request's current type. A repeated call must
+    /// send the same request as the first.
     pub(super) fn check_request(&self, record: &Record) -> Result<(), Error> {
         let why = match (self.reread)(&record.request) {
             Ok(reread) if keeps_values(&record.request, &reread) => return Ok(()),
@@ -75,8 +78,9 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         Err(refusal(self.name, record.key, reason))
     }
 
-    /// Whether the stored request can be sent under its key once more, now that no earlier one can act. A provider may
-    /// have stored a rejection, so a request that has changed after one needs a new key. So does one that `read` has changed.
+    /// Whether the next call can reuse the stored key and request, given that no earlier call can act any more. A
+    /// request that changed after a rejection needs a new key, because the provider may have stored the rejection under
+    /// the old key. A request that `read` changed needs a new key too.
     pub(super) fn can_keep_key(&self, record: &Record) -> bool {
         let is_fit = if record.state.may_have_acted() && self.read.is_none() {
             self.check_request(record).is_ok()
@@ -86,16 +90,18 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
         is_fit && !self.is_for_other_payload(record)
     }
 
-    /// Finds another row of the message that may be this effect under another key, and says what to do about it.
+    /// Looks for another row of the message that may be this same effect under another key, as after a rename. Returns
+    /// that row's key, and an error that tells the operator what to do.
     ///
-    /// The rows are read after "started" is committed, so of two programs that start at once, one sees the other. A
-    /// repetition has to look too, because its predecessor may have died before it did.
+    /// The rows are read after "started" is committed, so if two programs start at once, at least one sees the other's
+    /// row. A repeated call checks too, because the earlier worker may have died before its own check.
     pub(super) fn rival(&self) -> Option<(EffectKey, Error)> {
-        self.others.iter().find_map(|Other { message, effect, key }| {
+        self.others.iter().find_map(|OtherRow { message, effect, key }| {
             let settle = format!("`idem effects settle {key}`");
             let is_unknown = |declared: &[&str]| {
                 !declared.contains(&effect.as_str()) && !names::is_noted(self.message.consumer, effect)
             };
+
             let reason = if is_replaced(effect) {
                 format!("under an earlier key; undo that call, and run {settle} with `--undone`")
             } else if self.declared.is_some_and(is_unknown) {
@@ -118,12 +124,13 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
 }
 
 fn refusal(effect: &str, key: EffectKey, reason: String) -> Error {
-    let (effect, key) = (effect.to_owned(), key.to_string());
+    let effect = effect.to_owned();
+    let key = key.to_string();
     Error::EffectUncertain { effect, key, reason }
 }
 
-/// Whether each value of the stored JSON is also in the other. Names and order do not count, because a field may have
-/// an alias, and a set has no order.
+/// Whether each value in the JSON `stored` is also in the JSON `reread`. Names and order do not count, because a field
+/// may have an alias, and a set has no order.
 fn keeps_values(stored: &str, reread: &str) -> bool {
     let mut kept = values(reread).into_iter();
     values(stored).into_iter().all(|value| kept.any(|other| other == value))
@@ -131,7 +138,8 @@ fn keeps_values(stored: &str, reread: &str) -> bool {
 
 /// The strings, numbers and booleans in this JSON, sorted.
 fn values(json: &str) -> Vec<String> {
-    let (mut open, mut values) = (vec![serde_json::from_str(json).unwrap_or_default()], Vec::new());
+    let mut open = vec![serde_json::from_str(json).unwrap_or_default()];
+    let mut values = Vec::new();
     while let Some(value) = open.pop() {
         match value {
             Value::Null => {}

@@ -1,4 +1,4 @@
-//! Keeps a call from sending after its time is up.
+//! Drops a call to a provider once its timeout or its lease ends, so that it cannot send a late request.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -12,7 +12,7 @@ use crate::error::mark::Marked;
 use crate::sqlx_internals::sleep;
 use crate::verdict::received::Moment;
 
-/// A time limit, counted from a moment before the database granted it.
+/// A start and a duration. For a lease, the start is from before the database granted it, so the deadline errs early.
 #[derive(Clone, Copy)]
 pub(crate) struct Deadline(pub(crate) Moment, pub(crate) Duration);
 
@@ -22,8 +22,8 @@ impl Deadline {
     }
 }
 
-/// A call that is polled only while its deadlines hold. One check before the call would not do: the process may freeze
-/// while the client resolves a name or shakes hands.
+/// A call whose deadlines are checked before each poll. One check at the start would not be enough, because the process
+/// may freeze during the client's DNS lookup or handshake.
 pub(crate) struct TimedCall<'a, T> {
     call: Option<BoxFuture<'a, Answer<T>>>,
     answer: Option<Answer<T>>,
@@ -75,10 +75,12 @@ impl<'a, T> TimedCall<'a, T> {
         .await
     }
 
+    /// Polls the call once, or drops it if a deadline passed. The outcome goes into `self.answer`.
     fn advance(&mut self, context: &mut Context<'_>) {
         let Some(mut call) = self.call.take() else {
             return;
         };
+
         if self.alarm.as_mut().poll(context).is_ready() || self.left().is_zero() {
             self.answer = Some(Err(if self.has_started {
                 Failed::unknown("the provider did not answer in time")

@@ -8,7 +8,7 @@ use crate::backend::Backend;
 use crate::backend::ledger::CLIENT;
 use crate::backend::transactions::next_nonce;
 use crate::effects::effect::Failed;
-use crate::effects::record::{REQUEST, Record, State, digest};
+use crate::effects::record::{LedgerState, REQUEST, Record, digest};
 use crate::error::Error;
 use crate::message::fingerprint;
 use crate::protocol::autonomous;
@@ -17,19 +17,20 @@ use crate::protocol::request::MessageRequest;
 use crate::protocol::slot::ConnectionSlot;
 use crate::verdict::http_trail::RequestDigests;
 
-/// For how long after a decline a copy of the request waits for the first to store its answer.
+/// After a call was declined, a repeated HTTP request waits this long for the first request to store its response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The HTTP request for which an effect is resolved.
 pub(crate) struct HttpRequest {
     keys: RequestKeys,
     digests: RequestDigests,
-    /// The word that names the request's key in the ledger.
+    /// The digest of the request's idempotency key, as it appears in the ledger's column `fingerprint`.
     word: String,
 }
 
 impl HttpRequest {
-    /// Returns `None` unless the delivery is an endpoint's. Notes for the answer that the handler uses the ledger.
+    /// Returns the HTTP request of this delivery, or `None` if the handler is not an endpoint. Also tells the code that
+    /// builds the response that the handler uses the ledger.
     pub(crate) fn find<DB: Backend>(slot: &ConnectionSlot<'_, DB>, message: &MessageRequest<'_>) -> Option<Self> {
         slot.with_http(|trail| {
             let keys = RequestKeys::new(DB::SYNTAX, message)?;
@@ -39,6 +40,7 @@ impl HttpRequest {
             for (byte, hashed) in content.iter_mut().zip(&hash) {
                 *byte = *hashed;
             }
+
             let client = format!("{CLIENT}{}", digest(keys.scope().as_bytes()));
             let word = format!("{REQUEST}{}", digest(keys.own.as_bytes()));
             let digests = RequestDigests { client, content };
@@ -47,7 +49,7 @@ impl HttpRequest {
         })?
     }
 
-    /// The words that a call's fingerprint starts with.
+    /// Returns the digests of the client and of the idempotency key, with which the ledger's `fingerprint` starts.
     pub(super) fn origin(&self) -> Vec<String> {
         vec![self.digests.client.clone(), self.word.clone()]
     }
@@ -56,8 +58,8 @@ impl HttpRequest {
         self.keys.business.is_some()
     }
 
-    /// Fails if the request's key is reserved for other content, or its call has been declined. Without a business key,
-    /// the effect's own row binds the key, so nothing has to be written.
+    /// Reserves the request's idempotency key for its content. Fails if the key is reserved for other content, or if
+    /// its call was declined. Without a business key, this only reads, because the effect's own row binds the key.
     pub(super) async fn reserve<DB: Backend>(
         &self,
         slot: &mut ConnectionSlot<'_, DB>,
@@ -69,19 +71,23 @@ impl HttpRequest {
             let reserve = (DB::SYNTAX.committed)(&self.keys.reserve(&self.digests.content));
             statements = format!("{reserve}; {statements}");
         }
+
         let result = autonomous::send(slot.outside_transaction().await?, statements).await?;
         let Some(row) = result.rows.last() else {
             return Ok(());
         };
+
         if row.number(0).map_err(Error::at_letters)? != nonce {
             slot.close();
             return Err(Error::transaction_lost());
         }
-        // A column of a fixed length pads the fingerprint.
+
+        // Compare only the start, because a fixed-length column pads the fingerprint.
         let content = row.optional_bytes(1).map_err(Error::at_letters)?;
         if !content.unwrap_or_default().starts_with(&self.digests.content) {
             return Err(Error::Mismatch);
         }
+
         let declined = row.optional_text(2).map_err(Error::at_letters)?;
         if declined.is_some() {
             slot.with_http(|trail| trail.declined = declined);
@@ -105,9 +111,10 @@ impl HttpRequest {
         Ok(())
     }
 
-    /// How long to wait if a copy of this request has just been declined. Calling again would give one key two answers.
+    /// If the call was just declined for another request with the same idempotency key, returns how long to wait for
+    /// that request's response. Calling again could give one key two different responses.
     pub(super) fn wait_for_answer(&self, record: &Record) -> Option<Duration> {
-        let is_declined = record.state == State::Declined && !record.is_skipped() && !record.is_undone();
+        let is_declined = record.state == LedgerState::Declined && !record.is_skipped() && !record.is_undone();
         if is_declined && record.content.origin.contains(&self.word) {
             return ANSWER_TIMEOUT.checked_sub(record.quiet_for());
         }

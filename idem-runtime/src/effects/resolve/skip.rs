@@ -1,7 +1,8 @@
 //! Lets an effect's `read` decide what to send, and records a skip.
 //!
-//! A skip is a declined row under a key that is never sent. It binds nobody until the handler's transaction has passed
-//! its [`Fence`], so a rival that reads something else may still call, and the skip then fails.
+//! A skip is stored as a declined row, under a key that is never sent. It becomes final only when the handler's
+//! transaction passes its [`Fence`]. Until then, a concurrent delivery whose `read` returns a request may still call,
+//! and the delivery that skipped then fails.
 
 use std::error::Error as StdError;
 
@@ -10,7 +11,7 @@ use crate::effects::effect::{Failed, NO_REQUEST};
 use crate::effects::queries;
 use crate::effects::read::{Fence, read_only};
 use crate::effects::record::Record;
-use crate::effects::resolve::{Resolved, Resolver};
+use crate::effects::resolve::{Resolution, Resolver};
 use crate::error::Error;
 use crate::protocol::failpoints;
 
@@ -19,12 +20,13 @@ use crate::protocol::failpoints;
 struct ReadFailed(#[source] Box<dyn StdError + Send + Sync>);
 
 impl<DB: Backend> Resolver<'_, '_, DB> {
-    /// Runs `read`, if there is one, now that no call can have acted. `seen` is the row that shows this. Returns `None`
-    /// if there is a request to send.
-    pub(super) async fn read_or_skip(&mut self, seen: Option<&Record>) -> Result<Option<Resolved>, Error> {
+    /// Runs the effect's `read`, if it has one. No earlier call can have acted: `seen` is the row that shows this, if a
+    /// row exists. Returns `None` if there is a request to send, and otherwise the outcome of the skip.
+    pub(super) async fn read_or_skip(&mut self, seen: Option<&Record>) -> Result<Option<Resolution>, Error> {
         let Some(read) = self.read else {
             return Ok(None);
         };
+
         let guard = self.slot.outside_transaction().await?;
         let failed = match failpoints::spared(read_only(guard, read)).await? {
             Ok(None) => return self.skip(seen).await.map(Some),
@@ -39,26 +41,30 @@ impl<DB: Backend> Resolver<'_, '_, DB> {
     }
 
     /// Records the skip. An earlier key is replaced, so that a late success under it is reported as stranded.
-    async fn skip(&mut self, seen: Option<&Record>) -> Result<Resolved, Error> {
+    async fn skip(&mut self, seen: Option<&Record>) -> Result<Resolution, Error> {
         NO_REQUEST.clone_into(&mut self.request);
         self.statements.skip_instead();
         let token = if let Some(record) = seen.filter(|record| record.is_skipped()) {
             record.token
         } else {
             let change = match seen.map(|record| (record, record.generation + 1)) {
-                Some((record, next)) => self.statements.take(record, Some(&(next, self.first_call(next)))),
-                None => self.statements.start(&self.first_call(0)),
+                Some((record, next)) => self.statements.take(record, Some(&(next, self.new_request(next)))),
+                None => self.statements.start(&self.new_request(0)),
             };
+
             match self.change(&change).await? {
                 Some(record) if record.is_skipped() => record.token,
                 other => return self.overtaken(other).await,
             }
         };
+
         if let Some((rival, error)) = self.rival() {
             self.change(&queries::reopen(rival)).await?;
             return Err(error);
         }
-        let (effect, statement) = (self.name.to_owned(), self.statements.fence(token));
-        Ok(Resolved::Skipped(Fence { effect, statement }))
+
+        let effect = self.name.to_owned();
+        let statement = self.statements.fence(token);
+        Ok(Resolution::Skipped(Fence { effect, statement }))
     }
 }

@@ -1,7 +1,7 @@
-//! Tracks a relay's calls of its publisher, to find out which event has caused a failure. A refusal may be meant for
-//! any event that was in flight at the time, and a panic may come from the publisher's connection.
+//! Tracks a relay's calls to its publisher, to find out which event caused a failure. A refusal may be meant for any
+//! event that was in flight at the time, and a panic may come from the publisher's connection.
 //!
-//! All calls are polled by one task, so nothing changes between two steps without an await.
+//! One task polls all calls, so the state cannot change between two statements unless there is an `await` between them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::pin::pin;
@@ -12,12 +12,12 @@ use crate::sqlx_internals::{sleep, timeout};
 use event_listener::Event as Wakeup;
 use futures_util::lock::Mutex as Queue;
 
-/// How long a refused event waits for its turn, and how long any one call holds others back.
+/// How long a refused event waits for its turn to be sent alone, and how long one call may hold the others back.
 const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct Calls {
-    state: Mutex<State>,
+    state: Mutex<CallsState>,
     /// Notified when the last open call ends, and when calls may begin again.
     changed: Wakeup,
     /// Refused events wait here for their turn. The lock holds the time before which the next turn must not begin.
@@ -25,19 +25,19 @@ pub(super) struct Calls {
 }
 
 #[derive(Default)]
-struct State {
+struct CallsState {
     /// The number of the latest call.
     latest: u64,
     /// By number, when each call in flight began.
     open: BTreeMap<u64, Instant>,
-    /// Whether new calls wait for an event's turn to end.
+    /// Whether new calls must wait, because a refused event is being sent alone.
     is_held: bool,
     /// For each topic that has had a panic, the number of its latest confirmed call.
     confirmed: HashMap<String, u64>,
 }
 
 /// A call's result, and the circumstances of the call.
-pub(super) struct Called<T> {
+pub(super) struct CallReport<T> {
     pub(super) result: T,
     pub(super) number: u64,
     /// Whether no other call overlapped with this call.
@@ -45,32 +45,39 @@ pub(super) struct Called<T> {
 }
 
 impl Calls {
-    /// Makes the call beside any others.
-    pub(super) async fn together<T>(&self, call: impl Future<Output = T>) -> Called<T> {
+    /// Runs the call concurrently with other calls. It first waits if an event is being sent alone.
+    pub(super) async fn together<T>(&self, call: impl Future<Output = T>) -> CallReport<T> {
         self.until(|state| !state.is_held).await;
         self.make(call).await
     }
 
-    /// Makes the call alone if that is possible in time, and otherwise beside the others.
-    pub(super) async fn alone<T>(&self, call: impl Future<Output = T>) -> Called<T> {
+    /// Holds new calls back, waits for the open ones to end, and runs this call alone. If a wait times out, the call
+    /// runs concurrently with the others after all.
+    pub(super) async fn alone<T>(&self, call: impl Future<Output = T>) -> CallReport<T> {
         let Ok(mut next_turn) = timeout(TURN_TIMEOUT, self.turns.lock()).await else {
             return self.together(call).await;
         };
+
         if let Some(time) = *next_turn {
             sleep(time.saturating_duration_since(Instant::now())).await;
         }
-        let (started, mut call) = (Instant::now(), pin!(self.make(call)));
+
+        let started = Instant::now();
+        let mut call = pin!(self.make(call));
         let held = self.hold();
-        // Nothing is held back for a call that already hangs.
+
+        // Subtract the age of the oldest open call from the wait, so that a call which already hangs delays nobody.
         let oldest = self.state().open.values().next().map(Instant::elapsed);
         let left = TURN_TIMEOUT.saturating_sub(oldest.unwrap_or_default());
         let called = match timeout(left, self.until(|state| state.open.is_empty())).await {
             Ok(()) => timeout(TURN_TIMEOUT, &mut call).await.ok(),
             Err(_) => None,
         };
-        // The other events get at least half of the time.
+
+        // Delay the next turn by as long as this one took, so that the other events get at least half of the time.
         *next_turn = Some(Instant::now() + started.elapsed());
-        drop((held, next_turn));
+        drop(held);
+        drop(next_turn);
         match called {
             Some(called) => called,
             None => call.await,
@@ -90,12 +97,13 @@ impl Calls {
         }
     }
 
-    /// Whether a call for this topic has begun after a panic, and was confirmed.
+    /// Whether the broker confirmed a call for this topic that began after a panic. `panic` comes from `panicked`.
     pub(super) fn has_confirmed_since(&self, topic: &str, panic: u64) -> bool {
         self.state().confirmed.get(topic).is_some_and(|latest| *latest > panic)
     }
 
-    async fn make<T>(&self, call: impl Future<Output = T>) -> Called<T> {
+    /// Numbers the call, and lists it as open while it runs.
+    async fn make<T>(&self, call: impl Future<Output = T>) -> CallReport<T> {
         let (number, began_alone) = {
             let mut state = self.state();
             state.latest += 1;
@@ -103,11 +111,12 @@ impl Calls {
             state.open.insert(number, Instant::now());
             (number, state.open.len() == 1)
         };
-        let _open = Cleanup(self, |state: &mut State| {
+
+        let _open = Cleanup(self, |state: &mut CallsState| {
             state.open.remove(&number);
             state.is_held && state.open.is_empty()
         });
-        Called {
+        CallReport {
             result: call.await,
             number,
             was_alone: began_alone && self.state().latest == number,
@@ -117,25 +126,25 @@ impl Calls {
     /// Keeps new calls from beginning, until the result is dropped.
     fn hold(&self) -> impl Sized {
         self.state().is_held = true;
-        Cleanup(self, |state: &mut State| std::mem::take(&mut state.is_held))
+        Cleanup(self, |state: &mut CallsState| std::mem::take(&mut state.is_held))
     }
 
-    async fn until(&self, holds: fn(&State) -> bool) {
+    async fn until(&self, holds: fn(&CallsState) -> bool) {
         while !holds(&self.state()) {
             self.changed.listen().await;
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, CallsState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Changes the state when it is dropped, since the relay drops calls half-way. The function returns whether to wake the
-/// waiting calls.
-struct Cleanup<'c, F: FnMut(&mut State) -> bool>(&'c Calls, F);
+/// A guard that runs its closure on the state when it is dropped, since the relay may cancel a call at any point. The
+/// closure returns whether to wake the waiting calls.
+struct Cleanup<'c, F: FnMut(&mut CallsState) -> bool>(&'c Calls, F);
 
-impl<F: FnMut(&mut State) -> bool> Drop for Cleanup<'_, F> {
+impl<F: FnMut(&mut CallsState) -> bool> Drop for Cleanup<'_, F> {
     fn drop(&mut self) {
         let wakes = self.1(&mut self.0.state());
         if wakes {

@@ -1,4 +1,4 @@
-//! Turns a query into events, and bounds the bytes that are loaded.
+//! Runs a query for events, and limits the bytes that it loads.
 
 use std::collections::HashMap;
 
@@ -8,7 +8,7 @@ use crate::backend::syntax::one_of;
 use crate::error::Error;
 use crate::outbox::outgoing::Outgoing;
 use crate::outbox::queries::by_index;
-use crate::outbox::relay::send::{Fate, Queued};
+use crate::outbox::relay::send::{Fate, QueuedEvent};
 use crate::outbox::relay::settings::{Settings, WINDOW};
 use crate::outbox::session::Session;
 use crate::verdict::received::Moment;
@@ -37,15 +37,16 @@ impl Size {
         self.span = self.span.saturating_mul(2);
     }
 
-    /// `ahead` is the number of positions that the failed read may have passed over.
+    /// Halves the size after a failed read. `ahead` is the number of positions that the read may have scanned.
     pub(super) fn shrink(&mut self, ahead: i64) {
         self.events = self.events.div_ceil(2);
         self.bytes = self.bytes.div_ceil(2);
         self.span = (self.span.min(ahead) / 2).max(1024);
     }
 
-    /// The last columns of a query, for an event `o`: its size, and then the event. A query cannot know the sizes of
-    /// its rows in advance, so it returns the content only of rows that take no more than an equal part of `bytes`.
+    /// Returns the last columns of a query for events `o`: each event's size, and then the event. The sizes are not
+    /// known in advance, so the payload and the headers are `NULL` if the event is larger than `bytes / events`.
+    /// [`fetch`] reads such events separately.
     pub(super) fn columns<DB: Backend>(self) -> String {
         let size = DB::OUTBOX.event_size;
         let if_small = |column| format!("CASE WHEN {size} <= {} THEN {column} END", self.part());
@@ -59,10 +60,10 @@ impl Size {
     }
 }
 
-pub(super) struct Fetched {
+pub(super) struct EventPage {
     /// Each event, and its fate if it is not to be sent.
-    pub(super) events: Vec<(Queued, Option<Fate>)>,
-    /// Whether the query has found further events, which were left out.
+    pub(super) events: Vec<(QueuedEvent, Option<Fate>)>,
+    /// Whether the query found further events, which were left out.
     pub(super) is_cut: bool,
 }
 
@@ -73,25 +74,34 @@ pub(super) async fn fetch<DB: Backend>(
     purpose: &'static str,
     select: &str,
     size: Size,
-) -> Result<Fetched, Error> {
+) -> Result<EventPage, Error> {
     let mut events = session.select(purpose, &by_index::<DB>(select), read).await?;
-    let (found, mut total, mut large) = (events.len(), 0, Vec::new());
+    let found = events.len();
+    let mut total = 0;
+    let mut large = Vec::new();
     events.retain_mut(|(queued, _)| {
-        let (is_first, is_large) = (total == 0, queued.bytes > size.part());
+        let is_first = total == 0;
+        let is_large = queued.bytes > size.part();
         queued.bytes = queued.bytes.max(settings.max_bytes / WINDOW);
         total = queued.bytes.saturating_add(total);
         let fits = is_first || total <= size.bytes;
-        large.extend((fits && is_large).then_some(queued.position));
+        if fits && is_large {
+            large.push(queued.position);
+        }
         fits
     });
+
+    // The query returned the large events without their content, so read them whole.
     if !large.is_empty() {
-        let (columns, positions) = (Outgoing::COLUMNS, one_of("o.position", &large));
+        let columns = Outgoing::COLUMNS;
+        let positions = one_of("o.position", &large);
         let select = by_index::<DB>(&format!("SELECT o.position, {columns} FROM outbox o WHERE {positions}"));
         let whole = session.select("read large events", &select, |row| {
             Ok((row.number(0)?, Outgoing::read(row, 1)?))
         });
         let mut whole: HashMap<i64, Outgoing> = whole.await?.into_iter().collect();
-        // An event that was deleted meanwhile ends the result, and the next read finds out what is there now.
+
+        // Cut the result off at the first large event that was deleted meanwhile. The next read continues from there.
         let missing = events
             .iter_mut()
             .position(|(queued, _)| match whole.remove(&queued.position) {
@@ -103,22 +113,28 @@ pub(super) async fn fetch<DB: Backend>(
             });
         events.truncate(missing.unwrap_or(found));
     }
+
     if let Some(source) = &settings.cloud_events {
         for (queued, _) in &mut events {
             queued.event.add_cloud_events(source);
         }
     }
+
     let is_cut = events.len() < found;
-    Ok(Fetched { events, is_cut })
+    Ok(EventPage { events, is_cut })
 }
 
-/// An event, and its fate if it is not to be sent.
-fn read(row: &dyn Row) -> sqlx::Result<(Queued, Option<Fate>)> {
-    let (now, not_before, retried_at) = (row.number(2)?, row.optional_number(3)?, row.optional_number(6)?);
+/// Decodes an event. Also returns its fate if it must not be sent, because it is gone or not due yet.
+fn read(row: &dyn Row) -> sqlx::Result<(QueuedEvent, Option<Fate>)> {
+    let now = row.number(2)?;
+    let not_before = row.optional_number(3)?;
+    let retried_at = row.optional_number(6)?;
     let event = Outgoing::read(row, 10)?;
+
+    // `retried_at` is set if the row has a block. A block without an event means that the event was deleted.
     let is_gone = retried_at.is_some() && event.id().is_empty();
     let later = not_before.filter(|time| retried_at.is_none() && *time > now);
-    let queued = Queued {
+    let queued = QueuedEvent {
         position: row.number(0)?,
         key_hash: row.number(1)?,
         is_blocked: retried_at.is_some(),
@@ -137,5 +153,11 @@ fn read(row: &dyn Row) -> sqlx::Result<(Queued, Option<Fate>)> {
         permits: 0,
         event,
     };
-    Ok((queued, is_gone.then_some(Fate::Gone).or(later.map(Fate::Later))))
+
+    let fate = if is_gone {
+        Some(Fate::Gone)
+    } else {
+        later.map(Fate::Later)
+    };
+    Ok((queued, fate))
 }

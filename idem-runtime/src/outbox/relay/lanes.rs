@@ -1,5 +1,5 @@
-//! The events in memory. Each key has a lane, of which only the first event is with the broker: if a second were on its
-//! way while the first is refused, it would overtake it.
+//! Queues the events in memory. Each key has a queue, its *lane*, and only the first event of a lane is being sent. A
+//! second event in flight would overtake the first if that were refused.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
@@ -15,11 +15,11 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use crate::outbox::publisher::Publisher;
 use crate::outbox::relay::calls::Calls;
 use crate::outbox::relay::outages::Outages;
-use crate::outbox::relay::send::{Fate, Queued, Sender};
+use crate::outbox::relay::send::{Fate, QueuedEvent, Sender};
 use crate::outbox::relay::settings::Settings;
 use crate::outbox::relay::share::Share;
 
-type SendFn<'r> = Box<dyn Fn(Queued) -> BoxFuture<'r, (Queued, Fate)> + Send + 'r>;
+type SendFn<'r> = Box<dyn Fn(QueuedEvent) -> BoxFuture<'r, (QueuedEvent, Fate)> + Send + 'r>;
 
 pub(super) struct Lanes<'r> {
     send: SendFn<'r>,
@@ -27,23 +27,25 @@ pub(super) struct Lanes<'r> {
     pub(super) outages: Arc<Outages>,
     pub(super) share: Share,
     /// By position, all events that were read and are not yet recorded.
-    pub(super) known: BTreeMap<i64, Known>,
+    pub(super) known: BTreeMap<i64, KnownEvent>,
     /// The size of the `known` events.
     bytes: usize,
     /// For each key whose first event is ready or being sent, the events behind it.
     behind: HashMap<i64, Lane>,
     /// The events that can be sent, by position, so that the oldest goes first.
-    ready: BTreeMap<i64, Queued>,
-    /// For each topic with an outage, the first tries that wait for the share.
-    waiting: HashMap<String, Waiting>,
-    sending: FuturesUnordered<BoxFuture<'r, (Queued, Fate)>>,
-    /// Keys that take no events until their failure is recorded.
+    ready: BTreeMap<i64, QueuedEvent>,
+    /// For each topic with an outage, the events that wait for a permit for their first try.
+    waiting: HashMap<String, OutageQueue>,
+    sending: FuturesUnordered<BoxFuture<'r, (QueuedEvent, Fate)>>,
+    /// The keys whose first event failed. Their lanes accept no events until the failure is recorded in the database.
     pub(super) stopped: HashSet<i64>,
-    pub(super) ended: Vec<(Queued, Fate)>,
+    /// The events whose fate is decided, but not yet recorded.
+    pub(super) ended: Vec<(QueuedEvent, Fate)>,
 }
 
+/// What reads need to know about an event in memory, so that they do not return it again.
 #[derive(Clone, Copy)]
-pub(super) struct Known {
+pub(super) struct KnownEvent {
     pub(super) key_hash: i64,
     pub(super) is_blocked: bool,
     pub(super) published_at: i64,
@@ -52,21 +54,23 @@ pub(super) struct Known {
 
 #[derive(Default)]
 struct Lane {
-    events: VecDeque<Queued>,
+    events: VecDeque<QueuedEvent>,
     bytes: usize,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct OutageQueue {
     /// Each event, with the time at which it began to wait.
-    events: VecDeque<(Queued, Instant)>,
-    /// Whether an event has waited in vain since the topic's latest confirm. The others then do not wait.
+    events: VecDeque<(QueuedEvent, Instant)>,
+    /// Whether an event timed out in this queue since the topic's latest confirm. Later events are then postponed
+    /// without waiting for their own timeout.
     is_stuck: bool,
 }
 
 impl<'r> Lanes<'r> {
     pub(super) fn new(publisher: &'r impl Publisher, settings: &'r Settings) -> Self {
-        let (calls, outages) = (Calls::default(), Arc::default());
+        let calls = Calls::default();
+        let outages = Arc::default();
         let sender = Arc::new(Sender {
             publisher,
             settings,
@@ -89,14 +93,15 @@ impl<'r> Lanes<'r> {
         }
     }
 
-    /// Takes an event to send, or one whose fate is already clear.
-    pub(super) fn push(&mut self, queued: Queued, fate: Option<Fate>) {
+    /// Queues an event for sending or, if its `fate` is already known, for recording.
+    pub(super) fn push(&mut self, queued: QueuedEvent, fate: Option<Fate>) {
         if queued.is_in_lane() && self.stopped.contains(&queued.key_hash) {
             return;
         }
-        // The position of an event that is gone may be another event's by now.
+
+        // Do not list a deleted event as known, because another event may have its position by now.
         if !matches!(fate, Some(Fate::Gone)) {
-            let known = Known {
+            let known = KnownEvent {
                 key_hash: queued.key_hash,
                 is_blocked: queued.is_blocked,
                 published_at: queued.event.published_at,
@@ -106,14 +111,23 @@ impl<'r> Lanes<'r> {
             self.known.insert(queued.position, known);
             self.bytes += queued.bytes;
         }
-        match (fate, self.behind.entry(queued.key_hash)) {
-            (Some(fate), _) => self.ended.push((queued, fate)),
-            _ if !queued.is_in_lane() => drop(self.ready.insert(queued.position, queued)),
-            (None, Entry::Occupied(mut lane)) => {
+
+        if let Some(fate) = fate {
+            self.ended.push((queued, fate));
+            return;
+        }
+
+        if !queued.is_in_lane() {
+            self.ready.insert(queued.position, queued);
+            return;
+        }
+
+        match self.behind.entry(queued.key_hash) {
+            Entry::Occupied(mut lane) => {
                 lane.get_mut().bytes += queued.bytes;
                 lane.get_mut().events.push_back(queued);
             }
-            (None, Entry::Vacant(lane)) => {
+            Entry::Vacant(lane) => {
                 lane.insert(Lane::default());
                 self.ready.insert(queued.position, queued);
             }
@@ -138,10 +152,15 @@ impl<'r> Lanes<'r> {
         self.room() >= self.settings.max_bytes / 2
     }
 
-    /// The positions beyond this one that a read has to leave out.
-    pub(super) fn known_after(&self, position: i64, is_wanted: impl Fn(Known) -> bool) -> impl Iterator<Item = i64> {
+    /// Returns the positions above `position` of the wanted events in memory, which a read has to leave out.
+    pub(super) fn known_after(
+        &self,
+        position: i64,
+        is_wanted: impl Fn(KnownEvent) -> bool,
+    ) -> impl Iterator<Item = i64> {
         let later = self.known.range(position + 1..);
-        later.filter_map(move |(position, known)| is_wanted(*known).then_some(*position))
+        let wanted = later.filter(move |(_, known)| is_wanted(**known));
+        wanted.map(|(position, _)| *position)
     }
 
     /// How many bytes wait in the key's lane.
@@ -149,7 +168,7 @@ impl<'r> Lanes<'r> {
         self.behind.get(&key_hash).map_or(0, |lane| lane.bytes)
     }
 
-    /// Sends events until the other work is done.
+    /// Awaits `work`, and keeps sending events meanwhile.
     pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         poll_fn(|context| {
@@ -172,7 +191,7 @@ impl<'r> Lanes<'r> {
         .await;
     }
 
-    /// Waits for the events that are with the broker, and forgets all that have not ended.
+    /// Waits for the calls in flight, until `timeout` completes. Then forgets all events that have no fate yet.
     pub(super) async fn drain(&mut self, timeout: impl Future) {
         self.behind.clear();
         self.ready.clear();
@@ -185,9 +204,11 @@ impl<'r> Lanes<'r> {
         self.bytes = self.known.values().map(|known| known.bytes).sum();
     }
 
+    /// Starts as many calls as the limits allow, and collects the calls that ended.
     fn advance(&mut self, context: &mut Context<'_>) {
         loop {
-            // Waiting events also go first, since a backlog of other topics would otherwise leave them no permit.
+            // Serve the topics with an outage both before and after the others. Otherwise a backlog of healthy topics
+            // would leave them no permit.
             self.start_waiting();
             self.start_ready();
             self.start_waiting();
@@ -195,16 +216,20 @@ impl<'r> Lanes<'r> {
                 break;
             };
             self.share.release(&queued);
-            if let (Fate::Confirmed, Some(waiting)) = (&fate, self.waiting.get_mut(queued.event.topic())) {
+            if matches!(fate, Fate::Confirmed)
+                && let Some(waiting) = self.waiting.get_mut(queued.event.topic())
+            {
                 waiting.is_stuck = false;
             }
             self.end(queued, fate);
         }
+
         let waits = !self.ready.is_empty() || self.waiting.values().any(|topic| !topic.events.is_empty());
         let is_crowded = waits || !self.has_room() || self.share.is_short();
         self.outages.set_crowded(is_crowded);
     }
 
+    /// Starts calls for the ready events, oldest first. Events of a topic with an outage move to its `waiting` queue.
     fn start_ready(&mut self) {
         while self.sending.len() < self.settings.concurrency
             && let Some((position, mut queued)) = self.ready.pop_first()
@@ -225,15 +250,17 @@ impl<'r> Lanes<'r> {
         }
     }
 
-    /// If a topic's calls hang and its waiting events fill the memory, those events get blocks without a call.
+    /// Starts calls for the events of topics with an outage, as far as there are permits. If such a topic's calls hang
+    /// and its events fill the memory, they are postponed without a call.
     fn start_waiting(&mut self) {
         let mut waiting = std::mem::take(&mut self.waiting);
-        waiting.retain(|topic, Waiting { events, is_stuck }| {
+        waiting.retain(|topic, OutageQueue { events, is_stuck }| {
             if !self.outages.has(topic) {
                 self.ready
                     .extend(events.drain(..).map(|(queued, _)| (queued.position, queued)));
                 return false;
             }
+
             while let Some((mut queued, since)) = events.pop_front() {
                 if self.sending.len() < self.settings.concurrency && self.take_share(&mut queued) {
                     self.sending.push((self.send)(queued));
@@ -254,18 +281,20 @@ impl<'r> Lanes<'r> {
         self.waiting = waiting;
     }
 
-    fn take_share(&mut self, queued: &mut Queued) -> bool {
+    fn take_share(&mut self, queued: &mut QueuedEvent) -> bool {
         let bytes = queued.bytes + self.length(queued.key_hash);
         self.share.take(queued, bytes)
     }
 
-    fn end(&mut self, queued: Queued, fate: Fate) {
+    fn end(&mut self, queued: QueuedEvent, fate: Fate) {
         if queued.is_in_lane() {
             self.move_up(queued.key_hash, &fate);
         }
         self.ended.push((queued, fate));
     }
 
+    /// Advances a lane after its first event ended. After a confirm, the next event becomes ready. After a failure, the
+    /// key stops, and its queued events are dropped from memory, to be read again later.
     fn move_up(&mut self, key_hash: i64, fate: &Fate) {
         if !matches!(fate, Fate::Confirmed) {
             self.stopped.insert(key_hash);

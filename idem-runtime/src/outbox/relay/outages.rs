@@ -1,23 +1,24 @@
-//! Tracks the topics for which the broker has lately been unavailable, or keeps refusing events. The calls record both.
-//! The lanes act on outages, and the health on refusals.
+//! Tracks the topics for which the broker was recently unavailable, or keeps refusing events. The sender records both.
+//! The lanes limit the calls of topics with an outage, and the health check reports the refusals.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 #[derive(Default)]
-pub(super) struct Outages(Mutex<State>);
+pub(super) struct Outages(Mutex<OutagesState>);
 
 #[derive(Default)]
-struct State {
+struct OutagesState {
     topics: HashMap<String, Outage>,
-    /// The topics with no confirm since an event was refused on a retry: when that was, and the latest error.
+    /// The topics that had a retry refused and no event confirmed since, each with the time of that refusal and the
+    /// latest error.
     refusing: HashMap<String, (Instant, String)>,
     /// The first failure since the broker last confirmed or refused any event.
     total_since: Option<Instant>,
     /// Whether events wait for a permit, or for room in memory.
     is_crowded: bool,
-    /// How many permits are kept by events that try again although others wait.
+    /// How many permits are held by events that keep retrying during a long outage, although other events wait.
     lingering: usize,
 }
 
@@ -27,14 +28,15 @@ struct Outage {
     began: Instant,
     latest: Instant,
     error: String,
-    /// Whether the latest failure took long, so that its topic cannot get through a backlog by failing.
+    /// Whether the latest failure was slow, like a timeout. The topic's backlog then cannot be cleared from memory by
+    /// trying and postponing each event.
     is_slow: bool,
 }
 
 /// Counts permits as lingering until this guard is dropped.
-pub(super) struct Lingering<'o>(&'o Outages, usize);
+pub(super) struct LingerGuard<'o>(&'o Outages, usize);
 
-impl Drop for Lingering<'_> {
+impl Drop for LingerGuard<'_> {
     fn drop(&mut self) {
         self.0.state().lingering -= self.1;
     }
@@ -43,7 +45,8 @@ impl Drop for Lingering<'_> {
 impl Outages {
     /// Notes a call that found the broker unavailable, and returns how long the topic's outage has lasted.
     pub(super) fn failed(&self, topic: &str, error: &str, is_slow: bool) -> Duration {
-        let (mut state, now) = (self.state(), Instant::now());
+        let mut state = self.state();
+        let now = Instant::now();
         state.total_since.get_or_insert(now);
         let began = state.topics.get(topic).map_or(now, |outage| outage.began);
         let outage = Outage {
@@ -70,8 +73,8 @@ impl Outages {
         !self.state().refusing.is_empty()
     }
 
-    /// The topic that has had only refusals for the longest time, since when, and its error. Forgets the refusals of
-    /// all topics but these.
+    /// Returns the topic that has had only refusals for the longest time, with the start of that time and the latest
+    /// error. It first forgets every topic that is not in `topics`.
     pub(super) fn longest_refused(&self, topics: &[String]) -> Option<(String, Instant, String)> {
         let mut state = self.state();
         state.refusing.retain(|topic, _| topics.contains(topic));
@@ -79,11 +82,12 @@ impl Outages {
         Some((topic.clone(), *since, error.clone()))
     }
 
+    /// Notes that the broker is not unavailable for all events.
     pub(super) fn end_total(&self) {
         self.state().total_since = None;
     }
 
-    /// For how long every call has found the broker unavailable.
+    /// Returns for how long every call has found the broker unavailable, or `None` if the last call reached it.
     pub(super) fn total(&self) -> Option<Duration> {
         self.state().total_since.map(|since| since.elapsed())
     }
@@ -117,16 +121,18 @@ impl Outages {
         self.state().is_crowded
     }
 
-    /// Lets an event keep its permits, unless more than `limit` would then be kept.
-    pub(super) fn linger(&self, permits: usize, limit: usize) -> Option<Lingering<'_>> {
+    /// Lets an event keep its permits during a long outage. Returns `None` if more than `limit` permits would then be
+    /// kept.
+    pub(super) fn linger(&self, permits: usize, limit: usize) -> Option<LingerGuard<'_>> {
         let mut state = self.state();
-        (state.lingering + permits <= limit).then(|| {
-            state.lingering += permits;
-            Lingering(self, permits)
-        })
+        if state.lingering + permits > limit {
+            return None;
+        }
+        state.lingering += permits;
+        Some(LingerGuard(self, permits))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, OutagesState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

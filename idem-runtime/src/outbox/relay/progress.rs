@@ -1,7 +1,9 @@
-//! Derives a relay's health from the table: the first event that is in turn has to leave it.
+//! Derives a relay's health from the table: the relay is stalled if the first event that is ready to be sent stays in
+//! the outbox for too long.
 //!
-//! One check thereby covers every cause, also those in other processes. The cause only affects the text of the report.
-//! An event that backs off is not in turn, so a second check finds topics for which the broker refuses everything.
+//! That one check covers every cause, including causes in other processes. The cause only affects the text of the
+//! report. An event that backs off is not ready, so a second check finds topics for which the broker refuses
+//! everything.
 
 use std::time::{Duration, Instant};
 
@@ -22,22 +24,23 @@ const EVENT: &str = "event";
 const REFUSED: &str = "refused";
 const CHECK: &str = "check";
 
-/// A search for the first event passes over blocked and deleted rows. Searches get one part in this many of the time.
+/// Searches for the first event take at most `1 / SHARE` of the time, because they scan blocked and deleted rows.
 const SHARE: u32 = 20;
 
 pub(super) struct Progress<'r, DB: Backend> {
     session: &'r Session<'r, DB>,
     monitor: &'r Monitor,
     tolerance: Duration,
-    /// The event that has to move, and since when it has not.
-    watched: Option<(Waiting, Instant)>,
+    /// The event that should leave the outbox next, and when the relay first saw it waiting.
+    watched: Option<(WatchedEvent, Instant)>,
     next_look: Instant,
     next_search: Instant,
-    /// How long the last search took. One slow search may just have waited for a connection.
+    /// How long the last search took. The faster of the last two sets the pause, because one slow search may only have
+    /// waited for a connection.
     took: Duration,
 }
 
-struct Waiting {
+struct WatchedEvent {
     position: i64,
     key_hash: i64,
     id: String,
@@ -59,7 +62,7 @@ impl<'r, DB: Backend> Progress<'r, DB> {
         }
     }
 
-    /// Brings the monitor up to date if it is time to. A relay that cannot find out does not count as healthy.
+    /// Updates the health monitor, if a check is due. If the checks keep failing, the relay counts as stalled.
     pub(super) async fn check(
         &mut self,
         ranges: &Ranges<'_, DB>,
@@ -70,10 +73,12 @@ impl<'r, DB: Backend> Progress<'r, DB> {
         if started < self.next_look {
             return Ok(());
         }
+
         let mut checked = self.look(ranges, lanes).await;
         if checked.is_ok() {
             checked = self.look_at_refusals(lanes).await;
         }
+
         if checked.is_ok() && started >= self.next_search {
             checked = lanes.during(self.search(ranges, watermark)).await;
             let before = std::mem::replace(&mut self.took, started.elapsed());
@@ -82,6 +87,7 @@ impl<'r, DB: Backend> Progress<'r, DB> {
                 self.monitor.clear(CHECK);
             }
         }
+
         if let Err(error) = &checked {
             let reason = format!("the relay cannot check its progress: {}", group::describe(error));
             self.monitor.obstruct(CHECK, reason, self.tolerance);
@@ -90,15 +96,17 @@ impl<'r, DB: Backend> Progress<'r, DB> {
         checked
     }
 
-    /// Looks whether the watched event has moved.
+    /// Checks whether the watched event is still waiting, and reports a stall once it has waited too long.
     async fn look(&mut self, ranges: &Ranges<'_, DB>, lanes: &mut Lanes<'_>) -> Result<(), Error> {
         if let Some((watched, since)) = &self.watched {
             let select = in_turn::<DB>(&format!("o.position = {}", watched.position));
             let found = self.session.select("check its progress", &select, waiting);
             let found = lanes.during(found).await?.pop();
-            // A refusal ends the event's turn. Whether its topic moves is for `look_at_refusals` to say.
-            match found.filter(|it| (&it.id, it.attempts) == (&watched.id, watched.attempts)) {
-                // Only a wait that was observed counts, since the relay may not look again for a while.
+
+            // Stop watching an event that was refused, since it now backs off. `look_at_refusals` checks its topic.
+            match found.filter(|event| event.id == watched.id && event.attempts == watched.attempts) {
+                // Report the stall only after seeing the event still there. A timer in the monitor could fire wrongly,
+                // because the relay may not check again for a while.
                 Some(found) if since.elapsed() >= self.tolerance => {
                     let reason = reason(&found, ranges, lanes);
                     self.monitor.obstruct(EVENT, reason, Duration::ZERO);
@@ -126,6 +134,7 @@ impl<'r, DB: Backend> Progress<'r, DB> {
             let topics = self.session.select("find refused topics", &select, |row| row.text(0));
             waiting = lanes.during(topics).await?;
         }
+
         match lanes.outages.longest_refused(&waiting) {
             Some((topic, since, error)) if since.elapsed() >= self.tolerance => {
                 let reason = format!("no event for the topic `{topic}` is sent: {error}");
@@ -136,7 +145,7 @@ impl<'r, DB: Backend> Progress<'r, DB> {
         Ok(())
     }
 
-    /// Finds an event to watch, and the deliberate waits.
+    /// Picks an event to watch if there is none, and reports the deliberate waits, such as backoff, to the monitor.
     async fn search(&mut self, ranges: &Ranges<'_, DB>, watermark: &Watermark) -> Result<(), Error> {
         if self.watched.is_none() {
             let select = in_turn::<DB>("1 = 1");
@@ -146,6 +155,7 @@ impl<'r, DB: Backend> Progress<'r, DB> {
                 self.monitor.obstruct(EVENT, String::new(), Duration::MAX);
             }
         }
+
         let select = "SELECT count(CASE WHEN due_at IS NULL THEN holds END), count(CASE WHEN attempts > 0 THEN due_at END), \
              count(CASE WHEN error IS NULL THEN due_at END) FROM idem_outbox_blocks";
         let read = |row: &dyn Row| Ok([row.number(0)?, row.number(1)?, row.number(2)?]);
@@ -161,6 +171,7 @@ impl<'r, DB: Backend> Progress<'r, DB> {
         if ranges.is_absent() {
             waits.push("this relay cannot reach the broker, and leaves its keys to the others for a while".to_owned());
         }
+
         let is_held = watermark
             .held_since
             .is_some_and(|since| since.elapsed() >= self.tolerance);
@@ -171,14 +182,19 @@ impl<'r, DB: Backend> Progress<'r, DB> {
                     .to_owned(),
             );
         }
-        self.monitor.set_wait((!waits.is_empty()).then(|| waits.join("; ")));
+
+        let wait = if waits.is_empty() { None } else { Some(waits.join("; ")) };
+        self.monitor.set_wait(wait);
         Ok(())
     }
 }
 
-/// Selects the first of these events that does not wait on purpose.
+/// Returns a query for the first event that meets the condition `events` and is ready to be sent, or waits only for the
+/// broker to come back.
 fn in_turn<DB: Backend>(events: &str) -> String {
-    let (now, awaits_broker, topic) = (DB::SYNTAX.now, awaits_broker(), Outgoing::TOPIC);
+    let now = DB::SYNTAX.now;
+    let awaits_broker = awaits_broker();
+    let topic = Outgoing::TOPIC;
     let select = format!(
         "SELECT o.position, o.key_hash, o.id, {topic}, b.attempts, b.error FROM {WITH_BLOCKS} \
          LEFT JOIN idem_outbox_blocks h ON h.holds = o.key_hash AND o.not_before IS NULL \
@@ -188,8 +204,8 @@ fn in_turn<DB: Backend>(events: &str) -> String {
     by_index::<DB>(&select)
 }
 
-fn waiting(row: &dyn Row) -> sqlx::Result<Waiting> {
-    Ok(Waiting {
+fn waiting(row: &dyn Row) -> sqlx::Result<WatchedEvent> {
+    Ok(WatchedEvent {
         position: row.number(0)?,
         key_hash: row.number(1)?,
         id: row.text(2)?,
@@ -199,7 +215,8 @@ fn waiting(row: &dyn Row) -> sqlx::Result<Waiting> {
     })
 }
 
-fn reason<DB: Backend>(event: &Waiting, ranges: &Ranges<'_, DB>, lanes: &Lanes<'_>) -> String {
+/// Explains why the event is not being sent, for the health report.
+fn reason<DB: Backend>(event: &WatchedEvent, ranges: &Ranges<'_, DB>, lanes: &Lanes<'_>) -> String {
     let error = event.error.clone().or_else(|| lanes.outages.error(&event.topic));
     let cause = error.unwrap_or_else(|| {
         let cause = if ranges.lease_of(event.key_hash).is_none() {

@@ -1,6 +1,6 @@
 //! Decides which keys belong to this relay. Each relay leases an equal share of the ranges of slots.
 //!
-//! The leases have the statements of a [`Lease`](crate::background::lease::Lease), but one request serves all of them.
+//! The leases use the same SQL as a [`Lease`](crate::background::lease::Lease), but one round trip renews all of them.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -17,11 +17,12 @@ use crate::outbox::status::{RANGE_LEASE, RANGES, RELAY_LEASE};
 /// A relay that cannot reach the broker leaves its keys to the others for this many lengths of a lease.
 const ABSENCE: u32 = 4;
 
+/// The leases that this relay holds. Keys are hashed into 16 ranges, and only a range's holder sends its events.
 pub(super) struct Ranges<'r, DB: Backend> {
     session: &'r Session<'r, DB>,
     length: Duration,
     owner: i64,
-    /// The name of the lease that tells the others that this relay wants its share.
+    /// The name of this relay's own row in `idem_leases`. Other relays count these rows to compute their share.
     presence: String,
     /// For each range, the token of its lease. Each holder gets a higher one.
     held: BTreeMap<i64, i64>,
@@ -29,17 +30,19 @@ pub(super) struct Ranges<'r, DB: Backend> {
     share: usize,
     /// How many other relays want a share.
     others: usize,
+    /// When the leases were last listed.
     looked: Option<Instant>,
     renewed: Option<Instant>,
-    /// Since when this relay leaves its keys to the others.
+    /// When this relay withdrew and left its keys to the others. `None` while it takes part.
     absent: Option<Instant>,
-    /// Whether a range was lost, or gained, since the relay's loop last reacted to a change.
+    /// Whether a range was lost since the relay's loop last reacted to a change.
     pub(super) has_lost: bool,
+    /// Whether a range was gained since then.
     pub(super) has_gained: bool,
 }
 
 /// A row of `idem_leases`.
-struct Listed {
+struct LeaseRow {
     name: String,
     owner: i64,
     token: i64,
@@ -76,6 +79,7 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
         if self.looked.is_some_and(|at| started - at < self.interval()) {
             return Ok(());
         }
+
         let is_away = |since: &Instant| self.others > 0 && since.elapsed() < self.length * ABSENCE;
         self.absent = self.absent.filter(is_away);
         let renews = self.absent.is_none() && self.renewed.is_none_or(|at| started - at >= self.length / 3);
@@ -84,21 +88,28 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
             changes.extend(self.held.keys().filter_map(|range| self.end_in(*range, self.length)));
             changes.push(self.be_present(self.length));
         }
+
         let listed = self.change("renew its leases", changes).await?;
         if renews {
             self.renewed = Some(started);
-            let (count, owner) = (self.held.len(), self.owner);
-            let is_ours = |range, token| find(&listed, range).is_some_and(|it| (it.owner, it.token) == (owner, token));
+            let count = self.held.len();
+            let owner = self.owner;
+            let is_ours =
+                |range, token| find(&listed, range).is_some_and(|lease| lease.owner == owner && lease.token == token);
             self.held.retain(|range, token| is_ours(*range, *token));
             self.has_lost |= self.held.len() < count;
         }
-        let is_other = |it: &&Listed| it.is_live && it.name.starts_with(RELAY_LEASE) && it.name != self.presence;
+
+        let is_other =
+            |lease: &&LeaseRow| lease.is_live && lease.name.starts_with(RELAY_LEASE) && lease.name != self.presence;
         self.others = listed.iter().filter(is_other).count();
         self.share = match self.absent {
             Some(_) => 0,
             None => (RANGES as usize).div_ceil(self.others + 1),
         };
-        // The events that were read under the lost leases have to be forgotten before new ranges are taken.
+
+        // After losing a range, take no new ones until the loop has dropped the events that it read under the lost
+        // lease.
         if !self.has_lost {
             self.take_free(&listed).await?;
             self.looked = Some(started);
@@ -106,9 +117,10 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
         Ok(())
     }
 
-    async fn take_free(&mut self, listed: &[Listed]) -> Result<(), Error> {
+    async fn take_free(&mut self, listed: &[LeaseRow]) -> Result<(), Error> {
         self.adopt(listed, |_, lease| lease.is_live);
-        let is_free = |range: &i64| !self.held.contains_key(range) && find(listed, *range).is_none_or(|it| !it.is_live);
+        let is_free =
+            |range: &i64| !self.held.contains_key(range) && find(listed, *range).is_none_or(|lease| !lease.is_live);
         let free = (0..i64::from(RANGES)).filter(is_free);
         let wanted = self.share.saturating_sub(self.held.len());
         let wanted: Vec<i64> = free.take(wanted).collect();
@@ -120,10 +132,12 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
         Ok(())
     }
 
-    /// Holds the ranges that the table says are this relay's, even if the result of taking them was lost.
-    fn adopt(&mut self, listed: &[Listed], is_wanted: impl Fn(i64, &Listed) -> bool) {
+    /// Adds the wanted ranges that the table lists under this relay to `held`. This also recovers a lease that was
+    /// taken by a statement whose response was lost.
+    fn adopt(&mut self, listed: &[LeaseRow], is_wanted: impl Fn(i64, &LeaseRow) -> bool) {
         for range in 0..i64::from(RANGES) {
-            if let Some(lease) = find(listed, range).filter(|it| it.owner == self.owner && is_wanted(range, it))
+            if let Some(lease) =
+                find(listed, range).filter(|lease| lease.owner == self.owner && is_wanted(range, lease))
                 && !self.held.contains_key(&range)
             {
                 self.held.insert(range, lease.token);
@@ -133,7 +147,7 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
     }
 
     /// Makes the changes, and lists all leases of the outbox.
-    async fn change(&self, purpose: &'static str, mut statements: Vec<String>) -> Result<Vec<Listed>, Error> {
+    async fn change(&self, purpose: &'static str, mut statements: Vec<String>) -> Result<Vec<LeaseRow>, Error> {
         statements.push(format!(
             "SELECT name, owner, token, ends_at - {} FROM idem_leases WHERE name LIKE 'outbox %'",
             DB::SYNTAX.now
@@ -145,13 +159,17 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
         take_statements(DB::SYNTAX, &lease_name(range), self.owner, self.length)
     }
 
+    /// Returns an UPDATE that makes the range's lease end after `time`, if this relay holds it.
     fn end_in(&self, range: i64, time: Duration) -> Option<String> {
         Some(end_statement(DB::SYNTAX, &self.ours(range)?, time))
     }
 
+    /// Returns an upsert that announces this relay to the others for `time`.
     fn be_present(&self, time: Duration) -> String {
-        let (sql, owner) = (DB::SYNTAX, self.owner);
-        let (name, end) = (sql.text(&self.presence), format!("{} + {}", sql.now, time.as_millis()));
+        let sql = DB::SYNTAX;
+        let owner = self.owner;
+        let name = sql.text(&self.presence);
+        let end = format!("{} + {}", sql.now, time.as_millis());
         format!(
             "INSERT INTO idem_leases (name, owner, token, ends_at) VALUES ({name}, {owner}, 1, {end}) {} ends_at = {end}",
             (sql.or_update)("name")
@@ -172,7 +190,9 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
 
     /// Gives up this relay's share, until some time has passed or no other relay is left.
     pub(super) fn withdraw(&mut self) {
-        (self.absent, self.share, self.renewed) = (Some(Instant::now()), 0, None);
+        self.absent = Some(Instant::now());
+        self.share = 0;
+        self.renewed = None;
     }
 
     /// Ends the leases beyond this relay's share, so that the next holders can start at once.
@@ -181,7 +201,9 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
         let mut changes: Vec<String> = surplus
             .filter_map(|range| self.end_in(*range, Duration::ZERO))
             .collect();
-        changes.extend(self.absent.map(|_| self.be_present(Duration::ZERO)));
+        if self.absent.is_some() {
+            changes.push(self.be_present(Duration::ZERO));
+        }
         while self.has_too_many() {
             self.held.pop_last();
         }
@@ -199,7 +221,8 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
         self.held.is_empty()
     }
 
-    /// If the key is this relay's, the condition that the row of its lease still has this relay's token.
+    /// Returns the SQL condition for the lease of this key's range, which matches only while the lease has this relay's
+    /// token. Returns `None` if this relay does not hold the range.
     pub(super) fn lease_of(&self, key_hash: i64) -> Option<String> {
         self.ours(range_of(key_hash))
     }
@@ -209,8 +232,8 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
         Some(is_held_by(DB::SYNTAX, &lease_name(range), self.owner, token))
     }
 
-    /// The condition that nobody else has taken any of the ranges. The condition mentions a row of this table, so that
-    /// a read which finds no row does not look at the leases.
+    /// Returns the SQL condition that this relay still holds all its ranges. The condition refers to a row of `table`,
+    /// so that the database does not check the leases for a read that finds no row.
     pub(super) fn fence(&self, table: &str) -> String {
         let ours = self.held.keys().filter_map(|range| self.ours(*range));
         let ours: String = ours.map(|ours| [" OR ", &ours].concat()).collect();
@@ -218,7 +241,7 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
         format!("(SELECT count(*) FROM idem_leases WHERE 1 = 0{ours}) = {held} + 0 * {table}.position")
     }
 
-    /// The condition that a row of this table is in one of the ranges.
+    /// Returns the SQL condition that a row of `table` belongs to one of this relay's ranges.
     pub(super) fn include(&self, table: &str) -> String {
         if self.held.len() == RANGES as usize {
             return "1 = 1".to_owned();
@@ -227,8 +250,8 @@ impl<'r, DB: Backend> Ranges<'r, DB> {
     }
 }
 
-fn listed(row: &dyn Row) -> sqlx::Result<Listed> {
-    Ok(Listed {
+fn listed(row: &dyn Row) -> sqlx::Result<LeaseRow> {
+    Ok(LeaseRow {
         name: row.text(0)?,
         owner: row.number(1)?,
         token: row.number(2)?,
@@ -240,12 +263,12 @@ fn lease_name(range: i64) -> String {
     format!("{RANGE_LEASE}{range}")
 }
 
-fn find(listed: &[Listed], range: i64) -> Option<&Listed> {
+fn find(listed: &[LeaseRow], range: i64) -> Option<&LeaseRow> {
     let name = lease_name(range);
     listed.iter().find(|lease| lease.name == name)
 }
 
-/// The lowest ten bits are the slot, and a range is 64 slots.
+/// Returns a key's range. The lowest ten bits of the hash are the key's slot, and a range has 64 slots.
 pub(super) fn range_of(key_hash: i64) -> i64 {
     key_hash >> 6 & 15
 }

@@ -1,7 +1,9 @@
-//! Reads events: in the order of their positions, separately for keys that lag, and when their blocks are due.
+//! Reads events from the outbox, in three ways: in the order of their positions, separately for *lagging* keys that
+//! fell behind that cursor, and through their blocks (rows that postpone an event) when those are due.
 //!
-//! Positions go back after `TRUNCATE … RESTART IDENTITY`, a restore, or a failover that loses commits. An event beyond a
-//! cursor then follows events that have appeared just behind it. So a read that finds anything also looks there.
+//! Positions go back after `TRUNCATE … RESTART IDENTITY`, a restore, or a failover that loses commits. New events then
+//! appear behind a cursor, and a later event beyond the cursor could overtake them. So each read that finds events also
+//! checks the positions just behind its cursor.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -10,17 +12,18 @@ use crate::backend::Backend;
 use crate::backend::syntax::one_of;
 use crate::error::Error;
 use crate::outbox::queries::{by_index, millis};
-use crate::outbox::relay::fetch::{Fetched, Size, fetch};
-use crate::outbox::relay::lanes::{Known, Lanes};
+use crate::outbox::relay::fetch::{EventPage, Size, fetch};
+use crate::outbox::relay::lanes::{KnownEvent, Lanes};
 use crate::outbox::relay::ranges::Ranges;
-use crate::outbox::relay::send::{Fate, Queued};
+use crate::outbox::relay::send::{Fate, QueuedEvent};
 use crate::outbox::relay::settings::{Settings, WINDOW};
 use crate::outbox::relay::watermark::Watermark;
 use crate::outbox::session::Session;
 
 const DUE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A key whose lane has one part in this many of the memory is left behind, so that it cannot fill the memory.
+/// A key whose queued events take `1 / LANES` of the memory starts to lag: the main read skips it, so that one key
+/// cannot fill the memory.
 const LANES: usize = 16;
 
 /// How many lagging keys are read at once.
@@ -29,26 +32,33 @@ const LAGGING_KEYS: usize = 64;
 /// How many positions behind its cursor a read looks at.
 const LOOK_BEHIND: i64 = 1024;
 
-/// Reads events into the lanes. Every event of the relay's ranges that is neither in memory nor blocked lies beyond a
-/// cursor. That cursor is the key's own if the key lags and the event has no `not_before`, and otherwise the `front`.
+/// Reads events into the lanes, the queues of their keys in memory. Invariant: every event of the relay's ranges that
+/// is neither in memory nor blocked lies beyond a cursor. That cursor is the key's own if the key lags and the event
+/// has no `not_before`, and otherwise the `front`.
 pub(super) struct Reader<'r, DB: Backend> {
     pub(super) session: &'r Session<'r, DB>,
     pub(super) settings: &'r Settings,
     pub(super) watermark: Watermark,
+    /// The cursor of the main read.
     pub(super) front: i64,
+    /// The keys that the main read skips, by their hashes, each with its own cursor.
     pub(super) lagging: HashMap<i64, Lag>,
     size: Size,
     /// When the reader last read all blocks that were due. `None` makes the next such read start from the beginning.
     pub(super) read_due: Option<Instant>,
     has_more_due: bool,
-    /// A read that passes over retries may be slow, and is not repeated before this time.
+    /// While retries lack permits, the read of due blocks has to skip them and may be slow. It then does not run again
+    /// before this time.
     rests_until: Instant,
-    /// No event that has a block in this relay's ranges was published later. `i64::MAX` until the table was asked.
+    /// An upper bound on `published_at` for the blocked events in this relay's ranges. It tells a blocked event from a
+    /// newer one at the same position. `i64::MAX` until it is read from the table.
     pub(super) newest_blocked: i64,
-    /// Whether an event has appeared behind a cursor, so that nothing in memory can be trusted.
+    /// Whether an event appeared behind a cursor. The relay must then drop what it has in memory, and read from the
+    /// start.
     pub(super) has_gone_back: bool,
 }
 
+/// How far the events of a lagging key have been read.
 #[derive(Clone, Copy)]
 pub(super) struct Lag {
     pub(super) cursor: i64,
@@ -75,7 +85,8 @@ impl<'r, DB: Backend> Reader<'r, DB> {
 
     /// Starts from the beginning, as after a change of ranges.
     pub(super) fn rewind(&mut self) {
-        (self.front, self.read_due) = (0, None);
+        self.front = 0;
+        self.read_due = None;
     }
 
     /// Fills the lanes. Returns whether there is more to read right away.
@@ -89,6 +100,7 @@ impl<'r, DB: Backend> Reader<'r, DB> {
             let newest = self.session.select("read its blocks", select, |row| row.number(0));
             self.newest_blocked = lanes.during(newest).await?.pop().unwrap_or(0);
         }
+
         let read = async {
             let due = self.due(ranges, lanes).await?;
             let lagging = self.lagging(lanes).await?;
@@ -103,30 +115,40 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         Ok(read? && lanes.has_room() || self.has_gone_back)
     }
 
-    /// Each of the three reads gets up to a quarter of the memory, so none of them starves the others.
+    /// Returns the size of the next read, or `None` if the memory is full. Each of the three kinds of read gets up to a
+    /// quarter of the memory, so none of them starves the others.
     fn size(&self, lanes: &Lanes<'_>) -> Option<Size> {
         let bytes = self.size.bytes.min(lanes.room());
-        (bytes > 0).then_some(Size { bytes, ..self.size })
+        if bytes == 0 {
+            return None;
+        }
+        Some(Size { bytes, ..self.size })
     }
 
+    /// Makes the main read, which advances the `front`. Returns whether there is more to read right away.
     async fn front(&mut self, ranges: &Ranges<'_, DB>, lanes: &mut Lanes<'_>) -> Result<bool, Error> {
         let Some(size) = self.size(lanes) else { return Ok(true) };
-        let (after, last) = (self.front, self.front.saturating_add(size.span));
+        let after = self.front;
+        let last = self.front.saturating_add(size.span);
         let columns = event_columns::<DB>(size);
-        let select = self.in_turn(ranges, lanes, (after, last), &columns, size.events);
-        let Fetched { events, is_cut } = self.fetch("read events", &select, size, lanes).await?;
+        let select = self.in_turn(ranges, lanes, after, last, &columns, size.events);
+        let EventPage { events, is_cut } = self.fetch("read events", &select, size, lanes).await?;
         if !events.is_empty() && after > 0 {
             self.look_behind("look behind its cursor", after - LOOK_BEHIND, ranges, lanes)
                 .await?;
         }
+
         if self.has_gone_back {
             return Ok(true);
         }
+
         let is_full = is_cut || events.len() == size.events;
         let reached = if is_full { last_of(&events) } else { last };
         self.front = self.advanced(after, reached);
         for (queued, fate) in events {
-            let (key, cursor, retried_at) = (queued.key_hash, queued.floor, 0);
+            let key = queued.key_hash;
+            let cursor = queued.floor;
+            let retried_at = 0;
             let is_long = lanes.length(key) >= self.settings.max_bytes / LANES;
             if queued.is_in_lane() && (is_long || self.lagging.contains_key(&key)) {
                 self.lagging.entry(key).or_insert(Lag { cursor, retried_at });
@@ -145,21 +167,23 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         ranges: &Ranges<'_, DB>,
         lanes: &mut Lanes<'_>,
     ) -> Result<(), Error> {
-        let select = by_index::<DB>(&self.in_turn(ranges, lanes, (after, self.front), "1", 1));
+        let select = by_index::<DB>(&self.in_turn(ranges, lanes, after, self.front, "1", 1));
         let found = lanes.during(self.session.select(purpose, &select, |_| Ok(()))).await?;
         self.has_gone_back |= !found.is_empty();
         Ok(())
     }
 
-    /// Selects the events between two positions whose keys do not lag.
+    /// Returns a query for the unread events with positions above `after` and up to `last`, except those of lagging
+    /// keys.
     ///
-    /// The query finds nothing once a lease is lost. The new owner may have freed a key whose events this relay's front
-    /// has passed over, and a newer event would overtake those.
+    /// The query finds nothing once a lease is lost. The new owner may have unblocked a key whose events this relay's
+    /// cursor already skipped, and a newer event of that key would overtake them.
     fn in_turn(
         &self,
         ranges: &Ranges<'_, DB>,
         lanes: &Lanes<'_>,
-        (after, last): (i64, i64),
+        after: i64,
+        last: i64,
         columns: &str,
         limit: usize,
     ) -> String {
@@ -181,13 +205,18 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         if std::mem::take(&mut lanes.share.has_reopened) {
             self.read_due = None;
         }
-        let (now, started, is_short) = (DB::SYNTAX.now, Instant::now(), lanes.share.is_short());
+
+        let now = DB::SYNTAX.now;
+        let started = Instant::now();
+        let is_short = lanes.share.is_short();
         let is_recent = self.read_due.is_some_and(|at| at.elapsed() < DUE_INTERVAL);
         let rests = is_recent && !self.has_more_due || is_short && started < self.rests_until;
         if rests || self.lagging.len() > WINDOW / 2 {
             return Ok(false);
         }
-        // Blocks that were due earlier are deleted rows by now. If a block took longer to commit, the sweep finds it.
+
+        // Skip the blocks that were due well before the last read, because they are deleted rows by now. If a block
+        // took over ten seconds to commit, the periodic sweep finds it.
         let since = self
             .read_due
             .map_or(Duration::MAX, |at| at.elapsed() + Duration::from_secs(10));
@@ -200,7 +229,8 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         } else {
             one_of("o.aggregatetype", closed)
         };
-        // The limit is low, because retries that get no permit are read in vain.
+
+        // Keep the limit low, because a retry that gets no permit is dropped from memory and read again later.
         let limit = size.events.min(self.settings.concurrency.max(16) / 2);
         let select = format!(
             "SELECT b.position, b.key_hash, {now}, o.not_before, b.attempts, b.holds, b.retried_at, b.follows, \
@@ -213,17 +243,20 @@ impl<'r, DB: Backend> Reader<'r, DB> {
             ranges.include("b"),
             one_of("b.position + 0", lanes.known_after(0, |known| known.is_blocked)),
         );
-        let Fetched { events, is_cut } = self.fetch("read the events that are due", &select, size, lanes).await?;
+        let EventPage { events, is_cut } = self.fetch("read the events that are due", &select, size, lanes).await?;
         self.has_more_due = is_cut || events.len() == limit;
         if !self.has_more_due {
             (self.read_due, self.rests_until) = (Some(started), started + started.elapsed() * 5);
         }
+
         for (queued, fate) in events {
             lanes.push(queued, fate);
         }
         Ok(self.has_more_due || yielding.is_some())
     }
 
+    /// Reads more events for the lagging keys whose lanes have room. A key that has caught up stops lagging. Returns
+    /// whether there is more to read right away.
     async fn lagging(&mut self, lanes: &mut Lanes<'_>) -> Result<bool, Error> {
         let Some(size) = self.size(lanes) else { return Ok(true) };
         let mut keys: Vec<(i64, Lag)> = self.lagging.iter().map(|(key, lag)| (*key, *lag)).collect();
@@ -235,6 +268,7 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         let Some(limit) = size.events.checked_div(keys.len()).map(|part| part.min(WINDOW / LANES)) else {
             return Ok(false);
         };
+
         let unblocked = self.unblocked(&event_columns::<DB>(size), "outbox_key");
         // With BETWEEN, PostgreSQL needs the key's index for the order, and cannot prefer the primary key.
         let selects = keys.iter().map(|(key, lag)| {
@@ -246,16 +280,18 @@ impl<'r, DB: Backend> Reader<'r, DB> {
             )
         });
         let select = selects.collect::<Vec<String>>().join("; ");
-        let Fetched { events, is_cut } = self.fetch("read the events of keys", &select, size, lanes).await?;
+        let EventPage { events, is_cut } = self.fetch("read the events of keys", &select, size, lanes).await?;
         let mut by_key: HashMap<i64, Vec<_>> = HashMap::new();
         for event in events {
             let cursor = self.lagging.get(&event.0.key_hash).map_or(0, |lag| lag.cursor);
             self.has_gone_back |= event.0.position <= cursor;
             by_key.entry(event.0.key_hash).or_default().push(event);
         }
+
         if self.has_gone_back {
             return Ok(true);
         }
+
         for (key, mut lag) in keys {
             let events = by_key.remove(&key).unwrap_or_default();
             if events.len() < limit && !is_cut {
@@ -264,6 +300,7 @@ impl<'r, DB: Backend> Reader<'r, DB> {
                 lag.cursor = self.advanced(lag.cursor, last_of(&events));
                 self.lagging.insert(key, lag);
             }
+
             for (mut queued, fate) in events {
                 queued.retried_at = lag.retried_at;
                 lanes.push(queued, fate);
@@ -272,23 +309,25 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         Ok(has_more || is_cut)
     }
 
-    /// A cursor after a read that has seen everything up to `reached`. Beyond the watermark, more may come.
+    /// Advances a cursor to `reached`, but not past the watermark, beyond which events may still commit.
     fn advanced(&self, cursor: i64, reached: i64) -> i64 {
         cursor.max(self.watermark.position.min(reached))
     }
 
+    /// Runs a query for events while the lanes keep sending, and notes the positions that it returns.
     async fn fetch(
         &mut self,
         purpose: &'static str,
         select: &str,
         size: Size,
         lanes: &mut Lanes<'_>,
-    ) -> Result<Fetched, Error> {
+    ) -> Result<EventPage, Error> {
         let fetching = fetch(self.session, self.settings, purpose, select, size);
         let mut fetched = lanes.during(fetching).await?;
         if fetched.is_cut {
             self.size.events = fetched.events.len().max(1);
         }
+
         for (queued, _) in fetched.events.iter_mut().filter(|(queued, _)| !queued.is_blocked) {
             queued.floor = self.watermark.position.min(queued.position - 1);
             self.watermark.saw(queued.position);
@@ -297,7 +336,8 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         Ok(fetched)
     }
 
-    /// The condition that this block was written for the event `o`, and not for an earlier event at the same position.
+    /// Returns the SQL condition that this block was written for the event `o`, and not for an earlier event at the
+    /// same position.
     pub(super) fn belongs(&self, block: &str) -> String {
         format!(
             "o.position = {block}.position AND o.key_hash + 0 = {block}.key_hash + 0 AND o.published_at <= {}",
@@ -305,8 +345,8 @@ impl<'r, DB: Backend> Reader<'r, DB> {
         )
     }
 
-    /// Starts a query for events that have no block, and do not wait for one of their key. `index` is the one of the
-    /// outbox that the query should use.
+    /// Returns the start of a query for events that have no block, and whose key is not held up by a block. The query
+    /// uses the outbox's index with the name `index`.
     fn unblocked(&self, columns: &str, index: &str) -> String {
         let force = DB::OUTBOX.force_index;
         format!(
@@ -321,21 +361,22 @@ impl<'r, DB: Backend> Reader<'r, DB> {
     }
 }
 
-/// The columns of an event without a block.
+/// Returns the columns that `fetch` expects, with `NULL` in place of those of a block.
 fn event_columns<DB: Backend>(size: Size) -> String {
-    let (now, event) = (DB::SYNTAX.now, size.columns::<DB>());
+    let now = DB::SYNTAX.now;
+    let event = size.columns::<DB>();
     format!("o.position, o.key_hash, {now}, o.not_before, NULL, NULL, NULL, NULL, 0, {event}")
 }
 
-/// The condition that an event beyond this position is not in memory. A newer event at a known position counts as a
-/// different event.
-fn unknown(lanes: &Lanes<'_>, after: i64, is_wanted: impl Fn(Known) -> bool + Copy) -> String {
+/// Returns the SQL condition that an event beyond the position `after` is not in memory yet. A newer event at a known
+/// position counts as a different event.
+fn unknown(lanes: &Lanes<'_>, after: i64, is_wanted: impl Fn(KnownEvent) -> bool + Copy) -> String {
     let known = lanes.known.range(after + 1..).filter(|(_, known)| is_wanted(**known));
     let newest = known.map(|(_, known)| known.published_at).max().unwrap_or(0);
     let positions = one_of("o.position + 0", lanes.known_after(after, is_wanted));
     format!("(o.published_at > {newest} OR NOT ({positions}))")
 }
 
-fn last_of(events: &[(Queued, Option<Fate>)]) -> i64 {
+fn last_of(events: &[(QueuedEvent, Option<Fate>)]) -> i64 {
     events.last().map_or(0, |(queued, _)| queued.position)
 }

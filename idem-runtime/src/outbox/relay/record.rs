@@ -1,7 +1,8 @@
-//! Writes down what became of events.
+//! Records the outcome of each send: it deletes confirmed events, and writes a block (a row of `idem_outbox_blocks`)
+//! for each event that has to wait.
 //!
-//! Whoever has a confirm may delete the event. Blocks are fenced: the owner of a key relies on hearing of each change,
-//! since its reads pass over whatever is blocked.
+//! Any relay that got a confirm may delete the event, but only the holder of the key's lease may change blocks. The
+//! holder's reads skip blocked events, so it would miss a change that another relay made.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +15,10 @@ use crate::outbox::queries::{PAGE, by_index, millis};
 use crate::outbox::relay::lanes::Lanes;
 use crate::outbox::relay::ranges::{Ranges, range_of};
 use crate::outbox::relay::read::{Lag, Reader};
-use crate::outbox::relay::send::{Fate, Queued};
+use crate::outbox::relay::send::{Fate, QueuedEvent};
 use crate::outbox::relay::settings::Settings;
 
-type Ended = (Queued, Fate);
+type EndedEvent = (QueuedEvent, Fate);
 
 /// Records the events that have ended, and returns how many were confirmed. The call can be repeated after an error.
 pub(super) async fn record<DB: Backend>(
@@ -25,20 +26,24 @@ pub(super) async fn record<DB: Backend>(
     reader: &mut Reader<'_, DB>,
     lanes: &mut Lanes<'_>,
 ) -> Result<u64, Error> {
-    let (session, settings) = (reader.session, reader.settings);
-    // More events end while the statements run.
+    let session = reader.session;
+    let settings = reader.settings;
+
+    // Record only the events that have ended so far. More are appended while the statements run.
     let count = lanes.ended.len();
     let confirmed = lanes.ended.iter().filter(|(_, fate)| matches!(fate, Fate::Confirmed));
-    let confirmed: Vec<&Queued> = confirmed.map(|(queued, _)| queued).collect();
+    let confirmed: Vec<&QueuedEvent> = confirmed.map(|(queued, _)| queued).collect();
     let removals = confirmed.chunks(PAGE).map(|page| remove::<DB>(settings, page));
-    let (sent, removal) = (confirmed.len() as u64, removals.collect::<Vec<_>>().join("; "));
-    let mut changes: BTreeMap<i64, Vec<&Ended>> = BTreeMap::new();
+    let sent = confirmed.len() as u64;
+    let removal = removals.collect::<Vec<_>>().join("; ");
+    let mut changes: BTreeMap<i64, Vec<&EndedEvent>> = BTreeMap::new();
     for ended @ (queued, fate) in &lanes.ended {
         if queued.is_blocked || !matches!(fate, Fate::Confirmed) {
             reader.newest_blocked = reader.newest_blocked.max(queued.event.published_at);
             changes.entry(range_of(queued.key_hash)).or_default().push(ended);
         }
     }
+
     let changes = changes.into_values().filter_map(|ended| {
         let key_hash = ended.first()?.0.key_hash;
         let ours = ranges.lease_of(key_hash)?;
@@ -51,6 +56,7 @@ pub(super) async fn record<DB: Backend>(
         let removal = by_index::<DB>(&removal);
         lanes.during(session.execute("delete events", &removal)).await?;
     }
+
     for (key_hash, statements) in changes {
         let changing = session.select("change blocks", &statements, |row| row.number(0));
         let is_ours = lanes.during(changing).await?;
@@ -59,30 +65,34 @@ pub(super) async fn record<DB: Backend>(
         }
     }
 
+    // The table is up to date. Now remove the recorded events from memory, and update their keys.
     let later = lanes.ended.split_off(count);
     for (queued, fate) in std::mem::replace(&mut lanes.ended, later) {
         if !matches!(fate, Fate::Gone) {
             lanes.forget(queued.position);
         }
+
         let has_failed = matches!(fate, Fate::Failed { .. });
         if has_failed && queued.is_in_lane() {
             lanes.stopped.remove(&queued.key_hash);
         }
+
         let has_held = queued.holds && (queued.is_blocked || has_failed);
         if holds(settings, &queued, &fate) {
             reader.lagging.remove(&queued.key_hash);
         } else if has_held {
-            // Reads have passed over the events behind this event.
-            let (cursor, retried_at) = (queued.floor, queued.retried_at);
+            // The key is free again, but reads skipped its later events. Give the key its own cursor to catch up.
+            let cursor = queued.floor;
+            let retried_at = queued.retried_at;
             reader.lagging.insert(queued.key_hash, Lag { cursor, retried_at });
         }
     }
     Ok(sent)
 }
 
-/// Deletes confirmed events by position and by id, because a server that has lost commits hands out their positions
-/// again.
-fn remove<DB: Backend>(settings: &Settings, confirmed: &[&Queued]) -> String {
+/// Returns statements that delete confirmed events, and keep copies if `keep_sent` is set. They match both position and
+/// id, because a server that lost commits hands out the same positions again.
+fn remove<DB: Backend>(settings: &Settings, confirmed: &[&QueuedEvent]) -> String {
     let positions = one_of("position", confirmed.iter().map(|queued| queued.position));
     let ids = confirmed.iter().map(|queued| DB::SYNTAX.text(queued.event.id()));
     let events = format!("{positions} AND {}", one_of("id", ids));
@@ -97,9 +107,10 @@ fn remove<DB: Backend>(settings: &Settings, confirmed: &[&Queued]) -> String {
     )
 }
 
-/// Statements for the events of one lease. Their last row says whether the lease is still held. The first statement
-/// locks the lease, so nobody takes it over and reads before these changes are committed.
-fn change_blocks<DB: Backend>(settings: &Settings, ours: &str, ended: &[&Ended]) -> String {
+/// Returns statements that replace the blocks of these events, all of one range. Their last row is 1 if this relay
+/// still holds the range's lease. The first statement locks the lease, so no other relay can take it over and read
+/// before the changes are committed.
+fn change_blocks<DB: Backend>(settings: &Settings, ours: &str, ended: &[&EndedEvent]) -> String {
     let lease = format!("FROM idem_leases WHERE {ours}");
     let mut statements = vec![format!("SELECT 0 {lease} {}", DB::SYNTAX.for_update)];
     for page in ended.chunks(PAGE) {
@@ -107,6 +118,7 @@ fn change_blocks<DB: Backend>(settings: &Settings, ours: &str, ended: &[&Ended])
         let blocks = format!("{positions} AND EXISTS (SELECT 1 {lease})");
         statements.push((DB::OUTBOX.delete)("idem_outbox_blocks", &blocks));
     }
+
     for (queued, fate) in ended {
         let (due_at, error) = match fate {
             Fate::Confirmed | Fate::Gone => continue,
@@ -116,12 +128,18 @@ fn change_blocks<DB: Backend>(settings: &Settings, ours: &str, ended: &[&Ended])
                 (due_at, Some(error.as_str()))
             }
         };
+
+        let held_key = if holds(settings, queued, fate) {
+            Some(queued.key_hash)
+        } else {
+            None
+        };
         statements.push(format!(
             "INSERT INTO idem_outbox_blocks (position, key_hash, holds, follows, attempts, due_at, retried_at, error) \
              SELECT {}, {}, {}, {}, {}, {}, {}, {} {lease}",
             queued.position,
             queued.key_hash,
-            or_null(holds(settings, queued, fate).then_some(queued.key_hash)),
+            or_null(held_key),
             queued.floor,
             queued.attempts,
             or_null(due_at),
@@ -133,8 +151,8 @@ fn change_blocks<DB: Backend>(settings: &Settings, ours: &str, ended: &[&Ended])
     statements.join("; ")
 }
 
-/// Whether the event's key has to wait for it from now on.
-fn holds(settings: &Settings, queued: &Queued, fate: &Fate) -> bool {
+/// Whether the later events of this event's key have to wait for it, given its fate.
+fn holds(settings: &Settings, queued: &QueuedEvent, fate: &Fate) -> bool {
     match fate {
         Fate::Failed { pause: Some(_), .. } => queued.holds,
         Fate::Failed { pause: None, .. } => queued.holds && !settings.going_on.contains(queued.event.topic()),

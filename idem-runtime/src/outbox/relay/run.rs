@@ -27,7 +27,7 @@ use crate::outbox::status::RELAY_LEASE;
 use crate::outbox::telemetry;
 use crate::verdict::group;
 
-/// The least time between two rounds that find little, so that each statement serves many events.
+/// The shortest pause between two rounds that find little. Events gather meanwhile, so that each statement serves many.
 const GATHER: Duration = Duration::from_millis(10);
 
 /// How long the relay waits for confirms before it hands keys back.
@@ -35,13 +35,14 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A sweep passes over all rows behind the cursors, even deleted ones. Sweeps get at most one part in this many of the
-/// relay's time.
+/// Sweeps take at most `1 / SWEEP_SHARE` of the relay's time, because a sweep scans all rows behind the cursors, even
+/// deleted ones.
 const SWEEP_SHARE: u32 = 100;
 
-/// The monitor's name for rounds that fail or do not end. The relay then cannot know whether events wait.
+/// The cause under which the monitor tracks rounds that fail or hang. The relay then cannot know whether events wait.
 const DATABASE: &str = "database";
 
+/// The state of a running relay.
 pub(super) struct Run<'r, DB: Backend> {
     session: &'r Session<'r, DB>,
     settings: &'r Settings,
@@ -49,7 +50,8 @@ pub(super) struct Run<'r, DB: Backend> {
     reader: Reader<'r, DB>,
     lanes: Lanes<'r>,
     next_sweep: Instant,
-    /// How long the last sweep took. One slow sweep may just have waited for a connection.
+    /// How long the last sweep took. The faster of the last two sets the pause, because one slow sweep may only have
+    /// waited for a connection.
     sweep_took: Duration,
     pruner: SentPruner,
     sent: u64,
@@ -70,6 +72,7 @@ impl<'r, DB: Backend> Run<'r, DB> {
         }
     }
 
+    /// Runs rounds until `stop` completes, and then hands back the leases. Fails only if the pool is closed.
     pub(super) async fn until(
         mut self,
         stop: impl Future<Output = ()> + Clone + Unpin,
@@ -77,11 +80,15 @@ impl<'r, DB: Backend> Run<'r, DB> {
         monitor: &Monitor,
     ) -> Result<(), Error> {
         let mut schedule = Schedule::start("relay", self.session.pool, Duration::from_secs(1));
-        let (tolerance, mut failure) = (self.settings.stall_after, None);
+        let tolerance = self.settings.stall_after;
+        let mut failure = None;
         let mut progress = Progress::new(self.session, monitor, tolerance);
         let mut busy = Instant::now();
         while stop.clone().now_or_never().is_none() {
-            let (woken, started) = (select(wakeup::listen(), notified.listen()), Instant::now());
+            let woken = select(wakeup::listen(), notified.listen());
+            let started = Instant::now();
+
+            // Start the stall timer before the round, because a round that hangs could not report it.
             let reason = failure.take();
             let reason = reason.unwrap_or_else(|| "the database is not responding to the relay".to_owned());
             monitor.obstruct(DATABASE, reason, tolerance);
@@ -103,7 +110,7 @@ impl<'r, DB: Backend> Run<'r, DB> {
                     }
                     if !has_more {
                         let every = self.settings.poll_interval(busy.elapsed());
-                        // A slow read that finds nothing is not repeated at once.
+                        // Pause for longer after a slow round, so that an idle relay does not keep the database busy.
                         let poll = pin!(sleep(every.max(took * 10).min(self.ranges.interval())));
                         self.lanes.during(sleep(GATHER)).await;
                         self.wait(select(stop.clone(), select(woken, poll))).await;
@@ -121,12 +128,14 @@ impl<'r, DB: Backend> Run<'r, DB> {
                 }
             }
         }
+
         if let Err(error) = self.end().await {
             self.settings.report(&error);
         }
         Ok(())
     }
 
+    /// Runs rounds until nothing is due, and returns how many events the broker confirmed.
     pub(super) async fn flush(mut self) -> Result<u64, Error> {
         let flushed = async {
             loop {
@@ -146,13 +155,15 @@ impl<'r, DB: Backend> Run<'r, DB> {
                 }
             }
         };
+
         let flushed: Result<(), Error> = flushed.await;
         flushed.and(self.end().await).map(|()| self.sent)
     }
 
     /// Whether events of this relay's keys are put off because the broker was unavailable.
     async fn awaits_broker(&mut self) -> Result<bool, Error> {
-        let (ours, awaits) = (self.ranges.include("b"), awaits_broker());
+        let ours = self.ranges.include("b");
+        let awaits = awaits_broker();
         let select = format!("SELECT 1 FROM idem_outbox_blocks b WHERE {ours} AND {awaits} LIMIT 1");
         let found = self.session.select("read its blocks", &select, |_| Ok(())).await?;
         Ok(!found.is_empty())
@@ -166,7 +177,8 @@ impl<'r, DB: Backend> Run<'r, DB> {
         }
     }
 
-    /// Returns whether there is more to read right away.
+    /// Runs one round: renews the leases, records the events that ended, and reads more. Returns whether there is more
+    /// to read right away.
     async fn round(&mut self) -> Result<bool, Error> {
         self.lanes.outages.expire(self.settings.outage_memory());
         if self.ranges.is_empty() {
@@ -180,26 +192,34 @@ impl<'r, DB: Backend> Run<'r, DB> {
             self.ranges.hand_back_surplus().await?;
             return Ok(true);
         }
+
         if self.reader.has_gone_back {
             self.drain(DRAIN_TIMEOUT).await?;
             telemetry::found_by_sweep();
-            (self.reader.watermark, self.reader.has_gone_back) = (Watermark::default(), false);
+            self.reader.watermark = Watermark::default();
+            self.reader.has_gone_back = false;
         }
+
         if std::mem::take(&mut self.ranges.has_gained) {
             self.reader.rewind();
             self.reader.newest_blocked = i64::MAX;
         }
+
         let swept = self.sweep_if_due().await;
-        let (session, lanes) = (self.session, &mut self.lanes);
+        let session = self.session;
+        let lanes = &mut self.lanes;
+
         // Only the holder of the first range prunes, since one relay is enough.
         let pruned = match self.settings.keep_sent {
             Some(keep) if self.ranges.lease_of(0).is_some() => lanes.during(self.pruner.prune(session, keep)).await,
             _ => Ok(()),
         };
-        // Events go out even if sweeping or pruning keeps failing.
+
+        // Only report these errors, so that events are still sent if sweeping or pruning keeps failing.
         for error in [swept, pruned].into_iter().filter_map(Result::err) {
             self.settings.report(&error);
         }
+
         let has_more = self.reader.read(&self.ranges, lanes).await?;
         telemetry::round_ended(self.reader.front, lanes.known.len());
         Ok(has_more)
@@ -216,10 +236,11 @@ impl<'r, DB: Backend> Run<'r, DB> {
         swept
     }
 
-    /// Looks for events anywhere behind the front, and tidies up. There are no such events, unless the positions have
-    /// gone back or someone has changed the tables by hand.
+    /// Looks for unread events anywhere behind the main cursor, and removes leftovers. There are no such events, unless
+    /// positions went back or someone changed the tables by hand.
     async fn sweep(&mut self) -> Result<(), Error> {
-        let (reader, lanes) = (&mut self.reader, &mut self.lanes);
+        let reader = &mut self.reader;
+        let lanes = &mut self.lanes;
         reader.read_due = None;
         reader.look_behind("sweep the table", 0, &self.ranges, lanes).await?;
         let statements = self.tidy();
@@ -229,8 +250,8 @@ impl<'r, DB: Backend> Run<'r, DB> {
         Ok(())
     }
 
-    /// Statements that free the keys whose events are gone, because another relay has sent them after all or the table
-    /// was emptied. They also forget relays that are gone.
+    /// Returns statements that unblock the keys whose blocking event is gone, because another relay sent it after all
+    /// or the table was emptied. They also delete the expired rows of other relays from `idem_leases`.
     fn tidy(&self) -> String {
         // Only MySQL runs the condition in the comment. Under `sql_safe_updates`, it wants a range of one key.
         let statements = format!(

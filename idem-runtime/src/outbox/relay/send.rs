@@ -21,20 +21,21 @@ use crate::verdict::received::Moment;
 /// The pauses between an event's calls while the broker is unavailable.
 const OUTAGE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
-/// An event that was read.
-pub(super) struct Queued {
+/// An event in the relay's memory, with what the relay knows about its turn.
+pub(super) struct QueuedEvent {
     pub(super) event: Outgoing,
     pub(super) position: i64,
     pub(super) key_hash: i64,
-    /// Whether the event has a block.
+    /// Whether the event has a block: a row of `idem_outbox_blocks`, which postponed it.
     pub(super) is_blocked: bool,
     /// Whether the event's block was caused by a failure.
     pub(super) is_retry: bool,
     /// Whether the later events of its key wait for it.
     pub(super) holds: bool,
     pub(super) attempts: u32,
+    /// When an operator last retried this event or the one that it waited for, or 0. The event's age counts from then.
     pub(super) retried_at: i64,
-    /// Every event that may follow this event in its lane has a higher position than the floor.
+    /// A position below all later events of this key. If the key gets blocked, reading resumes from here afterwards.
     pub(super) floor: i64,
     pub(super) due_since: i64,
     /// When the event was read, by the database's clock and by this machine's.
@@ -45,14 +46,14 @@ pub(super) struct Queued {
     pub(super) permits: usize,
 }
 
-impl Queued {
+impl QueuedEvent {
     /// Whether the event goes through its key's lane. An event with a block or with `not_before` is sent beside the
     /// lane.
     pub(super) fn is_in_lane(&self) -> bool {
         self.holds && !self.is_blocked
     }
 
-    /// The event's fate when it makes room during an outage.
+    /// Returns the fate of an event that is put off during an outage, to free its permit or its memory.
     pub(super) fn postponed(&self, error: String) -> Fate {
         let pause = Some(self.rest());
         Fate::Failed { error, pause }
@@ -64,13 +65,14 @@ impl Queued {
         Duration::from_millis(waited.unsigned_abs()).saturating_add(moment.elapsed())
     }
 
-    /// The pause after a failure that counts as no attempt.
+    /// Returns the pause after a failure that does not count as an attempt: a quarter of the event's age, up to 30
+    /// seconds.
     fn rest(&self) -> Duration {
         (self.age() / 4).min(Duration::from_secs(30))
     }
 }
 
-/// What has to be recorded of an event.
+/// The outcome of an event's turn, which the relay has to record in the database.
 pub(super) enum Fate {
     Confirmed,
     /// The event is gone, and only its block is left.
@@ -101,19 +103,25 @@ pub(super) struct Sender<'r, P> {
 }
 
 impl<P: Publisher> Sender<'_, P> {
-    /// Sends the event, and again for a while if the broker is unavailable.
-    pub(super) async fn send(self: Arc<Self>, mut queued: Queued) -> (Queued, Fate) {
-        let (started, mut pauses, mut lingering) = (Instant::now(), 0, None);
-        let (settings, outages, mut first_panic) = (self.settings, &self.outages, None);
+    /// Sends the event, and returns it with its fate. While the broker is unavailable, it retries for a few seconds.
+    pub(super) async fn send(self: Arc<Self>, mut queued: QueuedEvent) -> (QueuedEvent, Fate) {
+        let started = Instant::now();
+        let mut pauses = 0;
+        let mut lingering = None;
+        let settings = self.settings;
+        let outages = &self.outages;
+        let mut first_panic = None;
         let (error, pause) = loop {
             if let Some(error) = unfit(&queued.event, queued.age(), settings.max_age) {
                 break (error, None);
             }
+
             let called = Instant::now();
             let result = self.call(&queued.event, &mut first_panic).await;
             if !matches!(result, Err(SendError::Outage(_))) {
                 outages.end_total();
             }
+
             match result {
                 Ok(()) => {
                     outages.confirmed(queued.event.topic());
@@ -124,7 +132,10 @@ impl<P: Publisher> Sender<'_, P> {
                     (settings.complain)(&error);
                     let pause = settings.backoff.delay(queued.attempts);
                     queued.attempts = queued.attempts.saturating_add(1);
-                    break (stored(&error), (queued.attempts < settings.attempts).then_some(pause));
+                    if queued.attempts >= settings.attempts {
+                        break (stored(&error), None);
+                    }
+                    break (stored(&error), Some(pause));
                 }
                 Err(SendError::Unproven(error)) => {
                     (settings.complain)(&error);
@@ -137,16 +148,20 @@ impl<P: Publisher> Sender<'_, P> {
                     let error = stored(&error);
                     let limit = settings.outage_timeout();
                     let outage = outages.failed(queued.event.topic(), &error, called.elapsed() >= limit / 5);
-                    // Once an outage has proved long, only a few events keep their permits while others wait. Retries
-                    // keep theirs for a moment even then, which limits the calls to a broker that is down.
+                    // In a long outage, while other events wait, only a few events keep retrying. The rest give up
+                    // their permits: first tries at once, and retries after a moment, which limits the rate of calls to
+                    // a broker that is down.
                     let is_pressed = outage >= limit && outages.is_crowded();
                     if is_pressed && lingering.is_none() {
                         lingering = outages.linger(queued.permits.max(1), settings.concurrency.min(WINDOW) / 8);
                     }
-                    let stay = match (is_pressed && lingering.is_none(), queued.is_retry) {
-                        (false, _) => STAY,
-                        (true, true) => limit / 5,
-                        (true, false) => Duration::ZERO,
+                    let must_make_room = is_pressed && lingering.is_none();
+                    let stay = if !must_make_room {
+                        STAY
+                    } else if queued.is_retry {
+                        limit / 5
+                    } else {
+                        Duration::ZERO
                     };
                     if started.elapsed() >= stay {
                         let fate = queued.postponed(error);
@@ -157,6 +172,7 @@ impl<P: Publisher> Sender<'_, P> {
             sleep(OUTAGE_BACKOFF.delay(pauses)).await;
             pauses = pauses.saturating_add(1);
         };
+
         if queued.is_retry && pause.is_some() {
             outages.refused_again(queued.event.topic(), &error);
         }
@@ -164,12 +180,16 @@ impl<P: Publisher> Sender<'_, P> {
         (queued, Fate::Failed { error, pause })
     }
 
+    /// Publishes the event once. If it is refused while other calls are in flight, publishes it again alone, to find
+    /// out whether the refusal was meant for it.
     async fn call(&self, event: &Outgoing, first_panic: &mut Option<u64>) -> Result<(), SendError> {
-        let (calls, isolates) = (&self.calls, self.publisher.isolates_refusals());
+        let calls = &self.calls;
+        let isolates = self.publisher.isolates_refusals();
         let mut called = calls.together(self.publish(event, first_panic)).await;
         if matches!(called.result, Err(PublishError::Refused(_))) && !called.was_alone && !isolates {
             called = Box::pin(calls.alone(self.publish(event, first_panic))).await;
         }
+
         match called.result {
             Ok(()) => {
                 calls.confirmed(event.topic(), called.number);
@@ -181,11 +201,13 @@ impl<P: Publisher> Sender<'_, P> {
         }
     }
 
-    /// Catches a panic, which would otherwise end each relay that takes over the event. A panic is the event's fault
-    /// only if the publisher has worked between two of its panics. `first_panic` keeps the number of the latest call at the
-    /// time of the event's first panic.
+    /// Calls the publisher with a timeout, and catches a panic, which would otherwise end each relay that takes over
+    /// the event. A panic counts as an outage. It counts as a refusal only if this event panicked before, and another
+    /// event of its topic was confirmed since. `first_panic` keeps the number of the latest call at the time of the
+    /// event's first panic.
     async fn publish(&self, event: &Outgoing, first_panic: &mut Option<u64>) -> Result<(), PublishError> {
-        let (calls, topic) = (&self.calls, event.topic());
+        let calls = &self.calls;
+        let topic = event.topic();
         let has_worked = first_panic.is_some_and(|panic| calls.has_confirmed_since(topic, panic));
         let call = AssertUnwindSafe(async { self.publisher.publish(event).await }).catch_unwind();
         let panic = match timeout(self.settings.timeout, call).await {
@@ -209,14 +231,16 @@ fn stored(error: &PublishError) -> String {
     group::stored(&group::describe(error))
 }
 
+/// Returns why the event must become a dead letter without being sent, if it must.
 fn unfit(event: &Outgoing, age: Duration, max_age: Duration) -> Option<String> {
     if event.headers.is_none() {
         return Some("its column `headers` is not a JSON object of texts; correct it, and retry the event".to_owned());
     }
-    (age > max_age).then(|| {
-        format!(
-            "it has waited for more than {}, so if it was sent before, its receivers may no longer recognise it; find that out, and then retry or discard it",
-            duration::write(max_age)
-        )
-    })
+    if age <= max_age {
+        return None;
+    }
+    Some(format!(
+        "it has waited for more than {}, so if it was sent before, its receivers may no longer recognise it; find that out, and then retry or discard it",
+        duration::write(max_age)
+    ))
 }

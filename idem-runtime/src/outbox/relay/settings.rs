@@ -16,8 +16,8 @@ pub const DEFAULT_MAX_AGE: Duration = Duration::from_hours(72);
 /// The most events in memory. Each event counts as at least `max_bytes / WINDOW` bytes.
 pub(super) const WINDOW: usize = 4096;
 
-/// For this long, an event keeps its permit while the broker is unavailable. The event then makes room, since the
-/// broker may be there for other keys.
+/// While the broker is unavailable, an event keeps its permit and retries for this long. It is then postponed, because
+/// the broker may be available for other keys.
 pub(super) const STAY: Duration = Duration::from_secs(5);
 
 type Complain = Box<dyn Fn(&(dyn Error + 'static)) + Send + Sync>;
@@ -76,7 +76,7 @@ impl Settings {
         self.timeout.min(STAY)
     }
 
-    /// How long a topic's outage lasts after its latest failure: until the calls that began then have had to end.
+    /// How long a topic's outage is remembered after its latest failure: until any call that began then has timed out.
     pub(super) fn outage_memory(&self) -> Duration {
         self.timeout.min(Duration::from_mins(5)) + STAY
     }

@@ -1,31 +1,33 @@
 //! Limits the permits that failing events may take: retries, and first tries for a topic that has an outage. A permit
 //! allows one call of the publisher, and a quarter of all permits is reserved for other events.
 //!
-//! Each topic has one account for its retries, and one for its first tries. An account may hold no more permits than it
-//! leaves free, so one that fails for long leaves room for the next.
+//! Each topic has one account for its retries, and one for its first tries. An account may hold no more permits than
+//! remain free, so a topic that fails for a long time leaves permits for other failing topics.
 
 use std::collections::HashMap;
 
-use crate::outbox::relay::send::Queued;
+use crate::outbox::relay::send::QueuedEvent;
 use crate::outbox::relay::settings::{Settings, WINDOW};
 
+/// The permits that failing events may take.
 pub(super) struct Share {
     free: usize,
     /// How many bytes in memory count as one permit.
     bytes_per_permit: usize,
-    /// By topic, and by whether it is for retries.
+    /// The accounts, by topic and by whether they are for retries (`true`) or for first tries.
     accounts: HashMap<(String, bool), Account>,
     /// Whether there is room again for retries that were left in the table.
     pub(super) has_reopened: bool,
-    /// The topic whose retry has just left a full share. The next read leaves it out, so that the others get a turn.
+    /// The topic whose retry just released a permit while none was free. The next read skips this topic, so that other
+    /// topics get a turn.
     pub(super) yielding: Option<String>,
 }
 
 #[derive(Default)]
 struct Account {
     permits: usize,
-    /// Whether an event was turned away. The account stays closed until there is room for several, so that a read is
-    /// worth its cost.
+    /// Whether an event was denied a permit. Reads skip a closed account's retries until there is room for several, so
+    /// that each read is worth its cost.
     is_closed: bool,
 }
 
@@ -42,7 +44,7 @@ impl Share {
     }
 
     /// Gives permits to an event that keeps this many bytes in memory, or returns `false`.
-    pub(super) fn take(&mut self, queued: &mut Queued, bytes: usize) -> bool {
+    pub(super) fn take(&mut self, queued: &mut QueuedEvent, bytes: usize) -> bool {
         if self.is_full() {
             return false;
         }
@@ -58,7 +60,7 @@ impl Share {
         true
     }
 
-    pub(super) fn release(&mut self, queued: &Queued) {
+    pub(super) fn release(&mut self, queued: &QueuedEvent) {
         if queued.permits == 0 {
             return;
         }
@@ -75,6 +77,7 @@ impl Share {
         if account.permits * 2 <= self.free {
             self.has_reopened |= std::mem::take(&mut account.is_closed) && queued.is_retry;
         }
+
         if account.permits == 0 {
             self.accounts.remove(&name);
         }
@@ -87,15 +90,16 @@ impl Share {
     /// The topics whose retries would find no permit.
     pub(super) fn closed_topics(&self) -> impl Iterator<Item = &str> {
         let accounts = self.accounts.iter();
-        accounts.filter_map(|((topic, is_retry), account)| (*is_retry && account.is_closed).then_some(topic.as_str()))
+        let closed = accounts.filter(|((_, is_retry), account)| *is_retry && account.is_closed);
+        closed.map(|((topic, _), _)| topic.as_str())
     }
 
-    /// Whether retries are being left in the table.
+    /// Whether some retries cannot get a permit, and so are not being read.
     pub(super) fn is_short(&self) -> bool {
         self.is_full() || self.closed_topics().next().is_some()
     }
 }
 
-fn account_of(queued: &Queued) -> (String, bool) {
+fn account_of(queued: &QueuedEvent) -> (String, bool) {
     (queued.event.topic().to_owned(), queued.is_retry)
 }

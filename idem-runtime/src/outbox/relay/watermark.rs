@@ -23,7 +23,7 @@ pub(super) struct Watermark {
     pub(super) position: i64,
     /// The highest position of any committed event that was seen.
     seen: i64,
-    /// The next watermark, and the writers that it waits for.
+    /// The next watermark, and the open transactions that must end before it takes effect.
     next: Option<(i64, BTreeSet<String>)>,
     looked: Option<Instant>,
     /// Since when the next watermark has waited.
@@ -35,12 +35,14 @@ impl Watermark {
         self.seen = self.seen.max(position);
     }
 
+    /// Raises the watermark if the transactions that it waited for have ended. Queries at most once per [`INTERVAL`].
     pub(super) async fn advance<DB: Backend>(&mut self, session: &Session<'_, DB>) -> Result<(), Error> {
         if self.looked.is_some_and(|at| at.elapsed() < INTERVAL) {
             return Ok(());
         }
         self.looked = Some(Instant::now());
-        // The events of other relays count, too.
+
+        // Look at the whole table, because events in other relays' ranges raise the watermark too.
         let last = format!("SELECT max(position) FROM outbox WHERE position > {}", self.seen);
         let last = by_index::<DB>(&last);
         let last = session.select("find the last position", &last, |row| row.number(0));
@@ -48,25 +50,33 @@ impl Watermark {
         if self.seen == self.position {
             return Ok(());
         }
+
+        // On a database with one writer at a time, positions commit in order.
         let Some(sql) = &DB::OUTBOX.writers else {
             self.position = self.seen;
             return Ok(());
         };
+
         let writers = (sql.names)(session.select("find the writers", sql.select, sql.read).await?);
         if let Some((next, awaited)) = &mut self.next {
             if sql.renamed.is_none_or(|name| !writers.contains(name)) {
                 awaited.retain(|writer| writers.contains(writer));
             }
+
             if !awaited.is_empty() {
                 return Ok(());
             }
             self.position = *next;
         }
+
         if writers.is_empty() {
             self.position = self.seen;
+            self.held_since = None;
+            self.next = None;
+        } else {
+            self.held_since = Some(Instant::now());
+            self.next = Some((self.seen, writers));
         }
-        self.held_since = (!writers.is_empty()).then(Instant::now);
-        self.next = (!writers.is_empty()).then_some((self.seen, writers));
         Ok(())
     }
 }
