@@ -7,7 +7,7 @@ use futures_util::FutureExt as _;
 use super::world::*;
 
 #[tokio::test]
-async fn only_a_stored_refusal_makes_a_new_key() {
+async fn a_rejected_call_keeps_its_key_and_a_declined_call_gets_a_new_one() {
     for column in [Keyed, Once] {
         let world = World::new(column).await;
         assert_eq!(world.deliver_after(Step::Reject).await, Rejected);
@@ -25,7 +25,7 @@ async fn only_a_stored_refusal_makes_a_new_key() {
 }
 
 #[tokio::test]
-async fn p13_a_late_rejection_is_fenced() {
+async fn p13_a_rejection_after_the_lease_ended_does_not_erase_another_workers_call() {
     let world = World::new(Keyed).await;
     let (delivery, bank) = (Delivery::of("billing", "m1"), &world.bank);
     let slow = Effect::<usize>::new("charge", KEYED, &5, |_| async {
@@ -42,7 +42,7 @@ async fn p13_a_late_rejection_is_fenced() {
 }
 
 #[tokio::test]
-async fn p13_of_two_that_take_over_at_once_one_calls() {
+async fn p13_only_one_of_several_concurrent_retries_calls_the_provider() {
     let mut world = World::new(Once).await;
     world.pool = world.fixture.pool(4).await;
     world.deliver_after(Step::Reject).await;
@@ -52,7 +52,7 @@ async fn p13_of_two_that_take_over_at_once_one_calls() {
 }
 
 #[tokio::test]
-async fn after_a_stored_500_only_find_helps() {
+async fn an_indeterminate_call_stays_uncertain_until_find_says_it_never_acted() {
     let mut world = World::new(Keyed).await;
     assert_eq!(
         (world.deliver_after(Step::Spoil).await, world.deliver().await),
@@ -65,7 +65,7 @@ async fn after_a_stored_500_only_find_helps() {
 }
 
 #[tokio::test]
-async fn p13_not_seen_is_believed_only_after_the_settle_time() {
+async fn p13_find_reporting_not_seen_allows_a_new_call_only_after_the_settle_time() {
     const SETTLE: Duration = Duration::from_hours(3);
     for (provider, keys) in [
         (ONCE.settles_within(SETTLE), 1),
@@ -109,7 +109,7 @@ async fn p13_a_clock_that_steps_back_does_not_lengthen_the_window() {
 }
 
 #[tokio::test]
-async fn a_panic_is_unknown_until_an_operator_settles_it() {
+async fn a_call_that_panics_stays_uncertain_until_an_operator_settles_it() {
     let world = World::new(Once).await;
     let ledger = Ledger::new(&world.pool);
     AssertUnwindSafe(world.deliver_after(Step::Panic))
@@ -142,7 +142,7 @@ async fn the_first_result_wins_even_if_a_webhook_brings_it() {
 }
 
 #[tokio::test]
-async fn a_result_that_cannot_be_stored_does_not_lose_the_call() {
+async fn a_call_whose_result_cannot_be_stored_is_not_repeated() {
     let world = World::new(Once).await;
     let (ledger, bank) = (Ledger::new(&world.pool), &world.bank);
     for (id, value, why) in [
@@ -189,7 +189,7 @@ async fn a_long_call_renews_its_lease_and_ends_at_its_timeout() {
 }
 
 #[tokio::test]
-async fn p13_a_new_declaration_does_not_cover_earlier_calls() {
+async fn p13_declaring_a_provider_keyed_does_not_make_an_earlier_call_repeatable() {
     let mut world = World::new(Once).await;
     world.deliver_after(Step::LoseAnswer).await;
     world.column = Keyed;

@@ -1,4 +1,4 @@
-//! An effect's troubles neither wedge its message nor bury it.
+//! With `attempts`, a failing effect neither blocks its message forever nor dead-letters it wrongly.
 
 use std::panic::AssertUnwindSafe;
 
@@ -29,7 +29,7 @@ async fn redeliver(world: &World, id: &str, amount: f64) -> Option<Reason> {
 }
 
 #[tokio::test]
-async fn p15_a_request_that_cannot_be_stored_does_not_hide_the_claim() {
+async fn p15_an_unstorable_request_dead_letters_a_new_message_but_not_a_duplicate() {
     let world = World::new(OnceWithFind).await;
     for _ in 0..2 {
         assert_eq!(redeliver(&world, "m1", f64::NAN).await, Some(Reason::GivenUp));
@@ -55,7 +55,7 @@ async fn p15_a_call_that_crashes_is_given_up_although_it_waits_for_find_in_betwe
 
 /// The first renewal is due a third of the lease after the lease was asked for, not after it was granted.
 #[tokio::test]
-async fn the_time_that_a_lease_took_to_get_counts_towards_its_renewal() {
+async fn a_lease_is_first_renewed_a_third_after_it_was_requested_not_granted() {
     const THIRD: Duration = Duration::from_mins(1);
     const LOCKED: Duration = Duration::from_millis(600);
     let (world, is_locked) = (World::new(Once).await, tokio::sync::Notify::new());

@@ -24,29 +24,29 @@ macro_rules! cells {
 }
 
 cells! {
-    p13_before_started_is_committed
-    p13_before_the_request
-    p13_answer_lost
-    p13_answer_not_stored
-    p13_answer_comes_late
-    p13_result_stored_and_killed_in_the_body
-    p13_result_stored_and_rolled_back
-    p13_answer_to_commit_lost
-    p13_lease_over_and_first_worker_alive
-    p13_lease_over_and_first_request_arrives_late
-    p13_rejected_while_the_first_is_unanswered
-    p13_frozen_before_the_request
-    p13_past_the_window
+    p13_no_call_is_made_if_its_start_cannot_be_recorded
+    p13_after_a_crash_before_the_request_only_a_keyed_provider_is_called_again
+    p13_a_call_whose_answer_is_lost_charges_once
+    p13_a_crash_before_the_answer_is_stored_charges_once
+    p13_an_answer_that_comes_after_the_lease_ended_charges_once
+    p13_a_crash_in_the_body_reuses_the_stored_result
+    p13_a_rollback_of_the_body_reuses_the_stored_result
+    p13_a_redelivery_after_a_lost_commit_response_makes_no_call
+    p13_a_takeover_from_a_worker_that_is_still_calling_charges_once
+    p13_a_first_request_that_arrives_after_a_takeover_charges_once
+    p13_a_rejected_retry_keeps_the_key_and_request_of_the_unanswered_call
+    p13_a_worker_that_is_frozen_past_its_lease_sends_no_request
+    p13_a_call_is_not_repeated_after_the_providers_window
 }
 
-async fn p13_before_started_is_committed(world: World) {
+async fn p13_no_call_is_made_if_its_start_cannot_be_recorded(world: World) {
     world.run("ALTER TABLE idem_effects RENAME TO away").await;
     assert_eq!((world.deliver().await, world.tally().await), (Other, [0; 4]));
     world.run("ALTER TABLE away RENAME TO idem_effects").await;
     assert_eq!((world.deliver().await, world.tally().await), (Charged(1), [1; 4]));
 }
 
-async fn p13_before_the_request(world: World) {
+async fn p13_after_a_crash_before_the_request_only_a_keyed_provider_is_called_again(world: World) {
     drop(world.hold(Step::DelayRequest, world.deliver()).await);
     assert_eq!(world.deliver().await, InFlight);
     world.pass(LEASE).await;
@@ -57,7 +57,7 @@ async fn p13_before_the_request(world: World) {
     );
 }
 
-async fn p13_answer_lost(world: World) {
+async fn p13_a_call_whose_answer_is_lost_charges_once(world: World) {
     assert_eq!(
         world.deliver_after(Step::LoseAnswer).await,
         world.of([Unknown, Unknown, Uncertain, Unknown])
@@ -65,7 +65,7 @@ async fn p13_answer_lost(world: World) {
     after_a_charge_without_a_result(&world).await;
 }
 
-async fn p13_answer_not_stored(world: World) {
+async fn p13_a_crash_before_the_answer_is_stored_charges_once(world: World) {
     drop(world.hold(Step::DelayAnswer, world.deliver()).await);
     world.pass(LEASE).await;
     after_a_charge_without_a_result(&world).await;
@@ -77,7 +77,7 @@ async fn after_a_charge_without_a_result(world: &World) {
     assert_eq!((world.deliver().await, world.tally().await), expected);
 }
 
-async fn p13_answer_comes_late(world: World) {
+async fn p13_an_answer_that_comes_after_the_lease_ended_charges_once(world: World) {
     let first = world.hold(Step::DelayAnswer, world.deliver()).await;
     world.pass(LEASE).await;
     let (answered_again, found) = ((Charged(1), Duplicate, [2, 1, 1, 1]), (Charged(1), Duplicate, [1; 4]));
@@ -85,12 +85,12 @@ async fn p13_answer_comes_late(world: World) {
     assert_eq!((world.deliver().await, first.await, world.tally().await), expected);
 }
 
-async fn p13_result_stored_and_killed_in_the_body(world: World) {
+async fn p13_a_crash_in_the_body_reuses_the_stored_result(world: World) {
     drop(world.hold(Step::Answer, world.deliver_with(&world.pool, 5, STALL)).await);
     assert_eq!((world.deliver().await, world.tally().await), (Charged(1), [1; 4]));
 }
 
-async fn p13_result_stored_and_rolled_back(world: World) {
+async fn p13_a_rollback_of_the_body_reuses_the_stored_result(world: World) {
     assert_eq!(
         (world.deliver_with(&world.pool, 5, FAIL).await, world.tally().await),
         (Other, [1, 1, 1, 0])
@@ -99,7 +99,7 @@ async fn p13_result_stored_and_rolled_back(world: World) {
     assert_eq!((world.deliver().await, world.tally().await), (Charged(1), [1; 4]));
 }
 
-async fn p13_answer_to_commit_lost(world: World) {
+async fn p13_a_redelivery_after_a_lost_commit_response_makes_no_call(world: World) {
     if let Some(wire) = WIRE {
         let proxy = Proxy::start(wire, &world.fixture.url, Duration::ZERO).await;
         let pool = Pool::connect(&proxy.url(&world.fixture.url)).await.unwrap();
@@ -123,7 +123,7 @@ async fn p13_answer_to_commit_lost(world: World) {
     );
 }
 
-async fn p13_lease_over_and_first_worker_alive(world: World) {
+async fn p13_a_takeover_from_a_worker_that_is_still_calling_charges_once(world: World) {
     let first = world.hold(Step::DelayRequest, world.deliver()).await;
     world.pass(LEASE).await;
     let (same_key, late_success) = ((Charged(1), Duplicate, [2, 1, 1, 1]), (Uncertain, Charged(1), [1; 4]));
@@ -131,7 +131,7 @@ async fn p13_lease_over_and_first_worker_alive(world: World) {
     assert_eq!((world.deliver().await, first.await, world.tally().await), expected);
 }
 
-async fn p13_lease_over_and_first_request_arrives_late(world: World) {
+async fn p13_a_first_request_that_arrives_after_a_takeover_charges_once(world: World) {
     drop(world.hold(Step::DelayRequest, world.deliver()).await);
     world.pass(LEASE).await;
     let second = world.deliver().await;
@@ -144,7 +144,7 @@ async fn p13_lease_over_and_first_request_arrives_late(world: World) {
     );
 }
 
-async fn p13_rejected_while_the_first_is_unanswered(world: World) {
+async fn p13_a_rejected_retry_keeps_the_key_and_request_of_the_unanswered_call(world: World) {
     let first = world.hold(Step::DelayRequest, world.deliver()).await;
     world.pass(LEASE).await;
     assert_eq!(
@@ -160,7 +160,7 @@ async fn p13_rejected_while_the_first_is_unanswered(world: World) {
     );
 }
 
-async fn p13_frozen_before_the_request(world: World) {
+async fn p13_a_worker_that_is_frozen_past_its_lease_sends_no_request(world: World) {
     static OUTPUT: OnceCell<Vec<String>> = OnceCell::const_new();
     let output = OUTPUT.get_or_init(async || {
         let mut command = Command::new(env!("CARGO_BIN_EXE_freeze"));
@@ -198,7 +198,7 @@ async fn p13_frozen_before_the_request(world: World) {
     assert_eq!(own, ["has failed: true"]);
 }
 
-async fn p13_past_the_window(world: World) {
+async fn p13_a_call_is_not_repeated_after_the_providers_window(world: World) {
     world.deliver_after(Step::LoseAnswer).await;
     // The last hour is the margin.
     world.pass(Duration::from_hours(23)).await;

@@ -131,7 +131,7 @@ async fn replacing_the_result_accepts_the_call_for_the_refused_correction_only()
 }
 
 #[tokio::test]
-async fn a_correction_that_leaves_the_request_alone_goes_through() {
+async fn a_corrected_payload_that_gives_the_same_request_is_replayed() {
     let letter = Letter::after(Step::LoseAnswer, Handler::Plain).await;
     assert_eq!((&*letter.replay(Some(" 50000")).await, letter.0.tally().await), ("", [2, 1, 1, 1]));
 }

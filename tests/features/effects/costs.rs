@@ -71,7 +71,7 @@ async fn a_fresh_effect_costs_two_statements_and_a_duplicate_one_in_all() {
 
 /// The pool pings a connection when it takes it back, and by default again when it lends it.
 #[tokio::test]
-async fn on_a_pool_the_call_costs_the_pings_of_a_second_loan() {
+async fn on_a_pool_an_effect_costs_two_extra_pings_for_reacquiring_the_connection() {
     let world = World::new(Once).await;
     let proxy = Proxy::start(WIRE.unwrap(), &world.fixture.url, Duration::ZERO).await;
     let pool = world.fixture.options(1).connect(&proxy.url(&world.fixture.url)).await.unwrap();

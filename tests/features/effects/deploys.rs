@@ -76,7 +76,7 @@ async fn p17_what_an_earlier_release_sends_counts_as_sent_without_find() {
 }
 
 #[tokio::test]
-async fn find_covers_a_call_that_follows_only_rejected_ones() {
+async fn not_seen_is_trusted_if_all_calls_sent_without_find_were_rejected() {
     let world = World::new(Keyed).await;
     assert_eq!(world.deliver_after(Step::Reject).await, Rejected);
     drop(world.hold(Step::DelayRequest, world.call(KEYED, Search::SeesNothing)).await);
@@ -99,7 +99,7 @@ async fn a_failing_find_does_not_hold_up_a_safe_repetition() {
 }
 
 #[tokio::test]
-async fn p13_the_stricter_provider_counts_and_the_ledger_agrees() {
+async fn p13_after_a_provider_is_redeclared_the_stricter_window_applies_and_shows_in_the_ledger() {
     let hour = Provider::keyed(Duration::from_hours(1));
     for (before, after, expected) in [
         (KEYED, hour, (TooOld, "too_old")),
@@ -137,7 +137,7 @@ async fn a_changed_request_gets_a_new_key_once_the_old_one_did_not_act() {
 }
 
 #[tokio::test]
-async fn p13_a_new_type_repeats_the_stored_request_whole_or_not_at_all() {
+async fn p13_a_stored_request_is_repeated_only_if_its_new_type_keeps_all_its_values() {
     #[derive(Serialize, Deserialize, Default)]
     struct Old { cents: u32 }
     #[derive(Serialize, Deserialize, Default)]
@@ -165,7 +165,7 @@ async fn p13_a_new_type_repeats_the_stored_request_whole_or_not_at_all() {
 }
 
 #[tokio::test]
-async fn a_field_that_is_not_stored_reaches_the_call() {
+async fn a_serde_skipped_field_reaches_the_call_unless_the_request_changed() {
     #[derive(Serialize, Deserialize)]
     struct Skipping(u8, #[serde(skip)] u32);
     programs! {
@@ -183,7 +183,7 @@ async fn a_field_that_is_not_stored_reaches_the_call() {
 
 /// The chapter "Upgrading" gives this remedy to programs of `d53229e`.
 #[tokio::test]
-async fn p17_a_cloned_request_borrows_nothing() {
+async fn p17_a_request_built_with_clone_compiles_without_holding_a_borrow() {
     programs! {
         send(key = id) {
             id: &str, bank: &Bank, note: String, shared: &std::sync::Mutex<String>,
@@ -211,7 +211,7 @@ programs! {
 }
 
 #[tokio::test]
-async fn p13_a_call_under_another_name_or_identity_stops_a_new_one() {
+async fn p13_renaming_an_effect_or_adding_a_business_key_is_refused_while_a_call_is_open() {
     for is_done in [false, true] {
         let world = World::new(Keyed).await;
         world.bank.then(Step::LoseAnswer);
@@ -229,7 +229,7 @@ async fn p13_a_call_under_another_name_or_identity_stops_a_new_one() {
 }
 
 #[tokio::test]
-async fn a_renamed_effect_is_called_once_the_old_one_is_out_of_the_way() {
+async fn a_renamed_effect_is_called_after_the_old_call_is_settled_as_undone() {
     let world = World::new(Keyed).await;
     assert_eq!(end(debits(&world.pool, "m1", &world.bank).await), Charged(1));
     // The pruner notes that the message is done, and then its claim is forgotten.
@@ -242,7 +242,7 @@ async fn a_renamed_effect_is_called_once_the_old_one_is_out_of_the_way() {
 }
 
 #[tokio::test]
-async fn p13_a_worker_that_dies_before_it_sees_the_old_name_opens_no_way_around_it() {
+async fn p13_a_renamed_effect_is_still_refused_after_a_worker_died_before_checking_the_old_name() {
     let world = World::new(Keyed).await;
     world.bank.then(Step::LoseAnswer);
     debits(&world.pool, "m1", &world.bank).await.unwrap_err();
@@ -252,7 +252,7 @@ async fn p13_a_worker_that_dies_before_it_sees_the_old_name_opens_no_way_around_
 }
 
 #[tokio::test]
-async fn effects_can_be_added_and_reordered_and_a_removed_one_stops_only_calls() {
+async fn effects_can_be_added_and_reordered_and_a_removed_one_blocks_new_calls_but_not_stored_results() {
     let world = World::new(Keyed).await;
     world.deliver_after(Step::LoseAnswer).await;
     world.bank.then(Step::Answer);
@@ -273,7 +273,7 @@ async fn an_effect_without_the_attribute_is_not_taken_for_a_renamed_one() {
 }
 
 #[tokio::test]
-async fn p13_a_stored_key_outlasts_the_namespace() {
+async fn p13_a_repeated_call_uses_its_stored_key_after_the_namespace_changes() {
     let (world, other) = (World::new(Keyed).await, "6K25C3A447HTKAM1RZNWDJ5T4Q");
     drop(world.hold(Step::DelayRequest, world.deliver()).await);
     world.run(&format!("UPDATE idem_effects SET effect_key = '{other}'")).await;
@@ -282,7 +282,7 @@ async fn p13_a_stored_key_outlasts_the_namespace() {
 }
 
 #[tokio::test]
-async fn p13_a_call_that_began_with_the_ledger_ends_with_it() {
+async fn p13_an_open_call_keeps_using_the_ledger_after_no_ledger_is_added() {
     #[idempotent(key = "id", consumer = "switch", redelivery = "12h", retain = "2d")]
     async fn cheap(
         #[tx] tx: &mut Conn,

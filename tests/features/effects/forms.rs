@@ -66,7 +66,7 @@ async fn retries_repeat_the_transaction_and_not_the_effect() {
 }
 
 #[tokio::test]
-async fn p13_two_messages_with_one_action_call_once_and_a_mismatch_never() {
+async fn p13_messages_with_one_business_key_call_once_and_different_content_is_refused() {
     #[idempotent(
         key = "id",
         business_key = "id.len()",
@@ -148,7 +148,7 @@ async fn settling_an_uncertain_effect_replays_its_letter() {
 }
 
 #[tokio::test]
-async fn a_late_success_replays_the_letter_too() {
+async fn a_call_that_succeeds_after_dead_lettering_marks_the_letter_for_replay() {
     let world = World::new(Once).await;
     let first = world.hold(Step::DelayAnswer, attempt(&world)).await;
     world.pass(LEASE).await;
@@ -175,7 +175,7 @@ async fn rejections_count_as_attempts_and_a_replay_calls_only_for_its_own_messag
 }
 
 #[tokio::test]
-async fn without_a_ledger_the_provider_recognises_the_key() {
+async fn with_no_ledger_a_redelivery_reuses_the_key_and_a_replay_is_refused() {
     #[idempotent(key = "id", consumer = "cheap", redelivery = "12h", retain = "2d")]
     async fn bill(
         #[tx] tx: &mut Conn,
@@ -206,7 +206,7 @@ async fn without_a_ledger_the_provider_recognises_the_key() {
 }
 
 #[tokio::test]
-async fn what_the_claim_would_refuse_is_not_called() {
+async fn the_provider_is_not_called_for_a_versioned_expired_or_duplicate_message() {
     let world = World::new(Once).await;
     let (bank, now) = (&world.bank, std::time::SystemTime::now());
     let run = async |delivery: Delivery<'_>| {

@@ -7,7 +7,7 @@ use super::costs::plain;
 use super::world::*;
 
 #[tokio::test]
-async fn started_does_not_wait_for_a_running_body() {
+async fn recording_a_call_as_started_does_not_wait_for_an_uncommitted_claim() {
     let world = World::new(Once).await;
     let other = world.fixture.pool(1).await;
     let _running = idem::claim(&other, "billing", "m1").await.unwrap();
@@ -15,7 +15,7 @@ async fn started_does_not_wait_for_a_running_body() {
 }
 
 #[tokio::test]
-async fn started_does_not_hold_up_the_claim_of_a_neighbour() {
+async fn recording_a_call_as_started_does_not_block_the_claim_of_another_message() {
     let world = World::new(Once).await;
     // Keeps "started" open after it has read the claims.
     world

@@ -53,7 +53,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn each_status_is_what_a_delivery_finds() {
+async fn each_status_in_the_ledger_agrees_with_the_outcome_of_a_delivery() {
     let world = World::new(Keyed).await;
     assert_eq!(world.deliver_after(Step::Reject).await, Rejected);
     assert_eq!(world.status().await, Status::NotDone);
@@ -78,7 +78,7 @@ async fn each_status_is_what_a_delivery_finds() {
 }
 
 #[tokio::test]
-async fn pages_and_letters_select_entries() {
+async fn ledger_entries_can_be_listed_by_page_and_by_dead_letter() {
     let world = World::new(Once).await;
     let (ledger, letters) = (Ledger::new(&world.pool), DeadLetters::new(&world.pool));
     let action = || Delivery::with_business_key("billing", "m3", "invoice");
@@ -97,7 +97,7 @@ async fn pages_and_letters_select_entries() {
 }
 
 #[tokio::test]
-async fn p12_a_row_leaves_with_its_claim_and_never_before() {
+async fn p12_a_ledger_row_is_pruned_with_its_claim_and_never_before() {
     let world = World::new(Once).await;
     for id in 0..5 {
         world.charge(Delivery::of("billing", id), true).await;
@@ -114,7 +114,7 @@ async fn p12_a_row_leaves_with_its_claim_and_never_before() {
 }
 
 #[tokio::test]
-async fn p13_what_may_have_happened_for_an_unprocessed_message_is_never_pruned() {
+async fn p13_an_effect_that_may_have_happened_is_never_pruned_while_its_message_is_unprocessed() {
     for (step, then, removed) in [(Some(Step::LoseAnswer), SUCCEED, 0), (None, FAIL, 0), (Some(Step::Decline), SUCCEED, 1)] {
         let world = World::new(Once).await;
         step.inspect(|step| world.bank.then(*step));
@@ -130,7 +130,7 @@ async fn p13_what_may_have_happened_for_an_unprocessed_message_is_never_pruned()
 }
 
 #[tokio::test]
-async fn p13_a_forgotten_message_runs_again_without_calling_again() {
+async fn p13_a_message_whose_claim_was_deleted_runs_again_without_calling_the_provider() {
     let world = World::new(Once).await;
     world.deliver().await;
     assert_eq!(world.prune().await, [0, 0]);
@@ -192,7 +192,7 @@ async fn the_archive_gets_each_row_before_it_is_removed() {
 }
 
 #[tokio::test]
-async fn p12_a_row_whose_day_is_gone_leaves_after_its_window() {
+async fn p12_a_ledger_row_whose_claim_partition_is_gone_is_pruned_after_its_window() {
     let world = World::new(Once).await;
     // Only PostgreSQL has days; elsewhere the same is true of a claim that was removed by hand.
     let (delivery, table) = match (&world.pool as &dyn std::any::Any).downcast_ref::<sqlx::PgPool>() {

@@ -118,7 +118,7 @@ fn delayed(plan: Plan<'_>) -> Plan<'_> {
 }
 
 #[tokio::test]
-async fn a_skip_calls_nothing_and_a_duplicate_reads_nothing() {
+async fn read_returning_none_skips_the_call_and_a_duplicate_does_not_run_read() {
     let shop = Shop::new(Keyed).await;
     assert_eq!((shop.deliver(PAID, SUCCEED).await, shop.deliver(DUE, SUCCEED).await), (SKIPPED, Duplicate));
     assert_eq!((shop.reads(), shop.world.tally().await), (1, [0, 0, 0, 1]));
@@ -128,7 +128,7 @@ async fn a_skip_calls_nothing_and_a_duplicate_reads_nothing() {
 
 /// The pool has one connection, which the update needs during the call.
 #[tokio::test]
-async fn p13_each_delivery_reads_until_one_calls_and_the_call_holds_no_connection() {
+async fn p13_read_runs_on_each_delivery_until_a_call_is_made_and_the_call_holds_no_connection() {
     let shop = Shop::new(Keyed).await;
     assert_eq!((shop.deliver(PAID, FAIL).await, shop.deliver(PAID, FAIL).await), (Other, Other));
     let calling = shop.world.hold(Step::DelayRequest, shop.deliver(DUE, FAIL)).await;
@@ -138,7 +138,7 @@ async fn p13_each_delivery_reads_until_one_calls_and_the_call_holds_no_connectio
 }
 
 #[tokio::test]
-async fn p13_after_a_call_that_may_have_acted_the_stored_request_stands() {
+async fn p13_read_does_not_run_again_after_a_call_that_may_have_acted() {
     for (column, expected, amounts) in [
         (Keyed, Charged(1), &[5, 5][..]),
         (Once, Uncertain, &[5]),
@@ -156,7 +156,7 @@ async fn p13_after_a_call_that_may_have_acted_the_stored_request_stands() {
 }
 
 #[tokio::test]
-async fn p13_a_rejected_repetition_does_not_allow_a_skip() {
+async fn p13_an_unanswered_call_cannot_be_skipped_after_its_retry_is_rejected() {
     let shop = Shop::new(Keyed).await;
     for step in [Step::LoseAnswer, Step::Reject] {
         shop.world.bank.then(step);
@@ -166,7 +166,7 @@ async fn p13_a_rejected_repetition_does_not_allow_a_skip() {
 }
 
 #[tokio::test]
-async fn p13_once_no_call_can_have_acted_it_reads_again() {
+async fn p13_read_runs_again_once_the_earlier_call_is_known_not_to_have_acted() {
     for way in ["rejected", "declined", "never", "settled"] {
         for (query, expected, amounts) in [(PAID, SKIPPED, &[5][..]), ("SELECT amount + 1 FROM invoices", Charged(1), &[5, 6])] {
             let mut shop = Shop::new(if way == "never" { OnceWithFind } else { Once }).await;
@@ -188,7 +188,7 @@ async fn p13_once_no_call_can_have_acted_it_reads_again() {
 }
 
 #[tokio::test]
-async fn p13_after_the_settle_time_it_sends_what_it_reads_then() {
+async fn p13_after_the_settle_time_read_runs_again_and_its_new_request_is_sent() {
     const SETTLING: Provider = ONCE.settles_within(DAY);
     handlers! { settling SETTLING () () find; }
     let shop = Shop::new(Once).await;
@@ -202,7 +202,7 @@ async fn p13_after_the_settle_time_it_sends_what_it_reads_then() {
 }
 
 #[tokio::test]
-async fn p13_a_skip_does_not_hide_a_call_that_a_rival_starts_during_the_read() {
+async fn p13_a_call_is_not_skipped_if_another_delivery_starts_it_during_read() {
     for (then, expected) in [(Step::DelayAnswer, InFlight), (Step::Answer, Charged(1))] {
         let shop = Shop::new(Keyed).await;
         let other = shop.world.fixture.pool(1).await;
@@ -218,7 +218,7 @@ async fn p13_a_skip_does_not_hide_a_call_that_a_rival_starts_during_the_read() {
 
 /// The second effect holds the first delivery up between its skip and its transaction.
 #[tokio::test]
-async fn p13_a_skip_does_not_hide_a_call_that_a_rival_starts_before_the_transaction() {
+async fn p13_a_delivery_that_skipped_fails_if_another_calls_before_its_transaction_begins() {
     #[idempotent(key = "id", consumer = "billing", in_flight = "fail")]
     async fn both(
         tx: &mut idem::Tx<'_, Db>,
@@ -239,7 +239,7 @@ async fn p13_a_skip_does_not_hide_a_call_that_a_rival_starts_before_the_transact
 }
 
 #[tokio::test]
-async fn p13_no_rival_calls_while_the_body_of_a_skip_runs() {
+async fn p13_no_other_delivery_calls_while_a_handler_that_skipped_the_call_runs() {
     let shop = Shop::new(Keyed).await;
     let other = shop.world.fixture.pool(1).await;
     assert_eq!(shop.deliver(PAID, FAIL).await, Other);
@@ -275,7 +275,7 @@ async fn p13_a_success_that_turns_up_after_a_skip_is_stranded() {
 }
 
 #[tokio::test]
-async fn p13_a_skip_does_not_hide_a_call_under_an_earlier_name() {
+async fn p13_skipping_a_renamed_effect_is_refused_if_it_was_called_under_its_old_name() {
     handlers! {
         before KEYED () (name = "notice",);
         renamed KEYED () (name = "reminder",);
@@ -304,7 +304,7 @@ async fn a_read_that_writes_is_refused_and_one_that_fails_counts_as_an_attempt()
 }
 
 #[tokio::test]
-async fn it_reads_on_workers_in_groups_and_in_spawned_tasks() {
+async fn read_works_on_workers_with_coalescing_and_in_spawned_tasks() {
     let task = tokio::spawn(async {
         let shop = Shop::new(Keyed).await;
         let mut worker = idem::Worker::new(&shop.world.pool);

@@ -22,7 +22,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn p13_nothing_revives_an_effect_that_was_undone() {
+async fn p13_an_undone_effect_cannot_be_settled_as_done_again() {
     // The second is how every release has recorded it.
     for by_hand in [None, Some("UPDATE idem_effects SET state = 'declined', result = NULL, error = 'it was undone'")] {
         let world = World::new(Keyed).await;
@@ -43,7 +43,7 @@ async fn p13_nothing_revives_an_effect_that_was_undone() {
 }
 
 #[tokio::test]
-async fn p13_a_late_answer_does_not_revive_it_either() {
+async fn p13_a_late_answer_from_the_provider_does_not_mark_an_undone_effect_as_done() {
     for is_called_again in [false, true] {
         let world = World::new(Keyed).await;
         let late = world.hold(Step::DelayAnswer, world.deliver()).await;
@@ -58,7 +58,7 @@ async fn p13_a_late_answer_does_not_revive_it_either() {
 }
 
 #[tokio::test]
-async fn a_webhook_corrects_an_operator_who_said_not_done() {
+async fn settling_as_done_overrides_an_earlier_not_done() {
     let world = World::new(Once).await;
     world.deliver_with(&world.pool, 5, FAIL).await;
     world.refund().await;

@@ -6,7 +6,7 @@ use sqlx::{Connection as _, Executor as _};
 use super::world::*;
 
 #[tokio::test]
-async fn p13_a_connection_that_would_not_commit_started_is_refused() {
+async fn p13_an_effect_is_refused_on_a_connection_in_a_transaction_or_without_autocommit() {
     let world = World::new(Once).await;
     let (mut conn, order) = (
         Conn::connect(&world.fixture.url).await.unwrap(),
@@ -30,7 +30,7 @@ async fn p13_a_connection_that_would_not_commit_started_is_refused() {
 }
 
 #[tokio::test]
-async fn p13_started_is_committed_whatever_was_left_on_a_pooled_connection() {
+async fn p13_the_start_of_a_call_is_committed_even_if_the_pooled_connection_had_an_open_transaction() {
     let world = World::new(Once).await;
     world
         .run(if WIRE == Some(Wire::MySql) {
@@ -58,7 +58,7 @@ async fn p13_started_is_committed_whatever_was_left_on_a_pooled_connection() {
 
 /// SQLite has no round trips to cut.
 #[tokio::test]
-async fn both_writes_of_an_effect_survive_a_lost_answer() {
+async fn an_effect_completes_if_the_response_to_either_ledger_write_is_lost() {
     #[idempotent(key = "id", consumer = "plain", in_flight = "fail")]
     async fn plain(#[tx] tx: &mut Conn, id: &str) -> sqlx::Result<usize> {
         receipt(tx, 0, SUCCEED).await
@@ -95,7 +95,7 @@ async fn both_writes_of_an_effect_survive_a_lost_answer() {
 
 /// The pool has one connection, which the waiting delivery must not keep.
 #[tokio::test]
-async fn a_call_beyond_the_bound_waits_without_a_record_or_a_connection() {
+async fn a_call_over_the_concurrency_limit_waits_without_a_ledger_row_or_a_connection() {
     const NARROW: Provider = ONCE.concurrency(1);
     #[idempotent(key = "id", consumer = "billing")]
     async fn narrow(

@@ -33,7 +33,7 @@ async fn keys(world: &World) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn p15_a_second_message_for_an_action_that_was_given_up_has_its_own_letter() {
+async fn p15_a_second_message_with_a_dead_lettered_business_key_gets_its_own_letter() {
     for [first, second] in [["m1", "m2"], ["m2", "m1"]] {
         let world = World::new().await;
         for (id, then) in [("m1", "refuse"), ("m2", "panic"), ("m2", "panic"), ("m1", "panic")] {
@@ -50,7 +50,7 @@ async fn p15_a_second_message_for_an_action_that_was_given_up_has_its_own_letter
 }
 
 #[tokio::test]
-async fn p2_the_second_letter_does_not_repeat_an_action_whose_claim_is_gone() {
+async fn p2_a_second_letter_is_not_applied_after_the_claim_of_its_business_key_is_gone() {
     let world = World::new().await;
     deliver(&world, "m1", 5, "refuse").await;
     deliver(&world, "m2", 5, "panic").await;
@@ -61,7 +61,7 @@ async fn p2_the_second_letter_does_not_repeat_an_action_whose_claim_is_gone() {
 }
 
 #[tokio::test]
-async fn dropping_one_letter_of_an_action_leaves_the_others_whenever_they_come() {
+async fn dropping_a_letter_keeps_other_messages_with_its_business_key_replayable() {
     let world = World::new().await;
     deliver(&world, "m1", 5, "refuse").await;
     drop_letter(&world, Filter::all()).await;
@@ -75,7 +75,7 @@ async fn dropping_one_letter_of_an_action_leaves_the_others_whenever_they_come()
 }
 
 #[tokio::test]
-async fn a_second_message_with_other_content_is_kept_too() {
+async fn a_second_message_with_the_same_business_key_and_other_content_gets_its_own_letter() {
     let world = World::new().await;
     deliver(&world, "m1", 5, "refuse").await;
     for _ in 0..2 {
@@ -88,7 +88,7 @@ async fn a_second_message_with_other_content_is_kept_too() {
 }
 
 #[tokio::test]
-async fn without_attempts_a_second_message_is_no_duplicate_and_can_be_put() {
+async fn without_attempts_a_message_with_a_dead_lettered_business_key_gets_the_verdict_dead_letter() {
     let world = World::new().await;
     deliver(&world, "m1", 5, "refuse").await;
     let (received, second) = (world.received("m2"), || Delivery::with_business_key("charge", "m2", 7));

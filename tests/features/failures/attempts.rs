@@ -22,7 +22,7 @@ async fn p15_a_message_that_keeps_failing_becomes_one_letter() {
 }
 
 #[tokio::test]
-async fn stopped_after_the_count_and_before_the_nack_it_is_redelivered() {
+async fn a_stop_between_counting_a_failure_and_the_nack_lets_the_redelivery_succeed() {
     let world = World::new().await;
     bill(world.received("").on(&world.pool), "m1", "fail")
         .await
@@ -34,7 +34,7 @@ async fn stopped_after_the_count_and_before_the_nack_it_is_redelivered() {
 }
 
 #[tokio::test]
-async fn stopped_while_giving_up_there_is_neither_letter_nor_claim() {
+async fn a_failure_while_dead_lettering_leaves_neither_letter_nor_claim() {
     let world = World::new().await;
     // The payload is written after the claim and the letter's row.
     world
@@ -62,7 +62,7 @@ async fn stopped_while_giving_up_there_is_neither_letter_nor_claim() {
 }
 
 #[tokio::test]
-async fn p5_dropped_at_any_point_letter_and_claim_stay_together() {
+async fn p5_dead_lettering_cancelled_at_any_point_writes_both_letter_and_claim_or_neither() {
     let world = World::by_itself().await;
     let mut messages = 0;
     for polls in 1.. {
@@ -87,7 +87,7 @@ async fn p5_dropped_at_any_point_letter_and_claim_stay_together() {
 }
 
 #[tokio::test]
-async fn stopped_before_the_acknowledgement_it_is_given_up_again() {
+async fn a_redelivery_of_a_dead_lettered_message_is_given_up_without_running() {
     let world = World::new().await;
     world.bury("m1").await;
     assert_eq!(world.prune().await, 0);
@@ -145,7 +145,7 @@ async fn a_message_that_is_too_old_is_given_up_with_attempts_left() {
 }
 
 #[tokio::test]
-async fn a_success_that_is_not_flagged_costs_no_statement() {
+async fn counting_attempts_adds_no_statement_to_a_successful_first_delivery() {
     #[idempotent(key = "id", consumer = "plain")]
     async fn plain(#[tx] tx: &mut Conn, id: &str) -> anyhow::Result<()> {
         act(tx, id, "succeed").await

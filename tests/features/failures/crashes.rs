@@ -33,7 +33,7 @@ fn consume(world: &World, mode: &str, queue: &mut Vec<String>) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p15_of_32_in_flight_only_the_one_that_aborts_is_a_letter() {
+async fn p15_of_32_concurrent_messages_only_the_one_that_aborts_the_process_is_dead_lettered() {
     for way in ["", "-workers", "-groups", "-batch"] {
         abort_one_of_32(way).await;
     }
@@ -62,7 +62,7 @@ async fn abort_one_of_32(way: &str) {
 }
 
 #[tokio::test]
-async fn redeliveries_on_workers_share_their_starts_and_leave_no_counts() {
+async fn concurrent_redeliveries_on_workers_apply_once_and_leave_no_attempt_rows() {
     let world = World::new().await;
     let workers = idem::delivery::Workers::new(&world.pool, 4);
     let deliveries = (0..150).map(async |number| {
@@ -101,7 +101,7 @@ async fn six_kills_amid_long_bodies_make_no_letter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stopped_between_rollback_and_count_it_is_one_short_and_repeats_are_caught() {
+async fn a_crash_between_rollback_and_count_misses_one_attempt_but_repeated_crashes_dead_letter() {
     let world = World::new().await;
     let mut queue = vec!["m1=fail".to_owned()];
     assert!(!consume(&world, "first", &mut queue));
@@ -116,7 +116,7 @@ async fn stopped_between_rollback_and_count_it_is_one_short_and_repeats_are_caug
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stopped_in_a_replay_the_letter_stays_and_its_attempts_rise() {
+async fn a_crash_during_a_replay_keeps_the_letter_and_raises_its_attempts() {
     let world = World::new().await;
     world.bury("m1").await;
     world.mark().await;
@@ -151,7 +151,7 @@ async fn p6_a_panic_propagates_and_counts_as_a_crash() {
 }
 
 #[tokio::test]
-async fn p16_eighty_panics_are_no_outage() {
+async fn p16_eighty_panicking_messages_are_dead_lettered_and_not_taken_for_an_outage() {
     let (world, broker) = (World::by_itself().await, InMemory::new());
     for number in 0..85 {
         broker.publish(&format!("m{number}"), if number < 80 { "panic" } else { "succeed" });
@@ -175,7 +175,7 @@ async fn p16_eighty_panics_are_no_outage() {
 /// More suspects than connections, beside ordinary deliveries. Each has its own database, so that only the library can
 /// keep their bodies apart.
 #[tokio::test]
-async fn a_suspect_has_no_company() {
+async fn a_message_suspected_of_a_crash_runs_with_no_other_delivery_beside_it() {
     let world = World::by_itself().await;
     let other = idem_tests::Fixture::<Db>::new().await;
     let pools = [world.pool.clone(), other.pool(4).await];

@@ -3,7 +3,7 @@
 use super::world::*;
 
 #[tokio::test]
-async fn messages_that_ask_for_one_action_share_its_attempts() {
+async fn messages_with_the_same_business_key_share_their_attempts() {
     #[idempotent(
         key = "id",
         business_key = "order",
@@ -83,7 +83,7 @@ impl Stock {
 }
 
 #[tokio::test]
-async fn a_handler_with_its_own_pool_and_a_transparent_error() {
+async fn a_handler_with_its_own_pool_and_a_transparent_error_is_dead_lettered_and_replayed() {
     let world = World::new().await;
     let (stock, received) = (Stock(world.pool.clone()), world.received("m1").correlation("c-1"));
     let result = stock.reserve(&received, "m1", false).await;
@@ -145,7 +145,7 @@ async fn a_batch_has_a_verdict_for_each_message_and_its_letter_is_replayed() {
 }
 
 #[tokio::test]
-async fn p10_p11_everything_works_on_one_connection_in_a_task() {
+async fn p10_p11_attempts_dead_letters_and_replays_work_on_one_connection_in_a_spawned_task() {
     let world = World::new().await;
     let (pool, received) = (world.fixture.pool(1).await, world.received("m1").redelivered(true));
     let task = tokio::spawn(async move {

@@ -34,7 +34,7 @@ async fn frozen(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p2_back_during_the_replay_it_meets_the_key() {
+async fn p2_a_frozen_worker_that_resumes_during_a_replay_writes_no_second_letter() {
     let world = World::new().await;
     let (verdict, _) = frozen(&world, Policy::new(), async |thaw| {
         world.bury("m1").await;
@@ -57,7 +57,7 @@ async fn p2_back_during_the_replay_it_meets_the_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p2_back_after_the_claim_was_pruned_it_leaves_it_to_an_operator() {
+async fn p2_a_frozen_worker_that_resumes_after_the_claim_was_pruned_writes_no_letter() {
     const WINDOW: Duration = Duration::from_millis(200);
     let world = World::new().await;
     let (verdict, error) = frozen(&world, Policy::new().give_up_within(WINDOW), async |_| {
@@ -78,7 +78,7 @@ async fn p2_back_after_the_claim_was_pruned_it_leaves_it_to_an_operator() {
 }
 
 #[tokio::test]
-async fn the_handlers_redelivery_window_bounds_giving_up() {
+async fn a_delivery_older_than_the_redelivery_window_is_too_late_to_dead_letter() {
     #[idempotent(key = "id", consumer = "brief", attempts = 1, redelivery = "10ms", retain = "1s")]
     async fn slow(#[tx] tx: &mut Conn, id: &str) -> anyhow::Result<()> {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -127,7 +127,7 @@ async fn p2_a_frozen_replayer_loses_its_lease_and_its_letter() {
 }
 
 #[tokio::test]
-async fn a_payload_that_was_corrected_meanwhile_is_not_applied() {
+async fn a_replay_does_not_apply_the_old_payload_after_a_concurrent_correction() {
     let world = World::new().await;
     world.bury("m1").await;
     world.mark().await;

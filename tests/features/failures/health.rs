@@ -136,7 +136,7 @@ async fn p16_a_chunk_that_is_slower_than_the_timeout_succeeds_later() {
 }
 
 #[tokio::test]
-async fn p16_a_pruner_stands_by_for_another_but_not_for_a_lock_that_is_kept() {
+async fn p16_a_pruner_waiting_for_anothers_lock_is_healthy_until_its_timeout() {
     if WIRE.is_none() {
         return;
     }
@@ -252,7 +252,7 @@ async fn p16_a_replayer_replaces_a_silent_connection() {
 }
 
 #[tokio::test]
-async fn p16_a_letter_that_waits_for_its_turn_is_no_stall() {
+async fn p16_a_letter_that_waits_for_an_earlier_version_leaves_the_replayer_healthy() {
     #[idempotent(key = "id", consumer = "turns", version = "version", gapless)]
     async fn apply(#[tx] tx: &mut Conn, id: &str, version: i64) -> anyhow::Result<()> {
         act(tx, id, "succeed").await

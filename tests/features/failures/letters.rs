@@ -7,7 +7,7 @@ use idem::failures::MAX_LETTER_BYTES;
 use super::world::*;
 
 #[tokio::test]
-async fn p7_a_letter_keeps_every_byte() {
+async fn p7_a_dead_letter_stores_its_key_payload_and_headers_byte_for_byte() {
     let world = World::new().await;
     let bytes: Vec<u8> = (0..=255).collect();
     let keys = ["a", "A", "a ", "á", "'; --", "$1 ? %", "😀", &"k".repeat(1024)];
@@ -63,7 +63,7 @@ async fn a_payload_over_the_limit_is_refused_with_its_reason() {
 }
 
 #[tokio::test]
-async fn the_key_decides_about_a_letter_from_outside() {
+async fn put_stores_a_letter_unless_the_key_is_processed_dead_lettered_or_invalid() {
     let world = World::new().await;
     let put = async |id| {
         world
@@ -93,7 +93,7 @@ async fn the_key_decides_about_a_letter_from_outside() {
 }
 
 #[tokio::test]
-async fn the_same_error_is_one_group_and_one_call_of_the_hook() {
+async fn letters_with_the_same_error_form_one_group_and_call_the_hook_once() {
     let mut world = World::new().await;
     let firsts = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&firsts);
@@ -165,7 +165,7 @@ async fn a_late_copy_does_not_bring_a_dropped_letter_back() {
 }
 
 #[tokio::test]
-async fn many_may_create_the_tables_at_once() {
+async fn concurrent_migrations_of_the_dead_letter_tables_all_succeed() {
     let world = World::new().await;
     world
         .run("DROP TABLE idem_attempts; DROP TABLE idem_dead_letters; DROP TABLE idem_leases")

@@ -1,4 +1,4 @@
-//! What is not the message's fault.
+//! Failures that are not the message's fault, such as outages, use none of its attempts.
 
 use std::io;
 use std::net::ToSocketAddrs as _;
@@ -13,7 +13,7 @@ use crate::switch::Switch;
 
 /// SQLite has no connection to lose, so it stops accepting writes instead.
 #[tokio::test]
-async fn p15_the_database_is_unavailable_five_times() {
+async fn p15_five_database_outages_use_no_attempt_and_make_no_dead_letter() {
     let world = World::new().await;
     let switch = if WIRE.is_some() {
         Some(Switch::before(&world.fixture.url).await)
@@ -47,9 +47,9 @@ async fn p15_the_database_is_unavailable_five_times() {
     assert_eq!(world.policy.outages(), []);
 }
 
-/// Two hours are well within the breaker's patience, so they are only many rounds, and counts that have aged.
+/// Two hours are far below the breaker's longest outage, so the test simulates them with many rounds and backdated counts.
 #[tokio::test]
-async fn p15_a_dependency_is_unavailable_for_two_hours() {
+async fn p15_a_two_hour_outage_of_a_dependency_makes_no_dead_letter() {
     let mut world = World::new().await;
     world.policy = Policy::new().max_age(Duration::from_hours(1));
     world.deliver("m0", "succeed").await;
@@ -117,7 +117,7 @@ async fn p15_one_success_amid_an_outage_makes_no_letter() {
 
 /// The closure's `()` hides whether the body ran, and both the handler and the verdict see each success.
 #[tokio::test]
-async fn each_success_is_evidence_once_and_a_duplicate_is_none() {
+async fn the_breaker_counts_each_success_once_and_ignores_duplicates() {
     let world = World::new().await;
     for id in ["m1", "m2", "m3"] {
         world.deliver(id, "fail").await;
@@ -144,7 +144,7 @@ async fn p15_an_outage_is_recognised_however_its_errors_are_worded() {
 }
 
 #[tokio::test]
-async fn p15_a_decline_always_counts() {
+async fn p15_a_declined_call_counts_as_an_attempt_even_during_an_outage() {
     const BANK: Provider = Provider::keyed(Duration::from_hours(24));
     async fn authorise(_: &EffectKey, calls: &AtomicU32) -> Result<u32, Failed> {
         calls.fetch_add(1, Relaxed);
@@ -233,7 +233,7 @@ async fn a_replay_that_cannot_connect_stays_marked() {
 }
 
 #[tokio::test]
-async fn an_error_that_says_it_is_an_outage_never_counts() {
+async fn an_error_marked_as_an_outage_never_counts_as_an_attempt() {
     let world = World::new().await;
     for round in 0..5 {
         assert_eq!(world.redeliver("m1", "outage").await, Reason::Outage);
@@ -243,7 +243,7 @@ async fn an_error_that_says_it_is_an_outage_never_counts() {
 }
 
 #[tokio::test]
-async fn a_body_that_always_breaks_its_own_connection_is_no_outage() {
+async fn a_body_that_always_breaks_its_own_connection_is_dead_lettered() {
     let world = World::new().await;
     let harm = match WIRE {
         Some(idem_tests::Wire::Postgres) => "SELECT pg_terminate_backend(pg_backend_pid())",
@@ -263,7 +263,7 @@ async fn a_body_that_always_breaks_its_own_connection_is_no_outage() {
 }
 
 #[tokio::test]
-async fn in_flight_does_not_count() {
+async fn a_delivery_that_finds_its_message_in_flight_uses_no_attempt() {
     #[idempotent(key = "id", consumer = "billing", attempts = 1, in_flight = "fail")]
     async fn hasty(#[tx] tx: &mut Conn, id: &str) -> anyhow::Result<()> {
         act(tx, id, "succeed").await
@@ -284,7 +284,7 @@ async fn in_flight_does_not_count() {
 }
 
 #[tokio::test]
-async fn a_cancelled_delivery_does_not_count() {
+async fn a_cancelled_delivery_uses_no_attempt() {
     let world = World::by_itself().await;
     for _ in 0..4 {
         let (source, started) = (

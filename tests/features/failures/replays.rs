@@ -69,7 +69,7 @@ async fn a_payload_that_no_longer_decodes_can_be_corrected_but_keeps_its_key() {
 }
 
 #[tokio::test]
-async fn a_letter_stays_unless_its_own_handler_has_taken_it() {
+async fn a_letter_stays_unless_the_replay_passes_it_to_its_own_handler() {
     let world = World::new().await;
     world.bury("m1").await;
     world.mark().await;

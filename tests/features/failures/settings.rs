@@ -45,7 +45,7 @@ fn settings() -> &'static [&'static str] {
 }
 
 #[tokio::test]
-async fn p16_everything_moves_and_text_is_exact_under_each_setting() {
+async fn p16_letters_events_effects_and_pruning_work_and_keep_text_exact_under_each_session_setting() {
     let _turn = crate::PROCESS.read().await;
     let mut failed = Vec::new();
     for setting in settings() {
@@ -74,7 +74,7 @@ async fn p16_everything_moves_and_text_is_exact_under_each_setting() {
 
 /// On PostgreSQL, the database also has the only other encoding that claims accept.
 #[tokio::test]
-async fn p16_everything_moves_for_a_user_who_owns_nothing() {
+async fn p16_letters_events_effects_and_pruning_work_for_a_user_who_owns_no_table() {
     if WIRE.is_none() {
         return;
     }

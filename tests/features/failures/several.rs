@@ -67,7 +67,7 @@ async fn p15_whichever_handler_fails_a_replay_at_any_age_completes_the_message()
 }
 
 #[tokio::test]
-async fn p2_a_letter_stays_while_a_later_handler_fails_and_knows_who_is_done() {
+async fn p2_a_letter_stays_while_a_later_handler_fails_and_records_the_completed_handlers() {
     let world = World::new().await;
     deliver(&world, ["refuse", OK, OK]).await;
     for (then, replays, state, error) in [
@@ -128,7 +128,7 @@ async fn p5_a_replay_that_stops_between_two_handlers_leaves_its_letter_marked() 
 }
 
 #[tokio::test]
-async fn p2_between_two_handlers_a_redelivery_may_come_but_no_drop() {
+async fn p2_a_replay_paused_between_handlers_tolerates_a_redelivery_and_cannot_be_dropped() {
     let world = World::new().await;
     let replays = frozen_between(&world, async {
         assert_eq!(world.letters.discard(&Filter::all()).await.unwrap().letters, 0);
@@ -140,7 +140,7 @@ async fn p2_between_two_handlers_a_redelivery_may_come_but_no_drop() {
 }
 
 #[tokio::test]
-async fn p2_between_two_handlers_another_replayer_may_take_over() {
+async fn p2_a_replay_paused_between_handlers_can_be_completed_by_another_replayer() {
     let world = World::new().await;
     let replays = frozen_between(&world, async {
         assert_eq!(replay(&world, [OK; 3]).await, [1, 0, 0]);
@@ -163,7 +163,7 @@ async fn two_handlers_that_both_give_up_have_a_letter_each() {
 }
 
 #[tokio::test]
-async fn p2_no_handler_runs_before_the_letters_own() {
+async fn p2_a_replay_refuses_to_run_another_handler_before_the_one_that_failed() {
     let world = World::new().await;
     // The letter does not know that `bill` is done, like those of earlier releases.
     world.deliver("m1", OK).await;
@@ -215,7 +215,7 @@ async fn p2_a_later_handler_does_not_run_if_its_claim_may_have_been_pruned() {
 }
 
 #[tokio::test]
-async fn p2_without_retain_an_old_letter_runs_later_handlers_only_if_its_closure_stopped() {
+async fn p2_without_retain_an_old_letter_runs_later_handlers_only_if_no_delivery_reached_them() {
     for (goes_on, replays) in [(false, [1, 0, 0]), (true, [0, 1, 0])] {
         let world = World::new().await;
         let received = || world.received("m1").header("bytes", [0, 255]);
@@ -283,7 +283,7 @@ async fn a_handler_whose_content_differed_is_not_remembered_as_done() {
 }
 
 #[tokio::test]
-async fn a_later_handler_that_is_behind_a_version_leaves_the_letter_marked() {
+async fn a_letter_stays_marked_while_a_later_handler_waits_for_an_earlier_version() {
     let world = World::new().await;
     let version = |number| Delivery::of("stock", "k").version(number).gapless_from(1);
     world.letters.put(version(1), &world.received(""), "no").await.unwrap();
@@ -300,7 +300,7 @@ async fn a_later_handler_that_is_behind_a_version_leaves_the_letter_marked() {
 }
 
 #[tokio::test]
-async fn a_later_handlers_stranded_effect_belongs_to_the_letter() {
+async fn a_later_handlers_stranded_effect_is_listed_with_the_dead_letter() {
     #[idempotent(key = "id", consumer = "postage")]
     async fn frank(
         #[tx] tx: &mut Conn,

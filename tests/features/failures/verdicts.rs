@@ -26,7 +26,7 @@ fn delay(policy: &Policy, attempt: u32) -> Option<Duration> {
 }
 
 #[test]
-fn some_tries_at_once_then_growing_delays_then_the_dead_letters() {
+fn a_failing_message_is_retried_at_once_then_with_backoff_and_then_dead_lettered() {
     let policy = Policy::new()
         .attempts(7)
         .immediate(2)
@@ -45,7 +45,7 @@ fn some_tries_at_once_then_growing_delays_then_the_dead_letters() {
 }
 
 #[test]
-fn jitter_spreads_delays_over_its_share() {
+fn default_jitter_spreads_delays_between_half_and_all_of_the_backoff() {
     let mut delays: Vec<_> = (0..500)
         .map(|_| delay(&Policy::new(), 2).unwrap().as_millis())
         .collect();
@@ -57,7 +57,7 @@ fn jitter_spreads_delays_over_its_share() {
 }
 
 #[test]
-fn errors_rules_and_age_decide() {
+fn the_verdict_follows_the_errors_kind_the_policys_rules_and_the_messages_age() {
     const MINUTE: Duration = Duration::from_mins(1);
     let policy = Policy::new()
         .max_age(MINUTE)
@@ -98,7 +98,7 @@ fn errors_rules_and_age_decide() {
 }
 
 #[test]
-fn no_rule_blames_a_message_for_being_in_flight() {
+fn a_give_up_rule_does_not_apply_to_a_message_that_is_in_flight() {
     let policy = Policy::new().on::<sqlx::Error>(|_| Some(Rule::GiveUp));
     assert_eq!(
         verdict(&policy, "m1", 99, idem::Error::InFlight(sqlx::Error::RowNotFound)).reason(),
@@ -139,7 +139,7 @@ fn succeed(policy: &Policy, payload: &str) {
 }
 
 #[test]
-fn p15_deliveries_that_the_broker_counted_during_an_outage_are_given_back() {
+fn p15_deliveries_that_the_broker_counted_during_an_outage_do_not_use_up_attempts() {
     let policy = Policy::new().attempts(3);
     let fail = |id, attempt| verdict(&policy, id, attempt, Marked::transient("busy")).reason();
     for attempt in 1..=20 {
@@ -154,7 +154,7 @@ fn p15_deliveries_that_the_broker_counted_during_an_outage_are_given_back() {
 }
 
 #[test]
-fn p15_each_attempt_in_doubt_needs_a_success_of_its_own() {
+fn p15_after_an_outage_each_failure_counts_only_if_other_messages_succeeded_since_the_last() {
     let policy = Policy::new();
     let fail = |id| verdict(&policy, id, 1, Marked::transient("busy")).reason();
     assert_eq!(["m1", "m2", "m3"].map(fail)[2], Reason::Outage);
@@ -178,7 +178,7 @@ async fn the_breaker_remembers_the_thousand_consumers_that_failed_last() {
 }
 
 #[test]
-fn p15_messages_that_recover_show_a_partial_outage() {
+fn p15_after_several_messages_recover_on_retry_a_new_failure_is_undecided() {
     let policy = Policy::new();
     let fail = |id| verdict(&policy, id, 1, Marked::transient("busy")).reason();
     for id in ["m1", "m2", "m3"] {

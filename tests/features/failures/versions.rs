@@ -82,14 +82,14 @@ async fn each_version_has_its_own_attempts_and_its_own_letter() {
 }
 
 #[tokio::test]
-async fn an_early_version_does_not_count() {
+async fn a_version_that_arrives_too_early_uses_no_attempt() {
     let world = World::new().await;
     deliver(&world, "gapless", &[(2, "panic", Early); 8]).await;
     assert_eq!(world.counts().await, [(0, 0)]);
 }
 
 #[tokio::test]
-async fn successors_wait_with_their_letter_and_go_after_it() {
+async fn versions_after_a_dead_lettered_one_wait_as_letters_and_are_replayed_after_it() {
     let world = World::new().await;
     let deliveries = [
         (1, "refuse", GivenUp),

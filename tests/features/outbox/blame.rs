@@ -27,7 +27,7 @@ impl Publisher for Batching {
 }
 
 #[tokio::test]
-async fn p14_the_neighbours_of_a_refused_event_are_sent_in_order_and_lose_no_attempt() {
+async fn p14_events_batched_with_a_refused_event_are_sent_in_order_and_lose_no_attempt() {
     let world = World::new().await;
     let keys = || ('a'..='t').map(String::from);
     let words: Vec<String> = (0..3).flat_map(|number| keys().map(move |key| format!("{key}{number}"))).collect();

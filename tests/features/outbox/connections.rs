@@ -57,7 +57,7 @@ async fn p16_statements_that_take_longer_than_the_deadline_succeed_in_the_end() 
 }
 
 #[tokio::test]
-async fn p16_a_read_that_fails_gets_smaller() {
+async fn p16_a_read_that_fails_is_retried_with_a_smaller_size() {
     let world = World::new().await;
     let events: Vec<String> = numbered("a", 32).iter().map(|text| format!("{text:.<5000}")).collect();
     world.publish(&events.join(" ")).await;

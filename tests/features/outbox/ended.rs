@@ -91,7 +91,7 @@ async fn p14_a_handler_that_joins_an_ended_transaction_publishes_nothing() {
 }
 
 #[tokio::test]
-async fn p14_idems_transaction_commits_no_event_of_a_transaction_that_took_its_place() {
+async fn p14_idems_transaction_commits_no_event_after_it_was_ended_and_begun_again() {
     let world = shop().await;
     for ending in ENDINGS {
         let mut outer = idem::begin(&world.pool).await.unwrap();

@@ -24,7 +24,7 @@ fn headers(event: &Outgoing) -> BTreeMap<&str, &str> {
 }
 
 #[tokio::test]
-async fn p14_an_id_follows_the_action_and_not_the_delivery() {
+async fn p14_an_event_id_depends_on_the_business_key_and_not_on_the_message_id() {
     let world = World::new().await;
     let id = async |delivery| tried(&world, delivery, vec![event("a1")]).await.remove(0).unwrap();
     let action = id(Delivery::with_business_key("shipping", "m1", "order")).await;
@@ -68,7 +68,7 @@ async fn p14_in_a_batch_an_event_has_the_id_that_it_would_have_alone() {
 }
 
 #[tokio::test]
-async fn correlation_trace_and_key_pass_through_a_chain() {
+async fn events_inherit_correlation_id_trace_and_key_through_a_chain_of_handlers() {
     #[idempotent(key = "id", consumer = "next")]
     async fn pass_on(tx: &mut Tx<'_, Db>, id: &str) -> Result<(), Error> {
         tx.publish(Event::new("passed", &id)).map(drop)
@@ -110,7 +110,7 @@ async fn correlation_trace_and_key_pass_through_a_chain() {
 }
 
 #[tokio::test]
-async fn a_trace_is_inherited_in_any_case_and_its_state_stays_with_it() {
+async fn trace_headers_are_inherited_case_insensitively_and_tracestate_only_within_its_trace() {
     #[idempotent(key = "id", consumer = "next")]
     async fn pass_on(tx: &mut Tx<'_, Db>, id: usize, event: Event) -> Result<(), Error> {
         tx.publish(event).map(drop)
@@ -198,7 +198,7 @@ async fn a_bad_event_is_a_permanent_error_before_anything_is_written() {
 }
 
 #[tokio::test]
-async fn an_event_of_later_waits_for_its_time_and_lets_its_key_go_on() {
+async fn a_delayed_event_waits_for_its_time_and_does_not_block_its_key() {
     let world = World::new().await;
     let after = |seconds| SystemTime::now() + Duration::from_secs(seconds);
     let (soon, past) = (after(2), SystemTime::UNIX_EPOCH);

@@ -7,7 +7,7 @@ use super::world::*;
 const HOUR: Duration = Duration::from_hours(1);
 
 #[tokio::test]
-async fn p14_a_key_keeps_its_order_when_its_events_land_on_both_sides_of_the_cursor() {
+async fn p14_a_key_keeps_its_order_when_a_truncate_puts_its_events_on_both_sides_of_the_cursor() {
     let world = World::new().await;
     world.publish("b1 b2 b3 b4 b5").await;
     let relay = start(world.relay());
@@ -20,7 +20,7 @@ async fn p14_a_key_keeps_its_order_when_its_events_land_on_both_sides_of_the_cur
 }
 
 #[tokio::test]
-async fn p14_an_event_in_memory_does_not_hide_the_next_one_at_its_position() {
+async fn p14_a_new_event_is_sent_although_it_reuses_the_position_of_one_in_flight() {
     let world = World::new().await;
     world.publish("b1 c1").await;
     world.broker.answer_to("c1", Answer::Delay);
@@ -34,7 +34,7 @@ async fn p14_an_event_in_memory_does_not_hide_the_next_one_at_its_position() {
 }
 
 #[tokio::test]
-async fn p14_a_block_does_not_pass_to_the_next_event_at_its_position() {
+async fn p14_a_new_event_is_sent_although_it_reuses_the_position_of_a_dead_or_delayed_one() {
     let world = World::new().await;
     let next_hour = SystemTime::now() + HOUR;
     world.publish_all([event("a-dead"), event("b-later").not_before(next_hour), event("c-later").not_before(next_hour)]).await;

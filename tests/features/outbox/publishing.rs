@@ -59,7 +59,7 @@ async fn p14_a_body_that_has_lost_its_transaction_publishes_nothing() {
 }
 
 #[tokio::test]
-async fn p14_events_go_into_the_claims_schema_wherever_the_body_has_gone() {
+async fn p14_events_go_into_the_claims_schema_even_if_the_body_switches_schemas() {
     let (world, other) = (World::new().await, World::new().await);
     let then = match WIRE {
         Some(Wire::Postgres) => format!("SET search_path = {}", other.fixture.name()),
@@ -71,7 +71,7 @@ async fn p14_events_go_into_the_claims_schema_wherever_the_body_has_gone() {
 }
 
 #[tokio::test]
-async fn p14_events_in_the_callers_transaction_end_with_it() {
+async fn p14_events_in_the_callers_transaction_commit_or_roll_back_with_it() {
     let world = World::new().await;
     for commits in [false, true] {
         let mut outer = idem::begin(&world.pool).await.unwrap();
@@ -150,7 +150,7 @@ async fn p14_a_savepoint_that_is_dropped_anywhere_keeps_its_writes_and_its_event
 }
 
 #[tokio::test]
-async fn a_missing_outbox_is_no_fault_of_the_message() {
+async fn a_missing_outbox_table_counts_as_an_outage_and_the_error_names_the_migration() {
     let world = World::new().await;
     world.run("DROP TABLE outbox").await;
     let mut outer = idem::begin(&world.pool).await.unwrap();

@@ -80,7 +80,7 @@ async fn p14_a_halted_key_goes_on_in_order_once_its_letter_is_retried_or_discard
 }
 
 #[tokio::test]
-async fn after_a_dead_letter_the_key_goes_on_if_its_topic_says_so() {
+async fn a_dead_letter_does_not_halt_its_key_if_its_topic_is_set_to_go_on() {
     let world = World::new().await;
     let events = [event("a1").topic("mail"), event("a2"), event("b1"), event("b2")];
     world.publish_all(events).await;
@@ -95,7 +95,7 @@ async fn after_a_dead_letter_the_key_goes_on_if_its_topic_says_so() {
 }
 
 #[tokio::test]
-async fn p14_an_event_that_receivers_may_have_forgotten_is_a_dead_letter() {
+async fn p14_an_event_older_than_max_age_is_dead_lettered_instead_of_sent() {
     let world = World::new().await;
     world.publish("a1 a2 a3").await;
     world.run("UPDATE outbox SET published_at = published_at - 73 * 3600000").await;

@@ -54,7 +54,7 @@ async fn p14_the_relay_outlasts_errors_of_the_database() {
     assert_eq!(world.broker.got(""), ["a1", "a2", "a3"]);
 }
 
-/// That is what a server does after it has lost commits.
+/// A server hands out the same positions again after it has lost commits.
 #[tokio::test]
 async fn p14_events_at_positions_that_are_handed_out_again_are_not_lost() {
     let world = World::new().await;
@@ -135,7 +135,7 @@ async fn sent_events_are_kept_for_a_time_and_can_be_sent_again() {
 }
 
 #[tokio::test]
-async fn a_relay_ends_with_its_pool() {
+async fn a_relay_returns_an_error_when_its_pool_is_closed() {
     let world = World::new().await;
     let relay = world.relay();
     let (result, ()) = tokio::join!(relay.run(std::future::pending()), world.pool.close());
@@ -155,7 +155,7 @@ async fn p14_keys_for_which_the_broker_is_unavailable_make_room_for_others() {
 }
 
 #[tokio::test]
-async fn events_go_out_although_tidying_up_fails() {
+async fn events_are_sent_although_pruning_the_sent_copies_fails() {
     let world = World::new().await;
     world.run("DROP TABLE idem_outbox_sent").await;
     world.publish("a1").await;

@@ -18,7 +18,7 @@ async fn outbox<DB: idem::Backend>(pool: &Pool<DB>) -> Outbox<DB> {
     outbox
 }
 
-/// Like another process, it wakes nobody.
+/// Publishes an event without waking any relay, as if another process had published it.
 async fn publish<DB: idem::Backend>(pool: &Pool<DB>, text: &str) {
     let mut transaction = pool.begin().await.unwrap();
     idem::publish(&mut transaction, event(text)).await.unwrap();

@@ -35,7 +35,7 @@ async fn p16_keys_that_are_unavailable_hold_up_no_other_of_their_topic() {
 }
 
 #[tokio::test]
-async fn p16_a_topic_that_never_answers_fills_neither_the_places_nor_the_memory() {
+async fn p16_a_topic_that_never_answers_exhausts_neither_concurrency_nor_memory() {
     let world = World::new().await;
     let relay = world.relay().concurrency(4).max_bytes(16_000).timeout(Duration::from_secs(1));
     gets_past(&world, relay, 600, Answer::Delay, "healthy").await;
@@ -193,7 +193,7 @@ async fn p16_keys_that_are_leased_by_a_relay_that_does_not_work_are_a_stall() {
 }
 
 #[tokio::test]
-async fn p16_deliberate_waits_show_and_leave_the_relay_healthy() {
+async fn p16_halted_keys_backoff_and_delays_are_reported_as_waits_and_leave_the_relay_healthy() {
     let world = World::new().await;
     world.publish("a1 a2").await;
     world.broker.answer(|_| Answer::Refuse);
@@ -208,7 +208,7 @@ async fn p16_deliberate_waits_show_and_leave_the_relay_healthy() {
 }
 
 #[tokio::test]
-async fn p16_refusals_are_no_progress() {
+async fn p16_a_topic_whose_events_are_all_refused_is_reported_as_a_stall() {
     let world = World::new().await;
     world.publish("a1 a2 b1").await;
     world.broker.answer(|_| Answer::Refuse);

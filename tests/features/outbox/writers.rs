@@ -69,7 +69,7 @@ async fn publishing_costs_one_insert_for_all_events_and_nothing_without_any() {
 
 /// The deleted rows stay for as long as the transaction is open, but no read starts before them.
 #[tokio::test]
-async fn p14_a_transaction_of_another_program_does_not_make_reads_dearer() {
+async fn p14_an_unrelated_open_transaction_does_not_make_the_relay_scan_deleted_rows() {
     const EVENTS: i64 = 3000;
     let world = World::new().await;
     let mut old = idem::delivery::begin_with(&world.pool, Isolation::RepeatableRead).await.unwrap();
@@ -105,7 +105,7 @@ async fn p14_a_transaction_of_another_program_does_not_make_reads_dearer() {
 
 /// On MySQL, a missing function has the same error code as a missing savepoint, by which the seal fails.
 #[tokio::test]
-async fn a_broken_trigger_on_the_outbox_is_no_fault_of_the_message() {
+async fn a_broken_trigger_on_the_outbox_counts_as_an_outage() {
     let world = World::new().await;
     let trigger = match WIRE {
         Some(Wire::MySql) => "CREATE TRIGGER broken BEFORE INSERT ON outbox FOR EACH ROW SET @seen = nowhere()",
