@@ -1,7 +1,9 @@
-//! One message, from its arrival until the broker may forget it, or has it back.
+//! Takes one message from its arrival until it is acknowledged, or returned to the broker or the inbox.
 //!
-//! Each of the message's handlers has a call with a [`state`]. The loop below asks [`decide::next`] what follows from those
-//! states, and does that, until the message has left the process. Only `decide` chooses where a message waits.
+//! Each handler that the message is routed to has a *call*, which is in some [`state`]. The loop below asks
+//! [`decide::next`] for the next step, and carries that step out, until the message has left the process. Only `decide`
+//! chooses where a message waits. A *copy* is a row in the inbox table that holds the message for one handler, so that
+//! the original can be acknowledged.
 
 pub(crate) mod admission;
 mod admit;
@@ -32,7 +34,8 @@ use idem::Backend;
 use crate::delivery::context::{Delivery, Interruption};
 use crate::delivery::decide::Step;
 
-/// Settles the message, or hands it back to where it came from.
+/// Calls the message's handlers until the message can be acknowledged or dead-lettered, or is returned to the broker or
+/// the inbox for a later retry.
 pub(crate) async fn deliver<DB: Backend>(delivery: &mut Delivery<'_, DB>) -> Result<(), Interruption> {
     delivery.wait_for_turn().await?;
     if let Some(reason) = delivery.unroutable.take() {
@@ -51,7 +54,7 @@ pub(crate) async fn deliver<DB: Backend>(delivery: &mut Delivery<'_, DB>) -> Res
                 if delivery.return_to_broker(delay, least, best).await {
                     return Ok(());
                 }
-                // The broker cannot delay the message for that long, or has not answered.
+                // The broker cannot delay the message for that long, or did not answer, so wait in this process.
                 delivery.sleep(delay).await?;
             }
             Step::ReturnToInbox {

@@ -1,29 +1,32 @@
 //! A durable queue in your database, for a service without a broker.
 //!
-//! ```
-//! use idem::{Event, idempotent};
-//! use idem::service::{Inbox, Json, MessageId, Service};
-//! use sqlx::{SqliteConnection, SqlitePool};
+//! A service with [routes of its own](crate::Service::on) has an inbox. Its webhooks, its schedules and the events that
+//! its handlers publish all go there:
 //!
-//! #[idempotent(key = "id", consumer = "billing", attempts = 5, retain = "forever")]
-//! async fn book(tx: &mut SqliteConnection, MessageId(id): MessageId, Json(cents): Json<i64>) -> sqlx::Result<()> {
-//!     sqlx::query("INSERT INTO payments VALUES (?, ?)").bind(&id).bind(cents).execute(tx).await?;
+//! ```
+//! use idem::prelude::*;
+//!
+//! #[idempotent(key = "id", consumer = "billing")]
+//! async fn book(tx: &mut Tx<Sqlite>, MessageId(id): MessageId) -> anyhow::Result<()> {
+//!     sqlx::query("INSERT INTO payments VALUES (?)").bind(&id).execute(&mut **tx).await?;
+//!     // The event arrives in the inbox once this transaction has committed.
+//!     tx.publish(Event::new("payment.booked", &id))?;
 //!     Ok(())
 //! }
 //!
-//! async fn pay(pool: &SqlitePool, inbox: &Inbox<sqlx::Sqlite>) -> anyhow::Result<()> {
-//!     // Unlike `pool.begin()`, this waits for SQLite's other writers, even if the transaction reads first.
-//!     let mut tx = idem::begin(pool).await?;
-//!     inbox.send(&mut tx, "pay-1", Event::new("invoice.paid", &500).key("customer-7")).await?;
-//!     Ok(tx.commit().await?)
+//! #[idempotent(key = "id", consumer = "statistics")]
+//! async fn count(tx: &mut Tx<Sqlite>, id: MessageId) -> anyhow::Result<()> {
+//!     sqlx::query("UPDATE totals SET payments = payments + 1").execute(tx).await?;
+//!     Ok(())
 //! }
 //!
-//! async fn serve(pool: &SqlitePool) -> anyhow::Result<()> {
-//!     let inbox = Inbox::new(pool, "billing");
-//!     let service = Service::new(pool, "billing-production").consume(inbox.consumer().on("invoice.paid", book));
-//!     Ok(service.publish_to(inbox).run().await?)
+//! async fn run(pool: sqlx::SqlitePool) -> anyhow::Result<()> {
+//!     let service = Service::new(&pool, "billing").on("invoice.paid", book).on("payment.booked", count);
+//!     Ok(service.run().await?)
 //! }
 //! ```
+//!
+//! To add a message in a transaction of your own, use an [`Inbox`].
 
 pub(crate) mod order;
 pub(crate) mod session;
@@ -56,8 +59,40 @@ use crate::message::pattern::Pattern;
 ///
 /// It derefs to a [`Queue`], which has [`send`](Queue::send) and [`cancel`](Queue::cancel). It is also a [`Publisher`],
 /// so a service's events can come back to it. Clones are the same inbox.
+///
+/// The handlers of a service, and the axum handlers that it serves, get the service's
+/// [own inbox](crate::Service::inbox) by taking an `Inbox` as a parameter. Other code opens it by its name:
+///
+/// ```
+/// use idem::prelude::*;
+///
+/// #[idempotent(key = "id", consumer = "billing")]
+/// async fn book(tx: &mut Tx<Sqlite>, MessageId(id): MessageId, Json(cents): Json<i64>) -> anyhow::Result<()> {
+///     sqlx::query("INSERT INTO payments VALUES (?, ?)").bind(&id).bind(cents).execute(tx).await?;
+///     Ok(())
+/// }
+///
+/// async fn pay(pool: &sqlx::SqlitePool) -> anyhow::Result<()> {
+///     let inbox = Inbox::new(pool, "billing");
+///     // Unlike `pool.begin()`, this waits for SQLite's other writers, even if the transaction reads first.
+///     let mut tx = idem::begin(pool).await?;
+///     inbox.send(&mut tx, "pay-1", Event::new("invoice.paid", &500).key("customer-7")).await?;
+///     Ok(tx.commit().await?)
+/// }
+///
+/// async fn run(pool: sqlx::SqlitePool) -> anyhow::Result<()> {
+///     Ok(Service::new(&pool, "shop").inbox("billing").on("invoice.paid", book).run().await?)
+/// }
+/// ```
+///
+/// # Failures
+///
+/// A message is delivered only if the transaction that sent it commits. If its handler fails, it waits in the inbox for
+/// its retry, or becomes a dead letter. If a process dies, another one takes its messages once their
+/// [lease](Waiting::lease) ends.
 pub struct Inbox<DB: Backend> {
     queue: Queue<DB>,
+    /// The address of the pool, to check that the inbox and its service use the same one.
     pool: usize,
     inserts: SharedStatement<NewRow, ()>,
 }
@@ -153,7 +188,8 @@ pub struct Split<DB: Backend, P> {
 
 impl<DB: Backend, P: Publisher> Publisher for Split<DB, P> {
     async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
-        // With a faulty pattern, a local event would go to the broker.
+        // Send nothing while any pattern is invalid. Otherwise an event that is meant for the inbox would go to the
+        // broker.
         let checked = self.patterns.iter().try_for_each(Pattern::check);
         checked.map_err(PublishError::unavailable)?;
         if self.patterns.iter().any(|pattern| pattern.matches(event.topic())) {

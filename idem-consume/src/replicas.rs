@@ -16,7 +16,7 @@ use crate::message::pattern::Pattern;
 /// Finds a message's types as this process reads them, unless it cannot be read.
 pub(crate) type Types = Box<dyn Fn(&Received) -> Option<Vec<String>> + Send + Sync>;
 
-/// The service's reporter keeps this up to date.
+/// One consumer's own routes, and its latest view of its replicas. The service's reporter keeps the view up to date.
 pub(crate) struct Peers {
     pub(crate) address: Address,
     pub(crate) own: Table,
@@ -31,19 +31,20 @@ pub(crate) struct Table {
     patterns: Vec<Vec<Pattern>>,
 }
 
-/// What the last report has said about the consumer.
+/// What the last report read from the database about this consumer's replicas and pauses.
 #[derive(Default)]
 pub(crate) struct View {
-    /// `None` for a service without the tables, which needs no lease.
+    /// What the report read, which is valid for [`LEASE`]. `None` if the service cannot use the tables of replicas, in
+    /// which case the view never expires.
     knowledge: Option<Arc<Knowledge>>,
     /// The versions whose routes differ from this one's.
     pub(crate) others: Vec<Arc<Table>>,
     /// How often `others` has gained a version.
     generation: u64,
     pub(crate) is_paused: bool,
-    /// The consumers of the handlers that are paused.
+    /// The `consumer` names of the handlers that are paused.
     pub(crate) paused_handlers: BTreeSet<String>,
-    /// Why the last report has failed.
+    /// Why the last report failed, if it did.
     pub(crate) error: Option<String>,
 }
 
@@ -56,21 +57,27 @@ impl Table {
         }
     }
 
+    /// The handlers with a pattern that matches one of these types.
     fn matching<'t>(&'t self, types: &'t [String]) -> impl Iterator<Item = &'t Handler> {
-        let matches = |patterns: &[Pattern]| patterns.iter().any(|it| types.iter().any(|kind| it.matches(kind)));
+        let matches = |pattern: &Pattern| types.iter().any(|kind| pattern.matches(kind));
         let handlers = self.consumer.handlers.iter().zip(&self.patterns);
-        handlers.filter_map(move |(handler, patterns)| matches(patterns).then_some(handler))
+        handlers
+            .filter(move |(_, patterns)| patterns.iter().any(matches))
+            .map(|(handler, _)| handler)
     }
 
     pub(crate) fn has(&self, consumer: &str) -> bool {
-        self.consumer.handlers.iter().any(|it| it.consumer == consumer)
+        self.consumer
+            .handlers
+            .iter()
+            .any(|handler| handler.consumer == consumer)
     }
 }
 
 impl View {
-    /// Whether the process may act on this view.
+    /// Whether this view is recent enough for the process to act on.
     pub(crate) fn is_current(&self) -> bool {
-        self.knowledge.as_ref().is_none_or(|it| it.age() < LEASE)
+        self.knowledge.as_ref().is_none_or(|knowledge| knowledge.age() < LEASE)
     }
 
     fn meets(&self, need: Need) -> bool {
@@ -86,7 +93,8 @@ impl View {
         self.is_paused || self.paused_handlers.contains(handler)
     }
 
-    /// Functions that share a `consumer` share their copies, so all of them have to be lagging.
+    /// Returns whether a handler of this version is lagging, paused or running. Functions that share a `consumer` share
+    /// their copies in the inbox, so the handler is lagging only if all of them are.
     fn standing(&self, version: &Consumer, handler: &str) -> Standing {
         let mut functions = version.handlers.iter().filter(|function| function.consumer == handler);
         if functions.all(|function| function.is_lagging) {
@@ -100,11 +108,13 @@ impl View {
 
     /// Whether another process has a consumer with this name.
     pub(crate) fn knows_of(&self, consumer: &str) -> bool {
-        let processes = self.knowledge.iter().flat_map(|it| &it.others);
-        processes.flat_map(|it| &it.consumers).any(|it| it.name == consumer)
+        let Some(knowledge) = &self.knowledge else { return false };
+        let mut consumers = knowledge.others.iter().flat_map(|process| &process.consumers);
+        consumers.any(|other| other.name == consumer)
     }
 
-    /// The same view, after a report that has read nothing. Without an error, the tables are gone.
+    /// Returns the view after a report that read nothing. If the report failed with `error`, the old knowledge is kept
+    /// until it expires. Without an error, the tables are gone, and the replicas are forgotten.
     pub(crate) fn unrefreshed(&self, error: Option<String>) -> Self {
         Self {
             knowledge: error.as_ref().and(self.knowledge.clone()),
@@ -130,19 +140,26 @@ impl Peers {
         Arc::clone(&self.view.borrow())
     }
 
-    /// Whether a process with other routes runs this consumer, and so may act on what it has read before.
+    /// Whether a live process with other routes runs this consumer. Such a process may still act on a view that lacks
+    /// this process's routes.
     pub(crate) fn has_live_replica(&self, knowledge: &Knowledge) -> bool {
         let mut live = knowledge.others.iter().filter(|process| process.presence.is_live());
-        live.any(|process| process.consumers.iter().any(|it| process.address(it) == self.address))
+        live.any(|process| {
+            process
+                .consumers
+                .iter()
+                .any(|consumer| process.address(consumer) == self.address)
+        })
     }
 
+    /// Builds this consumer's view from what a report read about all processes.
     pub(crate) fn view_of(&self, knowledge: &Arc<Knowledge>) -> View {
         let mut others: Vec<Arc<Table>> = Vec::new();
         for process in &knowledge.others {
             for consumer in process
                 .consumers
                 .iter()
-                .filter(|it| process.address(it) == self.address)
+                .filter(|consumer| process.address(consumer) == self.address)
             {
                 if *consumer != self.own.consumer && others.iter().all(|known| known.consumer != *consumer) {
                     others.push(Arc::new(Table::new(consumer.clone())));
@@ -162,12 +179,13 @@ impl Peers {
         }
     }
 
-    /// Whether the two are one function whose `consumer` has changed. Giving a message to both would apply it twice.
-    pub(crate) fn is_renamed(&self, own: &Handler, (other, theirs): (&Table, &Handler)) -> bool {
+    /// Whether `own` and `theirs`, a handler of the version `other`, are one function whose `consumer` was renamed.
+    /// Giving a message to both would apply it twice.
+    pub(crate) fn is_renamed(&self, own: &Handler, other: &Table, theirs: &Handler) -> bool {
         own.function == theirs.function && !other.has(&own.consumer) && !self.own.has(&theirs.consumer)
     }
 
-    /// The handlers to which another version would lead this message, and this one does not.
+    /// Returns the handlers to which another version routes this message, and this version does not.
     pub(crate) fn owed(&self, view: &View, message: &Received) -> Vec<Recipient> {
         if view.others.is_empty() {
             return Vec::new();
@@ -180,20 +198,24 @@ impl Peers {
             for theirs in &other.consumer.handlers {
                 let is_same = |own: &&Handler| own.consumer == theirs.consumer;
                 let here = self.own.matching(&types);
-                let here = here.filter(|own| is_same(own) || self.is_renamed(own, (other, theirs)));
-                // Several functions may share one `consumer`, so they are counted.
+                let here = here.filter(|own| is_same(own) || self.is_renamed(own, other, theirs));
+                // Compare the numbers of matching functions, because several may share one `consumer`. If the other
+                // version finds types differently, its routes cannot be evaluated here, so assume that one function
+                // matches.
                 let there = other.matching(&types).filter(is_same);
-                if here.count() < if is_alike { there.count() } else { 1 } {
+                let expected = if is_alike { there.count() } else { 1 };
+                if here.count() < expected {
                     owed.insert(Recipient {
                         handler: theirs.consumer.clone(),
-                        offered_to: (!is_alike).then(|| reading.clone()),
+                        offered_to: if is_alike { None } else { Some(reading.clone()) },
                         has_inbox: other.consumer.has_inbox,
                     });
                 }
             }
         }
         let mut owed = Vec::from_iter(owed);
-        // Of two versions that differ only in their inbox, both replay letters.
+        // If two versions differ only in whether they have an inbox, keep the recipient without one. It gets a dead
+        // letter that is marked for replay, which both versions can deliver.
         owed.dedup_by(|later, first| (&later.handler, &later.offered_to) == (&first.handler, &first.offered_to));
         owed
     }
@@ -205,7 +227,8 @@ impl Peers {
         Some(matching.any(|own| handler.is_none_or(|name| own.consumer == name)))
     }
 
-    /// Decides about a message that was stored for this handler, or for all of its type.
+    /// Decides which version delivers a stored message. `handler` is the handler that the message was stored for, or
+    /// `None` if it is for all handlers of its type.
     pub(crate) fn turn(
         &self,
         view: &View,
@@ -231,7 +254,7 @@ impl Replicas for Peers {
 
     fn until_known(&self, need: Need) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            // The sender is a part of `self`, so the channel stays open.
+            // `wait_for` cannot fail, because `self` owns the channel's sender.
             self.view.subscribe().wait_for(|view| view.meets(need)).await.ok();
         })
     }

@@ -1,6 +1,36 @@
 //! A whole service: consumers with routes, the relay, the pruner and the replayer, which start, report their health and
 //! stop together. The guide has [a chapter](https://docs.rs/idem-sqlx/latest/idem/guide/service/index.html) on it.
 //!
+//! Create a [`Service`], tell it where messages come from, and give it a handler for each type of message:
+//!
+//! ```
+//! use idem::prelude::*;
+//!
+//! #[derive(serde::Deserialize)]
+//! struct Payment {
+//!     account: String,
+//!     amount: i64,
+//! }
+//!
+//! #[idempotent(key = "id", consumer = "credits")]
+//! async fn credit(tx: &mut Tx<Postgres>, id: MessageId, Json(payment): Json<Payment>) -> anyhow::Result<()> {
+//!     let update = sqlx::query("UPDATE accounts SET credits = credits + $1 WHERE name = $2");
+//!     update.bind(payment.amount).bind(payment.account).execute(tx).await?;
+//!     Ok(())
+//! }
+//!
+//! async fn run(pool: sqlx::PgPool, secret: &str) -> anyhow::Result<()> {
+//!     let service = Service::new(&pool, "shop")
+//!         .webhook("/bank", Webhook::standard(secret)?.name("bank")?)
+//!         .on("bank:payment.received", credit)
+//!         .serve("0.0.0.0:8080", ());
+//!     Ok(service.run().await?)
+//! }
+//! ```
+//!
+//! A handler's parameters after the transaction are extractors, such as [`MessageId`], [`Json`] and [`State`]. To give
+//! a queue its own routes and settings, build a [`Router`], and pass it to [`Service::consume`].
+//!
 //! # Testing a service
 //!
 //! `Harness`, with the feature `testing`, sends messages and requests, and moves the time. This program does without it.

@@ -58,14 +58,14 @@ pub(crate) const SYSTEM: &str = "in_memory";
 /// about that at its start and in its health, unless it runs under `run_until_settled` or its database is in memory too.
 #[derive(Debug, Clone, Default)]
 pub struct InMemory {
-    unacknowledged: watch::Sender<BTreeMap<u64, Stored>>,
+    unacknowledged: watch::Sender<BTreeMap<u64, StoredMessage>>,
     /// The number of the first message that has never been delivered.
     fresh: Arc<AtomicU64>,
     published: Arc<AtomicU64>,
 }
 
 #[derive(Debug, Clone)]
-struct Stored {
+struct StoredMessage {
     topic: String,
     id: String,
     headers: Vec<(String, Vec<u8>)>,
@@ -91,7 +91,7 @@ impl InMemory {
 
     /// Adds a message with a topic, which is also its key, as a subject is on NATS.
     pub fn publish_to(&self, topic: &str, id: &str, headers: &[(&str, &[u8])], payload: impl Into<Vec<u8>>) {
-        let stored = Stored {
+        let stored = StoredMessage {
             topic: topic.to_owned(),
             id: id.to_owned(),
             headers: headers
@@ -110,10 +110,14 @@ impl InMemory {
         self.unacknowledged.subscribe().wait_for(BTreeMap::is_empty).await.ok();
     }
 
-    /// How many messages were ever added, if all are acknowledged.
+    /// Returns how many messages were ever added, or `None` while any is unacknowledged.
     pub(crate) fn settled_count(&self) -> Option<u64> {
         let unacknowledged = self.unacknowledged.borrow();
-        unacknowledged.is_empty().then(|| self.published.load(Relaxed))
+        if unacknowledged.is_empty() {
+            Some(self.published.load(Relaxed))
+        } else {
+            None
+        }
     }
 }
 
@@ -192,7 +196,10 @@ impl Session for Subscription {
                 is_redelivered: number < self.queue.fresh.fetch_max(self.next, Relaxed),
                 sent: SystemTime::now(),
                 cancelled: self.options.cancelled.clone(),
-                handle: Box::new(AckHandle(self.queue.clone(), number)),
+                handle: Box::new(AckHandle {
+                    queue: self.queue.clone(),
+                    number,
+                }),
             })
         })
     }
@@ -207,14 +214,17 @@ impl Session for Subscription {
     }
 }
 
-struct AckHandle(InMemory, u64);
+struct AckHandle {
+    queue: InMemory,
+    number: u64,
+}
 
 impl Settle for AckHandle {
     fn acknowledge(&self) -> BoxFuture<'_, bool> {
         Box::pin(async {
-            self.0
+            self.queue
                 .unacknowledged
-                .send_if_modified(|messages| messages.remove(&self.1).is_some())
+                .send_if_modified(|messages| messages.remove(&self.number).is_some())
         })
     }
 

@@ -1,4 +1,5 @@
-//! When a delivery may start: outside an outage's pause, and within the limit and the rate.
+//! Decides when a delivery may start: not during the pause after an outage, and within the concurrency limit and the
+//! rate limit.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError};
@@ -16,7 +17,8 @@ use crate::delivery::decide::LONGEST_PAUSE;
 pub struct Limit {
     permits: Arc<Semaphore>,
     pub(crate) size: usize,
-    /// Bounds all deliveries under way, if those that wait for a group give up their permits.
+    /// Set if deliveries may share transactions. A delivery gives up its permit while it waits for its group, so this
+    /// second, larger semaphore bounds the running and the waiting deliveries together.
     under_way: Option<Arc<Semaphore>>,
 }
 
@@ -32,12 +34,12 @@ impl Limit {
         }
     }
 
-    /// The default: a delivery for each connection that deliveries may hold.
+    /// Creates the default limit: one delivery for each connection that deliveries may hold.
     pub(crate) fn for_connections(connections: u32) -> Self {
         Self::new(connections as usize)
     }
 
-    /// Shares this limit, and adds room for a group in each of its places.
+    /// Returns a limit with the same permits, which also lets a full group of deliveries wait for each permit.
     pub(crate) fn with_groups(&self) -> Self {
         let members = Self::new(self.size.saturating_mul(MAX_GROUP_SIZE));
         Self {
@@ -52,26 +54,27 @@ impl Limit {
             .saturating_mul(self.under_way.as_ref().map_or(1, |_| MAX_GROUP_SIZE))
     }
 
+    /// Waits for a permit.
     pub(crate) async fn enter(&self) -> Option<OwnedSemaphorePermit> {
-        // Nothing closes the semaphore.
+        // Nothing closes the semaphore, so the result is never `None`.
         Arc::clone(&self.permits).acquire_owned().await.ok()
     }
 }
 
-/// What a running delivery holds: its pass and, if the message has failed before, a permit of the share for failing
-/// messages.
+/// What a running delivery holds: its pass and, if the message failed before, a permit of [`Gate::failing`].
 pub(crate) type Permits<'a> = (Pass, Option<SemaphorePermit<'a>>);
 
-/// A delivery's permits of the limit, and for the front of its queue.
+/// The semaphore permits that a delivery took on its way through the [`Gate`]. Dropping the pass releases them.
 pub(crate) struct Pass {
-    /// `None` while the delivery has stepped aside.
+    /// The permit of the concurrency limit. `None` while the delivery waits for a shared transaction.
     pub(crate) permit: Option<OwnedSemaphorePermit>,
     front: Option<OwnedSemaphorePermit>,
     under_way: Option<OwnedSemaphorePermit>,
 }
 
 impl Pass {
-    /// Lets another delivery start, if the limit has room for groups.
+    /// Releases the concurrency permit while this delivery waits for a shared transaction, so that another delivery can
+    /// start. Does nothing unless the limit was made by [`Limit::with_groups`].
     pub(crate) fn step_aside(&mut self) {
         if self.under_way.is_some() {
             self.permit = None;
@@ -80,22 +83,23 @@ impl Pass {
     }
 }
 
-/// Admits deliveries first come, first served, so that one that keeps meeting an outage cannot keep the others from
-/// showing that it is over.
+/// Admits deliveries first come, first served. So a message that keeps failing with an outage cannot starve the other
+/// messages, whose success would show that the outage is over.
 ///
-/// New messages have their own queue, which only their own failures close. Their results tell an outage from a poison
-/// message, so the messages that keep failing must not hold them up.
+/// New messages and retries wait in separate queues, and a failed retry pauses only the retries. The results of new
+/// messages distinguish an outage from a poison message, so messages that keep failing must not delay them.
 pub(crate) struct Gate {
     pub(crate) limit: Limit,
     new: WaitQueue,
     retries: WaitQueue,
-    /// How many messages that have failed before may run at once. They get only half of the limit, since each may run
-    /// until a timeout.
+    /// Bounds how many messages that failed before may run at once. They get only half of the limit, because each may
+    /// run until its timeout.
     failing: Semaphore,
-    /// How many of those have succeeded since any call last failed. A broker counts every redelivery as a failure. Once there
-    /// are as many as the limit has places, redeliveries are a backlog that is catching up, and may use all of them.
+    /// How many previously failed messages have succeeded since any call last failed. A broker counts every redelivery
+    /// as a failure. Once this count reaches the size of the limit, the redeliveries are treated as a backlog that is
+    /// catching up, and may use the whole limit.
     recovered: AtomicUsize,
-    /// The least time between two calls, and when the next one may start.
+    /// The rate limit, if any: the minimum time between two calls, and when the next call may start.
     pace: Option<(Duration, Mutex<Instant>)>,
 }
 
@@ -106,6 +110,7 @@ pub(crate) enum Round {
     Retry,
 }
 
+/// The deliveries that wait for the limit, and the pause that an outage imposes on them.
 struct WaitQueue {
     /// Only as many deliveries wait for the limit as it has permits. So consumers that share the limit take turns,
     /// however many messages each has waiting, and a consumer that has it to itself wakes each delivery only once.
@@ -130,11 +135,13 @@ impl WaitQueue {
 
 impl Gate {
     pub(crate) fn new(limit: Limit, spacing: Option<Duration>) -> Self {
-        let [new, retries] = [(); 2].map(|()| WaitQueue {
+        let wait_queue = || WaitQueue {
             front: Arc::new(Semaphore::new(limit.size)),
             closed_until: std::sync::Mutex::new(None),
             changed: Notify::new(),
-        });
+        };
+        let new = wait_queue();
+        let retries = wait_queue();
         Self {
             failing: Semaphore::new(limit.size.div_ceil(2)),
             recovered: AtomicUsize::new(0),
@@ -145,8 +152,8 @@ impl Gate {
         }
     }
 
-    /// Waits until a delivery may start. The delivery holds no permit of the limit while its queue is closed, since
-    /// other consumers may share the limit.
+    /// Waits until a delivery may start, and returns its permits. While its queue is paused, the delivery holds no
+    /// permit of the limit, because other consumers may share the limit.
     pub(crate) async fn enter(&self, round: Round, has_failed: bool) -> Option<Permits<'_>> {
         let share = if has_failed {
             Some(self.failing.acquire().await.ok()?)
@@ -165,7 +172,7 @@ impl Gate {
         };
         loop {
             let permit = self.paced(self.limit.enter()).await?;
-            // This is created before the time is read, so that it cannot miss a change.
+            // Subscribe before reading `closed_until`, so that no change is missed.
             let changed = queue.changed.notified();
             let Some(until) = queue.closed_until().filter(|until| *until > Instant::now()) else {
                 let pass = Pass {
@@ -174,14 +181,18 @@ impl Gate {
                     under_way,
                 };
                 let is_catching_up = round == Round::First && self.recovered.load(Relaxed) >= self.limit.size;
-                return Some((pass, share.filter(|_| !is_catching_up)));
+                if is_catching_up {
+                    drop(share);
+                    return Some((pass, None));
+                }
+                return Some((pass, share));
             };
             drop(permit);
             timeout_at(until, changed).await.ok();
         }
     }
 
-    /// Notes how a call has ended.
+    /// Records the result of a call in [`Self::recovered`].
     pub(crate) fn called(&self, has_failed_before: bool, has_succeeded: bool) {
         if !has_succeeded {
             self.recovered.store(0, Relaxed);
@@ -190,10 +201,11 @@ impl Gate {
         }
     }
 
-    /// Applies the rate. The pause is counted from the last start, and comes before the permit, which another consumer
-    /// can use meanwhile.
+    /// Sleeps as long as the rate limit requires, and then awaits `start`. The interval is counted from the previous
+    /// start. The sleep comes first, so that another consumer can use the permit meanwhile.
     async fn paced<T>(&self, start: impl Future<Output = T>) -> T {
-        /// Timers are late by up to this much, which would otherwise cap every rate at a thousand a second.
+        /// How late a timer may fire without delaying later calls. Otherwise timers would cap every rate at a thousand
+        /// a second.
         const LATENESS: Duration = Duration::from_millis(2);
         let Some((spacing, next)) = &self.pace else {
             return start.await;
@@ -208,9 +220,9 @@ impl Gate {
         started
     }
 
-    /// Closes the gate for a while, because this call has met an outage.
+    /// Pauses retries after a call failed with an outage. If that call was a message's first, new messages pause too.
     pub(crate) fn close_for(&self, pause: Duration, round: Round) {
-        // One message's `Retry-After` must not stop all others for long.
+        // Cap the pause, so that one message's `Retry-After` cannot stop all other messages for long.
         let until = Some(Instant::now() + pause.min(LONGEST_PAUSE));
         self.retries.set_closed_until(until);
         if round == Round::First {
@@ -218,17 +230,19 @@ impl Gate {
         }
     }
 
+    /// Ends the pause of both queues.
     pub(crate) fn open(&self) {
         self.new.set_closed_until(None);
         self.retries.set_closed_until(None);
     }
 }
 
-/// The pause before one of the loop's own retries, after this many earlier ones. Counts the pause.
+/// Returns the backoff before the loop retries an operation of its own, and increments `earlier`, the number of retries
+/// so far.
 pub(crate) fn next_pause(earlier: &mut u32) -> Duration {
     const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), LONGEST_PAUSE);
     let earlier = std::mem::replace(earlier, earlier.saturating_add(1));
-    // A seed of the simulation has to give the same run each time.
+    // Use no jitter in unit tests, because a seed of the simulation has to give the same run each time.
     if cfg!(test) {
         BACKOFF.delay(earlier)
     } else {

@@ -1,4 +1,5 @@
-//! What a message waits for before its handlers are called: its turn, its replicas' reports, and what blocks a call.
+//! Holds a message back until its handlers may be called: until the earlier messages of its key are settled, the
+//! process has recent news of its replicas, and no pause or outage blocks the call.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +15,17 @@ use crate::delivery::lanes::KeyPermit;
 use crate::delivery::replicas::{Need, Turn};
 use crate::delivery::state::{Blocker, Wait};
 
-/// Each failure of a key withdraws all of its followers. After this many, a message waits for its turn, so that a key whose
-/// messages all fail does not cost a number of calls that grows with their square.
+/// How often a message tries to join its predecessor's transaction, before it just waits for its turn. Each failure
+/// cancels the calls of all later messages of the key. Without this bound, a key whose messages all fail would cost a
+/// quadratic number of calls.
 const MOST_WITHDRAWALS: usize = 3;
 
-/// A delivery that waits this long for its process's report makes the health false.
+/// If a delivery waits this long for the process's next report to the database, the consumer becomes unhealthy.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 impl<DB: Backend> Delivery<'_, DB> {
-    /// Waits in the process until the earlier messages of the key have left it. A follower makes its first call meanwhile.
+    /// Waits until the earlier messages with the same key have left the process. If the message can share its
+    /// predecessor's transaction, its handler is already called during this wait.
     pub(super) async fn wait_for_turn(&mut self) -> Result<(), Interruption> {
         self.follow().await;
         // Wait even if the message was cancelled. Otherwise the next message of its key could start while the previous one
@@ -37,7 +40,9 @@ impl<DB: Backend> Delivery<'_, DB> {
         Ok(())
     }
 
-    /// The address of the message's only handler, if that takes followers. A second handler would get the messages too late.
+    /// Identifies the queue in which the message may share a transaction with its predecessor, by the address of its
+    /// handler. Returns `None` if the handler does not allow that, or if there is a second handler, which would get the
+    /// messages too late.
     pub(super) fn queue(&self) -> Option<usize> {
         match &self.calls[..] {
             [call] if call.target.takes_followers => Some(Arc::as_ptr(&call.target).addr()),
@@ -52,7 +57,8 @@ impl<DB: Backend> Delivery<'_, DB> {
         let Some(settled) = self.key_permit.as_ref().and_then(KeyPermit::settled_predecessor) else {
             return;
         };
-        // For the health, a follower is behind its predecessor for as long as that is unsettled.
+        // Report the message as running only once its predecessor is settled. Until then, the health check sees it as
+        // waiting.
         let reporter = self.tracked.reporter();
         let leading = settled
             .map(|()| reporter(Phase::Running))
@@ -64,18 +70,21 @@ impl<DB: Backend> Delivery<'_, DB> {
         }
     }
 
+    /// Calls the handler as soon as the predecessor has entered the handler's queue. Tries again if the call is
+    /// withdrawn because the predecessor failed.
     async fn call_behind(&mut self, queue: usize) {
         for _ in 0..MOST_WITHDRAWALS {
             let Some(key_permit) = self.key_permit else { return };
             let Some(before) = key_permit.until_queued(queue).await else {
                 return;
             };
-            // The call that finds out whether an outage is over must not be one that is withdrawn.
+            // Do not follow during an outage. Only one call is let through to test the provider, and that call must not
+            // be withdrawn.
             if self.has_outage() {
                 return;
             }
             if self.call_when_admitted(Some(before)).await != Err(Interruption::Withdrawn) {
-                // The predecessor may still need a place in the limit.
+                // Release the concurrency permit, because the predecessor may still need one.
                 self.slot = None;
                 return;
             }
@@ -88,9 +97,14 @@ impl<DB: Backend> Delivery<'_, DB> {
         handlers.any(|handler| inbox.outages.contains(handler))
     }
 
-    /// Lets go of a copy that is not for this version to deliver.
+    /// If the message is a copy from the inbox, checks that this version of the service should deliver it. Otherwise
+    /// returns the copy to the inbox for another version, or discards it if it is for no version, and fails with
+    /// `ForeignCopy`.
     async fn check_copy(&self) -> Result<(), Interruption> {
-        let (Some(handler), Some(service)) = (&self.copy_for, self.shared.service.get()) else {
+        let Some(handler) = &self.copy_for else {
+            return Ok(());
+        };
+        let Some(service) = self.shared.service.get() else {
             return Ok(());
         };
         self.unless_cancelled(self.until_known(Need::Routes)).await?;
@@ -112,7 +126,8 @@ impl<DB: Backend> Delivery<'_, DB> {
         self.unless_cancelled(self.until_known(Need::Unpaused)).await
     }
 
-    /// Waits until the process may act on what it knows of its replicas.
+    /// Waits until the process's view of its replicas is recent enough, and meets `need`. A long wait makes the
+    /// consumer unhealthy.
     pub(super) async fn until_known(&self, need: Need) {
         let Some(replicas) = self.shared.replicas() else { return };
         if replicas.is_known(need) {

@@ -1,4 +1,4 @@
-//! Calls a message's handlers, and judges a call that has panicked or was cancelled.
+//! Calls a message's handlers, and decides what happens after a call that panicked or was cancelled.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,7 +12,7 @@ use idem::{Backend, Received, Verdict};
 use crate::consumer::progress::Phase;
 use crate::delivery::admission::Round;
 use crate::delivery::context::{DEAD_LETTER, Delivery, Interruption, Slot};
-use crate::delivery::handler::{Aborted, Handler, Judged};
+use crate::delivery::handler::{AbortCause, HandlerFn, Judgement};
 use crate::delivery::place::Place;
 use crate::delivery::routing::Target;
 use crate::delivery::state::{Blocker, CallState};
@@ -20,10 +20,12 @@ use crate::error::describe;
 use crate::message::{Message, origin};
 
 impl<DB: Backend> Delivery<'_, DB> {
-    /// Makes one round of calls, in the message's turn.
+    /// Calls each handler that is due and not blocked, once. The earlier messages of the key have left the process by
+    /// now.
     pub(super) async fn call(&mut self) -> Result<(), Interruption> {
         self.block_by_order().await?;
-        // A copy that is held up goes straight back, so that it takes nothing from the limit and the rate of other keys.
+        // If this copy from the inbox is blocked, skip admission and let it go straight back. Otherwise it would use up
+        // permits and rate that other keys need.
         if self.copy_for.is_some() && !self.states().contains(&CallState::Due) {
             self.was_admitted = true;
             return Ok(());
@@ -31,8 +33,9 @@ impl<DB: Backend> Delivery<'_, DB> {
         self.call_when_admitted(None).await
     }
 
-    /// Waits for a place in the limit, and calls the handlers. A follower comes with the link to its predecessor. After a
-    /// cancellation, a handler that is at work may finish, but not one that waits in its queue.
+    /// Waits for a concurrency permit, and calls the handlers that are due. `before` links to the key's previous
+    /// message, if this call may share that message's transaction. If the session is cancelled, a running handler may
+    /// finish, but a call that still waits for its group is dropped.
     pub(super) async fn call_when_admitted(&mut self, before: Option<Arc<Link>>) -> Result<(), Interruption> {
         let gate = &*self.shared.gate;
         let is_follower = before.is_some();
@@ -44,7 +47,8 @@ impl<DB: Backend> Delivery<'_, DB> {
             self.tracked.enter(Phase::Running);
         }
         let order = self.key_permit.as_ref().zip(self.queue()).map(|(permit, queue)| {
-            // A retry may well fail again, and would take its followers with it.
+            // Let the key's next message join only a first try. A retry may well fail again, which would withdraw that
+            // message's call too.
             let invitation = match self.round {
                 Round::First => Some(permit.invitation(queue)),
                 Round::Retry => None,
@@ -52,6 +56,7 @@ impl<DB: Backend> Delivery<'_, DB> {
             (permit.position(before), invitation)
         });
         let place = Place::new(&gate.limit, pass, order);
+
         let cancelled = self.cancelled.clone();
         tokio::select! {
             biased;
@@ -59,6 +64,7 @@ impl<DB: Backend> Delivery<'_, DB> {
             () = cancelled.cancelled().then(|()| place.until(Stage::Queued)) => return Err(Interruption::Cancelled),
             () = place.until(Stage::Withdrawn), if is_follower => return Err(Interruption::Withdrawn),
         }
+
         let is_fine = |state| {
             matches!(
                 state,
@@ -74,7 +80,7 @@ impl<DB: Backend> Delivery<'_, DB> {
         Ok(())
     }
 
-    /// Calls each handler that is due, whatever has become of the others.
+    /// Calls each handler that is due, one after the other. One handler's failure does not skip the others.
     async fn call_due(&mut self, place: &Arc<Place>) {
         for index in 0..self.calls.len() {
             self.calls[index].count_down();
@@ -95,19 +101,22 @@ impl<DB: Backend> Delivery<'_, DB> {
             workers: self.shared.workers.clone(),
             opened: self.opened.clone(),
         };
-        let judged = self.judge(&target.handler, &message, place).await;
-        self.note_call(&target, &judged, &message);
+        let judgement = self.judge(&target.handler, &message, place).await;
+        self.note_call(&target, &judgement, &message);
         let call = &mut self.calls[index];
-        call.end(judged, message.received);
-        if let (Some(inbox), Some(handler)) = (self.shared.inbox(), target.consumer()) {
+        call.end(judgement, message.received);
+        if let Some(inbox) = self.shared.inbox()
+            && let Some(handler) = target.consumer()
+        {
             inbox.outages.note_call(handler, call.state(), call.error());
         }
     }
 
-    /// Counts a call, and logs it if it has failed. A wait for another delivery, or for an earlier version, is no failure.
-    fn note_call(&self, target: &Target<DB>, judged: &Judged, message: &Message<DB>) {
+    /// Counts a call in the metrics, and logs it if it failed. Having to wait for a concurrent delivery, or for an
+    /// earlier version of the aggregate, does not count as a failure.
+    fn note_call(&self, target: &Target<DB>, judgement: &Judgement, message: &Message<DB>) {
         let meters = &self.status().meters;
-        let next = match (judged.verdict, judged.verdict.reason()) {
+        let next = match (judgement.verdict, judgement.verdict.reason()) {
             (_, Reason::Done) => {
                 meters.succeeded.fetch_add(1, Relaxed);
                 return;
@@ -121,12 +130,13 @@ impl<DB: Backend> Delivery<'_, DB> {
         self.log(
             target.consumer(),
             message,
-            message.last_failure().as_deref().unwrap_or(&judged.error),
+            message.last_failure().as_deref().unwrap_or(&judgement.error),
             next,
         );
     }
 
-    /// A routed handler gets a delivery of its own, whose headers lead the replay of its letter back to it alone.
+    /// Returns the message as this handler receives it. A routed handler gets its own `Received`, with headers that
+    /// name the handler, so that a replay of its dead letter goes to that handler alone.
     fn received_by(&self, target: &Target<DB>) -> Received {
         let Some(declared) = target.declared else {
             return self.received.clone();
@@ -136,69 +146,73 @@ impl<DB: Backend> Delivery<'_, DB> {
             .header(origin::HANDLER, declared.name)
     }
 
-    async fn judge(&mut self, handler: &Handler<DB>, message: &Message<DB>, place: &Arc<Place>) -> Judged {
+    /// Calls the handler, and returns its verdict. A panic, a timeout or a lost database also gets a verdict.
+    async fn judge(&mut self, handler: &HandlerFn<DB>, message: &Message<DB>, place: &Arc<Place>) -> Judgement {
         match self.call_handler(handler, message, place).await {
-            Ok(judged) => judged,
-            // A handler with `attempts` also finds a panic to be a crash when it is called again.
-            Err(Aborted::Panicked) => {
+            Ok(judgement) => judgement,
+            // Mark the retry as a redelivery, so that a handler with `attempts` counts the panic as a crash when it is
+            // called again.
+            Err(AbortCause::Panicked) => {
                 self.count.is_redelivered = true;
-                Judged::failed(message, Marked::panicked())
+                Judgement::failed(message, Marked::panicked())
             }
-            Err(Aborted::TimedOut(time)) => {
+            Err(AbortCause::TimedOut(time)) => {
                 let error = format!("the handler was cancelled after its timeout of {time:?}");
                 // The future is boxed. Otherwise every message's task would have its size.
                 Box::pin(self.judge_cancelled(handler, message, place, error)).await
             }
-            Err(Aborted::Abandoned(why)) => match why.excuse() {
-                Some(error) => Judged::of(message, &Err::<(), _>(error)),
+            Err(AbortCause::Abandoned(why)) => match why.excuse() {
+                Some(error) => Judgement::from_result(message, &Err::<(), _>(error)),
                 None => Box::pin(self.judge_cancelled(handler, message, place, why.to_string())).await,
             },
         }
     }
 
-    /// A call that the loop has cancelled is a failed attempt, unless the database is to blame.
+    /// Returns the verdict for a call that the loop cancelled. The call counts as a failed attempt, unless the database
+    /// is unreachable, in which case it counts as an outage.
     async fn judge_cancelled(
         &self,
-        handler: &Handler<DB>,
+        handler: &HandlerFn<DB>,
         message: &Message<DB>,
         place: &Arc<Place>,
         error: String,
-    ) -> Judged {
+    ) -> Judgement {
         if message.time_out(&error) {
-            // A handler with `attempts` records the failure in this call, and does not run its body.
+            // Call the handler once more. It has `attempts`, so it records the failure and does not run its body.
             let unrecorded = Marked::outage(format!("{error}, and the database has not recorded that in time"));
             let recorded = self.call_handler(handler, message, place).await;
-            return recorded.unwrap_or_else(|_| Judged::failed(message, unrecorded));
+            return recorded.unwrap_or_else(|_| Judgement::failed(message, unrecorded));
         }
         let error = match self.shared.settlement.probe_database().await {
             Ok(()) => Marked::transient(error),
             Err(cause) => Marked::outage(format!("{error}: {}", describe(&cause))),
         };
-        Judged::failed(message, error)
+        Judgement::failed(message, error)
     }
 
+    /// Calls the handler once, within a tracing span if that feature is on.
     async fn call_handler(
         &self,
-        handler: &Handler<DB>,
+        handler: &HandlerFn<DB>,
         message: &Message<DB>,
         place: &Arc<Place>,
-    ) -> Result<Judged, Aborted> {
+    ) -> Result<Judgement, AbortCause> {
         message.stop_by(Arc::clone(&self.status().deadline) as _);
-        let judged = handler(message.clone(), Arc::clone(place));
+        let call = handler(message.clone(), Arc::clone(place));
         #[cfg(feature = "opentelemetry")]
-        let judged = {
+        let call = {
             let consumer = &self.status().consumer;
             let span = crate::delivery::otel::span(self.shared.system, consumer, Some(self.count.attempt), message);
-            crate::delivery::otel::run(span, judged, crate::delivery::otel::error_type)
+            crate::delivery::otel::run(span, call, crate::delivery::otel::error_type)
         };
         #[cfg(all(feature = "tracing", not(feature = "opentelemetry")))]
-        let judged = {
+        let call = {
             let consumer = &self.status().consumer;
             let attempt = self.count.attempt;
             let redelivered = message.is_redelivered();
             let span = tracing::info_span!(target: "idem", "consume", consumer, attempt, redelivered);
-            tracing::Instrument::instrument(judged, span)
+            tracing::Instrument::instrument(call, span)
         };
-        judged.await
+        call.await
     }
 }

@@ -6,16 +6,16 @@ use idem::failures::{self, Reason};
 use idem::{Backend, Received, Verdict};
 use tokio::time::Instant;
 
-use crate::delivery::handler::Judged;
+use crate::delivery::handler::Judgement;
 use crate::delivery::routing::Target;
-use crate::delivery::settlement::Unstored;
+use crate::delivery::settlement::PendingLetter;
 use crate::delivery::state::{Blocker, CallState, Culprit, Failure, FailureKind};
 
 /// The call of one handler for one message.
 pub(super) struct HandlerCall<DB: Backend> {
     pub(super) target: Arc<Target<DB>>,
     state: CallState,
-    /// Why the call has failed, or is blocked.
+    /// Why the call failed, or is blocked.
     error: String,
     /// When the delay of a failed call was last counted down.
     counted_at: Instant,
@@ -42,7 +42,7 @@ impl<DB: Backend> HandlerCall<DB> {
         &self.error
     }
 
-    /// The error that the handler itself has returned. A blocked handler has none.
+    /// The error that the handler itself returned. `None` unless the call failed, so also for a blocked call.
     pub(super) fn failure(&self) -> Option<&str> {
         match self.state {
             CallState::Failed(_) => Some(&self.error),
@@ -55,9 +55,10 @@ impl<DB: Backend> HandlerCall<DB> {
         self.error = why.into();
     }
 
-    /// Takes the handler's verdict on what it has received.
-    pub(super) fn end(&mut self, judged: Judged, received: Received) {
-        self.state = match judged.verdict {
+    /// Moves the call to the state that the handler's verdict implies. Keeps `received` if the loop has to store a dead
+    /// letter.
+    pub(super) fn end(&mut self, judgement: Judgement, received: Received) {
+        self.state = match judgement.verdict {
             Verdict::Acknowledge { reason: Reason::Done } => CallState::Done,
             Verdict::Acknowledge { .. } => CallState::Dead { is_stored: true },
             Verdict::DeadLetter { .. } => {
@@ -66,20 +67,21 @@ impl<DB: Backend> HandlerCall<DB> {
             }
             Verdict::Redeliver { after, reason } => CallState::Failed(Failure {
                 kind: kind(reason),
-                culprit: culprit(judged.culprit),
+                culprit: culprit(judgement.culprit),
                 after,
             }),
         };
-        self.error = judged.error;
+        self.error = judgement.error;
         self.counted_at = Instant::now();
     }
 
-    /// Notes that the inbox has a copy for the handler.
+    /// Ends the call, because the inbox now has a copy of the message from which the handler is retried.
     pub(super) fn park(&mut self) {
         self.state = CallState::Parked;
     }
 
-    /// Notes that the message has slept, so whatever has blocked the call has to be checked again.
+    /// Prepares the call for the next round after a sleep. A blocked call becomes due, so that its blocker is checked
+    /// again.
     pub(super) fn wake(&mut self) {
         if let CallState::Blocked(_) = self.state {
             self.state = CallState::Due;
@@ -87,8 +89,9 @@ impl<DB: Backend> HandlerCall<DB> {
         self.count_down();
     }
 
-    /// Makes a failed call due if its delay has passed. The delay holds even if another handler's outage wakes the message
-    /// sooner, which would otherwise use up this handler's attempts.
+    /// Subtracts the elapsed time from a failed call's retry delay, and makes the call due once the delay is over.
+    /// Another handler's outage may wake the message sooner, and retrying then would use up this handler's attempts too
+    /// fast.
     pub(super) fn count_down(&mut self) {
         let CallState::Failed(failure) = &mut self.state else {
             return;
@@ -101,9 +104,10 @@ impl<DB: Backend> HandlerCall<DB> {
         }
     }
 
-    /// The handler's dead letter, if it has failed for good and has not stored one itself.
-    pub(super) fn unstored_letter(&self) -> Option<Unstored> {
-        Some(Unstored {
+    /// Returns the dead letter that the loop has to store, if the handler failed permanently and did not store one
+    /// itself.
+    pub(super) fn unstored_letter(&self) -> Option<PendingLetter> {
+        Some(PendingLetter {
             received: self.letter.clone()?,
             consumer: self.target.consumer().map(str::to_owned),
             reason: self.error.clone(),

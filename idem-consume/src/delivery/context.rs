@@ -1,4 +1,4 @@
-//! All that a delivery knows and holds.
+//! The state of one message while this process delivers it.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -21,7 +21,7 @@ use crate::delivery::lanes::KeyPermit;
 use crate::delivery::place::Place;
 use crate::delivery::session::SessionLink;
 use crate::delivery::settlement::Upstream;
-use crate::delivery::shared::Shared;
+use crate::delivery::shared::ConsumerParts;
 use crate::delivery::state::CallState;
 use crate::message::origin;
 use crate::message::reader::Opened;
@@ -29,12 +29,13 @@ use crate::message::reader::Opened;
 /// What the log says about a message that is not tried again.
 pub(super) const DEAD_LETTER: &str = "is a dead letter";
 
-/// Why a delivery, or one round of its calls, has ended early. Nothing is left for the caller to do.
+/// Why a delivery, or one round of its calls, ended early. The caller has nothing to clean up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Interruption {
     /// The session has ended, so the broker delivers the message again.
     Cancelled,
-    /// A follower's predecessor has not succeeded, so the call has to be made again later.
+    /// The call tried to share a transaction with its key's previous message, which did not succeed. The call has to be
+    /// made again later.
     Withdrawn,
     /// The message is a copy that this version must not deliver. It has been returned to the inbox, or discarded.
     ForeignCopy,
@@ -43,39 +44,41 @@ pub(crate) enum Interruption {
 /// A message's id and what its envelope holds, or why the message cannot be read.
 pub(crate) type Identity = Result<(String, Option<Arc<Opened>>), String>;
 
-/// One message in the process.
+/// A message that this process has received and not yet settled, with its handlers' calls and all that it holds.
 pub(crate) struct Delivery<'a, DB: Backend> {
-    pub(super) shared: &'a Shared<DB>,
+    pub(super) shared: &'a ConsumerParts<DB>,
     pub(super) id: Arc<str>,
     pub(super) received: Received,
     pub(super) opened: Option<Arc<Opened>>,
     pub(super) count: DeliveryCount,
-    /// For a copy from the inbox, the handler that it has waited for.
+    /// If the message is a copy from the inbox, the `consumer` name of the one handler that the copy is for.
     pub(super) copy_for: Option<String>,
     /// For a copy that has a key, its place in that key's order.
     pub(super) copy_place: Option<CopyPlace>,
     /// The key that orders the message, unless it is a copy.
     pub(super) key: Option<Vec<u8>>,
     pub(super) calls: Vec<HandlerCall<DB>>,
-    /// Why the message reaches no handler, unless it is meant to be ignored.
+    /// Why the message cannot be read or routed. `None` for a message that has handlers, or is ignored on purpose.
     pub(super) unroutable: Option<String>,
 
     pub(super) was_admitted: bool,
     pub(super) round: Round,
-    /// Whether the inbox has been offered this round's copies.
+    /// Whether the delivery has already tried to store copies in the inbox since it last slept.
     pub(super) has_tried_inbox: bool,
-    /// Why it has refused one of them.
+    /// Why the inbox refused a copy.
     pub(super) inbox_error: Option<String>,
     pub(super) waiting_since: Option<Instant>,
 
-    /// Held from a round's calls until the message waits or is settled, so that the limit also bounds parking.
+    /// The concurrency permits. They are kept after the calls, until the message waits or is settled, so that the limit
+    /// also bounds the inserts of copies.
     pub(super) slot: Option<Slot<'a>>,
-    /// Makes the health false while an outage or a pause holds the message.
+    /// Keeps the consumer unhealthy while an outage or a pause holds up the message.
     pub(super) hold: Option<(Counted<'a>, Impairment)>,
     pub(super) cancelled: CancellationToken,
     pub(super) upstream: Upstream,
     pub(super) tracked: Tracked,
-    /// The message's place in its lane. The caller owns it, because it has to outlive a panic.
+    /// The message's place in the queue of its key. The caller owns the permit, because it has to outlive a panic of
+    /// the delivery.
     pub(super) key_permit: &'a mut Option<KeyPermit>,
     _reservation: Reservation,
     _unsettled: Counted<'a>,
@@ -88,7 +91,8 @@ pub(crate) struct CopyPlace {
     pub(crate) position: i64,
 }
 
-/// A round's place in the limit, and its part of the share for failing messages.
+/// The permits that one round of calls holds: of the concurrency limit, and of the smaller limit for messages that
+/// failed before.
 pub(super) struct Slot<'a> {
     pub(super) _place: Arc<Place>,
     pub(super) _share: Option<SemaphorePermit<'a>>,
@@ -104,7 +108,7 @@ pub(super) struct DeliveryCount {
 impl DeliveryCount {
     fn received<DB: Backend>(
         &self,
-        shared: &Shared<DB>,
+        shared: &ConsumerParts<DB>,
         payload: Vec<u8>,
         headers: Vec<(String, Vec<u8>)>,
     ) -> Received {
@@ -120,9 +124,9 @@ impl DeliveryCount {
 }
 
 impl<'a, DB: Backend> Delivery<'a, DB> {
-    /// Routes a message that has arrived.
+    /// Creates the delivery of a message that has just arrived, and finds its handlers.
     pub(crate) fn new(
-        shared: &'a Shared<DB>,
+        shared: &'a ConsumerParts<DB>,
         incoming: Incoming,
         identity: Identity,
         tracked: Tracked,
@@ -167,6 +171,7 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
         delivery
     }
 
+    /// Creates a call for each handler of the message. An error is the reason for the message's dead letter.
     fn route(&mut self, identity: Identity) -> Result<(), String> {
         let (id, opened) = identity?;
         let mut targets = (self.shared.route)(&self.received, opened.as_deref())?;
@@ -179,7 +184,8 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
             }
         }
         self.id = id.into();
-        // The budget has counted the bytes that arrived. An envelope that inflates is opened again for each call.
+        // Keep the opened envelope only if it was not decompressed, because the memory budget counts only the bytes
+        // that arrived. A compressed envelope is opened again for each call.
         self.opened = opened.filter(|opened| !opened.is_inflated(self.received.payload()));
         self.calls = targets.into_iter().map(HandlerCall::new).collect();
         Ok(())
@@ -189,6 +195,7 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
         self.calls.iter().map(HandlerCall::state).collect()
     }
 
+    /// Collects what `decide::next` needs to know besides the states of the calls.
     pub(super) fn facts(&self) -> Facts {
         let inbox = self.shared.inbox();
         Facts {
@@ -217,18 +224,19 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
         &self.shared.settlement.status
     }
 
-    /// A `Received` remembers its verdict, so each attempt needs its own.
+    /// Returns a new `Received` for the message. Each attempt needs its own, because a `Received` remembers its
+    /// verdict.
     pub(super) fn received_anew(&self) -> Received {
         let payload = self.received.payload().to_vec();
         let headers = self.received.headers().to_vec();
         self.count.received(self.shared, payload, headers)
     }
 
-    /// Logs the failure of what was received. `next` says what happens to the message.
+    /// Logs a failure of the message. `next` says what happens to the message now, such as [`DEAD_LETTER`].
     pub(super) fn log(&self, consumer: Option<&str>, received: &Received, error: &str, next: &str) {
         let status = self.status();
         let Some(failures) = status.failures.get() else { return };
-        // The loop may yet store a dead letter for it, which needs no second line.
+        // Mark the failure as logged, so that storing its dead letter later does not log it again.
         received.mark_as_logged();
         let consumer = consumer.unwrap_or(&status.consumer);
         let id = origin::text(&self.received, ID_HEADER).unwrap_or_default();
@@ -239,8 +247,8 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
         }
     }
 
-    /// The cancellation wins if both are ready, because a cancelled predecessor gives up its key's permit without being
-    /// settled.
+    /// Awaits `wait`, or fails if the session is cancelled. The cancellation wins if both are ready, because a
+    /// cancelled predecessor releases its key's permit without being settled, and this message must not overtake it.
     pub(super) async fn unless_cancelled<T>(&self, wait: impl Future<Output = T>) -> Result<T, Interruption> {
         match self.cancelled.run_until_cancelled(wait).await {
             Some(output) if !self.cancelled.is_cancelled() => Ok(output),

@@ -15,13 +15,14 @@ use idem::inbox::FirstCopy;
 
 use super::state::{Blocker, CallState, Culprit, Failure, FailureKind, Standing, Wait, WaitReason};
 
-/// A message whose retries take less than this in all stays in the process, even if there is an inbox.
+/// If a message's retry delays add up to less than this, it waits in the process, even if there is an inbox.
 const SHORT_WAIT: Duration = Duration::from_secs(1);
 
-/// From this length on, a wait is worth leaving the process for, even if it would normally stay there.
+/// A message that would normally wait in the process goes to the inbox or the broker if it has to wait at least this
+/// long.
 pub(crate) const LONG_WAIT: Duration = Duration::from_secs(10);
 
-/// After how long a blocked call is looked at again.
+/// How long a blocked call waits before its blocker is checked again.
 pub(crate) const RECHECK: Duration = Duration::from_secs(1);
 
 /// The longest pause between the loop's own retries.
@@ -33,10 +34,10 @@ const LONGEST_POSTPONEMENT: Duration = Duration::from_mins(5);
 /// All that the next step depends on, besides the states of the calls.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Facts {
-    /// Whether the message has been through its consumer's limit, rate and pause at least once.
+    /// Whether the message has passed its consumer's concurrency limit, rate limit and pause at least once.
     pub(crate) was_admitted: bool,
     pub(crate) inbox: Inbox,
-    /// Whether the consumer lets a key's messages overtake a copy that has found a row missing.
+    /// Whether a key's later messages may overtake a copy whose handler failed with `RowNotFound`.
     pub(crate) overtakes_missing_rows: bool,
     pub(crate) order: Order,
     /// One more than the message's known failures.
@@ -47,18 +48,19 @@ pub(crate) struct Facts {
     pub(crate) age: Duration,
     /// Whether the message's last wait was [held](Delay::is_held).
     pub(crate) was_held: bool,
-    /// [`LONG_WAIT`], as far as it returns messages to the broker. Only the simulation sets another time.
+    /// The threshold for returning a waiting message to the broker. It is [`LONG_WAIT`], except in the simulation.
     pub(crate) long_wait: Duration,
 }
 
 /// What the inbox can do for a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Inbox {
-    /// The consumer has none.
+    /// The consumer has no inbox.
     None,
-    /// It may take copies.
+    /// The inbox may store copies of the message.
     Available,
-    /// It has been offered this round's copies. Those that it has refused, because it is full or away, wait without it.
+    /// The delivery has already tried to store this round's copies. If the inbox refused one, because it is full or
+    /// unreachable, that call waits at the broker or in the process.
     Tried,
     /// The message is itself a copy from the inbox.
     IsSource,
@@ -69,13 +71,14 @@ pub(crate) enum Inbox {
 pub(crate) enum Order {
     /// The consumer has no order, or the message has no key.
     None,
-    /// The later messages of its key wait for it.
+    /// The later messages of the key wait for this message.
     InLane,
-    /// It has come too early, and has let them pass.
+    /// The message arrived before an earlier version of its aggregate, and has let the later messages of its key pass.
     LeftLane,
 }
 
-/// The copies that one handler has of a key. A handler that no process has is never asked about.
+/// The queue of copies that wait in the inbox for one handler and one key. Lanes of handlers that no process has are
+/// never looked up.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Lane<'a> {
     pub(crate) handler: &'a str,
@@ -88,22 +91,23 @@ pub(crate) struct Lane<'a> {
 pub(crate) enum Precedence {
     None,
     Always,
-    /// Those whose message was not routed to the call's handler too. The handlers of one message are independent.
+    /// Only the copies whose message was not also routed to the call's handler, because the handlers of one message are
+    /// independent of each other.
     UnlessRoutedToBoth,
 }
 
 /// What a delivery does next. A `call` is an index into the states.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Wait for a place in the limit, and call the handlers that are due.
+    /// Wait for a concurrency permit, and call the handlers that are due.
     Call,
     /// Store a copy in the inbox for each of these calls, and then decide again.
     Park(Vec<(usize, Wait)>),
-    /// Give a copy back to the inbox, to wait as this call has to.
+    /// Return the message, which is a copy, to the inbox. `wait` is derived from the call with the index `call`.
     ReturnToInbox {
         call: usize,
         wait: Wait,
-        /// Whether the call may have met an outage.
+        /// Whether the call's failure may be due to an outage.
         is_in_doubt: bool,
     },
     /// Return the message to the broker for the time `best`, or for no less than `least`. If the broker can do neither,
@@ -129,7 +133,7 @@ pub(crate) struct Delay {
     pub(crate) call: usize,
     pub(crate) cause: Cause,
     pub(crate) after: Duration,
-    /// Whether the wait makes the health false at once.
+    /// Whether the wait makes the consumer unhealthy at once.
     pub(crate) is_held: bool,
     /// Whether the wait is deliberate, and so does not count towards a stall.
     pub(crate) is_expected: bool,
@@ -138,22 +142,26 @@ pub(crate) struct Delay {
 /// Why a whole message waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// A call has met an outage, or is blocked and cannot be parked. Other messages would fare no better, so the consumer
-    /// starts none during the delay.
+    /// A call failed with an outage, or is blocked and cannot move to the inbox. Other messages would fare no better,
+    /// so the consumer starts none during the delay.
     Outage,
     /// An operator has paused a handler, and only the process can keep the message for it.
     Pause,
-    /// This uses up an attempt.
+    /// A handler failed with a transient error. Only this cause uses up an attempt.
     Error,
+    /// A handler failed, and only other messages can show whether that is an outage.
     Undecided,
+    /// A concurrent delivery has the message, or the outcome of an external call is still unknown.
     InFlight,
-    /// The earlier version may be behind this one in its lane, so the message leaves the lane.
+    /// An earlier version of the aggregate is missing. That version may be queued behind this message, so this message
+    /// gives up its place in its key's order.
     Early,
 }
 
 /// Decides what to do with a message whose handlers' calls are in these states.
 pub(crate) fn next(calls: &[CallState], facts: &Facts) -> Step {
-    // Even a message without handlers is admitted, so that a pause holds for it.
+    // A message without handlers also goes through `Step::Call` once, so that it is not acknowledged while the consumer
+    // is paused.
     if !facts.was_admitted || calls.contains(&CallState::Due) {
         return Step::Call;
     }
@@ -174,16 +182,18 @@ pub(crate) fn next(calls: &[CallState], facts: &Facts) -> Step {
 /// own copy, if it comes from the inbox.
 pub(crate) fn precedence(caller: &str, position: Option<i64>, lane: &Lane<'_>) -> Precedence {
     if lane.handler == caller {
-        // The inbox only delivers the first copy of a lane.
+        // A new message waits behind its handler's copies. A copy does not, because the inbox delivers only the first
+        // copy of a lane.
         return match position {
             Some(_) => Precedence::None,
             None => Precedence::Always,
         };
     }
-    // A lane can have an old row behind its first one, if a transaction has committed late. Comparing only the first rows
-    // keeps two lanes from waiting for each other.
+    // Compare only the first rows of the two lanes. A lane can have an older row behind its first one, if a transaction
+    // committed late, and comparing those could make two lanes wait for each other.
     let is_later = position.is_some_and(|own| own < lane.first.position);
-    // This call may be the one that writes the missing row. A copy that waits for a version has left its lane.
+    // Do not wait for a copy that found a row missing, because this call may be the one that writes the row. A copy
+    // that waits for an earlier version needs no check here, since it has left its lane.
     if is_later || lane.first.is_row_missing || lane.standing != Standing::Running {
         Precedence::None
     } else {
@@ -191,7 +201,8 @@ pub(crate) fn precedence(caller: &str, position: Option<i64>, lane: &Lane<'_>) -
     }
 }
 
-/// The last step of a message for which no call has to wait.
+/// Chooses the last step once no call has to wait: a dead letter if any call is dead, and otherwise the
+/// acknowledgement.
 fn settle(calls: &[CallState]) -> Step {
     let dead = |is_stored| calls.iter().rposition(|call| *call == CallState::Dead { is_stored });
     match dead(false).or(dead(true)) {
@@ -200,16 +211,21 @@ fn settle(calls: &[CallState]) -> Step {
     }
 }
 
-/// The one delay that serves all calls that have to wait, if any have to.
+/// Combines the waits of all calls into one delay for the message. Returns `None` if no call has to wait.
 fn delay(calls: &[CallState], facts: &Facts) -> Option<Delay> {
     let longest = |causes: &[Cause]| {
         let waits = calls.iter().enumerate().filter_map(|(call, state)| {
             let (cause, after) = own_delay(*state, facts)?;
-            causes.contains(&cause).then_some((call, after))
+            if causes.contains(&cause) {
+                Some((call, after))
+            } else {
+                None
+            }
         });
         waits.max_by_key(|(_, after)| *after)
     };
-    // These come first. An outage's delay also stops other messages, so no failure's delay prolongs it.
+    // Outages and pauses take priority. An outage's delay also stops other messages, so another handler's longer retry
+    // delay must not prolong it.
     if let Some((call, after)) = longest(&[Cause::Outage, Cause::Pause]) {
         let has_outage = longest(&[Cause::Outage]).is_some();
         return Some(Delay {
@@ -220,11 +236,11 @@ fn delay(calls: &[CallState], facts: &Facts) -> Option<Delay> {
             is_expected: false,
         });
     }
-    // The first of these that applies counts. An early version is last, because it may only leave its lane if no other
-    // handler needs its place there.
+    // The first of these causes that any call has becomes the message's cause. `Early` is last, because the message may
+    // give up its place in its key's order only if no other handler needs that place.
     let causes = [Cause::Error, Cause::Undecided, Cause::InFlight, Cause::Early];
     let (cause, (call, _)) = causes.iter().find_map(|cause| Some((*cause, longest(&[*cause])?)))?;
-    // The broker remembers no handler's own delay, so the message waits for the longest.
+    // Wait for the longest delay of any call, because the broker cannot remember a separate delay for each handler.
     let (_, after) = longest(&causes)?;
     Some(Delay {
         call,
@@ -234,16 +250,18 @@ fn delay(calls: &[CallState], facts: &Facts) -> Option<Delay> {
         is_expected: match cause {
             Cause::Error => true,
             Cause::Undecided => false,
-            // These use no attempt, so short ones could be repeated forever.
+            // `InFlight` and `Early` use up no attempt, so short waits could repeat forever. Count those towards a
+            // stall.
             _ => after >= facts.long_wait,
         },
     })
 }
 
-/// Why and for how long one call keeps its message from being settled.
+/// Returns why and for how long one call keeps its message from being settled, or `None` if it does not.
 fn own_delay(call: CallState, facts: &Facts) -> Option<(Cause, Duration)> {
     match call {
-        // A marked dead letter takes the call over. It has no place in an order, so it will not do for a message with one.
+        // Without an inbox, a paused handler gets the message as a dead letter that is marked for replay, so nothing
+        // waits. Dead letters keep no place in a key's order, so this is not done for an ordered message.
         CallState::Blocked(Blocker::Paused) if facts.inbox == Inbox::None && facts.order == Order::None => None,
         CallState::Blocked(Blocker::Paused) => Some((Cause::Pause, RECHECK)),
         CallState::Blocked(_) => Some((Cause::Outage, RECHECK)),
@@ -261,8 +279,8 @@ fn own_delay(call: CallState, facts: &Facts) -> Option<(Cause, Duration)> {
     }
 }
 
-/// A copy always waits in the inbox, however short the wait is. Functions that share a `consumer` share one copy, which
-/// waits as strictly as any of them has to.
+/// Sends a copy back to the inbox, however short its wait is. Functions that share a `consumer` share one copy, which
+/// gets the strictest of their waits.
 fn return_to_inbox(calls: &[CallState], facts: &Facts, delay: Delay) -> Option<Step> {
     let (call, wait) = waits(calls, facts).max_by_key(|(_, wait)| (wait.holds_key, wait.after))?;
     Some(Step::ReturnToInbox {
@@ -272,6 +290,7 @@ fn return_to_inbox(calls: &[CallState], facts: &Facts, delay: Delay) -> Option<S
     })
 }
 
+/// Chooses the calls that should wait in the inbox. Returns `None` if there are none.
 fn park(calls: &[CallState], facts: &Facts) -> Option<Step> {
     let copies: Vec<_> = waits(calls, facts)
         .filter(|(call, wait)| belongs_in_inbox(calls[*call], *wait, facts))
@@ -283,14 +302,15 @@ fn park(calls: &[CallState], facts: &Facts) -> Option<Step> {
     }
 }
 
-/// A message stays in the process for as long as other messages would meet the same obstacle, or it is about to be
-/// finished anyway.
+/// Whether a call should wait in the inbox. It stays in the process instead if other messages would meet the same
+/// obstacle, or if its wait is short.
 fn belongs_in_inbox(call: CallState, wait: Wait, facts: &Facts) -> bool {
     let CallState::Failed(failure) = call else {
-        // An inbox that cannot be read would not take a copy either.
+        // A blocked call moves to the inbox, unless the inbox could not be read, in which case the insert would fail
+        // too.
         return call != CallState::Blocked(Blocker::LookupFailed);
     };
-    // What this call waits for may be behind it in its lane.
+    // Move the call out of the way at once, because the message that it waits for may be queued behind it.
     if !wait.holds_key {
         return true;
     }
@@ -298,12 +318,17 @@ fn belongs_in_inbox(call: CallState, wait: Wait, facts: &Facts) -> bool {
     match wait.reason {
         WaitReason::Outage => !is_database,
         WaitReason::InFlight => wait.after >= LONG_WAIT,
-        _ if is_database => wait.after >= LONG_WAIT,
-        _ => wait.after.saturating_add(facts.waited) >= SHORT_WAIT,
+        _ => {
+            if is_database {
+                wait.after >= LONG_WAIT
+            } else {
+                wait.after.saturating_add(facts.waited) >= SHORT_WAIT
+            }
+        }
     }
 }
 
-/// How each call that has to wait would do so in the inbox.
+/// Returns the index of each blocked or failed call, and how its copy would wait in the inbox.
 fn waits(calls: &[CallState], facts: &Facts) -> impl Iterator<Item = (usize, Wait)> {
     calls.iter().enumerate().filter_map(|(call, state)| match *state {
         CallState::Blocked(blocker) => Some((call, wait_of_blocked(blocker, facts))),
@@ -315,11 +340,11 @@ fn waits(calls: &[CallState], facts: &Facts) -> impl Iterator<Item = (usize, Wai
 fn wait_of_blocked(blocker: Blocker, facts: &Facts) -> Wait {
     let is_copy = facts.inbox == Inbox::IsSource;
     let after = match blocker {
-        // The copy is woken when the other handler's lane moves. It only has to look by itself for rarer changes, such as
-        // a pause, and does so less often as it ages.
+        // The copy is woken when the other handler's first copy changes. It polls only for rarer changes, such as a
+        // pause, and does so less often as it ages.
         Blocker::OtherHandler if is_copy => (facts.age / 4).clamp(RECHECK, LONGEST_PAUSE),
         Blocker::LookupFailed => RECHECK,
-        // A call that was not made stays due, so that it comes before those that have failed.
+        // Give the copy no delay, so that a call that was never made runs before the calls that failed.
         _ => Duration::ZERO,
     };
     Wait {
@@ -337,15 +362,19 @@ fn wait_of_blocked(blocker: Blocker, facts: &Facts) -> Wait {
 fn wait_of_failed(failure: Failure, facts: &Facts) -> Wait {
     let is_row_missing = failure.culprit == Culprit::MissingRow;
     let is_overtaken = failure.kind == FailureKind::Early || (is_row_missing && facts.overtakes_missing_rows);
-    Wait {
-        reason: match failure.kind {
-            // The circuit breaker takes many missing rows for an outage, which they are not.
-            _ if is_row_missing => WaitReason::MissingRow,
+    // Check for a missing row first: the circuit breaker mistakes many missing rows for an outage.
+    let reason = if is_row_missing {
+        WaitReason::MissingRow
+    } else {
+        match failure.kind {
             FailureKind::Error => WaitReason::Failed,
             FailureKind::Outage | FailureKind::Undecided => WaitReason::Outage,
             FailureKind::InFlight => WaitReason::InFlight,
             FailureKind::Early => WaitReason::Early,
-        },
+        }
+    };
+    Wait {
+        reason,
         after: failure.after,
         attempt: facts
             .attempt
@@ -354,16 +383,17 @@ fn wait_of_failed(failure: Failure, facts: &Facts) -> Wait {
     }
 }
 
-/// The broker counts each return as a delivery, so an outage or a wait for another delivery only goes there if it is long.
+/// Decides whether the message waits at the broker, and for how long. The broker counts each return as a delivery, so a
+/// wait for an outage or for a concurrent delivery goes there only if it is long.
 fn return_to_broker(delay: Delay, facts: &Facts) -> Option<Step> {
-    // The later messages of its key would overtake it at the broker.
+    // Keep an ordered message in the process, because the later messages of its key would overtake it at the broker.
     if facts.order == Order::InLane && delay.cause != Cause::Early {
         return None;
     }
     let after = delay.after;
     let long = facts.long_wait;
-    // Brokers deliver a message that is due before a new one. So a message that makes room stays away for longer than it
-    // has waited. Otherwise it would take the room that the next one makes.
+    // A message that is returned to free its prefetch slot stays away for longer than it has waited so far. Brokers
+    // deliver a due message before a new one, so it would otherwise take the slot that the next returned message frees.
     let to_make_room = facts.waited.saturating_mul(2).min(LONGEST_POSTPONEMENT).max(after);
     // The loop's own pauses are shorter than this, so a longer one is a provider's `Retry-After`.
     let is_retry_after = after > long.saturating_add(2 * LONGEST_PAUSE);
@@ -371,11 +401,12 @@ fn return_to_broker(delay: Delay, facts: &Facts) -> Option<Step> {
         Cause::Undecided if delay.is_held => (after, to_make_room),
         Cause::Error | Cause::Undecided | Cause::Early => (after, after),
         Cause::Outage if is_retry_after => (after, after),
-        // A call that comes too soon only says how much longer to wait.
+        // A shorter delay is acceptable here: if the message comes back too soon, its call only reports how much longer
+        // to wait.
         Cause::InFlight if after.max(facts.waited) >= long => (after.min(long / 10), to_make_room),
         Cause::Outage | Cause::InFlight | Cause::Pause => return None,
     };
-    // A retry without a delay is made at once, here.
+    // Make a retry without a delay in this process, without going through the broker.
     if least.is_zero() {
         return None;
     }

@@ -18,27 +18,29 @@ use crate::error::describe;
 use crate::gather::{Bounds, Gatherer};
 use crate::message::Message;
 
-pub(crate) type Handler<DB> =
-    Box<dyn Fn(Message<DB>, Arc<Place>) -> BoxFuture<'static, Result<Judged, Aborted>> + Send + Sync>;
+/// A user's closure or routed function, in the form in which the loop calls it.
+pub(crate) type HandlerFn<DB> =
+    Box<dyn Fn(Message<DB>, Arc<Place>) -> BoxFuture<'static, Result<Judgement, AbortCause>> + Send + Sync>;
 
-/// Why the user's closure has no result.
+/// Why the user's closure ended without returning a result.
 #[derive(Clone, Copy)]
-pub(crate) enum Aborted {
+pub(crate) enum AbortCause {
     Panicked,
     TimedOut(Duration),
     Abandoned(Abandoned),
 }
 
+/// The result of one call of a handler: the verdict for the broker, and what went wrong.
 #[derive(Clone)]
-pub(crate) struct Judged {
+pub(crate) struct Judgement {
     pub(crate) verdict: Verdict,
     /// The text of the handler's error. Empty after a success.
     pub(crate) error: String,
     pub(crate) culprit: Culprit,
 }
 
-impl Judged {
-    pub(crate) fn of<T: Handled, E: AsError<Kind>, Kind>(received: &Received, result: &Result<T, E>) -> Self {
+impl Judgement {
+    pub(crate) fn from_result<T: Handled, E: AsError<Kind>, Kind>(received: &Received, result: &Result<T, E>) -> Self {
         Self::new(received.verdict(result), result)
     }
 
@@ -52,32 +54,34 @@ impl Judged {
     }
 
     pub(crate) fn failed(received: &Received, error: Marked) -> Self {
-        Self::of(received, &Err::<(), _>(error))
+        Self::from_result(received, &Err::<(), _>(error))
     }
 }
 
-/// Runs the user's code, and catches its panic, its timeout, which `clock` measures, and the loss of its database.
+/// Runs the user's code, and returns an error if it panics, if it exceeds `timeout`, or if the watchdog finds that its
+/// database is gone. `clock` completes once the call has run for the given time.
 pub(crate) async fn guarded<T, C: Future>(
     watchdog: &Watchdog,
     timeout: Option<Duration>,
     clock: impl FnOnce(Duration) -> C,
     call: impl Future<Output = T>,
-) -> Result<T, Aborted> {
+) -> Result<T, AbortCause> {
     let call = std::pin::pin!(watchdog.watch(AssertUnwindSafe(call).catch_unwind()));
     let ended = match timeout {
         Some(time) => tokio::select! {
             biased;
             ended = call => ended,
-            // The call may use up the task's budget at each poll.
-            _ = tokio::task::unconstrained(clock(time)) => return Err(Aborted::TimedOut(time)),
+            // Poll the timer outside tokio's cooperative budget, which the call may use up at each poll.
+            _ = tokio::task::unconstrained(clock(time)) => return Err(AbortCause::TimedOut(time)),
         },
         None => call.await,
     };
-    ended.map_err(Aborted::Abandoned)?.map_err(|_| Aborted::Panicked)
+    ended.map_err(AbortCause::Abandoned)?.map_err(|_| AbortCause::Panicked)
 }
 
-/// The handler for a user's closure, whose error may be any handler's, or none's.
-pub(crate) fn of_closure<DB, F, Fut, T, E, Kind>(handler: F, timeout: Option<Duration>) -> Handler<DB>
+/// Wraps the closure of `Consumer::run`. The closure may call any `#[idempotent]` function, or none, so the verdict is
+/// derived from the closure's own result.
+pub(crate) fn for_closure<DB, F, Fut, T, E, Kind>(handler: F, timeout: Option<Duration>) -> HandlerFn<DB>
 where
     DB: Backend,
     F: Fn(Message<DB>) -> Fut + Send + Sync + 'static,
@@ -85,46 +89,48 @@ where
     T: Handled,
     E: AsError<Kind>,
 {
-    let judged = move |message: Message<DB>| {
+    let judge = move |message: Message<DB>| {
         let received = message.received.clone();
-        handler(message).map(move |result| Judged::of(&received, &result))
+        handler(message).map(move |result| Judgement::from_result(&received, &result))
     };
-    single(judged, timeout)
+    single(judge, timeout)
 }
 
-pub(crate) fn single<DB, F, Fut>(handler: F, timeout: Option<Duration>) -> Handler<DB>
+/// Wraps a function that handles one message, and adds the timeout and the protection against panics.
+pub(crate) fn single<DB, F, Fut>(handler: F, timeout: Option<Duration>) -> HandlerFn<DB>
 where
     DB: Backend,
     F: Fn(Message<DB>) -> Fut + Send + Sync + 'static,
-    Fut: Future<Output = Judged> + Send + 'static,
+    Fut: Future<Output = Judgement> + Send + 'static,
 {
     let handler = Arc::new(handler);
     Box::new(move |message, place| {
         let handler = Arc::clone(&handler);
         Box::pin(async move {
-            // The message's previous call may have been cancelled while it had stepped aside.
+            // Take a concurrency permit again if needed: the message's previous call may have been cancelled after it
+            // had released its permit to wait for a group.
             place.come_back().await;
             let received = message.received.clone();
             let watchdog = message.workers.watchdog().clone();
-            let judged = Box::pin(async { handler(message).await });
+            let call = Box::pin(async { handler(message).await });
             guarded(
                 &watchdog,
                 timeout,
                 |time| place.has_run_for(time),
-                place.run(&received, judged),
+                place.run(&received, call),
             )
             .await
         })
     })
 }
 
-/// The handler for a user's closure that takes batches. `limit` bounds the batches that run at once.
+/// Wraps a closure that takes batches of up to `size` messages. `limit` bounds the batches that run at once.
 pub(crate) fn batched<DB, F, Fut, T, E, Kind>(
     handler: F,
     size: usize,
     limit: Limit,
     timeout: Option<Duration>,
-) -> Handler<DB>
+) -> HandlerFn<DB>
 where
     DB: Backend,
     F: Fn(Vec<Message<DB>>) -> Fut + Send + Sync + 'static,
@@ -134,24 +140,26 @@ where
     Kind: 'static,
 {
     let handler = Arc::new(handler);
-    let handler: Batch<DB> = Arc::new(move |messages| {
+    let handler: BatchFn<DB> = Arc::new(move |messages| {
         let handler = Arc::clone(&handler);
         let watchdog = messages.first().map(|message| message.workers.watchdog().clone());
-        let judged = async move {
+        let running = async move {
             let results = idem::batch(messages.clone(), move |messages| handler(messages)).await;
             let results = messages.iter().zip(results);
-            results.map(|(message, result)| Judged::of(message, &result)).collect()
+            results
+                .map(|(message, result)| Judgement::from_result(message, &result))
+                .collect()
         };
         Box::pin(async move {
             match watchdog {
-                Some(watchdog) => guarded(&watchdog, timeout, tokio::time::sleep, Box::pin(judged)).await,
+                Some(watchdog) => guarded(&watchdog, timeout, tokio::time::sleep, Box::pin(running)).await,
                 None => Ok(Vec::new()),
             }
         })
     });
     let bounds = Bounds {
         most_requests: size,
-        // The consumer's budget has counted the bytes.
+        // A batch needs no limit in bytes, because the consumer's memory budget already bounds the messages.
         most_bytes: usize::MAX,
         bytes: |_| 0,
     };
@@ -160,33 +168,36 @@ where
         async move {
             tokio::select! {
                 biased;
-                // All of its deliveries have been cancelled.
+                // Drop the batch once all of its deliveries have been cancelled.
                 () = callers.gone() => {}
-                judged = isolate(&handler, messages) => callers.answer(judged),
+                results = isolate(&handler, messages) => callers.answer(results),
             }
         }
     });
     Box::new(move |message, _| {
         let answer = gatherer.submit(message);
-        answer.map(|judged| judged.unwrap_or(Err(Aborted::Panicked))).boxed()
+        answer
+            .map(|judgement| judgement.unwrap_or(Err(AbortCause::Panicked)))
+            .boxed()
     })
 }
 
-type Batch<DB> = Arc<dyn Fn(Vec<Message<DB>>) -> BoxFuture<'static, Result<Vec<Judged>, Aborted>> + Send + Sync>;
+type BatchFn<DB> =
+    Arc<dyn Fn(Vec<Message<DB>>) -> BoxFuture<'static, Result<Vec<Judgement>, AbortCause>> + Send + Sync>;
 
-/// Runs a batch. A panic or a timeout loses all its results, so each message then runs alone. The messages that were
-/// not the cause succeed, or turn out to be duplicates.
-async fn isolate<DB: Backend>(handler: &Batch<DB>, messages: Vec<Message<DB>>) -> Vec<Result<Judged, Aborted>> {
+/// Runs a batch, and returns a result for each message. A panic or a timeout loses all results, so each message is then
+/// run alone. The messages that were not the cause then succeed, or turn out to be duplicates.
+async fn isolate<DB: Backend>(handler: &BatchFn<DB>, messages: Vec<Message<DB>>) -> Vec<Result<Judgement, AbortCause>> {
     match handler(messages.clone()).await {
-        Ok(judged) => judged.into_iter().map(Ok).collect(),
+        Ok(judgements) => judgements.into_iter().map(Ok).collect(),
         Err(aborted) if messages.len() == 1 => vec![Err(aborted)],
         Err(_) => {
-            let mut judged = Vec::new();
+            let mut results = Vec::new();
             for message in messages {
                 let alone = handler(vec![message]).await;
-                judged.push(alone.and_then(|mut judged| judged.pop().ok_or(Aborted::Panicked)));
+                results.push(alone.and_then(|mut judgements| judgements.pop().ok_or(AbortCause::Panicked)));
             }
-            judged
+            results
         }
     }
 }

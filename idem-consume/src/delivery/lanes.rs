@@ -1,7 +1,8 @@
 //! Makes the messages of each key take effect, and be settled, one after the other.
 //!
-//! A message waits until its predecessor is settled. But while the predecessor is in the queue of a group or a batch, the
-//! message may *follow* it into that queue, where the runtime keeps their order. `tests/stress/model` has the protocol.
+//! The messages of one key form a *lane*, in which each waits until its predecessor is settled. But while the
+//! predecessor waits in a handler's queue for a shared transaction, the message may *follow* it into that queue, where
+//! the runtime keeps their order. `tests/stress/model` has a model of the protocol.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,18 +11,20 @@ use std::time::Instant;
 use idem::coalescing::{Link, Position};
 use tokio::sync::watch;
 
-/// The handler in whose queue a message has last been, by its address, and the link to that delivery. The channel closes
-/// when the message is settled.
-type Queued = Option<(usize, Arc<Link>)>;
+/// What a message tells its successor through a `watch` channel: the address of the handler whose queue it entered
+/// last, and the link to that call. The channel closes when the message is settled.
+type QueueNotice = Option<(usize, Arc<Link>)>;
 
 /// The last message that has joined each key's lane.
 #[derive(Default)]
 pub(crate) struct Lanes {
-    last: HashMap<Vec<u8>, watch::Receiver<Queued>>,
+    last: HashMap<Vec<u8>, watch::Receiver<QueueNotice>>,
+    /// The size of `last` at which the keys whose messages are all settled are removed.
     sweep_at: usize,
 }
 
 impl Lanes {
+    /// Appends a message to its key's lane.
     pub(crate) fn join(&mut self, key: Vec<u8>, hash: u64) -> KeyPermit {
         if self.last.len() >= self.sweep_at {
             self.last.retain(|_, last| last.has_changed().is_ok());
@@ -44,8 +47,8 @@ pub(crate) struct KeyPermit {
     pub(crate) key: Vec<u8>,
     hash: u64,
     arrived: Instant,
-    before: Option<watch::Receiver<Queued>>,
-    own: watch::Sender<Queued>,
+    before: Option<watch::Receiver<QueueNotice>>,
+    own: watch::Sender<QueueNotice>,
 }
 
 impl KeyPermit {
@@ -63,33 +66,43 @@ impl KeyPermit {
         Some(async move { while before.changed().await.is_ok() {} })
     }
 
-    /// Waits until the predecessor enters this handler's queue, or enters it again. Returns `None` if it is settled, or is
-    /// for another handler.
+    /// Waits until the predecessor enters this handler's queue, or enters it again, and returns the link to its call.
+    /// Returns `None` if the predecessor is settled, or is for another handler.
     pub(crate) async fn until_queued(&mut self, handler: usize) -> Option<Arc<Link>> {
         let before = self.before.as_mut()?;
         before.changed().await.ok()?;
         before.has_changed().ok()?;
         let (queued_for, link) = before.borrow_and_update().clone()?;
-        (queued_for == handler).then_some(link)
+        if queued_for == handler { Some(link) } else { None }
     }
 
-    /// The message's position, for a call that follows this link or is made in its turn.
+    /// Describes the message's place in its key's order to the runtime. `before` links to the predecessor's call if
+    /// this call follows it, and is `None` if the predecessor is settled.
     pub(crate) fn position(&self, before: Option<Arc<Link>>) -> Position {
-        let (key, arrived) = (self.hash, self.arrived);
-        Position { key, arrived, before }
+        Position {
+            key: self.hash,
+            arrived: self.arrived,
+            before,
+        }
     }
 
-    /// What lets the next message follow a call of this handler.
+    /// Returns the handle with which a call of this handler lets the key's next message follow it into the queue.
     pub(crate) fn invitation(&self, handler: usize) -> Invitation {
-        Invitation(handler, self.own.clone())
+        Invitation {
+            handler,
+            successor: self.own.clone(),
+        }
     }
 }
 
-/// See [`KeyPermit::invitation`].
-pub(crate) struct Invitation(usize, watch::Sender<Queued>);
+/// Tells a key's next message that it may follow this message into a handler's queue.
+pub(crate) struct Invitation {
+    handler: usize,
+    successor: watch::Sender<QueueNotice>,
+}
 
 impl Invitation {
     pub(crate) fn send(self, link: Arc<Link>) {
-        self.1.send_replace(Some((self.0, link)));
+        self.successor.send_replace(Some((self.handler, link)));
     }
 }

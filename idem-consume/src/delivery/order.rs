@@ -11,14 +11,16 @@ use crate::delivery::state::Blocker;
 use crate::delivery::store::{Search, Watch};
 
 /// A message's place in its key's order.
-struct Turn<'a> {
+struct KeyPosition<'a> {
     service: &'a ServiceParts,
     key: Vec<u8>,
-    /// The message's row, if it is a copy.
+    /// The id of the message's row in the inbox, if the message is a copy.
     position: Option<i64>,
 }
 
 impl<DB: Backend> Delivery<'_, DB> {
+    /// Blocks each call that has to wait for an earlier message of its key in the inbox. If the inbox cannot be read,
+    /// blocks all unfinished calls.
     pub(super) async fn block_by_order(&mut self) -> Result<(), Interruption> {
         let Some(service) = self.shared.service.get().filter(|service| service.inbox.is_some()) else {
             return Ok(());
@@ -31,9 +33,10 @@ impl<DB: Backend> Delivery<'_, DB> {
         if self.calls.iter().all(|call| call.state().has_ended()) {
             return Ok(());
         }
-        // Only the replicas' reports say which handlers other versions have, and which are paused.
+        // Wait for recent reports from the replicas. Only those say which handlers other versions have, and which are
+        // paused.
         self.unless_cancelled(self.until_known(Need::Routes)).await?;
-        let turn = Turn { service, key, position };
+        let turn = KeyPosition { service, key, position };
         // The future is boxed. Otherwise every message's task would have its size.
         if let Err(error) = Box::pin(self.block_by_lanes(turn)).await {
             for call in self.calls.iter_mut().filter(|call| !call.state().has_ended()) {
@@ -43,9 +46,11 @@ impl<DB: Backend> Delivery<'_, DB> {
         Ok(())
     }
 
-    async fn block_by_lanes(&mut self, turn: Turn<'_>) -> Result<(), String> {
+    /// Looks up each handler's first copy of the key, and blocks the calls that have to wait for one of those handlers.
+    async fn block_by_lanes(&mut self, turn: KeyPosition<'_>) -> Result<(), String> {
         let standings = turn.service.replicas.handlers();
-        // A copy only has to ask about other handlers, because the inbox keeps the order of its own lane.
+        // If this is a copy and there is no other handler, skip the lookup: the inbox itself keeps one handler's copies
+        // in order.
         if turn.position.is_some() && standings.len() == 1 {
             return Ok(());
         }
@@ -53,15 +58,18 @@ impl<DB: Backend> Delivery<'_, DB> {
         let firsts = turn.service.store.first_copies(&turn.key, &handlers).await?;
         let mut lanes = Vec::new();
         for ((handler, &standing), first) in standings.iter().zip(firsts) {
-            lanes.extend(first.map(|first| Lane {
-                handler,
-                standing,
-                first,
-            }));
+            if let Some(first) = first {
+                lanes.push(Lane {
+                    handler,
+                    standing,
+                    first,
+                });
+            }
         }
         let mut watched = lanes.iter().find(|lane| Some(lane.first.position) == turn.position);
         if turn.position.is_some() && watched.is_none() {
-            // The copy has left its lane, as an early version does.
+            // This copy has given up its place in the key's order, as one does that waits for an earlier version.
+            // Nothing blocks it.
             return Ok(());
         }
         for call in self.calls.iter_mut().filter(|call| !call.state().has_ended()) {
@@ -77,9 +85,12 @@ impl<DB: Backend> Delivery<'_, DB> {
                 None => {}
             }
         }
-        // A copy that is held up watches the lane that it waits for. One that is called watches its own, for which other
-        // handlers may be waiting.
-        if let (Some(position), Some(lane)) = (turn.position, watched) {
+        // Have a lane checked again once this copy is settled, to wake the copies that wait for that lane. A blocked
+        // copy watches the lane that blocks it. Any other copy watches its own lane, for which other handlers may be
+        // waiting.
+        if let Some(position) = turn.position
+            && let Some(lane) = watched
+        {
             let watch = Watch {
                 key: turn.key,
                 lane_of: lane.handler.to_owned(),
@@ -92,14 +103,14 @@ impl<DB: Backend> Delivery<'_, DB> {
     }
 }
 
-impl Turn<'_> {
-    /// A lane with a copy that has to go before this handler's call.
+impl KeyPosition<'_> {
+    /// Finds a lane with a copy that has to be handled before the call of the handler `caller`.
     async fn lane_ahead<'l>(
         &self,
         caller: &'static str,
         lanes: &'l [Lane<'l>],
     ) -> Result<Option<&'l Lane<'l>>, String> {
-        // This needs no further query, so it is tried first.
+        // Check the caller's own lane first, because that needs no further query.
         for lane in lanes {
             if precedence(caller, self.position, lane) == Precedence::Always {
                 return Ok(Some(lane));

@@ -8,10 +8,10 @@ use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
 use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 
-use crate::delivery::handler::{Aborted, Judged};
+use crate::delivery::handler::{AbortCause, Judgement};
 use crate::message::Message;
 
-/// The span for one call of a handler. A replay has no `attempt`.
+/// Creates the span for one call of a handler. `attempt` is `None` for the replay of a dead letter.
 pub(crate) fn span<DB: Backend>(system: &str, consumer: &str, attempt: Option<u32>, message: &Message<DB>) -> Span {
     let span = tracing::info_span!(
         target: "idem",
@@ -25,7 +25,7 @@ pub(crate) fn span<DB: Backend>(system: &str, consumer: &str, attempt: Option<u3
         "messaging.operation.type" = "process",
         messaging.destination.name = message.topic(),
         messaging.consumer.group.name = consumer,
-        messaging.message.id = idem::observe::shows_keys().then(|| message.id()),
+        messaging.message.id = if idem::observe::shows_keys() { Some(message.id()) } else { None },
         "error.type" = Empty,
     );
     if !span.is_disabled()
@@ -44,20 +44,20 @@ pub(crate) async fn run<T>(span: Span, call: impl Future<Output = T>, error_type
     let result = call.instrument(span.clone()).await;
     if let Some(error_type) = error_type(&result) {
         span.record("error.type", error_type.as_str());
-        // The error's own text may quote the payload.
+        // Record only the error's type, because its text may quote the payload.
         span.set_status(Status::error(error_type));
     }
     result
 }
 
 /// The `error.type` of a call by the loop.
-pub(crate) fn error_type(result: &Result<Judged, Aborted>) -> Option<String> {
-    match result.as_ref().map(|judged| judged.verdict.reason()) {
+pub(crate) fn error_type(result: &Result<Judgement, AbortCause>) -> Option<String> {
+    match result.as_ref().map(|judgement| judgement.verdict.reason()) {
         Ok(Reason::Done) => None,
         Ok(reason) => Some(reason.to_string()),
-        Err(Aborted::Panicked) => Some("panicked".to_owned()),
-        Err(Aborted::TimedOut(_)) => Some("timed_out".to_owned()),
-        Err(Aborted::Abandoned(_)) => Some("abandoned".to_owned()),
+        Err(AbortCause::Panicked) => Some("panicked".to_owned()),
+        Err(AbortCause::TimedOut(_)) => Some("timed_out".to_owned()),
+        Err(AbortCause::Abandoned(_)) => Some("abandoned".to_owned()),
     }
 }
 
@@ -69,17 +69,21 @@ fn producer(received: &Received) -> Option<SpanContext> {
         let is_hex = |part: &&str| part.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
         parts.next().filter(|part| part.len() == digits).filter(is_hex)
     };
-    let (version, trace, span, flags) = (hex(2)?, hex(32)?, hex(16)?, hex(2)?);
-    // Only a later version may have more parts.
+    let version = hex(2)?;
+    let trace = hex(32)?;
+    let span = hex(16)?;
+    let flags = hex(2)?;
+    // The specification forbids version `ff`, and allows further parts only in versions after `00`.
     if version == "ff" || (version == "00" && parts.next().is_some()) {
         return None;
     }
-    let (trace, span) = (TraceId::from_hex(trace).ok()?, SpanId::from_hex(span).ok()?);
+    let trace = TraceId::from_hex(trace).ok()?;
+    let span = SpanId::from_hex(span).ok()?;
     let flags = TraceFlags::new(u8::from_str_radix(flags, 16).ok()?) & TraceFlags::SAMPLED;
     Some(SpanContext::new(trace, span, flags, true, trace_state(received))).filter(SpanContext::is_valid)
 }
 
-/// All headers `tracestate` as one list, which is empty if it is invalid.
+/// Joins all `tracestate` headers into one list. Returns an empty list if the result is invalid.
 fn trace_state(received: &Received) -> TraceState {
     let lists = received.headers().iter();
     let lists: Vec<_> = lists
@@ -89,8 +93,8 @@ fn trace_state(received: &Received) -> TraceState {
     lists.join(",").parse().unwrap_or_default()
 }
 
-/// The `traceparent` and the `tracestate` of the current span. If the layer's filter hides that span, OpenTelemetry's
-/// own context has the nearest one that it shows.
+/// Returns the `traceparent` and the `tracestate` of the current span. If the layer's filter hides that span, uses
+/// OpenTelemetry's own context, which has the nearest visible span.
 fn current_span() -> Option<(String, String)> {
     let headers = |context: &Context| {
         let span = context.span();

@@ -16,7 +16,8 @@ pub(crate) struct Outages {
     by_handler: Mutex<BTreeMap<&'static str, Outage>>,
 }
 
-/// One handler's outage. It makes the health false until the handler gets through, or nothing waits for it.
+/// One handler's outage. It keeps the consumer unhealthy until a call of the handler gets through, or no message waits
+/// for the handler.
 struct Outage {
     paused_until: Instant,
     _impairment: Impairment,
@@ -30,8 +31,8 @@ impl Outages {
         }
     }
 
-    /// Whether the handler may be called now. After a pause, one call goes first, because calls to a provider that hangs
-    /// would otherwise take all the places of the other handlers.
+    /// Returns whether the handler may be called now. When a pause ends, only one call is let through, and the pause is
+    /// renewed. Otherwise calls to a provider that hangs would take all permits from the other handlers.
     pub(crate) fn admit(&self, handler: &str) -> bool {
         let now = Instant::now();
         match self.lock().get_mut(handler) {
@@ -54,20 +55,22 @@ impl Outages {
         self.lock().contains_key(handler)
     }
 
-    /// Learns from the state that a call of the handler has ended in.
+    /// Begins, prolongs or ends the handler's outage, depending on how its latest call ended.
     pub(crate) fn note_call(&self, handler: &'static str, state: CallState, error: &str) {
         let CallState::Failed(failure) = state else {
             return self.end(handler);
         };
         match (failure.kind, failure.culprit) {
-            // The circuit breaker takes many missing rows for an outage. A pause would hold up the messages that write them.
+            // A missing row is no outage, although the circuit breaker mistakes many of them for one. A pause would
+            // hold up the messages that write those rows.
             (_, Culprit::MissingRow) | (FailureKind::Error | FailureKind::Early, _) => self.end(handler),
             (FailureKind::Outage, Culprit::Other) => self.begin(handler, failure.after, error),
             (FailureKind::Outage | FailureKind::Undecided | FailureKind::InFlight, _) => self.try_again(handler),
         }
     }
 
-    /// Pauses the handler. One message's `Retry-After` must not stop all others for long.
+    /// Pauses the handler. The pause is capped, so that one message's `Retry-After` cannot stop all other messages for
+    /// long.
     fn begin(&self, handler: &'static str, pause: Duration, error: &str) {
         let paused_until = Instant::now() + pause.min(LONGEST_PAUSE);
         let error = &error[..error.floor_char_boundary(500)];
@@ -80,7 +83,7 @@ impl Outages {
         self.lock().entry(handler).or_insert_with(begin).paused_until = paused_until;
     }
 
-    /// Lets another call try soon, because the last one has not shown whether the handler's outage is over.
+    /// Shortens the handler's pause, because its latest call did not show whether the outage is over.
     fn try_again(&self, handler: &str) {
         if let Some(outage) = self.lock().get_mut(handler) {
             outage.paused_until = outage.paused_until.min(Instant::now() + RECHECK);

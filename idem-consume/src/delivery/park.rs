@@ -11,39 +11,41 @@ use crate::delivery::state::{Blocker, CallState, Wait};
 use crate::delivery::store::{Parcel, Purpose, Store};
 use crate::error::{Error, Resubscribe, describe};
 
-/// Why one try to store something has not succeeded.
-pub(super) enum NotStored {
+/// Why one try to store a message or a dead letter did not succeed.
+pub(super) enum StoreError {
     Failed(String),
     Interrupted(Interruption),
 }
 
-impl From<Interruption> for NotStored {
+impl From<Interruption> for StoreError {
     fn from(interruption: Interruption) -> Self {
         Self::Interrupted(interruption)
     }
 }
 
-impl From<Error> for NotStored {
+impl From<Error> for StoreError {
     fn from(error: Error) -> Self {
         Self::Failed(describe(&error))
     }
 }
 
 impl<DB: Backend> Delivery<'_, DB> {
-    /// Tries once to store each copy. A call whose copy is refused keeps its state: it may well succeed before the inbox
-    /// has room again.
+    /// Tries once to store a copy of the message in the inbox for each of these calls. If the inbox refuses a copy,
+    /// that call keeps its state and is retried as without an inbox: it may well succeed before the inbox has room
+    /// again.
     pub(super) async fn park(&mut self, copies: Vec<(usize, Wait)>) {
         self.has_tried_inbox = true;
         for (index, wait) in copies {
             let call = &self.calls[index];
-            let (Some(store), Some(handler)) = (self.shared.store(), call.target.consumer()) else {
+            let Some(store) = self.shared.store() else { continue };
+            let Some(handler) = call.target.consumer() else {
                 continue;
             };
             let parcel = Parcel {
                 handler,
                 message: &self.received,
                 sent: self.count.sent,
-                // A message that has left its lane does not return to it.
+                // If the message has given up its place in its key's order, its copy gets no key either.
                 key: self.key_permit.as_ref().map(|permit| &permit.key[..]),
                 purpose: Purpose::Wait {
                     wait,
@@ -57,19 +59,26 @@ impl<DB: Backend> Delivery<'_, DB> {
         }
     }
 
-    /// Stores the message for each handler that only another version has, and for each that is still paused. This has to
-    /// come before any acknowledgement. Returns whether the message is only for other versions, and so needs no dead letter.
+    /// Stores the message for each handler that only another running version of the service has, and for each handler
+    /// that is still paused. This has to come before any acknowledgement. Returns `true` if only other versions have a
+    /// route for the message, so that it needs no dead letter.
     pub(super) async fn hand_over(&self) -> Result<bool, Interruption> {
-        // A copy is for one handler, and its message has been handed over before.
-        let (Some(service), None) = (self.shared.service.get(), &self.copy_for) else {
+        // Skip a copy from the inbox: it is for one handler, and its original message was already handed over.
+        if self.copy_for.is_some() {
+            return Ok(false);
+        }
+        let Some(service) = self.shared.service.get() else {
             return Ok(false);
         };
+
         self.tracked.enter(Phase::Settling);
         self.until_known(Need::Routes).await;
         let mut recipients = self.recipients_in_order(&*service.replicas)?;
         let is_theirs = recipients.iter().any(|recipient| recipient.offered_to.is_none());
         for call in &self.calls {
-            if let (CallState::Blocked(Blocker::Paused), Some(handler)) = (call.state(), call.target.consumer()) {
+            if call.state() == CallState::Blocked(Blocker::Paused)
+                && let Some(handler) = call.target.consumer()
+            {
                 recipients.push(Recipient {
                     handler: handler.to_owned(),
                     offered_to: None,
@@ -84,7 +93,8 @@ impl<DB: Backend> Delivery<'_, DB> {
         Ok(is_theirs && service.replicas.has_no_route(&self.received))
     }
 
-    /// Finds the other versions' handlers for the message, unless one of them could get it ahead of an earlier message.
+    /// Returns the other versions' handlers for the message. Ends the session instead if one of those handlers could
+    /// get this message ahead of an earlier one.
     ///
     /// A message that was acknowledged before the handler was known can still come again: Kafka's offset may be stuck behind
     /// a slow record, and any broker may miss an acknowledgement. The handler has no claim for that message, and would apply
@@ -102,8 +112,9 @@ impl<DB: Backend> Delivery<'_, DB> {
         Ok(recipients)
     }
 
-    async fn hand_over_once(&self, store: &dyn Store, recipient: &Recipient) -> Result<(), NotStored> {
-        // Messages for other versions must not take more connections than this version's would.
+    async fn hand_over_once(&self, store: &dyn Store, recipient: &Recipient) -> Result<(), StoreError> {
+        // Take a concurrency permit, so that storing messages for other versions uses no more connections than handling
+        // them would.
         let _permit = self.unless_cancelled(self.shared.gate.limit.enter()).await?;
         let parcel = Parcel {
             handler: &recipient.handler,
@@ -117,22 +128,22 @@ impl<DB: Backend> Delivery<'_, DB> {
         };
         let stored = timeout(self.shared.settlement.deadline, store.put(parcel)).await;
         let stored = stored.map_err(Error::cannot("store a message for another replica"))?;
-        stored.map_err(NotStored::Failed)
+        stored.map_err(StoreError::Failed)
     }
 
-    /// Holds the message in the process until `store` succeeds. It is told whether it has failed before. After the first
-    /// failure, the health is false.
+    /// Retries `store` with backoff until it succeeds, and keeps the message in the process meanwhile. The argument of
+    /// `store` says whether an earlier try failed. From the first failure on, the consumer is unhealthy.
     pub(super) async fn until_stored<F>(&self, store: impl Fn(bool) -> F) -> Result<(), Interruption>
     where
-        F: Future<Output = Result<(), NotStored>>,
+        F: Future<Output = Result<(), StoreError>>,
     {
         let mut pauses = 0;
         let mut hold = None;
         loop {
             let error = match store(hold.is_some()).await {
                 Ok(()) => return Ok(()),
-                Err(NotStored::Interrupted(interruption)) => return Err(interruption),
-                Err(NotStored::Failed(error)) => error,
+                Err(StoreError::Interrupted(interruption)) => return Err(interruption),
+                Err(StoreError::Failed(error)) => error,
             };
             hold.get_or_insert_with(|| self.status().hold(&error));
             self.status().report_text(error);

@@ -1,7 +1,7 @@
-//! A running message's place in the limit, and the clock of its timeout.
+//! A running message's permit of the concurrency limit, and the timer of its timeout.
 //!
-//! Every message starts within the limit. A delivery with `coalesce` then reports when it waits for a group. Meanwhile its
-//! place is free for the next message, and its clock stands still.
+//! Every message starts with a permit. A delivery with `coalesce` then reports when it waits for a shared transaction.
+//! During that wait, its permit is released for the next message, and its timeout does not run.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -17,29 +17,33 @@ use tokio::time::timeout;
 use crate::delivery::admission::{Limit, Pass};
 use crate::delivery::lanes::Invitation;
 
+/// Holds a message's permits during one round of calls, and releases and retakes them as the runtime reports progress.
 pub(crate) struct Place {
     limit: Limit,
     stage: watch::Sender<Stage>,
-    state: Mutex<State>,
+    state: Mutex<PlaceState>,
 }
 
-struct State {
+struct PlaceState {
     pass: Pass,
+    /// Whether a delivery began to wait for its group during the current poll.
     may_step_aside: bool,
-    /// How many of the call's deliveries have not stepped aside. One of them may be calling an effect.
+    /// How many of the deliveries that the call started are not waiting for a group. The permit is kept while there are
+    /// any, because one of them may be calling a provider.
     ungrouped: usize,
     position: Option<Position>,
     invitation: Option<Invitation>,
 }
 
 impl Place {
-    /// `order` is for a call that may follow its predecessor, and be followed.
+    /// Creates the place of an admitted call. `order` is set if the call may share a transaction with other messages of
+    /// its key: its position, and the handle that lets the next message follow.
     pub(crate) fn new(limit: &Limit, pass: Pass, order: Option<(Position, Option<Invitation>)>) -> Arc<Self> {
         let (position, invitation) = order.unzip();
         Arc::new(Self {
             limit: limit.clone(),
             stage: watch::Sender::new(Stage::Running),
-            state: Mutex::new(State {
+            state: Mutex::new(PlaceState {
                 pass,
                 may_step_aside: false,
                 ungrouped: 0,
@@ -49,11 +53,12 @@ impl Place {
         })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, PlaceState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs one call. The place is freed only between polls, when all deliveries that the call has joined have started.
+    /// Runs one call, and releases the permit once all of its deliveries wait for a group. This is checked only between
+    /// polls, so that deliveries which the call runs concurrently have all started by then.
     pub(crate) async fn run<F: Future>(self: &Arc<Self>, received: &Received, call: F) -> F::Output {
         self.state().ungrouped = 0;
         received.report_to(Arc::<Self>::downgrade(self));
@@ -69,7 +74,7 @@ impl Place {
         .await
     }
 
-    /// Completes once the call has been at work for this long since it last waited for other deliveries.
+    /// Completes once the call has run for `time` without interruption. A wait for other deliveries restarts the timer.
     pub(crate) async fn has_run_for(&self, time: Duration) {
         let mut stage = self.stage.subscribe();
         loop {

@@ -9,19 +9,19 @@ use crate::delivery::state::Standing;
 
 /// What the process has last read about its replicas. It may act on that only while it [is known](Self::is_known).
 pub(crate) trait Replicas: Send + Sync {
-    /// Whether the last report is recent enough, and meets the need.
+    /// Whether the last report to the database is recent enough to act on, and meets `need`.
     fn is_known(&self, need: Need) -> bool;
 
     /// Completes once [`is_known`](Self::is_known) holds.
     fn until_known(&self, need: Need) -> BoxFuture<'_, ()>;
 
-    /// Why the last report has failed.
+    /// Why the last report failed, if it did.
     fn last_error(&self) -> Option<String>;
 
     /// Whether an operator has paused this handler by its name.
     fn has_paused(&self, handler: &str) -> bool;
 
-    /// The handlers that this process has, or another that is alive, and how each stands.
+    /// The handlers of this process and of all live replicas, each with whether it is running, paused or lagging.
     fn handlers(&self) -> BTreeMap<String, Standing>;
 
     /// Whether a route of this process leads the message to this handler.
@@ -30,7 +30,7 @@ pub(crate) trait Replicas: Send + Sync {
     /// A number that rises whenever the process learns of a version with other routes.
     fn generation(&self) -> u64;
 
-    /// The handlers to which another version would lead this message, and this one does not.
+    /// The handlers to which another version routes this message, and this version does not.
     fn recipients(&self, message: &Received) -> Vec<Recipient>;
 
     /// Whether this version can read the message, and has no handler for it.
@@ -54,17 +54,18 @@ pub(crate) enum Need {
 pub(crate) struct Recipient {
     /// The handler's `consumer`.
     pub(crate) handler: String,
-    /// The other version's way of reading types, if it is not this one's. Only that version can then tell whether the
-    /// message is for the handler.
+    /// How the other version finds a message's type, if it does so differently from this version. In that case only the
+    /// other version can tell whether the message is for the handler.
     pub(crate) offered_to: Option<String>,
     pub(crate) has_inbox: bool,
 }
 
-/// Who should deliver a waiting copy or a dead letter.
+/// Which version of the service should deliver a copy from the inbox, or replay a dead letter.
 #[derive(PartialEq, Eq)]
 pub(crate) enum Turn {
     Ours,
     Theirs,
-    /// The message was only offered, and turns out not to be for the handler.
+    /// Another version stored the message because it could not tell whether the message is for the handler, and it is
+    /// not.
     Nobodys,
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use idem::{Backend, Received};
 
-use crate::delivery::handler::Handler;
+use crate::delivery::handler::HandlerFn;
 use crate::message::reader::Opened;
 
 /// Finds the handlers of a message. An error makes the message a dead letter.
@@ -13,10 +13,11 @@ pub(crate) type Route<DB> =
 
 /// A handler that messages are routed to.
 pub(crate) struct Target<DB: Backend> {
-    pub(crate) handler: Handler<DB>,
-    /// The handler's registration, under which it gets its own dead letters. A consumer's closure has none.
+    pub(crate) handler: HandlerFn<DB>,
+    /// What `#[idempotent]` registered for the handler, including the name under which its dead letters are stored.
+    /// `None` for the closure of `Consumer::run`.
     pub(crate) declared: Option<&'static idem::retention::Handler>,
-    /// Whether a key's messages may wait in the handler's queue together.
+    /// Whether several messages of one key may wait in the handler's queue together, to share a transaction.
     pub(crate) takes_followers: bool,
 }
 
@@ -26,8 +27,8 @@ impl<DB: Backend> Target<DB> {
     }
 }
 
-/// The route that leads every message to this closure.
-pub(crate) fn always<DB: Backend>(handler: Handler<DB>) -> Route<DB> {
+/// Returns a route that sends every message to this handler.
+pub(crate) fn always<DB: Backend>(handler: HandlerFn<DB>) -> Route<DB> {
     let target = Arc::new(Target {
         handler,
         declared: None,

@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::error::Error;
 
-/// How a delivery reaches its session.
+/// A delivery's handle to its session with the broker, through which it can end that session.
 pub(crate) struct SessionLink {
     cancelled: CancellationToken,
     failures: mpsc::UnboundedSender<Error>,
@@ -35,7 +35,7 @@ impl SessionLink {
         self.oldest_generation.fetch_min(generation, Relaxed);
     }
 
-    /// Whether a message may have been settled without regard to a route of this generation.
+    /// Whether this session may have settled a message before the routes of this generation were known.
     pub(super) fn has_settled_before(&self, generation: u64) -> bool {
         self.oldest_generation.load(Relaxed) < generation
     }

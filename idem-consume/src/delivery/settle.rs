@@ -9,13 +9,14 @@ use crate::consumer::progress::Phase;
 use crate::delivery::admission::Round;
 use crate::delivery::calls::HandlerCall;
 use crate::delivery::context::{DEAD_LETTER, Delivery, Interruption};
-use crate::delivery::park::NotStored;
-use crate::delivery::settlement::Unstored;
+use crate::delivery::park::StoreError;
+use crate::delivery::settlement::PendingLetter;
 use crate::message::origin;
 
 impl<DB: Backend> Delivery<'_, DB> {
+    /// Stores the message for other versions and paused handlers, if there are any, and then acknowledges it.
     pub(super) async fn acknowledge(&mut self) -> Result<(), Interruption> {
-        // The message has got through, so any outage is over.
+        // The message got through, so end any pause that an outage caused.
         self.shared.gate.open();
         self.end_calls();
         self.hand_over().await?;
@@ -23,11 +24,12 @@ impl<DB: Backend> Delivery<'_, DB> {
         Ok(())
     }
 
-    /// Settles a message that at least one handler has given up. The broker is told the error of this call.
+    /// Settles a message for which at least one handler failed permanently. The broker is given the error of the call
+    /// with this index.
     pub(super) async fn dead_letter(&mut self, call: usize) -> Result<(), Interruption> {
         let letters: Vec<_> = self.calls.iter().filter_map(HandlerCall::unstored_letter).collect();
         if letters.is_empty() {
-            // A handler has stored its own letter, so the database works.
+            // A handler stored its own dead letter, so the database works. End any pause that an outage caused.
             self.shared.gate.open();
         }
         self.end_calls();
@@ -43,7 +45,7 @@ impl<DB: Backend> Delivery<'_, DB> {
             self.send_acknowledgement().await;
             return Ok(());
         }
-        let letter = Unstored {
+        let letter = PendingLetter {
             consumer: self.copy_for.clone(),
             received: self.received_for_letter(),
             reason: reason.clone(),
@@ -52,7 +54,8 @@ impl<DB: Backend> Delivery<'_, DB> {
         self.settle_as_dead(&reason, &[letter]).await
     }
 
-    /// The letter of a copy is only for that copy's handler, because the others have had the message.
+    /// Returns the message to store as a dead letter. For a copy from the inbox, adds headers that limit a replay to
+    /// the copy's handler, because the other handlers already had the message.
     fn received_for_letter(&self) -> Received {
         if self.copy_for.is_none() {
             return self.received.clone();
@@ -62,15 +65,15 @@ impl<DB: Backend> Delivery<'_, DB> {
             .header(origin::HANDLER, origin::ANY_FUNCTION)
     }
 
-    /// Frees the message's place in the limit, and ends its hold on the health.
+    /// Releases the message's concurrency permits, and stops reporting it in the health check.
     fn end_calls(&mut self) {
         self.slot = None;
         self.hold = None;
     }
 
-    /// Stores the dead letters that the table lacks, then sends the message down the broker's own route, and only then
-    /// acknowledges it.
-    async fn settle_as_dead(&self, reason: &str, letters: &[Unstored]) -> Result<(), Interruption> {
+    /// Stores the dead letters that no handler stored, then forwards the message to the broker's own dead-letter
+    /// destination, and only then acknowledges it. Retries until the first two steps succeed.
+    async fn settle_as_dead(&self, reason: &str, letters: &[PendingLetter]) -> Result<(), Interruption> {
         let left = AtomicUsize::new(letters.len());
         let store = |has_failed| self.store_and_forward(reason, letters, &left, has_failed);
         // The future is boxed. Otherwise every message's task would have its size.
@@ -79,15 +82,17 @@ impl<DB: Backend> Delivery<'_, DB> {
         Ok(())
     }
 
-    /// `left` counts the letters that are still to be stored, so that a second try does not repeat the others.
+    /// Tries once to store the dead letters and to forward the message. `left` counts the letters that are still to be
+    /// stored, so that a retry does not store any twice.
     async fn store_and_forward(
         &self,
         reason: &str,
-        letters: &[Unstored],
+        letters: &[PendingLetter],
         left: &AtomicUsize,
         has_failed: bool,
-    ) -> Result<(), NotStored> {
-        // A flood of bad messages must not take more connections than good ones would.
+    ) -> Result<(), StoreError> {
+        // Go through the concurrency limit, so that a flood of bad messages takes no more connections than good ones
+        // would.
         self.tracked.enter(Phase::Ready);
         let permits = self
             .unless_cancelled(self.shared.gate.enter(Round::First, has_failed))

@@ -16,7 +16,7 @@ use crate::error::Error;
 /// How long a server may take to answer. The brokers' own deadlines are shorter, and give better errors.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(40);
 
-/// What all deliveries of a consumer settle with.
+/// Sends a consumer's acknowledgements, postponements and dead letters. All its deliveries share one.
 pub(crate) struct Settlement {
     pub(crate) status: Arc<Status>,
     pub(crate) letters: Box<dyn Letters>,
@@ -30,8 +30,8 @@ pub(crate) struct Upstream {
 }
 
 /// A dead letter that the loop has to store, because no handler has.
-pub(crate) struct Unstored {
-    /// `None` for the loop's own name.
+pub(crate) struct PendingLetter {
+    /// The name to store the letter under. `None` stands for the name of the `Consumer` itself.
     pub(crate) consumer: Option<String>,
     pub(crate) received: Received,
     pub(crate) reason: String,
@@ -51,8 +51,9 @@ impl Settlement {
         is_sent
     }
 
-    /// The delay after which the broker will deliver the message again, if it has taken the message back. If the broker
-    /// cannot wait as long as is wanted, a shorter delay is tried, down to the least.
+    /// Asks the broker to take the message back, and to deliver it again after `wanted`. If the broker cannot wait that
+    /// long, halves the delay, down to `least`. Returns the delay that the broker accepted, or `None` if the message
+    /// stays in this process.
     pub(crate) async fn postpone(
         &self,
         upstream: &Upstream,
@@ -77,7 +78,7 @@ impl Settlement {
     }
 
     /// Stores a dead letter. Returns `false` if the letter is too large for the table.
-    pub(crate) async fn store(&self, letter: &Unstored) -> Result<bool, Error> {
+    pub(crate) async fn store(&self, letter: &PendingLetter) -> Result<bool, Error> {
         let consumer = letter.consumer.as_ref().unwrap_or(&self.status.consumer);
         let storing = async {
             match self.letters.put(consumer, &letter.received, &letter.reason).await {
@@ -89,8 +90,9 @@ impl Settlement {
         self.in_time("store a dead letter", storing).await
     }
 
+    /// Sends the message to the broker's own dead-letter destination.
     pub(crate) async fn forward(&self, upstream: &Upstream, mut letter: Letter<'_>) -> Result<(), Error> {
-        // The reason becomes a header, and headers have to fit into a frame.
+        // Truncate the reason, because it becomes a header, and headers have to fit into one frame.
         letter.reason = &letter.reason[..letter.reason.floor_char_boundary(1000)];
         let forwarding = upstream.handle.forward(letter);
         self.in_time("forward a dead letter", forwarding).await
@@ -110,8 +112,8 @@ impl Settlement {
     }
 }
 
-/// What the loop needs from the table of dead letters. The simulation has its own, since its clock does not wait for a
-/// server.
+/// What the loop needs from the table of dead letters. This is a trait so that the simulation can replace the table,
+/// since its paused clock does not wait for a real server.
 pub(crate) trait Letters: Send + Sync {
     fn put<'a>(
         &'a self,
@@ -120,13 +122,13 @@ pub(crate) trait Letters: Send + Sync {
         reason: &'a str,
     ) -> BoxFuture<'a, Result<(), idem::Error>>;
 
-    /// Whether the table can be read.
+    /// Succeeds if the table can be read.
     fn probe(&self) -> BoxFuture<'_, Result<(), idem::Error>>;
 }
 
 impl<DB: Backend> Letters for DeadLetters<DB> {
-    /// Stores no key: only the handler knows its key, which need not be the id, and a claim under the wrong one could
-    /// block another message.
+    /// Stores the letter without a key. Only the handler knows its key, which need not be the message's id, and a claim
+    /// under the wrong key could block another message.
     fn put<'a>(
         &'a self,
         consumer: &'a str,

@@ -13,7 +13,8 @@ use crate::delivery::routing::Route;
 use crate::delivery::settlement::Settlement;
 use crate::delivery::store::Store;
 
-pub(crate) struct Shared<DB: Backend> {
+/// The settings and handles that all deliveries of one consumer use.
+pub(crate) struct ConsumerParts<DB: Backend> {
     pub(crate) system: &'static str,
     pub(crate) workers: Workers<DB>,
     pub(crate) policy: Policy,
@@ -34,13 +35,14 @@ pub(crate) struct ServiceParts {
     pub(crate) inbox: Option<InboxParts>,
 }
 
+/// What a consumer needs if its messages may wait in the inbox.
 #[derive(Clone)]
 pub(crate) struct InboxParts {
     pub(crate) outages: Arc<Outages>,
     pub(crate) overtakes_missing_rows: bool,
 }
 
-impl<DB: Backend> Shared<DB> {
+impl<DB: Backend> ConsumerParts<DB> {
     pub(crate) fn replicas(&self) -> Option<&dyn Replicas> {
         Some(&*self.service.get()?.replicas)
     }

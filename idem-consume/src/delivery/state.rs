@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Where one handler stands with one message.
+/// How far one handler has got with one message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CallState {
     /// The handler is called next, unless something blocks it.
@@ -11,7 +11,7 @@ pub(crate) enum CallState {
     Blocked(Blocker),
     /// The handler has failed, and is due again after the failure's delay.
     Failed(Failure),
-    /// The inbox has a copy for the handler, so the call goes on from there.
+    /// A copy of the message is stored in the inbox, and the handler is retried from that copy.
     Parked,
     /// The message has taken effect, now or earlier.
     Done,
@@ -29,9 +29,9 @@ pub(crate) enum Blocker {
     EarlierCopy,
     /// An earlier message of the key waits in the inbox for another handler.
     OtherHandler,
-    /// The inbox cannot be asked whether one does.
+    /// The query for earlier messages of the key in the inbox failed.
     LookupFailed,
-    /// Another message has met an outage in this handler. Only a consumer with an inbox blocks calls for that.
+    /// This handler failed with an outage for another message. Only a consumer with an inbox blocks calls for that.
     Outage,
     /// An operator has paused the handler.
     Paused,
@@ -46,7 +46,7 @@ pub(crate) enum Standing {
     Lagging,
 }
 
-/// How a call has failed, if it is tried again.
+/// A failure after which the call is retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) kind: FailureKind,
@@ -55,14 +55,14 @@ pub(crate) struct Failure {
     pub(crate) after: Duration,
 }
 
-/// Only [`Error`](Self::Error) uses up an attempt.
+/// Why a call has to be retried. Only [`Error`](Self::Error) uses up an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FailureKind {
     /// A transient error, a panic or a timeout.
     Error,
     /// The database or a provider is unavailable, so other messages would fail too.
     Outage,
-    /// Only other messages can show whether this is an outage.
+    /// The error may be an outage or the message's own fault. Only the results of other messages can show which.
     Undecided,
     /// Another delivery has the message, or the outcome of an external call is still unknown.
     InFlight,
@@ -73,16 +73,16 @@ pub(crate) enum FailureKind {
 /// What a failure is due to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Culprit {
-    /// The database, which all handlers share, has a passing fault.
+    /// The database, which all handlers share, had a transient error.
     Database,
-    /// A query has found no row, which another message may write.
+    /// A query found no row. Another message may yet write that row.
     MissingRow,
     /// Something else, such as a provider.
     Other,
 }
 
 impl CallState {
-    /// Whether this delivery has nothing more to call the handler for.
+    /// Whether this delivery will not call the handler again.
     pub(crate) fn has_ended(self) -> bool {
         matches!(self, Self::Parked | Self::Done | Self::Dead { .. })
     }
@@ -105,9 +105,10 @@ pub(crate) struct Wait {
 pub(crate) enum WaitReason {
     /// Nothing is wrong with the message: its handler is paused, or belongs to another version.
     Ready,
+    /// An earlier message of the same key has to be handled first.
     Behind,
     Failed,
-    /// The handler has failed because a query found no row. Operators see this as `Failed`.
+    /// The handler failed because a query found no row. Operators see this as `Failed`.
     MissingRow,
     Outage,
     Early,

@@ -13,22 +13,22 @@ pub(crate) trait Store: Send + Sync {
     /// Stores the message for its handler. After an error, it may or may not have been stored.
     fn put<'a>(&'a self, parcel: Parcel<'a>) -> BoxFuture<'a, Result<(), String>>;
 
-    /// For each of the handlers, its first copy with this key.
+    /// Returns each handler's oldest copy with this key, in the order of `handlers`.
     fn first_copies<'a>(
         &'a self,
         key: &'a [u8],
         handlers: &'a [String],
     ) -> BoxFuture<'a, Result<Vec<Option<FirstCopy>>, String>>;
 
-    /// Whether a lane has a copy that the search is looking for.
+    /// Returns whether any of one handler's copies of a key blocks the caller, as `search` defines it.
     fn finds<'a>(&'a self, search: Search<'a>) -> BoxFuture<'a, Result<bool, String>>;
 
-    /// Looks at a lane again once the copy at this position is settled. If the lane has moved, the key's copies that wait
-    /// for another handler become due.
+    /// Arranges for a lane to be checked again once the copy at this position is settled. If the lane's first copy has
+    /// changed by then, the key's copies that wait for another handler become due.
     fn watch(&self, position: i64, watch: Watch);
 
-    /// Takes none of the handler's copies for a while. Otherwise this process could keep taking one from the version that
-    /// has to deliver it.
+    /// Stops fetching the handler's copies for a while. Otherwise this process could keep taking a copy away from the
+    /// version that has to deliver it.
     fn leave_to_others(&self, handler: &str);
 }
 
@@ -56,12 +56,13 @@ pub(crate) enum Purpose<'a> {
     /// message fits into it, and otherwise a marked dead letter.
     HandOver {
         has_inbox: bool,
-        /// The other version's way of reading types, if only that version can tell whether the message is for the handler.
+        /// How the other version finds a message's type, if only that version can tell whether the message is for the
+        /// handler.
         offered_to: Option<&'a str>,
     },
 }
 
-/// Looks through one handler's copies of a key for one that is in another handler's way.
+/// A search through one handler's copies of a key, for a copy that another handler's call has to wait for.
 pub(crate) struct Search<'a> {
     pub(crate) key: &'a [u8],
     /// The handler whose copies are read.
@@ -72,11 +73,11 @@ pub(crate) struct Search<'a> {
     pub(crate) before: Option<i64>,
     /// The handler that may have to wait.
     pub(crate) caller: &'static str,
-    /// Judges a copy. For one caller, the answer depends only on the message.
+    /// Returns whether the caller has to wait for this copy. For one caller, the answer depends only on the message.
     pub(crate) is_in_the_way: &'a (dyn Fn(&Received) -> bool + Sync),
 }
 
-/// A lane as a delivery has seen it.
+/// A snapshot of a lane (one handler's copies of one key), to find out later whether its first copy has changed.
 pub(crate) struct Watch {
     pub(crate) key: Vec<u8>,
     /// The handler whose lane it is.

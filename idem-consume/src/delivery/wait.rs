@@ -13,9 +13,10 @@ use crate::delivery::decide::{Cause, Delay};
 use crate::delivery::state::{Blocker, CallState, Wait};
 
 impl<DB: Backend> Delivery<'_, DB> {
-    /// Does what a delay means for the consumer, its health and the message, wherever that then waits.
+    /// Does the bookkeeping before a message waits, in the process or at the broker: pauses the consumer after an
+    /// outage, releases the permits, counts the attempt, and updates the health.
     pub(super) fn begin_delay(&mut self, delay: Delay) {
-        // The gate is closed first, so that no other message takes this one's place during an outage.
+        // Pause the consumer before releasing the permit, so that no other message starts during an outage.
         if delay.cause == Cause::Outage {
             self.shared.gate.close_for(delay.after, self.round);
         }
@@ -23,10 +24,12 @@ impl<DB: Backend> Delivery<'_, DB> {
         if delay.cause == Cause::Error {
             self.count.attempt = self.count.attempt.saturating_add(1);
         }
+        // Let the key's later messages pass, because the missing version may be among them.
         if delay.cause == Cause::Early {
             *self.key_permit = None;
             self.tracked.leave_lane();
         }
+
         let own_error = self.calls[delay.call].error();
         let error = match self.inbox_error.take() {
             Some(inbox_error) if inbox_error != own_error => format!("{own_error}; {inbox_error}"),
@@ -56,7 +59,8 @@ impl<DB: Backend> Delivery<'_, DB> {
         Ok(())
     }
 
-    /// Returns whether the broker has taken the message back.
+    /// Asks the broker to deliver the message again after `best`, or at least `least`. Returns whether the broker took
+    /// the message back.
     pub(super) async fn return_to_broker(&self, delay: Delay, least: Duration, best: Duration) -> bool {
         self.tracked.enter(Phase::Settling);
         let settlement = &self.shared.settlement;
@@ -69,17 +73,19 @@ impl<DB: Backend> Delivery<'_, DB> {
         true
     }
 
+    /// Returns a copy to the inbox, with the wait and the error of the call with this index.
     pub(super) fn return_to_inbox(&self, call: usize, wait: Wait, is_in_doubt: bool) {
         let call = &self.calls[call];
         self.tracked.failed(call.error());
         if call.state() == CallState::Blocked(Blocker::OtherHandler) {
-            // This is no progress. Counting it as such would hide that the other handler is stuck.
+            // Do not count this return as progress, which would hide that the other handler is stuck.
             self.tracked.returned(wait.after);
             self.upstream.handle.wait_again(wait, Some(call.error()));
             return;
         }
         if is_in_doubt {
-            // Only other messages can show whether this is an outage. If none succeeds, the health has to say so.
+            // Do not count this return as progress either. The failure may be an outage, so the consumer has to become
+            // unhealthy if no other message succeeds.
             self.tracked.returned_in_doubt(wait.after);
         } else {
             self.tracked.returned(wait.after);

@@ -1,8 +1,9 @@
 //! Finds the earlier copies of a key in the inbox, and wakes the copies that have waited for them.
 //!
-//! A copy that another handler holds up goes back into the inbox for a while. It is woken sooner when the lane that it
-//! waits for moves. Both sides commit their change and then look at that lane: the copy that goes back, and the one that
-//! leaves. Of two that race, at least one sees the other's change. If a process dies in between, the copy only waits longer.
+//! A *lane* is the queue of one handler's copies of one key. A copy that is blocked by another handler's lane goes back
+//! into the inbox with a delay, and is woken sooner when that lane's first copy changes. The blocked copy and the copy
+//! that leaves the lane each commit their change, and then read the lane. So if they race, at least one sees the
+//! other's change. If a process dies in between, the blocked copy only waits longer.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,14 +20,15 @@ const LARGEST_PAGE: usize = 32;
 /// The most searches whose progress is remembered.
 const MOST_BOOKMARKS: usize = 10_000;
 
-/// The order of one consumer's copies.
+/// Answers which copies have to go first for a key, and wakes the copies that waited. Each consumer with an inbox has
+/// one.
 pub(crate) struct CopyOrder<DB: Backend> {
-    lanes: Arc<Lanes<DB>>,
+    lanes: Arc<CopyLanes<DB>>,
     lookups: SharedStatement<Lookup, Arc<Firsts>>,
     /// How far each lane has been searched for each handler. A search holds the lock while it reads a page, so that all
     /// searches together take one connection.
     bookmarks: tokio::sync::Mutex<HashMap<(i64, &'static str), Bookmark>>,
-    /// What to look at once the copy at each position is settled.
+    /// For the position of each copy that is being delivered, the lane to check once that copy is settled.
     watches: Mutex<HashMap<i64, Watch>>,
 }
 
@@ -39,7 +41,8 @@ struct Lookup {
 /// The first copy of each lane that has one.
 type Firsts = HashMap<i64, FirstCopy>;
 
-/// The last row that a search has passed. The message's id shows whether a failover has given the position to another row.
+/// The last row that a search found not to block its caller. The message's id is kept to detect that a failover gave
+/// the same position to another row.
 #[derive(Clone)]
 struct Bookmark {
     position: i64,
@@ -48,7 +51,7 @@ struct Bookmark {
 
 impl<DB: Backend> CopyOrder<DB> {
     pub(crate) fn new(queue: Queue<DB>) -> Self {
-        let lanes = Arc::new(Lanes {
+        let lanes = Arc::new(CopyLanes {
             queue,
             used: Mutex::default(),
         });
@@ -65,8 +68,8 @@ impl<DB: Backend> CopyOrder<DB> {
         }
     }
 
-    /// The first copy of the key for each of the handlers. The table is asked each time, because the key's former owner may
-    /// have stored a copy a moment ago.
+    /// Returns each handler's first copy of the key. The answer is never cached, because the process that had the key
+    /// before may have stored a copy a moment ago.
     pub(crate) async fn first_copies(&self, key: &[u8], handlers: &[String]) -> Result<Vec<Option<FirstCopy>>, String> {
         let lookup = Lookup {
             key: key.to_vec(),
@@ -77,10 +80,10 @@ impl<DB: Backend> CopyOrder<DB> {
         Ok(handlers.iter().map(first_of).collect())
     }
 
-    /// Whether the lane has a copy that the search is looking for.
+    /// Reads a lane page by page, and returns whether one of its copies blocks the caller.
     ///
-    /// A long outage leaves many copies that are in nobody's way. The bookmark saves each new message from reading them
-    /// all again.
+    /// A long outage leaves many copies that block nobody. The search resumes at a bookmark, so that each new message
+    /// does not read them all again.
     pub(crate) async fn finds(&self, search: Search<'_>) -> Result<bool, String> {
         let lane = lane(self.lanes.queue.name(), search.lane_of, search.key);
         let slot = (lane, search.caller);
@@ -96,7 +99,7 @@ impl<DB: Backend> CopyOrder<DB> {
             if let Some(passed) = &bookmark
                 && !rows.next().is_some_and(|row| passed.is_of(&row))
             {
-                // The row is gone, so the bookmark says nothing about the others.
+                // The bookmarked row is gone, so the bookmark cannot be trusted. Start again from the lane's first row.
                 bookmarks.remove(&slot);
                 bookmark = None;
                 continue;
@@ -181,15 +184,18 @@ fn received(row: Taken) -> Received {
 }
 
 /// The lanes of one queue.
-struct Lanes<DB: Backend> {
+struct CopyLanes<DB: Backend> {
     queue: Queue<DB>,
     /// The handlers that this process has seen with copies.
     used: Mutex<BTreeSet<String>>,
 }
 
-impl<DB: Backend> Lanes<DB> {
-    /// Most handlers never have a copy. So the table is asked once whether such a handler has any, instead of once for each
-    /// key. The others are always asked by key, because that reads no other key's deleted rows.
+impl<DB: Backend> CopyLanes<DB> {
+    /// Looks up the first copy of each lane that the lookups name.
+    ///
+    /// Most handlers never have a copy, so for those the query only asks once whether the handler has any, instead of
+    /// once for each key. A handler that was ever seen with copies is queried by key, which does not scan other keys'
+    /// deleted rows.
     async fn firsts(&self, lookups: &[Lookup]) -> Result<Firsts, idem::Error> {
         loop {
             let mut lanes = Vec::new();

@@ -22,19 +22,21 @@ use crate::error::Error;
 use crate::inbox::waits::{Waits, stored_form};
 use crate::inbox::window::Window;
 
-/// The shortest pause between two searches. It doubles while nothing happens.
+/// The shortest pause between two polls of the table. The pause doubles while nothing happens.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(2);
-/// How long a settled message waits for others, unless half of those that are held are settled.
+/// How long an acknowledgement waits to be batched with others. The batch is sent sooner once half of the leased rows
+/// are in it.
 const LINGER: Duration = Duration::from_millis(20);
 /// How long one round of statements may take.
 const DEADLINE: Duration = Duration::from_secs(30);
 const READ: &str = "read the inbox";
 
-/// The messages of an inbox or, with `waits`, the waiting copies of a consumer.
+/// A broker that reads the inbox table: an inbox's own messages or, if `waits` is set, a consumer's copies that wait
+/// for a retry.
 pub struct Source<DB: Backend> {
     queue: Queue<DB>,
     waits: Option<Arc<Waits<DB>>>,
-    /// Outlives a session, so that the next one can release what a failed one held.
+    /// The leased rows. This outlives a session, so that the next session can release the rows that a failed one held.
     subscription: Arc<Mutex<Option<Subscription<DB>>>>,
 }
 
@@ -79,7 +81,7 @@ impl<DB: Backend> Broker for Source<DB> {
                 let watching = waits.watch(&closing).map(Ok);
                 try_join(pumping, watching).await.map(drop)
             });
-            Ok(Box::new(Open {
+            Ok(Box::new(InboxSession {
                 incoming,
                 commands,
                 has_backlog,
@@ -111,21 +113,22 @@ impl<DB: Backend> Broker for Source<DB> {
 /// What a delivery tells the task. `None` closes the session.
 type Command = Option<Settled>;
 
-struct Open {
+/// The consumer's end of a session. The queries run in `task`, which is a [`Pump`].
+struct InboxSession {
     incoming: mpsc::UnboundedReceiver<Incoming>,
     commands: mpsc::UnboundedSender<Command>,
     has_backlog: Arc<AtomicBool>,
     task: JoinSet<Result<(), Error>>,
 }
 
-impl Open {
+impl InboxSession {
     async fn ended(&mut self) -> Result<(), Error> {
         let ended = self.task.join_next().await.unwrap_or(Ok(Ok(())));
         ended.map_err(Error::cannot(READ))?
     }
 }
 
-impl Session for Open {
+impl Session for InboxSession {
     fn next(&mut self) -> BoxFuture<'_, Result<Incoming, Error>> {
         Box::pin(async {
             if let Some(incoming) = self.incoming.recv().await {
@@ -136,7 +139,8 @@ impl Session for Open {
         })
     }
 
-    /// The task searches all the time, and ends the session if that fails.
+    /// Answers from the task's last poll, without a query. The task polls all the time, and ends the session if that
+    /// fails.
     fn backlog(&self) -> BoxFuture<'static, Result<u64, Error>> {
         std::future::ready(Ok(self.has_backlog.load(Relaxed).into())).boxed()
     }
@@ -147,6 +151,7 @@ impl Session for Open {
     }
 }
 
+/// The task of a session, which moves rows from the table to the consumer, and writes their results back.
 struct Pump<DB: Backend> {
     options: SessionOptions,
     window: Window,
@@ -154,11 +159,12 @@ struct Pump<DB: Backend> {
     deliveries: mpsc::UnboundedSender<Incoming>,
     commands: mpsc::UnboundedSender<Command>,
     has_backlog: Arc<AtomicBool>,
-    /// Makes the health false while a row stays locked.
+    /// Keeps the consumer unhealthy while another transaction keeps a row locked.
     lock_notice: Option<Impairment>,
 }
 
 impl<DB: Backend> Pump<DB> {
+    /// Alternates between a round of queries and a wait for results or new rows, until the session is closed.
     async fn run(
         mut self,
         mut subscription: OwnedMutexGuard<Option<Subscription<DB>>>,
@@ -168,7 +174,7 @@ impl<DB: Backend> Pump<DB> {
             return Ok(());
         };
         let waits = self.waits.clone();
-        // Waiting copies are in no hurry.
+        // Poll less often for copies, since a retry is less urgent than a new message.
         let slowness = if waits.is_some() { 4 } else { 1 };
         let mut moved = Instant::now();
         let mut settled = Vec::new();
@@ -186,11 +192,13 @@ impl<DB: Backend> Pump<DB> {
                 SHORTEST_PAUSE
             } else {
                 let longest = poll_interval(moved.elapsed()) * slowness;
-                // Leases have to be extended in time.
+                // Cap the pause at a fraction of the lease, so that leases are extended in time.
                 let share = if subscription.held() > 0 { 6 } else { 3 };
                 longest.min(self.options.lease / share).min(pause * 2)
             };
             settled.clear();
+
+            // Collect results until half of the leased rows are settled, a new row is announced, or the pause ends.
             let has_room = self.room() > 0;
             let mut end = Instant::now();
             if !has_room {
@@ -220,6 +228,7 @@ impl<DB: Backend> Pump<DB> {
         }
     }
 
+    /// How many more rows the session may lease now.
     fn room(&self) -> usize {
         if self.options.cancelled.is_cancelled() || self.options.budget.room() == 0 {
             return 0;
@@ -227,7 +236,8 @@ impl<DB: Backend> Pump<DB> {
         self.window.room(self.options.status.progress.resting())
     }
 
-    /// The loop passes over a locked row, so nothing else would show that its message is stuck.
+    /// Makes the consumer unhealthy once a row has been locked for too long. The queries skip locked rows, so nothing
+    /// else would show that the message is stuck.
     fn report_lock(&mut self, locked_for: Duration) {
         const REASON: &str = "an open transaction keeps a row of the inbox locked, so that message and the later ones \
             of its key have to wait; commit that transaction, or roll it back";
@@ -246,7 +256,8 @@ impl<DB: Backend> Pump<DB> {
         }
     }
 
-    /// Returns whether any row was taken.
+    /// Writes the results, extends the leases, and leases new rows if there is room. Returns whether any row was
+    /// leased.
     async fn round(&mut self, subscription: &mut Subscription<DB>, settled: &[Settled]) -> Result<bool, idem::Error> {
         let mut handlers = self.waits.as_ref().map_or(vec![""], |waits| waits.handlers.clone());
         self.settle(subscription, settled).await?;
@@ -287,21 +298,28 @@ impl<DB: Backend> Pump<DB> {
             is_redelivered: row.is_redelivered,
             sent: row.sent,
             cancelled: self.options.cancelled.clone(),
-            handle: Box::new(Handle(row.position, self.commands.clone())),
+            handle: Box::new(RowHandle {
+                position: row.position,
+                commands: self.commands.clone(),
+            }),
         }
     }
 }
 
-/// A row's position, and the way to its session. If the session has ended, the row is delivered again.
-struct Handle(i64, mpsc::UnboundedSender<Command>);
+/// Settles one row by sending its result to the session's task. If the session has ended, the row is delivered again.
+struct RowHandle {
+    position: i64,
+    commands: mpsc::UnboundedSender<Command>,
+}
 
-impl Handle {
+impl RowHandle {
+    /// Has the row deleted or, with `wait`, delivered again later. Returns `false` if the session has ended.
     fn settle(&self, wait: Option<Wait>) -> bool {
-        self.1.send(Some((self.0, wait))).is_ok()
+        self.commands.send(Some((self.position, wait))).is_ok()
     }
 }
 
-impl Settle for Handle {
+impl Settle for RowHandle {
     fn acknowledge(&self) -> BoxFuture<'_, bool> {
         Box::pin(async { self.settle(None) })
     }

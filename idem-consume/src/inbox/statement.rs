@@ -16,11 +16,11 @@ const DEADLINE: Duration = Duration::from_secs(15);
 pub(crate) const LATE: &str = "the database did not respond in time";
 pub(crate) const MOST_REQUESTS: usize = 500;
 
-/// All requests that share one run of the statement get the same answer.
+/// Batches concurrent requests into one run of a statement. All requests of a batch get the same answer.
 pub(crate) struct SharedStatement<T, R>(Arc<Gatherer<T, Result<R, String>>>);
 
 impl SharedStatement<NewRow, ()> {
-    /// Inserts rows into this queue.
+    /// Creates a statement that inserts rows into this queue.
     pub(crate) fn inserting<DB: Backend>(queue: Queue<DB>) -> Self {
         Self::new(NewRow::bytes, move |rows| {
             let queue = queue.clone();
@@ -45,7 +45,8 @@ impl<T: Send + 'static, R: Clone + Send + 'static> SharedStatement<T, R> {
         }))
     }
 
-    /// After an error, the request may or may not have been carried out.
+    /// Adds a request to the next batch, and waits for the answer. After an error, the request may or may not have been
+    /// carried out.
     pub(crate) async fn submit(&self, request: T) -> Result<R, String> {
         match timeout(DEADLINE, self.0.submit(request)).await {
             Ok(Ok(answer)) => answer,

@@ -19,7 +19,7 @@ const NOT_FAILED: &str = "the message has not failed; it waits until a process c
 
 type Headers = [(String, Vec<u8>)];
 
-/// The store of one consumer.
+/// Stores one consumer's copies and handed-over messages in the database.
 pub(crate) struct DatabaseStore<DB: Backend> {
     pub(crate) pool: Pool<DB>,
     pub(crate) consumer: String,
@@ -30,6 +30,7 @@ pub(crate) struct DatabaseStore<DB: Backend> {
 }
 
 impl<DB: Backend> DatabaseStore<DB> {
+    /// Builds the inbox row that holds the message for its handler.
     fn copy(&self, parcel: &Parcel<'_>, headers: &Headers, wait: idem::inbox::Wait) -> NewRow {
         let shown = [ID_HEADER, origin::TOPIC].map(|name| origin::text(parcel.message, name).unwrap_or_default());
         let content = (parcel.message.payload(), headers, parcel.sent);
@@ -37,11 +38,14 @@ impl<DB: Backend> DatabaseStore<DB> {
         NewRow::copy(parcel.handler, shown, content, lane, wait).has_waited(self.reads_inbox)
     }
 
-    /// A message from the inbox has been stored once, so its copy fits too.
+    /// Whether the copy is small enough for the inbox. If the message came from the inbox, it was stored once, so its
+    /// copy always fits.
     fn fits(&self, copy: &NewRow) -> bool {
         self.reads_inbox || copy.bytes() <= NewRow::MAX_BYTES
     }
 
+    /// Stores the message for a handler that this process does not call: as a copy if the handler has an inbox and the
+    /// message fits, and otherwise as a dead letter that is marked for replay.
     async fn hand_over(
         &self,
         parcel: &Parcel<'_>,
@@ -50,7 +54,8 @@ impl<DB: Backend> DatabaseStore<DB> {
     ) -> Result<(), idem::Error> {
         let mut headers = parcel.message.headers().to_vec();
         if let Some(reading) = offered_to {
-            // A version that reads messages differently has to find the id itself.
+            // Remove the id that this version found, because a version that reads messages differently has to find the
+            // id itself.
             headers.retain(|(name, _)| name != ID_HEADER);
             headers.push((origin::OFFERED_TO.to_owned(), reading.into()));
         }

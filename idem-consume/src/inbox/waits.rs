@@ -30,7 +30,7 @@ pub struct Waiting {
 }
 
 impl Waiting {
-    /// The defaults that each method names.
+    /// Creates the default settings. Each method's documentation gives its default.
     pub fn new() -> Self {
         Self {
             max_messages: 100_000,
@@ -74,7 +74,7 @@ impl Default for Waiting {
 pub(crate) struct Waits<DB: Backend> {
     queue: Queue<DB>,
     pub(crate) settings: Waiting,
-    /// The consumers of the handlers.
+    /// The `consumer` name of each handler.
     pub(crate) handlers: Vec<&'static str>,
     /// Notified when a copy is stored.
     pub(crate) stored: Notify,
@@ -88,7 +88,8 @@ pub(crate) struct Waits<DB: Backend> {
 
 #[derive(Default)]
 struct WaitsState {
-    /// Until when each of these handlers' copies are left to another version.
+    /// For each handler whose copies another version has to deliver, the time until which this process does not fetch
+    /// them.
     left_until: BTreeMap<String, Instant>,
     copies: u64,
     full: Option<Impairment>,
@@ -117,6 +118,7 @@ impl<DB: Backend> Waits<DB> {
         }
     }
 
+    /// Inserts a copy, and wakes the loop that delivers copies. Fails if the inbox is full.
     pub(crate) async fn store(&self, row: NewRow) -> Result<(), String> {
         self.reserve()?;
         let stored = self.inserts.submit(row).await;
@@ -124,6 +126,7 @@ impl<DB: Backend> Waits<DB> {
         stored
     }
 
+    /// Counts one more copy. At `max_messages`, fails instead, and makes the consumer unhealthy.
     fn reserve(&self) -> Result<(), String> {
         let mut state = self.state();
         let most = self.settings.max_messages;
@@ -133,7 +136,7 @@ impl<DB: Backend> Waits<DB> {
         }
         let reason = format!("the inbox is full: {most} messages wait, which is the consumer's `max_messages`");
         state.full.get_or_insert_with(|| self.status.impair(&reason));
-        // The health's reason is usually the outage that has filled the inbox.
+        // Also add a finding, because the health's one reason usually shows the outage that filled the inbox instead.
         let remedy = "end the outage, or raise `Waiting::max_messages`; meanwhile messages stay at the broker";
         self.status.warn(Some(Finding::warning("inbox", &reason, remedy)));
         Err(reason)
@@ -146,14 +149,15 @@ impl<DB: Backend> Waits<DB> {
         !is_left_to_others && !self.outages.refuses(handler) && !self.peers.view().pauses(handler)
     }
 
-    /// Takes none of the handler's copies for a while.
+    /// Stops fetching the handler's copies for five seconds, so that another version can take them.
     pub(crate) fn leave_to_others(&self, handler: &str) {
         let until = Instant::now() + Duration::from_secs(5);
         self.state().left_until.insert(handler.to_owned(), until);
     }
 
-    /// Counts the copies, and looks for a wrong clock and for old snapshots. This runs beside the loop that delivers the copies, because a count
-    /// of millions may be slow, or exceed the database's time limit.
+    /// Until `stop`, regularly counts the copies, and checks for a wrong database clock and for old snapshots. This
+    /// runs beside the loop that delivers the copies, because counting millions of rows may be slow, or exceed the
+    /// database's time limit.
     pub(crate) async fn watch(&self, stop: &CancellationToken) {
         const EVERY: Duration = Duration::from_secs(5);
         const DEADLINE: Duration = Duration::from_secs(30);
@@ -169,7 +173,7 @@ impl<DB: Backend> Waits<DB> {
             if let Ok(Ok(has_postdated_rows)) = timeout(DEADLINE, self.queue.has_postdated_rows(&self.handlers)).await {
                 self.note_postdated_rows(has_postdated_rows);
             }
-            // Some servers hide their sessions, which only costs the warning.
+            // Ignore errors here: some servers hide their sessions, and then only the warning is lost.
             if let Ok(Ok(oldest)) = timeout(DEADLINE, self.queue.oldest_snapshot()).await {
                 if oldest != snapshot {
                     snapshot = oldest;
@@ -178,13 +182,15 @@ impl<DB: Backend> Waits<DB> {
                     self.warn_of_snapshot();
                 }
             }
-            // Only the pause is cut short. Dropping a query may close its connection, and with it a database in memory.
+            // A stop interrupts only this pause, never a query. Dropping a query may close its connection, which would
+            // destroy an in-memory database.
             let pause = (began.elapsed() * 10).clamp(EVERY, DEADLINE);
             timeout(pause, stop.cancelled()).await.ok();
         }
     }
 
-    /// Such rows never look due to the loop, so nothing else would show that they are stuck.
+    /// Keeps the consumer unhealthy while there are rows that were written when the database's clock was ahead. Such
+    /// rows do not look due to the loop, so nothing else would show that they are stuck.
     fn note_postdated_rows(&self, has_postdated_rows: bool) {
         const REASON: &str = "messages were written while the database's clock was ahead, and wait until it gets there \
             again; correct the clock or, if it is right now, run `idem inbox run --state postdated`";
@@ -204,15 +210,17 @@ impl<DB: Backend> Waits<DB> {
         self.status.warn(Some(Finding::warning("inbox", what, remedy)));
     }
 
-    /// Counts the copies, which other processes store and remove too.
+    /// Refreshes the number of copies from the table, since other processes store and remove copies too. Warns of
+    /// copies for a handler that no known version has.
     async fn count(&self) -> Result<(), idem::Error> {
         let all = self.queue.copies().await?.into_iter();
         let (copies, foreign): (Vec<_>, Vec<_>) = all.partition(|(name, _)| self.handlers.contains(&&**name));
-        let (consumer, view) = (&self.status.consumer, self.peers.view());
-        for (handler, _) in foreign
-            .iter()
-            .filter(|(name, _)| !view.others.iter().any(|it| it.has(name)))
-        {
+        let consumer = &self.status.consumer;
+        let view = self.peers.view();
+        for (handler, _) in &foreign {
+            if view.others.iter().any(|version| version.has(handler)) {
+                continue;
+            }
             let what = format!("messages of `{consumer}` wait in the inbox for `{handler}`, which this process lacks");
             let remedy = "run a release that has the handler, or drop them with `idem inbox drop`";
             self.status.warn(Some(Finding::warning("inbox", what, remedy)));
@@ -233,7 +241,7 @@ impl<DB: Backend> Waits<DB> {
     }
 }
 
-/// A wait in the form that the table stores.
+/// Converts a wait to the form that the table stores.
 pub(crate) fn stored_form(wait: Wait, error: Option<&str>) -> idem::inbox::Wait {
     idem::inbox::Wait {
         state: match wait.reason {

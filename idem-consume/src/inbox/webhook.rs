@@ -60,20 +60,20 @@ pub struct Webhook {
     tolerance: Duration,
     max_bytes: usize,
     key: Option<&'static str>,
-    /// The only mode of Stripe's events that is stored.
+    /// If set, only Stripe's events whose field `livemode` has this value are stored.
     livemode: Option<bool>,
-    /// What looks wrong about the secrets. These texts never quote one.
+    /// Warnings about secrets that look wrong. These texts never quote a secret.
     doubts: Vec<&'static str>,
 }
 
 enum Check {
-    /// A known sender, and the keys of its secrets.
+    /// A built-in sender, and the signing keys that were derived from its secrets.
     Signed(Sender, Vec<Vec<u8>>),
     Custom(Verifier),
 }
 
 enum Naming {
-    /// A service gives the sender its usual name, and a plain route gives it none.
+    /// `Service::webhook` gives the sender its usual name, such as `stripe`. `Inbox::webhook` gives it none.
     Default,
     Named(String),
     Unnamed,

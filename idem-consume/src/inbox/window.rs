@@ -1,7 +1,7 @@
 //! How many rows a session may hold: those that can start at once, and those that will start soon.
 //!
-//! A row that one process holds is out of the others' reach. So a reserve only pays for messages that are quick, where it
-//! saves round trips.
+//! No other process can take a row that this process has leased. So prefetching rows pays only for quick messages,
+//! where it saves round trips.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -10,8 +10,9 @@ use tokio::time::Instant;
 
 const SOON: Duration = Duration::from_secs(1);
 
-/// A row is quick if it is settled within a second of being taken. The reserve has a place for each quick row of the last
-/// second. Quick messages thus double the window in each round, and slow ones leave it at the loop's capacity.
+/// Sizes a session's prefetch. A row is *quick* if it is settled within a second of being leased. Beyond the loop's
+/// concurrency, the session may lease one extra row for each quick row of the last second. So quick messages double the
+/// window in each round, and slow ones leave it at the concurrency.
 pub(super) struct Window {
     capacity: usize,
     largest: usize,
@@ -45,7 +46,8 @@ impl Window {
         }
     }
 
-    /// How many more rows may be taken. `resting` of those that are held need no place in the limit at the moment.
+    /// How many more rows may be leased. `resting` is the number of leased rows that need no concurrency permit at the
+    /// moment, and so do not count.
     pub(super) fn room(&self, resting: usize) -> usize {
         let now = Instant::now();
         let reserve = self.quick.iter().filter(|settled_at| now - **settled_at < SOON).count();

@@ -4,7 +4,8 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV4, SocketAddrV6};
 
 /// An address to listen on: text such as `"0.0.0.0:8080"`, a [`SocketAddr`], or an IP address and a port.
 ///
-/// `Kind` is inferred. It lets the trait cover both every `Into<String>` and the types of the standard library.
+/// `Kind` is inferred. It exists so that the trait can be implemented both for every `Into<String>` and for the
+/// standard library's address types.
 #[diagnostic::on_unimplemented(
     message = "a service cannot listen on a `{Self}`",
     label = "expected an address",

@@ -35,7 +35,8 @@ static RECORDER: LazyLock<Option<PrometheusHandle>> = LazyLock::new(|| {
     let builder = builder.set_buckets_for_metric(Matcher::Suffix("duration".into()), &SECONDS);
     let recorder = builder.ok()?.install_recorder().ok()?;
     idem::observe::describe();
-    // Samples pile up until they are sorted into their buckets. The thread outlives any one runtime, as the recorder does.
+    // Run the recorder's upkeep regularly, because histogram samples pile up until it sorts them into buckets. Use a
+    // thread, because the recorder outlives any one runtime.
     let kept = recorder.clone();
     let upkeep = std::thread::Builder::new().name("idem-metrics".to_owned());
     let _detached = upkeep.spawn(move || {
@@ -48,7 +49,7 @@ static RECORDER: LazyLock<Option<PrometheusHandle>> = LazyLock::new(|| {
 });
 
 /// The running servers, by the address that services have named.
-static SERVERS: Mutex<BTreeMap<String, Weak<Server>>> = Mutex::new(BTreeMap::new());
+static SERVERS: Mutex<BTreeMap<String, Weak<AdminServer>>> = Mutex::new(BTreeMap::new());
 
 type Monitors = Arc<Mutex<Vec<(Monitor, Options)>>>;
 
@@ -90,7 +91,7 @@ impl Options {
         monitors: impl IntoIterator<Item = Monitor>,
     ) -> axum::Router<S> {
         routes(Arc::new(Mutex::new(
-            monitors.into_iter().map(|it| (it, self)).collect(),
+            monitors.into_iter().map(|monitor| (monitor, self)).collect(),
         )))
     }
 
@@ -110,15 +111,16 @@ pub fn router<S: Clone + Send + Sync + 'static>(monitors: impl IntoIterator<Item
 
 fn routes<S: Clone + Send + Sync + 'static>(monitors: Monitors) -> axum::Router<S> {
     LazyLock::force(&RECORDER);
-    let of_ready = Arc::clone(&monitors);
+    let for_readiness = Arc::clone(&monitors);
     axum::Router::new()
         .route("/healthz", yielding(move || health(&monitors, Question::Healthy)))
-        .route("/readyz", yielding(move || health(&of_ready, Question::Ready)))
+        .route("/readyz", yielding(move || health(&for_readiness, Question::Ready)))
         .route("/livez", yielding(|| "alive\n".into_response()))
         .route("/metrics", yielding(metrics))
 }
 
-/// A GET route that yields to the application's own. Merging two GET routes panics, so this is the path's fallback.
+/// Makes a GET route that the application's own route for the same path overrides. axum panics when it merges two GET
+/// routes, so this route is registered as the path's fallback.
 fn yielding<S: Clone + Send + Sync + 'static>(
     answer: impl Fn() -> Response + Clone + Send + Sync + 'static,
 ) -> MethodRouter<S> {
@@ -136,9 +138,11 @@ enum Question {
     Ready,
 }
 
+/// Answers `/healthz` or `/readyz`. Both get the same JSON body, and only the status depends on the question.
 fn health(monitors: &Monitors, question: Question) -> Response {
     let monitors = lock(monitors).clone();
-    let (mut is_healthy, mut is_ready) = (!monitors.is_empty(), !monitors.is_empty());
+    let mut is_healthy = !monitors.is_empty();
+    let mut is_ready = !monitors.is_empty();
     let services = monitors.iter().map(|(monitor, options)| {
         let health = monitor.health();
         let options = if monitor.hides_data() {
@@ -151,15 +155,20 @@ fn health(monitors: &Monitors, question: Question) -> Response {
             || health.parts.iter().any(|part| part.name == server::PART);
         is_healthy &= health.is_healthy();
         is_ready &= health.is_healthy() || serves && monitor.has_started();
-        let parts: Vec<Value> = health.parts.iter().map(|it| part(it, options)).collect();
-        let findings: Vec<&str> = health.findings.iter().map(|it| options.show(it)).collect();
+        let parts: Vec<Value> = health.parts.iter().map(|state| part(state, options)).collect();
+        let findings: Vec<&str> = health.findings.iter().map(|finding| options.show(finding)).collect();
         json!({"name": health.name, "healthy": health.is_healthy(), "parts": parts, "findings": findings})
     });
     let services: Vec<Value> = services.collect();
     let body = json!({"healthy": is_healthy, "ready": is_ready, "services": services});
-    let status = match (question, is_healthy, is_ready) {
-        (Question::Healthy, true, _) | (Question::Ready, _, true) => StatusCode::OK,
-        _ => StatusCode::SERVICE_UNAVAILABLE,
+    let is_ok = match question {
+        Question::Healthy => is_healthy,
+        Question::Ready => is_ready,
+    };
+    let status = if is_ok {
+        StatusCode::OK
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
     };
     (
         status,
@@ -192,8 +201,8 @@ fn metrics() -> Response {
     }
 }
 
-/// The consoles of a server's services, by their paths. Services join a server that is already running, so these cannot
-/// be among its routes.
+/// The consoles of a server's services, by their paths. They are looked up for each request, because a service may join
+/// a server whose router is already built.
 #[cfg(feature = "console")]
 type Consoles = Arc<Mutex<BTreeMap<String, (Monitor, axum::Router)>>>;
 
@@ -201,13 +210,13 @@ type Consoles = Arc<Mutex<BTreeMap<String, (Monitor, axum::Router)>>>;
 async fn to_console(consoles: axum::extract::State<Consoles>, request: axum::extract::Request) -> Response {
     let path = format!("/{}", request.uri().path().split('/').nth(1).unwrap_or_default());
     let console = lock(&consoles).get(&path).map(|(_, router)| router.clone());
-    // A router is always ready, and an empty one answers 404.
+    // A router needs no `poll_ready`. If no console has this path, the empty default router answers 404.
     let Ok(response) = tower::Service::call(&mut console.unwrap_or_default(), request).await;
     response
 }
 
-/// A server, which ends when its last service does.
-struct Server {
+/// An admin server that several services may share. It stops when the last of them drops it.
+struct AdminServer {
     address: SocketAddr,
     monitors: Monitors,
     #[cfg(feature = "console")]
@@ -215,12 +224,14 @@ struct Server {
     _stop: DropGuard,
 }
 
-impl Server {
+impl AdminServer {
     fn start(address: &str) -> std::io::Result<Self> {
         let listener = std::net::TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
-        let (listener, monitors) = (tokio::net::TcpListener::from_std(listener)?, Monitors::default());
-        let (address, stop) = (listener.local_addr()?, CancellationToken::new());
+        let listener = tokio::net::TcpListener::from_std(listener)?;
+        let monitors = Monitors::default();
+        let address = listener.local_addr()?;
+        let stop = CancellationToken::new();
         let routes = routes::<()>(Arc::clone(&monitors));
         #[cfg(feature = "console")]
         let consoles = Consoles::default();
@@ -237,30 +248,36 @@ impl Server {
     }
 }
 
-/// A service's share in a server. A service that fails or is dropped stays listed, so that the others do not make the
-/// process look healthy.
-pub(super) struct Membership(Arc<Server>, Monitor);
+/// Keeps an admin server running for one service. If the service fails or is dropped, it stays in the server's list, so
+/// that the remaining services do not make the process look healthy.
+pub(super) struct Membership {
+    server: Arc<AdminServer>,
+    monitor: Monitor,
+}
 
 impl Membership {
     /// Takes a service that was stopped on purpose off the list.
     pub(super) fn leave(self) {
-        lock(&self.0.monitors).retain(|(other, _)| !other.is(&self.1));
+        lock(&self.server.monitors).retain(|(other, _)| !other.is(&self.monitor));
         #[cfg(feature = "console")]
-        lock(&self.0.consoles).retain(|_, (owner, _)| !owner.is(&self.1));
+        lock(&self.server.consoles).retain(|_, (owner, _)| !owner.is(&self.monitor));
     }
 
     /// Serves the service's console under this path.
     #[cfg(feature = "console")]
     pub(super) fn mount(&self, path: &str, console: axum::Router) -> Result<(), Error> {
-        let mut consoles = lock(&self.0.consoles);
-        if consoles.get(path).is_some_and(|(owner, _)| !self.1.replaces(owner)) {
+        let mut consoles = lock(&self.server.consoles);
+        if consoles
+            .get(path)
+            .is_some_and(|(owner, _)| !self.monitor.replaces(owner))
+        {
             return Err(Error::Settings(format!(
                 "another service already has its console at `{path}` of this admin address; give each service a `tenant`, or its own address"
             )));
         }
         consoles.insert(
             path.to_owned(),
-            (self.1.clone(), axum::Router::new().nest_service(path, console)),
+            (self.monitor.clone(), axum::Router::new().nest_service(path, console)),
         );
         Ok(())
     }
@@ -271,7 +288,7 @@ pub(super) fn join(address: &str, monitor: &Monitor, options: Options) -> Result
     let mut servers = lock(&SERVERS);
     let server = match servers.get(address).and_then(Weak::upgrade) {
         Some(server) => server,
-        None => Arc::new(Server::start(address).map_err(|error| {
+        None => Arc::new(AdminServer::start(address).map_err(|error| {
             Error::Settings(format!(
                 "cannot serve the admin routes on `{address}`: {error}; give `admin` a free address, such as `127.0.0.1:9090`"
             ))
@@ -283,7 +300,10 @@ pub(super) fn join(address: &str, monitor: &Monitor, options: Options) -> Result
     monitors.retain(|(other, _)| !monitor.replaces(other));
     monitors.push((monitor.clone(), options));
     drop(monitors);
-    Ok(Membership(server, monitor.clone()))
+    Ok(Membership {
+        server,
+        monitor: monitor.clone(),
+    })
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

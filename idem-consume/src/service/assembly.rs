@@ -25,12 +25,12 @@ use crate::service::context::Context;
 use crate::service::declarations;
 use crate::service::envelope::Envelope;
 use crate::service::health::Monitor;
-use crate::service::lifecycle::{Ended, Loops, time_for_work};
+use crate::service::lifecycle::{LoopError, Loops, time_for_work};
 use crate::service::log;
 use crate::service::loops::Replays;
-use crate::service::replica::{Reported, Reporter};
+use crate::service::replica::{ReportedConsumer, Reporter};
 use crate::service::router::Router;
-use crate::service::routes::{Entry, Routes};
+use crate::service::routes::{RouteEntry, Routes};
 use crate::service::start::{CheckedLoop, Judge, prepare_database};
 use crate::service::waiting::{WaitingLoop, attach};
 
@@ -62,7 +62,12 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
         let mut program = declarations::program(&routers, settings)?;
         let connections = share(&settings.pool, settings.reserve);
         let workers = Workers::with_quota(&settings.pool, settings.workers, Some(connections));
-        let (loops, waiting, all, consumers) = build(routers, settings, &workers, &context)?;
+        let ConsumerLoops {
+            loops,
+            waiting,
+            routes: all,
+            reported: consumers,
+        } = build(routers, settings, &workers, &context)?;
         let peers = consumers.iter().map(|consumer| Arc::clone(&consumer.peers)).collect();
         let reporter = Reporter::new(settings, consumers);
         program.process = Some(reporter.process_id());
@@ -82,8 +87,8 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
         })
     }
 
-    /// Prepares the database, and checks the brokers that answer. Each other broker is checked by its own loop, later.
-    /// Then joins the other replicas.
+    /// Prepares the database, checks the brokers, and then announces the process to its replicas. A broker that does
+    /// not answer in time is checked later, by its own loop.
     pub(super) async fn prepare(&self, settings: &Settings<DB>) -> Result<(), Error> {
         let record = prepare_database(settings, &self.loops, &self.program).await?;
         self.workers.watchdog().note_server().await;
@@ -92,9 +97,12 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
         if let Some(webhooks) = &self.webhooks {
             webhooks.check().await;
         }
-        let checks = (self.loops.iter()).map(|checked| timeout(BROKERS_TIMEOUT, checked.check()));
+        let checks = self
+            .loops
+            .iter()
+            .map(|checked| timeout(BROKERS_TIMEOUT, checked.check()));
         for checked in join_all(checks).await {
-            if let Ok(Err(Ended::Refused(error))) = checked {
+            if let Ok(Err(LoopError::Refused(error))) = checked {
                 return Err(error);
             }
         }
@@ -111,6 +119,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
         described.join("; ")
     }
 
+    /// Spawns every loop of the service.
     pub(super) fn start(self, settings: &mut Settings<DB>) -> Loops {
         let mut running = Loops::default();
         for checked in self.loops {
@@ -148,12 +157,15 @@ impl<DB: Backend, S: Send + Sync + 'static> Assembly<DB, S> {
     }
 }
 
-type Built<DB, S> = (
-    Vec<CheckedLoop<DB>>,
-    Vec<WaitingLoop<DB>>,
-    Vec<Arc<Routes<DB, S>>>,
-    Vec<Reported>,
-);
+/// What [`build`] makes from a service's routers.
+struct ConsumerLoops<DB: Backend, S> {
+    /// The loop that reads each consumer's broker.
+    loops: Vec<CheckedLoop<DB>>,
+    /// The loop that delivers the copies of each consumer that has an inbox.
+    waiting: Vec<WaitingLoop<DB>>,
+    routes: Vec<Arc<Routes<DB, S>>>,
+    reported: Vec<ReportedConsumer>,
+}
 
 /// Builds a loop for each consumer.
 fn build<DB: Backend, S: Send + Sync + 'static>(
@@ -161,10 +173,14 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
     settings: &Settings<DB>,
     workers: &Workers<DB>,
     context: &Arc<Context<S>>,
-) -> Result<Built<DB, S>, Error> {
+) -> Result<ConsumerLoops<DB, S>, Error> {
     let alone = Limit::for_connections(share(&settings.pool, settings.reserve));
     let coalesced = alone.with_groups();
-    let (mut loops, mut waiting, mut all, mut reported): Built<DB, S> = Default::default();
+
+    let mut loops = Vec::new();
+    let mut waiting = Vec::new();
+    let mut all: Vec<Arc<Routes<DB, S>>> = Vec::new();
+    let mut reported = Vec::new();
     for Router {
         mut consumer, routes, ..
     } in consumers
@@ -181,7 +197,9 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
                 routes.name
             )));
         }
-        // The admin server has installed its recorder only after the consumer was made.
+
+        // Register the metrics now, because the admin server installed its recorder only after the consumer was
+        // created.
         consumer.status.meters.register(&routes.name);
         consumer.status.failures.get_or_init(FailureLog::default);
         consumer.status.meters.stalled.set(true);
@@ -190,13 +208,15 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
         if routes.envelope == Some(Envelope::CloudEvents) && *id == Id::Field("/id") {
             consumer.status.warn(Some(hazards::without_source(&routes.name, id)));
         }
+
         let grace = time_for_work(settings.grace).min(consumer.grace.unwrap_or(Duration::MAX));
         consumer.grace = Some(grace);
         let handlers = routes.entries.iter().map(|entry| entry.declared);
         warn_of_long_calls(handlers, grace, &settings.monitor);
+
         let limit = match consumer.limit.take() {
             Some(limit) => limit,
-            None if routes.entries.iter().any(Entry::has_queue) => coalesced.clone(),
+            None if routes.entries.iter().any(RouteEntry::has_queue) => coalesced.clone(),
             None => alone.clone(),
         };
         let routes = Arc::new(routes);
@@ -215,12 +235,18 @@ fn build<DB: Backend, S: Send + Sync + 'static>(
             attach(&runner, &peers, None);
             Judge::new(settings).warn(&without_inbox(&routes.name));
         }
-        reported.push(Reported { peers, statuses });
+
+        reported.push(ReportedConsumer { peers, statuses });
         let handlers = routes.entries.iter().map(|entry| entry.declared).collect();
         loops.push(CheckedLoop::new(runner, handlers, Judge::new(settings)));
         all.push(routes);
     }
-    Ok((loops, waiting, all, reported))
+    Ok(ConsumerLoops {
+        loops,
+        waiting,
+        routes: all,
+        reported,
+    })
 }
 
 fn without_inbox(consumer: &str) -> Finding {

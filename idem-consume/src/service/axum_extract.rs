@@ -9,11 +9,11 @@ use axum::extract::{FromRef, State};
 use crate::service::content::Content;
 use crate::service::extract::{self, FromMessage, Payload, Scope};
 
-type Extracted<T> = Result<T, Box<dyn StdError + Send + Sync>>;
+type ExtractResult<T> = Result<T, Box<dyn StdError + Send + Sync>>;
 
 /// The payload, as for [`Json`](super::Json). The message needs no content type.
 impl<S, T: Payload> FromMessage<S> for Json<T> {
-    fn from_message(message: &Content, state: &S) -> Extracted<Self> {
+    fn from_message(message: &Content, state: &S) -> ExtractResult<Self> {
         let extract::Json(payload) = extract::Json::from_message(message, state)?;
         Ok(Self(payload))
     }
@@ -22,7 +22,7 @@ impl<S, T: Payload> FromMessage<S> for Json<T> {
 /// `None` for a Kafka tombstone. Any other payload has to decode, even an empty one.
 #[diagnostic::do_not_recommend]
 impl<S, T: Payload> FromMessage<S> for Option<Json<T>> {
-    fn from_message(message: &Content, state: &S) -> Extracted<Self> {
+    fn from_message(message: &Content, state: &S) -> ExtractResult<Self> {
         let payload = Option::<extract::Json<T>>::from_message(message, state)?;
         Ok(payload.map(|extract::Json(payload)| Json(payload)))
     }
@@ -30,7 +30,7 @@ impl<S, T: Payload> FromMessage<S> for Option<Json<T>> {
 
 /// The payload's bytes.
 impl<S> FromMessage<S> for Bytes {
-    fn from_message(message: &Content, _: &S) -> Extracted<Self> {
+    fn from_message(message: &Content, _: &S) -> ExtractResult<Self> {
         Ok(Self::copy_from_slice(message.payload()))
     }
 }
@@ -39,7 +39,7 @@ impl<S> FromMessage<S> for Bytes {
 impl<S, T: StatePart<S>> FromMessage<S> for State<T> {
     const SCOPE: Scope = Scope::Service;
 
-    fn from_message(_: &Content, state: &S) -> Extracted<Self> {
+    fn from_message(_: &Content, state: &S) -> ExtractResult<Self> {
         Ok(Self(T::from_state(state)))
     }
 }

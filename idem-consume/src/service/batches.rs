@@ -1,7 +1,8 @@
 //! Delivers the batches of a routed handler with `each`.
 //!
-//! Each message has a call of its own, with its hooks, its timeout and its verdict. That call waits in the handler's queue,
-//! and a task delivers the batch. Only a success counts: after anything else, each call delivers its message by itself.
+//! Each message has its own call, with its own hooks, timeout and verdict. That call waits in the handler's queue, and
+//! a separate task delivers the batch. Only a committed batch settles its messages. After any other result, each call
+//! delivers its message alone.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,17 +15,25 @@ use tokio::time::{sleep, timeout};
 
 use crate::delivery::handler::guarded;
 use crate::service::content::Content;
-use crate::service::handler::{Delivering, HandlerError, Messages, Ran, Refused};
+use crate::service::handler::{Delivering, ExtractorError, HandlerError, HandlerRun, Messages};
 
-/// How often a batch looks whether its messages have been cancelled.
+/// How often a running batch checks whether all its messages were cancelled.
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Calls the handler, with the service's state.
-pub(super) type Deliver = dyn Fn(&Received, Messages<'_>) -> Result<Delivering, Refused> + Send + Sync;
+pub(super) type Deliver = dyn Fn(&Received, Messages<'_>) -> Result<Delivering, ExtractorError> + Send + Sync;
 
-/// A message as extractors see it, and as it has arrived.
-type Member = Arc<(Content, Received)>;
+/// One message of a batch.
+pub(super) struct BatchMessage {
+    /// The message as extractors see it.
+    pub(super) content: Content,
+    /// The message as it arrived.
+    pub(super) received: Received,
+}
 
+type Member = Arc<BatchMessage>;
+
+/// Collects one handler's waiting messages into batches, and delivers them.
 pub(super) struct Batcher<DB: Backend> {
     queue: Batches<DB, Member>,
     workers: Workers<DB>,
@@ -48,14 +57,14 @@ impl<DB: Backend> Batcher<DB> {
     }
 
     /// Delivers a message, in a batch if others are waiting.
-    pub(super) async fn deliver(self: Arc<Self>, member: Member) -> Result<Ran, HandlerError> {
-        let (content, received) = &*member;
+    pub(super) async fn deliver(self: Arc<Self>, member: Member) -> Result<HandlerRun, HandlerError> {
+        let BatchMessage { content, received } = &*member;
         let start = |batch| drop(tokio::spawn(Arc::clone(&self).run(batch)));
         let joined = self
             .queue
             .join((received, self.workers.pool()), Arc::clone(&member), start);
         match joined.await.map_err(HandlerError::new)? {
-            Joined::Done { is_fresh } => Ok(Ran {
+            Joined::Done { is_fresh } => Ok(HandlerRun {
                 has_run: is_fresh,
                 fresh: Vec::new(),
             }),
@@ -69,8 +78,11 @@ impl<DB: Backend> Batcher<DB> {
         }
     }
 
+    /// Delivers one batch. Messages that an extractor refuses, or that have to run alone, are taken out, and the rest
+    /// is tried again.
     async fn run(self: Arc<Self>, mut batch: Gathered<DB, Member>) {
-        // A batch of one message would count its failure, and so would the run alone that follows.
+        // Never run a batch of one: if it failed, the message would be charged two attempts, one here and one when it
+        // is retried by itself.
         while batch.messages().len() > 1 {
             let delivering = match self.begin(&batch) {
                 Ok(delivering) => delivering,
@@ -89,7 +101,9 @@ impl<DB: Backend> Batcher<DB> {
             };
             match result {
                 Ok(Ok(ran)) => return batch.committed(ran.fresh),
-                Ok(Err(_)) if batch.messages().any(|it| it.1.runs_alone()) => batch.exclude(|it| it.1.runs_alone()),
+                Ok(Err(_)) if batch.messages().any(|member| member.received.runs_alone()) => {
+                    batch.exclude(|member| member.received.runs_alone());
+                }
                 Ok(Err(error)) => return batch.failed(error.as_error()),
                 Err(_) => return,
             }
@@ -97,12 +111,13 @@ impl<DB: Backend> Batcher<DB> {
         batch.dissolve();
     }
 
-    /// Runs the extractors. Returns the first message that one of them refuses.
+    /// Runs the extractors, and returns the future that delivers the batch. The error is the first message that an
+    /// extractor refused.
     fn begin(&self, batch: &Gathered<DB, Member>) -> Result<Delivering, Member> {
         let members: Vec<&Member> = batch.messages().collect();
-        let contents: Vec<&Content> = members.iter().map(|member| &member.0).collect();
-        let received = Received::of_batch(members.iter().map(|member| member.1.clone()).collect());
-        // If the batch fails, each message logs its own failure.
+        let contents: Vec<&Content> = members.iter().map(|member| &member.content).collect();
+        let received = Received::of_batch(members.iter().map(|member| member.received.clone()).collect());
+        // Do not log a failure of the batch, because each message then runs alone, and logs its own failure.
         received.mark_as_logged();
         (self.deliver)(&received, (contents[0], &contents[1..])).map_err(|(index, _)| Arc::clone(members[index]))
     }

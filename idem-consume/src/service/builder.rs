@@ -71,7 +71,7 @@ pub struct Service<DB: Backend, S = ()> {
     pub(super) settings: Settings<DB>,
 }
 
-/// What does not depend on the type of the state.
+/// The settings of a service that do not depend on the type of its state.
 pub(super) struct Settings<DB: Backend> {
     pub(super) pool: Pool<DB>,
     pub(super) namespace: String,
@@ -94,7 +94,7 @@ pub(super) struct Settings<DB: Backend> {
     pub(super) waived: Vec<String>,
     /// Whether the handlers are compared with their records, and recorded. A harness does neither.
     pub(super) declares: bool,
-    /// The names of the changes that the code accepts.
+    /// The names that were passed to `Service::accept`.
     pub(super) accepted: Vec<String>,
     pub(super) grace: Duration,
     pub(super) replay_every: Duration,
@@ -118,7 +118,7 @@ pub(super) struct ScheduleSettings {
     pub(super) skips_if_busy: bool,
 }
 
-/// Who sends the events that handlers publish.
+/// Who sends the events that handlers publish: nobody, another program, or this service's relay.
 pub(super) enum Events {
     Nobody,
     Elsewhere,
@@ -181,14 +181,59 @@ impl<DB: Backend> Service<DB> {
 }
 
 impl<DB: Backend, S> Service<DB, S> {
-    /// Adds a consumer that has its own routes, and none of the defaults of [`on`](Self::on). Consumers without a [`limit`](crate::Consumer::limit) share one: the pool's
-    /// size less its [reserve](Self::reserve).
+    /// Adds a consumer that has its own routes, and none of the defaults of [`on`](Self::on). Consumers without a
+    /// [`limit`](crate::Consumer::limit) share one: the pool's size less its [reserve](Self::reserve).
+    ///
+    /// ```
+    /// use idem::consumer::{Broker, Consumer};
+    /// use idem::prelude::*;
+    ///
+    /// #[idempotent(key = "id", consumer = "billing", attempts = 5)]
+    /// async fn bill(tx: &mut Tx<Postgres>, MessageId(id): MessageId) -> anyhow::Result<()> {
+    ///     sqlx::query("INSERT INTO invoices (message) VALUES ($1)").bind(&id).execute(tx).await?;
+    ///     Ok(())
+    /// }
+    ///
+    /// async fn run(pool: sqlx::PgPool, queue: impl Broker) -> anyhow::Result<()> {
+    ///     let orders = Consumer::new("orders", queue, Id::Producer).on("orders.paid", bill);
+    ///     Ok(Service::new(&pool, "shop").consume(orders).run().await?)
+    /// }
+    /// ```
+    ///
+    /// # Failures
+    ///
+    /// The service does not start if two consumers have the same name, or if a [`Router`] has an invalid route. A
+    /// message that has to be retried waits at its broker or in the process, unless you call
+    /// [`wait_in_inbox`](crate::Consumer::wait_in_inbox) on the consumer.
     pub fn consume(mut self, router: impl IntoRouter<DB, S>) -> Self {
         self.routers.push(router.into_router());
         self
     }
 
-    /// Runs a relay that hands the outbox's events to this publisher. A second call replaces the first, with a warning.
+    /// Sends the events that handlers publish to this publisher, such as a broker's client. An event is stored in the
+    /// outbox in its handler's transaction, and a relay sends it after the commit. A second call replaces the first,
+    /// with a warning.
+    ///
+    /// ```
+    /// use idem::outbox::Publisher;
+    /// use idem::prelude::*;
+    ///
+    /// #[idempotent(key = "id", consumer = "shipping")]
+    /// async fn ship(tx: &mut Tx<Postgres>, MessageId(id): MessageId) -> anyhow::Result<()> {
+    ///     tx.publish(Event::new("orders.shipped", &id))?;
+    ///     Ok(())
+    /// }
+    ///
+    /// async fn run(pool: sqlx::PgPool, broker: impl Publisher + 'static) -> anyhow::Result<()> {
+    ///     let service = Service::new(&pool, "shop").on("orders.paid", ship).publish_to(broker);
+    ///     Ok(service.run().await?)
+    /// }
+    /// ```
+    ///
+    /// # Failures
+    ///
+    /// While the publisher is unavailable, handlers go on, and their events wait in the outbox. An event may be sent
+    /// twice, for example after a crash, but always with the same id.
     pub fn publish_to(self, publisher: impl Publisher + 'static) -> Self {
         let relay = Outbox::new(&self.settings.pool).relay(publisher);
         self.relay(relay)
@@ -277,7 +322,8 @@ impl<DB: Backend, S> Service<DB, S> {
     /// # use idem::service::Service;
     /// # fn example(service: Service<sqlx::Sqlite>) -> Service<sqlx::Sqlite> {
     /// service.around(async |call| {
-    ///     let (handler, id) = (call.handler(), call.message().id().to_owned());
+    ///     let handler = call.handler();
+    ///     let id = call.message().id().to_owned();
     ///     let finished = call.run().await;
     ///     if let Some(failure) = finished.failure() {
     ///         eprintln!("{handler} has failed on {id}: {failure}");
@@ -306,13 +352,26 @@ impl<DB: Backend, S> Service<DB, S> {
     /// Serves your application's routes on this address, such as `0.0.0.0:8080`, for as long as the service runs.
     /// Handlers can extract `ConnectInfo<SocketAddr>`. A second call replaces the first, with a warning.
     ///
+    /// ```
+    /// use axum::routing::get;
+    /// use idem::prelude::*;
+    ///
+    /// async fn run(service: Service<Postgres>) -> anyhow::Result<()> {
+    ///     let app: axum::Router = axum::Router::new().route("/hello", get(|| async { "hello" }));
+    ///     Ok(service.serve("0.0.0.0:8080", app).run().await?)
+    /// }
+    /// ```
+    ///
+    /// [`run`](Self::run) fails if it cannot listen on the address.
+    ///
     /// - **At startup**, only GET, HEAD, OPTIONS and TRACE reach the router. Other requests get a 503 until the service
     ///   has created its tables and passed its checks.
     /// - **`/readyz`** means that the service has started and is not stopping. So a provider's outage shows in `/healthz`,
     ///   but does not take your API off the load balancer.
     /// - **A client that stalls** for ten seconds within a request's headers or body loses its connection.
     /// - **After SIGTERM**, the port stays open for a fifth of the grace, and ten seconds at most, so that a load balancer
-    ///   can notice `/readyz`. So it does under [`run_until`](Self::run_until), except on a loopback address or in a terminal.
+    ///   can notice `/readyz`. The same applies under [`run_until`](Self::run_until), except on a loopback
+    ///   address or in a terminal.
     /// - **At shutdown**, the port closes, and running requests finish while deliveries go on. Then the deliveries finish,
     ///   and the relay sends the events of both. Requests get a head start of a tenth of the [grace](Self::grace). Slower
     ///   ones continue beside the last deliveries, and are cancelled when the grace ends.
@@ -344,14 +403,14 @@ impl<DB: Backend, S> Service<DB, S> {
         self
     }
 
-    /// A handle to the service's health.
+    /// Returns a handle to the service's health. Get it before you call [`run`](Self::run), which consumes the service.
     #[must_use]
     pub fn monitor(&self) -> Monitor {
         self.settings.monitor.clone()
     }
 }
 
-/// The settings whose second call looks as if it added to the first.
+/// These setters warn when they replace an earlier value, because a user may expect a second call to add to the first.
 impl<DB: Backend> Settings<DB> {
     fn set_events(&mut self, events: Events) {
         if let Events::Relay(_) = std::mem::replace(&mut self.events, events) {
@@ -406,7 +465,8 @@ pub(super) trait AnyRelay: Send + Sync {
     fn is_in_memory(&self) -> bool;
     #[cfg(feature = "webhooks")]
     fn inbox(&self) -> Option<&str>;
-    /// The same relay, which also keeps a copy of each event that it sends. `None` if the relay is shared.
+    /// Returns the same relay, set to keep the events that it sent in the outbox, where the harness reads them. Returns
+    /// `None` if the `Arc` has another owner.
     #[cfg(feature = "testing")]
     fn keeping_sent(self: Arc<Self>) -> Option<Arc<dyn AnyRelay>>;
 }

@@ -12,10 +12,12 @@ use crate::consumer::doctor::Finding;
 use crate::delivery::settlement::DEADLINE;
 use crate::service::health::Monitor;
 
-/// Longer than the query may take.
+/// The largest difference that causes no warning. It exceeds the query's timeout, so a slow answer cannot look like a
+/// wrong clock.
 const TOLERANCE: Duration = Duration::from_mins(1);
 
-/// Says nothing if the database fails, which the loops report.
+/// Warns if the two clocks differ by more than [`TOLERANCE`]. Ignores a failure of the database, because the service's
+/// loops report that.
 pub(super) async fn compare<DB: Backend>(pool: &Pool<DB>, monitor: &Monitor) {
     let Ok(Ok(now)) = timeout(DEADLINE, Operator::new(pool).now()).await else {
         return;

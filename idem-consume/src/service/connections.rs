@@ -28,10 +28,10 @@ use tokio_util::sync::CancellationToken;
 /// How long a request's headers may take, and how long its body may stall.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The same, once the port has closed.
+/// The same timeout, for after the port has closed.
 const PATIENCE_AT_STOP: Duration = Duration::from_secs(1);
 
-/// Each byte of a body earns this much patience back, so a body has to arrive at 1 kB a second.
+/// Each byte of a body extends its timeout by this much, so a body has to arrive at 1 kB a second.
 const PATIENCE_PER_BYTE: Duration = Duration::from_millis(1);
 
 /// Serves until `closing` is cancelled, and then until the last connection has ended. Handlers can extract
@@ -57,6 +57,7 @@ fn alarm(limit: Duration, closing: &CancellationToken) -> BoxFuture<'static, ()>
     })
 }
 
+/// A listener whose connections time out while they wait for a request's headers.
 struct Port {
     listener: TcpListener,
     closing: CancellationToken,
@@ -95,11 +96,11 @@ struct Peer {
 }
 
 struct Activity {
-    /// Set while a request's headers are awaited.
+    /// The timeout for a request's headers. It is set while they are awaited.
     head: Option<BoxFuture<'static, ()>>,
     /// How many [`OpenRequest`]s exist. Bytes that arrive while there is none begin a new request.
     requests: usize,
-    /// With HTTP/2 and after an upgrade, such bytes mean nothing.
+    /// Whether the connection uses HTTP/2 or was upgraded. Bytes that arrive between requests then start no timeout.
     has_left_http1: bool,
 }
 
@@ -189,12 +190,13 @@ impl Drop for OpenRequest {
     }
 }
 
+/// Middleware that gives a request's body a timeout, and answers 408 if the request failed because of that timeout.
 async fn time_request(ConnectInfo(peer): ConnectInfo<Peer>, mut request: Request, next: Next) -> Response {
     request.extensions_mut().insert(ConnectInfo(peer.address));
     let open = Arc::new(OpenRequest::new(peer));
     let is_http2 = request.version() == Version::HTTP_2;
     let leaves_http1 = is_http2 || request.method() == Method::CONNECT;
-    // A stream of HTTP/2, such as one of gRPC, may be silent for as long as it likes.
+    // Give an HTTP/2 body of unknown length no timeout, because a stream such as gRPC's may be silent for any time.
     let is_stream = is_http2 && request.body().size_hint().exact().is_none();
     if !is_stream && !request.body().is_end_stream() {
         request = request.map(|body| {
@@ -210,7 +212,8 @@ async fn time_request(ConnectInfo(peer): ConnectInfo<Peer>, mut request: Request
     if leaves_http1 || response.status() == StatusCode::SWITCHING_PROTOCOLS {
         open.peer.activity().has_left_http1 = true;
     }
-    // An extractor answers 400 to a body that fails, which would tell the client not to try again.
+    // Replace the response with a 408. An extractor answers 400 if the body fails, which would tell the client not to
+    // retry.
     if open.has_timed_out.load(Ordering::Relaxed) && !response.status().is_success() {
         let why = "the request's body did not arrive in time";
         return (StatusCode::REQUEST_TIMEOUT, [(header::CONNECTION, "close")], why).into_response();

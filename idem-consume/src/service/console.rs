@@ -34,11 +34,13 @@ pub(super) fn mount<DB: Backend>(settings: &Settings<DB>, admin: Option<&Members
     let admin = admin.zip(settings.monitor.admin_address());
     let (admin, address) = admin.ok_or_else(|| Error::Settings(NO_ADMIN.to_owned()))?;
     let mut path = "/console".to_owned();
-    for byte in settings
+    // Append the tenant's name, percent-encoded.
+    let suffix = settings
         .tenant
-        .iter()
-        .flat_map(|tenant| format!("-{tenant}").into_bytes())
-    {
+        .as_ref()
+        .map(|tenant| format!("-{tenant}"))
+        .unwrap_or_default();
+    for byte in suffix.bytes() {
         if byte.is_ascii_alphanumeric() || b"-_.".contains(&byte) {
             path.push(byte.into());
         } else {
@@ -58,7 +60,10 @@ impl Loops for Monitor {
         let loops = self.health().parts.into_iter().map(|part| {
             let mut state = Loop::default();
             state.is_paused = self.control(&part.name).map(|control| control.0.paused.borrow().here);
-            (state.name, state.stall, state.wait, state.last_loss) = (part.name, part.stall, part.wait, part.last_loss);
+            state.name = part.name;
+            state.stall = part.stall;
+            state.wait = part.wait;
+            state.last_loss = part.last_loss;
             state
         });
         loops.collect()

@@ -1,4 +1,4 @@
-//! What a routed message says once its envelope is off: its type, its payload and its headers.
+//! The type, payload and headers of a routed message, after its envelope is removed.
 
 use std::any::Any;
 use std::error::Error as StdError;
@@ -28,7 +28,7 @@ pub struct Content {
 pub(super) type AnyInbox = Arc<dyn Any + Send + Sync>;
 
 impl Content {
-    /// The id, from where the consumer's [`Id`] says.
+    /// The message's id. The consumer's [`Id`] says where it is read from.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.id
@@ -92,9 +92,10 @@ impl RouteBy {
         let place = match self {
             Self::AnyName => {
                 let mut types = opened.map(|opened| opened.types.clone()).unwrap_or_default();
-                // An event's own type overrides the copies that a producer may have put into the broker's headers.
+                // If the opened CloudEvent has its own type, ignore the type headers that a producer may have set at
+                // the broker.
                 let own = opened.and_then(|opened| exact_header(&opened.headers, "ce-type"));
-                let copies = CLOUD_EVENTS_TYPES.iter().filter(|_| own.is_none());
+                let copies: &[&str] = if own.is_none() { &CLOUD_EVENTS_TYPES } else { &[] };
                 let named = std::iter::once(&"event-name")
                     .chain(copies)
                     .filter_map(|name| message.header(name));
@@ -117,7 +118,8 @@ impl RouteBy {
     }
 }
 
-/// The message that routes and extractors read.
+/// Returns the message that routes and extractors read: the one inside the envelope or, without an envelope, the one
+/// that arrived.
 pub(super) fn inner(outer: &Received, opened: Option<&Opened>) -> Arrival {
     let Some(opened) = opened else {
         return Arrival(outer.clone());

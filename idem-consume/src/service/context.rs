@@ -8,10 +8,10 @@ use idem::error::{AsError as _, Marked};
 use crate::consumer::hazards;
 use crate::message::Message;
 use crate::message::reader::Reader;
-use crate::service::batches::Batcher;
+use crate::service::batches::{BatchMessage, Batcher};
 use crate::service::content::{AnyInbox, Content, inner};
 use crate::service::duplicates::DuplicateWatch;
-use crate::service::handler::{Erased, HandlerError, Ran};
+use crate::service::handler::{ErasedHandler, HandlerError, HandlerRun};
 use crate::service::health::Monitor;
 use crate::service::hook::{self, Hook};
 
@@ -28,13 +28,16 @@ pub(super) struct Context<S> {
 }
 
 impl<S> Context<S> {
+    /// Calls one handler for a message, within the service's hooks. With a `batcher`, the message joins the handler's
+    /// next batch.
     pub(super) async fn call<DB: Backend>(
         &self,
         name: &'static str,
-        (call, batcher): (&Erased<DB, S>, Option<&Arc<Batcher<DB>>>),
+        call: &ErasedHandler<DB, S>,
+        batcher: Option<&Arc<Batcher<DB>>>,
         reader: &Reader,
         message: &Message<DB>,
-    ) -> Result<Ran, HandlerError> {
+    ) -> Result<HandlerRun, HandlerError> {
         message.mark_as_logged();
         let opening = match message.opened.clone() {
             None => reader.open(message.payload(), message.headers()),
@@ -45,15 +48,20 @@ impl<S> Context<S> {
         let id = Arc::clone(&message.id);
         let own_inbox = self.own_inbox.clone();
         let content = Content { id, inner, own_inbox };
+
         let delivery = match batcher {
             Some(batcher) => {
-                let member = Arc::new((content.share(), message.received.clone()));
+                let member = Arc::new(BatchMessage {
+                    content: content.share(),
+                    received: message.received.clone(),
+                });
                 Box::pin(Arc::clone(batcher).deliver(member))
             }
             None => call(message.worker(), (&content, &[]), &self.state)
                 .unwrap_or_else(|(_, error)| Box::pin(std::future::ready(Err(HandlerError::new(error))))),
         };
-        let result = hook::run(&self.hooks, name, (content, message), delivery).await;
+        let result = hook::run(&self.hooks, name, content, message, delivery).await;
+
         if !self.has_relay && message.has_published() {
             self.monitor.lacks_relay();
         }
@@ -61,12 +69,12 @@ impl<S> Context<S> {
         result
     }
 
-    /// Warns if the handler takes most new messages for duplicates.
+    /// Warns if the handler skips most new messages as duplicates.
     pub(super) fn watch_duplicates<DB: Backend>(
         &self,
         watch: &DuplicateWatch,
         message: &Message<DB>,
-        result: &Result<Ran, HandlerError>,
+        result: &Result<HandlerRun, HandlerError>,
     ) {
         if !self.expects_duplicates
             && let Ok(ran) = result
@@ -76,9 +84,9 @@ impl<S> Context<S> {
         }
     }
 
-    /// Warns if the handler has ended its own transaction. The retry may be a duplicate, which would leave no trace of the
-    /// half-applied message.
-    pub(super) fn inspect(&self, name: &'static str, result: &Result<Ran, HandlerError>) {
+    /// Warns if the handler committed or rolled back its own transaction. The retry may be skipped as a duplicate, so
+    /// nothing else would show that the message was only half applied.
+    pub(super) fn inspect(&self, name: &'static str, result: &Result<HandlerRun, HandlerError>) {
         if let Err(error) = result
             && let Some(finding) = hazards::lost_transaction(name, error.as_error())
         {

@@ -1,4 +1,4 @@
-//! Describes a service to the record of declarations, which may refuse to let it start.
+//! Compares a service's handlers and routes with those recorded in the database, which may refuse an unsafe change.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use crate::service::routes::queue;
 pub(super) enum RecordState {
     /// The tables cannot be used.
     Missing,
-    /// The service has recorded its handlers, and had nothing to compare them with.
+    /// The service recorded its handlers, and found no earlier record to compare them with.
     First,
     /// The service has compared its handlers with earlier records.
     Compared,
@@ -65,7 +65,7 @@ impl<DB: Backend, S> Service<DB, S> {
     }
 }
 
-/// What the service declares: every handler that is linked, and the routes that lead to some of them.
+/// Collects what the service declares: every handler in the binary, and the routes that lead to some of them.
 pub(super) fn program<DB: Backend, S>(routers: &[Router<DB, S>], settings: &Settings<DB>) -> Result<Program, Error> {
     let service = settings.monitor.health().name;
     let mut all = Vec::new();
@@ -115,8 +115,8 @@ fn sender_names<DB: Backend, S>(router: &Router<DB, S>, settings: &Settings<DB>)
         return settings.sender_names.clone();
     }
     let webhooks = crate::inbox::webhook::traffic::Traffic::all(&settings.pool);
-    let of_inbox = webhooks.iter().filter(|route| route.inbox == router.routes.name);
-    of_inbox.filter_map(|route| route.sender.clone()).collect()
+    let same_inbox = webhooks.iter().filter(|route| route.inbox == router.routes.name);
+    same_inbox.filter_map(|route| route.sender.clone()).collect()
 }
 
 #[cfg(not(feature = "webhooks"))]
@@ -124,13 +124,14 @@ fn sender_names<DB: Backend, S>(_: &Router<DB, S>, _: &Settings<DB>) -> BTreeSet
     BTreeSet::new()
 }
 
+/// Describes each of a router's handlers and its route, in the form in which they are recorded.
 fn routes_of<DB: Backend, S>(
     source: &Router<DB, S>,
     service: &str,
     senders: &BTreeSet<String>,
 ) -> Vec<(&'static Declared, Route)> {
     let Router { routes, consumer, .. } = source;
-    // This cuts long names in the way in which the tables of reports and pauses do.
+    // Use the replicas' `Address`, so that long names are truncated as they are in the tables of reports and pauses.
     let address = replicas::Address::new(service, &routes.name, &queue(consumer));
     let common = Route {
         address: Address {
@@ -165,7 +166,7 @@ fn routes_of<DB: Backend, S>(
     all
 }
 
-/// The name under which the record has an envelope. It must never change.
+/// The name under which an envelope is stored in the record of declarations. It must never change.
 fn stored_name(envelope: Envelope) -> &'static str {
     match envelope {
         Envelope::Sns => "SNS",

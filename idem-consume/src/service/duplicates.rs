@@ -1,4 +1,4 @@
-//! Warns of a handler that takes most new messages for duplicates, as it does if different messages share its key.
+//! Warns if a handler skips most new messages as duplicates, which happens if different messages have the same key.
 
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -13,10 +13,10 @@ use crate::message::Message;
 /// The name of the check, for `waive`.
 pub(super) const CHECK: &str = "duplicates";
 
-/// Fewer messages than this prove nothing.
+/// How many messages a handler must have had before a warning is possible.
 const FEWEST: u32 = 32;
 
-/// After this many messages, the earlier ones are forgotten, and count half as much.
+/// After this many messages, the hashes are cleared and both counts are halved, so that older messages weigh less.
 const PERIOD: usize = 1024;
 
 /// Watches the first deliveries of one handler.
@@ -42,7 +42,8 @@ impl DuplicateWatch {
         }
     }
 
-    /// Counts a call that has succeeded. Returns the warning at most once.
+    /// Counts a successful call. `has_run` is `false` if the message was skipped as a duplicate. Returns the warning
+    /// the first time that duplicates are the majority.
     pub(super) fn note<DB: Backend>(&self, message: &Message<DB>, has_run: bool) -> Option<Finding> {
         if message.is_redelivered() {
             return None;
@@ -79,7 +80,7 @@ impl Tally {
             self.messages /= 2;
             self.duplicates /= 2;
         }
-        // An exact copy is the producer's resend, which says nothing about the key.
+        // Count each message only once. An exact copy is a resend by the producer, which is no sign of a wrong key.
         if self.recent.insert(message) {
             self.messages += 1;
             self.duplicates += u32::from(!has_run);

@@ -63,6 +63,7 @@ impl Envelope {
         }
     }
 
+    /// Adds the envelope's name to an error.
     fn named_in(self, opened: Result<Opened, String>) -> Result<Opened, String> {
         opened.map_err(|fault| format!("the message is not in `Envelope::{self:?}`: {fault}"))
     }
@@ -70,7 +71,8 @@ impl Envelope {
 
 fn sns(object: &Object<'_>) -> Result<Opened, String> {
     let topic: String = member(object, "TopicArn")?;
-    // A request to confirm a subscription has a `Message` too.
+    // Refuse SNS's requests to confirm a subscription. They have a `Message` too, and would otherwise pass as
+    // notifications.
     if member::<String>(object, "Type").is_ok_and(|kind| kind.ends_with("Confirmation")) {
         return Err(
             "it is about the subscription, and not a notification; confirm it if needed, and drop this letter".into(),

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use crate::service::content::Content;
 
 type Fault = Box<dyn StdError + Send + Sync>;
-type Extracted<T> = Result<T, Fault>;
+type ExtractResult<T> = Result<T, Fault>;
 
 /// A parameter of a routed handler. `S` is the service's state.
 ///
@@ -30,14 +30,14 @@ type Extracted<T> = Result<T, Fault>;
     note = "of axum's extractors, `Json`, `State` and `Bytes` work here, with the feature `serve`; a message has no path, query or extensions"
 )]
 pub trait FromMessage<S>: Sized {
-    /// Takes the value, without blocking.
+    /// Extracts the value from the message or the state. This must not block.
     ///
     /// # Errors
     ///
     /// Any error is permanent. The handler is not called, and gets a dead letter.
-    fn from_message(message: &Content, state: &S) -> Extracted<Self>;
+    fn from_message(message: &Content, state: &S) -> ExtractResult<Self>;
 
-    /// What a value belongs to.
+    /// Whether the value comes from one message, from a whole batch, or from the service.
     #[doc(hidden)]
     const SCOPE: Scope = Scope::Message;
 
@@ -65,7 +65,7 @@ pub enum Scope {
 impl<S, T: FromMessage<S>> FromMessage<S> for Vec<T> {
     const SCOPE: Scope = Scope::Batch;
 
-    fn from_message(message: &Content, state: &S) -> Extracted<Self> {
+    fn from_message(message: &Content, state: &S) -> ExtractResult<Self> {
         Ok(vec![T::from_message(message, state)?])
     }
 
@@ -81,7 +81,7 @@ macro_rules! tuples {
         /// Several values of one message.
         #[diagnostic::do_not_recommend]
         impl<S, $($part: FromMessage<S>),*> FromMessage<S> for ($($part,)*) {
-            fn from_message(message: &Content, state: &S) -> Extracted<Self> {
+            fn from_message(message: &Content, state: &S) -> ExtractResult<Self> {
                 Ok(($($part::from_message(message, state)?,)*))
             }
         }
@@ -90,23 +90,60 @@ macro_rules! tuples {
 
 tuples!((A, B)(A, B, C)(A, B, C, D));
 
-/// The message's id, from where the consumer's [`Id`](crate::Id) says.
+/// Extracts the message's id, which is the usual key of a handler. The consumer's [`Id`](crate::Id) says where the id
+/// is read from. For a webhook, it is the sender's id of the event, prefixed with the sender's name.
+///
+/// ```
+/// use idem::prelude::*;
+///
+/// #[idempotent(key = "id", consumer = "audit")]
+/// async fn audit(tx: &mut Tx<Postgres>, MessageId(id): MessageId) -> anyhow::Result<()> {
+///     sqlx::query("INSERT INTO audit (message) VALUES ($1)").bind(&id).execute(tx).await?;
+///     Ok(())
+/// }
+/// ```
+///
+/// # Failures
+///
+/// This extractor never fails. A message without an id becomes a dead letter before any handler is called.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct MessageId(pub String);
 
 impl<S> FromMessage<S> for MessageId {
-    fn from_message(message: &Content, _: &S) -> Extracted<Self> {
+    fn from_message(message: &Content, _: &S) -> ExtractResult<Self> {
         Ok(Self(message.id().to_owned()))
     }
 }
 
-/// The payload, decoded as by [`Received::json`](idem::Received::json). To accept Kafka's tombstones too, take an
-/// `Option<Json<T>>`.
+/// Extracts the payload as JSON, decoded as by [`Received::json`](idem::Received::json). The prelude has axum's `Json`
+/// instead, which behaves the same in the handler of a message.
+///
+/// ```
+/// use idem::prelude::*;
+/// use idem::service::Json;
+///
+/// #[derive(serde::Deserialize)]
+/// struct Order {
+///     id: String,
+///     cents: i64,
+/// }
+///
+/// #[idempotent(key = "order.id", consumer = "revenue")]
+/// async fn add(tx: &mut Tx<Postgres>, Json(order): Json<Order>) -> anyhow::Result<()> {
+///     sqlx::query("UPDATE totals SET cents = cents + $1").bind(order.cents).execute(tx).await?;
+///     Ok(())
+/// }
+/// ```
+///
+/// # Failures
+///
+/// If the payload is not valid JSON, or does not fit `T`, the handler is not called, and gets a dead letter without a
+/// retry. The same happens for a Kafka tombstone. To accept tombstones, take an `Option<Json<T>>`.
 #[derive(Debug, Clone)]
 pub struct Json<T>(pub T);
 
 impl<S, T: Payload> FromMessage<S> for Json<T> {
-    fn from_message(message: &Content, _: &S) -> Extracted<Self> {
+    fn from_message(message: &Content, _: &S) -> ExtractResult<Self> {
         if message.is_tombstone() {
             return Err(
                 "the message is a Kafka tombstone, which has no value; to accept it, take `Option<Json<T>>`".into(),
@@ -119,7 +156,7 @@ impl<S, T: Payload> FromMessage<S> for Json<T> {
 /// `None` for a Kafka tombstone. Any other payload has to decode, even an empty one.
 #[diagnostic::do_not_recommend]
 impl<S, T: Payload> FromMessage<S> for Option<Json<T>> {
-    fn from_message(message: &Content, state: &S) -> Extracted<Self> {
+    fn from_message(message: &Content, state: &S) -> ExtractResult<Self> {
         if message.is_tombstone() {
             return Ok(None);
         }
@@ -135,12 +172,12 @@ impl<S, T: Payload> FromMessage<S> for Option<Json<T>> {
 )]
 pub trait Payload: Sized {
     #[doc(hidden)]
-    fn decode(message: &Content) -> Extracted<Self>;
+    fn decode(message: &Content) -> ExtractResult<Self>;
 }
 
 #[diagnostic::do_not_recommend]
 impl<T: DeserializeOwned> Payload for T {
-    fn decode(message: &Content) -> Extracted<Self> {
+    fn decode(message: &Content) -> ExtractResult<Self> {
         Ok(message.json()?)
     }
 }
@@ -150,7 +187,7 @@ impl<T: DeserializeOwned> Payload for T {
 pub struct Bytes(pub Vec<u8>);
 
 impl<S> FromMessage<S> for Bytes {
-    fn from_message(message: &Content, _: &S) -> Extracted<Self> {
+    fn from_message(message: &Content, _: &S) -> ExtractResult<Self> {
         Ok(Self(message.payload().to_vec()))
     }
 }
@@ -168,7 +205,7 @@ impl Headers {
 }
 
 impl<S> FromMessage<S> for Headers {
-    fn from_message(message: &Content, _: &S) -> Extracted<Self> {
+    fn from_message(message: &Content, _: &S) -> ExtractResult<Self> {
         Ok(Self(message.headers().to_vec()))
     }
 }
@@ -178,19 +215,46 @@ impl<S> FromMessage<S> for Headers {
 pub struct Key(pub Option<Vec<u8>>);
 
 impl<S> FromMessage<S> for Key {
-    fn from_message(message: &Content, _: &S) -> Extracted<Self> {
+    fn from_message(message: &Content, _: &S) -> ExtractResult<Self> {
         Ok(Self(message.key().map(<[u8]>::to_vec)))
     }
 }
 
-/// A clone of the service's [state](crate::Service::state), or a [part](FromRef) of it.
+/// Extracts a clone of the service's [state](crate::Service::state), or a [part](FromRef) of it. The prelude has axum's
+/// `State` instead, which behaves the same, but finds parts through axum's `FromRef`.
+///
+/// ```
+/// use idem::prelude::*;
+/// use idem::service::State;
+///
+/// #[derive(Clone)]
+/// struct App {
+///     fee: i64,
+/// }
+///
+/// #[idempotent(key = "id", consumer = "fees")]
+/// async fn charge(tx: &mut Tx<Postgres>, id: MessageId, State(app): State<App>) -> anyhow::Result<()> {
+///     sqlx::query("UPDATE totals SET fees = fees + $1").bind(app.fee).execute(tx).await?;
+///     Ok(())
+/// }
+///
+/// async fn run(pool: sqlx::PgPool) -> anyhow::Result<()> {
+///     let service = Service::new(&pool, "shop").state(App { fee: 30 }).on("orders.paid", charge);
+///     Ok(service.run().await?)
+/// }
+/// ```
+///
+/// # Failures
+///
+/// This extractor never fails at run time. If the service has no such state when the handler is added, the program does
+/// not compile.
 #[derive(Debug, Clone)]
 pub struct State<S>(pub S);
 
 impl<S, T: FromRef<S>> FromMessage<S> for State<T> {
     const SCOPE: Scope = Scope::Service;
 
-    fn from_message(_: &Content, state: &S) -> Extracted<Self> {
+    fn from_message(_: &Content, state: &S) -> ExtractResult<Self> {
         Ok(Self(T::from_ref(state)))
     }
 }
@@ -198,7 +262,7 @@ impl<S, T: FromRef<S>> FromMessage<S> for State<T> {
 impl<S: Clone> State<S> {
     /// Lets `State::from_message(message, state)` infer the whole state, as it did before there were parts.
     #[doc(hidden)]
-    pub fn from_message(message: &Content, state: &S) -> Extracted<Self> {
+    pub fn from_message(message: &Content, state: &S) -> ExtractResult<Self> {
         FromMessage::from_message(message, state)
     }
 }

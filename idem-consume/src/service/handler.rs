@@ -28,7 +28,7 @@ use crate::service::extract::{FromMessage, Scope};
 pub trait Handler<DB: Backend, P, Kind>: Send + Sync + 'static {
     /// Runs one delivery.
     #[doc(hidden)]
-    fn call(&self, source: On<Workers<DB>>, parameters: P) -> BoxFuture<'static, Result<Ran, HandlerError>>;
+    fn call(&self, source: On<Workers<DB>>, parameters: P) -> BoxFuture<'static, Result<HandlerRun, HandlerError>>;
 }
 
 impl<DB, H, P, Kind> Handler<DB, P, Kind> for H
@@ -36,7 +36,7 @@ where
     DB: Backend,
     H: Function<DB, P, Future: Send + 'static + Future<Output: Returned<Kind>>> + Send + Sync + 'static,
 {
-    fn call(&self, source: On<Workers<DB>>, parameters: P) -> BoxFuture<'static, Result<Ran, HandlerError>> {
+    fn call(&self, source: On<Workers<DB>>, parameters: P) -> BoxFuture<'static, Result<HandlerRun, HandlerError>> {
         let delivery = self.start(source, parameters);
         Box::pin(async { delivery.await.erase() })
     }
@@ -56,13 +56,13 @@ pub trait Function<DB: Backend, P> {
     note = "return `anyhow::Result`, `sqlx::Result`, or a `Result` with `Box<dyn Error + Send + Sync>` or with your own type that implements `std::error::Error`"
 )]
 pub trait Returned<Kind> {
-    fn erase(self) -> Result<Ran, HandlerError>;
+    fn erase(self) -> Result<HandlerRun, HandlerError>;
 }
 
 #[diagnostic::do_not_recommend]
 impl<T: Handled, E: AsError<Kind> + Send + 'static, Kind: 'static> Returned<Kind> for Result<T, E> {
-    fn erase(self) -> Result<Ran, HandlerError> {
-        let ran = |value: T| Ran {
+    fn erase(self) -> Result<HandlerRun, HandlerError> {
+        let ran = |value: T| HandlerRun {
             has_run: value.has_run(),
             fresh: value.fresh_of_batch().to_vec(),
         };
@@ -77,19 +77,20 @@ pub trait Parameter<S, const N: usize>: Sized {
 
     /// See [`FromMessage::from_message`].
     #[doc(hidden)]
-    fn take(messages: Messages<'_>, state: &S) -> Result<Self, Refused>;
+    fn take(messages: Messages<'_>, state: &S) -> Result<Self, ExtractorError>;
 }
 
 /// The first message of a call, and in a batch the others.
 pub(super) type Messages<'a> = (&'a Content, &'a [&'a Content]);
 
-/// The index of a message that an extractor has refused, and the error.
-pub(super) type Refused = (usize, Marked);
+/// The index of the message that an extractor refused, and the extractor's error.
+pub(super) type ExtractorError = (usize, Marked);
 
 impl<S, T: FromMessage<S>, const N: usize> Parameter<S, N> for T {
     const SCOPE: Scope = T::SCOPE;
 
-    fn take((first, others): Messages<'_>, state: &S) -> Result<Self, Refused> {
+    fn take(messages: Messages<'_>, state: &S) -> Result<Self, ExtractorError> {
+        let (first, others) = messages;
         T::from_batch(first, others, state).map_err(|(index, fault)| (index, Marked::permanent(fault)))
     }
 }
@@ -101,7 +102,7 @@ pub trait Parameters<S>: Sized {
 
     /// Takes each parameter in turn.
     #[doc(hidden)]
-    fn take(messages: Messages<'_>, state: &S) -> Result<Self, Refused>;
+    fn take(messages: Messages<'_>, state: &S) -> Result<Self, ExtractorError>;
 }
 
 macro_rules! arities {
@@ -110,7 +111,7 @@ macro_rules! arities {
             const SCOPES: &[Scope] = &[$($parameter::SCOPE),*];
 
             #[allow(unused_variables, reason = "a handler may have no parameters")]
-            fn take(messages: Messages<'_>, state: &S) -> Result<Self, Refused> {
+            fn take(messages: Messages<'_>, state: &S) -> Result<Self, ExtractorError> {
                 Ok(($($parameter::take(messages, state)?,)*))
             }
         }
@@ -144,14 +145,14 @@ arities! {
     (A 2, B 3, C 4, D 5, E 6, F 7, G 8, H 9)
 }
 
-/// Whether a handler's body has run.
-pub struct Ran {
+/// The result of a successful call: whether the handler's body ran, or the message was skipped as a duplicate.
+pub struct HandlerRun {
     pub(super) has_run: bool,
-    /// For a batch, the positions of the messages that it has run for.
+    /// For a batch, the indexes of the messages that were not duplicates.
     pub(super) fresh: Vec<usize>,
 }
 
-impl Handled for Ran {
+impl Handled for HandlerRun {
     fn has_run(&self) -> bool {
         self.has_run
     }
@@ -181,16 +182,17 @@ impl AsError<()> for HandlerError {
 }
 
 /// A handler without the types of its parameters.
-pub(super) type Erased<DB, S> =
-    Arc<dyn Fn(On<Workers<DB>>, Messages<'_>, &S) -> Result<Delivering, Refused> + Send + Sync>;
+pub(super) type ErasedHandler<DB, S> =
+    Arc<dyn Fn(On<Workers<DB>>, Messages<'_>, &S) -> Result<Delivering, ExtractorError> + Send + Sync>;
 
-pub(super) type Delivering = BoxFuture<'static, Result<Ran, HandlerError>>;
+pub(super) type Delivering = BoxFuture<'static, Result<HandlerRun, HandlerError>>;
 
-/// With `counts_attempts`, a handler without `attempts` gets those of the consumer's policy.
+/// Wraps a handler in a closure that runs its extractors and then calls it. With `counts_attempts`, a handler without
+/// `attempts` gets those of the consumer's policy.
 pub(super) fn erase<DB: Backend, S, P: Parameters<S>, Kind>(
     handler: impl Handler<DB, P, Kind>,
     counts_attempts: bool,
-) -> Erased<DB, S> {
+) -> ErasedHandler<DB, S> {
     Arc::new(move |mut source, messages, state| {
         if counts_attempts {
             source = source.counting_attempts();
@@ -199,10 +201,11 @@ pub(super) fn erase<DB: Backend, S, P: Parameters<S>, Kind>(
     })
 }
 
-/// Whether the handler takes several messages at a time. Refuses parameters that would give it the values of other messages
-/// than those it has claimed.
+/// Returns whether the handler takes several messages at a time. Fails if its parameters do not fit its attribute, so
+/// that it would get values from messages that it has not claimed.
 pub(super) fn takes_batches(declared: &Declared, scopes: &[Scope]) -> Result<bool, String> {
-    let (name, count) = (declared.name, |scope| scopes.iter().filter(|it| **it == scope).count());
+    let name = declared.name;
+    let count = |wanted: Scope| scopes.iter().filter(|scope| **scope == wanted).count();
     match (declared.is_batch, count(Scope::Batch), count(Scope::Message)) {
         (true, 1, 0) => Ok(true),
         // Here, `each` goes through the parts of one message, as in `Json(lines): Json<Vec<Line>>`.
@@ -228,7 +231,8 @@ pub(super) fn takes_batches(declared: &Declared, scopes: &[Scope]) -> Result<boo
 /// its own. Nor can the attribute register that type's id, because it cannot name the function: it does not see whether
 /// the function is free or in an `impl`, and the function is generic over its source.
 pub(super) fn declared<H>() -> Result<&'static Declared, String> {
-    // A method's path may begin with `<Type as Trait>`, and the arguments of a generic function follow its name.
+    // Remove everything in angle brackets: a method's path may begin with `<Type as Trait>`, and the arguments of a
+    // generic function follow its name.
     let mut depth = 0_usize;
     let outside_brackets = type_name::<H>().chars().filter(|character| {
         depth += usize::from(*character == '<');
@@ -237,16 +241,22 @@ pub(super) fn declared<H>() -> Result<&'static Declared, String> {
         is_outside
     });
     let path: String = outside_brackets.collect();
-    let is_named = |it: &&Declared| {
+
+    let is_named = |handler: &&Declared| {
         let scope = path
-            .strip_suffix(it.name.trim_start_matches("r#"))
+            .strip_suffix(handler.name.trim_start_matches("r#"))
             .filter(|scope| scope.ends_with("::"));
-        scope.is_some_and(|scope| scope.strip_prefix(it.module).is_some_and(|rest| rest.starts_with("::")))
+        scope.is_some_and(|scope| {
+            scope
+                .strip_prefix(handler.module)
+                .is_some_and(|rest| rest.starts_with("::"))
+        })
     };
-    let innermost = handlers().filter(is_named).map(|it| it.module.len()).max();
+    // A handler with the same name in a parent module matches too, so take the one in the innermost module.
+    let innermost = handlers().filter(is_named).map(|handler| handler.module.len()).max();
     let mut found = handlers()
         .filter(is_named)
-        .filter(|it| Some(it.module.len()) == innermost);
+        .filter(|handler| Some(handler.module.len()) == innermost);
     match (found.next(), found.next()) {
         (Some(declared), None) => Ok(declared),
         (Some(_), Some(_)) => Err(format!(

@@ -103,8 +103,10 @@ pub struct Harness<DB: Backend, S = ()> {
     /// What earlier runs have reported, so that the next does not repeat it.
     findings: Vec<String>,
     allowed_letters: usize,
-    /// The ids of the messages' dead letters, and the negated positions of the events' dead letters.
+    /// The dead letters that were already counted. A message's letter is listed by its id, and an event's by its
+    /// negated position, so that the two cannot collide.
     seen_letters: BTreeSet<i64>,
+    /// An extra connection, which keeps an in-memory database alive.
     _keeper: Option<DB::Connection>,
 }
 
@@ -119,7 +121,7 @@ impl<DB: Backend> Harness<DB> {
 impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
     /// Prepares the database, and checks that the service starts. The closure is called again for each run.
     pub fn new(service: impl Fn() -> Service<DB, S> + Send + Sync + 'static) -> BoxFuture<'static, Self> {
-        // For an `async fn`, rustc would report a wrong argument three times.
+        // This is not an `async fn`, for which rustc would report a wrong argument three times.
         Box::pin(Self::prepare(service))
     }
 
@@ -137,7 +139,8 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
         require("create its tables", Outbox::new(&pool).migrate().await);
         require("create its tables", Queue::new(&pool, "").migrate().await);
         let consumers = routers.iter().map(|router| {
-            let (name, broker): (_, &dyn Any) = (&router.routes.name, &*router.consumer.broker);
+            let name = &router.routes.name;
+            let broker: &dyn Any = &*router.consumer.broker;
             let broker = broker.downcast_ref::<InMemory>().cloned();
             let is_known = broker.is_some() || router.consumer.inbox_pool.is_some();
             assert!(is_known, "in a test, `{name}` has to read an `Inbox` or an `InMemory`");
@@ -205,7 +208,7 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
         let mut request = request.map(Into::<Body>::into);
         let client = ConnectInfo(SocketAddr::from(([127, 0, 0, 1], 0)));
         request.extensions_mut().get_or_insert(client);
-        // A router is always ready.
+        // A router needs no `poll_ready`.
         let Ok(response) = tower::Service::call(router, request).await;
         let (head, body) = response.into_parts();
         let body = require("answer", axum::body::to_bytes(body, usize::MAX).await);
@@ -233,18 +236,26 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
     pub async fn advance(&mut self, time: Duration) {
         assert!(time <= LONGEST, "the harness advances by at most 30 years");
         let end = self.now + time;
-        // The last stop that was not for a retry.
+        // The last time at which the clock stopped for something other than a retry.
         let mut last_on_time = self.now;
         self.settle().await;
         while self.now < end {
             let agenda = require("be observed", self.workload.agenda().await);
             let after = |time: Duration| self.now + time.clamp(Duration::from_millis(1), LONGEST);
+
+            // Ticks and delayed messages run exactly on time.
             let ticks = self.schedules.iter().map(|schedule| schedule.next(self.now));
             let ticks: Vec<Option<SystemTime>> = ticks.collect();
             let on_time = ticks.iter().copied().chain([agenda.next_delayed.map(after)]);
             let on_time = on_time.flatten().fold(end, SystemTime::min);
+
+            // Retries may run late, in ever longer strides, so that a failing message does not cost many steps.
             let stride = self.now.duration_since(last_on_time).unwrap_or_default() / 2;
-            let next = (agenda.next_retry).map_or(on_time, |retry| on_time.min(after(retry.max(stride))));
+            let next = match agenda.next_retry {
+                Some(retry) => on_time.min(after(retry.max(stride))),
+                None => on_time,
+            };
+
             let step = next.duration_since(self.now).unwrap_or_default();
             require("move in time", test_support::advance(&self.pool, step).await);
             self.now = next;
@@ -285,15 +296,18 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
     /// Starts the service, and stops it once nothing is due.
     async fn run(&mut self) {
         let service = self.next_service();
-        let (monitor, workload) = (service.monitor(), &self.workload);
-        let (end, mut failure) = (Instant::now() + PATIENCE, None);
+        let monitor = service.monitor();
+        let workload = &self.workload;
+        let end = Instant::now() + PATIENCE;
+        let mut failure = None;
         let settled = async {
             loop {
                 sleep(PAUSE).await;
                 let agenda = workload.agenda().await;
                 let has_started = monitor.has_started();
                 let health = monitor.health();
-                // Once the service has started, its own part only stalls for what no wait can fix.
+                // Give up at once if the service's own part of the health stalls after the start, because waiting
+                // cannot fix that.
                 let is_stuck = has_started && monitor.has_started() && health.parts[0].stall.is_some();
                 if is_stuck || Instant::now() > end {
                     failure = Some(format!("{health}{agenda:?}"));
@@ -311,9 +325,11 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
         }
     }
 
+    /// Builds the service for the next run, with the harness's state and brokers, and without the parts that a test
+    /// leaves off.
     fn next_service(&self) -> Service<DB, S> {
         let service = require("start", (self.make)().connect_own_inbox());
-        // Moving the time makes messages overdue.
+        // Waive `inbox-lag`, because moving the time makes messages look overdue.
         let mut service = service.pruner(None).without_migrations().waive("inbox-lag");
         service.state = self.state.clone();
         for (router, (_, broker)) in service.routers.iter_mut().zip(&self.consumers) {
@@ -342,13 +358,15 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
         service
     }
 
+    /// Fails the test if more dead letters have appeared than it allows.
     async fn check_letters(&mut self) {
         let messages = self.stored_letters().await.into_iter().map(|letter| {
             let id = letter.key.or(letter.message_id).unwrap_or_default();
             (letter.id, format!("`{id}` of `{}`: {}", letter.consumer, letter.error))
         });
         let events = self.outbox(outbox::State::Dead).await.into_iter().map(|entry| {
-            let (name, error) = (entry.event.name(), entry.error.unwrap_or_default());
+            let name = entry.event.name();
+            let error = entry.error.unwrap_or_default();
             (-entry.position, format!("the event `{name}`: {error}"))
         });
         let new = messages.chain(events).filter(|(id, _)| self.seen_letters.insert(*id));
@@ -361,12 +379,14 @@ impl<DB: Backend, S: Clone + Send + Sync + 'static> Harness<DB, S> {
     }
 
     async fn stored_letters(&self) -> Vec<Letter> {
-        let (table, all) = (DeadLetters::new(&self.pool), failures::Filter::all());
+        let table = DeadLetters::new(&self.pool);
+        let all = failures::Filter::all();
         require("be observed", table.list(&all, u32::MAX).await)
     }
 
     async fn outbox(&self, state: outbox::State) -> Vec<outbox::Entry> {
-        let (table, filter) = (Outbox::new(&self.pool), outbox::Filter::all().state(state));
+        let table = Outbox::new(&self.pool);
+        let filter = outbox::Filter::all().state(state);
         require("be observed", table.list(&filter, u32::MAX).await)
     }
 }

@@ -1,4 +1,4 @@
-//! The one health of a service, which is made of its parts'.
+//! Combines the health of a service's loops into the health of the service.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,11 +16,37 @@ pub(super) const NOT_RUNNING: &str = "the service is not running";
 pub(super) const NO_RELAY: &str = "no relay sends them; call `publish_to(…)` on the service, or `relay_elsewhere()` if \
                                    another program runs the relay";
 
-/// A handle to the health of a [`Service`](crate::Service). Clones share it.
+/// A handle to the health of a [`Service`](crate::Service), for your own alerts and health checks. Get it from
+/// [`Service::monitor`](crate::Service::monitor). Clones share it.
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use idem::prelude::*;
+///
+/// async fn run(service: Service<Postgres>) -> anyhow::Result<()> {
+///     let monitor = service.monitor();
+///     tokio::spawn(async move {
+///         loop {
+///             tokio::time::sleep(Duration::from_secs(30)).await;
+///             let health = monitor.health();
+///             if !health.is_healthy() {
+///                 eprintln!("{health}");
+///             }
+///         }
+///     });
+///     Ok(service.run().await?)
+/// }
+/// ```
+///
+/// # Failures
+///
+/// Reading the health never fails, and sends no query. The service is unhealthy before it has started, once it is
+/// stopping, and while any of its [parts](Part) is stalled.
 #[derive(Clone)]
-pub struct Monitor(Arc<Mutex<State>>);
+pub struct Monitor(Arc<Mutex<MonitorState>>);
 
-struct State {
+struct MonitorState {
     name: String,
     /// Why the service as a whole is not running.
     idle: Option<Condition>,
@@ -28,7 +54,7 @@ struct State {
     findings: Vec<String>,
     /// The finding about effects that need attention, which ends when they no longer do.
     effects_finding: Option<String>,
-    parts: Vec<Watched>,
+    parts: Vec<WatchedPart>,
     #[cfg(feature = "admin")]
     admin_address: Option<std::net::SocketAddr>,
     #[cfg(feature = "console")]
@@ -39,7 +65,7 @@ struct State {
     is_ready_once_started: bool,
 }
 
-struct Watched {
+struct WatchedPart {
     name: String,
     probe: Probe,
     /// Why the part is not running at the moment.
@@ -47,12 +73,13 @@ struct Watched {
     last_failure: Option<Condition>,
 }
 
+/// How the monitor reads one loop's health.
 pub(super) enum Probe {
     Consumer(Control),
     Background(idem::health::Monitor),
     /// Says why the loop is stalled, if it is.
     Stall(Box<dyn Fn() -> Option<Condition> + Send + Sync>),
-    /// Each of the loop's waits has a deadline, so its supervisor sees every failure.
+    /// The loop has no health of its own. Each of its waits has a deadline, so its supervisor sees every failure.
     #[cfg_attr(not(feature = "serve"), allow(dead_code, reason = "only the server needs it"))]
     Supervisor,
     /// Like `Supervisor`, for a loop that also says what its work waits for.
@@ -109,7 +136,8 @@ impl fmt::Display for Health {
 }
 
 impl Monitor {
-    /// How the service is doing. The answer needs neither a server nor the loops, so it comes even if these hang.
+    /// Returns the service's current health. This reads only memory, so it answers even if the database, a broker or a
+    /// loop hangs.
     #[must_use]
     pub fn health(&self) -> Health {
         let state = self.state();
@@ -123,14 +151,14 @@ impl Monitor {
         Health {
             name: state.name.clone(),
             parts: std::iter::once(service)
-                .chain(state.parts.iter().map(Watched::part))
+                .chain(state.parts.iter().map(WatchedPart::part))
                 .collect(),
             findings: state
                 .findings
                 .iter()
                 .chain(&state.effects_finding)
                 .cloned()
-                .chain(state.parts.iter().flat_map(Watched::findings))
+                .chain(state.parts.iter().flat_map(WatchedPart::findings))
                 .collect(),
         }
     }
@@ -165,7 +193,8 @@ impl Monitor {
         self.state().hides_data = true;
     }
 
-    /// Whether the program hides data from the logs or the console. The health routes, which have no login, follow both.
+    /// Whether the program hides data from the logs or from the console. In either case the health routes hide it too,
+    /// because they have no login.
     #[cfg(feature = "admin")]
     pub(super) fn hides_data(&self) -> bool {
         self.state().hides_data || !idem::observe::shows_keys()
@@ -185,10 +214,12 @@ impl Monitor {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// Whether this service takes the place of one that has ended.
+    /// Whether `other` belongs to a service with the same name that is no longer running, so that this service takes
+    /// its place.
     #[cfg(feature = "admin")]
     pub(super) fn replaces(&self, other: &Self) -> bool {
-        let (name, other) = (self.health().name, other.state());
+        let name = self.health().name;
+        let other = other.state();
         other.name == name && other.idle.as_ref().is_some_and(|idle| idle.reason == NOT_RUNNING)
     }
 
@@ -207,7 +238,7 @@ impl Monitor {
     }
 
     pub(super) fn new(name: &str) -> Self {
-        Self(Arc::new(Mutex::new(State {
+        Self(Arc::new(Mutex::new(MonitorState {
             name: name.to_owned(),
             idle: Some(now(NOT_RUNNING)),
             lacks_relay: None,
@@ -228,7 +259,7 @@ impl Monitor {
         self.state().name = name;
     }
 
-    /// Says why the service is not running, or with `None`, that it is.
+    /// Records why the service is not running. `None` records that it is running.
     pub(super) fn set_idle(&self, reason: Option<&str>) {
         let idle = &mut self.state().idle;
         if idle.as_ref().map(|idle| idle.reason.as_str()) != reason {
@@ -236,6 +267,7 @@ impl Monitor {
         }
     }
 
+    /// Makes the service unhealthy, because a handler published an event that nothing will send.
     pub(super) fn lacks_relay(&self) {
         self.state().lacks_relay.get_or_insert_with(|| {
             let reason = format!("a handler publishes events, but {NO_RELAY}");
@@ -244,7 +276,8 @@ impl Monitor {
         });
     }
 
-    /// Keeps a finding of the start. Notes, and what the program has waived, are no warning.
+    /// Adds a finding from startup to the health, and logs it, unless it is already there. `is_warning` is `false` for
+    /// notes and for waived checks, which are logged as information.
     pub(super) fn add_finding(&self, finding: String, is_warning: bool) {
         let findings = &mut self.state().findings;
         if !findings.contains(&finding) {
@@ -269,7 +302,7 @@ impl Monitor {
         }
     }
 
-    /// Keeps and announces a finding about the messages or the handlers.
+    /// Adds a finding about the messages or the handlers to the health, and logs it the first time.
     pub(super) fn warn(&self, finding: &Finding) {
         let text = finding.to_string();
         let mut state = self.state();
@@ -281,18 +314,21 @@ impl Monitor {
     }
 
     /// Adds a part, and returns the handle through which its supervisor reports.
-    pub(super) fn add_part(&self, name: String, probe: Probe) -> Reporter {
+    pub(super) fn add_part(&self, name: String, probe: Probe) -> PartHandle {
         let parts = &mut self.state().parts;
-        parts.push(Watched {
+        parts.push(WatchedPart {
             name,
             probe,
             failure: None,
             last_failure: None,
         });
-        Reporter(self.clone(), parts.len() - 1)
+        PartHandle {
+            monitor: self.clone(),
+            index: parts.len() - 1,
+        }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, MonitorState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -303,7 +339,7 @@ impl fmt::Debug for Monitor {
     }
 }
 
-impl Watched {
+impl WatchedPart {
     fn findings(&self) -> Vec<String> {
         match &self.probe {
             Probe::Consumer(control) => control.health().findings.iter().map(Finding::to_string).collect(),
@@ -336,13 +372,19 @@ impl Watched {
 }
 
 /// Tells the monitor when one part's loop fails, and when it runs again.
-pub(super) struct Reporter(Monitor, usize);
+pub(super) struct PartHandle {
+    monitor: Monitor,
+    index: usize,
+}
 
-impl Reporter {
+impl PartHandle {
     pub(super) fn failed(&self, reason: &str) {
-        if let Some(watched) = self.0.state().parts.get_mut(self.1) {
+        if let Some(watched) = self.monitor.state().parts.get_mut(self.index) {
             let part = &watched.name;
-            let since = watched.failure.as_ref().map_or_else(SystemTime::now, |it| it.since);
+            let since = watched
+                .failure
+                .as_ref()
+                .map_or_else(SystemTime::now, |failure| failure.since);
             watched.failure = Some(Condition::new(reason, since));
             watched.last_failure = Some(now(reason));
             let reason = one_line(loop_error(reason));
@@ -351,7 +393,7 @@ impl Reporter {
     }
 
     pub(super) fn runs(&self) {
-        if let Some(part) = self.0.state().parts.get_mut(self.1) {
+        if let Some(part) = self.monitor.state().parts.get_mut(self.index) {
             part.failure = None;
         }
     }

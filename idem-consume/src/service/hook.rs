@@ -13,7 +13,7 @@ use idem::failures::Handled as _;
 
 use crate::error::describe;
 use crate::service::content::Content;
-use crate::service::handler::{Delivering, HandlerError, Ran};
+use crate::service::handler::{Delivering, HandlerError, HandlerRun};
 
 pub(super) type Hook = Arc<dyn Fn(Call) -> BoxFuture<'static, Finished> + Send + Sync>;
 
@@ -60,22 +60,22 @@ impl Call {
     }
 }
 
-/// How a [`Call`] has ended.
+/// How a [`Call`] ended.
 #[must_use = "return it from the hook"]
 pub struct Finished {
     about: Arc<About>,
-    result: Result<Ran, HandlerError>,
+    result: Result<HandlerRun, HandlerError>,
     panic: Option<Box<dyn std::any::Any + Send>>,
 }
 
 impl Finished {
-    /// Whether the handler's body has run and committed. It has not for a duplicate.
+    /// Whether the handler's body ran and committed. This is `false` for a duplicate, and after an error.
     #[must_use]
     pub fn is_processed(&self) -> bool {
-        self.result.as_ref().is_ok_and(Ran::has_run)
+        self.result.as_ref().is_ok_and(HandlerRun::has_run)
     }
 
-    /// The error that the call has returned, or one that stands for its panic. If the failure has made the message a dead
+    /// The error that the call returned, or one that stands for its panic. If the failure made the message a dead
     /// letter under `attempts`, this is [`idem::Error::GivenUp`].
     #[must_use]
     pub fn error(&self) -> Option<&(dyn StdError + 'static)> {
@@ -87,8 +87,10 @@ impl Finished {
     pub fn failure(&self) -> Option<String> {
         let error = self.error()?;
         let is_given_up = matches!(idem::Error::find(error), Some(idem::Error::GivenUp { .. }));
-        let cause = self.about.received.last_failure().filter(|_| is_given_up);
-        Some(cause.unwrap_or_else(|| describe(error)))
+        if is_given_up && let Some(cause) = self.about.received.last_failure() {
+            return Some(cause);
+        }
+        Some(describe(error))
     }
 }
 
@@ -113,9 +115,10 @@ impl HookResult for Finished {
 pub(super) async fn run(
     hooks: &[Hook],
     handler: &'static str,
-    (message, received): (Content, &Received),
+    message: Content,
+    received: &Received,
     mut delivery: Delivering,
-) -> Result<Ran, HandlerError> {
+) -> Result<HandlerRun, HandlerError> {
     const ANOTHER: &str = "the hook has returned the result of another call; return what its own `call.run()` returns";
     if hooks.is_empty() {
         return delivery.await;
@@ -126,6 +129,7 @@ pub(super) async fn run(
         message,
         received,
     });
+    // Wrap the delivery in each hook, starting with the last, so that the first hook ends up outermost.
     for hook in hooks.iter().rev().cloned() {
         let about = Arc::clone(&about);
         delivery = Box::pin(async move {

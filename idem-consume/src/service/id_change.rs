@@ -17,7 +17,8 @@ use crate::message::reader::Reader;
 
 const NEVER: i64 = i64::MAX;
 
-/// That one handler gets an envelope's id, or a switched one, for the messages from a certain time on.
+/// States that, from a certain time on, one handler's messages are identified by their envelope's id, or by the id of
+/// `switch_id`.
 pub(super) struct IdChange {
     pub(super) consumer: &'static str,
     key: String,
@@ -26,46 +27,57 @@ pub(super) struct IdChange {
 }
 
 impl IdChange {
-    /// `name` is the loop's, and `consumer` the handler's. Only routes with an envelope have records.
+    /// Describes the ids that a handler gets. `name` is the name of the `Consumer`, and `consumer` is the handler's.
+    /// Returns `None` for routes without an envelope, for which nothing is recorded.
     pub(super) fn new(name: &str, reader: &Reader, consumer: &'static str) -> Option<Self> {
         let (id, from) = match &reader.switch {
             Some(switch) => (&switch.id, switch.from),
             None if reader.id.needs_envelope() => (&reader.id, 0),
-            // Any other id may be older than these records. But it must not come back after the envelope's.
+            // Any other id needs no record, since it may have been in use before these records existed. But check that
+            // it does not replace the envelope's id again.
             None => (&Id::Envelope, NEVER),
         };
-        reader.envelope.is_some().then(|| Self {
+        #[allow(clippy::question_mark, reason = "`?` would hide that this is a condition")]
+        if reader.envelope.is_none() {
+            return None;
+        }
+        Some(Self {
             consumer,
-            // Without these two characters, a key is stored as it is written.
+            // Replace the two characters that keys escape, so that the key is stored as it is written.
             key: format!("idem-id:{name}:{}", id.stored_name()).replace(['|', '\\'], "_"),
             from,
         })
     }
 
-    /// An error if messages that exist by now may have been processed under another id.
+    /// Returns a finding if existing messages may have been processed under another id, and so could take effect twice.
     pub(super) async fn examine<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Option<Finding>, Error> {
-        // The claims are read first. Another replica of this program writes the record before its first claim.
+        // Read the claims before the record. Another replica of this program writes the record before its first claim,
+        // so its claims are never seen without their record.
         let has_claims = self.has_claims(&Operator::new(pool)).await.map_err(Error::at_check)?;
         let recorded = self.stored(pool).await?.and_then(|claim| claim.version);
         let first_affected = recorded.map_or(self.from, |recorded| recorded.min(self.from));
-        Ok((has_claims && recorded != Some(self.from) && first_affected <= now()).then(|| {
-            let what = format!(
-                "the consumer `{}` has claims from before its `Id` or `switch_id` was set as it is now; a message that \
+        let is_unsafe = has_claims && recorded != Some(self.from) && first_affected <= now();
+        if !is_unsafe {
+            return Ok(None);
+        }
+
+        let what = format!(
+            "the consumer `{}` has claims from before its `Id` or `switch_id` was set as it is now; a message that \
                  comes again could get another id, and take effect twice",
-                self.consumer
-            );
-            let remedy = "keep the earlier settings, and change ids with `switch_id` and a time in the future; waive this \
+            self.consumer
+        );
+        let remedy = "keep the earlier settings, and change ids with `switch_id` and a time in the future; waive this \
                           check for one start if no key changes, or if no earlier message can come again";
-            Finding::new(Severity::Error, "id-change", what, remedy)
-        }))
+        Ok(Some(Finding::new(Severity::Error, "id-change", what, remedy)))
     }
 
     /// Stores the change, so that later starts accept it.
     pub(super) async fn record<DB: Backend>(&self, pool: &Pool<DB>) -> Result<(), Error> {
         let is_outdated = |claim: &Claim| match self.from {
-            // A future switch belongs to the newer replicas of a rolling deploy.
+            // Remove only a switch whose time has passed. A future one belongs to the newer replicas of a rolling
+            // deploy.
             NEVER => claim.version <= Some(now()),
-            // A claim can only raise a version.
+            // Remove a record with a later time, because claiming again can only raise the stored version.
             from => claim.version > Some(from),
         };
         if let Some(outdated) = self.stored(pool).await?.filter(is_outdated) {

@@ -18,17 +18,18 @@ use crate::consumer::progress::later;
 use crate::consumer::stop::Deadline;
 use crate::delivery::admission::next_pause;
 use crate::error::{Error, describe};
-use crate::service::health::{Monitor, Probe, Reporter};
+use crate::service::health::{Monitor, PartHandle, Probe};
 
-/// A loop that has failed stays unhealthy until it has run for this long, so one that keeps failing never looks healthy.
+/// A loop that failed stays unhealthy until it has run again for this long, so that a loop that keeps failing never
+/// looks healthy.
 const PROBATION: Duration = Duration::from_secs(2);
 
 /// One of the things that a service keeps running.
 pub(super) trait Loop: Send + Sync + 'static {
-    /// The loop's name in the health.
+    /// The name under which the service's health lists the loop.
     fn name(&self) -> String;
 
-    /// Where the health reads the loop's conditions. That has to work while the loop hangs.
+    /// Returns the probe through which the monitor reads the loop's health. The probe has to work while the loop hangs.
     fn probe(&self) -> Probe;
 
     fn stage(&self) -> Stage {
@@ -37,7 +38,7 @@ pub(super) trait Loop: Send + Sync + 'static {
 
     /// Runs until a stop is requested, and then ends its work by the stop's deadline. After an error or a panic, this is
     /// called again.
-    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>>;
+    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), LoopError>>;
 }
 
 /// When a loop is stopped. A stage is stopped once all loops of the one before have ended.
@@ -45,19 +46,19 @@ pub(super) trait Loop: Send + Sync + 'static {
 pub(super) enum Stage {
     /// The loop may still publish events, or needs no orderly end.
     Intake,
-    /// The loop sends what the others have published.
+    /// The loop serves the others until they have ended, as the relay does by sending their events.
     Outflow,
 }
 
-/// Why a loop has ended before it was stopped.
-pub(super) enum Ended {
+/// Why a loop ended before it was asked to stop.
+pub(super) enum LoopError {
     /// Starting the loop again may help.
     Failed(String),
     /// The settings cannot work, so the service ends.
     Refused(Error),
 }
 
-impl From<Error> for Ended {
+impl From<Error> for LoopError {
     fn from(error: Error) -> Self {
         match error {
             Error::Settings(_) => Self::Refused(error),
@@ -123,14 +124,12 @@ impl Loops {
             Stage::Intake => &mut self.intake,
             Stage::Outflow => &mut self.outflow,
         };
-        let reporter = monitor.add_part(work.name(), work.probe());
+        let part = monitor.add_part(work.name(), work.probe());
         let stop = tasks.stop.clone();
-        tasks
-            .running
-            .spawn(async move { supervise(&work, &reporter, &stop).await });
+        tasks.running.spawn(async move { supervise(&work, &part, &stop).await });
     }
 
-    /// Starts work that has no health, and is simply dropped at the stop.
+    /// Spawns work that does not appear in the health, and is simply dropped when the service stops.
     #[cfg(feature = "metrics")]
     pub(super) fn start_unwatched(&mut self, work: impl Future<Output = ()> + Send + 'static) {
         let until_stopped = self.intake.stop.token.clone().run_until_cancelled_owned(work);
@@ -147,7 +146,8 @@ impl Loops {
         pending().await
     }
 
-    /// Stops all loops within the grace, whatever they do. Returns whether they have all ended by themselves.
+    /// Stops all loops, and aborts those that are still running at the end of the grace period. Returns `false` if any
+    /// had to be aborted.
     pub(super) async fn stop(mut self, grace: Duration) -> bool {
         let now = Instant::now();
         let deadline = later(now, grace);
@@ -159,35 +159,31 @@ impl Loops {
     }
 }
 
-/// How much of the grace running work gets. The rest is for returning the messages that it has not finished.
+/// How much of the grace period running handlers get. The rest is for returning unfinished messages to the broker.
 pub(super) fn time_for_work(grace: Duration) -> Duration {
     grace.saturating_sub((grace / 20).min(Duration::from_secs(1)))
 }
 
 /// Runs a loop until it returns `Ok`. After a failure or a panic, reports that and runs the loop again.
-async fn supervise(work: &impl Loop, reporter: &Reporter, stop: &Stop) -> Result<(), Error> {
+async fn supervise(work: &impl Loop, part: &PartHandle, stop: &Stop) -> Result<(), Error> {
     let mut pauses = 0;
     loop {
         let mut running = pin!(AssertUnwindSafe(work.run(stop)).catch_unwind());
         let ended = if let Ok(ended) = timeout(PROBATION, &mut running).await {
             ended
         } else {
-            reporter.runs();
+            part.runs();
             pauses = 0;
             running.await
         };
         match ended {
             Ok(Ok(())) => return Ok(()),
-            Ok(Err(Ended::Refused(error))) => return Err(error),
-            Ok(Err(Ended::Failed(reason))) => reporter.failed(&reason),
-            Err(_) => reporter.failed("the loop has panicked"),
+            Ok(Err(LoopError::Refused(error))) => return Err(error),
+            Ok(Err(LoopError::Failed(reason))) => part.failed(&reason),
+            Err(_) => part.failed("the loop has panicked"),
         }
-        if stop
-            .token
-            .run_until_cancelled(sleep(next_pause(&mut pauses)))
-            .await
-            .is_none()
-        {
+        let backoff = sleep(next_pause(&mut pauses));
+        if stop.token.run_until_cancelled(backoff).await.is_none() {
             return Ok(());
         }
     }
@@ -219,7 +215,7 @@ mod tests {
             self.1
         }
 
-        fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>> {
+        fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), LoopError>> {
             Box::pin(async move {
                 let start = Instant::now();
                 let deadline = stop.requested().await.unwrap_or(start);
@@ -232,7 +228,8 @@ mod tests {
         }
     }
 
-    /// Returns whether the loops have ended by themselves, after how many seconds, and what they were told.
+    /// Stops a relay and a consumer whose handler needs this many seconds. Returns whether the loops ended by
+    /// themselves, after how many seconds, and the stops that they saw.
     async fn stop_within_two_minutes(handler: u64) -> (bool, u64, Vec<(&'static str, u64, u64)>) {
         let stops = Stops::default();
         let mut loops = Loops::default();

@@ -12,10 +12,12 @@ use crate::log::{announce, shown};
 use crate::service::health::Monitor;
 use crate::service::routes::Routes;
 
-/// How often the health is read. A stall is logged once it has been seen twice, which a quick reconnect is not.
+/// How often the health is read. A stall is logged only once it was seen twice in a row, so that a quick reconnect logs
+/// nothing.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// `version` is the program's, and `address` is where its own routes are served.
+/// Logs that the service has started. `version` is the program's version, and `address` is where the application's
+/// routes are served.
 pub(super) fn started(monitor: &Monitor, version: &str, address: Option<SocketAddr>, routes: &str) {
     #[cfg(feature = "admin")]
     let admin = monitor.admin_address();
@@ -42,6 +44,7 @@ pub(super) fn routes<DB: Backend, S>(routes: &Routes<DB, S>) -> String {
     format!("{}: {}", routes.name, entries.collect::<Vec<_>>().join(", "))
 }
 
+/// Logs each part of the service that becomes unhealthy, or healthy again. Runs until it is dropped.
 pub(super) async fn health(monitor: &Monitor) -> Infallible {
     // For each stalled part, how often in a row it was seen to be so.
     let mut stalled: BTreeMap<String, u32> = BTreeMap::new();

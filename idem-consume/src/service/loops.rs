@@ -21,7 +21,7 @@ use crate::service::builder::{AnyRelay, Settings};
 use crate::service::context::Context;
 use crate::service::handler::HandlerError;
 use crate::service::health::Probe;
-use crate::service::lifecycle::{Ended, Loop, Stage, Stop};
+use crate::service::lifecycle::{Loop, LoopError, Stage, Stop};
 use crate::service::routes::{Routes, UNROUTED};
 use crate::service::start::CheckedLoop;
 
@@ -34,7 +34,7 @@ impl<DB: Backend> Loop for CheckedLoop<DB> {
         Probe::Consumer(Control(Arc::clone(&self.runner.shared.settlement.status)))
     }
 
-    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>> {
+    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), LoopError>> {
         Box::pin(async move {
             stop.token.run_until_cancelled(self.check()).await.transpose()?;
             Ok(self.runner.run(pin!(stop.requested())).await?)
@@ -55,12 +55,13 @@ impl Loop for Arc<dyn AnyRelay> {
         Stage::Outflow
     }
 
-    /// Events that the last flush does not get to stay in the outbox.
-    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>> {
+    /// Relays events until the stop, and then flushes once more. Events that this flush does not send stay in the
+    /// outbox.
+    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), LoopError>> {
         Box::pin(async move {
             self.relay(stop.token.clone())
                 .await
-                .map_err(|error| Ended::Failed(describe(&error)))?;
+                .map_err(|error| LoopError::Failed(describe(&error)))?;
             self.flush().await.ok();
             Ok(())
         })
@@ -76,16 +77,17 @@ impl<DB: Backend> Loop for Pruner<DB> {
         Probe::Background(self.monitor())
     }
 
-    /// A chunk that is dropped is rolled back, and the next run takes it again, so the pruner stops at once.
-    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>> {
+    /// Prunes until the stop, which cancels it at once. An interrupted chunk is rolled back, and the next run prunes it
+    /// again.
+    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), LoopError>> {
         Box::pin(async move {
             let error = stop.token.run_until_cancelled(Pruner::run(self)).await;
-            error.map_or(Ok(()), |error| Err(Ended::Failed(describe(&error))))
+            error.map_or(Ok(()), |error| Err(LoopError::Failed(describe(&error))))
         })
     }
 }
 
-/// Leads the letters of all consumers and handlers back through their routes.
+/// The replayer, which sends the dead letters that are marked for replay through the routes again.
 pub(super) struct Replays<DB: Backend> {
     replayer: Replayer<'static, DB>,
     /// The service's stop, whose deadline each replay is given.
@@ -102,16 +104,19 @@ impl<DB: Backend> Replays<DB> {
     ) -> Self {
         let consumers: BTreeSet<&str> = routes.iter().flat_map(|routes| routes.consumers()).collect();
         let consumers = consumers.into_iter().map(str::to_owned).collect();
-        let holds = Holding(routes.iter().cloned().zip(peers).collect());
+        let holds = ReplayHolds {
+            consumers: routes.iter().cloned().zip(peers).collect(),
+        };
         let shared = Arc::new((routes.clone(), context, watchdog, FailureLog::default()));
-        let of_consumer = move |letter: &Replaying<DB>| match Routes::of_letter(routes.iter(), letter) {
+
+        let policy_and_lane = move |letter: &Replaying<DB>| match Routes::for_letter(routes.iter(), letter) {
             Some(routes) => (Some(routes.policy.clone()), routes.lane(letter)),
             None => (None, None),
         };
         let stop = Arc::new(OnceLock::<Stop>::new());
-        let of_run = Arc::clone(&stop);
+        let replay_stop = Arc::clone(&stop);
         let replay = move |letter: Replaying<DB>| {
-            if let Some(stop) = of_run.get() {
+            if let Some(stop) = replay_stop.get() {
                 letter.stop_by(Arc::clone(&stop.deadline) as _);
             }
             let shared = Arc::clone(&shared);
@@ -133,35 +138,38 @@ impl<DB: Backend> Replays<DB> {
             .every(settings.replay_every)
             .holding(holds);
         Self {
-            replayer: replayer.on_all(consumers, of_consumer, replay),
+            replayer: replayer.on_all(consumers, policy_and_lane, replay),
             stop,
         }
     }
 }
 
-/// Keeps the letters marked that are paused, or that another version has to replay.
-struct Holding<DB: Backend, S>(Vec<Routed<DB, S>>);
+/// Postpones the replay of a dead letter whose handler is paused, or that another version has to replay. The letter
+/// stays marked.
+struct ReplayHolds<DB: Backend, S> {
+    consumers: Vec<RoutesAndPeers<DB, S>>,
+}
 
-type Routed<DB, S> = (Arc<Routes<DB, S>>, Arc<Peers>);
+type RoutesAndPeers<DB, S> = (Arc<Routes<DB, S>>, Arc<Peers>);
 
-impl<DB: Backend, S> Holds<DB> for Holding<DB, S> {
+impl<DB: Backend, S> Holds<DB> for ReplayHolds<DB, S> {
     fn holds_all(&self, consumer: &str) -> bool {
         let mut owners = self
-            .0
+            .consumers
             .iter()
-            .filter(|(routes, _)| routes.consumers().any(|it| it == consumer));
+            .filter(|(routes, _)| routes.consumers().any(|name| name == consumer));
         owners.all(|(_, peers)| peers.view().pauses(consumer))
     }
 
     fn holds(&self, letter: &Replaying<DB>) -> Option<String> {
         const THEIRS: &str = "another version of the service has to replay it";
         let consumer = letter.letter().consumer.as_str();
-        let Some(routes) = Routes::of_letter(self.0.iter().map(|(routes, _)| routes), letter) else {
+        let Some(routes) = Routes::for_letter(self.consumers.iter().map(|(routes, _)| routes), letter) else {
             let name = origin::text(letter, origin::LOOP).unwrap_or(consumer);
-            let is_theirs = self.0.iter().any(|(_, peers)| peers.view().knows_of(name));
-            return is_theirs.then(|| THEIRS.to_owned());
+            let is_theirs = self.consumers.iter().any(|(_, peers)| peers.view().knows_of(name));
+            return if is_theirs { Some(THEIRS.to_owned()) } else { None };
         };
-        let (_, peers) = self.0.iter().find(|(own, _)| own.name == routes.name)?;
+        let (_, peers) = self.consumers.iter().find(|(own, _)| own.name == routes.name)?;
         let view = peers.view();
         let handler = origin::text(letter, origin::HANDLER).map(|_| consumer);
         let is_called = |paused: &String| match handler {
@@ -181,17 +189,19 @@ impl<DB: Backend, S> Holds<DB> for Holding<DB, S> {
     }
 }
 
-/// Keeps the gauges that come from the tables up to date, and the finding about effects. It reads less often the longer that takes.
+/// Regularly refreshes the gauges that are computed from the tables, and the finding about effects. The slower the
+/// queries are, the less often they run.
 #[cfg(feature = "metrics")]
 pub(super) async fn measure<DB: Backend>(pool: sqlx::Pool<DB>, monitor: super::health::Monitor) {
     use std::time::Duration;
     use tokio::time::{Instant, sleep, timeout};
     const MINUTE: Duration = Duration::from_mins(1);
-    // The stop drops this loop, which a short run need not risk for a gauge.
+    // Wait before the first query. A stop drops this loop, even in the middle of a query, and a service that runs only
+    // briefly need not risk that for a gauge.
     sleep(Duration::from_secs(3)).await;
     loop {
         let began = Instant::now();
-        // The other loops report a database that fails.
+        // Ignore errors, because the other loops report a failing database.
         timeout(MINUTE, Box::pin(idem::operator::measure(&pool))).await.ok();
         let pause = (began.elapsed() * 200).clamp(MINUTE, 10 * MINUTE);
         let ledger = idem::effects::Ledger::new(&pool);
@@ -225,7 +235,7 @@ async fn replay<DB: Backend, S: Send + Sync + 'static>(
     watchdog: &Watchdog,
 ) -> Result<(), HandlerError> {
     let routes =
-        Routes::of_letter(routes.iter(), letter).ok_or_else(|| HandlerError::new(Marked::permanent(UNROUTED)))?;
+        Routes::for_letter(routes.iter(), letter).ok_or_else(|| HandlerError::new(Marked::permanent(UNROUTED)))?;
     let replayed = watchdog.watch(Box::pin(routes.replay(letter, context))).await;
     replayed.unwrap_or_else(|why| match why.excuse() {
         Some(error) => Err(HandlerError::new(error)),
@@ -242,17 +252,17 @@ impl<DB: Backend> Loop for Replays<DB> {
         Probe::Background(self.replayer.monitor())
     }
 
-    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>> {
+    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), LoopError>> {
         self.stop.get_or_init(|| stop.clone());
         Box::pin(async move {
             let mut replays = pin!(self.replayer.run_until(stop.token.cancelled()));
             let ended = tokio::select! {
                 biased;
                 ended = &mut replays => ended,
-                // A replay that outlasts the deadline must not take the relay's turn.
+                // Drop a replay that outlasts the deadline, so that the relay still has time for its last flush.
                 Some(deadline) = stop.requested() => timeout_at(deadline, replays).await.unwrap_or(Ok(())),
             };
-            ended.map_err(|error| Ended::Failed(describe(&error)))
+            ended.map_err(|error| LoopError::Failed(describe(&error)))
         })
     }
 }

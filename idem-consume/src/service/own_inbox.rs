@@ -89,6 +89,30 @@ impl<DB: Backend, S> Service<DB, S> {
     /// Also takes the messages of this queue, topic or stream, with the routes of [`on`](Self::on). `id` says where a
     /// message's id is: [`Id::Event`] for the events of idem's outbox.
     ///
+    /// ```
+    /// use idem::consumer::Broker;
+    /// use idem::prelude::*;
+    ///
+    /// #[idempotent(key = "id", consumer = "billing")]
+    /// async fn bill(tx: &mut Tx<Postgres>, MessageId(id): MessageId) -> anyhow::Result<()> {
+    ///     sqlx::query("INSERT INTO invoices (message) VALUES ($1)").bind(&id).execute(tx).await?;
+    ///     Ok(())
+    /// }
+    ///
+    /// // `queue` is, for example, an `idem::rabbitmq::Queue` or an `idem::nats::Stream`.
+    /// async fn run(pool: sqlx::PgPool, queue: impl Broker) -> anyhow::Result<()> {
+    ///     let service = Service::new(&pool, "shop").broker(queue, Id::Producer).on("orders.paid", bill);
+    ///     Ok(service.run().await?)
+    /// }
+    /// ```
+    ///
+    /// # Failures
+    ///
+    /// While the broker is unreachable, the service keeps reconnecting, and is unhealthy. If the broker's settings
+    /// cannot work with the handlers, [`run`](Self::run) fails. A message without an id becomes a dead letter.
+    ///
+    /// # The consumer's name
+    ///
     /// The consumer's name is the namespace and the kind of broker, as in `shop-nats`. For a second queue on the same
     /// kind of broker, or for other settings, use [`broker_with`](Self::broker_with).
     pub fn broker(self, broker: impl Broker, id: Id) -> Self {
@@ -101,6 +125,7 @@ impl<DB: Backend, S> Service<DB, S> {
         if consumer.waiting.is_none() {
             consumer = consumer.wait_in_inbox(Waiting::new());
         }
+        // Create the service's own inbox, if it has none yet.
         self = self.with_own_routes(|router| router);
         let own = self.routers.iter().find(|router| router.is_own);
         let router = own.map(|own| own.own_routes_for(consumer));
@@ -111,8 +136,31 @@ impl<DB: Backend, S> Service<DB, S> {
     /// Receives a sender's webhooks at this path of the address that the service [serves](Self::serve), and stores them in
     /// its [inbox](Self::inbox). [`Inbox::webhook`] lists the responses.
     ///
-    /// The sender has a [name](Webhook::name), such as `stripe`, so its routes are `stripe:invoice.paid` and so on. The
-    /// service does not start if two webhooks have the same name or the same path.
+    /// The sender has a [name](Webhook::name), such as `stripe`, so its routes are `stripe:invoice.paid` and so on.
+    ///
+    /// ```
+    /// use idem::prelude::*;
+    ///
+    /// #[idempotent(key = "id", consumer = "payments")]
+    /// async fn book(tx: &mut Tx<Postgres>, MessageId(id): MessageId) -> anyhow::Result<()> {
+    ///     sqlx::query("INSERT INTO payments (event) VALUES ($1)").bind(&id).execute(tx).await?;
+    ///     Ok(())
+    /// }
+    ///
+    /// async fn run(pool: sqlx::PgPool, secret: &str) -> anyhow::Result<()> {
+    ///     let service = Service::new(&pool, "shop")
+    ///         .webhook("/stripe", Webhook::stripe(secret)?)
+    ///         .on("stripe:invoice.paid", book)
+    ///         .ignore("stripe:#")
+    ///         .serve("0.0.0.0:8080", ());
+    ///     Ok(service.run().await?)
+    /// }
+    /// ```
+    ///
+    /// # Failures
+    ///
+    /// A request with a wrong signature gets a 401. If its message cannot be stored, it gets a 503, so that the sender
+    /// retries. The service does not start if it serves no address, or if two webhooks have the same name or path.
     ///
     /// # Panics
     ///
@@ -127,7 +175,8 @@ impl<DB: Backend, S> Service<DB, S> {
         self.with_own_routes(|router| router)
     }
 
-    /// Changes the routes of the service's inbox, and gives each of its brokers the result.
+    /// Changes the routes of the service's own inbox, and copies the result to each of its brokers. Creates the inbox
+    /// if the service has none yet.
     fn with_own_routes(mut self, change: impl FnOnce(Router<DB, S>) -> Router<DB, S>) -> Self {
         let Some(first) = self.routers.iter().position(|router| router.is_own) else {
             let name = self.settings.namespace.clone();

@@ -21,15 +21,16 @@ use crate::replicas::{Peers, View};
 use crate::service::builder::{Service, Settings};
 use crate::service::declarations::RecordState;
 use crate::service::health::{Monitor, Probe};
-use crate::service::lifecycle::{Ended, Loop, Stage, Stop};
+use crate::service::lifecycle::{Loop, LoopError, Stage, Stop};
 
-/// How often a process reports. One report may fail without ending the lease.
+/// How often a process writes its row, and reads those of its replicas. What it read stays valid long enough for one
+/// report to fail.
 const EVERY: Duration = Duration::from_secs(2);
 
 /// How long a report may wait for its connection.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// After how long without a report the health is false, even if no message waits.
+/// After this long without a successful report, the service is unhealthy, even if no message waits.
 const STALL_AFTER: Duration = Duration::from_mins(1);
 
 /// How long a stop waits for each of its last two reports.
@@ -45,16 +46,17 @@ impl<DB: Backend, S> Service<DB, S> {
 }
 
 /// A consumer, with the statuses of its loops: the one that reads its broker, and then any for waiting copies.
-pub(super) struct Reported {
+pub(super) struct ReportedConsumer {
     pub(super) peers: Arc<Peers>,
     pub(super) statuses: Vec<Arc<Status>>,
 }
 
+/// The loop that writes this process's row in `idem_processes`, and reads the other processes' routes and the pauses.
 pub(super) struct Reporter<DB: Backend> {
     member: Member<DB>,
     #[cfg(feature = "webhooks")]
     pool: sqlx::Pool<DB>,
-    consumers: Vec<Reported>,
+    consumers: Vec<ReportedConsumer>,
     monitor: Monitor,
     /// The fields of the report that never change.
     identity: Report,
@@ -63,7 +65,7 @@ pub(super) struct Reporter<DB: Backend> {
     record: OnceLock<RecordState>,
 }
 
-/// When a report has last been answered, and why a later one was not.
+/// When a report last succeeded, and why the latest failed one did not.
 struct Contact {
     at: SystemTime,
     /// The same moment, on a clock that cannot be set back.
@@ -72,8 +74,11 @@ struct Contact {
 }
 
 impl<DB: Backend> Reporter<DB> {
-    pub(super) fn new(settings: &Settings<DB>, consumers: Vec<Reported>) -> Self {
-        let routes = consumers.iter().map(|it| it.peers.own.consumer.clone()).collect();
+    pub(super) fn new(settings: &Settings<DB>, consumers: Vec<ReportedConsumer>) -> Self {
+        let routes = consumers
+            .iter()
+            .map(|consumer| consumer.peers.own.consumer.clone())
+            .collect();
         let member = Member::new(&settings.pool, &settings.monitor.health().name, routes);
         let mut identity = Report::default();
         identity.host = host();
@@ -106,16 +111,21 @@ impl<DB: Backend> Reporter<DB> {
         self.identity.version.clone()
     }
 
-    /// Makes the process known. If a replica has other routes, waits until none can act on what it has read before.
+    /// Announces the process to its replicas. If a live replica has other routes, waits for one lease, after which that
+    /// replica can no longer act without knowing this process's routes.
     pub(super) async fn join(&self, record: RecordState) {
         self.record.get_or_init(|| record);
         let Some(knowledge) = self.report_until_answered(Presence::Starting).await else {
             return;
         };
-        if self.consumers.iter().any(|it| it.peers.has_live_replica(&knowledge)) {
+        if self
+            .consumers
+            .iter()
+            .any(|consumer| consumer.peers.has_live_replica(&knowledge))
+        {
             let reason = "the service is waiting until the other replicas know its routes";
             self.monitor.set_idle(Some(reason));
-            // The clocks of two machines run at slightly different rates.
+            // Add 5% to the lease, because the clocks of two machines run at slightly different rates.
             sleep(LEASE + LEASE / 20).await;
         }
         timeout(LEASE, self.member.remove_predecessors()).await.ok();
@@ -128,17 +138,21 @@ impl<DB: Backend> Reporter<DB> {
             match self.report(presence).await {
                 Ok(knowledge) => return knowledge,
                 Err(error) => {
-                    (self.monitor).set_idle(Some(&format!("the service is waiting for its database: {error}")));
+                    let reason = format!("the service is waiting for its database: {error}");
+                    self.monitor.set_idle(Some(&reason));
                 }
             }
             sleep(next_pause(&mut pauses)).await;
         }
     }
 
-    /// Sends one report, and gives its answer to the consumers.
+    /// Writes this process's row, reads the other processes' rows, and updates each consumer's view of its replicas.
+    /// Returns `Ok(None)` if the tables cannot be used.
     async fn report(&self, presence: Presence) -> Result<Option<Arc<Knowledge>>, String> {
         let answer = match timeout(TIMEOUT, self.member.report(presence, &self.compose(presence))).await {
-            Ok(answer) => answer.map(|it| it.map(Arc::new)).map_err(|error| describe(&error)),
+            Ok(answer) => answer
+                .map(|knowledge| knowledge.map(Arc::new))
+                .map_err(|error| describe(&error)),
             Err(_) => Err("the database did not respond in time".to_owned()),
         };
         match &answer {
@@ -152,6 +166,7 @@ impl<DB: Backend> Reporter<DB> {
         if let Ok(None) = answer {
             self.monitor.warn(&hazards::without_tables());
         }
+
         for consumer in &self.consumers {
             let view = match &answer {
                 Ok(Some(knowledge)) => consumer.peers.view_of(knowledge),
@@ -159,8 +174,9 @@ impl<DB: Backend> Reporter<DB> {
                 Err(error) => consumer.peers.view().unrefreshed(Some(error.clone())),
             };
             if let Ok(Some(knowledge)) = &answer {
-                let mut findings = hazards::of_replicas(&consumer.peers, &view, knowledge);
-                // After a comparison with the records, a rename was either refused or accepted.
+                let mut findings = hazards::check_replicas(&consumer.peers, &view, knowledge);
+                // Guess at renamed handlers only if startup could not compare the handlers with their records. That
+                // comparison has already refused or accepted any rename.
                 if self.record.get() != Some(&RecordState::Compared) {
                     findings.extend(
                         view.others
@@ -177,6 +193,7 @@ impl<DB: Backend> Reporter<DB> {
         answer
     }
 
+    /// Builds this process's report from its current health and load.
     fn compose(&self, presence: Presence) -> Report {
         let note = |condition: Option<Condition>| {
             let Condition { reason, since, .. } = condition?;
@@ -189,8 +206,8 @@ impl<DB: Backend> Reporter<DB> {
         let parts = self.monitor.health().parts.into_iter().map(|state| {
             let mut part = Part::default();
             part.name = state.name;
-            // A process that starts or stops is unhealthy by design.
-            part.stall = note(state.stall.filter(|_| has_started));
+            // Report no stall while the process starts or stops, because it is then unhealthy by design.
+            part.stall = if has_started { note(state.stall) } else { None };
             part.wait = note(state.wait);
             part.loss = note(state.last_loss);
             part
@@ -198,7 +215,7 @@ impl<DB: Backend> Reporter<DB> {
         let mut report = self.identity.clone();
         report.is_declared = self.record.get() != Some(&RecordState::Missing);
         report.parts = parts.collect();
-        report.loads = self.consumers.iter().map(Reported::load).collect();
+        report.loads = self.consumers.iter().map(ReportedConsumer::load).collect();
         #[cfg(feature = "webhooks")]
         for route in crate::inbox::webhook::traffic::Traffic::all(&self.pool) {
             report.webhooks.push(route.report());
@@ -207,8 +224,9 @@ impl<DB: Backend> Reporter<DB> {
     }
 }
 
-impl Reported {
-    /// Reports overlap, so an older answer may arrive after a newer one.
+impl ReportedConsumer {
+    /// Makes this the consumer's current view, and applies its pause. Ignores a view that is older than the current
+    /// one: reports overlap, so their answers may arrive out of order.
     fn adopt(&self, view: View) {
         self.peers.view.send_if_modified(|present| {
             if view.is_older_than(present) {
@@ -219,9 +237,10 @@ impl Reported {
                     .meters
                     .paused
                     .set(view.is_paused || !view.paused_handlers.is_empty());
-                let has_changed = |was: bool| was != view.is_paused;
-                (status.paused)
-                    .send_if_modified(|it| has_changed(std::mem::replace(&mut it.everywhere, view.is_paused)));
+                status.paused.send_if_modified(|paused| {
+                    let was_paused = std::mem::replace(&mut paused.everywhere, view.is_paused);
+                    was_paused != view.is_paused
+                });
             }
             *present = Arc::new(view);
             true
@@ -255,24 +274,26 @@ impl<DB: Backend> Loop for Reporter<DB> {
         let contact = Arc::clone(&self.contact);
         Probe::Stall(Box::new(move || {
             let Contact { at, instant, error } = &*lock(&contact);
-            let is_stalled = instant.elapsed() >= STALL_AFTER;
-            is_stalled.then(|| Condition::new(format!("the process cannot report: {error}"), *at))
+            if instant.elapsed() < STALL_AFTER {
+                return None;
+            }
+            Some(Condition::new(format!("the process cannot report: {error}"), *at))
         }))
     }
 
-    /// The last deliveries need a lease, too.
+    /// The reporter stops after the consumers, because their last deliveries still need a recent report.
     fn stage(&self) -> Stage {
         Stage::Outflow
     }
 
-    /// A report does not wait for the one before it. Otherwise each dead connection in the pool would stop all deliveries
-    /// for a whole timeout.
-    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>> {
+    /// Starts a report at each tick, without waiting for the previous one. Otherwise each dead connection in the pool
+    /// would stop all deliveries for a whole timeout.
+    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), LoopError>> {
         Box::pin(async move {
             let mut reports = FuturesUnordered::new();
             let mut ticks = interval(EVERY);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            // The first report should find the other loops running.
+            // Delay the first report a little, so that it finds the other loops running.
             ticks.reset_after(EVERY / 4);
             loop {
                 tokio::select! {

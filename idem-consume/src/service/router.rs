@@ -14,10 +14,39 @@ use crate::service::envelope::Envelope;
 use crate::service::envelope::json::seconds;
 use crate::service::extract::Scope;
 use crate::service::handler::{Handler, Parameters, declared, erase, takes_batches};
-use crate::service::routes::{Entry, Routes};
+use crate::service::routes::{RouteEntry, Routes};
 
 /// A [`Consumer`] with the handlers for each type of message. [`Consumer::on`] makes one, and
 /// [`Service::consume`](crate::Service::consume) runs it. `S` is the service's state.
+///
+/// You need a router if a queue has its own routes, or an [envelope](Self::envelope). Otherwise,
+/// [`Service::on`](crate::Service::on) is shorter, and has safer defaults.
+///
+/// ```
+/// use idem::consumer::{Broker, Consumer};
+/// use idem::prelude::*;
+/// use idem::service::{Envelope, Router};
+///
+/// #[idempotent(key = "id", consumer = "billing", attempts = 5)]
+/// async fn bill(tx: &mut Tx<Postgres>, id: MessageId, Json(cents): Json<i64>) -> anyhow::Result<()> {
+///     sqlx::query("UPDATE totals SET cents = cents + $1").bind(cents).execute(tx).await?;
+///     Ok(())
+/// }
+///
+/// async fn run(pool: sqlx::PgPool, queue: impl Broker) -> anyhow::Result<()> {
+///     let orders: Router<Postgres> = Consumer::new("orders", queue, Id::Envelope)
+///         .on("orders.paid", bill)
+///         .ignore("orders.*")
+///         .envelope(Envelope::CloudEvents);
+///     Ok(Service::new(&pool, "shop").consume(orders).run().await?)
+/// }
+/// ```
+///
+/// # Failures
+///
+/// The methods do not fail. The service refuses to start if a pattern is invalid, if a function is not under
+/// `#[idempotent]`, or if two handlers with the same `consumer` would get the same messages. A message that matches no
+/// route becomes a dead letter, unless you [ignore](Self::ignore) its type.
 #[must_use = "pass it to `Service::consume`"]
 pub struct Router<DB: Backend, S = ()> {
     pub(super) consumer: Consumer,
@@ -119,7 +148,7 @@ impl<DB: Backend, S> Router<DB, S> {
         }
         // A handler whose `each` goes through the parts of one message has no attempts to count.
         let counts_attempts = self.is_own && declared.can_count_attempts() && declared.is_batch == takes_batches;
-        entries.push(Entry {
+        entries.push(RouteEntry {
             patterns: vec![pattern],
             declared,
             takes_batches,
@@ -231,7 +260,7 @@ impl<DB: Backend, S> Router<DB, S> {
         self
     }
 
-    /// The routes of `Service::on`, still empty.
+    /// Creates an empty router for the routes of `Service::on`.
     pub(super) fn own(consumer: Consumer) -> Self {
         Self {
             is_own: true,
@@ -239,7 +268,7 @@ impl<DB: Backend, S> Router<DB, S> {
         }
     }
 
-    /// The same routes of `Service::on`, for another consumer.
+    /// Creates a router that gives another consumer the same routes of `Service::on`.
     pub(super) fn own_routes_for(&self, consumer: Consumer) -> Self {
         let mut router = Self::own(consumer);
         router.copy_routes(self);
@@ -247,13 +276,13 @@ impl<DB: Backend, S> Router<DB, S> {
     }
 
     pub(super) fn copy_routes(&mut self, other: &Self) {
-        self.routes.entries = other.routes.entries.iter().map(Entry::share).collect();
+        self.routes.entries = other.routes.entries.iter().map(RouteEntry::share).collect();
         self.routes.ignored.clone_from(&other.routes.ignored);
         self.fault.clone_from(&other.fault);
         self.takes_inbox = other.takes_inbox;
     }
 
-    /// Refuses routes that are wrong whatever the messages are.
+    /// Fails if a route or a setting is invalid in a way that shows without any message.
     pub(super) fn check(&self) -> Result<(), Error> {
         if let Some(fault) = &self.fault {
             return Err(Error::Settings(fault.clone()));
@@ -264,7 +293,11 @@ impl<DB: Backend, S> Router<DB, S> {
 
 impl<DB: Backend, S> fmt::Debug for Router<DB, S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let routes = self.routes.entries.iter().map(|it| (it.declared.name, &it.patterns));
+        let routes = self
+            .routes
+            .entries
+            .iter()
+            .map(|entry| (entry.declared.name, &entry.patterns));
         f.debug_struct("Router")
             .field("consumer", &self.consumer)
             .field("routes", &routes.collect::<Vec<_>>())
@@ -273,7 +306,7 @@ impl<DB: Backend, S> fmt::Debug for Router<DB, S> {
 }
 
 impl<DB: Backend> Router<DB> {
-    /// A router that was added before the service got its state. Its handlers need none.
+    /// Converts a router that was added before `Service::state` was called. Its handlers ignore the new state.
     pub(super) fn with_any_state<S>(self) -> Router<DB, S> {
         Router {
             consumer: self.consumer,

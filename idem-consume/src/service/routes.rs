@@ -14,7 +14,7 @@ use idem::{Backend, Policy, Received, replicas};
 use crate::brokers::Capabilities;
 use crate::consumer::Consumer;
 use crate::consumer::hazards::{self, Sample};
-use crate::delivery::handler::{Judged, single};
+use crate::delivery::handler::{Judgement, single};
 use crate::delivery::routing::{Route, Target};
 use crate::error::Error;
 use crate::message::Message;
@@ -27,7 +27,7 @@ use crate::service::content::RouteBy;
 use crate::service::context::Context;
 use crate::service::duplicates::DuplicateWatch;
 use crate::service::envelope::Envelope;
-use crate::service::handler::{Erased, HandlerError, Messages};
+use crate::service::handler::{ErasedHandler, HandlerError, Messages};
 
 pub(super) const UNROUTED: &str = "no route leads this letter to its handler; add one, or drop the letter";
 
@@ -40,7 +40,7 @@ pub(super) struct Routes<DB: Backend, S> {
     pub(super) reader: Reader,
     pub(super) policy: Policy,
     timeout: Option<Duration>,
-    pub(super) entries: Vec<Entry<DB, S>>,
+    pub(super) entries: Vec<RouteEntry<DB, S>>,
     pub(super) ignored: Vec<Pattern>,
     pub(super) by: RouteBy,
     pub(super) envelope: Option<Envelope>,
@@ -48,15 +48,15 @@ pub(super) struct Routes<DB: Backend, S> {
 }
 
 /// One handler, with all the patterns that lead to it.
-pub(super) struct Entry<DB: Backend, S> {
+pub(super) struct RouteEntry<DB: Backend, S> {
     pub(super) patterns: Vec<Pattern>,
     pub(super) declared: &'static Declared,
     pub(super) takes_batches: bool,
     pub(super) is_lagging: bool,
-    pub(super) call: Erased<DB, S>,
+    pub(super) call: ErasedHandler<DB, S>,
 }
 
-impl<DB: Backend, S> Entry<DB, S> {
+impl<DB: Backend, S> RouteEntry<DB, S> {
     /// The same handler and patterns, for another consumer.
     pub(super) fn share(&self) -> Self {
         Self {
@@ -71,8 +71,9 @@ impl<DB: Backend, S> Entry<DB, S> {
         self.declared.coalesces || self.takes_batches
     }
 
-    /// Whether a key's messages may wait in that queue together. An effect is called before the queue, where nothing would
-    /// keep their order.
+    /// Whether several messages of one key may wait in the handler's queue together. They may not if the handler has
+    /// effects, because an effect is called before the message enters the queue, where nothing would keep the calls in
+    /// order.
     fn takes_followers(&self) -> bool {
         self.has_queue() && self.declared.effects.is_empty() && self.declared.longest_call.is_zero()
     }
@@ -93,13 +94,14 @@ impl<DB: Backend, S> Routes<DB, S> {
         }
     }
 
-    /// Refuses what is wrong whatever the messages are.
+    /// Fails if a pattern or a setting is invalid, or if two handlers would evidently share a claim.
     pub(super) fn check(&self) -> Result<(), Error> {
         self.by.check()?;
         let patterns = self.entries.iter().flat_map(|entry| &entry.patterns);
         for pattern in patterns.chain(&self.ignored) {
             pattern.check().map_err(Error::Settings)?;
-            // A pattern is a type that it matches itself. Routes that meet in other ways are found by their messages.
+            // Use the pattern's own text as a sample type, to find handlers that get the same messages. Other overlaps
+            // are detected when such a message arrives.
             let matching = self.matching(std::slice::from_ref(&pattern.text));
             self.check_consumers(&matching).map_err(Error::Settings)?;
         }
@@ -111,8 +113,9 @@ impl<DB: Backend, S> Routes<DB, S> {
         !self.matching(&[kind.to_owned()]).is_empty()
     }
 
+    /// The indexes of the entries that match one of these types.
     fn matching(&self, types: &[String]) -> Vec<usize> {
-        let matches = |(_, entry): &(_, &Entry<DB, S>)| any_match(&entry.patterns, types);
+        let matches = |(_, entry): &(_, &RouteEntry<DB, S>)| any_match(&entry.patterns, types);
         self.entries
             .iter()
             .enumerate()
@@ -121,15 +124,18 @@ impl<DB: Backend, S> Routes<DB, S> {
             .collect()
     }
 
-    /// Refuses handlers that would share a claim. Different expressions may give the same key, so they prove nothing.
+    /// Fails if two of these handlers have the same `consumer`, and so could share a claim. Different `key` expressions
+    /// are not enough, since they may give the same value, unless the program allows that.
     fn check_consumers(&self, matching: &[usize]) -> Result<(), String> {
         let declared = || self.select(matching).map(|entry| entry.declared);
         for (index, later) in declared().enumerate() {
-            for earlier in declared().take(index).filter(|it| it.consumer == later.consumer) {
-                let remedy = match (earlier.key == later.key, self.allows_shared_consumers) {
-                    (true, _) => "",
-                    (false, false) => ", or call `allow_shared_consumers()` if their keys never have the same value",
-                    (false, true) => continue,
+            for earlier in declared().take(index).filter(|other| other.consumer == later.consumer) {
+                let remedy = if earlier.key == later.key {
+                    ""
+                } else if self.allows_shared_consumers {
+                    continue;
+                } else {
+                    ", or call `allow_shared_consumers()` if their keys never have the same value"
                 };
                 return Err(format!(
                     "`{}` and `{}` get the same messages as the consumer `{}`, so the second would take each for a \
@@ -141,7 +147,7 @@ impl<DB: Backend, S> Routes<DB, S> {
         Ok(())
     }
 
-    fn select<'a>(&'a self, indexes: &'a [usize]) -> impl Iterator<Item = &'a Entry<DB, S>> {
+    fn select<'a>(&'a self, indexes: &'a [usize]) -> impl Iterator<Item = &'a RouteEntry<DB, S>> {
         indexes.iter().filter_map(|index| self.entries.get(*index))
     }
 
@@ -166,12 +172,12 @@ impl<DB: Backend, S> Routes<DB, S> {
 
     /// The names under which this consumer and its handlers store dead letters.
     pub(super) fn consumers(&self) -> impl Iterator<Item = &str> {
-        let of_handlers = self.entries.iter().map(|entry| entry.declared.consumer);
-        std::iter::once(self.name.as_str()).chain(of_handlers)
+        let handler_names = self.entries.iter().map(|entry| entry.declared.consumer);
+        std::iter::once(self.name.as_str()).chain(handler_names)
     }
 
-    /// Stands for the way in which the consumer finds types. Closures cannot be compared, so one counts as changed whenever
-    /// the routes have.
+    /// Returns a text that describes how the consumer finds a message's types, for replicas to compare. Closures cannot
+    /// be compared, so with `RouteBy::With` the text includes the patterns, and changes whenever they do.
     fn reading(&self) -> String {
         let mut reading = format!("{:?} {:?}", self.envelope, self.by);
         if matches!(self.by, RouteBy::With(_)) {
@@ -181,14 +187,15 @@ impl<DB: Backend, S> Routes<DB, S> {
         reading
     }
 
-    /// What a letter shares with those that it must not overtake.
+    /// Returns the ordering key of a dead letter. Letters with the same key are replayed in order.
     pub(super) fn lane(&self, letter: &Received) -> Option<Vec<u8>> {
         let lane = self.reader.lane_of_letter(letter.payload(), letter.headers())?;
         Some([self.name.as_bytes(), &[0], &lane].concat())
     }
 
-    /// The routes through which a letter came. One from before the service names only its consumer.
-    pub(super) fn of_letter<'a>(
+    /// Finds the routes of the consumer that received a dead letter's message. A letter from before the program used a
+    /// `Service` names only its handler's `consumer`, so for that one, finds the routes that lead to the handler.
+    pub(super) fn for_letter<'a>(
         mut all: impl Iterator<Item = &'a Arc<Self>> + Clone,
         letter: &Replaying<DB>,
     ) -> Option<&'a Self> {
@@ -207,28 +214,35 @@ impl<DB: Backend, S> Routes<DB, S> {
 }
 
 impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
-    /// The routes in the form that the consumer's loop takes. A handler with `each` has at most this many transactions.
+    /// Converts the routes to the function with which the consumer's loop finds a message's handlers. A handler with
+    /// `each` runs at most `transactions` batches at once.
     pub(super) fn for_loop(
         self: &Arc<Self>,
         context: &Arc<Context<S>>,
         workers: &Workers<DB>,
         transactions: usize,
     ) -> Route<DB> {
-        let batcher = |entry: &Entry<DB, S>| {
-            let (context, call, source) = (Arc::clone(context), Arc::clone(&entry.call), workers.clone());
+        let batcher = |entry: &RouteEntry<DB, S>| {
+            let context = Arc::clone(context);
+            let call = Arc::clone(&entry.call);
+            let source = workers.clone();
             let name = entry.declared.name;
             let deliver = move |received: &Received, messages: Messages<'_>| {
-                let (delivering, context) = (
-                    call(received.on(source.clone()), messages, &context.state)?,
-                    Arc::clone(&context),
-                );
+                let delivering = call(received.on(source.clone()), messages, &context.state)?;
+                let context = Arc::clone(&context);
                 Ok(delivering.inspect(move |result| context.inspect(name, result)).boxed())
             };
             let queue = Batches::new(entry.declared.consumer, workers.pool(), transactions);
             Batcher::new(queue, workers, self.timeout, Box::new(deliver))
         };
-        let target = |entry: &Entry<DB, S>| {
-            let (call, batcher) = (Arc::clone(&entry.call), entry.takes_batches.then(|| batcher(entry)));
+
+        let target = |entry: &RouteEntry<DB, S>| {
+            let call = Arc::clone(&entry.call);
+            let batcher = if entry.takes_batches {
+                Some(batcher(entry))
+            } else {
+                None
+            };
             let watch = DuplicateWatch::new(entry.declared);
             let shared = Arc::new((Arc::clone(context), call, batcher, self.reader.clone(), watch));
             let name = entry.declared.name;
@@ -236,9 +250,9 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
                 let shared = Arc::clone(&shared);
                 async move {
                     let (context, call, batcher, reader, watch) = &*shared;
-                    let result = context.call(name, (call, batcher.as_ref()), reader, &message).await;
+                    let result = context.call(name, call, batcher.as_ref(), reader, &message).await;
                     context.watch_duplicates(watch, &message, &result);
-                    Judged::new(message.verdict_of_handler(&result), &result)
+                    Judgement::new(message.verdict_of_handler(&result), &result)
                 }
             };
             Arc::new(Target {
@@ -247,7 +261,9 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
                 takes_followers: entry.takes_followers(),
             })
         };
-        let (targets, routes): (Vec<_>, _) = (self.entries.iter().map(target).collect(), Arc::clone(self));
+
+        let targets: Vec<_> = self.entries.iter().map(target).collect();
+        let routes = Arc::clone(self);
         let monitor = context.monitor.clone();
         let sample = Sample::default();
         Box::new(move |received, opened| {
@@ -264,7 +280,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
 
     /// Describes the routes to the other replicas.
     pub(super) fn peers(self: &Arc<Self>, service: &str, consumer: &Consumer) -> Peers {
-        let handler = |entry: &Entry<DB, S>| {
+        let handler = |entry: &RouteEntry<DB, S>| {
             let mut handler = replicas::Handler::default();
             entry.declared.consumer.clone_into(&mut handler.consumer);
             handler.function = format!("{}::{}", entry.declared.module, entry.declared.name);
@@ -294,41 +310,55 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
         let read_id = || self.reader.id(letter.payload(), letter.headers(), &opening);
         let mut message = Message::of_letter_or(letter, read_id).map_err(HandlerError::new)?;
         message.opened = opening.map_err(permanent)?;
+
         let consumer = &letter.letter().consumer;
+        // Another version stored this letter without knowing whether it is for the handler. If it is not, discard it.
         if origin::text(letter, origin::OFFERED_TO) == Some(&self.reading())
             && let Ok(types) = self.by.types(letter, message.opened.as_deref())
-            && !(self.select(&self.matching(&types))).any(|entry| entry.declared.consumer == consumer)
+            && !self
+                .select(&self.matching(&types))
+                .any(|entry| entry.declared.consumer == consumer)
         {
             return Ok(());
         }
+
         let found = self.find(letter, message.opened.as_deref()).map_err(permanent)?;
         let mut entries: Vec<_> = self.select(&found).collect();
-        // A letter lets other handlers run only after the one that gave it up.
+        // Call the handler that stored the letter first, because the letter lets other handlers run only after that
+        // one.
         entries.sort_by_key(|entry| entry.declared.consumer != consumer);
         if let Some(name) = origin::text(letter, origin::HANDLER) {
             entries.retain(|entry| entry.declared.consumer == consumer);
-            // The function may have been renamed since. Its consumer cannot be, without losing its claims.
+            // Narrow the handlers down to the named function, if it still exists. The function may have been renamed,
+            // whereas its `consumer` cannot change without losing its claims.
             if entries.iter().any(|entry| entry.declared.name == name) {
                 entries.retain(|entry| entry.declared.name == name);
             }
         }
-        // An ignored type fails too: only a person may decide that a letter is not needed.
+        // Fail even if the type is now ignored, because only an operator may decide that a dead letter is not needed.
         if entries.is_empty() {
             return Err(permanent(UNROUTED.to_owned()));
         }
         if entries.iter().any(|entry| may_be_forgotten(letter, entry.declared)) {
             return Err(permanent(FORGOTTEN.to_owned()));
         }
+
         let mut result = Ok(());
         for entry in entries {
             if entry.takes_batches {
                 message.mark_as_whole_batch();
             }
-            let called = context.call(entry.declared.name, (&entry.call, None), &self.reader, &message);
+            let called = context.call(entry.declared.name, &entry.call, None, &self.reader, &message);
             #[cfg(feature = "opentelemetry")]
             let called = {
                 let span = crate::delivery::otel::span(self.reader.system, &self.name, None, &message);
-                crate::delivery::otel::run(span, called, |result| result.is_err().then(|| "failed".to_owned()))
+                crate::delivery::otel::run(span, called, |result| {
+                    if result.is_err() {
+                        Some("failed".to_owned())
+                    } else {
+                        None
+                    }
+                })
             };
             result = result.and(called.await.map(drop));
         }
@@ -340,7 +370,7 @@ impl<DB: Backend> Routes<DB, ()> {
     pub(super) fn with_any_state<S>(self) -> Routes<DB, S> {
         let entries = self.entries.into_iter().map(|entry| {
             let call = entry.call;
-            Entry {
+            RouteEntry {
                 patterns: entry.patterns,
                 declared: entry.declared,
                 takes_batches: entry.takes_batches,
@@ -362,13 +392,14 @@ impl<DB: Backend> Routes<DB, ()> {
     }
 }
 
-/// Where a consumer's messages come from, as its address has it.
+/// Names a consumer's source, as in `kafka orders`. Replicas compare this to find out whether they read the same queue.
 pub(super) fn queue(consumer: &Consumer) -> String {
     let Capabilities { system, queue, .. } = consumer.broker.capabilities();
     format!("{system} {queue}").trim_end().to_owned()
 }
 
-/// Whether a letter that nobody has asked to replay may be the duplicate of a message whose claim has been pruned.
+/// Whether a letter that was handed over automatically is so old that the handler's claim for the same message may have
+/// been pruned. Replaying it could then apply the message twice.
 fn may_be_forgotten<DB: Backend>(letter: &Replaying<DB>, handler: &Declared) -> bool {
     let Some(Retain::For(retain)) = handler.retain else {
         return false;

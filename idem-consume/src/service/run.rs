@@ -27,17 +27,36 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
     /// From then on, these signals no longer end the process, so await this at the end of `main`, and do not spawn it. To
     /// run a web server beside the service, use `serve`, or [`run_until`](Self::run_until) with your own signal.
     ///
+    /// ```no_run
+    /// use idem::prelude::*;
+    ///
+    /// #[idempotent(key = "id", consumer = "signups")]
+    /// async fn count(tx: &mut Tx<Postgres>, id: MessageId) -> anyhow::Result<()> {
+    ///     sqlx::query("UPDATE totals SET users = users + 1").execute(tx).await?;
+    ///     Ok(())
+    /// }
+    ///
+    /// #[tokio::main]
+    /// async fn main() -> anyhow::Result<()> {
+    ///     let pool = sqlx::PgPool::connect("postgres://localhost/shop").await?;
+    ///     Service::new(&pool, "shop").on("user.created", count).run().await?;
+    ///     Ok(())
+    /// }
+    /// ```
+    ///
     /// # Errors
     ///
-    /// As for [`run_until`](Self::run_until).
+    /// Fails if the settings cannot work, or if a change to a handler could repeat messages. The error says what to do.
+    /// Also fails if the pool is closed. An unavailable database or broker is not an error: the service waits for it,
+    /// and is unhealthy meanwhile. A handler's error never ends the service.
     pub async fn run(self) -> Result<(), Error> {
         let signal = signal().map_err(|error| Error::Settings(format!("cannot listen for signals: {error}")))?;
         self.run_and_report(signal).await
     }
 
-    /// Migrates, declares and checks, and then runs until `stop` completes. Within the [grace period](Self::grace), it
-    /// then ends the intake, finishes the running deliveries, and sends their events. Dropping the future is as safe as
-    /// a crash.
+    /// Creates idem's tables, checks the settings and the handlers, and then runs until `stop` completes. Within the
+    /// [grace period](Self::grace), it then stops taking messages, finishes the running deliveries, and sends their
+    /// events. Dropping the future is as safe as a crash.
     ///
     /// # Errors
     ///
@@ -67,11 +86,13 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         let admin = admin.transpose()?;
         #[cfg(feature = "console")]
         super::console::mount(&self.settings, admin.as_ref())?;
-        let _running = Running(monitor.clone());
+        let _running = RunningGuard(monitor.clone());
         monitor.set_idle(Some("the service is starting"));
         let ended = Box::pin(self.start_and_run(stop)).await;
         #[cfg(feature = "admin")]
-        if let (Some(admin), Ok(())) = (admin, &ended) {
+        if let Some(admin) = admin
+            && ended.is_ok()
+        {
             admin.leave();
         }
         ended
@@ -92,13 +113,14 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         let assembly = Assembly::new(self.routers, &settings, context)?;
         #[cfg(feature = "serve")]
         let server = match settings.server.take() {
-            Some(server) => Some(Server::start(server, &settings.monitor).await?),
+            Some((listen, router)) => Some(Server::start(listen, router, &settings.monitor).await?),
             None => None,
         };
         tokio::select! {
             prepared = assembly.prepare(&settings) => prepared?,
             _ = &mut stop => return Ok(()),
         }
+
         let service = settings.monitor.health().name;
         let routes = assembly.describe_routes();
         let version = assembly.version();
@@ -106,7 +128,8 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         #[cfg(feature = "serve")]
         if let Some(server) = &server {
             running.start(server.requests.clone(), &settings.monitor);
-            // A router does not say which handlers it calls, but those of endpoints have no `attempts`.
+            // Check every handler without `attempts`: an axum router does not reveal which handlers it calls, but the
+            // handlers of endpoints never have `attempts`.
             let endpoints = idem::retention::handlers().filter(|handler| handler.attempts.is_none());
             let grace = super::lifecycle::time_for_work(settings.grace);
             super::assembly::warn_of_long_calls(endpoints, grace, &settings.monitor);
@@ -117,12 +140,14 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         #[cfg(not(feature = "serve"))]
         let address = None;
         log::started(&settings.monitor, &version, address, &routes);
+
         let ended = tokio::select! {
             cause = &mut stop => Ok(cause),
             () = settings.pool.close_event() => Err(Error::Settings(POOL_CLOSED.to_owned())),
             error = running.refusal() => Err(error),
             never = log::health(&settings.monitor) => match never {},
         };
+
         settings.monitor.set_idle(Some("the service is stopping"));
         tracing::info!(target: "idem", service, grace = write(settings.grace), "the service is stopping");
         #[cfg(feature = "serve")]
@@ -143,21 +168,23 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
     }
 }
 
-/// Makes the health false when the service ends, however it does.
-struct Running(Monitor);
+/// Marks the service as not running when it is dropped, so also after an error, a panic or a cancellation.
+struct RunningGuard(Monitor);
 
-impl Drop for Running {
+impl Drop for RunningGuard {
     fn drop(&mut self) {
         self.0.set_idle(Some(NOT_RUNNING));
     }
 }
 
-/// Listens at once, so that a signal during the start is not lost.
+/// Returns a future that completes at SIGTERM or SIGINT. On Unix, the signal handlers are installed before this
+/// returns, so that a signal during startup is not lost.
 fn signal() -> std::io::Result<impl Future<Output = StopCause>> {
     #[cfg(unix)]
     {
         use tokio::signal::unix::{SignalKind, signal};
-        let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
         Ok(async move {
             tokio::select! {
                 _ = terminate.recv() => StopCause::Terminated,
@@ -169,9 +196,9 @@ fn signal() -> std::io::Result<impl Future<Output = StopCause>> {
     Ok(tokio::signal::ctrl_c().map(|_| StopCause::Interrupted))
 }
 
-/// Sets what goes into the keys of effects and the ids of events.
+/// Sets the process's namespace and the pool's tenant, which go into the keys of effects and the ids of events.
 pub(super) fn name_the_store<DB: Backend>(settings: &Settings<DB>) -> Result<(), Error> {
-    // Tests share their process, and have no provider in common.
+    // Allow a second namespace in tests, which share one process, but call no provider in common.
     if !idem::effects::set_namespace(&settings.namespace) && !settings.settles {
         return Err(Error::Settings(format!(
             "this process already uses a namespace other than `{}`; give all its services the same namespace, and \
@@ -179,8 +206,10 @@ pub(super) fn name_the_store<DB: Backend>(settings: &Settings<DB>) -> Result<(),
             settings.namespace
         )));
     }
-    let assigned = settings.tenant.as_ref().map(|tenant| tenant.assign(&settings.pool));
-    assigned
-        .unwrap_or(Ok(()))
-        .map_err(|error| Error::Settings(error.to_string()))
+    if let Some(tenant) = &settings.tenant {
+        tenant
+            .assign(&settings.pool)
+            .map_err(|error| Error::Settings(error.to_string()))?;
+    }
+    Ok(())
 }

@@ -21,7 +21,7 @@ use crate::error::{BoxedError, Error, describe};
 use crate::log::announce;
 use crate::service::builder::{ScheduleSettings, Service};
 use crate::service::health::Probe;
-use crate::service::lifecycle::{Ended, Loop, Stop};
+use crate::service::lifecycle::{Loop, LoopError, Stop};
 use crate::service::routes::Routes;
 use crate::service::schedule::edits::LONGEST_SLEEP;
 use crate::service::schedule::times::Times;
@@ -41,7 +41,25 @@ impl<DB: Backend, S> Service<DB, S> {
     /// If you edit the expression, the new one continues where the old one has stopped. So it gets a tick that falls into
     /// the deploy, and none from before.
     ///
-    /// The service does not start if the expression is invalid, or if no inbox has a route for the type.
+    /// ```
+    /// use idem::prelude::*;
+    ///
+    /// #[idempotent(key = "id", consumer = "cleanup")]
+    /// async fn clean_up(tx: &mut Tx<Postgres>, id: MessageId) -> anyhow::Result<()> {
+    ///     sqlx::query("DELETE FROM sessions WHERE expires_at < now()").execute(tx).await?;
+    ///     Ok(())
+    /// }
+    ///
+    /// async fn run(pool: sqlx::PgPool) -> anyhow::Result<()> {
+    ///     let service = Service::new(&pool, "shop").schedule("nightly", "0 3 * * *").on("nightly", clean_up);
+    ///     Ok(service.run().await?)
+    /// }
+    /// ```
+    ///
+    /// # Failures
+    ///
+    /// The service does not start if the expression is invalid, or unless exactly one inbox has a route for the type.
+    /// If the handler fails, the tick is retried or becomes a dead letter, like any other message.
     pub fn schedule(self, kind: impl Into<String>, cron: impl Into<String>) -> Self {
         self.add_schedule(ScheduleSettings {
             kind: kind.into(),
@@ -66,6 +84,7 @@ impl<DB: Backend, S> Service<DB, S> {
     }
 }
 
+/// The loop that adds a message to an inbox at each tick of one cron expression.
 pub(super) struct Schedule<DB: Backend> {
     queue: Queue<DB>,
     kind: String,
@@ -103,7 +122,7 @@ impl<DB: Backend> Schedule<DB> {
         })?;
         let mut inboxes = routes
             .iter()
-            .filter(|it| it.reader.system == INBOX && it.has_route(kind));
+            .filter(|candidate| candidate.reader.system == INBOX && candidate.has_route(kind));
         let (Some(inbox), None) = (inboxes.next(), inboxes.next()) else {
             return Err(refuse(format!(
                 "exactly one inbox needs a route for it, as in `.on(\"{kind}\", handler)`"
@@ -119,6 +138,7 @@ impl<DB: Backend> Schedule<DB> {
             skips_if_busy: own.skips_if_busy,
             delay: watch::Sender::new(None),
         };
+        // Build one message now, so that a type that cannot be stored fails at startup.
         let sample = schedule.message(Timestamp::UNIX_EPOCH);
         sample.map_err(|error| refuse(error.to_string()))?;
         Ok(schedule)
@@ -199,7 +219,8 @@ fn unfinished(ticks: &Ticks) -> Option<Timestamp> {
     time.parse().ok()
 }
 
-/// Only a person can tell which time is right. If it is the later one, starting over would repeat ticks.
+/// Returns the error's text for a last tick that lies in the future. The schedule does not reset itself, because only
+/// an operator can tell which time is right. If it is the later one, a reset would repeat ticks.
 fn clock_has_gone_back(last: SystemTime, now: SystemTime) -> Result<String, BoxedError> {
     let last = Timestamp::try_from(last)?;
     let now = Timestamp::try_from(now)?;
@@ -210,7 +231,7 @@ fn clock_has_gone_back(last: SystemTime, now: SystemTime) -> Result<String, Boxe
     ))
 }
 
-/// The harness keeps the time itself.
+/// These methods let the test harness send ticks by its simulated clock, instead of the database's.
 #[cfg(feature = "testing")]
 impl<DB: Backend> Schedule<DB> {
     pub(super) fn next(&self, after: SystemTime) -> Option<SystemTime> {
@@ -234,12 +255,12 @@ impl<DB: Backend> Loop for Schedule<DB> {
         Probe::Wait(self.delay.subscribe())
     }
 
-    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>> {
+    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), LoopError>> {
         let ticks = async {
             loop {
                 match timeout(DEADLINE, self.tick()).await.map_err(BoxedError::from).flatten() {
                     Ok(pause) => sleep(pause.min(LONGEST_SLEEP)).await,
-                    Err(error) => return Ended::Failed(describe(&*error)),
+                    Err(error) => return LoopError::Failed(describe(&*error)),
                 }
             }
         };

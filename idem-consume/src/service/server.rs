@@ -20,7 +20,7 @@ use crate::error::Error;
 use crate::log::announce;
 use crate::service::connections;
 use crate::service::health::{Monitor, Probe};
-use crate::service::lifecycle::{Ended, Loop, Stop, StopCause, time_for_work};
+use crate::service::lifecycle::{Loop, LoopError, Stop, StopCause, time_for_work};
 
 /// The server's name in the health.
 pub(super) const PART: &str = "server";
@@ -73,25 +73,26 @@ pub(super) struct Requests {
     monitor: Monitor,
     deadline: Arc<Deadline>,
     cancelled: CancellationToken,
-    /// Each [`Running`] has a receiver, and so does the task that serves the connections.
+    /// Counts what is still running: each [`RunningRequest`] holds a receiver, and so does the task that serves the
+    /// connections. The channel closes once all have ended.
     running: watch::Sender<()>,
 }
 
-/// A request's extension. `idem-axum` reads the stop's deadline from it, and keeps it for as long as it works on the
-/// request, which may be after the client has gone.
-struct Running {
+/// An extension that marks a request as running. `idem-axum` reads the shutdown's deadline from it, and keeps it for as
+/// long as it works on the request, which may be after the client has gone.
+struct RunningRequest {
     deadline: Arc<Deadline>,
     _counted: watch::Receiver<()>,
 }
 
-impl idem::failures::Deadline for Running {
+impl idem::failures::Deadline for RunningRequest {
     fn time_left(&self) -> Option<Duration> {
         self.deadline.time_left()
     }
 }
 
 impl Server {
-    pub(super) async fn start((listen, router): (Listen, axum::Router), monitor: &Monitor) -> Result<Self, Error> {
+    pub(super) async fn start(listen: Listen, router: axum::Router, monitor: &Monitor) -> Result<Self, Error> {
         let listener = match listen {
             Listen::On(listener) => listener,
             Listen::At(address) => TcpListener::bind(&address).await.map_err(|error| {
@@ -128,13 +129,16 @@ impl Server {
         })
     }
 
-    /// Has the port closed, gives the requests their head start, and returns what is left of the grace. The head start is
-    /// short because deliveries still begin calls meanwhile, which the rest has to cover. So the port may still be open
-    /// when this returns, and [`Requests`] then waits for it.
+    /// Begins the shutdown: closes the port, at once or after a delay, and waits up to a tenth of the grace period for
+    /// running requests. Returns what is left of the grace period.
+    ///
+    /// The wait is short because deliveries still start calls to providers meanwhile, which the remaining time has to
+    /// cover. So the port may still be open when this returns, and [`Requests`] then waits for it.
     pub(super) async fn drain(&self, grace: Duration, cause: StopCause) -> Duration {
         let now = Instant::now();
         self.requests.deadline.set(Some(later(now, time_for_work(grace))));
-        // A load balancer goes on sending requests until it has noticed that the service is not ready.
+        // Keep the port open for a while if there may be a load balancer, which goes on sending requests until it
+        // notices that the service is not ready.
         let may_have_balancer = match cause {
             StopCause::Terminated => true,
             StopCause::Requested => !self.is_loopback && !std::io::stdin().is_terminal(),
@@ -155,13 +159,15 @@ impl Server {
     }
 }
 
+/// Middleware that refuses unsafe methods during startup, tracks each running request, and cancels it when the grace
+/// period ends.
 async fn admit(State(requests): State<Requests>, mut request: Request, next: Next) -> Response {
     let unavailable = |why| (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], why).into_response();
     let is_starting = !requests.monitor.has_started() && requests.deadline.get().is_none();
     if is_starting && !request.method().is_safe() {
         return unavailable("the service has not started yet");
     }
-    let running: Arc<dyn idem::failures::Deadline> = Arc::new(Running {
+    let running: Arc<dyn idem::failures::Deadline> = Arc::new(RunningRequest {
         deadline: Arc::clone(&requests.deadline),
         _counted: requests.running.subscribe(),
     });
@@ -169,7 +175,7 @@ async fn admit(State(requests): State<Requests>, mut request: Request, next: Nex
     let response = requests.cancelled.run_until_cancelled(next.run(request)).await;
     let mut response = response.unwrap_or_else(|| unavailable("the service has stopped"));
     if requests.deadline.get().is_some() {
-        // The client's next request should go to another replica.
+        // The service is stopping, so close the connection. The client's next request then goes to another replica.
         let close = HeaderValue::from_static("close");
         response.headers_mut().entry(header::CONNECTION).or_insert(close);
     }
@@ -186,7 +192,7 @@ impl Loop for Requests {
         Probe::Supervisor
     }
 
-    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>> {
+    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), LoopError>> {
         Box::pin(async {
             let deadline = stop.requested().await.unwrap_or_else(Instant::now);
             if timeout_at(deadline, self.running.closed()).await.is_err() {

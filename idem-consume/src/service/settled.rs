@@ -29,10 +29,13 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
         let service = self.connect_own_inbox()?;
         let pool = service.settings.pool.clone();
         let monitor = service.monitor();
-        let with_inbox = service.routers.iter().filter(|it| it.consumer.waiting.is_some());
+        let with_inbox = service
+            .routers
+            .iter()
+            .filter(|router| router.consumer.waiting.is_some());
         let workload = Workload {
             pool: pool.clone(),
-            queues: with_inbox.map(|it| it.routes.name.clone()).collect(),
+            queues: with_inbox.map(|router| router.routes.name.clone()).collect(),
             brokers: vec![broker.clone()],
             relays: matches!(service.settings.events, Events::Relay(_)),
         };
@@ -55,8 +58,9 @@ impl<DB: Backend, S: Send + Sync + 'static> Service<DB, S> {
     }
 }
 
-/// Marks the store as a test's, and returns a connection to keep. A database in memory ends with its last connection, and
-/// the pool loses one that a loop is just taking when it is stopped. Errors are left for the service's start to report.
+/// Marks the database as a test's, and returns an extra connection for the caller to keep open. An in-memory database
+/// ends with its last connection, and the pool loses a connection if a loop is stopped while acquiring it. Errors are
+/// ignored, because the service's start reports them.
 pub(super) async fn open_for_test<DB: Backend>(pool: &Pool<DB>) -> Option<DB::Connection> {
     let keeper = DB::Connection::connect_with(&pool.connect_options()).await.ok()?;
     test_support::exempt(pool).await.ok();
@@ -72,8 +76,8 @@ pub(super) struct Workload<DB: Backend> {
 }
 
 impl<DB: Backend> Workload<DB> {
-    /// Work moves between the brokers and the tables, so there is none only if the brokers got nothing while the tables
-    /// were read.
+    /// Finds out whether the service has work now, and when it has more. Work moves between the brokers and the tables,
+    /// so the service counts as idle only if the brokers were empty and got nothing while the tables were read.
     pub(super) async fn agenda(&self) -> Result<Agenda, idem::Error> {
         let counts = || -> Option<Vec<u64>> { self.brokers.iter().map(InMemory::settled_count).collect() };
         let before = counts();

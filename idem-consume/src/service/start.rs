@@ -1,4 +1,5 @@
-//! What a service does before it takes a message: it migrates, declares, and asks both doctors.
+//! Prepares a service before it takes a message: creates the tables, checks the database and the brokers, and records
+//! the handlers.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -22,14 +23,14 @@ use crate::service::builder::{Events, Settings};
 use crate::service::declarations::{self, RecordState};
 use crate::service::health::{Monitor, NO_RELAY};
 use crate::service::id_change::IdChange;
-use crate::service::lifecycle::Ended;
+use crate::service::lifecycle::LoopError;
 use crate::testing;
 
 /// How long one try to prepare the database may take. A migration may have to build an index on a large table, so each
 /// further try gets twice as long.
 const FIRST_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The doctor's checks that look at what has happened, not at a setting.
+/// The doctor's checks that report past events instead of wrong settings. Their errors do not prevent a start.
 const ABOUT_THE_PAST: [&str; 16] = [
     "clock",
     "days",
@@ -82,8 +83,8 @@ impl Judge {
         self.monitor.add_finding(finding.to_string(), false);
     }
 
-    /// Takes each finding with its check and its severity. Fails with all errors that are not waived, and shows the other
-    /// findings in the health.
+    /// Fails with all findings that are errors and are not waived, and shows the other findings in the health. Each
+    /// item is a check's name, the severity, and the finding.
     fn judge(&self, findings: impl Iterator<Item = (&'static str, Severity, impl Display)>) -> Result<(), Error> {
         let mut refusals = Vec::new();
         for (check, severity, finding) in findings {
@@ -105,7 +106,7 @@ impl Judge {
     }
 }
 
-/// An error about the past only warns, because refusing to start would not fix it.
+/// Downgrades an error about a past event to a warning, because refusing to start would not fix it.
 fn at_start(severity: Severity, is_past: bool) -> Severity {
     if is_past && severity == Severity::Error {
         Severity::Warning
@@ -114,7 +115,7 @@ fn at_start(severity: Severity, is_past: bool) -> Severity {
     }
 }
 
-/// How one try to prepare the database has ended, unless it has failed.
+/// The result of one try to prepare the database, if that try returned no error.
 enum Preparation {
     Done(RecordState),
     /// A check could not run, for this reason.
@@ -127,7 +128,8 @@ pub(super) async fn prepare_database<DB: Backend>(
     loops: &[CheckedLoop<DB>],
     program: &Program,
 ) -> Result<RecordState, Error> {
-    let (mut pauses, mut limit) = (0, FIRST_TIMEOUT);
+    let mut pauses = 0;
+    let mut limit = FIRST_TIMEOUT;
     loop {
         let prepared = async {
             if let Some(unchecked) = try_database(settings).await? {
@@ -154,10 +156,13 @@ pub(super) async fn prepare_database<DB: Backend>(
     }
 }
 
-/// Returns the reason if a check could not run, and has to be repeated.
+/// Creates the tables and runs the doctor, once. Returns `Some` with the reason if a check could not run, and has to be
+/// repeated.
 async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<Option<String>, Error> {
-    let (pool, judge) = (&settings.pool, Judge::new(settings));
-    let (letters, outbox) = (DeadLetters::new(pool), Outbox::new(pool));
+    let pool = &settings.pool;
+    let judge = Judge::new(settings);
+    let letters = DeadLetters::new(pool);
+    let outbox = Outbox::new(pool);
     let publishes = !matches!(settings.events, Events::Nobody);
     if settings.migrates {
         letters.migrate().await.map_err(Error::Database)?;
@@ -165,24 +170,28 @@ async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<Option<Str
             outbox.migrate().await.map_err(Error::Database)?;
         }
     }
-    // During a failover, the server is read-only for a while, which the doctor would take for a mistake. No letter has
-    // this id, so the statement changes nothing.
+
+    // Try a write first. During a failover the server is read-only for a while, which should make the start wait, but
+    // which the doctor would report as a wrong setting. No dead letter has the id 0, so the statement changes nothing.
     if let Err(error) = letters.replay(&idem::failures::Filter::all().ids([0])).await
         && is_away(&error)
     {
         return Err(Error::Database(error));
     }
+
     let report = match &settings.events {
         Events::Relay(relay) => relay.doctor().await,
         Events::Nobody | Events::Elsewhere => idem::doctor(pool).await,
     };
     let mut findings = report.map_err(Error::Database)?.findings;
-    // These are about all programs on the database. What concerns this one is found when it is compared with the records.
+    // Drop the findings that are about all programs on the database. The changes that concern this program are found
+    // later, when it is compared with the records.
     findings.retain(|finding| !["changes", "owner"].contains(&finding.check));
-    // This cannot be waived, because the service's own claims are prepared too.
+    // Refuse an unsafe connection pooler even if the check is waived, because the service's own claims use prepared
+    // statements too.
     if let Some(pooler) = findings
         .iter()
-        .find(|it| it.check == "pooler" && it.severity != Severity::Note)
+        .find(|finding| finding.check == "pooler" && finding.severity != Severity::Note)
     {
         return Err(Error::Settings(format!("the service failed to start:\n{pooler}")));
     }
@@ -194,13 +203,19 @@ async fn try_database<DB: Backend>(settings: &Settings<DB>) -> Result<Option<Str
             "{unchecked}\n  to start anyway: `waive(\"pooler-unchecked\")`"
         )));
     }
-    let severity = |it: &idem::doctor::Finding| match it.check {
-        // The remedy is the replayer, which the service is about to start.
+    let severity = |finding: &idem::doctor::Finding| match finding.check {
+        // Letters that wait for a replay are only a note, because the service is about to start its replayer.
         "letter-replay" => Severity::Note,
-        check => at_start(it.severity, ABOUT_THE_PAST.contains(&check)),
+        check => at_start(finding.severity, ABOUT_THE_PAST.contains(&check)),
     };
-    judge.judge(findings.iter().map(|it| (it.check, severity(it), it)))?;
-    // The doctor misses a table only if a handler declares that it needs it.
+    judge.judge(
+        findings
+            .iter()
+            .map(|finding| (finding.check, severity(finding), finding)),
+    )?;
+
+    // Query the tables of dead letters and events directly, because the doctor reports a missing table only if a
+    // handler declares that it needs it.
     letters.show(0).await.map_err(Error::Database)?;
     match (outbox.list(&Filter::all(), 1).await, publishes) {
         (Ok(events), false) if !events.is_empty() => Err(Error::Settings(format!(
@@ -226,9 +241,11 @@ async fn prepare_inbox<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoo
     Ok(())
 }
 
-/// Warns if the database outlasts the process, and a broker does not.
+/// Warns if a broker or the publisher is in memory, but the database is not.
 async fn check_memory<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoop<DB>]) -> Result<(), Error> {
-    let is_in_memory = loops.iter().any(|it| it.runner.reader.system == testing::SYSTEM)
+    let is_in_memory = loops
+        .iter()
+        .any(|checked| checked.runner.reader.system == testing::SYSTEM)
         || matches!(&settings.events, Events::Relay(relay) if relay.is_in_memory());
     if !is_in_memory || settings.settles {
         return Ok(());
@@ -267,7 +284,8 @@ async fn declare<DB: Backend>(
     for change in &id_changes {
         findings.extend(change.examine(pool).await?.map(|finding| (change.consumer, finding)));
     }
-    // The records are read after the claims, because another replica of this program writes them before its first claim.
+    // Read the records after the claims. Another replica of this program writes its records before its first claim, so
+    // its claims are never seen without their records.
     let recorded = program.recorded_consumers(pool).await.map_err(Error::Database)?;
     findings.retain(|(consumer, _)| !recorded.contains(*consumer));
     Judge::new(settings).judge(
@@ -289,11 +307,14 @@ async fn declare<DB: Backend>(
     })
 }
 
-/// Whether waiting may help. Deliveries also wait for a missing right or table, but at the start, that is a mistake.
+/// Whether the database is only temporarily unavailable, so that startup should wait and retry. A missing privilege or
+/// table does not count: deliveries wait for those, but at startup they are mistakes in the setup.
 fn is_away(error: &idem::Error) -> bool {
+    if matches!(error, idem::Error::Unfit { .. }) {
+        return false;
+    }
     let mut causes = std::iter::successors(Some::<&dyn std::error::Error>(error), |error| error.source());
     match causes.find_map(|cause| cause.downcast_ref::<sqlx::Error>()) {
-        _ if matches!(error, idem::Error::Unfit { .. }) => false,
         Some(sqlx::Error::Database(error)) => match Refusal::of(&**error) {
             Some(Refusal::TooManyConnections | Refusal::NotReady | Refusal::ReadOnly | Refusal::Locked) => true,
             Some(_) => false,
@@ -332,7 +353,7 @@ impl<DB: Backend> CheckedLoop<DB> {
     }
 
     /// Compares the broker's settings with the handlers', unless that has passed already.
-    pub(super) async fn check(&self) -> Result<(), Ended> {
+    pub(super) async fn check(&self) -> Result<(), LoopError> {
         self.checked.get_or_try_init(|| self.examine()).await?;
         Ok(())
     }
@@ -364,12 +385,12 @@ impl<DB: Backend> CheckedLoop<DB> {
         let attempts = self
             .handlers
             .iter()
-            .map(|it| it.attempts.unwrap_or(shared.policy.bounds().0));
+            .map(|handler| handler.attempts.unwrap_or(shared.policy.bounds().0));
         let findings = doctor::findings(name, &self.handlers, attempts.max().unwrap_or(0), &shared.policy, &info);
         self.judge.judge(
             findings
                 .iter()
-                .map(|it| (it.check, at_start(it.severity, it.is_past), it)),
+                .map(|finding| (finding.check, at_start(finding.severity, finding.is_past), finding)),
         )
     }
 }

@@ -31,7 +31,8 @@ macro_rules! wrappers {
 
 wrappers!(Json, State);
 
-/// The same key as the id's text, so a handler can change between `id: MessageId` and `MessageId(id): MessageId`.
+/// Gives the same key as the id's text, so a handler can change between `id: MessageId` and `MessageId(id): MessageId`
+/// without losing its claims.
 #[diagnostic::do_not_recommend]
 impl idem::Key for MessageId {
     fn write(&self, key: &mut KeyWriter) {

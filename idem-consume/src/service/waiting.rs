@@ -13,15 +13,16 @@ use crate::consumer::control::{Control, Status};
 use crate::consumer::run::Runner;
 use crate::delivery::routing::Route;
 use crate::delivery::settlement::Settlement;
-use crate::delivery::shared::{InboxParts, ServiceParts, Shared};
+use crate::delivery::shared::{ConsumerParts, InboxParts, ServiceParts};
 use crate::inbox::session::Source;
 use crate::inbox::store::DatabaseStore;
 use crate::inbox::waits::{Waiting, Waits};
 use crate::replicas::Peers;
 use crate::service::health::Probe;
-use crate::service::lifecycle::{Ended, Loop, Stop};
+use crate::service::lifecycle::{Loop, LoopError, Stop};
 
-/// Gives a consumer's deliveries their replicas and their store. `waits` is for a consumer with an inbox.
+/// Connects a consumer to its service, so that its deliveries know their replicas, and can store messages for handlers.
+/// `waits` is `None` for a consumer without an inbox.
 pub(super) fn attach<DB: Backend>(runner: &Runner<DB>, peers: &Arc<Peers>, waits: Option<Arc<Waits<DB>>>) {
     let shared = &runner.shared;
     let inbox = waits.as_ref().map(|waits| InboxParts {
@@ -41,11 +42,13 @@ pub(super) fn attach<DB: Backend>(runner: &Runner<DB>, peers: &Arc<Peers>, waits
     });
 }
 
-/// It has its own prefetch, so that copies never keep new messages out. It shares the consumer's limit, rate and pause.
+/// A consumer's second loop, which delivers the copies that wait in the inbox. It has its own prefetch, so that copies
+/// never keep new messages out. It shares the first loop's concurrency limit, rate and pause.
 pub(super) struct WaitingLoop<DB: Backend>(Runner<DB>);
 
 impl<DB: Backend> WaitingLoop<DB> {
-    /// Makes `first` store copies for the handlers with these consumers, and returns the loop that reads them.
+    /// Lets `first`, the loop that reads the broker, store copies for these handlers, and returns the loop that
+    /// delivers those copies.
     pub(super) fn beside(
         first: &Runner<DB>,
         settings: Waiting,
@@ -64,7 +67,7 @@ impl<DB: Backend> WaitingLoop<DB> {
             broker: Box::new(Source::new(queue, Some(waits))),
             reader: Arc::clone(&first.reader),
             budget: Budget::new(first.budget.limit()),
-            shared: Arc::new(Shared {
+            shared: Arc::new(ConsumerParts {
                 workers: shared.workers.clone(),
                 policy: shared.policy.clone(),
                 route,
@@ -95,7 +98,7 @@ impl<DB: Backend> Loop for WaitingLoop<DB> {
         Probe::Consumer(Control(Arc::clone(self.status())))
     }
 
-    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>> {
+    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), LoopError>> {
         Box::pin(async move { Ok(self.0.run(pin!(stop.requested())).await?) })
     }
 }

@@ -24,7 +24,7 @@ use crate::service::builder::{Events, Settings};
 use crate::service::content::Content;
 use crate::service::extract::FromMessage;
 use crate::service::health::Probe;
-use crate::service::lifecycle::{Ended, Loop, Stop};
+use crate::service::lifecycle::{Loop, LoopError, Stop};
 use crate::service::routes::Routes;
 use crate::service::start::Judge;
 
@@ -73,7 +73,8 @@ pub(super) fn mount<DB: Backend>(settings: &mut Settings<DB>, inbox: &Inbox<DB>)
     Ok(())
 }
 
-/// Shows the routes' findings in the health, and finds an inbox that gets webhooks although no process reads it.
+/// A loop that shows the webhook routes' findings in the health. It makes the service unhealthy while webhooks wait in
+/// an inbox that no process reads.
 pub(super) struct Watcher<DB: Backend> {
     pool: Pool<DB>,
     judge: Judge,
@@ -129,13 +130,14 @@ impl<DB: Backend> Watcher<DB> {
         self.adopt_findings(&routes);
     }
 
+    /// Warns if a webhook shares its inbox with another source, and has no unique name to keep their ids apart.
     fn check_scope(&self, route: &Traffic, all: &[Arc<Traffic>]) -> Option<Finding> {
-        let mut of_inbox = all.iter().filter(|other| other.inbox == route.inbox);
+        let mut same_inbox = all.iter().filter(|other| other.inbox == route.inbox);
         let fault = match &route.sender {
-            Some(_) if of_inbox.clone().filter(|other| other.sender == route.sender).count() > 1 => {
+            Some(_) if same_inbox.clone().filter(|other| other.sender == route.sender).count() > 1 => {
                 "has the same name as another"
             }
-            None if of_inbox.nth(1).is_some() || self.written.contains(&route.inbox) => "has no name",
+            None if same_inbox.nth(1).is_some() || self.written.contains(&route.inbox) => "has no name",
             _ => return None,
         };
         let what = format!(
@@ -149,6 +151,7 @@ impl<DB: Backend> Watcher<DB> {
         Some(Finding::warning("webhook-sender", what, remedy))
     }
 
+    /// Warns if a webhook accepts larger bodies than the database can store.
     async fn check_size(&self, route: &Traffic) -> Option<Finding> {
         if route.max_bytes <= DEFAULT_MAX_BYTES {
             return None;
@@ -168,14 +171,15 @@ impl<DB: Backend> Watcher<DB> {
         Some(Finding::warning("webhook-size", what, remedy))
     }
 
-    /// A route has logged its findings itself.
+    /// Copies the routes' findings into the health. They are not logged as warnings again, because each route logs its
+    /// own.
     fn adopt_findings(&self, routes: &[Arc<Traffic>]) {
         for finding in routes.iter().flat_map(|route| route.findings()) {
             self.judge.note(&finding);
         }
     }
 
-    /// The first of these routes' inboxes in which messages wait for nobody.
+    /// Returns the first of these routes' inboxes that has due messages, although no process reads it.
     async fn find_unread(&self, routes: &[Arc<Traffic>]) -> Result<Option<String>, idem::Error> {
         let inboxes: BTreeSet<&String> = routes.iter().map(|route| &route.inbox).collect();
         for inbox in inboxes.into_iter().filter(|inbox| !self.consumed.contains(*inbox)) {
@@ -187,7 +191,8 @@ impl<DB: Backend> Watcher<DB> {
             let replicas = Replicas::read(&self.pool).await.unwrap_or_default();
             let queue = format!("{INBOX} {inbox}");
             let mut consumers = replicas.live().flat_map(|process| &process.consumers);
-            // This process is among the reports, unless their table cannot be used.
+            // An empty list means that the table of processes cannot be used, since this process would be in it. In
+            // that case, judge by how long the messages have been due.
             let is_unread = if replicas.processes.is_empty() {
                 overdue > OVERDUE
             } else {
@@ -223,12 +228,12 @@ impl<DB: Backend> Loop for Watcher<DB> {
         Probe::Stall(Box::new(move || unread.borrow().clone()))
     }
 
-    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), Ended>> {
+    fn run<'a>(&'a self, stop: &'a Stop) -> BoxFuture<'a, Result<(), LoopError>> {
         Box::pin(async move {
             while !stop.token.is_cancelled() {
                 let routes = Traffic::all(&self.pool);
                 self.adopt_findings(&routes);
-                // If the database fails, the last result stands. The reporter's health tells of that failure.
+                // If the query fails, keep the last result. The reporter's health already shows a failing database.
                 if let Ok(inbox) = bounded(self.find_unread(&routes)).await {
                     self.note_unread(inbox);
                 }

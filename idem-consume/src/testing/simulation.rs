@@ -1,4 +1,4 @@
-//! Runs the shipped loop against a broker and a database in memory, in paused time, with seeded faults.
+//! Runs the real consumer loop against a broker and a database in memory, in paused time, with seeded faults.
 //!
 //! Each seed runs a plain consumer, and then a service with several handlers, batches, replicas and mostly an inbox.
 //! `IDEM_SEEDS` sets the number of seeds, and `IDEM_SEED` picks one. With `IDEM_TRACES`, all that each run does is written
@@ -30,7 +30,7 @@ use crate::delivery::admission::{Gate, Limit};
 use crate::delivery::outages::Outages;
 use crate::delivery::routing::always;
 use crate::delivery::settlement::Settlement;
-use crate::delivery::shared::{InboxParts, ServiceParts, Shared};
+use crate::delivery::shared::{ConsumerParts, InboxParts, ServiceParts};
 use crate::message::id::{Id, Order};
 use crate::message::reader::Reader;
 use inbox::Inbox;
@@ -57,7 +57,7 @@ fn p16_everything_settles_in_order_and_health_is_false_while_nothing_moves() {
 #[test]
 fn p19_p20_each_handler_of_a_service_gets_its_messages_in_order() {
     let traces = assert_holds(Program::Service);
-    // The invariants would also hold if the seeds never led down these paths.
+    // Check that the seeds reach each of these paths. Otherwise the invariants could hold without being tested.
     for event in [
         "commits: true",
         "commits: false",
@@ -154,7 +154,7 @@ fn without_the_search_of_other_lanes_one_handler_overtakes_another() {
     assert_violates(Program::Service, safeguards, "has overtaken another handler");
 }
 
-/// Returns the traces of all seeds.
+/// Runs all seeds, and fails if any violates an invariant. Returns the lines of all traces.
 fn assert_holds(program: Program) -> Vec<String> {
     let mut violations = Vec::new();
     let mut traces = Vec::new();
@@ -172,6 +172,7 @@ fn assert_holds(program: Program) -> Vec<String> {
     traces
 }
 
+/// Fails unless some seed, run with these weakened safeguards, reports a violation that contains `expected`.
 fn assert_violates(program: Program, safeguards: Safeguards, expected: &str) {
     let mut violations = seeds().filter_map(|seed| run(program, seed, safeguards).result.err());
     assert!(
@@ -216,9 +217,10 @@ fn run(program: Program, seed: u64, safeguards: Safeguards) -> Run {
     })
 }
 
-/// One process after the other serves the queue, until the observer has a result.
+/// Runs the consumer, and restarts it whenever it ends, until the observer finds a violation or finishes its checks.
 async fn simulate(world: &World, statuses: &[Arc<Status>], safeguards: Safeguards) -> Result<(), String> {
-    // The handlers are scripted, so the pool never connects. The queue of a batch measures these two limits by the real clock.
+    // The handlers are scripted, so the pool never connects. Disable the two timeouts below, because the queue of a
+    // batch measures them by the real clock.
     let pool = PgPoolOptions::new()
         .acquire_timeout(NEVER)
         .connect_lazy_with(PgConnectOptions::new());
@@ -258,16 +260,21 @@ async fn simulate(world: &World, statuses: &[Arc<Status>], safeguards: Safeguard
     }
 }
 
-/// The loops of one process. The first status is that of the broker's loop, and a second that of the copies' loop.
+/// Builds the loops of one process, one for each status. The first loop reads the broker, and the second, if any, reads
+/// the copies in the inbox.
 fn process(world: &World, statuses: &[Arc<Status>], pool: &PgPool, safeguards: Safeguards) -> Vec<Runner<Postgres>> {
     let inbox = Inbox::new(world, Outages::new(Arc::clone(&statuses[0])), safeguards);
     let service = world.state().service.as_ref().map(|ledger| ServiceParts {
         replicas: Arc::new(world.clone()),
         store: Arc::new(inbox.clone()),
-        inbox: ledger.has_inbox.then(|| InboxParts {
-            outages: Arc::clone(&inbox.outages),
-            overtakes_missing_rows: ledger.overtakes_missing_rows,
-        }),
+        inbox: if ledger.has_inbox {
+            Some(InboxParts {
+                outages: Arc::clone(&inbox.outages),
+                overtakes_missing_rows: ledger.overtakes_missing_rows,
+            })
+        } else {
+            None
+        },
     });
     let limit = match service {
         Some(_) => Limit::new(PERMITS).with_groups(),
@@ -296,7 +303,7 @@ fn process(world: &World, statuses: &[Arc<Status>], pool: &PgPool, safeguards: S
         lease: Duration::ZERO,
         capacity: PERMITS,
         budget: Budget::new(safeguards.budget),
-        shared: Arc::new(Shared {
+        shared: Arc::new(ConsumerParts {
             system: "simulation",
             workers: idem::delivery::Workers::new(pool, 0),
             policy: idem::Policy::new(),
@@ -314,7 +321,7 @@ fn process(world: &World, statuses: &[Arc<Status>], pool: &PgPool, safeguards: S
     statuses.iter().zip(brokers).map(runner).collect()
 }
 
-/// Pauses the consumer when the faults say so, and compares its health with what really moves.
+/// Pauses the consumer when the faults say so, and fails if it reports itself healthy while no message makes progress.
 async fn observe(world: &World, statuses: &[Arc<Status>]) -> Result<(), String> {
     let start = Instant::now();
     let mut resumed = start;
@@ -334,7 +341,8 @@ async fn observe(world: &World, statuses: &[Arc<Status>]) -> Result<(), String> 
             state.record(&report);
             last_report = report;
         }
-        // A new process knows nothing of how long its predecessor was stalled.
+        // Restart the stall timer after a pause or a restart, since a new process does not know how long its
+        // predecessor was stalled.
         if is_paused || state.has(Fault::Restart) {
             resumed = Instant::now();
         }
@@ -350,7 +358,8 @@ async fn observe(world: &World, statuses: &[Arc<Status>]) -> Result<(), String> 
 fn report(statuses: &[Arc<Status>]) -> String {
     let describe = |status: &Arc<Status>| {
         let health = status.health();
-        let [stall, wait] = [health.stall, health.wait].map(|condition| Some(condition?.reason));
+        let stall = health.stall.map(|condition| condition.reason);
+        let wait = health.wait.map(|condition| condition.reason);
         format!(
             "{} held, stall {stall:?}, wait {wait:?}, error {:?}",
             health.held, health.last_error

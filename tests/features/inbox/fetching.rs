@@ -120,7 +120,7 @@ impl Meter {
 }
 
 #[tokio::test]
-async fn p19_an_open_transaction_that_has_sent_holds_up_no_other_message() {
+async fn p19_an_uncommitted_send_holds_up_no_other_message() {
     if has_one_writer() {
         return;
     }
@@ -272,7 +272,7 @@ async fn p19_a_replica_takes_only_the_slow_jobs_that_it_can_start() {
 }
 
 #[tokio::test]
-async fn p19_an_old_snapshot_makes_no_message_dearer_and_is_reported() {
+async fn p19_an_old_snapshot_does_not_raise_the_cost_of_fetching_and_is_reported() {
     if DATABASE != "PostgreSQL" {
         return;
     }
@@ -317,7 +317,7 @@ async fn p19_an_old_snapshot_makes_no_message_dearer_and_is_reported() {
 }
 
 #[tokio::test]
-async fn p19_the_steps_of_a_start_read_none_of_many_delayed_messages() {
+async fn p19_startup_does_not_scan_a_large_backlog_of_delayed_messages() {
     let world = World::new().await;
     let delayed = format!("'', NULL, 1, 'delayed', {FAR_AHEAD}, {FAR_AHEAD}");
     world.fill(25_000, &delayed).await;
@@ -341,7 +341,7 @@ async fn p19_the_steps_of_a_start_read_none_of_many_delayed_messages() {
 }
 
 #[tokio::test]
-async fn p19_the_search_for_sleepers_reads_a_page_at_a_time_and_reaches_the_last() {
+async fn p19_the_search_for_rows_without_a_due_time_reads_in_pages_and_reaches_the_last_row() {
     let world = World::new().await;
     let first = format!("'', 7, 0, 'failed', {FAR_AHEAD}, {LONG_AGO}");
     world.fill(1, &first).await;
@@ -404,7 +404,7 @@ async fn only_a_missing_table_makes_an_error_recommend_a_migration() {
 }
 
 #[tokio::test]
-async fn on_sqlite_a_send_after_a_read_names_its_remedy_and_that_works() {
+async fn on_sqlite_a_send_that_fails_after_a_read_recommends_idem_begin_which_works() {
     if !has_one_writer() {
         return;
     }

@@ -76,7 +76,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn p19_a_delayed_message_is_moved_until_it_is_taken() {
+async fn p19_a_delayed_message_can_be_rescheduled_until_it_is_taken() {
     let world = World::new().await;
     let reschedule = async |id, time| {
         let mut tx = idem::begin(&world.pool).await.unwrap();
@@ -107,7 +107,7 @@ async fn p19_a_delayed_message_is_moved_until_it_is_taken() {
 }
 
 #[tokio::test]
-async fn p19_a_sender_learns_that_its_id_is_waiting_or_processed() {
+async fn p19_send_if_new_returns_false_for_an_id_that_is_waiting_or_processed() {
     let world = World::new().await;
     let send = async |inbox: &Inbox<Db>, id: &str, consumer: &str| {
         let mut tx = idem::begin(&world.pool).await.unwrap();
@@ -289,7 +289,7 @@ async fn p18_a_clock_that_differs_from_the_databases_is_reported() {
 }
 
 #[tokio::test]
-async fn p18_a_policy_of_ones_own_still_waits_for_a_missing_row() {
+async fn p18_a_custom_retry_policy_still_retries_a_missing_row() {
     let hour = Duration::from_hours(1);
     let policy = Policy::new().immediate(0).backoff(hour, hour);
     let world = World::new().await;
@@ -322,7 +322,7 @@ async fn multiply(world: &World, doublings: u32) {
 }
 
 #[tokio::test]
-async fn p18_settings_for_waiting_leave_an_inbox_without_a_limit() {
+async fn p18_custom_waiting_settings_do_not_give_an_inbox_a_message_limit() {
     // The limit does not depend on the database, and this one is the quickest to fill.
     if DATABASE != "SQLite" {
         return;

@@ -65,7 +65,7 @@ async fn p19_a_message_waits_for_another_handlers_earlier_copy_and_other_keys_do
 }
 
 #[tokio::test]
-async fn p19_handlers_of_one_type_stay_independent_until_a_copy_is_for_only_one_of_them() {
+async fn p19_a_handler_waits_for_another_only_if_the_earlier_message_was_not_routed_to_both() {
     for world in World::both().await {
         world.script.fail("mail", Fault::Later);
         // These are more copies than the first two pages of a search hold.
@@ -188,7 +188,7 @@ async fn p19_a_message_waits_for_a_handler_that_only_another_version_has() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p19_each_copy_of_an_alternating_backlog_wakes_the_next_in_any_process() {
+async fn p19_in_a_backlog_that_alternates_between_handlers_each_message_wakes_the_next_in_any_process() {
     let world = World::new().await;
     world.script.fail("book k/0", Fault::Later);
     let mut expected = Vec::new();

@@ -78,7 +78,7 @@ async fn p19_a_dead_process_loses_its_lease_and_a_slow_one_keeps_it() {
 }
 
 #[tokio::test]
-async fn p19_a_delayed_message_lets_its_key_go_on_and_can_be_cancelled_until_it_is_taken() {
+async fn p19_a_delayed_message_does_not_block_its_key_and_can_be_cancelled_until_it_is_taken() {
     let world = World::new().await;
     let cancel = async |id, commits| {
         let mut tx = idem::begin(&world.pool).await.unwrap();
@@ -176,7 +176,7 @@ async fn p19_the_pruner_keeps_a_claim_while_a_copy_of_its_message_waits() {
 }
 
 #[tokio::test]
-async fn p19_a_duplicate_keeps_its_claim_when_it_goes_on_waiting_as_a_copy() {
+async fn p19_a_claim_is_kept_while_its_duplicate_waits_in_the_inbox_for_a_retry() {
     let world = World::new().await;
     world.send("book", ["k/0"]).await;
     world.finish([world.start()]).await;

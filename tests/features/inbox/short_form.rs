@@ -161,7 +161,7 @@ async fn p18_a_consumer_whose_messages_wait_at_the_broker_gets_a_finding_that_na
 }
 
 #[tokio::test]
-async fn p15_the_services_own_routes_count_attempts_in_the_database_without_being_told() {
+async fn p15_routes_added_with_service_on_count_attempts_in_the_database_by_default() {
     let counted = async |world: &World, service| {
         let mut tx = idem::begin(&world.pool).await.unwrap();
         world
@@ -253,7 +253,7 @@ async fn p21_a_deployed_service_moves_to_the_short_form_without_repeating_a_mess
 }
 
 #[tokio::test]
-async fn p21_a_named_sender_may_join_another_but_not_replace_it() {
+async fn p21_adding_a_webhook_sender_is_accepted_but_renaming_one_is_refused() {
     let world = World::new().await;
     world.send("eu:paid", ["eu:1"]).await;
     world.finish([Running::start(short(&world).on("eu:paid", book))]).await;

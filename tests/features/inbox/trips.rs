@@ -10,7 +10,7 @@ use idem_tests::{Proxy, Wire};
 use super::world::World;
 
 #[tokio::test]
-async fn p19_data_goes_ahead_of_its_insert_and_the_insert_goes_with_its_commit() {
+async fn p19_adding_a_message_to_the_inbox_takes_the_expected_number_of_round_trips() {
     let world = World::new().await;
     let url = &world.fixture.url;
     // The round trips of `send` and of `put`: on a connection without prepared statements, and on one with some.

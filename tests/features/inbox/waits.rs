@@ -179,7 +179,7 @@ async fn project(tx: &mut Tx<'_, Db>, MessageId(id): MessageId, State(script): S
 }
 
 #[tokio::test]
-async fn p19_an_early_version_lets_its_key_go_on() {
+async fn p19_a_version_that_arrives_too_early_does_not_block_later_messages_of_its_key() {
     for world in World::both().await {
         world.send("changed", ["k/3", "k/2", "k/1"]).await;
         let routes = world.consumer(Waiting::new()).on("#", project);
@@ -223,7 +223,7 @@ async fn p19_a_key_stays_behind_its_waiting_message_in_another_process_until_tha
 }
 
 #[tokio::test]
-async fn p19_a_success_writes_nothing_and_a_full_inbox_holds_messages_at_the_broker() {
+async fn p19_a_success_writes_no_inbox_row_and_a_full_inbox_leaves_messages_at_the_broker() {
     let [_, world] = World::both().await;
     world.send("paid", ["k/0"]).await;
     let running = Running::start(world.service(world.routes(Waiting::new().max_messages(2))));

@@ -88,7 +88,7 @@ fn findings(running: &Running, check: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn p16_refusals_are_reported_by_route_and_reason_and_leave_the_service_healthy() {
+async fn p16_refused_webhooks_are_reported_by_route_and_reason_and_leave_the_service_healthy() {
     let world = World::new().await;
     let app = Router::new().route("/stripe", world.inbox.webhook(stripe().max_bytes(100)));
     let running = started(&world).await;
@@ -233,7 +233,7 @@ async fn p19_a_large_webhook_waits_for_its_retry_becomes_a_dead_letter_and_is_re
 }
 
 #[tokio::test]
-async fn p18_a_limit_that_the_database_cannot_keep_is_a_finding_and_such_a_body_gets_a_413() {
+async fn p18_a_body_limit_above_what_the_database_stores_warns_and_such_a_body_gets_a_413() {
     let world = World::new().await;
     let limit = world.inbox.largest_message().await.unwrap();
     assert!(limit > 15 * MIB, "{limit}");

@@ -99,7 +99,7 @@ async fn p19_signed_webhooks_are_committed_before_the_answer_and_take_effect_onc
 }
 
 #[tokio::test]
-async fn what_is_forged_old_or_too_large_is_refused_and_not_stored() {
+async fn a_webhook_that_is_forged_old_or_too_large_is_refused_and_not_stored() {
     let world = World::new().await;
     let signed = [("stripe-signature", STRIPE_NEW)];
     let later = STRIPE_NEW.replace("t=17", "t=18");

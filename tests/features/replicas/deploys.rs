@@ -39,7 +39,7 @@ async fn p20_a_second_handler_gets_every_message_and_with_an_inbox_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_a_new_type_reaches_its_handler_and_leaves_no_letter() {
+async fn p20_during_a_deploy_a_new_type_reaches_its_handler_and_leaves_no_dead_letter() {
     both(["paid:first", "paid:first sent:second"], "sent", "second", 1).await;
 }
 
@@ -55,7 +55,7 @@ async fn p20_a_type_that_was_ignored_reaches_a_handler_that_both_versions_have()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_a_version_that_reads_types_differently_decides_for_itself() {
+async fn p20_a_version_that_reads_types_differently_is_offered_every_message_and_picks_its_own() {
     both(
         ["ignore paid:first", "ignore by-field even:second"],
         "sent",
@@ -66,7 +66,7 @@ async fn p20_a_version_that_reads_types_differently_decides_for_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_a_frozen_replica_does_not_acknowledge_on_what_it_knew() {
+async fn p20_a_replica_that_was_frozen_does_not_acknowledge_with_outdated_routes() {
     let world = World::new(true).await;
     let old = [world.start("paid:first"), world.start("paid:first")];
     // On SQLite, a process that is frozen in a write would lock the others out.
@@ -98,7 +98,7 @@ async fn p20_a_frozen_replica_does_not_acknowledge_on_what_it_knew() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_what_a_rollback_leaves_is_shown_and_kept() {
+async fn p20_messages_for_a_rolled_back_handler_are_kept_and_shown_as_unhandled() {
     for waits in [true, false] {
         let world = World::new(waits).await;
         let _old = [world.start("paid:first"), world.start("paid:first")];
@@ -148,7 +148,7 @@ async fn p20_an_old_replica_leaves_the_replay_of_a_new_type_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p12_a_letter_that_outlives_its_handlers_claims_is_not_replayed_by_itself() {
+async fn p12_a_dead_letter_older_than_its_handlers_claims_is_not_replayed_automatically() {
     let world = World::new(false).await;
     let _old = world.start("paid:first");
     stop(world.start("paid:first paid:second"));

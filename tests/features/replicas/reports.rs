@@ -26,7 +26,7 @@ async fn p20_an_outage_shows_with_its_cause_and_its_backlog() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p20_processes_that_are_gone_are_missed_until_others_replace_them() {
+async fn p20_processes_that_are_gone_are_reported_as_missing_until_others_replace_them() {
     let world = World::new(false).await;
     let [first, mut second, third] = [(); 3].map(|()| world.start("paid:first"));
     assert_eq!(world.replicas().await.absent_services(), []);

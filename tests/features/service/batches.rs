@@ -20,7 +20,7 @@ async fn p2_waiting_messages_share_batches_and_duplicates_are_left_out() {
 }
 
 #[tokio::test]
-async fn a_lone_message_waits_for_no_batch() {
+async fn a_single_message_is_handled_without_waiting_for_a_batch_to_fill() {
     let test = Test::new().await;
     let ids = test.send_all("a", 1);
     test.settle_together(BATCHED(test.consumer()), 1).await;
@@ -28,7 +28,7 @@ async fn a_lone_message_waits_for_no_batch() {
 }
 
 #[tokio::test]
-async fn p15_poison_in_a_batch_gets_its_own_attempts_and_replays_alone() {
+async fn p15_a_poison_message_in_a_batch_uses_only_its_own_attempts_and_is_replayed_alone() {
     for (fault, attempts) in [(Fault::Transient, 3), (Fault::Permanent, 1)] {
         let test = Test::new().await;
         test.script.fail("a10", fault);
@@ -55,7 +55,7 @@ async fn p15_poison_in_a_batch_gets_its_own_attempts_and_replays_alone() {
 }
 
 #[tokio::test]
-async fn batches_go_on_after_poison_in_a_slow_one() {
+async fn batching_continues_after_a_slow_batch_fails_on_a_poison_message() {
     #[idempotent(each = "MessageId(id) in ids", key = "id", consumer = "slow", retain = "forever")]
     async fn slow(tx: &mut PgConnection, ids: Vec<MessageId>, State(script): State<Script>) -> anyhow::Result<()> {
         if ids.len() > 1 && ids.iter().any(|id| id.0 == "a05") {
@@ -97,7 +97,7 @@ async fn p16_a_message_that_hangs_or_panics_in_a_batch_is_the_only_dead_letter()
 }
 
 #[tokio::test]
-async fn a_message_that_does_not_decode_leaves_its_batch() {
+async fn a_message_that_does_not_decode_is_taken_out_of_its_batch() {
     let test = Test::new().await;
     let mut ids = test.send_all("a", 10);
     test.send("paid", "broken", "{");
@@ -109,7 +109,7 @@ async fn a_message_that_does_not_decode_leaves_its_batch() {
 }
 
 #[tokio::test]
-async fn p15_a_redelivered_backlog_shares_transactions_and_leaves_no_counts() {
+async fn p15_a_redelivered_backlog_shares_transactions_and_leaves_no_attempt_records() {
     for way in [BATCHED, GROUPED] {
         let test = Test::new().await;
         let ids = test.send_all("a", 60);
@@ -157,7 +157,7 @@ async fn p14_an_event_of_a_batch_is_the_same_as_that_of_a_single_message() {
 }
 
 #[tokio::test]
-async fn p19_the_inbox_feeds_batches() {
+async fn p19_messages_from_the_inbox_are_delivered_in_batches() {
     let test = Test::new().await;
     let inbox = Inbox::new(&test.pool, "orders");
     inbox.migrate().await.unwrap();
@@ -176,7 +176,7 @@ async fn p19_the_inbox_feeds_batches() {
 }
 
 #[tokio::test]
-async fn p17_each_may_still_go_through_the_parts_of_one_message() {
+async fn p17_a_handler_with_each_can_still_iterate_over_the_parts_of_one_message() {
     #[idempotent(each = "part in parts", key = "part", consumer = "parts", retain = "forever")]
     async fn parts(tx: &mut PgConnection, Json(parts): Json<Vec<String>>) -> anyhow::Result<()> {
         write(tx, &parts.join(" ")).await
@@ -209,7 +209,7 @@ async fn p18_a_batch_that_commits_by_itself_causes_a_warning() {
 }
 
 #[tokio::test]
-async fn parameters_that_would_mix_up_messages_are_refused() {
+async fn a_batch_handler_whose_parameters_would_mix_up_messages_is_refused() {
     #[idempotent(each = "id in ids", key = "id.0", consumer = "mixed", retain = "forever")]
     async fn mixed(tx: &mut PgConnection, ids: Vec<MessageId>, _first: Json<Payload>) -> anyhow::Result<()> {
         write(tx, &ids.len().to_string()).await

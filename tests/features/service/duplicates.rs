@@ -39,7 +39,7 @@ fn send_orders(test: &Test, accounts: usize) {
 }
 
 #[tokio::test]
-async fn p18_a_key_that_most_messages_share_warns_once_about_its_handler() {
+async fn p18_the_service_warns_once_if_most_messages_of_a_handler_have_the_same_key() {
     let test = Test::new().await;
     send_orders(&test, 1);
     let routes = test.consumer().on("#", by_account).on("#", by_accounts).on("#", bill);
@@ -52,7 +52,7 @@ async fn p18_a_key_that_most_messages_share_warns_once_about_its_handler() {
 }
 
 #[tokio::test]
-async fn an_id_that_most_messages_share_warns() {
+async fn the_service_warns_if_most_messages_have_the_same_id() {
     let test = Test::new().await;
     for number in 0..50 {
         test.send("paid", "the-same", &number.to_string());

@@ -56,7 +56,7 @@ async fn p18_an_id_is_found_inside_the_envelope() {
 }
 
 #[tokio::test]
-async fn p17_an_id_that_the_envelope_has_does_not_change() {
+async fn p17_an_id_field_of_the_envelope_is_never_read_from_the_inner_message() {
     let test = Test::new().await;
     let inner = json!({"id": "x", "MessageId": "x", "messageId": "x"});
     for (envelope, pointer) in ALL.into_iter().zip(["/MessageId", "/id", "/messageId"]) {
@@ -72,7 +72,7 @@ async fn p17_an_id_that_the_envelope_has_does_not_change() {
 }
 
 #[tokio::test]
-async fn p18_a_letter_without_an_id_gets_the_id_of_a_delivery() {
+async fn p18_a_dead_letter_without_an_id_is_replayed_under_the_id_that_a_new_copy_gets() {
     let test = Test::new().await;
     let routes = |pointer| {
         test.consumer_by(Id::Field(pointer))
@@ -114,7 +114,7 @@ fn send_two_keys(test: &Test, envelope: Envelope) {
 }
 
 #[tokio::test]
-async fn p18_an_order_is_found_inside_the_envelope() {
+async fn p18_the_ordering_key_is_found_inside_the_envelope() {
     let inside = ALL
         .into_iter()
         .flat_map(|it| [(it, Order::Field("/id")), (it, Order::Header("ce-tag"))]);
@@ -130,7 +130,7 @@ async fn p18_an_order_is_found_inside_the_envelope() {
 }
 
 #[tokio::test]
-async fn p18_replays_keep_the_order_inside_the_envelope() {
+async fn p18_replays_are_ordered_by_the_key_inside_the_envelope() {
     let test = Test::new().await;
     let routes = |order, pattern| test.consumer().order(order).on(pattern, bill).envelope(Envelope::Sns);
     send_two_keys(&test, Envelope::Sns);
@@ -206,7 +206,7 @@ async fn p18_cloud_events_are_read_as_their_specification_says() {
 }
 
 #[tokio::test]
-async fn p18_what_is_not_one_readable_message_reaches_no_handler() {
+async fn p18_an_envelope_without_exactly_one_readable_message_reaches_no_handler() {
     let test = Test::new().await;
     send_with(
         &test,
@@ -229,7 +229,7 @@ async fn p18_what_is_not_one_readable_message_reaches_no_handler() {
 }
 
 #[tokio::test]
-async fn wildcards_work_beside_other_separators() {
+async fn route_wildcards_also_work_next_to_separators_other_than_dots() {
     let test = Test::new().await;
     for kind in [
         "ObjectCreated:Put",

@@ -16,7 +16,7 @@ async fn effects_of(test: &Test, key: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn hot_keys_share_transactions_in_their_order() {
+async fn messages_with_the_same_key_share_transactions_and_keep_their_order() {
     for way in [BATCHED, GROUPED] {
         let test = Test::new().await;
         let (a, b) = (test.send_all("a", 50), test.send_all("b", 50));
@@ -27,7 +27,7 @@ async fn hot_keys_share_transactions_in_their_order() {
 }
 
 #[tokio::test]
-async fn no_follower_overtakes_a_message_that_is_tried_again() {
+async fn later_messages_of_a_key_do_not_overtake_one_that_is_retried() {
     for (way, has_inbox) in [(BATCHED, false), (GROUPED, false), (BATCHED, true), (GROUPED, true)] {
         let test = Test::new().await;
         test.script.fail("a10", Fault::Outage);
@@ -48,7 +48,7 @@ async fn no_follower_overtakes_a_message_that_is_tried_again() {
 }
 
 #[tokio::test]
-async fn p15_followers_go_on_in_order_after_a_dead_letter() {
+async fn p15_later_messages_of_a_key_continue_in_order_after_a_dead_letter() {
     for way in [BATCHED, GROUPED] {
         for fault in [Fault::Transient, Fault::Permanent, Fault::Panic] {
             let test = Test::with_panics().await;
@@ -63,7 +63,7 @@ async fn p15_followers_go_on_in_order_after_a_dead_letter() {
 }
 
 #[tokio::test]
-async fn p16_a_follower_that_hangs_makes_the_service_unhealthy() {
+async fn p16_a_message_that_hangs_after_following_its_predecessor_makes_the_service_unhealthy() {
     let test = Test::new().await;
     test.script.fail("a01", Fault::Hang);
     test.send_all("a", 2);
@@ -76,7 +76,7 @@ async fn p16_a_follower_that_hangs_makes_the_service_unhealthy() {
 }
 
 #[tokio::test]
-async fn a_message_for_another_handler_is_not_followed() {
+async fn messages_of_one_key_keep_their_order_across_different_batching_handlers() {
     let test = Test::new().await;
     let ids: Vec<_> = (0..60).map(|number| format!("a{number:02}")).collect();
     for (id, kind) in ids
@@ -95,7 +95,7 @@ async fn a_message_for_another_handler_is_not_followed() {
 }
 
 #[tokio::test]
-async fn p16_a_stop_amid_followers_loses_neither_a_message_nor_the_order() {
+async fn p16_a_stop_while_a_keys_messages_share_transactions_keeps_every_message_and_the_order() {
     for way in [BATCHED, GROUPED] {
         let test = Test::new().await;
         let ids = test.send_all("a", 90);

@@ -45,7 +45,7 @@ async fn p1_a_handler_that_fails_neither_skips_nor_repeats_another() {
 }
 
 #[tokio::test]
-async fn a_handler_that_times_out_gets_the_letter_alone() {
+async fn only_the_handler_that_times_out_gets_a_dead_letter() {
     let test = Test::new().await;
     test.script.fail("bill a", Fault::Hang);
     test.send("paid", "a", "");
@@ -132,7 +132,7 @@ async fn letters_of_one_key_replay_in_their_order_across_consumers() {
 }
 
 #[tokio::test]
-async fn a_letter_stays_if_its_handler_has_lost_its_route() {
+async fn a_replay_keeps_the_dead_letter_if_its_handler_no_longer_has_a_route() {
     let test = Test::new().await;
     test.script.fail("audit a", Fault::Permanent);
     test.send("paid", "a", "");
@@ -145,7 +145,7 @@ async fn a_letter_stays_if_its_handler_has_lost_its_route() {
 }
 
 #[tokio::test]
-async fn a_letter_stays_if_its_type_is_ignored() {
+async fn a_replay_keeps_the_dead_letter_if_its_type_is_now_ignored() {
     let test = Test::new().await;
     test.send("mail", "a", "");
     test.settle(test.consumer().on("paid", bill)).await;
@@ -155,7 +155,7 @@ async fn a_letter_stays_if_its_type_is_ignored() {
 }
 
 #[tokio::test]
-async fn letters_that_are_marked_during_an_outage_keep_their_order() {
+async fn dead_letters_marked_for_replay_during_an_outage_keep_their_order() {
     let test = Test::new().await;
     let routes = || test.consumer().order(Order::Key).on("#", bill);
     for (key, id) in [("x", "1"), ("y", "2"), ("x", "3")] {

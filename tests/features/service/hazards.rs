@@ -31,7 +31,7 @@ async fn p18_a_consumer_in_memory_warns_unless_it_runs_until_settled() {
 }
 
 #[test]
-fn p18_a_warning_goes_to_stderr_if_nothing_listens() {
+fn p18_a_warning_goes_to_stderr_without_a_tracing_subscriber() {
     let mut command = std::process::Command::new(std::env::current_exe().unwrap());
     let output = command.arg("p18_a_consumer_in_memory_warns").output().unwrap();
     assert_has(&String::from_utf8_lossy(&output.stderr), "idem: warning [in-memory]");
@@ -80,7 +80,7 @@ async fn p18_a_cloud_events_id_without_its_source_warns() {
 }
 
 #[tokio::test]
-async fn p18_an_id_that_differs_between_copies_warns() {
+async fn p18_the_service_warns_if_copies_of_one_message_get_different_ids() {
     let test = Test::new().await;
     let routes = |id| test.consumer_by(id).on("#", bill).envelope(Envelope::Sns);
     assert_has(&test.settle(routes(Id::Position)).await, "differs between copies");
@@ -89,7 +89,7 @@ async fn p18_an_id_that_differs_between_copies_warns() {
 }
 
 #[tokio::test]
-async fn p18_an_id_that_messages_share_warns() {
+async fn p18_the_service_warns_if_different_messages_get_the_same_id() {
     let test = Test::new().await;
     let consumer = test.consumer_by(Id::Field("/order")).order(Order::Field("/order"));
     assert_has(&test.settle(consumer.on("#", bill)).await, "both the id and the order");
@@ -103,7 +103,7 @@ async fn p18_an_id_that_messages_share_warns() {
 }
 
 #[tokio::test]
-async fn p18_an_envelope_that_is_not_opened_warns() {
+async fn p18_the_service_warns_if_messages_arrive_in_an_envelope_that_it_does_not_open() {
     let test = Test::new().await;
     for envelope in ALL {
         let send = || test.send("queue", "a", &wrap(envelope, "1", &json!({})));
@@ -117,7 +117,7 @@ async fn p18_an_envelope_that_is_not_opened_warns() {
 }
 
 #[tokio::test]
-async fn p18_an_order_that_finds_nothing_warns() {
+async fn p18_the_service_warns_if_messages_lack_the_configured_ordering_key() {
     let test = Test::new().await;
     for (order, warnings) in [
         (Order::Field("/order"), 0),
@@ -133,7 +133,7 @@ async fn p18_an_order_that_finds_nothing_warns() {
 }
 
 #[tokio::test]
-async fn p18_a_handler_that_ends_its_transaction_is_named() {
+async fn p18_a_warning_names_the_handler_that_ended_its_own_transaction() {
     #[idempotent(key = "sql", consumer = "prices", attempts = 3, retain = "forever")]
     async fn reload(tx: &mut sqlx::MySqlConnection, MessageId(sql): MessageId) -> anyhow::Result<()> {
         sqlx::raw_sql(sqlx::AssertSqlSafe(sql.clone())).execute(tx).await?;

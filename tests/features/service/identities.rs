@@ -43,7 +43,7 @@ async fn p18_a_cloud_event_is_identified_by_source_and_id_in_every_mode() {
 }
 
 #[tokio::test]
-async fn p18_the_time_of_each_envelope_decides_between_two_ids() {
+async fn p18_with_switch_id_the_envelopes_time_selects_the_old_or_the_new_id() {
     for (envelope, prefix) in ALL.into_iter().zip(["", "/shop ", ""]) {
         let test = Test::new().await;
         for (id, time) in [("1", JUST_BEFORE), ("2", SWITCH), ("3", "soon")] {
@@ -105,7 +105,7 @@ async fn run_replicas(test: &Test, new: usize, messages: &[String]) {
 }
 
 #[tokio::test]
-async fn p18_a_switch_in_a_rolling_deploy_runs_no_message_and_no_effect_twice() {
+async fn p18_switching_ids_in_a_rolling_deploy_runs_no_message_and_no_effect_twice() {
     let test = Test::new().await;
     // This message is charged under its old id, and stays a dead letter throughout the deploy.
     test.script.fail("0", Fault::Permanent);

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use super::*;
 
 #[tokio::test]
-async fn published_events_come_back_under_their_name() {
+async fn a_published_event_is_routed_by_its_name_when_the_service_receives_it() {
     let test = Test::new().await;
     test.send("paid", "a", "");
     let service = test.service(test.consumer().on("paid", announce).on("OrderShipped", echo));
@@ -24,7 +24,7 @@ async fn published_events_come_back_under_their_name() {
 }
 
 #[tokio::test]
-async fn p16_a_handler_that_publishes_without_a_relay_is_caught() {
+async fn p16_a_handler_that_publishes_without_a_relay_makes_the_service_unhealthy() {
     let test = Test::new().await;
     let service = || test.service(test.consumer().on("paid", announce));
     test.send("paid", "a", "");
@@ -179,7 +179,7 @@ async fn a_stop_finishes_the_running_delivery_and_sends_its_event() {
 }
 
 #[tokio::test]
-async fn a_stop_cancels_what_outlasts_the_grace() {
+async fn a_stop_cancels_work_that_outlasts_the_grace_period() {
     let test = Test::new().await;
     test.script.fail("bill a", Fault::Hang);
     test.send("paid", "a", "");
@@ -204,7 +204,7 @@ async fn get(monitor: &Monitor, path: &str) -> String {
 }
 
 #[tokio::test]
-async fn p16_tenants_share_an_admin_port_which_shows_a_failure_of_any() {
+async fn p16_an_admin_port_that_tenants_share_reports_the_failure_of_any_tenant() {
     let (first, second) = (Test::new().await, Test::new().await);
     // A consumer has its metrics even if its control is kept. No other test has a consumer of this name.
     let consumer = |test: &Test| Consumer::new("controlled", test.broker.clone(), Id::Producer);

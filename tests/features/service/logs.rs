@@ -75,7 +75,7 @@ fn a_service_logs_its_start_its_failures_its_health_and_its_stop() {
 }
 
 #[test]
-fn hidden_keys_hide_the_text_of_failures_too() {
+fn hiding_keys_also_hides_the_text_of_failures_in_the_log() {
     let log = stderr_with("hiding");
     assert_has(&log, "a message has failed");
     assert_has(&log, "idem dead show 1");
@@ -85,7 +85,7 @@ fn hidden_keys_hide_the_text_of_failures_too() {
 }
 
 #[test]
-fn p18_failures_go_to_stderr_if_nothing_listens() {
+fn p18_failures_go_to_stderr_without_a_tracing_subscriber() {
     let log = stderr_with("");
     assert_has(
         &log,
@@ -179,7 +179,7 @@ async fn start_scenario() {
 }
 
 #[test]
-fn the_start_names_the_versions_and_the_bound_addresses() {
+fn the_startup_log_line_names_the_versions_and_the_bound_addresses() {
     let log = stderr_of("logs::start_scenario", "subscriber");
     let line = log
         .lines()
@@ -221,7 +221,7 @@ async fn followers_scenario() {
 }
 
 #[test]
-fn the_followers_of_a_failing_message_are_not_logged_as_failures() {
+fn messages_queued_behind_a_failing_message_are_not_logged_as_failures() {
     let log = stderr_of("logs::followers_scenario", "subscriber");
     let failures: Vec<_> = log.lines().filter(|line| line.contains("delivery failed")).collect();
     assert_eq!(failures.len(), 1, "{failures:#?}");

@@ -24,7 +24,7 @@ async fn every_matching_handler_is_called_once() {
 }
 
 #[tokio::test]
-async fn an_unknown_type_is_a_letter_that_the_next_deploy_replays() {
+async fn a_message_of_an_unknown_type_becomes_a_dead_letter_that_a_later_deploy_can_replay() {
     let test = Test::new().await;
     test.send("orders.returned\n", "a", "");
     test.settle(test.consumer().on("orders.paid", bill)).await;
@@ -39,7 +39,7 @@ async fn an_unknown_type_is_a_letter_that_the_next_deploy_replays() {
 }
 
 #[tokio::test]
-async fn the_type_comes_from_where_the_router_says() {
+async fn the_message_type_is_read_from_the_source_that_route_by_names() {
     let with = RouteBy::with(|message| {
         Ok(message.json::<serde_json::Value>()?["kind"]
             .as_str()
@@ -75,7 +75,7 @@ async fn the_type_comes_from_where_the_router_says() {
 }
 
 #[tokio::test]
-async fn an_envelope_is_opened_and_its_letter_keeps_it() {
+async fn an_envelope_is_opened_for_the_handler_and_kept_in_the_dead_letter() {
     const INSIDE: &str = r#"{"cents":12345678901234567890.10}"#;
     let quoted = serde_json::to_string(INSIDE).unwrap();
     let sns = format!(r#"{{"TopicArn":"arn:aws:sns:eu-west-1:1:Paid","Message":{quoted}}}"#);
@@ -160,7 +160,7 @@ async fn takes_all(
 }
 
 #[tokio::test]
-async fn extractors_feed_the_body_and_its_effect() {
+async fn extracted_values_reach_both_the_handlers_body_and_its_effect() {
     let test = Test::new().await;
     test.broker.publish_to("paid", "a", &[("color", b"red")], "[7, 8]");
     test.broker.publish_to("paid", "b", &[("color", b"blue")], "[7, \"x\"]");
@@ -224,7 +224,7 @@ async fn routes_that_cannot_work_are_refused_at_the_start() {
 }
 
 #[tokio::test]
-async fn handlers_that_share_a_claim_by_two_names_of_a_message_do_not_run() {
+async fn handlers_of_one_consumer_do_not_run_if_a_message_matches_both_under_different_names() {
     let test = Test::new().await;
     test.broker
         .publish_to("orders.paid", "a", &[("event-name", b"Paid")], "");

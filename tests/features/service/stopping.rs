@@ -53,7 +53,7 @@ async fn stop_during_the_first_call(test: &Test, routes: Routes) -> String {
 }
 
 #[tokio::test]
-async fn a_delivery_has_the_whole_grace() {
+async fn a_running_delivery_may_finish_its_calls_during_the_grace_period() {
     let test = Test::new().await;
     test.send("paid", "a", "");
     let findings = stop_during_the_first_call(&test, test.consumer().on("#", sell)).await;
@@ -83,7 +83,7 @@ async fn mark_a_letter(test: &Test) {
 }
 
 #[tokio::test]
-async fn a_replay_has_the_whole_grace() {
+async fn a_running_replay_may_finish_its_calls_during_the_grace_period() {
     let test = Test::new().await;
     mark_a_letter(&test).await;
     stop_during_the_first_call(&test, test.consumer().on("#", sell)).await;
@@ -92,7 +92,7 @@ async fn a_replay_has_the_whole_grace() {
 }
 
 #[tokio::test]
-async fn a_replay_whose_call_could_outlast_the_grace_stays_marked() {
+async fn a_dead_letter_stays_marked_for_replay_if_its_call_could_outlast_the_grace_period() {
     let test = Test::new().await;
     let routes = || test.consumer().on("#", sell_slowly);
     mark_a_letter(&test).await;

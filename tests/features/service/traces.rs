@@ -144,7 +144,7 @@ async fn one_trace_spans_two_services() {
 }
 
 #[tokio::test]
-async fn a_plain_consumer_continues_valid_contexts_and_ignores_others() {
+async fn a_plain_consumer_continues_valid_trace_contexts_and_ignores_invalid_ones() {
     let (traces, test) = (Traces::new(), Test::new().await);
     let invalid = [
         b"".to_vec(),
@@ -211,7 +211,7 @@ async fn an_event_starts_a_trace_if_its_message_has_none_and_keeps_its_own_conte
 }
 
 #[tokio::test]
-async fn an_unsampled_trace_travels_on_without_the_state_that_no_broker_could_carry() {
+async fn an_unsampled_trace_is_propagated_without_a_tracestate_that_brokers_cannot_carry() {
     let _traces = Traces::new();
     let unsampled = format!("00-{TRACE}-{PRODUCER}-00");
     let headers = [("traceparent", unsampled.as_bytes()), ("tracestate", b"a=1,b=x\ny")];
@@ -222,7 +222,7 @@ async fn an_unsampled_trace_travels_on_without_the_state_that_no_broker_could_ca
 }
 
 #[tokio::test]
-async fn without_the_layer_events_inherit_the_context() {
+async fn without_an_opentelemetry_layer_events_inherit_the_messages_trace_context() {
     let _subscribed = subscribe(registry().with(LevelFilter::INFO));
     let inherited = [PARENT, "shop=1"].map(|it| Some(it.to_owned()));
     assert_eq!(forwarded(TRACED).await["default"], inherited);

@@ -96,7 +96,7 @@ impl Test {
 }
 
 #[tokio::test]
-async fn p2_a_message_id_is_a_key() {
+async fn p2_a_handler_keyed_by_message_id_skips_a_duplicate() {
     let test = Test::new().await;
     for (message, amount) in [("m-1", 5), ("m-2", 70), ("m-1", 5)] {
         test.pay(message, "p", amount);
@@ -106,7 +106,7 @@ async fn p2_a_message_id_is_a_key() {
 }
 
 #[tokio::test]
-async fn p17_a_handler_that_moves_to_the_short_spelling_repeats_nothing() {
+async fn p17_a_handler_that_stops_destructuring_its_extractors_repeats_no_message() {
     #[idempotent(key = "(id, payment.id)", consumer = "moved")]
     async fn before(
         tx: &mut Tx<'_, Postgres>,
@@ -152,7 +152,7 @@ async fn a_message_id_is_text_in_a_query_and_in_json() {
 }
 
 #[tokio::test]
-async fn a_key_reads_a_field_through_either_json() {
+async fn a_key_can_read_a_payload_field_through_axums_json_and_idems_json() {
     #[idempotent(key = "payment.id", consumer = "axum")]
     async fn axums(tx: &mut Tx<Postgres>, payment: Json<Payment>, app: State<App>) -> anyhow::Result<()> {
         write(tx, format!("axum {}", payment.amount - app.fee)).await
@@ -242,7 +242,11 @@ async fn a_service_serves_an_endpoint_with_the_same_extractors_on_a_socket_addre
 }
 
 #[expect(dead_code, reason = "it only has to compile")]
-fn every_released_kind_of_address_is_accepted(service: Service<Postgres>, text: &String, any: impl Into<String>) {
+fn every_listen_address_type_of_earlier_releases_is_still_accepted(
+    service: Service<Postgres>,
+    text: &String,
+    any: impl Into<String>,
+) {
     struct Own;
 
     impl From<Own> for String {

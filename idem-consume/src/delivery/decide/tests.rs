@@ -63,15 +63,15 @@ const fn after(milliseconds: u64, facts: Facts) -> Facts {
     }
 }
 
-/// A step in words, with every field that differs from the usual.
+/// Describes a step in words, with every field that differs from its usual value.
 fn describe(step: &Step) -> String {
     let flag = |is_set, text| if is_set { text } else { "" };
-    let of_delay = |delay: &Delay| {
+    let describe_delay = |delay: &Delay| {
         let Delay { call, cause, after, .. } = delay;
         let flags = [flag(delay.is_held, ", held"), flag(delay.is_expected, ", expected")].concat();
         format!("#{call} {cause:?} {after:?}{flags}")
     };
-    let of_copy = |call: &usize, wait: &Wait| {
+    let describe_copy = |call: &usize, wait: &Wait| {
         let Wait {
             reason, after, attempt, ..
         } = wait;
@@ -83,7 +83,7 @@ fn describe(step: &Step) -> String {
     match step {
         Step::Call => "call".to_owned(),
         Step::Park(copies) => {
-            let copies: Vec<_> = copies.iter().map(|(call, wait)| of_copy(call, wait)).collect();
+            let copies: Vec<_> = copies.iter().map(|(call, wait)| describe_copy(call, wait)).collect();
             format!("inbox: {}", copies.join("; "))
         }
         Step::ReturnToInbox {
@@ -91,10 +91,14 @@ fn describe(step: &Step) -> String {
             wait,
             is_in_doubt,
         } => {
-            format!("back: {}{}", of_copy(call, wait), flag(*is_in_doubt, ", in doubt"))
+            format!(
+                "back: {}{}",
+                describe_copy(call, wait),
+                flag(*is_in_doubt, ", in doubt")
+            )
         }
-        Step::ReturnToBroker { delay, least, best } => format!("broker {least:?}..{best:?}: {}", of_delay(delay)),
-        Step::Sleep(delay) => format!("process: {}", of_delay(delay)),
+        Step::ReturnToBroker { delay, least, best } => format!("broker {least:?}..{best:?}: {}", describe_delay(delay)),
+        Step::Sleep(delay) => format!("process: {}", describe_delay(delay)),
         Step::DeadLetter { call } => format!("dead letter #{call}"),
         Step::Acknowledge => "acknowledge".to_owned(),
     }
@@ -245,7 +249,7 @@ fn a_call_waits_for_another_handler_that_is_running_and_misses_no_row() {
     }
 }
 
-/// Each state, with a delay in each range that the thresholds leave.
+/// Returns every state, with a delay from each range between the thresholds.
 fn all_states() -> Vec<CallState> {
     let mut states = vec![Due, Parked, Done, Dead { is_stored: false }, Dead { is_stored: true }];
     states.extend([EarlierCopy, OtherHandler, LookupFailed, Blocker::Outage, Paused].map(Blocked));
@@ -295,6 +299,7 @@ fn no_combination_of_two_calls_loses_a_message_reorders_it_or_spins() {
     }
 }
 
+/// Returns the text of a rule that this step violates, if there is one.
 fn broken_rule(calls: &[CallState], facts: &Facts, step: &Step) -> Option<&'static str> {
     let gets_letter = facts.inbox == Inbox::None && facts.order == Order::None;
     let is_kept = |call: &CallState| call.has_ended() || (*call == Blocked(Paused) && gets_letter);

@@ -11,8 +11,8 @@ use crate::inbox::webhook::traffic::{Outcome, Refusal};
 
 /// How long a sender may take to send the body.
 const UPLOAD: Duration = Duration::from_secs(30);
-/// This much of each body is outside the budget, so that strangers who use it up cannot keep ordinary webhooks out. The
-/// connection's own buffers are as large.
+/// The first bytes of each body do not count towards the budget, so that an attacker who uses the budget up cannot keep
+/// ordinary, small webhooks out. The connection's own buffers are as large.
 const FREE_BYTES: usize = 64 << 10;
 const LEAST_BUDGET: usize = 64 << 20;
 const KIB: usize = 1024;
@@ -37,7 +37,8 @@ impl BodyBudget {
         read.unwrap_or_else(|_| Err(incomplete()))
     }
 
-    /// The budget is charged as bytes arrive, because announcing a length costs a stranger nothing.
+    /// Reads the body, and charges the budget as the bytes arrive. Charging by `Content-Length` would let an attacker
+    /// use the budget up without sending anything.
     async fn read_frames(&self, mut body: Body, limit: usize) -> Result<Upload<'_>, Refusal> {
         let mut bytes = Vec::new();
         let mut share: Option<SemaphorePermit<'_>> = None;
@@ -66,7 +67,8 @@ impl BodyBudget {
         })
     }
 
-    /// This does not wait, because uploads that each hold a part of the budget would wait for each other.
+    /// Takes this many KiB from the budget, or refuses the request. It does not wait, because uploads that each hold a
+    /// part of the budget could deadlock.
     fn take(&self, kib: usize) -> Result<SemaphorePermit<'_>, Refusal> {
         let taken = self.0.try_acquire_many(kib.try_into().unwrap_or(u32::MAX));
         taken.map_err(|_| Refusal::new(Outcome::Busy, "too many large requests are being read"))

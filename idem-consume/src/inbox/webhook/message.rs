@@ -1,4 +1,4 @@
-//! Makes the inbox's row of a verified message, with its id and type in the sender's scope.
+//! Builds the inbox row for a verified message, and prefixes its id and type with the sender's name.
 
 use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
@@ -13,7 +13,7 @@ use crate::message::id::Id;
 
 const LONGEST_ID: usize = 255;
 
-/// What a message has for its payload, unless it brings its own.
+/// The request's body, which becomes the payload of each message that has no `Verified::payload`.
 pub(super) struct RequestBody<'a> {
     content_type: &'a str,
     bytes: &'a [u8],
@@ -43,9 +43,12 @@ pub(super) fn row(webhook: &Webhook, inbox: &str, message: Verified, body: &Requ
         Some(sender) => format!("{sender}:{}", message.kind),
         None => message.kind,
     };
-    // The payload is added to the row, because an event's is limited to what brokers take.
+    // Create the event without a payload, and add the payload to the row at the end, because an event's payload is
+    // limited to what brokers accept.
     let mut event = Event::bytes(kind, payload.content_type, []);
-    if let (None, Some(topic)) = (sender, message.released_kind) {
+    if sender.is_none()
+        && let Some(topic) = message.released_kind
+    {
         event = event.topic(topic);
     }
     let key_in_payload = || Id::Field(webhook.key?).value(&payload.bytes, &[]).ok();
@@ -67,13 +70,15 @@ pub(super) fn row(webhook: &Webhook, inbox: &str, message: Verified, body: &Requ
     Ok(row.with_payload(payload.bytes))
 }
 
-/// `SENDER:ID`, or `SENDER/TENANT:ID`. Claims are stored under these ids, so the form must never change.
+/// Returns the id as `SENDER:ID` or `SENDER/TENANT:ID`, or a hash of that if it is too long. Claims are stored under
+/// these ids, so the form must never change.
 fn scoped_id(sender: Option<&str>, tenant: Option<&str>, id: &str) -> String {
     let name = sender.unwrap_or_default();
     let scoped = match (sender, tenant) {
         (None, None) => return id.to_owned(),
         (Some(_), None) => format!("{name}:{id}"),
-        // With its colons escaped, the tenant ends at the first one, so no two messages get the same text.
+        // Escape the tenant's colons. The tenant then ends at the first colon, so two different messages never get the
+        // same id.
         (_, Some(tenant)) => format!("{name}/{}:{id}", tenant.replace('%', "%25").replace(':', "%3A")),
     };
     if scoped.len() <= LONGEST_ID {

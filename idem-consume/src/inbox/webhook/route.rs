@@ -44,19 +44,19 @@ impl<DB: Backend> Inbox<DB> {
     /// Refusals are logged at a bounded rate, and counted in the metrics. A service on the same pool shows them in the
     /// console, and is unhealthy while messages wait in an inbox that no process reads.
     pub fn webhook<S: Clone + Send + Sync + 'static>(&self, webhook: Webhook) -> MethodRouter<S> {
-        let route = Arc::new(Route::new(self.clone(), webhook));
+        let route = Arc::new(Endpoint::new(self.clone(), webhook));
         post(move |request: Request| async move { route.respond(request).await })
     }
 }
 
-struct Route<DB: Backend> {
+struct Endpoint<DB: Backend> {
     inbox: Inbox<DB>,
     webhook: Webhook,
     bodies: BodyBudget,
     traffic: Arc<Traffic>,
 }
 
-impl<DB: Backend> Route<DB> {
+impl<DB: Backend> Endpoint<DB> {
     fn new(inbox: Inbox<DB>, webhook: Webhook) -> Self {
         let sender = webhook.sender_name();
         let traffic = Traffic::register(inbox.pool(), inbox.name(), sender, webhook.kind(), webhook.max_bytes);
@@ -89,7 +89,7 @@ impl<DB: Backend> Route<DB> {
             Outcome::NoSignature | Outcome::WrongSignature | Outcome::TooOld => StatusCode::UNAUTHORIZED,
             Outcome::Malformed | Outcome::Incomplete => StatusCode::BAD_REQUEST,
             Outcome::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-            // The reason may quote the database's error, which is not for strangers.
+            // Do not send the reason, because it may quote the database's error.
             _ => {
                 return (
                     StatusCode::SERVICE_UNAVAILABLE,
@@ -102,6 +102,7 @@ impl<DB: Backend> Route<DB> {
         (status, refusal.why).into_response()
     }
 
+    /// Reads and verifies a request, and commits its messages to the inbox.
     async fn receive(&self, request: Request) -> Result<Response, Refusal> {
         let (head, body) = request.into_parts();
         self.check_head(&head)?;
@@ -124,7 +125,7 @@ impl<DB: Backend> Route<DB> {
         Ok(acceptance.response.unwrap_or_else(default))
     }
 
-    /// Refuses what it can without reading the body.
+    /// Refuses a request that announces too large a body, or has no signature header, before its body is read.
     fn check_head(&self, head: &Parts) -> Result<(), Refusal> {
         let length = head.headers.get(CONTENT_LENGTH);
         let length = length.and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
@@ -146,7 +147,7 @@ impl<DB: Backend> Route<DB> {
             Check::Custom(verifier) => verifier,
         };
         let mut request = Request::from_parts(head.clone(), body.clone());
-        // A nested router has stripped its prefix from the path, but some senders sign the URL.
+        // Restore the original URI: a nested router strips its prefix from the path, but some senders sign the URL.
         if let Some(OriginalUri(uri)) = head.extensions.get() {
             *request.uri_mut() = uri.clone();
         }
@@ -159,7 +160,8 @@ impl<DB: Backend> Route<DB> {
         }
     }
 
-    /// Whether this is an event of Stripe that `livemode` leaves out. Without that filter, notes the event's mode.
+    /// Returns whether this is a Stripe event that `Webhook::livemode` filters out. If no filter is set, records the
+    /// event's mode, to warn once both modes were seen.
     fn is_other_mode(&self, body: &[u8]) -> bool {
         let Check::Signed(Sender::Stripe, _) = self.webhook.check else {
             return false;
@@ -188,7 +190,8 @@ impl<DB: Backend> Route<DB> {
         Ok(())
     }
 
-    /// Commits the rows in their order. If that fails halfway, the sender repeats them all, and the first are duplicates.
+    /// Commits the rows in their order. If that fails halfway, the sender repeats the whole request, and handlers skip
+    /// the rows that were already stored as duplicates.
     async fn store(&self, mut rows: Vec<NewRow>) -> Result<(), String> {
         if rows.len() == 1 && rows[0].bytes() <= NewRow::MAX_BYTES {
             // A single message shares its statement with those of other requests, unless its size would hold them up.

@@ -34,7 +34,8 @@ fn standard_keys(secret: &str) -> Result<Vec<Vec<u8>>, &'static str> {
     if encoded.is_empty() {
         return Err(EMPTY);
     }
-    // Python's library discards what is not in the alphabet, and others take the alphabet for URLs.
+    // Try both readings of stray characters: Python's library discards what is not in the Base64 alphabet, and other
+    // libraries accept the URL-safe alphabet.
     let url_safe = encoded.replace('-', "+").replace('_', "/");
     let mut keys = Vec::new();
     for text in [encoded, &url_safe] {
@@ -51,7 +52,7 @@ fn standard_keys(secret: &str) -> Result<Vec<Vec<u8>>, &'static str> {
     Ok(keys)
 }
 
-/// Supabase shows a secret with its version, as in `v1,whsec_…`.
+/// Strips `whsec_`, and the version that Supabase shows before it, as in `v1,whsec_…`.
 fn without_prefix(secret: &str) -> &str {
     let secret = secret.strip_prefix("v1,").unwrap_or(secret);
     secret.strip_prefix("whsec_").unwrap_or(secret)

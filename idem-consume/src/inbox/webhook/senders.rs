@@ -21,7 +21,7 @@ const UNKNOWN_TYPE: &str = "webhook";
 
 #[derive(Clone, Copy)]
 pub(super) enum Sender {
-    /// <https://github.com/standard-webhooks/standard-webhooks/blob/main/spec/standard-idempotency_keys.md>
+    /// <https://github.com/standard-webhooks/standard-webhooks/blob/main/spec/standard-webhooks.md>
     Standard,
     /// <https://docs.stripe.com/webhooks#verify-manually>
     Stripe,
@@ -29,9 +29,9 @@ pub(super) enum Sender {
     GitHub,
 }
 
-/// What a request's headers claim.
-struct Signed<'a> {
-    /// What is signed before the body.
+/// The signatures in a request's headers, and the header values that they cover. None of it is verified yet.
+struct SignatureHeaders<'a> {
+    /// The text that precedes the body in the signed content.
     prefix: String,
     /// Seconds since 1970.
     time: Option<&'a str>,
@@ -69,12 +69,13 @@ impl Sender {
         identified.map_err(|why| Refusal::new(Outcome::Malformed, why))
     }
 
-    fn signed(self, headers: &HeaderMap) -> Option<Signed<'_>> {
+    /// Parses the sender's signature headers. Returns `None` if a required one is missing.
+    fn signed(self, headers: &HeaderMap) -> Option<SignatureHeaders<'_>> {
         Some(match self {
             Self::Standard => {
                 let time = standard_header(headers, "timestamp")?;
                 let all = standard_header(headers, "signature")?.split(' ');
-                Signed {
+                SignatureHeaders {
                     prefix: format!("{}.{time}.", standard_header(headers, "id")?),
                     time: Some(time),
                     signatures: all.filter_map(|part| base64(part.strip_prefix("v1,")?)).collect(),
@@ -83,7 +84,7 @@ impl Sender {
             Self::Stripe => {
                 let parts = header(headers, "stripe-signature")?.split(',').map(str::trim);
                 let time = parts.clone().find_map(|part| part.strip_prefix("t="))?;
-                Signed {
+                SignatureHeaders {
                     prefix: format!("{time}."),
                     time: Some(time),
                     signatures: parts
@@ -93,7 +94,7 @@ impl Sender {
             }
             Self::GitHub => {
                 let signature = header(headers, "x-hub-signature-256")?.strip_prefix("sha256=")?;
-                Signed {
+                SignatureHeaders {
                     prefix: String::new(),
                     time: None,
                     signatures: hex::decode(signature).into_iter().collect(),
@@ -102,6 +103,7 @@ impl Sender {
         })
     }
 
+    /// Reads the message's id and type from a request whose signature is valid.
     fn identify(self, headers: &HeaderMap, body: &[u8]) -> Result<Verified, String> {
         let field = |pointer| {
             Id::Field(pointer)
@@ -131,7 +133,8 @@ fn standard_message(id: &str, body: &[u8]) -> Verified {
     if let Some(kind) = field("/type") {
         return Verified::new(id, kind);
     }
-    // These fields may hold something else, which must not get the request refused.
+    // Ignore values that cannot be a type. These fields may mean something else to the sender, and the request must not
+    // be refused for that.
     let can_be_type = |text: &String| text.len() <= 128 && !text.contains(char::is_control);
     match OTHER_TYPE_FIELDS.into_iter().filter_map(field).find(can_be_type) {
         Some(kind) => Verified {
@@ -152,7 +155,7 @@ fn no_signature() -> Refusal {
     Refusal::new(Outcome::NoSignature, "the signature is missing")
 }
 
-impl Signed<'_> {
+impl SignatureHeaders<'_> {
     fn matches(&self, key: &[u8], body: &[u8]) -> bool {
         let Ok(mac) = Hmac::<Sha256>::new_from_slice(key) else {
             return false;

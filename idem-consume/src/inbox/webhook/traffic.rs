@@ -16,7 +16,7 @@ use crate::log::{Limiter, announce, shown};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Outcome {
     Accepted,
-    /// The request is authentic, and `livemode` leaves it out.
+    /// The request is authentic, but `Webhook::livemode` filters it out.
     OtherMode,
     NoSignature,
     WrongSignature,
@@ -61,14 +61,14 @@ impl Refusal {
     }
 }
 
-/// The part of a route that services read.
+/// One webhook route's counts and findings, which a service reads for its health and its reports.
 pub(crate) struct Traffic {
     pub(crate) inbox: String,
     pub(crate) sender: Option<String>,
     pub(crate) max_bytes: usize,
     /// The sender's name or kind, which stands for the route until its path is known.
     label: String,
-    /// axum tells a route its path only with a request.
+    /// The route's path. It is set at the first request, because axum reveals it only then.
     path: OnceLock<String>,
     state: Mutex<TrafficState>,
 }
@@ -84,7 +84,8 @@ struct TrafficState {
 struct Tally {
     requests: u64,
     last: Instant,
-    /// Each outcome has its own allowance, so that strangers' requests do not crowd a sender's out of the log.
+    /// Limits the rate of log lines. Each outcome has its own limiter, so that forged requests cannot crowd the real
+    /// sender's failures out of the log.
     log: Limiter,
 }
 
@@ -93,7 +94,8 @@ struct Tally {
 struct Registry(Mutex<Vec<Weak<Traffic>>>);
 
 impl Traffic {
-    /// Lists a new route with its pool. A service finds it there, whichever router serves it.
+    /// Creates a route's counters, and registers them with the pool. A service on that pool finds them there, whichever
+    /// router serves the route.
     pub(super) fn register<DB: Backend>(
         pool: &Pool<DB>,
         inbox: &str,
@@ -136,7 +138,8 @@ impl Traffic {
         self.path.get().unwrap_or(&self.label)
     }
 
-    /// Counts a request. Returns how many lines of its kind the log has omitted, or `None` if it has to omit this one too.
+    /// Counts a request. If the request may be logged, returns how many lines with this outcome were suppressed since
+    /// the last one. Returns `None` if its line has to be suppressed too.
     pub(super) fn count(&self, outcome: Outcome) -> Option<u64> {
         #[cfg(feature = "metrics")]
         record(self.route(), outcome);
@@ -232,7 +235,8 @@ impl Traffic {
     }
 }
 
-/// The alerts use the time, because a burst of refusals may be over before the first scrape of its counter.
+/// Counts a request in the metrics, and records its time. The alerts use the time, because a burst of refusals may be
+/// over before its counter is first scraped.
 #[cfg(feature = "metrics")]
 fn record(route: &str, outcome: Outcome) {
     const REQUESTS: &str = "idem.webhook.requests";

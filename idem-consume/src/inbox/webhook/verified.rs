@@ -10,7 +10,8 @@ use axum::response::{IntoResponse, Response};
 pub struct Verified {
     pub(super) id: String,
     pub(super) kind: String,
-    /// The type that earlier releases gave this message, if that was another. It stays the topic of an unnamed sender.
+    /// The type that earlier releases of idem gave this message, if it was different. For an unnamed sender, it is kept
+    /// as the topic, so that existing routes still match.
     pub(super) released_kind: Option<&'static str>,
     pub(super) key: Option<String>,
     pub(super) tenant: Option<String>,

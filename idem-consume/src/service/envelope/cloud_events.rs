@@ -36,24 +36,27 @@ pub(super) fn open(payload: &[u8], headers: &Headers, system: &str) -> Result<Op
     }
     // Many protocols have no content type, so a structured event may come without one.
     match parse(payload, headers, structured) {
-        // MQTT's binding has no prefix.
+        // Fall back to binary mode as MQTT's binding has it, whose headers have no prefix.
         Err(_) if has("specversion") && has("type") => Ok(binary(headers, "", false)),
         opened => opened,
     }
 }
 
+/// Reads an event in binary mode, whose attributes are the headers that begin with `prefix`.
 fn binary(headers: &Headers, prefix: &str, is_encoded: bool) -> Opened {
     let format = header(headers, "content-type").map(|format| ("datacontenttype".to_owned(), format.to_vec()));
     let attributes = headers.iter().filter_map(|(name, value)| {
         let (start, name) = name.split_at_checked(prefix.len())?;
-        let value = || if is_encoded { decode(value) } else { value.clone() };
-        start
-            .eq_ignore_ascii_case(prefix)
-            .then(|| (name.to_ascii_lowercase(), value()))
+        if !start.eq_ignore_ascii_case(prefix) {
+            return None;
+        }
+        let value = if is_encoded { decode(value) } else { value.clone() };
+        Some((name.to_ascii_lowercase(), value))
     });
     event(format.into_iter().chain(attributes).collect(), None)
 }
 
+/// Reads an event in structured mode, whose attributes and data are members of one JSON object.
 fn structured(object: &Object<'_>) -> Result<Opened, String> {
     member::<String>(object, "specversion")?;
     let mut members = object.clone();
@@ -73,7 +76,8 @@ fn structured(object: &Object<'_>) -> Result<Opened, String> {
     Ok(event(attributes, Some(payload)))
 }
 
-/// Both modes end here, so they agree on an event's id, type and time.
+/// Builds the opened message from an event's attributes. Both modes use this, so they agree on an event's id, type and
+/// time.
 fn event(attributes: Attributes, payload: Option<Vec<u8>>) -> Opened {
     let get = |name: &str| {
         let value = attributes.get(name).and_then(|value| str::from_utf8(value).ok());
@@ -81,14 +85,16 @@ fn event(attributes: Attributes, payload: Option<Vec<u8>>) -> Opened {
             .filter(|value| !value.is_empty())
             .ok_or_else(|| format!("`{name}` is missing, empty or not UTF-8"))
     };
-    // A valid source has neither of these characters. Escaping them keeps the ids of invalid ones apart too.
+    // Escape backslashes and spaces, so that two different events never get the same id. A valid source contains
+    // neither.
     let source = get("source").map(|source| source.replace('\\', r"\\").replace(' ', r"\ "));
     Opened {
         payload,
         types: Vec::new(),
         id: source.and_then(|source| Ok(format!("{source} {}", get("id")?))),
         id_field: "/id",
-        // A timestamp of AMQP arrives as a number of seconds. One of milliseconds would not fit into 32 bits.
+        // Also accept a number of seconds, which is how an AMQP timestamp arrives. Parsing it as 32 bits rejects
+        // milliseconds.
         time: get("time")
             .ok()
             .and_then(|time| seconds(time).or_else(|| time.parse::<u32>().ok().map(i64::from))),

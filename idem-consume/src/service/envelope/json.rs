@@ -24,11 +24,11 @@ pub(super) fn parse(
 
 pub(super) fn member<'a, T: serde::Deserialize<'a>>(object: &Object<'a>, name: &str) -> Result<T, String> {
     let value = object.get(name).ok_or_else(|| format!("`{name}` is missing"))?;
-    // The parser's error could quote the value, which may be personal data.
+    // Discard the parser's error, because it could quote the value, which may be personal data.
     serde_json::from_str(value.get()).map_err(|_| format!("`{name}` has another type"))
 }
 
-/// A member that is a string with content.
+/// Reads a member that has to be a non-empty string.
 pub(super) fn identifier(object: &Object<'_>, name: &str) -> Result<String, String> {
     let id: Option<String> = member(object, name)?;
     id.filter(|id| !id.is_empty())
@@ -48,7 +48,7 @@ pub(super) fn text(value: &RawValue) -> Option<Vec<u8>> {
     text.map(String::into_bytes)
 }
 
-/// A time in RFC 3339 format, in whole seconds since 1970.
+/// Parses a time in RFC 3339 format into whole seconds since 1970.
 pub(in crate::service) fn seconds(time: &str) -> Option<i64> {
     Some(chrono::DateTime::parse_from_rfc3339(time).ok()?.timestamp())
 }

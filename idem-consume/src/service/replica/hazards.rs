@@ -1,4 +1,4 @@
-//! Warns of what a process cannot promise, because of its tables or of the versions beside it.
+//! Warnings about guarantees that a process cannot keep, because it lacks tables or because of how its replicas differ.
 
 use idem::replicas::Knowledge;
 
@@ -17,7 +17,9 @@ pub(super) fn without_tables() -> Finding {
     )
 }
 
-pub(super) fn of_replicas(peers: &Peers, view: &View, knowledge: &Knowledge) -> Vec<Finding> {
+/// Warns if a replica uses the inbox and this process does not, or if another consumer with this name reads a different
+/// queue.
+pub(super) fn check_replicas(peers: &Peers, view: &View, knowledge: &Knowledge) -> Vec<Finding> {
     let own = &peers.own.consumer;
     let mut findings = Vec::new();
     if !own.has_inbox && view.others.iter().any(|other| other.consumer.has_inbox) {
@@ -40,13 +42,24 @@ pub(super) fn of_replicas(peers: &Peers, view: &View, knowledge: &Knowledge) -> 
     findings
 }
 
-/// Guesses from the routes alone whether a handler replaces one of another version.
+/// Warns of each handler that seems to replace a handler of the other version under a new `consumer` name. This is a
+/// guess from the routes alone.
 pub(super) fn renames(peers: &Peers, other: &Table) -> Vec<Finding> {
     let own = &peers.own;
     let mut findings = Vec::new();
-    for mine in own.consumer.handlers.iter().filter(|it| !other.has(&it.consumer)) {
-        for theirs in other.consumer.handlers.iter().filter(|it| !own.has(&it.consumer)) {
-            let result = if peers.is_renamed(mine, (other, theirs)) {
+    for mine in own
+        .consumer
+        .handlers
+        .iter()
+        .filter(|handler| !other.has(&handler.consumer))
+    {
+        for theirs in other
+            .consumer
+            .handlers
+            .iter()
+            .filter(|handler| !own.has(&handler.consumer))
+        {
+            let result = if peers.is_renamed(mine, other, theirs) {
                 "a message that is delivered to both versions takes effect twice"
             } else if mine.patterns.iter().any(|pattern| theirs.patterns.contains(pattern)) {
                 "while both versions run, EACH MESSAGE GOES TO BOTH"

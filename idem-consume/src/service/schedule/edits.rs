@@ -8,7 +8,8 @@ use idem::inbox::{Expression, Ticks};
 
 use crate::service::schedule::times::Times;
 
-/// The longest time for which the database's clock is not read. A suspended machine's timers are late.
+/// The longest sleep before a schedule reads the database's clock again. A longer one could oversleep, because timers
+/// are late after a machine was suspended.
 pub(super) const LONGEST_SLEEP: Duration = Duration::from_mins(1);
 
 /// How long a deploy is assumed to have taken, if the release before it did not record when it last ran.
@@ -17,10 +18,12 @@ const DEPLOY: Duration = Duration::from_mins(5);
 /// How long a replica that still has another expression gets to send that expression's tick.
 const HEAD_START: Duration = Duration::from_secs(10);
 
-/// The time after which the ticks of `cron` are due. `current` has all expressions that this service has for the type.
+/// Returns the time after which the ticks of `cron` still have to be sent. That is its own last tick or, for an
+/// expression that is new or returns, the time up to which the previous expression ran. `current` has all expressions
+/// that this service has for the type.
 pub(super) fn last_tick(ticks: &Ticks, cron: &str, current: &[String]) -> SystemTime {
     let own = ticks.expressions.iter().find(|stored| stored.cron == cron);
-    // A row from the future was written under a wrong clock, and does not show what ran last.
+    // Find the expression that ran last. Ignore rows from the future, which were written under a wrong clock.
     let latest = parsed(ticks)
         .filter(|(stored, _)| active_at(stored) <= ticks.now + LONGEST_SLEEP)
         .max_by_key(|(stored, _)| active_at(stored));
@@ -38,8 +41,8 @@ pub(super) fn last_tick(ticks: &Ticks, cron: &str, current: &[String]) -> System
     }
 }
 
-/// The type's former expressions, each with its latest tick that nobody has sent. These ticks have to be passed over, or
-/// an earlier release would take them for missed ones after a rollback.
+/// Returns the type's former expressions, each with its latest tick that nobody sent. The caller marks these ticks as
+/// skipped. Otherwise, after a rollback, the earlier release would send them as missed ticks.
 pub(super) fn obsolete_ticks<'t>(ticks: &'t Ticks, current: &[String]) -> Vec<(&'t str, SystemTime)> {
     let mut obsolete = Vec::new();
     for (stored, times) in parsed(ticks).filter(|(stored, _)| !current.contains(&stored.cron)) {
@@ -52,7 +55,8 @@ pub(super) fn obsolete_ticks<'t>(ticks: &'t Ticks, current: &[String]) -> Vec<(&
     obsolete
 }
 
-/// Leaves out the rows of another type whose name begins with this type and a space.
+/// Parses the stored expressions, and skips those that do not parse. Such rows belong to another type whose name begins
+/// with this type and a space.
 fn parsed(ticks: &Ticks) -> impl Iterator<Item = (&Expression, Times)> {
     let expressions = ticks.expressions.iter();
     expressions.filter_map(|stored| Some((stored, Times::parse(&stored.cron).ok()?)))
@@ -62,7 +66,7 @@ fn active_at(stored: &Expression) -> SystemTime {
     stored.last.max(stored.seen)
 }
 
-/// Until when some process ran this expression, and missed none of its ticks.
+/// Returns the time up to which some process ran this expression without missing a tick.
 fn covered_until(stored: &Expression, times: &Times, now: SystemTime) -> SystemTime {
     let mut until = if stored.seen < stored.last {
         now - DEPLOY

@@ -9,7 +9,10 @@ use jiff::{Timestamp, ZonedDateTime};
 
 use crate::error::BoxedError;
 
-pub(super) struct Times(Cron, TimeZone);
+pub(super) struct Times {
+    cron: Cron,
+    zone: TimeZone,
+}
 
 impl Times {
     pub(super) fn parse(text: &str) -> Result<Self, BoxedError> {
@@ -18,22 +21,23 @@ impl Times {
         let (zone, cron) = zoned.and_then(|rest| rest.split_once(' ')).unwrap_or(("UTC", text));
         // When the clocks change, a list of times such as `0 2,14 * * *` behaves like each of those times alone.
         let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
-        let times = Self(parser.parse(cron.trim())?, TimeZone::get(zone)?);
+        let times = Self {
+            cron: parser.parse(cron.trim())?,
+            zone: TimeZone::get(zone)?,
+        };
+        // Refuse an expression that has no future tick.
         times.next(SystemTime::now())?;
         Ok(times)
     }
 
     fn zoned(&self, time: SystemTime) -> Result<ZonedDateTime, BoxedError> {
         let whole = Timestamp::from_second(Timestamp::try_from(time)?.as_second())?;
-        Ok(whole.to_zoned_datetime(self.1.clone()))
+        Ok(whole.to_zoned_datetime(self.zone.clone()))
     }
 
     pub(super) fn next(&self, after: SystemTime) -> Result<SystemTime, BoxedError> {
-        Ok(self
-            .0
-            .find_next_occurrence(&self.zoned(after)?, false)?
-            .timestamp()
-            .try_into()?)
+        let next = self.cron.find_next_occurrence(&self.zoned(after)?, false)?;
+        Ok(next.timestamp().try_into()?)
     }
 
     /// The latest tick after `last` that has come by `now`.
@@ -42,7 +46,7 @@ impl Times {
         if first > now {
             return Ok(None);
         }
-        let latest = self.0.find_previous_occurrence(&self.zoned(now)?, true)?.timestamp();
+        let latest = self.cron.find_previous_occurrence(&self.zoned(now)?, true)?.timestamp();
         Ok(Some(latest.max(first.try_into()?)))
     }
 }
@@ -52,8 +56,9 @@ mod tests {
     use super::*;
 
     fn due(cron: &str, last: &str, now: &str) -> Result<Option<String>, BoxedError> {
-        let [last, now] = [last.parse::<Timestamp>()?, now.parse()?].map(SystemTime::try_from);
-        Ok(Times::parse(cron)?.due(last?, now?)?.map(|tick| tick.to_string()))
+        let last = SystemTime::try_from(last.parse::<Timestamp>()?)?;
+        let now = SystemTime::try_from(now.parse::<Timestamp>()?)?;
+        Ok(Times::parse(cron)?.due(last, now)?.map(|tick| tick.to_string()))
     }
 
     #[test]

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use idem::Received;
 use tokio::time::{Instant, timeout};
 
-use super::world::{BUDGET, Fault, LARGEST, PREFETCH, State, Stored, World};
+use super::world::{BUDGET, Fault, LARGEST, PREFETCH, StoredMessage, World, WorldState};
 use crate::brokers::{Broker, Capabilities, Incoming, Letter, Origin, Session, SessionOptions, Settle};
 use crate::consumer::doctor::RedeliveryInfo;
 use crate::error::Error;
@@ -53,18 +53,20 @@ impl Connection {
         self.world.state().has_had(fault, self.opened)
     }
 
+    /// Simulates a round trip, which hangs or fails if the broker has been silent or down since this connection was
+    /// opened.
     async fn answer(&self) -> Result<(), Error> {
         if self.has_had(Fault::BrokerSilent) {
             pending::<()>().await;
         }
-        let is_broken = self.has_had(Fault::BrokerDown);
-        (!is_broken)
-            .then_some(())
-            .ok_or_else(|| Error::cannot("reach the broker")("it is down"))
+        if self.has_had(Fault::BrokerDown) {
+            return Err(Error::cannot("reach the broker")("it is down"));
+        }
+        Ok(())
     }
 }
 
-fn is_ready(message: &Stored) -> bool {
+fn is_ready(message: &StoredMessage) -> bool {
     !message.is_acknowledged && message.holder.is_none() && message.due <= Instant::now()
 }
 
@@ -75,19 +77,18 @@ struct Subscription {
 
 impl Subscription {
     fn take(&self) -> Option<Incoming> {
-        let (holder, mut state) = (Some(self.connection.number), self.connection.world.state());
-        if state.messages.iter().filter(|it| it.holder == holder).count() >= PREFETCH {
+        let holder = Some(self.connection.number);
+        let mut state = self.connection.world.state();
+        if state.messages.iter().filter(|message| message.holder == holder).count() >= PREFETCH {
             return None;
         }
         let number = state.messages.iter().position(is_ready)?;
         let message = &mut state.messages[number];
         message.holder = holder;
         message.delivered = Instant::now();
-        let (payload, key, attempt) = (
-            vec![u8::try_from(number).ok()?; message.size],
-            message.key,
-            message.attempt,
-        );
+        let payload = vec![u8::try_from(number).ok()?; message.size];
+        let key = message.key;
+        let attempt = message.attempt;
         state.record(format!("deliver {number}"));
         state.held_bytes += payload.len();
         let held = state.held_bytes;
@@ -104,7 +105,10 @@ impl Subscription {
             is_redelivered: false,
             sent: SystemTime::now(),
             cancelled: self.options.cancelled.clone(),
-            handle: Box::new(AckHandle(self.connection.clone(), number)),
+            handle: Box::new(AckHandle {
+                connection: self.connection.clone(),
+                number,
+            }),
         })
     }
 }
@@ -115,7 +119,7 @@ impl Session for Subscription {
             loop {
                 self.connection.answer().await?;
                 let delivers = self.options.budget.room() > 0 && !self.connection.has_had(Fault::BrokerWithholds);
-                if let Some(incoming) = delivers.then(|| self.take()).flatten() {
+                if delivers && let Some(incoming) = self.take() {
                     return Ok(incoming);
                 }
                 timeout(Duration::from_secs(5), self.connection.world.1.notified())
@@ -146,30 +150,38 @@ impl Drop for Subscription {
     }
 }
 
-struct AckHandle(Connection, usize);
+struct AckHandle {
+    connection: Connection,
+    number: usize,
+}
 
 impl AckHandle {
-    /// Takes the message back, if this connection still has it.
-    async fn settle(&self, change: impl FnOnce(&mut State)) -> Result<bool, Error> {
-        self.0.answer().await?;
-        let mut state = self.0.world.state();
-        let holder = state.messages[self.1].holder.take_if(|holder| *holder == self.0.number);
-        holder.inspect(|_| change(&mut state));
+    /// Takes the message back from this connection and applies `change`, unless the connection no longer holds the
+    /// message.
+    async fn settle(&self, change: impl FnOnce(&mut WorldState)) -> Result<bool, Error> {
+        self.connection.answer().await?;
+        let mut state = self.connection.world.state();
+        let holder = state.messages[self.number]
+            .holder
+            .take_if(|holder| *holder == self.connection.number);
+        if holder.is_some() {
+            change(&mut state);
+        }
         Ok(true)
     }
 }
 
 impl Settle for AckHandle {
     fn acknowledge(&self) -> BoxFuture<'_, bool> {
-        let acknowledge = |state: &mut State| {
-            state.record(format!("acknowledge {}", self.1));
-            let is_done = state.may_forget(self.1);
-            state.require(is_done, || format!("message {} is lost", self.1));
-            state.messages[self.1].is_acknowledged = true;
+        let acknowledge = |state: &mut WorldState| {
+            state.record(format!("acknowledge {}", self.number));
+            let is_done = state.may_forget(self.number);
+            state.require(is_done, || format!("message {} is lost", self.number));
+            state.messages[self.number].is_acknowledged = true;
             state.last_acknowledged = Instant::now();
         };
         Box::pin(async move {
-            if self.0.world.state().has(Fault::AcknowledgementsLost) {
+            if self.connection.world.state().has(Fault::AcknowledgementsLost) {
                 pending::<()>().await;
             }
             self.settle(acknowledge).await.is_ok()
@@ -177,34 +189,34 @@ impl Settle for AckHandle {
     }
 
     fn postpone<'a>(&'a self, _: &'a Received, attempt: u32, after: Duration) -> BoxFuture<'a, Result<bool, Error>> {
-        if after > self.0.world.state().longest_delay {
-            self.0
+        if after > self.connection.world.state().longest_delay {
+            self.connection
                 .world
                 .state()
-                .record(format!("refuse to take {} back for {after:?}", self.1));
+                .record(format!("refuse to take {} back for {after:?}", self.number));
             return Box::pin(async { Ok(false) });
         }
         Box::pin(self.settle(move |state| {
-            state.record(format!("return {} for {after:?}, attempt {attempt}", self.1));
-            let message = &mut state.messages[self.1];
+            state.record(format!("return {} for {after:?}, attempt {attempt}", self.number));
+            let message = &mut state.messages[self.number];
             message.attempt = attempt;
             message.due = Instant::now() + after;
         }))
     }
 
     fn forward<'a>(&'a self, letter: Letter<'a>) -> BoxFuture<'a, Result<(), Error>> {
-        self.0
+        self.connection
             .world
             .state()
-            .record(format!("forward {}: {}", self.1, letter.reason));
-        Box::pin(self.0.answer())
+            .record(format!("forward {}: {}", self.number, letter.reason));
+        Box::pin(self.connection.answer())
     }
 }
 
 impl Drop for AckHandle {
     fn drop(&mut self) {
-        let mut state = self.0.world.state();
-        state.held_bytes -= state.messages[self.1].size;
-        self.0.world.1.notify_one();
+        let mut state = self.connection.world.state();
+        state.held_bytes -= state.messages[self.number].size;
+        self.connection.world.1.notify_one();
     }
 }

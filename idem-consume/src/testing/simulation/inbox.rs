@@ -43,7 +43,7 @@ impl Inbox {
         }
     }
 
-    /// Stores copies that no route of this version leads anywhere, as an earlier version may have.
+    /// Stores copies that this version has no route for, as an earlier version of the service may have left them.
     pub(super) fn add_strays(world: &World) {
         let mut state = world.state();
         let ledger = state.ledger();
@@ -67,7 +67,8 @@ impl Inbox {
         self.left_until.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// One statement of a delivery. The real inbox gives those a deadline of its own.
+    /// Simulates one statement of a delivery. If the database is silent, it fails after 15 seconds, like the real
+    /// inbox's statements.
     async fn round_trip(&self) -> Result<(), String> {
         sleep(Duration::from_millis(20)).await;
         if self.world.state().has(Fault::DatabaseSilent) {
@@ -103,25 +104,26 @@ impl Store for Inbox {
                 Purpose::Wait { .. } if self.world.state().has(Fault::InboxFull) => {
                     return Err("the inbox is full".to_owned());
                 }
-                // Only the loop's deadline ends this.
+                // Hang forever, so that only the loop's own deadline can end the wait.
                 Purpose::HandOver { .. } if self.world.state().has(Fault::DatabaseSilent) => pending().await,
                 _ => self.round_trip().await?,
             }
             let mut state = self.world.state();
             let own_handler = [BILL, MAIL, STATS].into_iter().find(|own| own == handler);
-            match (purpose, own_handler) {
-                _ if !self.safeguards.stores_messages => {}
-                (Purpose::Wait { wait, .. }, Some(handler)) => state.ledger().add_copy(CopyRow {
-                    number,
-                    handler,
-                    key: if wait.holds_key { key.map(|key| key[0]) } else { None },
-                    headers: parcel.message.headers().to_vec(),
-                    due: Instant::now() + wait.after,
-                    attempt: wait.attempt,
-                    is_row_missing: wait.reason == WaitReason::MissingRow,
-                    holder: None,
-                }),
-                _ => state.ledger().handed_over.push((number, (*handler).to_owned())),
+            if self.safeguards.stores_messages {
+                match (purpose, own_handler) {
+                    (Purpose::Wait { wait, .. }, Some(handler)) => state.ledger().add_copy(CopyRow {
+                        number,
+                        handler,
+                        key: if wait.holds_key { key.map(|key| key[0]) } else { None },
+                        headers: parcel.message.headers().to_vec(),
+                        due: Instant::now() + wait.after,
+                        attempt: wait.attempt,
+                        is_row_missing: wait.reason == WaitReason::MissingRow,
+                        holder: None,
+                    }),
+                    _ => state.ledger().handed_over.push((number, (*handler).to_owned())),
+                }
             }
             if state.has(Fault::AnswersLost) {
                 return Err("the connection was lost".to_owned());
@@ -165,7 +167,8 @@ impl Store for Inbox {
         })
     }
 
-    /// The wake-up is only a shortcut, so the simulation shows that every copy also gets through without it.
+    /// Does nothing. Waking blocked copies only saves time, and the simulation shows that every copy gets through
+    /// without it.
     fn watch(&self, _: i64, _: Watch) {}
 
     fn leave_to_others(&self, handler: &str) {
@@ -327,7 +330,8 @@ impl Settle for Lease {
             copy.key = None;
         }
         let mut state = self.world.state();
-        // Every message for `mail` is for `bill` too.
+        // A copy for `mail` must never block `bill`, because every message for `mail` is for `bill` too. If `mail` is
+        // lagging, it must block no handler.
         let is_independent = copy.handler == BILL || state.ledger().is_mail_lagging;
         state.require(!is_independent || error != Some(&held_up_by(MAIL)), || {
             format!("`mail` holds up message {} for `{}`", copy.number, copy.handler)

@@ -85,9 +85,9 @@ impl CopyRow {
 
 /// What one handler does with one message.
 struct Script {
-    /// The first calls end like this, the last of these first.
+    /// The results of the first calls, which are popped from the end.
     failures: Vec<(Verdict, Culprit)>,
-    /// All later calls end like this.
+    /// The result of every call once `failures` is empty.
     end: Verdict,
     /// Whether the call has failed in a way that lets the later messages of its key go first.
     may_be_overtaken: bool,
@@ -104,7 +104,7 @@ fn again(milliseconds: u64, reason: Reason) -> Verdict {
 }
 
 impl Script {
-    /// The delays lie on both sides of each threshold that decides where a message waits.
+    /// Draws a random script. Its delays lie on both sides of each threshold that decides where a message waits.
     fn random(random: &mut fastrand::Rng) -> Self {
         let mut failures = Vec::new();
         while random.u8(..100) < 22 {
@@ -120,8 +120,13 @@ impl Script {
                 8 => (again(15_000, Reason::InFlight), Culprit::Other, 1),
                 9 => (again(2000, Reason::Undecided), Culprit::Other, 2),
                 10 => (again(1500, Reason::Outage), Culprit::Other, 1),
-                _ if random.u8(..4) == 0 => (again(80_000, Reason::Outage), Culprit::Other, 1),
-                _ => (again(1000, Reason::Outage), Culprit::MissingRow, 1),
+                _ => {
+                    if random.u8(..4) == 0 {
+                        (again(80_000, Reason::Outage), Culprit::Other, 1)
+                    } else {
+                        (again(1000, Reason::Outage), Culprit::MissingRow, 1)
+                    }
+                }
             };
             failures.extend(std::iter::repeat_n((verdict, culprit), times));
         }
@@ -174,11 +179,12 @@ impl Ledger {
         self.is_finished(number, handler) || self.calls[&(number, handler)].succeeds()
     }
 
-    /// Whether the later messages of this one's key must not reach the handler yet.
+    /// Whether this message still keeps the later messages of its key from reaching the handler.
     fn holds_key(&self, number: usize, handler: &'static str) -> bool {
         let call_of = |handler| self.calls.get(&(number, handler));
         let Some(call) = call_of(handler) else { return false };
-        // A dead letter is stored once all calls have ended, which is later if another handler has let the key go.
+        // A dead letter is stored only once all calls of its message have ended. If another handler has released the
+        // key meanwhile, later messages may legitimately get there first.
         let mut siblings = self.topics[number].handlers().iter().filter_map(|other| call_of(other));
         let is_letter_late = call.has_failed_for_good && siblings.any(|other| other.may_be_overtaken);
         !call.is_finished && !call.may_be_overtaken && !is_letter_late
@@ -188,7 +194,8 @@ impl Ledger {
         self.handed_over.contains(&(number, handler.to_owned()))
     }
 
-    /// Whether nothing is lost if the broker forgets the message.
+    /// Whether the message may be acknowledged: each of its handlers has finished it, has a copy, or was handed the
+    /// message.
     pub(super) fn has_kept(&self, number: usize, has_met_other_version: bool) -> bool {
         let topic = self.topics[number];
         let is_kept_for = |handler: &&'static str| {

@@ -18,7 +18,7 @@ pub(super) struct Safeguards {
     pub(super) stores_messages: bool,
     /// Whether a message learns that the inbox has an earlier copy of its key.
     pub(super) finds_copies: bool,
-    /// Whether it also learns that of other handlers' copies.
+    /// Whether a message also learns of the earlier copies that wait for other handlers.
     pub(super) searches_lanes: bool,
 }
 

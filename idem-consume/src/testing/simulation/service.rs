@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::ledger::{AUDIT, BILL, MAIL, STATS, Topic};
 use super::world::{Fault, World, number_of};
-use crate::delivery::handler::{Judged, single};
+use crate::delivery::handler::{Judgement, single};
 use crate::delivery::replicas::{Need, Recipient, Replicas, Turn};
 use crate::delivery::routing::{Route, Target};
 use crate::delivery::state::Standing;
@@ -61,7 +61,7 @@ impl World {
         self.state().ledger().topics[number_of(message)]
     }
 
-    async fn call(self, handler: &'static str, queue: Arc<Queue>, message: Message<Postgres>) -> Judged {
+    async fn call(self, handler: &'static str, queue: Arc<Queue>, message: Message<Postgres>) -> Judgement {
         let number = number_of(&message);
         let is_paused = self.has_paused(handler);
         self.state()
@@ -73,23 +73,23 @@ impl World {
         }
         // The queue is the runtime's own, so followers join and leave it as they do in a real service.
         let start = |batch| drop(tokio::spawn(self.clone().run_batch(batch)));
-        let mut call = Unanswered(Some((self.clone(), number)));
+        let mut call = WithdrawalGuard(Some((self.clone(), number)));
         let joined = queue.join((&message, message.workers.pool()), number, start).await;
         call.0 = None;
         match joined {
-            Ok(Joined::Done { .. }) => Judged::of(&message, &Ok::<(), idem::Error>(())),
+            Ok(Joined::Done { .. }) => Judgement::from_result(&message, &Ok::<(), idem::Error>(())),
             Ok(Joined::Alone(place)) => {
                 self.work().await;
-                let judged = self.state().run_call(number, handler, message.delivery_count());
-                if matches!(judged.verdict, Verdict::Acknowledge { .. }) {
+                let judgement = self.state().run_call(number, handler, message.delivery_count());
+                if matches!(judgement.verdict, Verdict::Acknowledge { .. }) {
                     place.succeeded();
                 }
-                judged
+                judgement
             }
             Err(error) => {
                 self.state()
                     .require(false, || format!("the loop has kept a withdrawn call for {number}"));
-                Judged::of(&message, &Err::<(), _>(error))
+                Judgement::from_result(&message, &Err::<(), _>(error))
             }
         }
     }
@@ -108,7 +108,8 @@ impl World {
             }
             batch.committed((0..numbers.len()).collect());
         } else {
-            // A batch that is reported as failed would change the size of the next ones by the real clock.
+            // Dissolve the batch instead of reporting a failure, which would adjust the size of later batches by the
+            // real clock.
             batch.dissolve();
         }
     }
@@ -122,9 +123,9 @@ impl World {
 }
 
 /// Records that the loop has dropped a call that was in the queue.
-struct Unanswered(Option<(World, usize)>);
+struct WithdrawalGuard(Option<(World, usize)>);
 
-impl Drop for Unanswered {
+impl Drop for WithdrawalGuard {
     fn drop(&mut self) {
         if let Some((world, number)) = &self.0 {
             world.state().record(format!("withdraw {number}"));
@@ -133,7 +134,7 @@ impl Drop for Unanswered {
 }
 
 impl Replicas for World {
-    /// A pause of the whole consumer reaches the loop through its status instead.
+    /// Ignores the need, because the simulation pauses the whole consumer through its status instead.
     fn is_known(&self, _: Need) -> bool {
         !self.state().has(Fault::ReportsFail)
     }

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::ledger::Ledger;
-use crate::delivery::handler::{Aborted, Judged};
+use crate::delivery::handler::{AbortCause, Judgement};
 use crate::delivery::settlement::Letters;
 use crate::message::Message;
 
@@ -63,7 +63,7 @@ pub(super) enum Kind {
     Suspended,
 }
 
-pub(super) struct Stored {
+pub(super) struct StoredMessage {
     pub(super) kind: Kind,
     pub(super) key: u8,
     pub(super) size: usize,
@@ -80,12 +80,12 @@ pub(super) struct Stored {
 }
 
 #[derive(Clone)]
-pub(super) struct World(Arc<Mutex<State>>, pub(super) Arc<Notify>);
+pub(super) struct World(Arc<Mutex<WorldState>>, pub(super) Arc<Notify>);
 
-pub(super) struct State {
+pub(super) struct WorldState {
     pub(super) start: Instant,
     pub(super) is_ordered: bool,
-    pub(super) messages: Vec<Stored>,
+    pub(super) messages: Vec<StoredMessage>,
     /// The longest delay for which the broker takes a message back.
     pub(super) longest_delay: Duration,
     /// Set if the consumer is part of a service.
@@ -116,19 +116,21 @@ impl World {
             Pause,
             Restart,
         ];
-        let (mut random, start) = (fastrand::Rng::with_seed(seed), Instant::now());
-        let (is_ordered, suspended) = (seed % 2 == 1, [0, 0, 2, 30][random.usize(..4)]);
+        let mut random = fastrand::Rng::with_seed(seed);
+        let start = Instant::now();
+        let is_ordered = seed % 2 == 1;
+        let suspended_percent = [0, 0, 2, 30][random.usize(..4)];
         let mut published = start;
         let message = |_| {
             // Messages come in bursts.
             if random.u8(..10) == 0 {
                 published = (published + Duration::from_secs(random.u64(..100))).min(start + FAULTS_END);
             }
-            Stored {
+            StoredMessage {
                 kind: match random.u8(..100) {
                     ..10 => Kind::Flaky,
                     10..15 => Kind::Poison,
-                    share if share < 15 + suspended => Kind::Suspended,
+                    share if share < 15 + suspended_percent => Kind::Suspended,
                     _ => Kind::Good,
                 },
                 key: random.u8(..8),
@@ -144,11 +146,12 @@ impl World {
         };
         let messages = (0..100).map(message).collect();
         let fault = |_| {
-            let (kind, from) = (FAULTS[random.usize(..8)], Duration::from_secs(random.u64(1..660)));
+            let kind = FAULTS[random.usize(..8)];
+            let from = Duration::from_secs(random.u64(1..660));
             let seconds = if kind == Restart { 30 } else { random.u64(1..240) };
             (kind, start + from..start + from + Duration::from_secs(seconds))
         };
-        let state = State {
+        let state = WorldState {
             faults: (0..6).map(fault).collect(),
             start,
             is_ordered,
@@ -166,13 +169,14 @@ impl World {
         Self(Arc::new(Mutex::new(state)), Arc::default())
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, WorldState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits for the next time that this fault begins.
     pub(super) fn next(&self, fault: Fault) -> impl Future<Output = ()> + use<> {
-        let (state, now) = (self.state(), Instant::now());
+        let state = self.state();
+        let now = Instant::now();
         let coming = state
             .faults
             .iter()
@@ -186,10 +190,12 @@ impl World {
         }
     }
 
-    pub(super) async fn handle(self, message: Message<Postgres>) -> Result<Judged, Aborted> {
-        let (number, attempt) = (number_of(&message), message.delivery_count());
+    /// The plain consumer's handler. Its result depends on the message's kind, and on the current faults.
+    pub(super) async fn handle(self, message: Message<Postgres>) -> Result<Judgement, AbortCause> {
+        let number = number_of(&message);
+        let attempt = message.delivery_count();
         let is_catching_up = self.state().recovered >= PERMITS;
-        let _running = Running::start(&self, number, attempt > 1 && !is_catching_up);
+        let _running = RunningCall::start(&self, number, attempt > 1 && !is_catching_up);
         let kind = self.state().messages[number].kind;
         sleep(Duration::from_millis(if kind == Kind::Flaky { 3000 } else { 100 })).await;
         while self.state().has(Fault::DatabaseSilent) {
@@ -198,18 +204,21 @@ impl World {
         let mut state = self.state();
         let suspension = (state.start + SUSPENSION).saturating_duration_since(Instant::now());
         let again = |after, reason| Verdict::Redeliver { after, reason };
-        let verdict = match kind {
-            _ if state.has(Fault::DatabaseDown) => again(Duration::from_secs(5), Reason::Outage),
-            Kind::Flaky if attempt < 3 && !state.messages[number].is_done => {
-                again(Duration::from_secs(2), Reason::Failed)
-            }
-            Kind::Suspended if !suspension.is_zero() => again(suspension, Reason::InFlight),
-            Kind::Poison => Verdict::DeadLetter {
-                reason: Reason::Permanent,
-            },
-            _ => {
-                state.finish(number);
-                Verdict::Acknowledge { reason: Reason::Done }
+        let verdict = if state.has(Fault::DatabaseDown) {
+            again(Duration::from_secs(5), Reason::Outage)
+        } else {
+            match kind {
+                Kind::Flaky if attempt < 3 && !state.messages[number].is_done => {
+                    again(Duration::from_secs(2), Reason::Failed)
+                }
+                Kind::Suspended if !suspension.is_zero() => again(suspension, Reason::InFlight),
+                Kind::Poison => Verdict::DeadLetter {
+                    reason: Reason::Permanent,
+                },
+                _ => {
+                    state.finish(number);
+                    Verdict::Acknowledge { reason: Reason::Done }
+                }
             }
         };
         state.recovered = match verdict.reason() {
@@ -218,7 +227,7 @@ impl World {
         };
         state.record(format!("call {number}, attempt {attempt}: {verdict:?}"));
         let error = verdict.reason().to_string();
-        Ok(Judged {
+        Ok(Judgement {
             verdict,
             error,
             culprit: Culprit::Other,
@@ -226,7 +235,7 @@ impl World {
     }
 }
 
-/// A payload starts with its message's number.
+/// Returns a message's number, which is the first byte of its payload.
 pub(super) fn number_of(received: &Received) -> usize {
     received.payload()[0].into()
 }
@@ -258,15 +267,16 @@ impl Letters for World {
             if self.state().has(Fault::DatabaseSilent) {
                 pending::<()>().await;
             }
-            let away = idem::error::LetterError::Decode("the database is away".to_owned());
-            (!self.state().has(Fault::DatabaseDown))
-                .then_some(())
-                .ok_or(away.into())
+            if self.state().has(Fault::DatabaseDown) {
+                let away = idem::error::LetterError::Decode("the database is away".to_owned());
+                return Err(idem::Error::from(away));
+            }
+            Ok(())
         })
     }
 }
 
-impl State {
+impl WorldState {
     pub(super) fn has(&self, fault: Fault) -> bool {
         self.has_had(fault, Instant::now())
     }
@@ -276,7 +286,7 @@ impl State {
         self.faults.iter().any(|(kind, time)| *kind == fault && overlaps(time))
     }
 
-    /// The time and the faults, in seconds.
+    /// Describes the current time and the periods of all faults, in seconds since the start.
     pub(super) fn story(&self) -> String {
         let second = |time: Instant| (time - self.start).as_secs();
         let faults = self
@@ -311,19 +321,22 @@ impl State {
 
     fn finish(&mut self, number: usize) {
         let key = self.messages[number].key;
-        let overtakes = self.messages[..number].iter().any(|it| it.key == key && !it.is_done);
+        let overtakes = self.messages[..number]
+            .iter()
+            .any(|earlier| earlier.key == key && !earlier.is_done);
         self.require(!(self.is_ordered && overtakes), || {
             format!("message {number} is out of order")
         });
         self.messages[number].is_done = true;
     }
 
-    /// Since when a good message has waited, and none has been acknowledged.
+    /// The time since which a good message has been waiting without any message being acknowledged. `None` if no good
+    /// message waits.
     pub(super) fn idle_since(&self) -> Option<Instant> {
         let waiting = self
             .messages
             .iter()
-            .find(|it| it.kind == Kind::Good && !it.is_acknowledged);
+            .find(|message| message.kind == Kind::Good && !message.is_acknowledged);
         waiting.map(|message| message.published.max(self.last_acknowledged))
     }
 
@@ -331,24 +344,29 @@ impl State {
         self.messages.iter().any(|message| message.kind == Kind::Suspended)
     }
 
-    /// An unfinished suspension excuses the wait of its own messages and, under an order, of all messages after the
-    /// first of them. Returns whether the suspension blocks others.
+    /// Fails if a message is unsettled without an excuse. Until the suspension is over, suspended messages are excused
+    /// and, under an order, so are all messages after the first of them. Returns whether suspended messages block
+    /// others.
     pub(super) fn check_settled(&self, is_suspension_over: bool) -> Result<bool, String> {
         self.violation.clone().map_or(Ok(()), Err)?;
-        let mut unsettled = self.messages.iter().enumerate().filter(|(_, it)| !it.is_acknowledged);
-        let is_excused = |message: &Stored| !is_suspension_over && message.kind == Kind::Suspended;
+        let mut unsettled = self
+            .messages
+            .iter()
+            .enumerate()
+            .filter(|(_, message)| !message.is_acknowledged);
+        let is_excused = |message: &StoredMessage| !is_suspension_over && message.kind == Kind::Suspended;
         let found = if self.is_ordered {
             unsettled.next()
         } else {
-            unsettled.find(|(_, it)| !is_excused(it))
+            unsettled.find(|(_, message)| !is_excused(message))
         };
         match found {
             Some((number, message)) if !is_excused(message) => Err(format!("message {number} is unsettled")),
             Some((_, first)) => {
                 let mut keys = vec![first.key];
-                Ok(unsettled.any(|(_, it)| {
-                    let is_behind = it.holder.is_none() || keys.contains(&it.key);
-                    keys.push(it.key);
+                Ok(unsettled.any(|(_, message)| {
+                    let is_behind = message.holder.is_none() || keys.contains(&message.key);
+                    keys.push(message.key);
                     is_behind
                 }))
             }
@@ -357,25 +375,35 @@ impl State {
     }
 }
 
-/// A call of the handler, however it ends.
-struct Running<'w>(&'w World, (usize, bool));
+/// Lists a call of the handler as running until it is dropped, to check the concurrency limits.
+struct RunningCall<'w> {
+    world: &'w World,
+    number: usize,
+    has_failed: bool,
+}
 
-impl<'w> Running<'w> {
+impl<'w> RunningCall<'w> {
     fn start(world: &'w World, number: usize, has_failed: bool) -> Self {
         let mut state = world.state();
         state.running.push((number, has_failed));
-        let (all, failing) = (state.running.len(), state.running.iter().filter(|it| it.1).count());
+        let all = state.running.len();
+        let failing = state.running.iter().filter(|(_, has_failed)| *has_failed).count();
         state.require(all <= PERMITS && failing <= PERMITS / 2, || {
             format!("{all} deliveries run, of which {failing} have failed before")
         });
-        Self(world, (number, has_failed))
+        Self {
+            world,
+            number,
+            has_failed,
+        }
     }
 }
 
-impl Drop for Running<'_> {
+impl Drop for RunningCall<'_> {
     fn drop(&mut self) {
-        let running = &mut self.0.state().running;
-        let index = running.iter().position(|it| *it == self.1);
-        index.map(|index| running.remove(index));
+        let running = &mut self.world.state().running;
+        if let Some(index) = running.iter().position(|call| *call == (self.number, self.has_failed)) {
+            running.remove(index);
+        }
     }
 }

@@ -7,10 +7,10 @@ use idem::Verdict;
 use idem::failures::{Culprit, Reason};
 
 use super::{BILL, DONE, Ledger, MAIL, STATS, Script, Topic, again};
-use crate::delivery::handler::Judged;
-use crate::testing::simulation::world::{Fault, Kind, State};
+use crate::delivery::handler::Judgement;
+use crate::testing::simulation::world::{Fault, Kind, WorldState};
 
-impl State {
+impl WorldState {
     /// Makes the consumer part of a service, with the handlers and the faults that only a service has.
     pub(in crate::testing::simulation) fn add_service(&mut self, seed: u64) {
         use Fault::{AnswersLost, Deploy, HandlerPaused, InboxFull, MailDown, ReportsFail};
@@ -73,13 +73,13 @@ impl State {
         number: usize,
         handler: &'static str,
         attempt: u32,
-    ) -> Judged {
+    ) -> Judgement {
         let (verdict, culprit) = self.next_verdict(number, handler);
         self.record(format!("call {handler} for {number}, attempt {attempt}: {verdict:?}"));
         if matches!(verdict, Verdict::Acknowledge { .. }) {
             self.finish_call(number, handler);
         }
-        Judged {
+        Judgement {
             verdict,
             error: format!("{} in {handler}", verdict.reason()),
             culprit,
@@ -134,11 +134,13 @@ impl State {
         });
     }
 
-    /// An earlier message of the key, and another handler that has to finish it before this call may.
+    /// Finds an earlier message of the key that another handler should have finished before this call. Returns that
+    /// message's number and that handler.
     fn overtaken_handler(&self, number: usize, handler: &'static str) -> Option<(usize, &'static str)> {
         let ledger = self.service.as_ref()?;
         let message = &self.messages[number];
-        // A handler may have been excused at any time since the message was published.
+        // Nobody has to wait for a handler that is lagging, or that was paused or missed a row at any time since the
+        // message was published.
         let is_excused = |other: &'static str| {
             let was_paused = other == ledger.paused && self.has_had(Fault::HandlerPaused, message.published);
             let missed_row_at = ledger.row_missing_at.get(&(message.key, other));
