@@ -1,5 +1,5 @@
-//! What idem needs from a database: traits whose signatures have only plain data. Each database implements them in its
-//! own folder, under the same file names.
+//! The traits that each database implements. Their signatures contain only plain data. Each database has its own
+//! folder, with the same file names as this one.
 
 pub(crate) mod claims;
 pub(crate) mod data;

@@ -21,9 +21,10 @@ macro_rules! by_database {
     }};
 }
 
-pub(crate) fn of(error: &sqlx::Error) -> ErrorClass {
+/// Classifies an error by what it means for a delivery.
+pub(crate) fn classify(error: &sqlx::Error) -> ErrorClass {
     match error {
-        sqlx::Error::Database(error) => of_database(&**error),
+        sqlx::Error::Database(error) => classify_database(&**error),
         // A protocol error usually means that the connection is desynchronized. sqlx uses the same variant, with only a
         // different text, for what it refuses to send, such as more than 65,535 parameters.
         sqlx::Error::Io(_) | sqlx::Error::Protocol(_) | sqlx::Error::WorkerCrashed | sqlx::Error::PoolClosed => {
@@ -50,28 +51,34 @@ pub(crate) enum Unfit {
     Primaries,
 }
 
+/// Returns the misconfiguration that this error of a claim reveals, if any.
 pub(crate) fn unfit(error: &sqlx::Error) -> Option<Unfit> {
     if let sqlx::Error::Configuration(error) = error {
         return error.downcast_ref().copied();
     }
     let error = error.as_database_error()?;
     #[cfg(feature = "postgres")]
-    if let Some(error) = error.try_downcast_ref() {
-        return postgres::is_another_encoding(error).then_some(Unfit::Encoding);
+    if let Some(error) = error.try_downcast_ref()
+        && postgres::is_another_encoding(error)
+    {
+        return Some(Unfit::Encoding);
     }
     #[cfg(feature = "sqlite")]
-    if let Some(error) = error.try_downcast_ref() {
-        return sqlite::has_no_journal(error).then_some(Unfit::Journal);
+    if let Some(error) = error.try_downcast_ref()
+        && sqlite::has_no_journal(error)
+    {
+        return Some(Unfit::Journal);
     }
     let _ = error;
     None
 }
 
-pub(crate) fn of_database(error: &dyn DatabaseError) -> ErrorClass {
+pub(crate) fn classify_database(error: &dyn DatabaseError) -> ErrorClass {
     by_database!(class(error)).unwrap_or(ErrorClass::Permanent)
 }
 
-/// A failure that lies in the connection, and not in the message. Except after `Unnamed`, the connection is replaced.
+/// A failure that is caused by the connection, and not by the message. The connection is replaced after each of these
+/// except `Unnamed`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stale {
     /// The connection is broken, and whatever has broken it may have broken the pool's other connections.
@@ -96,10 +103,11 @@ pub(crate) fn stale(error: &sqlx::Error) -> Option<Stale> {
 }
 
 pub(crate) fn stale_of_database(error: &dyn DatabaseError) -> Option<Stale> {
-    let is_broken = of_database(error) == ErrorClass::Disconnected;
-    by_database!(stale(error))
-        .flatten()
-        .or(is_broken.then_some(Stale::Link))
+    let cause: Option<Stale> = by_database!(stale(error)).flatten();
+    if cause.is_none() && classify_database(error) == ErrorClass::Disconnected {
+        return Some(Stale::Link);
+    }
+    cause
 }
 
 /// Whether the database refuses to remove this one claim, because something refers to it or a user's trigger objects.
@@ -129,8 +137,8 @@ pub(crate) fn is_denied(error: &sqlx::Error) -> bool {
     })
 }
 
-/// Whether a statement of the library may have failed because of the values it stores: a key, a version, a result. If
-/// not, the same statement fails for every message.
+/// Whether one of the library's statements may have failed because of a value that it stores, such as a key, a version
+/// or a result. If not, the statement would fail for every message.
 pub(crate) fn lies_in_the_values(error: &sqlx::Error) -> bool {
     let sqlx::Error::Database(error) = error else {
         return matches!(error, sqlx::Error::Encode(_));
@@ -138,7 +146,8 @@ pub(crate) fn lies_in_the_values(error: &sqlx::Error) -> bool {
     by_database!(lies_in_the_values(error)).unwrap_or(false)
 }
 
-/// Whether the error means something else at COMMIT than in the body, where no message is at fault.
+/// Whether an error at COMMIT is caused by the server's state and not by the message, although the same code in the
+/// body would blame the message.
 pub(crate) fn is_of_commit(error: &sqlx::Error) -> bool {
     #[cfg(feature = "postgres")]
     if let sqlx::Error::Database(error) = error
@@ -168,7 +177,7 @@ pub(crate) fn waited_for_a_worker(error: &sqlx::Error) -> bool {
     false
 }
 
-/// Whether another connection was in the way of a write, on a database that has one writer at a time.
+/// Whether a write failed because another connection was writing, on a database that has one writer at a time.
 pub(crate) fn is_busy(error: &sqlx::Error) -> bool {
     #[cfg(feature = "sqlite")]
     if let sqlx::Error::Database(error) = error
@@ -183,9 +192,9 @@ pub(crate) fn is_busy(error: &sqlx::Error) -> bool {
 /// What a database error means for a delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ErrorClass {
-    /// Serialization failure or deadlock that another transaction won: the unit may succeed when it runs again.
+    /// A serialization failure or a deadlock, which another transaction won. A retry may succeed.
     Conflict,
-    /// Shutdown or lack of resources: the unit may succeed when it runs again.
+    /// A shutdown or a lack of resources. A retry may succeed.
     Transient,
     /// Waiting for a lock took too long.
     LockTimeout,
@@ -221,7 +230,7 @@ impl ErrorClass {
             | ErrorClass::Disconnected
             | ErrorClass::NoTable
             | ErrorClass::NoDay
-            // Something was cancelled half-way.
+            // A missing transaction means that something was cancelled half-way.
             | ErrorClass::NoTransaction => true,
             ErrorClass::DivisionByZero
             | ErrorClass::NoTableOrTransaction
@@ -282,7 +291,8 @@ mod postgres {
             }
             // invalid_text_representation, for an enum without this value
             "22P02" if matches!(error.routine(), Some("enum_in" | "enum_recv")) => ErrorClass::Transient,
-            _ if stale(error) == Some(Stale::Plan) => ErrorClass::Transient,
+            // feature_not_supported, for a prepared statement that a migration invalidated
+            "0A000" if stale(error) == Some(Stale::Plan) => ErrorClass::Transient,
             // protocol_violation, for example a wrong number of parameters
             "08P01" => ErrorClass::Permanent,
             // connection exception
@@ -326,13 +336,14 @@ mod postgres {
         error.code() == "54000" && error.constraint().is_none()
     }
 
-    /// Only a wait for a row has a context (`where`).
+    /// Whether a lock timeout was for a row. Only such an error has a context (`where`).
     pub(super) fn waited_for_a_row(error: &PgDatabaseError) -> bool {
         error.r#where().is_some()
     }
 
-    /// The claim's own check (`undefined_object`), or a key with characters that the database's encoding lacks
-    /// (`character_not_in_repertoire`, `untranslatable_character`), whichever comes first.
+    /// Whether the error reveals an unsuitable encoding. It comes either from the claim's own check
+    /// (`undefined_object`), or from a key with characters that the database's encoding lacks
+    /// (`character_not_in_repertoire`, `untranslatable_character`), whichever fails first.
     pub(super) fn is_another_encoding(error: &PgDatabaseError) -> bool {
         match error.code() {
             "42704" => error.message().contains("idem needs "),
@@ -466,7 +477,8 @@ mod sqlite {
         error.code().and_then(|code| code.parse().ok()).unwrap_or_default()
     }
 
-    /// TOOBIG, for the value that a claim stores in place of the key. A real key is never that long.
+    /// Whether the error is TOOBIG. A claim provokes that error, by storing a huge value instead of the key, if a
+    /// database has no journal. A real key is never that long.
     pub(super) fn has_no_journal(error: &SqliteError) -> bool {
         code(error) == 18
     }

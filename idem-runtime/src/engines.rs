@@ -1,27 +1,28 @@
 //! Recognises engines that speak the protocol of a supported database, and says what is known about them.
 //!
-//! None of them is refused for its name alone, because a store may work there. The finding is a warning until a
-//! statement fails, and then explains that failure.
+//! No engine is refused for its name alone, because idem may work there. The engine is only reported as a warning. If a
+//! statement then fails, the finding becomes the explanation of that error.
 
 use crate::backend::Backend;
 use crate::codes::{self, ErrorClass};
 use crate::error::Error;
 use crate::finding::{Finding, Report, Severity};
 
-/// The warning about this server, if it is such an engine.
+/// Returns a warning if the server is one of the known unsupported engines.
 pub(crate) async fn find<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result<Option<Finding>> {
     let Some(engines) = DB::OTHER_ENGINES else {
         return Ok(None);
     };
     let identity = match DB::query(conn, engines.identity.to_owned()).await {
         Ok(result) => result.rows.first().and_then(|row| row.text(0).ok()).unwrap_or_default(),
-        Err(error) if codes::of(&error) == ErrorClass::Disconnected => return Err(error),
+        Err(error) if codes::classify(&error) == ErrorClass::Disconnected => return Err(error),
         // A server may keep its version secret.
         Err(_) => return Ok(None),
     };
     let engine = engines.known.iter().find(|engine| identity.contains(engine.sign));
     Ok(engine.map(|engine| {
-        let (name, obstacle) = (engine.name, engine.obstacle);
+        let name = engine.name;
+        let obstacle = engine.obstacle;
         Finding::warning(
             "server",
             format!("the server is {name}, which idem does not support and has never been tested on: {obstacle}"),
@@ -39,17 +40,19 @@ pub(crate) fn explain(engine: Option<Finding>, error: Error) -> Error {
         (Some(mut finding), Error::Database { source, .. }) if is_of_the_statement(&source) => {
             finding.severity = Severity::Error;
             finding.what = format!("{}; a statement has failed ({source})", finding.what);
-            let (report, source) = (Report::of(vec![finding]), source.into());
+            let report = Report::of(vec![finding]);
+            let source = source.into();
             Error::Unfit { report, source }
         }
         (_, error) => error,
     }
 }
 
-/// A broken connection, a timeout or a lost conflict happens on any engine, and trying again helps.
+/// Whether the engine may have rejected the statement itself. A broken connection, a timeout or a lost conflict does
+/// not count, since those happen on any engine, and a retry helps.
 fn is_of_the_statement(error: &sqlx::Error) -> bool {
     !matches!(
-        codes::of(error),
+        codes::classify(error),
         ErrorClass::Disconnected | ErrorClass::LockTimeout | ErrorClass::StatementTimeout | ErrorClass::Conflict
     )
 }

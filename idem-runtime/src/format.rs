@@ -34,8 +34,8 @@ use crate::sqlx_internals::nesting;
 pub const FORMAT: u32 = 3;
 
 impl Record {
-    /// Reads the record. On PostgreSQL, a missing table or right causes no error, which would abort the caller's
-    /// transaction.
+    /// Reads the recorded format. On PostgreSQL, a missing table or right is detected without causing an error, because
+    /// an error would abort the caller's transaction.
     async fn read<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result<Self> {
         let table = match DB::locate_format(conn).await? {
             Self::Found(table, _) => table,
@@ -44,18 +44,20 @@ impl Record {
         let result = DB::query(conn, format!("SELECT max(version) FROM {table}")).await;
         let highest = result.and_then(|result| result.rows.first().map_or(Ok(0), |row| row.count(0)));
         match highest {
-            Ok(highest) => Ok(Self::Found(table, (highest > 0).then_some(highest))),
-            Err(error) => match codes::of(&error) {
+            Ok(0) => Ok(Self::Found(table, None)),
+            Ok(highest) => Ok(Self::Found(table, Some(highest))),
+            Err(error) if codes::is_denied(&error) => Ok(Self::Unreadable),
+            Err(error) => match codes::classify(&error) {
                 ErrorClass::NoTable | ErrorClass::NoTableOrTransaction => Ok(Self::Missing(table)),
                 ErrorClass::Permanent => Ok(Self::Unreadable),
-                _ if codes::is_denied(&error) => Ok(Self::Unreadable),
                 _ => Err(error),
             },
         }
     }
 
-    /// Like [`read`](Self::read), on a connection of the library's own, which it leaves outside a transaction.
-    pub(crate) async fn of<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> sqlx::Result<Self> {
+    /// Like [`read`](Self::read), but on one of the library's own connections. Ends any transaction that the read
+    /// began.
+    pub(crate) async fn read_guarded<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> sqlx::Result<Self> {
         let read = guard.run(|conn| async move {
             let record = Self::read::<DB>(conn).await?;
             if let Some(end) = DB::AFTER_READING_FORMAT
@@ -73,7 +75,7 @@ impl Record {
         let mut retry = DdlRetry::new();
         loop {
             match Self::read::<DB>(conn).await {
-                Err(error) if codes::of(&error) == ErrorClass::Conflict && retry.allows(&error).await => {}
+                Err(error) if codes::classify(&error) == ErrorClass::Conflict && retry.allows(&error).await => {}
                 record => return record,
             }
         }
@@ -82,20 +84,28 @@ impl Record {
     /// Adds this release's format to a record that lacks it. Nothing depends on the record, so only a broken connection
     /// is an error. If the database refuses, or another process is doing the same, the next `migrate` looks again.
     pub(crate) async fn raise<DB: Backend>(self, conn: &mut DB::Connection) -> sqlx::Result<()> {
-        let (table, is_missing) = match self {
-            // In the caller's transaction, DDL commits on MySQL, and a refusal aborts on PostgreSQL.
-            _ if nesting::depth::<DB>(conn) > 0 => return Ok(()),
-            Self::Missing(table) => (table, true),
-            Self::Found(table, format) if format < Some(FORMAT) => (table, false),
+        // Record nothing inside the caller's transaction: DDL would commit it on MySQL, and a refusal would abort it on
+        // PostgreSQL.
+        if nesting::depth::<DB>(conn) > 0 {
+            return Ok(());
+        }
+
+        let (table, create) = match self {
+            Self::Missing(table) => {
+                let create = format!("CREATE TABLE IF NOT EXISTS {table} (version integer NOT NULL PRIMARY KEY)");
+                (table, Some(create))
+            }
+            Self::Found(table, format) if format < Some(FORMAT) => (table, None),
             Self::Found(..) | Self::Unreadable => return Ok(()),
         };
-        let create = format!("CREATE TABLE IF NOT EXISTS {table} (version integer NOT NULL PRIMARY KEY)");
+
+        let is_missing = create.is_some();
         let written = match DB::query(conn, DB::may_record_format(&table, is_missing)).await {
-            Ok(may) if !may.rows.is_empty() => DB::record_format(conn, &table, is_missing.then_some(create)).await,
+            Ok(allowed) if !allowed.rows.is_empty() => DB::record_format(conn, &table, create).await,
             other => other.map(drop),
         };
         match written {
-            Err(error) if codes::of(&error) == ErrorClass::Disconnected => Err(error),
+            Err(error) if codes::classify(&error) == ErrorClass::Disconnected => Err(error),
             _ => Ok(()),
         }
     }
@@ -107,7 +117,7 @@ impl Record {
         }
     }
 
-    /// The finding, if the format is newer than this release's.
+    /// Returns a finding if the recorded format is newer than this release's.
     pub(crate) fn finding(&self) -> Option<Finding> {
         let format = self.format().filter(|format| *format > FORMAT)?;
         Some(Finding::error(
@@ -135,5 +145,8 @@ pub(crate) async fn check<DB: Backend>(pool: &Pool<DB>, step: Step) -> Result<()
 
 /// Like [`check`], for a caller that holds a connection.
 pub(crate) async fn check_on<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, step: Step) -> Result<(), Error> {
-    Record::of(guard).await.map_err(Error::database(step))?.require_known()
+    Record::read_guarded(guard)
+        .await
+        .map_err(Error::database(step))?
+        .require_known()
 }

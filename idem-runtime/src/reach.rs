@@ -9,15 +9,16 @@ use crate::error::step::Step;
 use crate::finding::{Finding, Report};
 use crate::protocol::connection::ConnectionGuard;
 
-/// A finding for each of these tables in which row-level security may hide rows from this user's SELECT, UPDATE or
-/// DELETE.
+/// Returns a finding for each of these tables in which row-level security may hide rows from this user's SELECT, UPDATE
+/// or DELETE.
 pub(crate) async fn hidden<DB: Backend>(conn: &mut DB::Connection, tables: &[&str]) -> sqlx::Result<Vec<Finding>> {
     let Some(select) = DB::HIDDEN_ROWS else {
         return Ok(Vec::new());
     };
     let rows = DB::query(conn, select(tables)).await?.rows;
     let findings = rows.iter().map(|row| {
-        let (table, user) = (row.text(0)?, row.text(1)?);
+        let table = row.text(0)?;
+        let user = row.text(1)?;
         Ok(Finding::error(
             "row-security",
             format!("row-level security may hide rows of `{table}` from this user, so they are never sent, replayed or pruned, and no count includes them"),
@@ -50,6 +51,7 @@ pub(crate) fn require_none(findings: Vec<Finding>) -> Result<(), Error> {
     if findings.is_empty() {
         return Ok(());
     }
-    let (report, source) = (Report::of(findings), Cause::unfit());
+    let report = Report::of(findings);
+    let source = Cause::unfit();
     Err(Error::Unfit { report, source })
 }

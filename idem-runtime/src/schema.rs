@@ -25,6 +25,16 @@ use crate::sqlx_internals::nesting;
 /// Creates the claims table, or upgrades it in place. It is safe to run at every start and in many processes at once, and
 /// leaves sqlx's own migrations table alone. For your own migrations, use the statements in [`sql`].
 ///
+/// ```no_run
+/// # extern crate idem_runtime as idem;
+/// # #[cfg(feature = "postgres")]
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let pool = sqlx::PgPool::connect("postgres://localhost/shop").await?;
+/// idem::migrate(&pool).await?;
+/// # Ok(())
+/// # }
+/// ```
+///
 /// On PostgreSQL, it also creates the table by days if one of the program's handlers has a `time`: see
 /// [`Days`]. If one has `attempts` or an effect, it creates the [side tables](sql::SIDE_TABLES), and if it
 /// may, the optional tables for the [history](sql::HISTORY_TABLE), [jobs](sql::JOB_TABLES), [errors](sql::ERRORS_TABLE),
@@ -40,8 +50,8 @@ use crate::sqlx_internals::nesting;
 /// has its locks, deliveries on PostgreSQL and SQLite wait while it builds a missing index. On SQLite, that stalls every
 /// writer of the file, for a few seconds with millions of claims.
 ///
-/// It does not fail for what does deliveries no harm, such as an invalid index, or old times on SQLite that are not in
-/// UTC. [`doctor`](crate::doctor()) and the command `idem migrate` report those.
+/// It does not fail for faults that are harmless to deliveries, such as an invalid index, or old times on SQLite that
+/// are not in UTC. [`doctor`](crate::doctor()) and the command `idem migrate` report those.
 ///
 /// Pass a pool, or a connection outside a transaction: on MySQL, DDL commits the transaction that it runs in, and on
 /// PostgreSQL a missing table aborts it. The table's name is not qualified, so the table is looked for and created in
@@ -66,7 +76,8 @@ where
     let mut guard = source.connect().await?;
     let outer = nesting::depth::<DB>(guard.connection());
     let route = guard.route.clone();
-    // Days are created in a transaction, so a cancelled migration closes the connection. A failed one does not.
+    // Wrap the result in `Ok`, so that the guard closes the connection only if the migration is cancelled, and not if
+    // it fails. A cancelled migration could leave open the transaction that creates the day partitions.
     let run = guard.run(|conn| async { Ok::<_, Infallible>(migrate_on::<DB>(conn, &route).await) });
     let Ok(migrated) = run.await;
     if migrated.is_err() {
@@ -106,7 +117,7 @@ impl<DB: Backend> crate::outbox::table::Outbox<DB> {
             create_with_history::<DB>(conn, sql::OUTBOX_TABLES, Step::Outbox).await?;
             let atomic = make_commits_atomic::<DB>(conn).await;
             atomic.map_err(Error::database(Step::Outbox))?;
-            let noted = stores::prepared::<DB>(conn, &Route::of(&self.pool)).await;
+            let noted = stores::prepared::<DB>(conn, &Route::for_pool(&self.pool)).await;
             noted.map_err(Error::database(Step::Outbox))
         });
         run.await
@@ -130,6 +141,7 @@ impl<DB: Backend> crate::inbox::Queue<DB> {
     }
 }
 
+/// Migrates, and explains a failure if the server is a known unsupported engine.
 async fn migrate_on<DB: Backend>(conn: &mut DB::Connection, route: &Route) -> Result<(), Error> {
     let engine = engines::find::<DB>(conn).await;
     let engine = engine.map_err(Error::database(Step::Migrate))?;
@@ -145,9 +157,10 @@ async fn migrate_tables<DB: Backend>(conn: &mut DB::Connection, route: &Route) -
     let failed = || Error::database(Step::Migrate);
     let recorded = Record::read_retrying::<DB>(conn).await.map_err(failed())?;
     recorded.require_known()?;
-    // If another session locks the whole table for longer than this one waits, that says nothing about the table.
+    // A failed probe means that the table is missing or out of date, unless it only timed out waiting for another
+    // session's lock.
     if let Err(error) = DB::probe_claims(conn).await {
-        if codes::of(&error) == ErrorClass::LockTimeout {
+        if codes::classify(&error) == ErrorClass::LockTimeout {
             return Err(failed()(error));
         }
         upgrade::<DB>(conn).await?;
@@ -165,14 +178,15 @@ async fn migrate_tables<DB: Backend>(conn: &mut DB::Connection, route: &Route) -
     recorded.raise::<DB>(conn).await.map_err(failed())
 }
 
-/// A refusal is no error, because `migrate` needs no right to change existing tables. The doctor reports what is missing.
+/// Sets up atomic commits on a cluster that needs it. If the server refuses, this only logs a warning, because
+/// `migrate` must work without the right to change existing tables. The doctor reports what is missing.
 async fn make_commits_atomic<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result<()> {
     // A refusal would abort the caller's transaction.
     if nesting::depth::<DB>(conn) > 0 {
         return Ok(());
     }
     match DB::make_commits_atomic(conn).await {
-        Err(error) if codes::of(&error) != ErrorClass::Disconnected => {
+        Err(error) if codes::classify(&error) != ErrorClass::Disconnected => {
             #[cfg(feature = "tracing")]
             tracing::warn!(target: "idem", %error, "two-phase commits are not set up");
             Ok(())
@@ -181,9 +195,9 @@ async fn make_commits_atomic<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Re
     }
 }
 
-/// Creates the side tables that are missing. Each is looked for first, so that an existing table needs no right to
-/// create it, and is not hidden by a second one in an earlier schema.
-/// `place` is a statement that chooses the schema, or empty.
+/// Creates the side tables that are missing. Each table is looked for first, so that an existing table needs no right
+/// to create it, and is not hidden by a new one in an earlier schema. `place` is a statement that selects the schema,
+/// or is empty.
 async fn create<DB: Backend>(
     conn: &mut DB::Connection,
     tables: &[SideTable],
@@ -224,7 +238,7 @@ async fn create_with_history<DB: Backend>(
     create_if_possible::<DB>(conn, optional, step).await
 }
 
-/// For [`declare`](crate::declare()), which needs no other side table.
+/// Creates the tables of declarations for [`declare`](crate::declare()), which needs no other side table.
 #[cfg(feature = "declarations")]
 pub(crate) async fn create_declaration_tables<DB: Backend>(pool: &sqlx::Pool<DB>) -> Result<(), Error> {
     let mut guard = ConnectionGuard::of_pool(pool).await?;
@@ -234,7 +248,7 @@ pub(crate) async fn create_declaration_tables<DB: Backend>(pool: &sqlx::Pool<DB>
         .await
 }
 
-/// Every program works without these tables, so only a broken connection is an error.
+/// Creates optional tables if the user may. Every program works without them, so only a broken connection is an error.
 async fn create_if_possible<DB: Backend>(
     conn: &mut DB::Connection,
     groups: &[&[SideTable]],
@@ -245,11 +259,12 @@ async fn create_if_possible<DB: Backend>(
         return Ok(());
     }
     match create_beside_claims::<DB>(conn, groups, step).await {
-        Err(Error::Database { source, .. }) if codes::of(&source) != ErrorClass::Disconnected => Ok(()),
+        Err(Error::Database { source, .. }) if codes::classify(&source) != ErrorClass::Disconnected => Ok(()),
         created => created,
     }
 }
 
+/// Creates the tables in the schema of the claims table. Does nothing if the user may not create tables there.
 async fn create_beside_claims<DB: Backend>(
     conn: &mut DB::Connection,
     groups: &[&[SideTable]],
@@ -260,12 +275,13 @@ async fn create_beside_claims<DB: Backend>(
     else {
         return Ok(());
     };
-    // Ask first, because a refusal would be in the server's log after every start.
+    // Check the right first. Otherwise every start would leave a refused CREATE in the server's log.
     let may_create = DB::query(conn, DB::may_record_format(&neighbour, true)).await;
     if may_create.map_err(failed())?.rows.is_empty() {
         return Ok(());
     }
-    // An existing store gets these tables unasked. In an earlier schema of the path, several tenants might share them.
+    // Create the tables next to the claims. They are added to existing installations automatically, and in an earlier
+    // schema of the search path several tenants might end up sharing them.
     let place = DB::create_beside(&neighbour);
     for tables in groups {
         create::<DB>(conn, tables, &place, step).await?;
@@ -273,8 +289,9 @@ async fn create_beside_claims<DB: Backend>(
     Ok(())
 }
 
+/// Creates or upgrades the claims table, unless it has a fault that forbids an upgrade.
 async fn upgrade<DB: Backend>(conn: &mut DB::Connection) -> Result<(), Error> {
-    // If the table cannot be examined, the upgrade will say why.
+    // Ignore an error here: if the table cannot be examined, the upgrade below fails and says why.
     let findings = unfit::<DB>(conn).await.unwrap_or_default();
     if findings.iter().any(|finding| finding.forbids_upgrade) {
         return require_none(findings);
@@ -282,17 +299,19 @@ async fn upgrade<DB: Backend>(conn: &mut DB::Connection) -> Result<(), Error> {
     let Err(error) = DB::upgrade_claims(conn).await else {
         return Ok(());
     };
-    // The table may be of a kind that cannot be upgraded. The error already says what it lacks.
+    // The upgrade failed, so look for a fault of the table that explains it. Findings that only say what the table
+    // lacks are left out, because the error already says that.
     let mut findings = unfit::<DB>(conn).await.unwrap_or_default();
     findings.retain(|finding| finding.check != "table" || finding.forbids_upgrade);
     if findings.is_empty() {
         return Err(Error::database(Step::Migrate)(error));
     }
-    let (report, source) = (Report::of(findings), error.into());
+    let report = Report::of(findings);
+    let source = error.into();
     Err(Error::Unfit { report, source })
 }
 
-/// The faults of the claims table that affect every program which uses it.
+/// Returns those faults of the claims table that affect every program which uses it.
 async fn unfit<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result<Vec<Finding>> {
     let mut findings = Vec::new();
     DB::examine_claims(conn, &mut findings).await?;

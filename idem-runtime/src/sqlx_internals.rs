@@ -5,7 +5,8 @@ pub(crate) mod features;
 pub(crate) use sqlx_core::rt::{sleep, spawn, timeout};
 pub(crate) use sqlx_core::sync::AsyncSemaphore;
 
-/// What dropping the connection would spawn: it tests the connection, and makes it idle. Dropping the future closes it.
+/// Returns the future that sqlx would spawn when the connection is dropped: it tests the connection, and returns it to
+/// the pool. Dropping the future closes the connection.
 pub(crate) fn return_to_pool<DB: sqlx::Database>(
     connection: &mut sqlx::pool::PoolConnection<DB>,
 ) -> futures_util::future::BoxFuture<'static, ()> {
@@ -72,18 +73,18 @@ pub(crate) mod detached {
         let _ = pin!(call).poll(&mut Context::from_waker(Waker::noop()));
     }
 
-    /// Wraps a future of sqlx's nested `begin`, and leaks it if it is dropped half-way. Dropping that future would roll
-    /// the outer transaction back without its owner's knowledge. What remains is a savepoint that is never used, and
-    /// the memory of one small future. The pending result is read before the connection's next statement.
-    pub(crate) struct ForgottenWhenDropped<'a, T>(Option<BoxFuture<'a, T>>);
+    /// Wraps a future of sqlx's nested `begin`, and leaks it if it is cancelled. Dropping that future would roll back
+    /// the outer transaction without its owner's knowledge. The leak costs an unused savepoint and the memory of one
+    /// small future. sqlx reads the pending result before the connection's next statement.
+    pub(crate) struct LeakOnDrop<'a, T>(Option<BoxFuture<'a, T>>);
 
-    impl<'a, T> ForgottenWhenDropped<'a, T> {
+    impl<'a, T> LeakOnDrop<'a, T> {
         pub(crate) fn new(future: BoxFuture<'a, T>) -> Self {
             Self(Some(future))
         }
     }
 
-    impl<T> Future for ForgottenWhenDropped<'_, T> {
+    impl<T> Future for LeakOnDrop<'_, T> {
         type Output = T;
 
         fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
@@ -98,7 +99,7 @@ pub(crate) mod detached {
         }
     }
 
-    impl<T> Drop for ForgottenWhenDropped<'_, T> {
+    impl<T> Drop for LeakOnDrop<'_, T> {
         fn drop(&mut self) {
             std::mem::forget(self.0.take());
         }

@@ -16,7 +16,7 @@ pub struct ClaimOptions<'a> {
     pub(crate) persistent: bool,
     /// Whether the delivery joins the caller's transaction.
     pub(crate) joins: bool,
-    /// Whether several messages are claimed, of which some may be fresh.
+    /// Whether several messages are claimed at once, so that some claims may be new while others already exist.
     pub(crate) is_batch: bool,
 }
 
@@ -48,7 +48,7 @@ pub struct Row<'a> {
 
 /// The result of inserting claims.
 #[derive(Debug)]
-pub enum Inserted {
+pub enum InsertOutcome {
     /// Whether each claim is new.
     New(Vec<bool>),
     /// A day has no partition. The claims of other days may be inserted already; rolling the transaction back removes
@@ -73,7 +73,7 @@ pub struct NoDay {
 
 /// An existing claim.
 #[derive(Debug, Clone, Default)]
-pub struct Stored {
+pub struct StoredClaim {
     pub(crate) key: String,
     pub(crate) version: Option<i64>,
     pub(crate) fingerprint: Option<Vec<u8>>,
@@ -124,10 +124,10 @@ pub trait Claims: Database {
         options: ClaimOptions<'_>,
         tx_state: &mut Self::TxState,
         rows: &[Row<'_>],
-    ) -> impl Future<Output = sqlx::Result<Inserted>> + Send;
+    ) -> impl Future<Output = sqlx::Result<InsertOutcome>> + Send;
 
-    /// Raises the version of a key to this one. Returns `false` if it may not follow the stored version, or may not be
-    /// the first.
+    /// Raises a key's stored version to `version`. Returns `false` if `version` may not follow the stored version, or
+    /// if none is stored and `version` may not be the first.
     fn advance(
         conn: &mut Self::Connection,
         options: ClaimOptions<'_>,
@@ -141,11 +141,11 @@ pub trait Claims: Database {
         conn: &mut Self::Connection,
         options: ClaimOptions<'_>,
         claim_keys: &[ClaimKey<'_>],
-    ) -> impl Future<Output = sqlx::Result<Vec<Stored>>> + Send;
+    ) -> impl Future<Output = sqlx::Result<Vec<StoredClaim>>> + Send;
 
-    /// Stores the value of the delivery that holds these claims, in the table that the claim was made in, whatever the
-    /// body has changed. Returns how many rows took the value. If the transaction was lost unnoticed, the claims may
-    /// now be another worker's, and are left unchanged.
+    /// Stores the body's return value in the delivery's claims, and returns how many rows were updated. It writes to
+    /// the table in which the claims were made, even if the body changed the session. If the transaction was lost
+    /// unnoticed, the claims may now be another worker's, and are left unchanged.
     fn store(
         conn: &mut Self::Connection,
         options: ClaimOptions<'_>,

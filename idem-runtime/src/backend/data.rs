@@ -10,17 +10,19 @@
 
 const MARK: char = '\0';
 
-/// Stands for these bytes in a statement.
+/// Returns a placeholder that carries these bytes through a statement's text.
 pub(crate) fn bytes(bytes: &[u8]) -> String {
     marked(b'b', bytes)
 }
 
-/// Stands for this text in a statement. A NUL, which PostgreSQL cannot store, is replaced.
+/// Returns a placeholder that carries this text through a statement's text. A NUL, which PostgreSQL cannot store, is
+/// replaced.
 pub(crate) fn text(text: &str) -> String {
     marked(b't', storable(text).as_bytes())
 }
 
-/// The functions of `hex` that fill a slice are several times as fast as those that allocate.
+/// Encodes a value as a NUL, its kind, its bytes in hex, and another NUL. It fills a slice, because that is several
+/// times as fast as the functions of `hex` that allocate.
 fn marked(kind: u8, value: &[u8]) -> String {
     let end = 2 + value.len() * 2;
     let mut text = vec![MARK as u8; end + 1];
@@ -38,12 +40,12 @@ pub(crate) fn text_or_null(value: Option<&str>) -> String {
     value.map_or_else(|| "NULL".to_owned(), text)
 }
 
-/// The text with a replacement character for each NUL.
+/// Replaces each NUL in the text with the Unicode replacement character.
 pub(super) fn storable(text: &str) -> String {
     text.replace('\0', "\u{fffd}")
 }
 
-/// Whether these statements have any data.
+/// Whether these statements contain a placeholder from [`bytes`] or [`text`].
 pub(crate) fn is_in(statements: &str) -> bool {
     statements.contains(MARK)
 }
@@ -54,7 +56,8 @@ pub(crate) struct Value {
     pub(crate) is_text: bool,
 }
 
-/// Hands each value to `refer`, in order, and puts the expression that it returns in the value's place.
+/// Takes the values out of the statements. Calls `refer` with each value, in order, and replaces the value's
+/// placeholder with the SQL expression that `refer` returns.
 pub(crate) fn take(statements: &str, mut refer: impl FnMut(Value) -> String) -> sqlx::Result<String> {
     let malformed = || sqlx::Error::Encode("a statement has a NUL character".into());
     let mut result = String::new();
@@ -85,14 +88,15 @@ pub(crate) struct Place {
     pub(crate) is_text: bool,
 }
 
-/// Statements that read their data from slots, and what those have to hold.
-pub(crate) struct Packed {
+/// Statements that read their data from slots, and the bytes that must be staged in each slot first.
+pub(crate) struct PackedData {
     pub(crate) statements: String,
     pub(crate) slots: Vec<Vec<u8>>,
 }
 
-/// Spreads the values evenly over the slots, because a server copies a whole slot to read one value from it.
-pub(crate) fn pack(statements: &str, most_slots: usize, read: fn(Place) -> String) -> sqlx::Result<Packed> {
+/// Moves the values from the statements into at most `most_slots` slots, and refers to each with the expression that
+/// `read` returns. The values are spread evenly, because a server copies a whole slot to read one value from it.
+pub(crate) fn pack(statements: &str, most_slots: usize, read: fn(Place) -> String) -> sqlx::Result<PackedData> {
     let mut slots: Vec<Vec<u8>> = Vec::new();
     let mut indexes = (0..most_slots).cycle();
     let statements = take(statements, |value| {
@@ -109,5 +113,5 @@ pub(crate) fn pack(statements: &str, most_slots: usize, read: fn(Place) -> Strin
         slots[index].extend(value.bytes);
         read(place)
     })?;
-    Ok(Packed { statements, slots })
+    Ok(PackedData { statements, slots })
 }

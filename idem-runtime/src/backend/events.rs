@@ -17,7 +17,7 @@ pub struct EventRow {
     pub(crate) not_before: Option<i64>,
 }
 
-/// An event's columns, without those that say where and since when it waits.
+/// The columns of an event that do not depend on its place in the outbox: all but `position` and `not_before`.
 pub(crate) const CONTENT: &str = "key_hash, id, aggregatetype, aggregateid, type, payload, headers, published_at";
 
 impl EventRow {
@@ -28,9 +28,11 @@ impl EventRow {
     }
 }
 
-/// Inserts the events in this order. `schema` qualifies the tables: it is empty, or ends with a dot.
+/// Returns the statement that inserts the events in this order. `schema` qualifies the tables: it is empty, or ends
+/// with a dot.
 pub(crate) fn insert(sql: &Syntax, schema: &str, events: &[EventRow]) -> String {
     let rows = events.iter().enumerate().map(|(index, event)| {
+        // Only the first row needs to lock the gate, since the lock lasts until the transaction ends.
         let key_hash = match index {
             0 => (sql.through_gate)(schema, &event.key_hash.to_string()),
             _ => event.key_hash.to_string(),

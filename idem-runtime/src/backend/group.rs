@@ -1,4 +1,5 @@
-//! What could give the members of a group other results than they would have alone.
+//! Describes the *hazards* of a group: whatever could give deliveries that share a transaction other results than they
+//! would have alone.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -6,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use sqlx::{Connection, Database};
 
-/// What has been found in the database is trusted for this long, since a migration may change it.
+/// How long the results of a catalog check are trusted. They expire because a migration may change the schema.
 pub(crate) const RECHECK_AFTER: Duration = Duration::from_mins(1);
 
 /// What the checks before a group's first turn need to know.
@@ -22,12 +23,13 @@ pub struct Opening<'a, DB: Database> {
 pub enum Objection {
     /// The handler's deliveries have to run alone.
     Hazard(Hazard),
-    /// Later groups can work if each of their turns is checked.
+    /// Later groups can work if the transaction is checked after each member's body.
     NeedsChecks,
-    /// Later groups can work if each has only one lane.
+    /// Later groups can work if all members of a group have the same lane, which is their value of `coalesce`.
     NeedsOneLane,
 }
 
+/// One reason why a handler's deliveries cannot safely share a transaction.
 #[derive(Clone)]
 pub struct Hazard {
     pub(crate) kind: Kind,
@@ -76,13 +78,14 @@ impl Kind {
         remedy: "name the one shared row that the body locks, as in `coalesce = \"event.account_id\"`",
     };
 
-    pub(crate) fn of(self, subject: impl Into<String>) -> Hazard {
+    /// Creates a hazard of this kind, caused by this table, trigger or setting.
+    pub(crate) fn hazard(self, subject: impl Into<String>) -> Hazard {
         let subject = subject.into();
         Hazard { kind: self, subject }
     }
 }
 
-/// What the groups of one handler have found in the catalog, where that is too slow to read for each group.
+/// Caches what one handler's groups found in the catalog, which is too slow to read for each group.
 #[derive(Default)]
 pub struct Survey {
     finished: Mutex<Option<Instant>>,
@@ -90,6 +93,7 @@ pub struct Survey {
 }
 
 impl Survey {
+    /// Whether the catalog must be read again.
     pub(crate) fn is_due(&self) -> bool {
         let finished = self.finished.lock().unwrap_or_else(PoisonError::into_inner);
         finished.is_none_or(|at| at.elapsed() >= RECHECK_AFTER)

@@ -13,11 +13,11 @@ pub trait InboxQueries: Query {
 /// The parts of the inbox's SQL that each database spells differently. Each condition `rows` names rows by their `id`.
 #[cfg_attr(not(feature = "outbox"), allow(dead_code, reason = "the pruner only reads"))]
 pub struct InboxSql {
-    /// Precedes a transaction's statements, so that they follow the indexes.
+    /// Settings that precede a transaction's statements, so that the planner uses the indexes.
     pub(crate) by_index: &'static str,
-    /// Follows the table's name or alias, so that a read seeks its place in the index of due rows.
+    /// The hint that follows the table's name or alias, so that a read seeks in the index of due rows.
     pub(crate) due_index: &'static str,
-    /// Orders one handler's rows that have no due time by their ids, in a way that the index can deliver.
+    /// The ORDER BY columns that sort one handler's rows without a due time by id, in a form that the index can serve.
     pub(crate) order_of_sleepers: &'static str,
     /// Makes a SELECT pass over locked rows.
     pub(crate) skip_locked: &'static str,
@@ -27,20 +27,21 @@ pub struct InboxSql {
     pub(crate) delete_unlocked: fn(rows: &str) -> String,
     /// Deletes the rows, and waits for their locks. It locks no other row, and no gap.
     pub(crate) delete: fn(rows: &str) -> String,
-    /// Selects a number that stands for the oldest snapshot, if the table has many dead rows. `None` if an ordinary user
-    /// cannot find that out.
+    /// A query that returns a number identifying the server's oldest snapshot, but only if the table has many dead
+    /// rows. `None` if an ordinary user cannot find that out.
     pub(crate) oldest_snapshot: Option<&'static str>,
-    /// Selects the most bytes that a column and a statement hold. `None` if that is more than a message may have.
+    /// A query for the maximum size in bytes of a value, as limited by the column's type and the size of a statement.
+    /// `None` if that limit exceeds the largest allowed message.
     pub(crate) largest_value: Option<&'static str>,
 }
 
-/// Makes a query a transaction of its own that follows the indexes.
+/// Wraps a query in a transaction of its own, in which the planner uses the indexes.
 pub(crate) fn indexed<DB: InboxQueries>(select: &str) -> String {
     (DB::SYNTAX.committed)(&[DB::INBOX.by_index, select].concat())
 }
 
-/// The distinct values of `queue`, or those of `handler` under a condition that names one queue. Each costs one lookup
-/// in the index, whereas DISTINCT would read all rows.
+/// Lists the distinct values of `queue`, or those of `handler` under a condition that names one queue. Each value costs
+/// one index lookup, whereas DISTINCT would read all rows.
 pub(crate) async fn names<DB: InboxQueries>(
     conn: &mut DB::Connection,
     column: &str,

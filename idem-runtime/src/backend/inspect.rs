@@ -10,13 +10,15 @@ use crate::backend::tables::SideTable;
 use crate::backend::transactions::Transactions;
 use crate::finding::Finding;
 
-/// The checks that differ between databases. A default finds nothing, for a database that lacks what is checked.
+/// The doctor's checks that differ between databases. The default methods report nothing, for a database that lacks the
+/// checked feature.
 pub trait Inspect: Transactions {
     /// A query for the current user as GRANT names it, if the database has users.
     const GRANTEE: Option<&str>;
 
-    /// If the database has row-level security, a query for those of the tables in which it may hide rows from this
-    /// user's SELECT, UPDATE or DELETE. Each row has a table's name and the user's.
+    /// Builds a query that lists those of the given tables in which row-level security may hide rows from this user's
+    /// SELECT, UPDATE or DELETE. Each row has the table's name and the user's name. `None` if the database has no
+    /// row-level security.
     const HIDDEN_ROWS: Option<fn(&[&str]) -> String>;
 
     /// The engines that speak this database's protocol, if there are any.
@@ -41,7 +43,7 @@ pub trait Inspect: Transactions {
         ready(Ok(None))
     }
 
-    /// Finds that the side table with this name does not take part in transactions.
+    /// Reports a finding if the side table with this name does not support transactions.
     fn examine_engine(_: &mut Self::Connection, _: &str) -> impl Future<Output = sqlx::Result<Option<Finding>>> + Send {
         ready(Ok(None))
     }
@@ -66,7 +68,7 @@ pub trait Inspect: Transactions {
 
 /// The unsupported engines that speak one database's protocol.
 pub struct OtherEngines {
-    /// A query for one text, which all of these engines can run.
+    /// A query for a text that identifies the server. All of these engines can run it.
     pub(crate) identity: &'static str,
     pub(crate) known: &'static [OtherEngine],
     /// The supported engines to move to.
@@ -77,7 +79,7 @@ pub(crate) struct OtherEngine {
     pub(crate) name: &'static str,
     /// A part of this engine's [identity](OtherEngines::identity).
     pub(crate) sign: &'static str,
-    /// What stands in the way, according to the engine's makers.
+    /// Why idem cannot support the engine, according to the engine's own documentation.
     pub(crate) obstacle: &'static str,
 }
 
@@ -112,10 +114,13 @@ pub(crate) struct Tables {
 }
 
 impl Tables {
-    /// Lists the tables of a group that are missing, if any are.
+    /// Returns the names of those tables in `group` that are missing, joined for a message, or `None` if all exist.
     pub(crate) fn missing_of(&self, group: &[SideTable]) -> Option<String> {
         let missing = group.iter().filter(|table| self.missing.contains(&table.name));
         let missing: Vec<String> = missing.map(|table| format!("`{}`", table.name)).collect();
-        (!missing.is_empty()).then(|| missing.join(", "))
+        if missing.is_empty() {
+            return None;
+        }
+        Some(missing.join(", "))
     }
 }

@@ -1,32 +1,35 @@
-//! What the claims say about a row of the ledger, as SQL. The row's alias is `e`.
+//! Builds SQL that derives the status of a row in the ledger of effects (`idem_effects`) from its message's claim. The
+//! row's alias is `e`.
 
 use crate::backend::letters::{ACTION, is_for_others, is_of_others};
 use crate::backend::side_queries::SideQueries;
 use crate::backend::syntax::Syntax;
 use crate::backend::transactions::Transactions;
 
-/// The values of the column `applied`. The two kinds of key have their own windows, so the index keeps them apart.
+/// The values of the column `applied`. Message ids and business keys have different retention windows, so each gets its
+/// own value, and the index keeps them apart.
 pub(crate) const NOT_APPLIED: u8 = 0;
 pub(crate) const APPLIED: u8 = 1;
 pub(crate) const APPLIED_BUSINESS: u8 = 2;
 
-/// The error of a declined row whose effect has happened and was undone.
+/// The value of the column `error` in a declined row whose effect happened and was then undone.
 pub(crate) const UNDONE: &str = "it was undone";
 
-/// How the column `fingerprint` starts if the call was made for an HTTP request.
+/// The prefix of the column `fingerprint` if the call was made for an HTTP request.
 pub(crate) const CLIENT: &str = "client:";
 
-/// The condition for the row of a key that a newer one has replaced. Its effect is the name, a space and the key, which
-/// no name can be. The row is declined, unless the provider has turned out to have acted under that key after all.
+/// The condition that a row's idempotency key was replaced by a newer key. In such a row, the column `effect` holds the
+/// effect's name, a space and the old key; a real name never contains a space. The row is declined, unless it turned
+/// out later that the provider did act under the old key.
 pub(crate) const REPLACED: &str = "effect LIKE '% %'";
 
-/// [`REPLACED`] for a value of the column `effect`.
+/// Tests a value of the column `effect` in the same way as [`REPLACED`].
 #[cfg(feature = "effects")]
 pub(crate) fn is_replaced(effect: &str) -> bool {
     effect.contains(' ')
 }
 
-/// The name in a value of the column `effect`.
+/// Returns the effect's name from a value of the column `effect`, without any replaced key.
 pub(crate) fn name_of(effect: &str) -> &str {
     effect.split_once(' ').map_or(effect, |(name, _)| name)
 }
@@ -34,21 +37,21 @@ pub(crate) fn name_of(effect: &str) -> &str {
 /// The statuses of an effect that has happened, or may have, without being applied.
 pub(crate) const UNSETTLED: &str = "('in_flight', 'unanswered', 'uncertain', 'too_old', 'stranded')";
 
-/// The condition on a row of `idem_dead_letters` that its message has no [unsettled](UNSETTLED) effect. Claims by day count once the
-/// pruner has marked their effects.
+/// Returns the condition that a dead letter's message has no [unsettled](UNSETTLED) effect. Claims in the table by days
+/// are not looked up, so their effects only count as applied once the pruner marks them.
 pub(crate) fn is_settled(sql: &'static Syntax) -> String {
     let status = LedgerSql { sql, has_days: false }.status();
     format!("NOT {}", has_effect(sql, &format!("{status} IN {UNSETTLED}")))
 }
 
-/// The condition on a row of `idem_dead_letters` that a replay would repeat an effect which someone has undone.
+/// Returns the condition that replaying a dead letter would repeat an effect that someone undid.
 pub(crate) fn has_undone(sql: &Syntax) -> String {
     let is_undone = format!("e.state = 'declined' AND e.error = '{UNDONE}' AND NOT (e.{REPLACED})");
     has_effect(sql, &is_undone)
 }
 
-/// The condition on a row of `idem_dead_letters` that its message has an effect which meets this condition, and which
-/// is not known to be applied.
+/// Returns the condition that a dead letter's message has an effect which meets `condition` and is not known to be
+/// applied.
 fn has_effect(sql: &Syntax, condition: &str) -> String {
     let any = |of_letter: &str| {
         format!(
@@ -63,6 +66,7 @@ fn has_effect(sql: &Syntax, condition: &str) -> String {
     )
 }
 
+/// Builds expressions on a ledger row that depend on which tables of claims exist.
 #[derive(Clone, Copy)]
 pub(crate) struct LedgerSql {
     sql: &'static Syntax,
@@ -70,7 +74,10 @@ pub(crate) struct LedgerSql {
 }
 
 impl LedgerSql {
-    pub(crate) async fn of<DB: Transactions + SideQueries>(conn: &mut DB::Connection) -> sqlx::Result<Self> {
+    /// Finds out whether the database has the table by days.
+    pub(crate) async fn for_connection<DB: Transactions + SideQueries>(
+        conn: &mut DB::Connection,
+    ) -> sqlx::Result<Self> {
         let has_days = match DB::FIND_CLAIMS_BY_DAY {
             Some(find) => !DB::query(conn, find.to_owned()).await?.rows.is_empty(),
             None => false,
@@ -79,10 +86,13 @@ impl LedgerSql {
         Ok(Self { sql, has_days })
     }
 
-    /// The name of the row's `effects::Status`.
+    /// Returns an expression for the name of the row's `effects::Status`.
     pub(crate) fn status(self) -> String {
-        let (is_done, has_claim, now) = (self.message_is_done(), self.has_claim(), self.sql.now);
-        // The body follows the call at once, so a result is not stranded before its lease would have ended.
+        let is_done = self.message_is_done();
+        let has_claim = self.has_claim();
+        let now = self.sql.now;
+        // The body runs right after the call. So a finished call without a claim counts as in flight, and not as
+        // stranded, until its lease would have ended.
         format!(
             "CASE WHEN e.{REPLACED} THEN CASE WHEN e.state = 'done' THEN 'stranded' ELSE 'replaced' END \
                WHEN e.applied <> {NOT_APPLIED} OR {is_done} THEN 'applied' \
@@ -95,8 +105,8 @@ impl LedgerSql {
         )
     }
 
-    /// The condition that nothing has been sent for two minutes. By then, an unanswered call would usually have been
-    /// repeated, so nobody may be coming back for it.
+    /// Returns the condition that the effect was not called for two minutes. An unanswered call is usually retried
+    /// sooner, so its message may not come back.
     pub(crate) fn is_quiet(self) -> String {
         format!("e.ends_at < {} - 120000", self.sql.now)
     }
@@ -111,6 +121,7 @@ impl LedgerSql {
         self.claim("1 = 1")
     }
 
+    /// Returns the condition that the message has a claim `c` which meets `condition`, in either table of claims.
     fn claim(self, condition: &str) -> String {
         let exists = |table: &str, day: &str| {
             format!(

@@ -11,18 +11,19 @@ pub const ID_HEADER: &str = "idem-id";
 /// Separates a letter's headers from its [progress](crate::protocol::letter::progress).
 pub(crate) const PROGRESS: &str = "!idem";
 
-/// Ends a letter's progress if its closure went on to other handlers.
+/// Is appended to a letter's progress if the consumer's closure went on to call other handlers.
 pub(crate) const WENT_ON: &str = "!went on!";
 
 /// The assignments that mark a letter for replay.
 pub(crate) const MARK: &str = "state = 'replay', revision = revision + 1, crashes = 0";
 
-/// A difference between two stored times. It is zero if the database's clock has stepped back.
+/// Converts a difference between two stored times to a duration. A negative difference, after the database's clock
+/// stepped back, becomes zero.
 pub(crate) fn span(milliseconds: i64) -> Duration {
     Duration::from_millis(milliseconds.max(0).unsigned_abs())
 }
 
-/// Appends [`WENT_ON`] to the letters of this consumer that have this key or business key.
+/// Returns the statement that appends [`WENT_ON`] to this consumer's letters with this key or business key.
 pub(crate) fn mark_went_on(sql: &Syntax, consumer: &str, key: &str) -> String {
     let headers = (sql.headers.append)(&format!("'{WENT_ON}'"));
     let column = if key.starts_with('|') {
@@ -38,7 +39,7 @@ pub(crate) fn mark_went_on(sql: &Syntax, consumer: &str, key: &str) -> String {
     )
 }
 
-/// The stored form of the header that has the value of this expression as the message's id.
+/// Returns an expression for the stored form of [`ID_HEADER`], whose value is the SQL expression `id`.
 pub(crate) fn id_header(sql: &Syntax, id: &str) -> String {
     (sql.headers.header)(&format!("'{}:{ID_HEADER}'", ID_HEADER.len()), id)
 }
@@ -60,7 +61,8 @@ pub(crate) fn is_passed(sql: &Syntax) -> String {
 pub(crate) const ACTION: &str =
     "idem_dead_letters.consumer, coalesce(idem_dead_letters.business_key, idem_dead_letters.message_id)";
 
-/// The condition that the letter stands for handlers of any consumer.
+/// The condition that the letter may concern handlers of other consumers: it has no key, or its own handler already
+/// succeeded.
 pub(crate) fn is_for_others(sql: &Syntax) -> String {
     format!("(idem_dead_letters.message_id IS NULL OR {})", is_passed(sql))
 }

@@ -9,8 +9,8 @@ pub trait Operations: Transactions {
     /// How the database spells the operator's statements.
     const OPERATOR_SQL: &OperatorSql;
 
-    /// Counts each consumer's claims, in the order of their names. Given the table's size, it estimates instead, and
-    /// reads little.
+    /// Counts each consumer's claims, ordered by the consumer's name. If `estimate` has the table's size, the counts
+    /// are estimated instead, which reads far fewer rows.
     fn claims_by_consumer(
         pool: &Pool<Self>,
         table: Table,
@@ -44,7 +44,8 @@ pub struct OperatorSql {
     pub(crate) minutes_ago: fn(u16) -> String,
     /// Writes a name or a key as a constant that means the same text in every encoding of the database.
     pub(crate) text: fn(&str) -> String,
-    /// Limits one transaction's waits for locks, where the session's own limit may be missing.
+    /// A statement that sets a lock timeout for one transaction, on a database where the session's own timeout may be
+    /// missing.
     pub(crate) limit_wait: Option<&'static str>,
     /// Limits a session's waits for locks, on a database that has no connection option for that.
     pub(crate) limit_waits: Option<fn(seconds: u128) -> String>,

@@ -51,7 +51,7 @@ impl InFlight {
         }
     }
 
-    /// What is left of the bound after this time.
+    /// Returns the timeout that remains after `elapsed`.
     pub(crate) fn after(self, elapsed: Duration) -> Self {
         match self {
             Self::Within(bound) => Self::Within(bound.saturating_sub(elapsed)),
@@ -65,8 +65,8 @@ impl InFlight {
 }
 
 thread_local! {
-    /// Whether this thread is polling a delivery of a batch that has already used up its wait for other workers: the
-    /// bound is for all of the batch's messages together.
+    /// Whether this thread is polling a delivery whose batch already used up its timeout for other workers. All
+    /// messages of a batch share one timeout.
     static HURRIES: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -84,27 +84,29 @@ pub(crate) fn hurry(hurries: bool) -> bool {
 #[derive(Debug, Clone, Copy)]
 #[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct GroupOptions {
-    /// A member whose body takes this long makes its group roll back.
+    /// If a member's body runs this long, its group rolls back.
     pub(crate) turn_limit: Duration,
     pub(crate) isolation: Option<Isolation>,
     /// Whether statements are kept prepared.
     pub(crate) persistent: bool,
     /// Whether each member has a savepoint, because its handler declares a `sqlx::Transaction`.
     pub(crate) nests: bool,
-    /// Whether each turn is checked, even where one check after the last turn could replace that.
+    /// Whether the transaction is checked after each member's body, even on a server where one check after the last
+    /// body could be enough.
     pub(crate) checks_turns: bool,
-    /// Whether the callers have named their tenant, so that they agree on what the pool's hooks set.
+    /// Whether the callers named their tenant. If so, all members expect the same session settings from the pool's
+    /// hooks.
     pub(crate) has_tenant: bool,
-    /// Whether all members have the same lane.
+    /// Whether all members have the same lane, which is their value of `coalesce`.
     pub(crate) has_one_lane: bool,
 }
 
 impl GroupOptions {
-    /// A group starts no turn after this many times its turn limit.
+    /// A group starts no further body once it has run for this many times its turn limit.
     pub(crate) const LIMITS_PER_GROUP: u32 = 4;
 
-    /// After this time, the server ends a group's statement or its idle session. That frees the claims of the other
-    /// members if one is no longer polled.
+    /// Returns the timeout after which the server ends a group's statement or its idle session. That frees the other
+    /// members' claims if one member's future is no longer polled.
     pub(crate) fn backstop(self) -> Duration {
         Duration::from_secs((Self::LIMITS_PER_GROUP * self.turn_limit).as_secs() + 2)
     }

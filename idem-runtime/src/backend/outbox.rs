@@ -22,15 +22,17 @@ pub trait OutboxQueries: Transactions {
 
 /// The parts of the outbox's SQL that each database spells differently.
 pub struct OutboxSql {
-    /// Precedes a transaction's statements, so that they follow the indexes and do not scan deleted rows.
+    /// Settings that precede a transaction's statements, so that the planner uses the indexes and does not scan deleted
+    /// rows.
     pub(crate) by_index: &'static str,
-    /// Follows a table's alias, so that a read uses this index.
+    /// Returns the hint that follows a table's alias and forces this index.
     pub(crate) force_index: fn(&str) -> String,
     /// Deletes by position, without waiting for the rows of open transactions.
     pub(crate) delete: fn(table: &str, condition: &str) -> String,
-    /// The bytes of the payload and the headers of an event `o`.
+    /// An expression for the size in bytes of the payload and the headers of an event `o`.
     pub(crate) event_size: &'static str,
-    /// Selects the `key_hash` of a sent event `o` for an INSERT into the outbox, which [`Writers`] then finds.
+    /// Returns the expression for the `key_hash` of a sent event `o` that is inserted into the outbox again. The
+    /// expression takes any lock that [`Writers`] needs to find the transaction.
     pub(crate) resent_key_hash: fn() -> String,
     /// Makes other transactions wait before they resend the sent events that meet this condition.
     pub(crate) lock_sent: fn(condition: &str) -> String,
@@ -46,7 +48,8 @@ pub(crate) struct Writers {
     pub(crate) read: fn(&dyn Row) -> sqlx::Result<String>,
     /// Derives the writers' names from the rows.
     pub(crate) names: fn(Vec<String>) -> BTreeSet<String>,
-    /// A name that may stand for any writer that had another name before.
+    /// A name that a writer can change to, such as that of prepared transactions on PostgreSQL. It may stand for any
+    /// writer that was seen earlier.
     pub(crate) renamed: Option<&'static str>,
 }
 
@@ -60,7 +63,7 @@ pub(crate) struct Schemas {
     pub(crate) shared_leases: &'static str,
 }
 
-/// Carries the news of a commit to other processes. Polling makes up for lost notifications.
+/// Notifies the relays of other processes about a commit. Polling makes up for lost notifications.
 pub struct Notifications<DB: Database> {
     /// The statement that sends a notification.
     pub(crate) notify: &'static str,

@@ -16,13 +16,15 @@ use sqlx::{Database, Pool};
 use crate::message::tenant::Tenant;
 use crate::sqlx_internals::{AsyncSemaphore, PoolEnd};
 
-static POOLS: RwLock<BTreeMap<usize, Known>> = RwLock::new(BTreeMap::new());
+static POOLS: RwLock<BTreeMap<usize, PoolEntry>> = RwLock::new(BTreeMap::new());
 
-struct Known {
-    /// The connection options that were last seen. While this reference exists, no others have their address.
+/// A pool's entry in [`POOLS`].
+struct PoolEntry {
+    /// The connection options that were last seen. A change is detected by comparing addresses, which is safe because
+    /// the weak reference keeps this address from being reused.
     options: Weak<dyn Any + Send + Sync>,
     end: PoolEnd,
-    /// A clone of a pool that has settings. No other pool can get its address, and with it its tenant.
+    /// Keeps the pool alive once it has settings. Otherwise a new pool could reuse its address, and inherit its tenant.
     pool: Option<Box<dyn Any + Send + Sync>>,
     state: Arc<PoolState>,
 }
@@ -31,18 +33,18 @@ struct Known {
 #[derive(Default)]
 pub(crate) struct PoolState {
     pub(crate) settings: PoolSettings,
-    /// The places of each quota, by its purpose and size.
+    /// The semaphore of each quota, keyed by the quota's purpose and number of permits.
     pub(crate) quotas: Mutex<BTreeMap<(Purpose, u32), Weak<AsyncSemaphore>>>,
-    /// The values of higher layers, one of each type.
+    /// The values that other modules and crates keep for this pool, one of each type.
     shared: RwLock<BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>>,
     /// How often the connection options have changed. New ones may lead to another server, so the fields below are
     /// reset then.
     generation: AtomicU64,
     /// Whether the claims table is known to be transactional.
     pub(crate) is_fit: AtomicBool,
-    /// When the server last refused the cheap checks.
+    /// When the server last refused the shortcut, the cheaper form of a delivery's checks.
     pub(crate) shortcut_refused: Mutex<Option<Instant>>,
-    /// The sessions' paths and the tenants whose store is known.
+    /// The pairs of search path and tenant whose store (the schema or database with the claims) was already identified.
     pub(crate) known_stores: Mutex<BTreeSet<(String, Option<Tenant>)>>,
 }
 
@@ -61,37 +63,42 @@ pub(crate) enum Purpose {
 }
 
 impl PoolState {
-    pub(crate) fn of<DB: Database>(pool: &Pool<DB>) -> Arc<Self> {
+    /// Returns the pool's state, and creates it on first use.
+    pub(crate) fn for_pool<DB: Database>(pool: &Pool<DB>) -> Arc<Self> {
         let pools = POOLS.read().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = pools.get(&address(pool)).filter(|known| known.is_current(pool)) {
-            return Arc::clone(&known.state);
+        if let Some(entry) = pools.get(&address(pool)).filter(|entry| entry.is_current(pool)) {
+            return Arc::clone(&entry.state);
         }
         drop(pools);
         Self::update(pool, |_| {})
     }
 
-    /// The state of a pool that is about to get a setting. From now on, the pool only ends when it is closed.
+    /// Returns the pool's state, for changing a setting. The entry then holds a clone of the pool, so it is only
+    /// removed when the pool is closed.
     pub(crate) fn to_set<DB: Database>(pool: &Pool<DB>) -> Arc<Self> {
-        Self::update(pool, |known| known.pool = Some(Box::new(pool.clone())))
+        Self::update(pool, |entry| entry.pool = Some(Box::new(pool.clone())))
     }
 
-    fn update<DB: Database>(pool: &Pool<DB>, change: impl FnOnce(&mut Known)) -> Arc<Self> {
+    /// Creates or refreshes the pool's entry, and applies `change` to it. Also removes the entries of pools that were
+    /// closed or dropped.
+    fn update<DB: Database>(pool: &Pool<DB>, change: impl FnOnce(&mut PoolEntry)) -> Arc<Self> {
         let mut pools = POOLS.write().unwrap_or_else(PoisonError::into_inner);
-        let ended: Vec<_> = pools.extract_if(.., |_, known| known.end.has_come()).collect();
-        let known = pools.entry(address(pool)).or_insert_with(|| Known::new(pool));
-        if !known.is_current(pool) {
-            known.options = Arc::downgrade(&pool.connect_options()) as _;
-            known.state.forget_server();
+        let ended: Vec<_> = pools.extract_if(.., |_, entry| entry.end.has_come()).collect();
+        let entry = pools.entry(address(pool)).or_insert_with(|| PoolEntry::new(pool));
+        if !entry.is_current(pool) {
+            entry.options = Arc::downgrade(&pool.connect_options()) as _;
+            entry.state.forget_server();
         }
-        change(known);
-        let state = Arc::clone(&known.state);
-        // Dropping a shared value may look up a pool's state, which needs the lock again.
+        change(entry);
+        let state = Arc::clone(&entry.state);
+        // Release the lock before dropping the removed entries: dropping a shared value may look up a pool's state,
+        // which takes the lock again.
         drop(pools);
         drop(ended);
         state
     }
 
-    /// The pool's one value of this type, which is made at its first use.
+    /// Returns the pool's value of this type, and creates it with `new` on first use.
     pub(crate) fn shared<T: Any + Send + Sync>(&self, new: impl FnOnce() -> T) -> Arc<T> {
         let find = |values: &BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>| {
             Arc::clone(values.get(&TypeId::of::<T>())?).downcast().ok()
@@ -100,7 +107,7 @@ impl PoolState {
             return value;
         }
         let mut values = self.shared.write().unwrap_or_else(PoisonError::into_inner);
-        // Another thread may have made it between the two locks.
+        // Another thread may have created the value between the read lock and the write lock.
         if let Some(value) = find(&values) {
             return value;
         }
@@ -109,7 +116,7 @@ impl PoolState {
         value
     }
 
-    /// Changes whenever the pool may have been pointed at another server.
+    /// Returns a number that changes whenever the pool may have been pointed at another server.
     pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Relaxed)
     }
@@ -122,10 +129,10 @@ impl PoolState {
     }
 }
 
-/// For the other crates of idem: the one value of this type that all clones of the pool share. It is kept until the pool
-/// is closed or dropped, so it must not hold the pool.
+/// Returns the value of this type that all clones of the pool share, and creates it on first use. This is for the other
+/// crates of idem. The value is kept until the pool is closed or dropped, so it must not hold the pool.
 pub fn shared_by_pool<DB: Database, T: Any + Send + Sync>(pool: &Pool<DB>, new: impl FnOnce() -> T) -> Arc<T> {
-    PoolState::of(pool).shared(new)
+    PoolState::for_pool(pool).shared(new)
 }
 
 impl fmt::Debug for PoolState {
@@ -134,7 +141,7 @@ impl fmt::Debug for PoolState {
     }
 }
 
-impl Known {
+impl PoolEntry {
     fn new<DB: Database>(pool: &Pool<DB>) -> Self {
         Self {
             options: Arc::downgrade(&pool.connect_options()) as _,
@@ -144,6 +151,7 @@ impl Known {
         }
     }
 
+    /// Whether the pool still has the connection options that were last seen.
     fn is_current<DB: Database>(&self, pool: &Pool<DB>) -> bool {
         std::ptr::addr_eq(self.options.as_ptr(), Arc::as_ptr(&pool.connect_options()))
     }
@@ -165,7 +173,7 @@ mod tests {
 
     use super::*;
 
-    /// Without these timeouts, a pool starts no task, and needs no runtime.
+    /// Creates a pool without timeouts, which spawns no task and so needs no async runtime.
     fn pool() -> PgPool {
         let options = PgPoolOptions::new().max_lifetime(None).idle_timeout(None);
         options.connect_lazy_with(PgConnectOptions::new())
@@ -174,18 +182,18 @@ mod tests {
     #[test]
     fn a_new_password_keeps_the_state_and_resets_what_was_learned_about_the_server() {
         let pool = pool();
-        let before = PoolState::of(&pool);
+        let before = PoolState::for_pool(&pool);
         before.is_fit.store(true, Relaxed);
         pool.set_connect_options(PgConnectOptions::new().password("rotated"));
-        // The first use of another pool removes the entries that have ended.
-        PoolState::of(&self::pool());
-        let after = PoolState::of(&pool);
+        // Use another pool, which removes the entries of closed and dropped pools. This pool's entry must survive that.
+        PoolState::for_pool(&self::pool());
+        let after = PoolState::for_pool(&pool);
         assert!(Arc::ptr_eq(&before, &after));
         assert!(!after.is_fit.load(Relaxed));
         assert_eq!(after.generation(), 1);
     }
 
-    /// The allocator gives most of these pools the address of the one before.
+    /// The allocator gives most of these pools the address of the previous pool.
     #[test]
     fn a_pool_inherits_nothing_from_one_that_was_dropped() {
         let mut values = Vec::new();

@@ -6,21 +6,24 @@ use crate::backend::transactions::Transactions;
 
 /// How a database identifies its transactions and its server. The defaults suit one that runs inside this process.
 pub trait Probe: Transactions {
-    /// Identifies the transaction whose state was captured, if it can be lost without an error.
+    /// Returns the id of the transaction whose state was captured. `None` if it has no id, or if this database cannot
+    /// lose a transaction without an error.
     fn transaction_id(_: &Self::TxState) -> Option<TransactionId> {
         None
     }
 
-    /// Identifies the server, and looks for a transaction of this age. Returns `None` if this server cannot tell.
+    /// Identifies the server, and finds out what became of the given transaction, which comes with its age. Returns
+    /// `None` if this server cannot tell.
     fn probe(
         _: &mut Self::Connection,
         _: Option<(&TransactionId, Duration)>,
-    ) -> impl Future<Output = sqlx::Result<Option<Probed>>> + Send {
+    ) -> impl Future<Output = sqlx::Result<Option<ProbeResult>>> + Send {
         std::future::ready(Ok(None))
     }
 }
 
-/// The number of a transaction or its session, and the server that has given it out, if the claim has learned that.
+/// Identifies a transaction by its own number or that of its session. `server` names the server that assigned the
+/// number, and is empty if the claim did not learn that.
 #[derive(Debug, Clone)]
 pub struct TransactionId {
     pub(crate) number: u64,
@@ -28,8 +31,8 @@ pub struct TransactionId {
 }
 
 /// The result of a probe.
-pub struct Probed {
-    /// Changes at a failover.
+pub struct ProbeResult {
+    /// Identifies the server. The value changes at a failover.
     pub(crate) server: String,
     pub(crate) fate: Fate,
 }

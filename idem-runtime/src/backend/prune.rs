@@ -12,18 +12,19 @@ use crate::backend::transactions::Transactions;
 use crate::registry::retain::Retain;
 use crate::registry::windows::Windows;
 
-/// The statements of the pruner. None of them takes a version, because versions belong to their aggregates.
+/// The statements of the pruner. None of them removes a claim that holds a version, because that row must last as long
+/// as its aggregate.
 pub trait Prune: Transactions {
     const PRUNING: PruneSql;
 
     type Portion: Portion;
 
-    /// The qualified names of all tables that `name` may refer to.
+    /// Returns the qualified names of all tables that `name` may refer to.
     fn tables_on_path(conn: &mut Self::Connection, name: &str) -> impl Reply<Vec<String>>;
 
     fn create_claims_archive(conn: &mut Self::Connection) -> impl Reply<()>;
 
-    /// Costs one lookup in an index for each consumer.
+    /// Lists the consumers that have claims. This costs one index lookup for each consumer.
     fn consumers_with_claims(conn: &mut Self::Connection) -> impl Reply<Vec<String>>;
 
     /// Counts the claims that are past their windows.
@@ -39,9 +40,13 @@ pub trait Prune: Transactions {
     fn unlock_pruning(conn: &mut Self::Connection) -> impl Reply<()>;
 
     /// Removes the portion's next chunk, and advances the portion past it.
-    fn take_chunk(conn: &mut Self::Connection, portion: &mut Self::Portion, chunk: Chunk<'_>) -> impl Reply<Taken>;
+    fn take_chunk(
+        conn: &mut Self::Connection,
+        portion: &mut Self::Portion,
+        chunk: Chunk<'_>,
+    ) -> impl Reply<ChunkResult>;
 
-    /// Maintains the index after claims were removed from these portions, if the index needs that.
+    /// Updates the pruner's index after claims were removed from these portions, on a database whose index needs that.
     fn maintain_index(_: &mut Self::Connection, _: &[Self::Portion]) -> impl Reply<()> {
         ready(Ok(()))
     }
@@ -76,8 +81,8 @@ pub struct PruneSql {
     pub(crate) begin_chunk: &'static str,
     /// Begins a transaction that searches the whole table, however long that takes.
     pub(crate) begin_search: &'static str,
-    /// Selects the id of the session that has the pruners' lock, and the id of its transaction if the lock ends with
-    /// that. `None` if there is no such lock.
+    /// A query for the id of the session that holds the pruners' lock, and for its transaction's id if the lock is
+    /// transaction-scoped. `None` if the database has no such lock.
     pub(crate) lock_holder: Option<&'static str>,
     /// Whether a comparison of rows, such as `(a, b) > (1, 2)`, can use an index.
     pub(crate) indexes_row_comparisons: bool,
@@ -99,15 +104,16 @@ pub struct Scope<'a> {
 #[derive(Clone, Copy)]
 pub struct Chunk<'a> {
     pub(crate) bounds: &'a Bounds,
-    /// The most claims, unless the portion already limits them.
+    /// The maximum number of claims to remove. It is ignored where the portion itself sets the limit.
     pub(crate) claims: u32,
     pub(crate) takes: Takes,
 }
 
-/// The databases' calendars end beyond this many seconds, some three thousand years.
+/// A window of this many seconds, about three thousand years, counts as forever. The databases' calendars end beyond
+/// that.
 const LONGEST: f64 = 1e11;
 
-/// The windows, in seconds by the database's clock; `None` means forever.
+/// How long each consumer's claims are kept, in seconds by the database's clock. `None` means forever.
 #[derive(Debug)]
 pub(crate) struct Bounds {
     pub(crate) named: Vec<Bound>,
@@ -116,6 +122,7 @@ pub(crate) struct Bounds {
     has_inbox: bool,
 }
 
+/// The retention windows of one consumer, in seconds. `None` means forever.
 #[derive(Debug)]
 pub(crate) struct Bound {
     pub(crate) consumer: String,
@@ -141,11 +148,12 @@ impl Bounds {
     }
 
     /// Replaces `{unless_waiting}` in a statement with the condition that no message in the inbox has the claim's `key`
-    /// as its id. A delayed message lengthens no window until it is due, but it may be a duplicate too.
+    /// as its id. This protects the claims of delayed messages: such a message does not extend the windows until it is
+    /// due, but it may still be a duplicate.
     pub(crate) fn unless_waiting(&self, sql: &Syntax, statement: &str, key: &str) -> AssertSqlSafe<String> {
         let mut condition = String::new();
         if self.has_inbox {
-            // A key escapes these two characters, and an id does not.
+            // Turn the key back into an id: a key escapes these two characters, and an id does not.
             let id = ["|", "\\"].iter().fold(key.to_owned(), |id, character| {
                 let escaped = sql.text(&format!("\\{character}"));
                 format!("replace({id}, {escaped}, {})", sql.text(character))
@@ -156,7 +164,7 @@ impl Bounds {
         AssertSqlSafe(statement.replace("{unless_waiting}", &condition))
     }
 
-    /// Changes every window that has an end.
+    /// Applies `change` to every finite window.
     pub(crate) fn stretch(&mut self, change: impl Fn(f64) -> f64) {
         for bound in &mut self.named {
             bound.messages = bound.messages.map(&change);
@@ -165,7 +173,7 @@ impl Bounds {
         self.default = self.default.map(&change);
     }
 
-    /// The shortest window, if any has an end.
+    /// Returns the shortest window, or `None` if all claims are kept forever.
     pub(crate) fn shortest(&self) -> Option<f64> {
         let named = self
             .named
@@ -174,27 +182,41 @@ impl Bounds {
         named.chain([self.default]).flatten().reduce(f64::min)
     }
 
-    /// The windows of the consumer's messages and of its business keys.
-    pub(crate) fn of(&self, consumer: &str) -> [Option<f64>; 2] {
-        self.named
-            .iter()
-            .find(|bound| bound.consumer == consumer)
-            .map_or([self.default, None], |bound| [bound.messages, bound.business_keys])
+    /// Returns the windows of the consumer's messages and of its business keys, in this order.
+    pub(crate) fn windows_for(&self, consumer: &str) -> [ClaimWindow; 2] {
+        let bound = self.named.iter().find(|bound| bound.consumer == consumer);
+        let messages = ClaimWindow {
+            seconds: bound.map_or(self.default, |bound| bound.messages),
+            are_business_keys: false,
+        };
+        let business_keys = ClaimWindow {
+            seconds: bound.and_then(|bound| bound.business_keys),
+            are_business_keys: true,
+        };
+        [messages, business_keys]
     }
+}
+
+/// The retention window of one consumer's messages, or of its business keys.
+pub(crate) struct ClaimWindow {
+    /// `None` means forever.
+    pub(crate) seconds: Option<f64>,
+    pub(crate) are_business_keys: bool,
 }
 
 /// A part of the table that a run works through.
 pub trait Portion: Clone + Send + Sync {
-    /// Bisects, after the database has refused to remove one of the `claims` of a chunk. `before` is the portion as it
-    /// was before that chunk.
-    fn narrow(&mut self, before: Self, claims: &mut u32) -> Narrowed<Self>;
+    /// Halves the search after the database refused to remove a chunk, to find the claim at fault. `before` is the
+    /// portion as it was before that chunk. `claims` is the chunk's size, which this method may reduce.
+    fn narrow(&mut self, before: Self, claims: &mut u32) -> Narrowing<Self>;
 
-    /// The portion as one consumer's claims, if it is that. A later run can then resume where this one ended.
-    fn of_consumer(&mut self) -> Option<&mut ConsumerClaims>;
+    /// Returns the portion as one consumer's claims, or `None` for another kind of portion. The pruner remembers such a
+    /// portion, so that a later run can resume where this one ended.
+    fn as_consumer_claims(&mut self) -> Option<&mut ConsumerClaims>;
 }
 
 /// How the search for a claim that cannot be removed continues.
-pub enum Narrowed<P> {
+pub enum Narrowing<P> {
     /// The search continues with the narrowed portion, and then with this remainder.
     Rest(P),
     /// The search continues with a smaller chunk.
@@ -205,21 +227,22 @@ pub enum Narrowed<P> {
     Passed,
 }
 
-/// The messages or the business keys of one consumer, from the oldest on. Times are in the database's format.
+/// A cursor over one consumer's claims, from the oldest on. It covers either the claims of messages or those of
+/// business keys. Times are in the database's format.
 #[derive(Clone)]
 pub struct ConsumerClaims {
     pub(crate) consumer: String,
     pub(crate) are_business_keys: bool,
     /// Claims from before this time, by the database's clock, are taken.
     pub(crate) cutoff: String,
-    /// The time of the consumer's oldest claim, whether or not that claim stays.
+    /// The time of the consumer's oldest claim, whether or not that claim is due for removal.
     pub(crate) oldest: String,
     /// The time and the key of the claim at which the last chunk ended.
     pub(crate) after: Option<(String, Vec<u8>)>,
 }
 
 impl ConsumerClaims {
-    /// Adds this many claims, the oldest from this time, to what is due for the consumer.
+    /// Adds `claims` to the consumer's entry in `due`. `oldest` is the time of the oldest of these claims.
     pub(crate) fn add_to(self, due: &mut Vec<Due>, claims: i64, oldest: Option<String>) {
         let Ok(claims @ 1..) = u64::try_from(claims) else {
             return;
@@ -242,16 +265,16 @@ impl ConsumerClaims {
 }
 
 impl Portion for ConsumerClaims {
-    fn narrow(&mut self, before: Self, claims: &mut u32) -> Narrowed<Self> {
+    fn narrow(&mut self, before: Self, claims: &mut u32) -> Narrowing<Self> {
         if *claims <= 1 {
-            return Narrowed::Passed;
+            return Narrowing::Passed;
         }
         *self = before;
         *claims /= 2;
-        Narrowed::Again
+        Narrowing::Again
     }
 
-    fn of_consumer(&mut self) -> Option<&mut Self> {
+    fn as_consumer_claims(&mut self) -> Option<&mut Self> {
         Some(self)
     }
 }
@@ -262,17 +285,17 @@ pub enum Takes {
     Nothing,
     /// The claims are copied into the archive's table.
     Copies,
-    /// The claims are returned, for a file.
+    /// The claims are returned, so that they can be written to an archive file.
     Rows,
 }
 
 /// The claims that one transaction has removed.
 #[derive(Debug, Default)]
-pub struct Taken {
+pub struct ChunkResult {
     pub(crate) claims: u64,
     pub(crate) business_keys: u64,
     /// Filled only for [`Takes::Rows`].
-    pub(crate) rows: Vec<Removed>,
+    pub(crate) rows: Vec<RemovedClaim>,
     /// Whether some claims were skipped because they were locked.
     pub(crate) has_locked: bool,
     /// Whether the portion has nothing left.
@@ -281,7 +304,7 @@ pub struct Taken {
 
 /// A claim that was removed.
 #[derive(Debug, Clone)]
-pub struct Removed {
+pub struct RemovedClaim {
     pub(crate) consumer: String,
     pub(crate) message_id: String,
     pub(crate) day: Option<String>,
@@ -291,10 +314,11 @@ pub struct Removed {
     pub(crate) result: Option<String>,
 }
 
-/// The names and values of a row in an archive's file. The first is `consumer`, by which an archive is recognised.
+/// The field names and values of one row in an archive file. The first field is `consumer`, by which a file is
+/// recognised as an archive.
 pub(crate) type Line = Vec<(&'static str, String)>;
 
-impl Removed {
+impl RemovedClaim {
     pub(crate) fn line(&self) -> Line {
         let fields = [
             ("consumer", Some(self.consumer.clone())),
@@ -318,12 +342,13 @@ pub trait Sink: Sync {
     /// Archives the rows, and then awaits the COMMIT that removes them.
     fn commit(
         &self,
-        rows: Vec<Removed>,
+        rows: Vec<RemovedClaim>,
         commit: impl Reply<()>,
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 }
 
-/// Refuses a type of `processed_at` that does not compare with the database's clock: no claim would be safe.
+/// Fails unless `processed_at` has the expected type. Another type would not compare correctly with the database's
+/// clock, so claims could be removed too early.
 pub(crate) fn check_type(kind: &str, wanted: &str) -> sqlx::Result<()> {
     if kind == wanted {
         return Ok(());

@@ -10,8 +10,8 @@ pub trait Query: Database {
     /// How the database spells those statements.
     const SYNTAX: &Syntax;
 
-    /// Runs the statements of a text, up to the first that fails. Statements with [data](crate::backend::data) have to be
-    /// in an open transaction, or [`committed`](Syntax::committed).
+    /// Runs the statements in `sql`, and stops at the first that fails. Statements that contain [users'
+    /// data](crate::backend::data) must run in an open transaction, or be wrapped by [`committed`](Syntax::committed).
     fn query(conn: &mut Self::Connection, sql: String) -> BoxFuture<'_, sqlx::Result<QueryResult>>;
 }
 

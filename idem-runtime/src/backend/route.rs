@@ -7,7 +7,7 @@ use sqlx::{Database, Pool};
 use crate::backend::pool::PoolState;
 use crate::message::tenant::Tenant;
 
-/// How a delivery has reached its tables.
+/// The pool and the tenant through which a delivery reached its tables.
 #[derive(Clone, Default)]
 pub(crate) struct Route {
     pub(crate) tenant: Option<Tenant>,
@@ -16,8 +16,8 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    pub(crate) fn of<DB: Database>(pool: &Pool<DB>) -> Self {
-        let state = PoolState::of(pool);
+    pub(crate) fn for_pool<DB: Database>(pool: &Pool<DB>) -> Self {
+        let state = PoolState::for_pool(pool);
         Self {
             tenant: state.settings.tenant.get().cloned(),
             pool: Some(state),

@@ -10,19 +10,21 @@ use crate::sqlx_internals::sleep;
 
 /// How a database creates and upgrades the tables.
 pub trait Schema: Transactions {
-    /// Precedes the creation of a side table, if `IF NOT EXISTS` fails when two sessions run it at once.
+    /// Statements to run before creating a side table, on a database where `IF NOT EXISTS` fails if two sessions run it
+    /// at once.
     const BEFORE_CREATE: &str;
 
-    /// Ends the transaction that reading the format may have begun, if a query can begin one.
+    /// The statement that ends the transaction which reading the format may have begun. `None` if a query never begins
+    /// one.
     const AFTER_READING_FORMAT: Option<&str>;
 
-    /// A statement that makes the rest of its query create tables in the schema of this qualified table.
+    /// Returns a statement after which the same query creates its tables in the schema of this qualified table.
     #[must_use]
     fn create_beside(_table: &str) -> String {
         String::new()
     }
 
-    /// What follows the creation of this table, if default privileges would open it to the public.
+    /// Returns the statements to run after creating this table, if default privileges would open it to the public.
     fn after_create(_: &mut Self::Connection, _table: &str) -> impl Future<Output = sqlx::Result<String>> + Send {
         ready(Ok(String::new()))
     }
@@ -53,7 +55,8 @@ pub trait Schema: Transactions {
     /// unqualified name could find another tenant's record further along the search path.
     fn locate_format(conn: &mut Self::Connection) -> impl Future<Output = sqlx::Result<Record>> + Send;
 
-    /// A query that returns no row if it is clear beforehand that the format must not be recorded.
+    /// Returns a query that checks whether the format may be recorded. It selects no row if the write is known to be
+    /// refused or unsafe.
     fn may_record_format(table: &str, is_missing: bool) -> String;
 
     /// Adds this release's format to the table, after running `create` if given. Waits only briefly for locks.
@@ -74,8 +77,10 @@ pub enum Record {
     Unreadable,
 }
 
-/// DDL waits for every transaction that has used the table, and later ones queue up behind it: a slow handler would
-/// stop all consumers. So DDL waits only briefly, and tries again after pauses in which deliveries continue.
+/// Retries DDL that timed out waiting for a lock, for up to a minute.
+///
+/// DDL waits for every transaction that has used the table, and later transactions queue behind it, so one slow handler
+/// would stop all consumers. DDL therefore waits only briefly, and deliveries continue in the pauses between its tries.
 pub(crate) struct DdlRetry {
     deadline: Instant,
     pauses: u32,
@@ -90,7 +95,7 @@ impl DdlRetry {
     /// Returns whether to try again after this error, and pauses first if so.
     pub(crate) async fn allows(&mut self, error: &sqlx::Error) -> bool {
         let pause = Backoff::new(Duration::from_millis(100), Duration::from_secs(2)).delay(self.pauses);
-        let waited = matches!(codes::of(error), ErrorClass::LockTimeout | ErrorClass::Conflict);
+        let waited = matches!(codes::classify(error), ErrorClass::LockTimeout | ErrorClass::Conflict);
         if !waited || Instant::now() + pause > self.deadline {
             return false;
         }

@@ -9,19 +9,25 @@ use crate::backend::route::Route;
 /// A refusal is forgotten after this long, since its cause may be gone.
 const REMEMBERED: Duration = Duration::from_mins(10);
 
-/// The permission to try. It affects only speed: a delivery whose server objects goes on with the full checks.
+/// The permission to try the cheaper checks. It affects only speed: if the server rejects them, the delivery continues
+/// with the full checks.
 #[derive(Debug)]
 pub struct Shortcut(Arc<PoolState>);
 
 impl Shortcut {
-    /// `None` for a connection that the caller holds, since a refusal could not be remembered for it.
-    pub(crate) fn of(route: &Route) -> Option<Self> {
+    /// Returns the permission, unless the pool's server recently refused the shortcut. Also returns `None` for a
+    /// connection that the caller holds, since there is no pool in which to remember a refusal.
+    pub(crate) fn for_route(route: &Route) -> Option<Self> {
         let pool = route.pool.as_ref()?;
         let is_refused = lock(&pool.shortcut_refused).is_some_and(|at| at.elapsed() < REMEMBERED);
-        (!is_refused).then(|| Self(Arc::clone(pool)))
+        if is_refused {
+            return None;
+        }
+        Some(Self(Arc::clone(pool)))
     }
 
-    /// Keeps the pool's later deliveries from trying, so that each of them does not put an error in the server's log.
+    /// Records a refusal, so that the pool's deliveries skip the shortcut for a while. Otherwise each of them would put
+    /// an error in the server's log.
     pub(crate) fn refuse(&self) {
         *lock(&self.0.shortcut_refused) = Some(Instant::now());
     }

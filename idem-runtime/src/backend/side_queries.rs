@@ -8,14 +8,15 @@ pub trait SideQueries {
     const FIND_CLAIMS_BY_DAY: Option<&str>;
     /// A condition that the ledger exists and may be read. `None` if finding the table is enough.
     const MAY_READ_LEDGER: Option<&str>;
-    /// Whether a replay has to capture the transaction state first, and then claim as if it joined a transaction.
+    /// Whether the replay of a dead letter must capture the transaction state first, and then claim as if it joined a
+    /// caller's transaction.
     const REPLAY_JOINS: bool;
 }
 
 /// Expressions on the binary column `headers` of `idem_dead_letters`. Their arguments are expressions too.
 #[derive(Debug)]
 pub struct HeaderSql {
-    /// The column, followed by this text.
+    /// Returns an expression for the column with this text appended.
     pub(crate) append: fn(text: &str) -> String,
     /// The condition that these bytes, which may be those of another column, contain this text.
     pub(crate) contains: fn(bytes: &str, text: &str) -> String,

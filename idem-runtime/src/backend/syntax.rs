@@ -1,4 +1,4 @@
-//! SQL that is written once for all databases, for work off the path of a successful delivery.
+//! Lets SQL be written once for all databases. It is used for work outside the hot path of a successful delivery.
 //!
 //! Statements are plain text, which passes through every pooler, even outside a transaction. Logs show that text, so
 //! users' data is written with [`data`].
@@ -20,33 +20,35 @@ pub struct Syntax {
     pub(crate) now: &'static str,
     /// The database's clock, as a claim's `processed_at`.
     pub(crate) timestamp: &'static str,
-    /// Locks what a SELECT reads.
+    /// The clause that locks the rows which a SELECT reads.
     pub(crate) for_update: &'static str,
     /// Expressions on a dead letter's headers.
     pub(crate) headers: HeaderSql,
     /// What a SELECT without a table needs before its WHERE.
     pub(crate) no_table: &'static str,
-    /// Continues an INSERT with assignments for a row that already has this key. On MySQL, an assignment sees the
+    /// Returns the upsert clause that follows an INSERT, up to its assignments. On MySQL, an assignment sees the
     /// earlier ones, so read a column before assigning it.
     pub(crate) or_update: fn(key: &str) -> String,
     /// Makes an INSERT or UPDATE of at most one row return that row, which the condition `row` finds.
     pub(crate) returning: fn(columns: &str, table: &str, row: &str) -> String,
-    /// Follows queries, so that they leave no transaction open even with `autocommit` off.
+    /// Is appended to queries, so that they leave no transaction open even with `autocommit` off.
     pub(crate) after_reading: &'static str,
-    /// Makes one statement a transaction of its own, whatever the session's defaults are. READ COMMITTED takes no gap
-    /// locks, and has no serialization failures.
+    /// Wraps a statement in a transaction of its own, whatever the session's defaults are. It uses READ COMMITTED,
+    /// which takes no gap locks and has no serialization failures.
     pub(crate) committed: fn(&str) -> String,
     /// Begins a transaction that only reads.
     #[cfg(feature = "effects")]
     pub(crate) begin_reading: &'static str,
-    /// Selects how many rows the connection has written, if the database accepts writes in such a transaction.
+    /// A query for how many rows the connection has written. It is only set for a database that accepts writes after
+    /// `begin_reading`.
     #[cfg(feature = "effects")]
     pub(crate) count_changes: Option<&'static str>,
     /// How the side tables are created and found.
     pub(crate) tables: &'static crate::backend::tables::syntax::TableSyntax,
     /// Whether [`committed`](Self::committed) opens a transaction, which a failed statement leaves open.
     pub(crate) opens_transaction: bool,
-    /// The statement that sets up one of the library's own transactions, if the session's defaults will not do.
+    /// The statement that configures one of the library's own transactions. `None` if the session's defaults are
+    /// suitable.
     pub(crate) settings: Option<&'static str>,
     /// Whether the database runs inside this process, without a server and without round trips.
     pub(crate) is_embedded: bool,
@@ -55,13 +57,14 @@ pub struct Syntax {
     pub(crate) store: &'static str,
     /// Selects an id that a primary shares with its standbys.
     pub(crate) cluster: Option<&'static str>,
-    /// Wraps one value of an INSERT into the outbox, so that a relay can see who may still commit a low position.
+    /// Wraps one value of an INSERT into the outbox. On MySQL, the wrapper locks a *gate* row, from which a relay can
+    /// tell whether an open transaction may still commit a low position.
     #[cfg(feature = "outbox")]
     pub(crate) through_gate: fn(schema: &str, value: &str) -> String,
 }
 
 impl Syntax {
-    /// A key, an id or a name as a constant. A NUL, which PostgreSQL cannot store, is replaced.
+    /// Quotes a key, an id or a name as an SQL constant. A NUL, which PostgreSQL cannot store, is replaced.
     pub(crate) fn text(&self, text: &str) -> String {
         (self.quote)(&data::storable(text))
     }
@@ -70,7 +73,7 @@ impl Syntax {
         or_null(text.map(|text| self.text(text)))
     }
 
-    /// Queries that leave no transaction open.
+    /// Appends whatever is needed so that these queries leave no transaction open.
     pub(crate) fn read(&self, queries: &str) -> String {
         format!("{queries}{}", self.after_reading)
     }
@@ -89,13 +92,14 @@ pub(crate) fn one_of(expression: &str, values: impl IntoIterator<Item: ToString>
     format!("{expression} IN ({})", values.join(", "))
 }
 
-/// A time as the side tables store it.
+/// Converts a time to milliseconds since 1970, as the side tables store it.
 pub(crate) fn milliseconds(time: SystemTime) -> u128 {
     time.duration_since(SystemTime::UNIX_EPOCH)
         .unwrap_or_default()
         .as_millis()
 }
 
+/// Collects the conditions of a WHERE clause before the database is known.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Conditions {
     plain: Vec<String>,

@@ -1,4 +1,5 @@
-//! Defines the tables beside those of claims, for `migrate`, `doctor` and the command line.
+//! Defines the *side tables*, which are all of idem's tables except those of claims. `migrate`, `doctor` and the
+//! command line work from these definitions.
 
 pub(crate) mod declarations;
 pub(crate) mod optional;
@@ -17,11 +18,11 @@ pub(crate) const ATTEMPTS: SideTable = SideTable {
     columns: &[
         ("consumer", Type::Name, REQUIRED),
         ("message_id", Type::Key, REQUIRED),
-        // In decimal, or `-` for none: a primary key has no nulls.
+        // The message's version in decimal, or `-` for none, because a primary key cannot contain nulls.
         ("version", Type::Name, REQUIRED),
         ("failures", Type::Number, ZERO),
         ("crashes", Type::Number, ZERO),
-        // The nonce of a delivery that has started and not ended.
+        // A nonce that identifies the delivery which started and has not ended yet, if any.
         ("run", Type::Number, OPTIONAL),
         ("first_at", Type::Number, REQUIRED),
         ("last_at", Type::Number, REQUIRED),
@@ -40,7 +41,7 @@ pub(crate) const LETTERS: SideTable = SideTable {
         ("version", Type::Number, OPTIONAL),
         ("is_gapless", Type::Number, ZERO),
         ("state", Type::Name, REQUIRED),
-        // Rises with each change, so that a worker cannot act on what it read before.
+        // Rises with each change, so that a worker cannot update a letter that changed after the worker read it.
         ("revision", Type::Number, ZERO),
         ("attempts", Type::Number, ZERO),
         // How many replays in a row have started and not ended.
@@ -87,11 +88,13 @@ pub(crate) const EFFECTS: SideTable = SideTable {
         ("state", Type::Name, REQUIRED),
         ("generation", Type::Number, ZERO),
         ("effect_key", Type::Name, REQUIRED),
-        // The lease: its holder or 0, a number that rises with each change, and the last moment to send.
+        // The next three columns are the lease: its holder (0 for none), a fencing token that rises with each change,
+        // and the last moment at which the holder may send the call.
         ("owner", Type::Number, ZERO),
         ("token", Type::Number, ZERO),
         ("ends_at", Type::Number, REQUIRED),
-        // How much of the provider's window was used up at `seen_at`, and how much may be.
+        // The provider remembers an idempotency key only for a limited time. `age` is how much of that time had passed
+        // at `seen_at`, and `max_age` is the limit.
         ("age", Type::Number, ZERO),
         ("seen_at", Type::Number, REQUIRED),
         ("max_age", Type::Number, OPTIONAL),
@@ -131,7 +134,8 @@ pub const HISTORY_TABLE: SideTable = SideTable {
     name: "idem_history",
     columns: &[
         ("id", Type::Serial, ""),
-        // The version of the row's layout. The table is not part of the format, which older releases would refuse.
+        // The version of the row's layout. Rows have their own version because raising the format in `idem_format`
+        // would make older releases refuse the database.
         ("version", Type::Number, REQUIRED),
         ("acted_at", Type::Number, REQUIRED),
         ("actor", Type::Text, REQUIRED),
@@ -164,7 +168,8 @@ pub const INBOX_TABLE: SideTable = SideTable {
         // The version of the row's layout. A release only takes the rows that it knows.
         ("version", Type::Number, REQUIRED),
         ("queue", Type::Name, REQUIRED),
-        // The consumer of the handler that a copy waits for. Empty for a message to all its handlers.
+        // If the row is a copy that waits for one handler, that handler's consumer. Empty for a message that goes to
+        // all its handlers.
         ("handler", Type::Name, REQUIRED),
         ("message_id", Type::Key, REQUIRED),
         ("topic", Type::Name, REQUIRED),
@@ -173,11 +178,12 @@ pub const INBOX_TABLE: SideTable = SideTable {
         // 1 until the row is first taken.
         ("is_fresh", Type::Number, REQUIRED),
         ("is_redelivered", Type::Number, REQUIRED),
-        // The reason for its last wait.
+        // Why the row last had to wait.
         ("state", Type::Name, REQUIRED),
         ("attempt", Type::Number, REQUIRED),
         ("owner", Type::Number, ZERO),
-        // With an owner, the end of the lease. Null while the row sleeps behind another of its lane.
+        // When the row is due or, if it has an owner, when the lease ends. Null while the row waits behind an earlier
+        // row of its lane.
         ("due_at", Type::Number, OPTIONAL),
         ("sent_at", Type::Number, REQUIRED),
         // When the row was written or, if its sender has delayed it, when it becomes due.
@@ -225,9 +231,9 @@ pub(crate) const BLOCKS: SideTable = SideTable {
     columns: &[
         ("position", Type::Number, REQUIRED),
         ("key_hash", Type::Number, REQUIRED),
-        // The same hash, if the later events of that key have to wait.
+        // Equal to `key_hash` if the later events of that key have to wait. Otherwise null.
         ("holds", Type::Number, OPTIONAL),
-        // The position after which those events start.
+        // The position after which the waiting events of that key start.
         ("follows", Type::Number, ZERO),
         ("attempts", Type::Number, ZERO),
         // Null for a dead letter.
@@ -268,8 +274,10 @@ const OPTIONAL: &str = "";
 pub struct SideTable {
     /// The table's name.
     pub name: &'static str,
+    /// Each column's name, type and constraints.
     columns: &'static [(&'static str, Type, &'static str)],
     key: &'static str,
+    /// Each index's name, without the table's prefix, and its columns.
     indexes: &'static [(&'static str, &'static str)],
 }
 
@@ -292,9 +300,12 @@ impl SideTable {
         self.create_with(&SQLITE)
     }
 
-    /// Each column's name, and what follows the name in CREATE TABLE.
+    /// Returns each column's name, and its type and constraints as CREATE TABLE spells them.
     pub(crate) fn definitions(&self, syntax: &TableSyntax) -> Vec<(&'static str, String)> {
-        let define = |&(name, of, rest): &(_, Type, _)| (name, format!("{}{rest}", (syntax.type_name)(of)));
+        let define = |&(name, kind, constraints): &(_, Type, _)| {
+            let type_name = (syntax.type_name)(kind);
+            (name, format!("{type_name}{constraints}"))
+        };
         self.columns.iter().map(define).collect()
     }
 
@@ -307,7 +318,7 @@ impl SideTable {
         let table = self.name;
         let column = |(name, definition)| format!("{name:12} {definition}");
         let mut lines: Vec<String> = self.definitions(syntax).into_iter().map(column).collect();
-        if !self.columns.iter().any(|(_, of, _)| matches!(of, Type::Serial)) {
+        if !self.columns.iter().any(|(_, kind, _)| matches!(kind, Type::Serial)) {
             lines.push(format!("PRIMARY KEY ({})", self.key));
         }
         let mut after = Vec::new();
@@ -320,7 +331,10 @@ impl SideTable {
                 ));
             }
         }
-        let (lines, options, after) = (lines.join(",\n  "), syntax.options, after.concat());
+
+        let lines = lines.join(",\n  ");
+        let options = syntax.options;
+        let after = after.concat();
         let before = if table == OUTBOX.name { syntax.before_outbox } else { "" };
         format!("{before}CREATE TABLE IF NOT EXISTS {table} (\n  {lines}\n){options};\n{after}")
     }
@@ -337,10 +351,11 @@ impl SideTable {
     }
 }
 
-// These three are not in the databases' folders, because the public methods above work without the databases' features.
+// The three dialects are defined here instead of in the databases' folders, because the public methods above must work
+// without the databases' Cargo features.
 
 pub(crate) const POSTGRES: TableSyntax = TableSyntax {
-    type_name: |of| match of {
+    type_name: |kind| match kind {
         Type::Serial => "bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY",
         Type::Number => "bigint",
         Type::Name | Type::Key => "text COLLATE \"C\"",
@@ -355,7 +370,7 @@ pub(crate) const POSTGRES: TableSyntax = TableSyntax {
 };
 
 pub(crate) const MYSQL: TableSyntax = TableSyntax {
-    type_name: |of| match of {
+    type_name: |kind| match kind {
         Type::Serial => "bigint NOT NULL AUTO_INCREMENT PRIMARY KEY",
         Type::Number => "bigint",
         Type::Name => "varbinary(255)",
@@ -378,7 +393,7 @@ COMMIT AND NO CHAIN NO RELEASE;
 };
 
 pub(crate) const SQLITE: TableSyntax = TableSyntax {
-    type_name: |of| match of {
+    type_name: |kind| match kind {
         Type::Serial => "integer PRIMARY KEY AUTOINCREMENT",
         Type::Number => "bigint",
         Type::Name | Type::Key | Type::Uuid | Type::Text | Type::Label | Type::Json => "text",

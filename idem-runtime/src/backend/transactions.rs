@@ -18,23 +18,24 @@ use crate::backend::shortcut::Shortcut;
 use crate::codes::{self, ErrorClass};
 use crate::sqlx_internals::nesting;
 
-/// How each database begins, seals and ends a delivery's transaction. The sequence itself is in `protocol/driver.rs`.
-/// The defaults only do what sqlx does, or nothing.
+/// How each database begins, seals and ends a delivery's transaction. The *seal* checks before COMMIT that the
+/// transaction is still the one that holds the claim. `protocol/driver.rs` calls these methods in order. The default
+/// methods do what sqlx does, or nothing.
 pub trait Transactions: Claims + Query {
-    /// A query that returns a row, or fails with an SQLSTATE of class 25, unless statements are committed at once. `None`
-    /// for a database in this process, where `is_alive` tells.
+    /// A query that detects a session which is inside a transaction or has autocommit off: it then returns a row, or
+    /// fails with an SQLSTATE of class 25. `None` for an embedded database, where `is_alive` answers this.
     const IN_TRANSACTION: Option<&str>;
 
-    /// Opens the transaction at depth 0, at this isolation level or the session's default. If the statement also bounds
-    /// the claim's waits, the claim lifts that bound.
+    /// Returns the statement that begins a delivery's own transaction, at this isolation level or the session's
+    /// default. The statement may also set a timeout for the claim's lock waits, which the claim then resets.
     fn begin_with(isolation: Option<Isolation>, wait: Wait) -> SqlStr;
 
-    /// Opens a transaction at depth 0 for deliveries to join.
+    /// Returns the statement that begins an outer transaction, which deliveries then join under savepoints.
     fn begin_outer(isolation: Option<Isolation>) -> SqlStr;
 
-    /// Offers the cheap checks to a delivery that is about to begin its own transaction. Returns the statement that begins
-    /// it in place of [`Transactions::begin_with`], if there is one. `is_plain` says that it has only one key to claim,
-    /// and no bound of its own on the wait.
+    /// Lets a delivery that is about to begin its own transaction use the [`Shortcut`], a cheaper form of the checks.
+    /// Returns the statement to send instead of [`Transactions::begin_with`], if it differs. `is_plain` means that the
+    /// delivery claims only one key, and has no `in_flight` timeout.
     fn take_shortcut(
         _tx_state: &mut Self::TxState,
         _shortcut: Shortcut,
@@ -44,7 +45,8 @@ pub trait Transactions: Claims + Query {
         None
     }
 
-    /// Gives up the cheap checks after their BEGIN has failed. Returns whether to begin again with the full ones.
+    /// Stops using the shortcut after its BEGIN failed. Returns whether the caller should begin again with the full
+    /// checks.
     fn leave_shortcut(_tx_state: &mut Self::TxState, _error: &sqlx::Error) -> bool {
         false
     }
@@ -53,10 +55,11 @@ pub trait Transactions: Claims + Query {
     /// round trips.
     const PIPELINES_BEGIN: bool;
 
-    /// Ends an empty or failed transaction, without changing sqlx's depth.
+    /// The statement that ends an empty or failed transaction on the server. It does not change sqlx's transaction
+    /// depth.
     const END_EMPTY: &str;
 
-    /// The initial state of a delivery that sends BEGIN with its claim.
+    /// Creates the initial transaction state of a delivery that sends BEGIN with its claim.
     fn pipelined(pipelined: PipelinedBegin) -> Self::TxState;
 
     /// Removes the statements that a pipelined connection has prepared. Returns `false` if the server lacks one.
@@ -64,31 +67,34 @@ pub trait Transactions: Claims + Query {
         ready(Ok(true))
     }
 
-    /// Captures the state and sets the write guard, as a claim would, in a transaction that
-    /// [`Transactions::begin_outer`] has opened.
+    /// Captures the transaction state and sets the write guard without making a claim, in a transaction that
+    /// [`Transactions::begin_outer`] opened.
     fn capture_state(
         conn: &mut Self::Connection,
         tx_state: &mut Self::TxState,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Whether a delivery that is dropped half-way closes its connection, because the result of a running statement
-    /// could be mistaken for that of the next one.
+    /// Whether a cancelled delivery must close its connection. Otherwise the result of a statement that is still
+    /// running could be mistaken for the result of the next statement.
     const CLOSES: bool;
 
     /// Whether transactions support isolation levels; otherwise they are always serializable.
     const HAS_LEVELS: bool;
 
-    /// Whether sqlx keeps its depth on this thread, so that a dropped delivery sees how far a running BEGIN or
-    /// SAVEPOINT has raised it. When exactly sqlx raises it differs between patch versions.
+    /// Whether sqlx tracks its transaction depth on the caller's thread, and not on a worker thread. If so, a cancelled
+    /// delivery can read whether an unfinished BEGIN or SAVEPOINT already raised the depth. The exact moment at which
+    /// sqlx raises the depth differs between patch versions.
     const COUNTS_HERE: bool;
 
-    /// Runs after a fresh claim and before the body: from here on, only the delivery itself can commit.
+    /// Sets the *write guard*, which refuses the body's writes if the transaction is lost. It runs after a fresh claim
+    /// and before the body. From then on, only the delivery itself can commit.
     fn guard_writes(
         conn: &mut Self::Connection,
         tx_state: &mut Self::TxState,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Lifts the write guard of a dropped delivery, after whatever is still running on the connection.
+    /// Queues the removal of a dropped delivery's write guard, behind any statement that is still running on the
+    /// connection.
     fn start_lifting_write_guard(_conn: &mut Self::Connection, _tx_state: &mut Self::TxState) {}
 
     /// Seals and commits the transaction that [`Transactions::begin_with`] has opened, and resets sqlx's depth to 0
@@ -98,23 +104,24 @@ pub trait Transactions: Claims + Query {
         conn: &mut Self::Connection,
         tx_state: &mut Self::TxState,
         returns_to_pool: bool,
-    ) -> impl Future<Output = Result<(), Unfinished>> + Send;
+    ) -> impl Future<Output = Result<(), CommitFailure>> + Send;
 
-    /// The session's setting by which the claim has found its table. Empty if there is no such setting.
+    /// Returns the session's setting that determined which claims table was used: the `search_path` on PostgreSQL, or
+    /// the current database on MySQL. It is empty on SQLite.
     fn path(tx_state: &Self::TxState) -> &str;
 
-    /// Proves that the transaction is still the one that [`Transactions::begin_with`] opened, unless the statement that
-    /// stores a value does that itself.
+    /// Fails unless the transaction is still the one that [`Transactions::begin_with`] opened. Does nothing on a
+    /// database where the statement that stores the body's value makes this check itself.
     fn prove(conn: &mut Self::Connection, tx_state: &Self::TxState) -> impl Future<Output = sqlx::Result<()>> + Send;
 
     /// How many transactions can write at the same time.
     const MOST_WRITERS: u32 = u32::MAX;
 
-    /// Makes the transaction that has just begun a group's. From its claim on, a body's COMMIT fails, and the server
-    /// applies the group's limits.
+    /// Marks the transaction that just began as shared by a *group* of deliveries. Once the group has claimed, a COMMIT
+    /// in a body fails, and the server enforces the group's timeouts.
     fn open_group(_tx_state: &mut Self::TxState, _options: GroupOptions) {}
 
-    /// The BEGIN of a group, if it differs from that of a batch.
+    /// Returns the statement that begins a group's transaction, or `None` if the ordinary statement will do.
     fn begin_group(_options: GroupOptions) -> Option<SqlStr> {
         None
     }
@@ -124,15 +131,16 @@ pub trait Transactions: Claims + Query {
         false
     }
 
-    /// After a group's claim, decides whether its bodies may run.
+    /// Checks, after a group's claim, whether its members' bodies may run together. Returns the objection if they may
+    /// not.
     fn begin_turns(
         conn: &mut Self::Connection,
         tx_state: &mut Self::TxState,
         opening: Opening<'_, Self>,
     ) -> impl Future<Output = sqlx::Result<Option<Objection>>> + Send;
 
-    /// Proves after a member's turn that the transaction still has all the group's work, even if the body has returned
-    /// to another member's savepoint. Restores the session for the next member.
+    /// Checks, after one member's body ran, that the transaction still contains the work of all earlier members. The
+    /// body could have rolled back to another member's savepoint. Also restores the session for the next member.
     fn check_turn(
         conn: &mut Self::Connection,
         tx_state: &mut Self::TxState,
@@ -140,21 +148,22 @@ pub trait Transactions: Claims + Query {
         Self::prove(conn, tx_state)
     }
 
-    /// After the last turn, decides whether what the bodies have done may be committed together.
+    /// Checks, after the last member's body ran, whether the group's work may be committed together. Returns the
+    /// objection if it may not.
     fn end_turns(
         conn: &mut Self::Connection,
         tx_state: &Self::TxState,
         survey: &Survey,
     ) -> impl Future<Output = sqlx::Result<Option<Objection>>> + Send;
 
-    /// A query for after the end of a group's transaction: if that was committed, it returns a row and restores the
-    /// session. `None` where a body cannot get around the guard against its COMMIT.
+    /// Returns a query that detects whether a body committed the group's transaction. If so, the query returns a row
+    /// and restores the session. `None` on a database where a body cannot bypass the guard against COMMIT.
     fn commit_probe(_tx_state: &Self::TxState) -> Option<String> {
         None
     }
 
-    /// Inserts the delivery's events, or has the seal do so. The events must not be stored if the delivery's
-    /// transaction is gone.
+    /// Inserts the delivery's events into the outbox, or keeps the INSERT to be sent with the seal. The events must not
+    /// be stored if the delivery's transaction is gone.
     #[cfg(feature = "outbox")]
     fn publish(
         conn: &mut Self::Connection,
@@ -171,10 +180,10 @@ pub trait Transactions: Claims + Query {
 
     /// Commits a transaction at depth 1 that [`Transactions::begin_with`] did not open, and detects, as far as
     /// possible, whether the database has already ended it.
-    fn commit_foreign(conn: &mut Self::Connection) -> impl Future<Output = Result<(), Unfinished>> + Send;
+    fn commit_foreign(conn: &mut Self::Connection) -> impl Future<Output = Result<(), CommitFailure>> + Send;
 
-    /// Runs after a savepoint could not be set at this depth: sqlx may have queued a rollback of more than the
-    /// library's own work. Leaves the transaction as dead as it was.
+    /// Repairs the connection after a SAVEPOINT failed at the depth `outer`. sqlx may have queued a rollback that
+    /// undoes the caller's work too. If the caller's transaction was aborted, it must stay aborted.
     fn after_failed_savepoint(_conn: &mut Self::Connection, _outer: usize) -> impl Future<Output = ()> + Send {
         ready(())
     }
@@ -183,19 +192,19 @@ pub trait Transactions: Claims + Query {
     /// unchanged if it is dropped half-way.
     fn savepoint(conn: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Queues a rollback to this depth, for a savepoint that is dropped.
+    /// Queues a rollback to the depth `outer` without waiting. Called when a savepoint is dropped.
     fn drop_to(conn: &mut Self::Connection, outer: usize) {
         while nesting::depth::<Self>(conn) > outer {
             nesting::start_rollback::<Self>(conn);
         }
     }
 
-    /// Like [`Transactions::drop_to`], for a delivery.
+    /// Like [`Transactions::drop_to`], but called when a delivery is dropped.
     fn drop_delivery(conn: &mut Self::Connection, _tx_state: &mut Self::TxState, outer: usize) {
         Self::drop_to(conn, outer);
     }
 
-    /// Runs before the savepoint of a delivery in the caller's transaction.
+    /// Prepares the connection before a delivery sets its savepoint in the caller's transaction.
     fn before_savepoint(
         _conn: &mut Self::Connection,
         _tx_state: &mut Self::TxState,
@@ -203,10 +212,10 @@ pub trait Transactions: Claims + Query {
         ready(Ok(()))
     }
 
-    /// Makes sure that the transaction cannot be committed, after a rollback to this depth has failed.
+    /// Makes sure that the transaction cannot be committed. Called after a rollback to the depth `outer` failed.
     fn doom(conn: &mut Self::Connection, outer: usize) -> impl Future<Output = ()> + Send;
 
-    /// Rolls back a claim that is not fresh, or that failed. No body has run.
+    /// Rolls back a claim that found an existing row, or that failed. No body ran.
     fn roll_back_claim(
         conn: &mut Self::Connection,
         tx_state: &mut Self::TxState,
@@ -219,8 +228,8 @@ pub trait Transactions: Claims + Query {
         tx_state: &mut Self::TxState,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Rolls back what is open above `outer`, after a body that may have done anything its connection allows. After an
-    /// error, the connection's state is unknown.
+    /// Rolls back to the depth `outer` after the body ran. The body may have misused the connection in any way. If this
+    /// method fails, the connection's state is unknown.
     fn undo(
         conn: &mut Self::Connection,
         tx_state: &mut Self::TxState,
@@ -248,7 +257,7 @@ pub trait Transactions: Claims + Query {
     /// the text's type is `Send`.
     fn run<'a>(conn: &'a mut Self::Connection, sql: impl SqlSafeStr + Send + 'a) -> BoxFuture<'a, sqlx::Result<()>>;
 
-    /// Brings sqlx's depth up to date, if another thread keeps it.
+    /// Waits until sqlx's transaction depth is up to date. Only needed where a worker thread tracks the depth.
     fn settle(_conn: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send {
         ready(Ok(()))
     }
@@ -260,16 +269,16 @@ pub trait Transactions: Claims + Query {
     /// Lowers sqlx's depth to `outer` after the database has ended the transaction on its own.
     fn lower_depth(conn: &mut Self::Connection, outer: usize) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Ends the delivery's own transaction after a claim that lost a conflict, so that the next claim starts like the
-    /// first one.
+    /// Rolls back the delivery's own transaction after its claim lost a conflict, so that the claim can be retried from
+    /// a clean state.
     fn claim_again(
         conn: &mut Self::Connection,
         tx_state: &mut Self::TxState,
         options: ClaimOptions<'_>,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Bounds how long the delivery waits, on a database where BEGIN waits, and returns the session's own bound. A
-    /// failure changes nothing.
+    /// Sets the `in_flight` timeout on a database where BEGIN itself waits for a lock. Returns the session's previous
+    /// timeout if it was changed. A failure leaves the session unchanged.
     fn limit_wait(
         _conn: &mut Self::Connection,
         _in_flight: InFlight,
@@ -277,12 +286,12 @@ pub trait Transactions: Claims + Query {
         ready(Ok(None))
     }
 
-    /// Restores the session's own bound.
+    /// Restores the timeout that [`Transactions::limit_wait`] replaced.
     fn lift_limit(_conn: &mut Self::Connection, _limit: Limit) -> impl Future<Output = sqlx::Result<()>> + Send {
         ready(Ok(()))
     }
 
-    /// Like [`Transactions::lift_limit`], without waiting for it.
+    /// Like [`Transactions::lift_limit`], but only queues the statement.
     fn start_lifting_limit(_conn: &mut Self::Connection, _limit: Limit) {}
 }
 
@@ -290,7 +299,7 @@ pub trait Transactions: Claims + Query {
 pub(crate) async fn roll_back_to<DB: Transactions>(conn: &mut DB::Connection, outer: usize) -> sqlx::Result<()> {
     while nesting::depth::<DB>(conn) > outer {
         if let Err(error) = nesting::rollback::<DB>(conn).await {
-            let is_gone = codes::of(&error) == ErrorClass::NoTransaction || !DB::is_alive(conn).await;
+            let is_gone = codes::classify(&error) == ErrorClass::NoTransaction || !DB::is_alive(conn).await;
             if !is_gone {
                 return Err(error);
             }
@@ -300,32 +309,32 @@ pub(crate) async fn roll_back_to<DB: Transactions>(conn: &mut DB::Connection, ou
     Ok(())
 }
 
-/// The session's own bound for waits.
+/// The session's own lock timeout in milliseconds, saved so that it can be restored.
 #[derive(Debug, Clone, Copy)]
 pub struct Limit(pub(crate) i32);
 
-/// How long the claim may wait for others in total.
+/// How long a claim may wait for other transactions in total.
 #[derive(Debug, Clone, Copy)]
 pub struct Wait {
     pub(crate) in_flight: InFlight,
-    /// The number of claims, whose own work takes time, too.
+    /// The number of claims to insert. The timeout is extended for each, since inserting takes time too.
     pub(crate) claims: usize,
 }
 
-/// The point at which the end of a delivery failed.
+/// The step at which committing a delivery failed.
 #[derive(Debug)]
-pub enum Unfinished {
-    /// At the insert of its events, before the seal.
+pub enum CommitFailure {
+    /// Inserting the delivery's events failed, before the seal.
     Events(sqlx::Error),
-    /// At the seal, whose statements run none of the user's code.
+    /// The seal failed. Its statements run none of the user's code.
     Seal(sqlx::Error),
-    /// At the seal, which the session has lost or never had as a prepared statement. No message is to blame for that.
+    /// The seal could not run, because the session lacks its prepared statement. The message is not at fault.
     Unprepared(sqlx::Error),
-    /// At COMMIT, which also runs deferred constraints and triggers.
+    /// COMMIT failed. It also runs deferred constraints and triggers, so the error may be theirs.
     Commit(sqlx::Error),
     /// There was no transaction to commit.
     Lost,
-    /// At or after COMMIT, so it is unknown whether it took effect.
+    /// The error came during or after COMMIT, so it is unknown whether the commit took effect.
     Unknown(sqlx::Error),
 }
 
@@ -337,21 +346,23 @@ pub enum Unfinished {
 /// BEGIN with its claim, and leaves the count alone at its end. No other code may get hold of such a connection.
 #[derive(Debug, Clone)]
 pub struct PipelinedBegin {
-    /// To be sent in front of the first claim.
+    /// The BEGIN statement, which is sent in front of the first claim.
     pub(crate) begin: SqlStr,
-    pub(crate) prepared: Prepared,
+    pub(crate) prepared: PreparedNames,
 }
 
-/// The names of the statements that were prepared on one connection with SQL's PREPARE. `None` once the server has
-/// disagreed with the list, as it will behind a pooler.
+/// The names of the statements that were prepared on one connection with SQL's PREPARE. The list becomes `None` once
+/// the server's statements turn out to differ from it, as happens behind a pooler. Nothing is prepared after that.
 #[derive(Debug, Clone)]
-pub(crate) struct Prepared(Arc<Mutex<Option<Vec<&'static str>>>>);
+pub(crate) struct PreparedNames(Arc<Mutex<Option<Vec<&'static str>>>>);
 
-impl Prepared {
+impl PreparedNames {
+    /// Creates an empty list, for a connection on which statements may be prepared.
     pub(crate) fn nothing_yet() -> Self {
         Self(Arc::new(Mutex::new(Some(Vec::new()))))
     }
 
+    /// Creates the value for a connection on which nothing may be prepared.
     pub(crate) fn never() -> Self {
         Self(Arc::default())
     }
@@ -361,7 +372,7 @@ impl Prepared {
     }
 }
 
-/// A nonce: a number that no earlier result on any connection of this process contains.
+/// Returns a nonce: a number that no earlier result on any connection of this process contains.
 ///
 /// A connection can return the result of another statement: on PostgreSQL after a COPY that was dropped, on MySQL after
 /// a statement that was cancelled while it was being prepared. So each query that decides something selects a nonce,
@@ -371,7 +382,7 @@ pub(crate) fn next_nonce() -> i64 {
     NUMBER.fetch_add(1, Ordering::Relaxed)
 }
 
-/// A number that no other process is likely to pick.
+/// Returns a number that no other process is likely to pick.
 pub(crate) fn random_number() -> i64 {
     (RandomState::new().hash_one(next_nonce()) >> 1).cast_signed()
 }

@@ -7,16 +7,16 @@ use std::collections::HashSet;
 use sqlx::mysql::MySqlRow;
 use sqlx::{MySql, MySqlConnection, QueryBuilder, Row as _};
 
-use crate::backend::claims::{ClaimKey, ClaimOptions, Claims, Engine, Inserted, Row, Stored, keys};
+use crate::backend::claims::{ClaimKey, ClaimOptions, Claims, Engine, InsertOutcome, Row, StoredClaim, keys};
 use crate::message::version::ClaimedVersion;
-use crate::mysql::claims::statements::{insert, insert_rows, insert_version, proof, update_version};
+use crate::mysql::claims::statements::{VersionNonces, insert, insert_rows, insert_version, proof, update_version};
 use crate::mysql::primaries;
 use crate::mysql::query::{QueryResult, affects_rows, desynced, has_number, is_first, next_nonce, query};
-use crate::mysql::tx_state::{Claimed, TxState, after_claim, before_claim};
+use crate::mysql::tx_state::{ClaimResult, TxState, after_claim, before_claim};
 
-/// To the server's parser, each key of a lookup is a SELECT of its own. Up to this number, statements are kept
-/// prepared: closing one is a command without a result, after which the next one waits some 40 ms for a delayed
-/// acknowledgement.
+/// The maximum number of keys in one lookup, where each key is a SELECT of its own. Statements up to this size are kept
+/// prepared. Closing a statement is slow: the command has no response, so the next command waits about 40 ms for a
+/// delayed TCP acknowledgement.
 const KEYS_OF_A_QUERY: usize = 500;
 
 /// A message has at most two claims: for its id and for its business key.
@@ -32,7 +32,8 @@ impl Claims for MySql {
     const HAS_ENGINES: bool = true;
 
     async fn check_engine(conn: &mut MySqlConnection) -> sqlx::Result<Engine> {
-        // Without a table, `migrate` has to get through: the waiver for several primaries is a comment on the table.
+        // Skip the check for several primaries if there is no table yet. `migrate` must be able to create the table,
+        // because users waive that check with a comment on it.
         let Some(name) = engine(conn).await? else {
             return Ok(Engine::NoTable);
         };
@@ -50,18 +51,19 @@ impl Claims for MySql {
         tx_state: &mut TxState,
         key: &str,
     ) -> sqlx::Result<bool> {
-        let (fresh, duplicate) = (next_nonce(), next_nonce());
+        let fresh = next_nonce();
+        let duplicate = next_nonce();
         let insert = insert(options, key, fresh, duplicate);
         let is_fresh = format!("LAST_INSERT_ID() = {fresh}");
         let (result, nonce) = claim(conn, options, tx_state, &insert, &is_fresh, true).await?;
         let is_fresh = is_first(result.statement(CLAIM)?, fresh, duplicate)?;
-        let claimed = Claimed {
+        let claimed = ClaimResult {
             mark: nonce,
             is_fresh,
             is_one: true,
             proof: Some(proof(options, key, None)),
         };
-        tx_state.set(result.first(nonce)?, options, claimed)?;
+        tx_state.capture(result.first(nonce)?, options, claimed)?;
         Ok(is_fresh)
     }
 
@@ -70,9 +72,9 @@ impl Claims for MySql {
         options: ClaimOptions<'_>,
         tx_state: &mut TxState,
         rows: &[Row<'_>],
-    ) -> sqlx::Result<Inserted> {
+    ) -> sqlx::Result<InsertOutcome> {
         if !options.is_batch && rows.len() <= MOST_OF_A_MESSAGE {
-            return insert_few(conn, options, tx_state, rows).await.map(Inserted::New);
+            return insert_few(conn, options, tx_state, rows).await.map(InsertOutcome::New);
         }
         let mut fresh = Vec::with_capacity(rows.len());
         let mut rest = rows;
@@ -81,10 +83,10 @@ impl Claims for MySql {
             fresh.extend(insert_chunk(conn, options, tx_state, rows).await?);
             rest = others;
         }
-        Ok(Inserted::New(fresh))
+        Ok(InsertOutcome::New(fresh))
     }
 
-    /// A version that may not be the first of its key can only update a claim, not insert one.
+    /// Uses an upsert if the version may be the first of its key. Any other version can only update an existing claim.
     async fn advance(
         conn: &mut MySqlConnection,
         options: ClaimOptions<'_>,
@@ -94,9 +96,17 @@ impl Claims for MySql {
     ) -> sqlx::Result<bool> {
         let is_fresh;
         let (result, nonce) = if version.may_be_first() {
-            let nonces = [next_nonce(), next_nonce(), next_nonce()];
+            let nonces = VersionNonces {
+                inserted: next_nonce(),
+                updated: next_nonce(),
+                refused: next_nonce(),
+            };
             let insert = insert_version(options, key, version, nonces);
-            let [inserted, updated, refused] = nonces;
+            let VersionNonces {
+                inserted,
+                updated,
+                refused,
+            } = nonces;
             let condition = format!("LAST_INSERT_ID() IN ({inserted}, {updated})");
             let (result, nonce) = claim(conn, options, tx_state, &insert, &condition, true).await?;
             let done = result.statement(CLAIM)?;
@@ -105,31 +115,32 @@ impl Claims for MySql {
         } else {
             let applied = next_nonce();
             let update = update_version(options, key, version, applied);
-            // The nonce may be set by a row that another condition then rejects.
+            // Test the row count instead of the nonce, because the server may set the nonce for a row that another
+            // condition then rejects.
             let (result, nonce) = claim(conn, options, tx_state, &update, "ROW_COUNT() > 0", true).await?;
             is_fresh = affects_rows(result.statement(CLAIM)?, applied)? > 0;
             (result, nonce)
         };
-        let claimed = Claimed {
+        let claimed = ClaimResult {
             mark: nonce,
             is_fresh,
             is_one: true,
             proof: Some(proof(options, key, Some(version))),
         };
-        tx_state.set(result.first(nonce)?, options, claimed)?;
+        tx_state.capture(result.first(nonce)?, options, claimed)?;
         Ok(is_fresh)
     }
 
-    /// A locking read, which sees what is committed even if the transaction has an older snapshot. Only the claims with
-    /// these keys are locked.
+    /// Uses a locking read, which sees committed claims even if the transaction has an older snapshot. Only the claims
+    /// with these keys are locked.
     async fn read(
         conn: &mut MySqlConnection,
         options: ClaimOptions<'_>,
         claim_keys: &[ClaimKey<'_>],
-    ) -> sqlx::Result<Vec<Stored>> {
+    ) -> sqlx::Result<Vec<StoredClaim>> {
         let columns = "claim.version, claim.fingerprint, claim.result";
         let stored = |row: &MySqlRow| {
-            Ok(Stored {
+            Ok(StoredClaim {
                 key: text(row.try_get("found")?)?,
                 version: row.try_get("version")?,
                 fingerprint: row.try_get("fingerprint")?,
@@ -147,7 +158,7 @@ impl Claims for MySql {
         json: &str,
     ) -> sqlx::Result<u64> {
         let mut rows = 0;
-        // One by one, since a search for several may lock the rows that it passes.
+        // Update the claims one by one, since a search for several keys may lock other rows that it passes.
         for key in keys(claim_keys) {
             let nonce = next_nonce();
             let done = sqlx::query(STORE)
@@ -164,8 +175,8 @@ impl Claims for MySql {
     }
 }
 
-/// How many of the first rows fit into one statement, whose text must fit into a packet: the smallest default of
-/// `max_allowed_packet` is 4 MB.
+/// Returns how many of the first rows fit into one statement. Its text must fit into a packet, and the smallest default
+/// of `max_allowed_packet` is 4 MB.
 fn rows_of_a_statement(rows: &[Row<'_>]) -> usize {
     const BYTES_OF_A_STATEMENT: usize = 1 << 20;
     let mut bytes = 0;
@@ -176,8 +187,8 @@ fn rows_of_a_statement(rows: &[Row<'_>]) -> usize {
     fits.count().clamp(1, rows.len())
 }
 
-/// Inserts the claims of one message, one after the other. The "last insert id" is the nonce followed by a bit for each
-/// claim, which is set if the claim already existed.
+/// Inserts the claims of one message, and returns whether each is new. The statement reports this through its "last
+/// insert id", which is a nonce followed by one bit for each claim. The bit is set if the claim already existed.
 async fn insert_few(
     conn: &mut MySqlConnection,
     options: ClaimOptions<'_>,
@@ -201,45 +212,49 @@ async fn insert_few(
     let fresh: Vec<bool> = (1..=rows.len())
         .map(|position| bits >> (rows.len() - position) & 1 == 0)
         .collect();
-    let claimed = Claimed {
+    let claimed = ClaimResult {
         mark: nonce,
         is_fresh: fresh.iter().all(|&is_fresh| is_fresh),
         is_one: false,
         proof: rows.first().map(|row| proof(options, row.place.key, None)),
     };
-    tx_state.set(result.first(nonce)?, options, claimed)?;
+    tx_state.capture(result.first(nonce)?, options, claimed)?;
     Ok(fresh)
 }
 
-/// Inserts the claims of a batch. Existing claims count how often they were met, which distinguishes them from new
-/// ones, where the count is null.
+/// Inserts the claims of a batch, and returns whether each is new. The statement increments `repeats` in claims that
+/// already exist, so the new claims are those in which that column is still null.
 async fn insert_chunk(
     conn: &mut MySqlConnection,
     options: ClaimOptions<'_>,
     tx_state: &mut TxState,
     rows: &[Row<'_>],
 ) -> sqlx::Result<Vec<bool>> {
-    let (inserted, met) = (next_nonce(), next_nonce());
+    let inserted = next_nonce();
+    let met = next_nonce();
     let head = insert_rows(options, rows, |_| inserted.to_string());
     let insert =
         format!("{head} repeats = IF(LAST_INSERT_ID({met}) > 0, COALESCE(processed_messages.repeats, 0) + 1, 0)");
     let all_are_new = format!("ROW_COUNT() = {}", rows.len());
     let (result, nonce) = claim(conn, options, tx_state, &insert, &all_are_new, false).await?;
     let done = result.statement(CLAIM)?;
-    // The "last insert id" is the nonce of the last row.
+    // Check that the result belongs to this statement: its "last insert id" must be the nonce that the last row set.
     is_first(done, inserted, met)?;
-    // An updated row counts twice.
+    // MySQL counts an updated row twice, so the count equals the number of rows only if all were inserted.
     let are_new = usize::try_from(done.rows_affected()).ok() == Some(rows.len());
-    let claimed = Claimed {
+
+    let claimed = ClaimResult {
         mark: nonce,
         is_fresh: are_new,
         is_one: false,
         proof: None,
     };
-    tx_state.set(result.first(nonce)?, options, claimed)?;
+    tx_state.capture(result.first(nonce)?, options, claimed)?;
     if are_new {
         return Ok(vec![true; rows.len()]);
     }
+
+    // Some claims already existed, so read `repeats` to find out which.
     let keys: Vec<&str> = rows.iter().map(|row| row.place.key).collect();
     let persistent = options.persistent && rows.len() <= KEYS_OF_A_QUERY;
     let if_fresh = |row: &MySqlRow| match row.try_get::<Option<u32>, _>("repeats")? {
@@ -279,9 +294,9 @@ async fn look_up<T>(
     Ok(found)
 }
 
-/// Selects claims together with a nonce, which is returned for every key, even without a claim. The keys are looked up
-/// one by one: a search for a list of them may scan a small table and lock every claim that it passes, which deadlocks
-/// with other batches.
+/// Builds a query for these claims. It returns a row with the nonce for every key, even one without a claim. The keys
+/// are looked up one by one, because a search for a list may scan a small table and lock every claim that it passes,
+/// which deadlocks with other batches.
 fn select(columns: &str, nonce: u64, options: ClaimOptions<'_>, keys: &[&str]) -> QueryBuilder<MySql> {
     let mut select = QueryBuilder::new("SELECT CAST(");
     select
@@ -311,8 +326,9 @@ const CLAIM: usize = 2;
 
 const UNKNOWN_VARIABLE: u16 = 1193;
 
-/// Claims under the write guard, which stays set if the SQL condition `is_fresh` holds. Returns the result and its
-/// nonce.
+/// Sends the statement `claim` in one packet with the statements that set the write guard. The guard stays set if the
+/// SQL condition `is_fresh` holds afterwards. `is_one` says that the delivery has only one claim to make. Returns the
+/// packet's result and its nonce.
 async fn claim(
     conn: &mut MySqlConnection,
     options: ClaimOptions<'_>,
@@ -323,21 +339,33 @@ async fn claim(
 ) -> sqlx::Result<(QueryResult, u64)> {
     let nonce = next_nonce();
     let start = tx_state.begin();
+    // How many statements begin the transaction. Their results are removed below.
     let mut before = start.matches(';').count();
     let begin = |asks_for_cluster| before_claim(nonce, options.joins, options.in_flight, asks_for_cluster);
     let end = after_claim(is_fresh, nonce, options, is_one);
+
     let claimed = async {
         let shortcut = tx_state.shortcut.as_ref();
         let mut result = query(conn, format!("{start}{}{claim}{end}", begin(shortcut.is_some()))).await;
-        let lacks_galera = result.error.as_ref().is_some_and(|it| has_number(it, UNKNOWN_VARIABLE));
-        if let Some(shortcut) = shortcut.filter(|_| lacks_galera && result.done.len() == before) {
+        let lacks_galera = result
+            .error
+            .as_ref()
+            .is_some_and(|error| has_number(error, UNKNOWN_VARIABLE));
+        // A MariaDB that was built without Galera rejects the question about the cluster. Remember that, and retry
+        // without the question. The transaction already began, so BEGIN is not sent again.
+        if let Some(shortcut) = shortcut
+            && lacks_galera
+            && result.done.len() == before
+        {
             shortcut.refuse();
-            (result, before) = (query(conn, format!("{}{claim}{end}", begin(false))).await, 0);
+            result = query(conn, format!("{}{claim}{end}", begin(false))).await;
+            before = 0;
         }
         let result = result.whole(nonce, before + 5)?;
         primaries::check_claim(conn, result.first(nonce)?).await?;
         Ok(result)
     };
+
     match claimed.await {
         Ok(mut result) => {
             result.done.drain(..before);
@@ -351,7 +379,8 @@ async fn claim(
     }
 }
 
-/// The storage engine of the table of claims, if it exists. Waits at most one second for a lock on the table.
+/// Returns the storage engine of the claims table, or `None` if the table does not exist. Waits at most one second for
+/// a lock on the table.
 pub(crate) async fn engine(conn: &mut MySqlConnection) -> sqlx::Result<Option<String>> {
     let engine: Option<Option<String>> = sqlx::query_scalar(
         "/*M!100100 SET STATEMENT lock_wait_timeout = 1 FOR */ SELECT /*+ SET_VAR(lock_wait_timeout = 1) */ CAST(engine AS CHAR) FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = 'processed_messages'",

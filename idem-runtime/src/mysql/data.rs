@@ -9,7 +9,8 @@ use crate::mysql::query::{self, QueryResult, next_nonce};
 
 const SLOTS: usize = 64;
 
-/// Sets a nonce and all slots, so one prepared statement serves for any data, and leaves nothing of earlier data behind.
+/// Sets a nonce and all slots. Always setting every slot lets one prepared statement serve for any data, and clears
+/// earlier data.
 static STAGE: LazyLock<String> = LazyLock::new(|| {
     let slots = (1..=SLOTS).map(|slot| format!("@idem_data_{slot} = CAST(? AS BINARY)"));
     format!("SET @idem_data = ?, {}", slots.collect::<Vec<_>>().join(", "))
@@ -30,8 +31,8 @@ pub(super) async fn query(conn: &mut MySqlConnection, statements: String) -> Que
             };
         }
     };
-    // On a desynchronized connection, the staging may have failed unnoticed. This sum then overflows, and stops the packet
-    // before it commits other data.
+    // Check the staged nonce first, because on a desynchronized connection the staging may have failed unnoticed. If
+    // the nonce differs, this sum overflows, which stops the packet before it commits the wrong data.
     let check = format!("SET @idem_data = ~0 + (IFNULL(@idem_data, 0) <> {nonce})");
     let mut result = query::query(conn, format!("{check}; {statements}")).await;
     if !result.done.is_empty() {
@@ -40,9 +41,11 @@ pub(super) async fn query(conn: &mut MySqlConnection, statements: String) -> Que
     result
 }
 
-/// Sends the data of these statements, if they have any, and returns the statements that read it. The staging has no
-/// result, so check a nonce before sending those. A cluster may drop an error while the staging is prepared, so prove only
-/// afterwards that the transaction is open.
+/// Sends the data of these statements, if they have any, and returns the statements that read it.
+///
+/// The staging returns no result, so the caller must check a nonce before sending the returned statements. The caller
+/// must also check that the transaction is open only after this call, because a cluster may drop an error while the
+/// staging is prepared.
 pub(super) async fn stage(conn: &mut MySqlConnection, statements: String, nonce: u64) -> sqlx::Result<String> {
     if !data::is_in(&statements) {
         return Ok(statements);
@@ -57,6 +60,7 @@ pub(super) async fn stage(conn: &mut MySqlConnection, statements: String, nonce:
     Ok(packed.statements)
 }
 
+/// Returns the SQL expression that reads a staged value.
 fn read(place: Place) -> String {
     // With `sql_mode = ORACLE`, an empty substring is null.
     if place.length == 0 {

@@ -1,10 +1,11 @@
-//! What keeps the members of a group from harming each other on MySQL and MariaDB.
+//! Keeps the members of a group, which share one transaction, from harming each other on MySQL and MariaDB.
 //!
 //! A group's transaction is an XA transaction, in which COMMIT, ROLLBACK and every statement that commits implicitly
 //! fail: <https://dev.mysql.com/doc/refman/8.4/en/xa-states.html>. It is never prepared, so it ends with its connection.
 //!
-//! So a body can harm a neighbour only by changing the session, or by returning to the neighbour's savepoint. MariaDB counts
-//! the statements that do so. If that count is the same after the last turn as before the first, no turn needs a check.
+//! So a body can harm another member only by changing the session, or by rolling back to that member's savepoint.
+//! MariaDB counts the statements that can do so. If that count is unchanged after the last body, no check is needed
+//! between the bodies.
 //!
 //! A group locks rows in the order of its members, so it could deadlock with a client that keeps to the application's order.
 //! The server would end the smaller transaction, which is the client's. On MariaDB, only the first member therefore waits for
@@ -30,41 +31,46 @@ const CLUSTER: Kind = Kind {
     remedy: "use `each` for batches",
 };
 
+/// The state of a group's XA transaction.
 #[derive(Debug)]
 pub(crate) struct GroupXid {
     /// The transaction's id, as a constant.
     pub(crate) xid: String,
-    /// Replaces the empty transaction that sqlx has begun.
+    /// The statements that end the empty transaction which sqlx began, set the group's timeouts, and start the XA
+    /// transaction.
     pub(crate) begin: String,
     pub(crate) options: GroupOptions,
-    /// What the counts have to be after the last turn. `None` if the server does not say.
+    /// The values that the counters must have after the last body. `None` if the server does not report them.
     expected: Option<Counts>,
-    /// Selects [`Counts::claimed_at`]. Empty until the turns begin.
+    /// The query for [`Counts::claimed_at`]. It is empty until the first body is about to run.
     claim: String,
     waits_for_locks: bool,
 }
 
-/// What a session has done so far, also within a stored program or a prepared statement. FLUSH STATUS would reset the
-/// counts, but commits implicitly. <https://mariadb.com/kb/en/server-status-variables/>
+/// Counters of what a session has done so far, including inside stored programs and prepared statements. A body cannot
+/// reset them, because FLUSH STATUS commits implicitly, which fails in an XA transaction.
+/// <https://mariadb.com/kb/en/server-status-variables/>
 #[derive(Debug)]
 struct Counts {
     /// How often it has run SET, USE or ROLLBACK TO.
     changes: u64,
     /// How often a storage engine has rolled back a statement, as it does after a lock timeout.
     failures: u64,
-    /// The time of one of the group's claims. With a lock timeout of zero, MariaDB 10.11 answers SKIP LOCKED by rolling back
-    /// the whole transaction, which it does not count, and which leaves the savepoints in place.
+    /// The time of one of the group's claims, which is read to check that the claim still exists. With a lock timeout
+    /// of zero, MariaDB 10.11 answers SKIP LOCKED by rolling back the whole transaction. It does not count that
+    /// rollback, and leaves the savepoints in place.
     claimed_at: Option<String>,
 }
 
-/// Continues a SET, and restores the session's own limits.
+/// Assignments, to be appended to a SET, that restore the session's own timeouts.
 pub(crate) const LIFT_LIMITS: &str = ", SESSION wait_timeout = @idem_idle, SESSION innodb_lock_wait_timeout = @idem_lock, \
     SESSION /*M!100100 max_statement_time *//*!50720 max_execution_time */ = @idem_time";
 
 impl GroupXid {
     /// `level` is empty, or a statement that sets the isolation level.
     pub(crate) fn new(options: GroupOptions, level: &str) -> Self {
-        let (xid, seconds) = (format!("'idem-{}'", random_number()), options.backstop().as_secs());
+        let xid = format!("'idem-{}'", random_number());
+        let seconds = options.backstop().as_secs();
         let begin = format!(
             "ROLLBACK AND NO CHAIN NO RELEASE; \
              SET @idem_idle = @@SESSION.wait_timeout, @idem_lock = @@SESSION.innodb_lock_wait_timeout, \
@@ -84,6 +90,7 @@ impl GroupXid {
         }
     }
 
+    /// Checks the isolation level and the database's tables before the first body runs, and reads the initial counters.
     pub(crate) async fn begin_turns(
         &mut self,
         conn: &mut MySqlConnection,
@@ -93,7 +100,7 @@ impl GroupXid {
         let (level, is_mariadb) = session(conn).await?;
         let level = self.options.isolation.map_or(level, |own| format!("{own:?}"));
         if MySql::keeps_snapshot(&level) {
-            return Ok(Some(Objection::Hazard(Kind::ISOLATION.of(level))));
+            return Ok(Some(Objection::Hazard(Kind::ISOLATION.hazard(level))));
         }
         if opening.survey.is_due() {
             if let Some(hazard) = tables(conn).await?.pop() {
@@ -101,18 +108,28 @@ impl GroupXid {
             }
             opening.survey.finish();
         }
-        let [consumer, key] = [opening.consumer, opening.key].map(|text| constant(text.as_bytes()));
+
+        let consumer = constant(opening.consumer.as_bytes());
+        let key = constant(opening.key.as_bytes());
         self.claim = format!(
             "SELECT CAST(processed_at AS CHAR) FROM {schema}processed_messages WHERE consumer = {consumer} AND message_id = {key}"
         );
         if is_mariadb {
             self.expected = counts(conn, &self.claim, "DO 0").await?;
         }
-        self.options.checks_turns |= self.expected.is_none();
-        Ok((self.expected.is_none() && !self.options.has_one_lane).then_some(Objection::NeedsOneLane))
+
+        // Without the counters, each body needs a check, and all members wait for locks, so they must share a lane.
+        if self.expected.is_none() {
+            self.options.checks_turns = true;
+            if !self.options.has_one_lane {
+                return Ok(Some(Objection::NeedsOneLane));
+            }
+        }
+        Ok(None)
     }
 
-    /// Makes statements fail instead of waiting for a row, if the counts can reveal a body that has ignored that error.
+    /// Sets the lock timeout to zero after the first body, so that later members fail instead of waiting for a row. It
+    /// does so only if the counters are available, since they reveal a body that ignored such an error.
     pub(crate) async fn stop_waiting(&mut self, conn: &mut MySqlConnection) -> sqlx::Result<()> {
         if let Some(expected) = &mut self.expected
             && std::mem::take(&mut self.waits_for_locks)
@@ -123,11 +140,13 @@ impl GroupXid {
         Ok(())
     }
 
+    /// Compares the counters after the last body with the expected values. Fails if a body may have ignored a lock
+    /// timeout.
     pub(crate) async fn end_turns(&self, conn: &mut MySqlConnection) -> sqlx::Result<Option<Objection>> {
         let Some(expected) = &self.expected else {
             return Ok(None);
         };
-        // The group's events may have to wait for the outbox's gate.
+        // Also restore the lock timeout, because inserting the group's events may have to wait for the outbox's gate.
         let now = counts(conn, &self.claim, "SET SESSION innodb_lock_wait_timeout = @idem_lock").await?;
         if !self.options.checks_turns && now.as_ref().is_none_or(|now| now.changes != expected.changes) {
             return Ok(Some(Objection::NeedsChecks));
@@ -140,7 +159,8 @@ impl GroupXid {
         Ok(None)
     }
 
-    /// Also releases the named locks of an interrupted body, which may run again before its connection has been closed.
+    /// Returns the statements that roll back the XA transaction. They also release the named locks of an interrupted
+    /// body, because that body may be retried before this connection is closed.
     pub(crate) fn rollback(&self) -> String {
         let unlock = if self.claim.is_empty() {
             ""
@@ -151,7 +171,7 @@ impl GroupXid {
     }
 }
 
-/// Reads the counts, and then runs this statement.
+/// Reads the counters, and then runs the statement `then`. Returns `None` if the server does not report the counters.
 async fn counts(conn: &mut MySqlConnection, claim: &str, then: &str) -> sqlx::Result<Option<Counts>> {
     let nonce = next_nonce();
     let select = format!(
@@ -195,21 +215,22 @@ async fn tables(conn: &mut MySqlConnection) -> sqlx::Result<Vec<Hazard>> {
     let mut hazards = Vec::new();
     for (kind, select) in [(ENGINE, WITHOUT_TRANSACTIONS), (Kind::HISTORY, VERSIONED)] {
         for row in MySql::query(conn, select.to_owned()).await?.rows {
-            hazards.push(kind.of(row.text(0)?));
+            hazards.push(kind.hazard(row.text(0)?));
         }
     }
     Ok(hazards)
 }
 
+/// Returns the session's isolation level and the hazards, for the doctor.
 pub(crate) async fn examine(conn: &mut MySqlConnection) -> sqlx::Result<(String, Vec<Hazard>)> {
     const GALERA: &str = "SHOW VARIABLES WHERE variable_name = 'wsrep_on' AND value = 'ON'";
     let (level, is_mariadb) = session(conn).await?;
     let mut hazards = tables(conn).await?;
     if !is_mariadb {
-        hazards.push(Kind::LANES.of("MySQL"));
+        hazards.push(Kind::LANES.hazard("MySQL"));
     }
     if !MySql::query(conn, GALERA.to_owned()).await?.rows.is_empty() {
-        hazards.push(CLUSTER.of("wsrep_on"));
+        hazards.push(CLUSTER.hazard("wsrep_on"));
     }
     Ok((level, hazards))
 }

@@ -5,7 +5,7 @@
 
 use crate::backend::inbox::{InboxQueries, InboxSql};
 
-/// Under `sql_safe_updates`, MariaDB refuses these forms of UPDATE and DELETE.
+/// Turns `sql_safe_updates` off for one statement, because MariaDB would refuse these forms of UPDATE and DELETE.
 const ALLOW: &str = "/*M!100102 SET STATEMENT sql_safe_updates = 0 FOR */";
 
 impl InboxQueries for sqlx::MySql {

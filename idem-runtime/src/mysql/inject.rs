@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection};
 
-use crate::backend::inject::{Inject, Injected, Injector};
+use crate::backend::inject::{Inject, Injection, Injector};
 use crate::backend::transactions::Transactions as _;
 
 const REFUSE: &str = "IF @idem_left IS NOT NULL THEN \
@@ -40,12 +40,12 @@ impl Injector for MySqlConnection {
 
     /// CREATE TRIGGER commits (<https://dev.mysql.com/doc/refman/8.4/en/implicit-commit.html>), so the triggers are created
     /// beforehand, for all sessions, and only act if a session variable is set. MySQL only has row triggers.
-    fn set_up(&mut self) -> Injected<'_> {
+    fn set_up(&mut self) -> Injection<'_> {
         Box::pin(async move {
-            // Triggers affect all sessions, so only one proof at a time has them in this database. The lock ends with the
-            // connection.
+            // Triggers affect all sessions, so take a lock that lets only one test at a time install them in this
+            // database. The lock ends with the connection.
             MySql::run(self, LOCK).await?;
-            // Removes what an interrupted proof has left behind.
+            // Remove any triggers that an interrupted test left behind.
             self.clean_up().await?;
             let tables: Vec<String> = sqlx::query_scalar(TABLES).fetch_all(&mut *self).await?;
             for (at, table) in tables.iter().enumerate() {
@@ -61,7 +61,7 @@ impl Injector for MySqlConnection {
         })
     }
 
-    fn clean_up(&mut self) -> Injected<'_> {
+    fn clean_up(&mut self) -> Injection<'_> {
         Box::pin(async move {
             let triggers: Vec<String> = sqlx::query_scalar(TRIGGERS).fetch_all(&mut *self).await?;
             for trigger in triggers {
@@ -71,14 +71,14 @@ impl Injector for MySqlConnection {
         })
     }
 
-    fn refuse_write<'a>(&'a mut self, number: u32, _: &'a BTreeSet<String>) -> Injected<'a> {
+    fn refuse_write<'a>(&'a mut self, number: u32, _: &'a BTreeSet<String>) -> Injection<'a> {
         Box::pin(async move {
             let set = format!("SET @idem_number = {number}, @idem_left = {number}");
             MySql::run(self, AssertSqlSafe(set)).await
         })
     }
 
-    fn allow_writes(&mut self) -> Injected<'_, u32> {
+    fn allow_writes(&mut self) -> Injection<'_, u32> {
         Box::pin(async move {
             const WRITES: &str = "SELECT CAST(@idem_number - @idem_left AS UNSIGNED)";
             let writes: u64 = sqlx::query_scalar(WRITES).fetch_one(&mut *self).await?;
@@ -87,7 +87,7 @@ impl Injector for MySqlConnection {
         })
     }
 
-    fn remove_claim<'a>(&'a mut self, consumer: &'a str, key: &'a str) -> Injected<'a> {
+    fn remove_claim<'a>(&'a mut self, consumer: &'a str, key: &'a str) -> Injection<'a> {
         Box::pin(async move {
             const FORGET: &str = "DELETE FROM processed_messages WHERE consumer = ? AND message_id = ?";
             let forget = sqlx::query(FORGET).bind(consumer.as_bytes()).bind(key.as_bytes());

@@ -85,7 +85,7 @@ impl Inspect for MySql {
             findings.push(Finding::view("processed_messages"));
             return Ok(false);
         }
-        let columns = columns.iter().map(Column::of).collect::<Result<Vec<_>, _>>()?;
+        let columns = columns.iter().map(Column::from_row).collect::<Result<Vec<_>, _>>()?;
         let names: Vec<String> = columns.iter().map(|column| column.name.clone()).collect();
         if let Some(foreign) = Finding::foreign(&names) {
             findings.push(foreign);
@@ -171,7 +171,9 @@ async fn session(conn: &mut MySqlConnection, findings: &mut Vec<Finding>) -> sql
     if !["localhost", "127.0.0.1", "::1"].contains(&host.as_str()) {
         findings.extend(lost_machines::find(conn).await?);
     }
-    let (autocommit, flush, read_only): (i64, i64, i64) = (row.try_get(0)?, row.try_get(1)?, row.try_get(2)?);
+    let autocommit: i64 = row.try_get(0)?;
+    let flush: i64 = row.try_get(1)?;
+    let read_only: i64 = row.try_get(2)?;
     if autocommit != 1 {
         findings.push(Finding::error(
             "isolation",
@@ -200,8 +202,9 @@ async fn session(conn: &mut MySqlConnection, findings: &mut Vec<Finding>) -> sql
             "upgrade to MySQL 8.0 or MariaDB 10.6, or remove old claims by other means, while no consumer runs",
         ));
     }
-    let (format, logs): (String, i64) = (row.try_get(4)?, row.try_get(5)?);
-    if logs != 0 && format.eq_ignore_ascii_case("STATEMENT") {
+    let binlog_format: String = row.try_get(4)?;
+    let log_bin: i64 = row.try_get(5)?;
+    if log_bin != 0 && binlog_format.eq_ignore_ascii_case("STATEMENT") {
         findings.push(Finding::warning(
             "pruner",
             "`binlog_format` is STATEMENT, with which the server refuses the pruner's transactions (READ COMMITTED)",
@@ -211,7 +214,7 @@ async fn session(conn: &mut MySqlConnection, findings: &mut Vec<Finding>) -> sql
     Ok(())
 }
 
-/// Understands versions such as `8.0.36` and `10.11.6-MariaDB-0+deb12u1`.
+/// Whether a server of this version supports SKIP LOCKED. Versions look like `8.0.36` or `10.11.6-MariaDB-0+deb12u1`.
 fn knows_skip_locked(version: &str) -> bool {
     let mut numbers = version
         .split(['.', '-'])

@@ -60,8 +60,10 @@ impl Operations for MySql {
                     Operator::<Self>::time("newest"),
                     Self::SYNTAX.text(&name)
                 );
-                let (ends, within_last) = (operator.row(&ends).await?, Self::OPERATOR_SQL.within_last);
-                (found.oldest, found.newest) = (time(&*ends, 0)?, time(&*ends, 2)?);
+                let ends = operator.row(&ends).await?;
+                let within_last = Self::OPERATOR_SQL.within_last;
+                found.oldest = time(&*ends, 0)?;
+                found.newest = time(&*ends, 2)?;
                 found.last_hour = planned(pool, &name, BY_TIME, &within_last("hour")).await?;
                 found.last_day = planned(pool, &name, BY_TIME, &within_last("day")).await?;
             }
@@ -71,7 +73,8 @@ impl Operations for MySql {
     }
 }
 
-/// How many rows the planner expects. For a range of an index, InnoDB looks into the index, not into its statistics.
+/// Returns how many of the consumer's rows the planner expects to meet the condition. For an index range, InnoDB
+/// estimates this by probing the index, and not from its statistics.
 async fn planned(pool: &MySqlPool, consumer: &str, index: &str, condition: &str) -> sqlx::Result<Option<u64>> {
     let sql =
         format!("EXPLAIN SELECT 1 FROM processed_messages FORCE INDEX ({index}) WHERE consumer = ? AND {condition}");

@@ -21,11 +21,13 @@ pub(crate) const SERVER: &str = "/*M!100000 NULL *//*!50720 CONCAT(@@server_uuid
 /// millisecond.
 const TRUSTED: Duration = Duration::from_secs(1);
 
-/// The databases that passed, each with the time of the check. There is no time if the server lacks the plugin: should
-/// it join a group later, the other primaries still refuse.
+/// The databases that passed the check, each with the time of the check. The time is `None` if the server lacks the
+/// Group Replication plugin, and that result never expires: if the server joins a group later, the other primaries
+/// still refuse claims.
 static PASSED: Mutex<BTreeMap<Vec<u8>, Option<Instant>>> = Mutex::new(BTreeMap::new());
 
-/// Fails with [`Unfit::Primaries`] if the group has several primaries, and the table of claims has no waiver.
+/// Fails with [`Unfit::Primaries`] if the group has several primaries, unless the claims table waives the check with
+/// the comment `idem: one writer`.
 pub(crate) async fn check(conn: &mut MySqlConnection) -> sqlx::Result<()> {
     has_plugin(conn).await.map(drop)
 }
@@ -41,13 +43,14 @@ pub(crate) async fn check_claim(conn: &mut MySqlConnection, row: &MySqlRow) -> s
     }
     let checked_at = Instant::now();
     let has_plugin = Box::pin(has_plugin(conn)).await?;
-    passed().insert(server.to_vec(), has_plugin.then_some(checked_at));
+    let trusted_since = if has_plugin { Some(checked_at) } else { None };
+    passed().insert(server.to_vec(), trusted_since);
     Ok(())
 }
 
 /// Does the work of [`check`], and returns whether the server has the plugin.
 async fn has_plugin(conn: &mut MySqlConnection) -> sqlx::Result<bool> {
-    // Selecting the variable would fail without the plugin.
+    // Use SHOW, because selecting the variable would fail without the plugin.
     const MODE: &str = "SHOW GLOBAL VARIABLES LIKE 'group_replication_single_primary_mode'";
     const WAIVER: &str = "SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE() \
         AND table_name = 'processed_messages' AND table_comment LIKE '%idem: one writer%'";

@@ -4,22 +4,22 @@ use std::time::Duration;
 
 use sqlx::{MySql, MySqlConnection};
 
-use crate::backend::probe::{Fate, Probe, Probed, TransactionId};
+use crate::backend::probe::{Fate, Probe, ProbeResult, TransactionId};
 use crate::backend::query::Query as _;
 use crate::mysql::query::desynced;
 use crate::mysql::tx_state::{SERVER_NAME, TxState};
 
 impl Probe for MySql {
     fn transaction_id(tx_state: &TxState) -> Option<TransactionId> {
-        tx_state.set.as_ref()?.id.clone()
+        tx_state.captured.as_ref()?.id.clone()
     }
 
     async fn probe(
         conn: &mut MySqlConnection,
         transaction: Option<(&TransactionId, Duration)>,
-    ) -> sqlx::Result<Option<Probed>> {
+    ) -> sqlx::Result<Option<ProbeResult>> {
         let session = transaction.map_or(0, |(id, _)| id.number);
-        // A proxy that splits reads from writes sends a transaction to the primary.
+        // Run the probe in a transaction, so that a proxy which splits reads from writes sends it to the primary.
         let select = (Self::SYNTAX.committed)(&format!(
             "SELECT {SERVER_NAME}, EXISTS (SELECT 1 FROM information_schema.processlist WHERE id = {session}); \
              SHOW GLOBAL STATUS WHERE Variable_name IN ('Uptime', 'wsrep_cluster_size', 'wsrep_cluster_conf_id')"
@@ -27,7 +27,9 @@ impl Probe for MySql {
         let rows = Self::query(conn, select).await?.rows;
         let (first, variables) = rows.split_first().ok_or_else(desynced)?;
         let status = |name: &str| -> u64 {
-            let row = variables.iter().find(|row| row.text(0).is_ok_and(|it| it == name));
+            let row = variables
+                .iter()
+                .find(|row| row.text(0).is_ok_and(|variable| variable == name));
             row.and_then(|row| row.text(1).ok()?.parse().ok()).unwrap_or_default()
         };
         let name = first.text(0)?;
@@ -39,12 +41,13 @@ impl Probe for MySql {
             Some(_) if first.number(1)? == 1 => Fate::Open,
             Some(_) => Fate::Ended,
         };
-        // A balancer may lead to any node of a Galera cluster, so the cluster is the server until its members change.
+        // Treat a whole Galera cluster as one server until its membership changes, because a load balancer may route
+        // each probe to another node.
         let server = if is_cluster {
             status("wsrep_cluster_conf_id").to_string()
         } else {
             name
         };
-        Ok(Some(Probed { server, fate }))
+        Ok(Some(ProbeResult { server, fate }))
     }
 }

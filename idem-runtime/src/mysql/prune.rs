@@ -4,15 +4,17 @@ use sqlx::mysql::{MySqlArguments, MySqlRow};
 use sqlx::{MySql, MySqlConnection, QueryBuilder, Row as _};
 
 use crate::backend::prune::report::Due;
-use crate::backend::prune::{Bounds, Chunk, ConsumerClaims, Prune, PruneSql, Removed, Scope, Taken, Takes, check_type};
+use crate::backend::prune::{
+    Bounds, Chunk, ChunkResult, ClaimWindow, ConsumerClaims, Prune, PruneSql, RemovedClaim, Scope, Takes, check_type,
+};
 use crate::backend::query::Query as _;
 use crate::backend::transactions::Transactions as _;
 use crate::mysql::claims::text;
 
-/// The server's parser sees each key as its own SELECT, so their number is limited.
+/// The maximum number of keys in one statement. It is limited because each key is a SELECT of its own.
 const KEYS_OF_A_STATEMENT: usize = 500;
 
-/// A time for people to read, in UTC whatever the session's time zone.
+/// Formats a time in RFC 3339, in UTC, whatever the session's time zone is.
 macro_rules! utc {
     ($time:literal) => {
         concat!(
@@ -23,8 +25,8 @@ macro_rules! utc {
     };
 }
 
-/// The claims of a consumer that are past their window. Versions belong to their aggregates and are never taken, and
-/// business keys begin with a bar.
+/// The FROM and WHERE clauses for one consumer's claims that are past their window. Claims that hold a version are
+/// never removed. Business keys are recognised by their leading `|`.
 ///
 /// `FROM_UNIXTIME` returns a time in the session's time zone, where one hour may occur twice a year. That condition
 /// only serves the index; the next one, which does not depend on time zones, decides.
@@ -44,8 +46,8 @@ macro_rules! select {
 
 const DUE: &str = concat!(select!(), "COUNT(*), ", utc!("MIN(processed_at)"), " ", past_window!());
 
-/// The oldest claims, in an order without ties. Locks nothing: a locking search would also hold every claim that it
-/// passes and leaves, such as the versions of aggregates.
+/// Selects the oldest expired claims, in an order without ties. It locks nothing, because a locking read would also
+/// lock every claim that it scans and skips, such as those that hold versions.
 const OLDEST: &str = concat!(
     select!(),
     "message_id, CAST(UNIX_TIMESTAMP(processed_at) AS CHAR) ",
@@ -56,7 +58,8 @@ const OLDEST: &str = concat!(
      ORDER BY processed_at, message_id LIMIT ?"
 );
 
-/// Costs one lookup in the pruner's index, whereas `GROUP BY` and `DISTINCT` may read the whole index.
+/// Selects the time of a consumer's oldest claim. This costs one lookup in the pruner's index, whereas `GROUP BY` and
+/// `DISTINCT` may read the whole index.
 const OLDEST_OF: &str = concat!(
     select!(),
     "CAST(UNIX_TIMESTAMP(MIN(processed_at)) AS CHAR) FROM processed_messages WHERE consumer = ?"
@@ -95,14 +98,14 @@ impl Prune for MySql {
 
     async fn consumers_with_claims(conn: &mut MySqlConnection) -> sqlx::Result<Vec<String>> {
         let mut consumers = Vec::new();
-        // An empty string would be NULL in some SQL modes.
+        // Start after a NUL byte instead of the empty string, which would be NULL in some SQL modes.
         let mut last = vec![0];
         loop {
             let next = sqlx::query_scalar::<_, Vec<u8>>(NEXT_CONSUMER).bind(last);
             let Some(next) = next.fetch_optional(&mut *conn).await? else {
                 return Ok(consumers);
             };
-            // A name that is not text cannot have a window.
+            // Skip a name that is not valid UTF-8, since no window can be configured for it.
             consumers.extend(text(next.clone()));
             last = next;
         }
@@ -133,10 +136,15 @@ impl Prune for MySql {
             let Some(oldest) = oldest else { continue };
             let whole = oldest.split('.').next().map(str::parse::<i64>);
             let oldest_second = whole.and_then(Result::ok).unwrap_or_default();
-            for (seconds, are_business_keys) in scope.bounds.of(consumer).into_iter().zip([false, true]) {
+            for ClaimWindow {
+                seconds,
+                are_business_keys,
+            } in scope.bounds.windows_for(consumer)
+            {
                 #[allow(clippy::cast_possible_truncation, reason = "a bound is far below")]
                 let cutoff = seconds.map(|seconds| now - seconds.ceil() as i64);
-                // No claim is from before 1970.
+                // Skip the consumer if even its oldest claim is within the window. A cutoff before 1970 cannot match
+                // any claim.
                 if let Some(cutoff) = cutoff.filter(|cutoff| *cutoff > 0 && oldest_second < *cutoff) {
                     portions.push(ConsumerClaims {
                         consumer: consumer.clone(),
@@ -151,18 +159,19 @@ impl Prune for MySql {
         Ok(portions)
     }
 
-    /// A named lock belongs to the whole server, not to one database, and lasts as long as the session. Its name has at
-    /// most 64 characters, and MySQL 9.6 has no MD5.
+    /// Takes a named lock, which lasts as long as the session. Such locks are server-wide, so the name includes a hash
+    /// of the database's name. The hash is a truncated SHA-256, because a name has at most 64 characters, and MySQL 9.6
+    /// has no MD5.
     async fn lock_pruning(conn: &mut MySqlConnection) -> sqlx::Result<bool> {
         const LOCK: &str = "SELECT CAST(GET_LOCK(CONCAT('idem.prune.', LEFT(SHA2(DATABASE(), 256), 32)), 0) AS SIGNED)";
         // The statement is not prepared: closing one costs some 40 ms, as the next command waits for a delayed ACK.
         let row = sqlx::raw_sql(LOCK).fetch_one(&mut *conn).await?;
         let is_locked = row.try_get::<Option<i64>, _>(0)? == Some(1);
         if is_locked {
-            // Claims are removed by a list of keys, each of them looked up. The list itself has no index, which
-            // `sql_safe_updates` would require. The shorter `wait_timeout` lets a pruner that hangs, with its machine
-            // for example, hold its locks for a minute and not for hours.
-            // Without the casts, MySQL takes these expressions for decimals, and refuses them.
+            // Turn `sql_safe_updates` off: claims are deleted by joining a list of keys, and that list has no index.
+            // Shorten `wait_timeout`, so that a pruner that hangs or loses its machine holds its locks for a minute and
+            // not for hours. The casts are needed because MySQL would take these expressions for decimals, and refuse
+            // them.
             const SESSION: &str = "SET @idem_safe_updates = @@SESSION.sql_safe_updates, SESSION sql_safe_updates = 0, \
                 @idem_idle = @@SESSION.wait_timeout, SESSION wait_timeout = CAST(LEAST(@@SESSION.wait_timeout, 60) AS UNSIGNED)";
             sqlx::raw_sql(SESSION).execute(conn).await?;
@@ -182,7 +191,7 @@ impl Prune for MySql {
         conn: &mut MySqlConnection,
         portion: &mut ConsumerClaims,
         chunk: Chunk<'_>,
-    ) -> sqlx::Result<Taken> {
+    ) -> sqlx::Result<ChunkResult> {
         let (time, key) = portion.after.take().unwrap_or_else(|| ("0".to_owned(), Vec::new()));
         let oldest = bind(OLDEST, chunk.bounds, portion)
             .bind(time.clone())
@@ -196,9 +205,9 @@ impl Prune for MySql {
             portion.after = Some((row.try_get(1)?, row.try_get(0)?));
         }
         let found: Vec<Vec<u8>> = oldest.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?;
-        let mut taken = Taken {
+        let mut taken = ChunkResult {
             is_done: oldest.len() < usize::try_from(chunk.claims).unwrap_or(usize::MAX),
-            ..Taken::default()
+            ..ChunkResult::default()
         };
         for keys in found.chunks(KEYS_OF_A_STATEMENT) {
             take_keys(conn, portion, keys, chunk.takes, &mut taken).await?;
@@ -221,10 +230,10 @@ fn bind(sql: &str, bounds: &Bounds, portion: &ConsumerClaims) -> sqlx::query::Qu
 /// Locks the claims that are still past the window and not locked by anybody else, and removes them.
 async fn take_keys(
     conn: &mut MySqlConnection,
-    ConsumerClaims { consumer, cutoff, .. }: &ConsumerClaims,
+    portion: &ConsumerClaims,
     keys: &[Vec<u8>],
     archive: Takes,
-    taken: &mut Taken,
+    taken: &mut ChunkResult,
 ) -> sqlx::Result<()> {
     const LOCK: &str = "SELECT claim.message_id FROM ";
     const LOCK_ROWS: &str = concat!(
@@ -234,6 +243,9 @@ async fn take_keys(
     );
     const COPY: &str = "INSERT INTO processed_messages_archive (consumer, message_id, processed_at, fingerprint, result) \
         SELECT claim.consumer, claim.message_id, claim.processed_at, claim.fingerprint, claim.result FROM ";
+    const DELETE: &str = "DELETE claim FROM ";
+
+    let ConsumerClaims { consumer, cutoff, .. } = portion;
     let lock = if archive == Takes::Rows { LOCK_ROWS } else { LOCK };
     let mut lock = by_keys(lock, consumer, keys);
     lock.push(" WHERE claim.version IS NULL AND UNIX_TIMESTAMP(claim.processed_at) < ")
@@ -245,8 +257,13 @@ async fn take_keys(
     if keys.is_empty() {
         return Ok(());
     }
-    let copy = (archive == Takes::Copies).then_some(COPY);
-    for statement in copy.into_iter().chain(["DELETE claim FROM "]) {
+
+    let statements = if archive == Takes::Copies {
+        vec![COPY, DELETE]
+    } else {
+        vec![DELETE]
+    };
+    for statement in statements {
         let mut statement = by_keys(statement, consumer, &keys);
         let is_full = keys.len() == KEYS_OF_A_STATEMENT;
         let statement = statement.build().persistent(is_full);
@@ -261,8 +278,8 @@ async fn take_keys(
     Ok(())
 }
 
-/// Looks up each claim in the primary key, as other statements do: any other search scans a small table, and locks or
-/// waits for every claim that it passes.
+/// Appends a join that looks up each key in the primary key. Any other form of search scans a small table, and then
+/// locks or waits for every claim that it passes.
 fn by_keys(statement: &'static str, consumer: &str, keys: &[Vec<u8>]) -> QueryBuilder<MySql> {
     let mut query = QueryBuilder::new(statement);
     query.push("(");
@@ -280,10 +297,10 @@ fn by_keys(statement: &'static str, consumer: &str, keys: &[Vec<u8>]) -> QueryBu
     query
 }
 
-/// Converts lossily, because other programs may have stored bytes that are not text.
-fn removed(consumer: &str, row: &MySqlRow) -> sqlx::Result<Removed> {
+/// Decodes a removed claim. Invalid UTF-8 is replaced, because other programs may have stored bytes that are not text.
+fn removed(consumer: &str, row: &MySqlRow) -> sqlx::Result<RemovedClaim> {
     let lossy = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    Ok(Removed {
+    Ok(RemovedClaim {
         consumer: consumer.to_owned(),
         message_id: lossy(row.try_get(0)?),
         day: None,

@@ -59,7 +59,8 @@ pub(crate) async fn query(conn: &mut MySqlConnection, text: String) -> QueryResu
     result
 }
 
-/// Whether the "last insert id" is the first of the two nonces, rather than the second.
+/// Whether the "last insert id" is the nonce `first`, rather than `second`. Fails if it is neither, since the result
+/// then belongs to another statement.
 pub(crate) fn is_first(done: &MySqlQueryResult, first: u64, second: u64) -> sqlx::Result<bool> {
     match done.last_insert_id() {
         id if id == first => Ok(true),
@@ -68,7 +69,8 @@ pub(crate) fn is_first(done: &MySqlQueryResult, first: u64, second: u64) -> sqlx
     }
 }
 
-/// How many rows were affected. The nonce is checked unless there were none, in which case the server returns no id.
+/// Returns how many rows were affected, and fails unless the "last insert id" is the nonce. If no row was affected, the
+/// server returns no id, so the nonce is not checked.
 pub(crate) fn affects_rows(done: &MySqlQueryResult, nonce: u64) -> sqlx::Result<u64> {
     match done.rows_affected() {
         0 => Ok(0),
@@ -87,6 +89,7 @@ pub(crate) fn next_nonce() -> u64 {
     crate::backend::transactions::next_nonce().unsigned_abs()
 }
 
+/// The error for a result that belongs to another statement than the one that was sent.
 pub(crate) fn desynced() -> sqlx::Error {
     sqlx::Error::Protocol(
         "the connection returned the answer to another statement: either an earlier one was cancelled, and the connection is no longer usable; or the table \
@@ -95,7 +98,7 @@ pub(crate) fn desynced() -> sqlx::Error {
     )
 }
 
-/// Bytes as an SQL constant that does not depend on the session's mode or character set.
+/// Formats bytes as an SQL constant that does not depend on the session's mode or character set.
 pub(crate) fn constant(bytes: &[u8]) -> String {
     format!("x'{}'", hex::encode(bytes))
 }

@@ -7,7 +7,7 @@ use crate::backend::schema::{DdlRetry, Record, Schema};
 use crate::format::FORMAT;
 use crate::schema::sql;
 
-/// Names every column that the library uses, and the index.
+/// Fails unless the table has every column that the library uses, and the pruner's index.
 const PROBE: &str = "SELECT consumer, message_id, processed_at, version, fingerprint, result, repeats \
         FROM processed_messages FORCE INDEX (processed_messages_processed_at) WHERE 1 = 0";
 
@@ -38,7 +38,8 @@ impl Schema for sqlx::MySql {
         Ok(Record::Found("idem_format".to_owned(), None))
     }
 
-    /// A replica accepts the writes of an administrator, and would then differ from its source.
+    /// Checks that the server is not read-only. A replica would accept an administrator's write, and would then differ
+    /// from its source.
     fn may_record_format(_: &str, _: bool) -> String {
         "SELECT 1 FROM DUAL WHERE CAST(@@read_only AS BINARY) IN ('0', 'OFF')".to_owned()
     }
@@ -54,7 +55,8 @@ impl Schema for sqlx::MySql {
     }
 }
 
-/// MySQL has no "IF NOT EXISTS" for adding a column or an index, so each statement runs, and may find its work done.
+/// Creates the table and runs each upgrade statement. MySQL has no "IF NOT EXISTS" for adding a column or an index, so
+/// an error about a duplicate name counts as success.
 async fn change(conn: &mut MySqlConnection) -> sqlx::Result<()> {
     let mut retry = DdlRetry::new();
     for statement in std::iter::once(sql::MYSQL).chain(sql::MYSQL_UPGRADE.split_inclusive(";\n")) {

@@ -10,7 +10,7 @@ impl SideQueries for sqlx::MySql {
     };
     const FIND_CLAIMS_BY_DAY: Option<&str> = None;
     const MAY_READ_LEDGER: Option<&str> = None;
-    // The claim of a delivery's own transaction sets the write guard, which is too late for a replay's earlier
-    // writes. It also commits unless the message is fresh.
+    // A replay cannot use the ordinary claim of a delivery's own transaction. That claim sets the write guard, which
+    // would come too late for the replay's earlier writes, and it commits at once if the message is a duplicate.
     const REPLAY_JOINS: bool = true;
 }

@@ -74,11 +74,12 @@ impl Row for MySqlRow {
     }
 }
 
-/// On MySQL, evaluates to the value and holds a shared lock on one of two gates until the transaction ends. That is how
-/// a relay sees who may still commit a low position. The gates take turns, so each is free now and then.
+/// Returns an expression that evaluates to `value`, and takes a shared lock on one of two gate rows until the
+/// transaction ends. A relay tests these locks to see whether an open transaction may still commit a low position.
+/// Writers switch gates every 250 ms, so each gate is free now and then.
 #[cfg(feature = "outbox")]
 pub(crate) fn through_gate(schema: &str, value: &str) -> String {
     let gate = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() / 250 % 2;
-    // Without the row there is no lock, but then no relay finds that gate free.
+    // If the gate's row is missing, no lock is taken. That is safe, because a relay then never finds that gate free.
     format!("COALESCE((SELECT {value} FROM {schema}idem_outbox_gates WHERE gate = {gate} LOCK IN SHARE MODE), {value})")
 }

@@ -13,7 +13,7 @@ use crate::backend::events::EventRow;
 use crate::backend::group::{Kind, Objection, Opening, Survey};
 use crate::backend::options::{GroupOptions, Isolation};
 use crate::backend::shortcut::Shortcut;
-use crate::backend::transactions::{self, PipelinedBegin, Transactions, Unfinished, Wait};
+use crate::backend::transactions::{self, CommitFailure, PipelinedBegin, Transactions, Wait};
 use crate::codes::{self, ErrorClass};
 use crate::mysql::commit::commit;
 #[cfg(feature = "outbox")]
@@ -23,7 +23,7 @@ use crate::mysql::group::GroupXid;
 use crate::mysql::query::has_number;
 use crate::mysql::query::{desynced, next_nonce, query};
 use crate::mysql::tx_state::TxState;
-use crate::sqlx_internals::detached::{ForgottenWhenDropped, start};
+use crate::sqlx_internals::detached::{LeakOnDrop, start};
 use crate::sqlx_internals::{SQLX_SAVEPOINT, nesting, sleep};
 
 impl Transactions for MySql {
@@ -31,7 +31,8 @@ impl Transactions for MySql {
     const CLOSES: bool = true;
     const HAS_LEVELS: bool = true;
     const COUNTS_HERE: bool = true;
-    /// With another `completion_type`, ROLLBACK would begin a new transaction or close the connection.
+    /// Resets `completion_type` first, because with another value ROLLBACK would begin a new transaction or close the
+    /// connection.
     const END_EMPTY: &str = "SET SESSION completion_type = 'NO_CHAIN'; ROLLBACK";
     const IN_TRANSACTION: Option<&str> = Some("SELECT 1 FROM DUAL WHERE @@autocommit = 0; SET TRANSACTION READ WRITE");
 
@@ -65,7 +66,7 @@ impl Transactions for MySql {
         tx_state.group = Some(GroupXid::new(options, level));
     }
 
-    /// Under SERIALIZABLE every read takes a lock, and so sees the latest rows.
+    /// Only REPEATABLE READ keeps a snapshot. Under SERIALIZABLE every read takes a lock, and so sees the latest rows.
     fn keeps_snapshot(level: &str) -> bool {
         level.to_lowercase().starts_with("repeatable")
     }
@@ -75,15 +76,15 @@ impl Transactions for MySql {
         tx_state: &mut TxState,
         opening: Opening<'_, Self>,
     ) -> sqlx::Result<Option<Objection>> {
-        let set = tx_state.set.as_ref().ok_or_else(desynced)?;
+        let captured = tx_state.captured.as_ref().ok_or_else(desynced)?;
         let group = tx_state.group.as_mut().ok_or_else(desynced)?;
-        group.options.checks_turns |= !set.is_standalone;
+        group.options.checks_turns |= !captured.is_standalone;
         let configured = opening.connect_options.get_database().unwrap_or_default();
-        let database = set.session.database.as_deref().unwrap_or_default();
+        let database = captured.session.database.as_deref().unwrap_or_default();
         if !group.options.has_tenant && !database.eq_ignore_ascii_case(configured) {
-            return Ok(Some(Objection::Hazard(Kind::SESSION.of(format!("USE {database}")))));
+            return Ok(Some(Objection::Hazard(Kind::SESSION.hazard(format!("USE {database}")))));
         }
-        group.begin_turns(conn, opening, &set.session.schema()).await
+        group.begin_turns(conn, opening, &captured.session.schema()).await
     }
 
     async fn end_turns(conn: &mut MySqlConnection, tx_state: &TxState, _: &Survey) -> sqlx::Result<Option<Objection>> {
@@ -94,7 +95,8 @@ impl Transactions for MySql {
         if tx_state.group.as_ref().is_none_or(|group| group.options.checks_turns) {
             tx_state.prove(conn).await?;
         } else {
-            // The next body must not get the error of a statement that this one has dropped.
+            // Read any pending results, so that the next body does not get the error of a statement that this body
+            // dropped.
             conn.flush().await?;
         }
         tx_state.group.as_mut().ok_or_else(desynced)?.stop_waiting(conn).await
@@ -104,10 +106,10 @@ impl Transactions for MySql {
         conn: &mut MySqlConnection,
         tx_state: &mut TxState,
         _returns_to_pool: bool,
-    ) -> Result<(), Unfinished> {
+    ) -> Result<(), CommitFailure> {
         if tx_state.is_manual() {
-            // The delivery is committed, whatever becomes of the connection. But a connection that cannot be restored must
-            // not go on to claim in another database.
+            // Once `commit` succeeds, a failure to restore the session does not fail the delivery. But the connection
+            // is closed then, so that it cannot go on to claim in another database.
             let now = commit(conn, tx_state).await?;
             if tx_state.restore(conn, &now).await.is_err() {
                 Self::disconnect(conn).await;
@@ -116,13 +118,15 @@ impl Transactions for MySql {
                 // This ROLLBACK only lowers sqlx's depth, and is sent with the connection's next use.
                 nesting::start_rollback::<Self>(conn);
             } else if !tx_state.commits_by_itself() {
-                // Reading the claim back may have begun a transaction. The effect is committed, whatever becomes of that.
+                // With `autocommit` off, reading the claim back may have begun a transaction. An error in ending it is
+                // ignored, because the delivery is already committed.
                 Self::run(conn, "ROLLBACK").await.ok();
             }
         } else {
-            // A duplicate whose own key is kept is already committed.
+            // The delivery is a duplicate whose own key is to be kept. The claim's packet already committed that key by
+            // restoring `autocommit`, but sqlx still counts an open transaction.
             let ended = nesting::commit::<Self>(conn).await;
-            ended.map_err(Unfinished::Commit)?;
+            ended.map_err(CommitFailure::Commit)?;
         }
         Ok(())
     }
@@ -138,7 +142,8 @@ impl Transactions for MySql {
         }
     }
 
-    /// The transaction state is kept, because it has the session's settings from before the write guard.
+    /// Rolls back and lifts the write guard, but keeps the transaction state, which has the session's settings from
+    /// before the guard was set.
     async fn claim_again(
         conn: &mut MySqlConnection,
         tx_state: &mut TxState,
@@ -162,26 +167,26 @@ impl Transactions for MySql {
 
     /// Selects a nonce first: on a desynchronized connection, another statement's result could pass for that of COMMIT.
     /// Outside of a transaction, a savepoint does not persist, so RELEASE fails.
-    async fn commit_foreign(conn: &mut MySqlConnection) -> Result<(), Unfinished> {
+    async fn commit_foreign(conn: &mut MySqlConnection) -> Result<(), CommitFailure> {
         let nonce = next_nonce();
         let select = format!(
             "SELECT CAST({nonce} AS UNSIGNED), CAST(@@autocommit AS UNSIGNED); \
                  SAVEPOINT idem_commit; RELEASE SAVEPOINT idem_commit; SET SESSION completion_type = 'NO_CHAIN'"
         );
         let result = query(conn, select).await.whole(nonce, 4);
-        let result = result.map_err(Unfinished::Seal)?;
-        let row = result.first(nonce).map_err(Unfinished::Seal)?;
+        let result = result.map_err(CommitFailure::Seal)?;
+        let row = result.first(nonce).map_err(CommitFailure::Seal)?;
         if row.try_get(1).ok() != Some(1_u64) {
-            return Err(Unfinished::Seal(sqlx::Error::Configuration(
+            return Err(CommitFailure::Seal(sqlx::Error::Configuration(
                     "with autocommit = 0 there is always a transaction, and no way to see that the one with the deliveries is gone; leave autocommit on".into(),
                 )));
         }
         let committed = nesting::commit::<Self>(conn).await;
-        committed.map_err(Unfinished::Commit)
+        committed.map_err(CommitFailure::Commit)
     }
 
-    /// RELEASE and the end of the write guard go in one packet. sqlx's depth is lowered by a ROLLBACK TO, for which the
-    /// savepoint is set again.
+    /// Sends the seal, RELEASE and the removal of the write guard in one packet. The packet also sets the savepoint
+    /// again, so that sqlx's ROLLBACK TO, which lowers its depth, undoes nothing.
     async fn seal_and_release(conn: &mut MySqlConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
         let level = nesting::depth::<Self>(conn).saturating_sub(1);
         let release = format!(
@@ -193,7 +198,8 @@ impl Transactions for MySql {
         Ok(())
     }
 
-    /// LOCK TABLES in a body has ended the transaction, and its locks would remain.
+    /// In the delivery's own transaction, the rollback is followed by UNLOCK TABLES. A body's LOCK TABLES ends the
+    /// transaction, and its locks would otherwise remain.
     async fn undo(conn: &mut MySqlConnection, tx_state: &mut TxState, outer: usize, _: bool) -> sqlx::Result<()> {
         if outer == 0 {
             tx_state.restore_after(conn, &tx_state.rollback()).await?;
@@ -207,9 +213,9 @@ impl Transactions for MySql {
         // The rollback also works if the body's own nested `begin()` was cancelled and sqlx has already lowered its
         // depth by our level: the savepoint still exists.
         let back = format!("ROLLBACK TO SAVEPOINT {SQLX_SAVEPOINT}{outer}; ");
-        let is_gone = |error: &sqlx::Error| codes::of(error) == ErrorClass::NoTransaction;
+        let is_gone = |error: &sqlx::Error| codes::classify(error) == ErrorClass::NoTransaction;
         let mut undone = tx_state.restore_after(conn, &back).await;
-        // The error may belong to a ROLLBACK TO that sqlx has queued for a savepoint of the body's.
+        // Retry once, because the error may belong to a ROLLBACK TO that sqlx queued for one of the body's savepoints.
         if undone.as_ref().is_err_and(is_gone) {
             undone = tx_state.restore_after(conn, &back).await;
         }
@@ -232,8 +238,8 @@ impl Transactions for MySql {
         }
     }
 
-    /// After a panic or an early return the connection is idle, and the write guard can be lifted without waiting. If a
-    /// statement is still under way, nothing is sent, and the session goes on refusing writes.
+    /// Rolls back and lifts the write guard without waiting. That works after a panic or an early return, when the
+    /// connection is idle. If a statement is still running, nothing is sent, and the session goes on refusing writes.
     fn drop_delivery(conn: &mut MySqlConnection, tx_state: &mut TxState, outer: usize) {
         // After a cancelled statement, sqlx may panic on the rest of its result. The panic must not escape from a drop,
         // and such a connection has to be closed anyway.
@@ -244,10 +250,10 @@ impl Transactions for MySql {
         Self::drop_to(conn, outer);
     }
 
-    /// Gives sqlx savepoints to roll back to, in an empty transaction. The caller's transaction stays as dead as it
-    /// was, for [`commit`](crate::commit) to notice.
+    /// Begins an empty transaction with sqlx's savepoints, and lets sqlx roll back through them. Afterwards no
+    /// transaction is open on the server, so [`commit`](crate::commit) notices that the caller's transaction was lost.
     async fn lower_depth(conn: &mut MySqlConnection, outer: usize) -> sqlx::Result<()> {
-        // START TRANSACTION would commit what may still be open.
+        // Roll back first, because START TRANSACTION would commit whatever is still open.
         Self::run(conn, "ROLLBACK; START TRANSACTION").await?;
         set_levels(conn, 1).await?;
         while nesting::depth::<Self>(conn) > outer {
@@ -273,7 +279,8 @@ impl Transactions for MySql {
         .await;
     }
 
-    /// A ROLLBACK would not do: sqlx would not know of it, and the next write would be committed by itself.
+    /// Closes the connection. A ROLLBACK would be unsafe: sqlx would not know of it, and the caller's next write would
+    /// be committed by autocommit.
     async fn doom(conn: &mut MySqlConnection, _: usize) {
         Self::disconnect(conn).await;
     }
@@ -283,18 +290,20 @@ impl Transactions for MySql {
     }
 
     async fn nested(conn: &mut MySqlConnection) -> sqlx::Result<Transaction<'_, Self>> {
-        ForgottenWhenDropped::new(Transaction::begin(conn, None)).await
+        LeakOnDrop::new(Transaction::begin(conn, None)).await
     }
 
-    /// A failed rollback tells by its error code whether the transaction is gone.
+    /// Always returns `true`, because on MySQL the error code of a failed rollback already says whether the transaction
+    /// is gone.
     async fn is_alive(_: &mut MySqlConnection) -> bool {
         true
     }
 
     #[cfg(feature = "outbox")]
     async fn write_if_open(conn: &mut MySqlConnection, statement: String) -> sqlx::Result<bool> {
-        /// MySQL has no `@@in_transaction`, but refuses SET TRANSACTION while one is open. Otherwise the ROLLBACK takes the
-        /// setting back. A savepoint would prove nothing with `autocommit` off.
+        /// Detects an open transaction on MySQL, which has no `@@in_transaction` but refuses SET TRANSACTION while one
+        /// is open. If none is open, the ROLLBACK undoes the setting. A savepoint would prove nothing with `autocommit`
+        /// off.
         const PROOF: &str = "/*M!100000 DO 0 *//*!50720 SET TRANSACTION READ ONLY */; \
             /*M!100000 DO 0 *//*!50720 ROLLBACK AND NO CHAIN NO RELEASE */";
         const TRANSACTION_IN_PROGRESS: u16 = 1568;
@@ -316,9 +325,11 @@ impl Transactions for MySql {
             return Ok(false);
         }
         let is_manual = row.try_get::<u64, _>(2)? == 0;
-        // A command of its own, since Galera reports only between commands that it has taken the transaction away.
+        // Send the statement as a separate command, because Galera reports an aborted transaction only between
+        // commands.
         match Self::run(conn, AssertSqlSafe(statement)).await {
-            // The write guard of `idem::begin` makes a transaction read-only that has begun in place of its own.
+            // The transaction of `idem::begin` was lost, and another one began in its place, which the write guard made
+            // read-only.
             Err(error) if is_manual && has_number(&error, READ_ONLY_TRANSACTION) => Ok(false),
             written => written.map(|()| true),
         }
@@ -329,8 +340,9 @@ impl Transactions for MySql {
     }
 }
 
-/// Avoids BEGIN, which starts a program block with `sql_mode = ORACLE`. SET TRANSACTION applies to the next transaction
-/// only: <https://dev.mysql.com/doc/refman/8.4/en/set-transaction.html>
+/// Returns the statements that begin a transaction. They avoid BEGIN, which starts a program block with
+/// `sql_mode = ORACLE`. SET TRANSACTION applies to the next transaction only:
+/// <https://dev.mysql.com/doc/refman/8.4/en/set-transaction.html>
 fn begin(isolation: Option<Isolation>) -> &'static str {
     match isolation {
         None => "START TRANSACTION",
@@ -341,7 +353,7 @@ fn begin(isolation: Option<Isolation>) -> &'static str {
     }
 }
 
-/// Sets the savepoints again to which sqlx rolls back from its current depth down to this one.
+/// Recreates the savepoints that sqlx needs to roll back from its current depth to `outer`.
 async fn set_levels(conn: &mut MySqlConnection, outer: usize) -> sqlx::Result<()> {
     let mut text = "DO 0".to_owned();
     for level in outer..nesting::depth::<MySql>(conn) {

@@ -1,13 +1,15 @@
 //! What a claim learns about its session, and the write guard around its transaction.
 //!
-//! MySQL may end a transaction on its own: after a deadlock, or when another node of a cluster takes it away. What a
-//! body writes after that would be committed statement by statement. Two measures prevent this. `autocommit` is off
-//! during a delivery's own transaction, so later writes go into another transaction, and the seal fails. And after a
-//! fresh claim the *session* is read-only, which does not affect the open transaction
-//! (<https://dev.mysql.com/doc/refman/8.4/en/set-transaction.html>): a write outside of it fails with 1792, except for
-//! the first one after a deadlock, which both servers let pass. A caller's transaction has neither protection, because
-//! `autocommit` cannot be turned on again without a commit, unless [`begin`](crate::begin()) began it. Anything that is
-//! left behind nevertheless fails loudly.
+//! MySQL may end a transaction on its own: after a deadlock, or when another node of a cluster aborts it. What a body
+//! writes after that would be committed statement by statement. The *write guard* prevents this with two measures.
+//!
+//! First, `autocommit` is off during a delivery's own transaction, so later writes go into another transaction, and the
+//! seal fails. Second, after a fresh claim the *session* is read-only, which does not affect the open transaction
+//! (<https://dev.mysql.com/doc/refman/8.4/en/set-transaction.html>). A write outside of that transaction fails with
+//! error 1792, except for the first one after a deadlock, which both servers let pass.
+//!
+//! A caller's transaction has neither protection unless [`begin`](crate::begin()) began it, because `autocommit` cannot
+//! be turned on again without a commit. If the guard is ever left set on a connection, later writes fail with an error.
 
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlRow};
 
@@ -26,28 +28,32 @@ use crate::mysql::group::{GroupXid, LIFT_LIMITS};
 use crate::mysql::primaries::SERVER;
 use crate::mysql::query::{desynced, next_nonce, query};
 
+/// The state of one delivery's transaction.
 #[derive(Debug, Default)]
 pub struct TxState {
     /// `None` before the claim.
-    pub(super) set: Option<Set>,
+    pub(super) captured: Option<CapturedState>,
     pub(crate) pipelined: Option<PipelinedBegin>,
     /// The statement that inserts the events of a delivery in its own transaction, to be sent in front of the seal.
     pub(super) events: Option<String>,
     pub(super) group: Option<GroupXid>,
-    /// Lets a claim ask whether the server is in a cluster.
+    /// If set, the claim asks whether the server is in a cluster. A standalone MariaDB can commit with fewer
+    /// statements.
     pub(super) shortcut: Option<Shortcut>,
 }
 
+/// What the claim found out about its transaction and its session.
 #[derive(Debug)]
-pub(super) struct Set {
-    /// The nonce of the savepoint that is set after the claim. Whatever undoes the claim removes the savepoint, too.
+pub(super) struct CapturedState {
+    /// The nonce in the name of the *mark*, a savepoint that is set after the claim. Whatever undoes the claim also
+    /// removes that savepoint, which the seal detects.
     mark: u64,
     pub(super) session: Settings,
     /// Whether the write guard is set, or none is needed.
     is_guarded: bool,
     /// Whether `autocommit` is off.
     is_manual: bool,
-    /// A condition that one row of the table meets once the claim is committed, if a single row can tell.
+    /// An SQL condition that finds the claim once it is committed. `None` if a single row cannot prove the commit.
     pub(super) proof: Option<String>,
     /// Whether the server is known to be a MariaDB outside any cluster.
     pub(super) is_standalone: bool,
@@ -55,7 +61,7 @@ pub(super) struct Set {
 }
 
 /// The result of a claim's packet.
-pub(crate) struct Claimed {
+pub(crate) struct ClaimResult {
     pub(crate) mark: u64,
     pub(crate) is_fresh: bool,
     /// Whether there was only one claim to make.
@@ -71,9 +77,9 @@ impl TxState {
         }
     }
 
-    /// The statements that begin the transaction, if they are still to be sent.
+    /// Returns the statements that begin the transaction, or an empty text if they were already sent.
     pub(crate) fn begin(&self) -> String {
-        match (&self.set, &self.group, &self.pipelined) {
+        match (&self.captured, &self.group, &self.pipelined) {
             (None, Some(group), _) => group.begin.clone(),
             (None, None, Some(pipelined)) => format!("{}; ", pipelined.begin.as_str()),
             _ => String::new(),
@@ -82,13 +88,18 @@ impl TxState {
 
     /// The database in which the claim was made.
     pub(crate) fn database(&self) -> &str {
-        let database = self.set.as_ref().and_then(|set| set.session.database.as_deref());
+        let database = self
+            .captured
+            .as_ref()
+            .and_then(|captured| captured.session.database.as_deref());
         database.unwrap_or_default()
     }
 
     /// Whether a claim was made, and found `autocommit` on.
     pub(crate) fn commits_by_itself(&self) -> bool {
-        self.set.as_ref().is_some_and(|set| set.session.commits_by_itself)
+        self.captured
+            .as_ref()
+            .is_some_and(|captured| captured.session.commits_by_itself)
     }
 
     /// Lifts the write guard after a claim that failed. The delivery's own transaction is rolled back as well.
@@ -98,10 +109,10 @@ impl TxState {
             let text = format!("SET @idem_joins = NULL{lift}");
             return MySql::run(conn, AssertSqlSafe(text)).await;
         }
-        // The variables hold what this claim found. A later claim of the same delivery finds the write guard's own
-        // values, so the captured ones are used instead.
-        let (autocommit, read_only) = match &self.set {
-            Some(Set { session, .. }) => (
+        // Restore the captured settings if there are any. The user variables only have the original settings after the
+        // first claim; a later claim of the same delivery overwrites them with the write guard's values.
+        let (autocommit, read_only) = match &self.captured {
+            Some(CapturedState { session, .. }) => (
                 u8::from(session.commits_by_itself).to_string(),
                 u8::from(session.is_read_only).to_string(),
             ),
@@ -114,37 +125,45 @@ impl TxState {
         MySql::run(conn, AssertSqlSafe(text)).await
     }
 
-    /// Like [`lift`](Self::lift), before another claim in another transaction.
+    /// Like [`lift`](Self::lift), but also resets the state, so that the claim can be retried in a new transaction.
     pub(crate) async fn take_down(
         &mut self,
         conn: &mut MySqlConnection,
         options: ClaimOptions<'_>,
     ) -> sqlx::Result<()> {
         self.pipelined = None;
-        if let Some(set) = &mut self.set {
-            set.is_guarded = false;
+        if let Some(captured) = &mut self.captured {
+            captured.is_guarded = false;
         }
         self.lift(conn, options).await
     }
 
-    /// Captures the state from the first row of a claim's result. The session state is that of the delivery's first
-    /// claim.
-    pub(crate) fn set(&mut self, row: &MySqlRow, options: ClaimOptions<'_>, claimed: Claimed) -> sqlx::Result<()> {
-        let (mark, is_fresh) = (claimed.mark, claimed.is_fresh);
-        match &mut self.set {
-            Some(set) => {
-                set.mark = mark;
-                set.is_guarded |= is_fresh;
-                set.is_manual |= !options.joins && is_fresh;
+    /// Captures the state from the first row of a claim's result. A later claim of the same delivery keeps the session
+    /// settings that the first claim found.
+    pub(crate) fn capture(
+        &mut self,
+        row: &MySqlRow,
+        options: ClaimOptions<'_>,
+        claimed: ClaimResult,
+    ) -> sqlx::Result<()> {
+        let mark = claimed.mark;
+        let is_fresh = claimed.is_fresh;
+        match &mut self.captured {
+            Some(captured) => {
+                captured.mark = mark;
+                captured.is_guarded |= is_fresh;
+                captured.is_manual |= !options.joins && is_fresh;
             }
             None => {
-                self.set = Some(Set {
+                self.captured = Some(CapturedState {
                     mark,
                     session: Settings::new(row)?,
                     is_guarded: options.joins || is_fresh,
                     is_manual: !options.joins && (is_fresh || !claimed.is_one),
                     proof: claimed.proof,
-                    is_standalone: row.try_get_unchecked::<&[u8], _>(STANDALONE).is_ok_and(|it| it == b"1"),
+                    is_standalone: row
+                        .try_get_unchecked::<&[u8], _>(STANDALONE)
+                        .is_ok_and(|flag| flag == b"1"),
                     id: session_id(row),
                 });
             }
@@ -158,7 +177,7 @@ impl TxState {
         let begin = before_claim(mark, false, InFlight::Wait, false);
         let text = format!("{begin}SET SESSION {READ_ONLY} = 1; SAVEPOINT idem_mark_{mark}");
         let result = query(conn, text).await.whole(mark, 4)?;
-        self.set = Some(Set {
+        self.captured = Some(CapturedState {
             mark,
             session: Settings::new(result.first(mark)?)?,
             is_guarded: true,
@@ -170,20 +189,22 @@ impl TxState {
         Ok(())
     }
 
-    /// Whether the delivery's own transaction has something in it to end.
+    /// Whether the write guard turned `autocommit` off, so that the delivery's own transaction still needs an explicit
+    /// COMMIT or ROLLBACK.
     pub(crate) fn is_manual(&self) -> bool {
-        self.set.as_ref().is_some_and(|set| set.is_manual)
+        self.captured.as_ref().is_some_and(|captured| captured.is_manual)
     }
 
-    /// The assignment that restores `autocommit`. It must follow COMMIT or ROLLBACK, since turning `autocommit` on commits what
-    /// is open. After a COMMIT that fails, the rest of the packet does not run.
+    /// Returns the assignment that restores `autocommit`. It must follow COMMIT or ROLLBACK, since turning `autocommit`
+    /// on commits whatever is open. If a COMMIT fails, the rest of its packet does not run.
     pub(super) fn autocommit(&self) -> String {
-        let set = self.set.as_ref();
-        let commits = set.is_none_or(|set| set.session.commits_by_itself);
+        let captured = self.captured.as_ref();
+        let commits = captured.is_none_or(|captured| captured.session.commits_by_itself);
         format!("SESSION autocommit = {}", u8::from(commits))
     }
 
-    /// Ends the delivery's own transaction.
+    /// Returns the statements that roll back the delivery's own transaction, restore `autocommit`, and release any
+    /// table locks.
     pub(crate) fn rollback(&self) -> String {
         let rollback = match &self.group {
             Some(group) => group.rollback(),
@@ -192,38 +213,41 @@ impl TxState {
         format!("{rollback}; SET {}; UNLOCK TABLES; ", self.autocommit())
     }
 
-    /// A statement that fails unless the claim still exists, in its transaction.
+    /// Returns the seal: a statement that fails unless the claim's transaction is still open, and the claim was not
+    /// rolled back.
     pub(crate) fn seal(&self) -> String {
-        let mark = self.set.as_ref().map_or(0, |set| set.mark);
+        let mark = self.captured.as_ref().map_or(0, |captured| captured.mark);
         format!("RELEASE SAVEPOINT idem_mark_{mark}; ")
     }
 
-    /// Like [`seal`](Self::seal), but it can be repeated, and it restores the session for a statement that must mean
-    /// the same as the claim did: the body may have switched to another database.
+    /// Checks the same as [`seal`](Self::seal), but can be repeated. It also restores the session, since the body may
+    /// have switched to another database, and the next statement must use the claim's.
     pub(crate) async fn prove(&self, conn: &mut MySqlConnection) -> sqlx::Result<()> {
-        let Some(set) = &self.set else {
+        let Some(captured) = &self.captured else {
             return Err(desynced());
         };
-        let (nonce, mark) = (next_nonce(), set.mark);
+        let nonce = next_nonce();
+        let mark = captured.mark;
         let text = format!(
             "SELECT CAST({nonce} AS UNSIGNED), {SETTINGS}; RELEASE SAVEPOINT idem_mark_{mark}; SAVEPOINT idem_mark_{mark}"
         );
         let now = Settings::new(query(conn, text).await.whole(nonce, 3)?.first(nonce)?)?;
-        restore(conn, &set.session, &now).await
+        restore(conn, &captured.session, &now).await
     }
 
-    /// Restores what the body has changed.
+    /// Restores the session's settings that the body changed. `now` has their current values.
     pub(super) async fn restore(&self, conn: &mut MySqlConnection, now: &Settings) -> sqlx::Result<()> {
-        restore(conn, &self.set.as_ref().ok_or_else(desynced)?.session, now).await
+        restore(conn, &self.captured.as_ref().ok_or_else(desynced)?.session, now).await
     }
 
-    /// Leaves the events to the seal's packet: with `autocommit` off, a failed seal rolls them back. In a caller's
-    /// transaction nothing would roll them back, so there they are inserted after [`prove`](Self::prove).
+    /// Keeps the INSERT of the events to be sent in the seal's packet. With `autocommit` off, the events are rolled
+    /// back if the seal fails. In a caller's transaction nothing would roll them back, so there they are inserted at
+    /// once, after [`prove`](Self::prove).
     #[cfg(feature = "outbox")]
     pub(crate) async fn publish(&mut self, conn: &mut MySqlConnection, events: &[EventRow]) -> sqlx::Result<()> {
-        let set = self.set.as_ref().ok_or_else(desynced)?;
-        let insert = events::insert(MySql::SYNTAX, &set.session.schema(), events);
-        if set.is_manual {
+        let captured = self.captured.as_ref().ok_or_else(desynced)?;
+        let insert = events::insert(MySql::SYNTAX, &captured.session.schema(), events);
+        if captured.is_manual {
             self.events = Some(insert);
             return Ok(());
         }
@@ -234,40 +258,44 @@ impl TxState {
 
     /// Sets the write guard for a delivery whose claim took more than one statement.
     pub(crate) async fn guard_writes(&mut self, conn: &mut MySqlConnection) -> sqlx::Result<()> {
-        let Some(set) = &mut self.set else {
+        let Some(captured) = &mut self.captured else {
             return Err(desynced());
         };
-        if set.is_guarded {
+        if captured.is_guarded {
             return Ok(());
         }
-        set.is_guarded = true;
+        captured.is_guarded = true;
         let text = format!("SET SESSION {READ_ONLY} = 1");
         MySql::run(conn, AssertSqlSafe(text)).await
     }
 
-    /// Appends the statements that restore the session as the claim found it. If the body had changed
-    /// `completion_type`, COMMIT would open another transaction.
+    /// Returns `statements` followed by a SET that lifts the write guard and a group's timeouts. The SET also resets
+    /// `completion_type`: if the body had changed that, COMMIT would open another transaction.
     pub(crate) fn back(&self, statements: &str) -> String {
-        let is_read_only = self.set.as_ref().is_some_and(|set| set.session.is_read_only);
+        let is_read_only = self
+            .captured
+            .as_ref()
+            .is_some_and(|captured| captured.session.is_read_only);
         format!(
             "{statements}SET SESSION {READ_ONLY} = {}, SESSION completion_type = 'NO_CHAIN'{}",
             u8::from(is_read_only),
-            self.group.as_ref().map_or("", |_| LIFT_LIMITS)
+            if self.group.is_some() { LIFT_LIMITS } else { "" }
         )
     }
 
-    /// Restores the session as the claim found it, after these statements, unless one of them fails.
+    /// Runs `statements`, and then restores the session as the claim found it. Nothing is restored if one of the
+    /// statements fails.
     pub(crate) async fn restore_after(&self, conn: &mut MySqlConnection, statements: &str) -> sqlx::Result<()> {
         let nonce = next_nonce();
         let count = 2 + statements.matches(';').count();
-        let Some(set) = &self.set else {
+        let Some(captured) = &self.captured else {
             let text = format!("SELECT CAST({nonce} AS UNSIGNED); {statements}DO 0");
             return query(conn, text).await.whole(nonce, count).map(drop);
         };
         let back = self.back(statements);
         let text = format!("SELECT CAST({nonce} AS UNSIGNED), {SETTINGS}; {back}");
         let now = Settings::new(query(conn, text).await.whole(nonce, count)?.first(nonce)?)?;
-        restore(conn, &set.session, &now).await
+        restore(conn, &captured.session, &now).await
     }
 }
 
@@ -284,7 +312,8 @@ pub(crate) struct Settings {
     pub(crate) database: Option<String>,
     role: Option<String>,
     pub(crate) commits_by_itself: bool,
-    /// Whether `timestamp` was set, which stops the clock: a claim of a later day would be pruned as one of today's.
+    /// Whether the variable `timestamp` was set, which freezes the session's clock. Later claims would get that old
+    /// time, and be pruned too early.
     is_frozen: bool,
 }
 
@@ -301,7 +330,8 @@ impl Settings {
         })
     }
 
-    /// What qualifies the library's tables, whichever database the body has switched to.
+    /// Returns the prefix that qualifies the library's tables, so that they are found even if the body switched to
+    /// another database.
     pub(crate) fn schema(&self) -> String {
         let database = self.database.as_deref().map(quote);
         database.map(|name| format!("{name}.")).unwrap_or_default()
@@ -312,7 +342,7 @@ fn quote(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
-/// Restores what has changed, which is seldom anything.
+/// Restores the settings that differ between `before` and `now`. Usually none do, and nothing is sent.
 async fn restore(conn: &mut MySqlConnection, before: &Settings, now: &Settings) -> sqlx::Result<()> {
     let mut statements = Vec::new();
     if before.database != now.database
@@ -349,7 +379,7 @@ const STANDALONE: usize = 6;
 /// Names the server, and the user whose sessions a probe can see there.
 pub(super) const SERVER_NAME: &str = "CONCAT_WS(' ', CURRENT_USER(), @@hostname, @@port)";
 
-/// Reads the column after [`STANDALONE`].
+/// Reads the connection's id and the server's name from the column after [`STANDALONE`].
 fn session_id(row: &MySqlRow) -> Option<TransactionId> {
     let (number, server) = row.try_get_unchecked::<&str, _>(STANDALONE + 1).ok()?.split_once(' ')?;
     Some(TransactionId {
@@ -358,9 +388,10 @@ fn session_id(row: &MySqlRow) -> Option<TransactionId> {
     })
 }
 
-/// The first two statements of a claim's packet: they read the session's state, and set the write guard. The guard
-/// already covers the claim's own statement, since a cluster may take the transaction away before that. On MariaDB,
-/// [`GUARD_OF_CLAIM`] guards that statement; its setting ends with the statement, even if nobody reads the result.
+/// Returns the first two statements of a claim's packet, which read the session's state and set the write guard. The
+/// guard must already cover the claim's own statement, since a cluster may abort the transaction before that runs. On
+/// MariaDB, [`GUARD_OF_CLAIM`] guards that statement instead; its setting ends with the statement, even if nobody reads
+/// the result.
 ///
 /// With `asks_for_cluster`, they fail on a MariaDB that was built without Galera, and so lacks its variables.
 pub(crate) fn before_claim(nonce: u64, joins: bool, in_flight: InFlight, asks_for_cluster: bool) -> String {
@@ -382,8 +413,8 @@ pub(crate) fn before_claim(nonce: u64, joins: bool, in_flight: InFlight, asks_fo
     )
 }
 
-/// Continues a SET with MySQL's bound on how long the claim waits for a row, for which there is no hint. The bound is
-/// lifted after the claim.
+/// Returns assignments, to be appended to a SET, that limit how long the claim waits for a row on MySQL, which has no
+/// optimizer hint for that. The limit is lifted after the claim.
 fn limit(in_flight: InFlight) -> String {
     let Some(milliseconds) = in_flight.milliseconds() else {
         return String::new();
@@ -401,19 +432,23 @@ fn lift_limit(in_flight: InFlight) -> &'static str {
     }
 }
 
-/// What MariaDB sets for the claim's own statement only.
+/// The write guard on MariaDB, as a setting that applies only to the claim's own statement.
 pub(crate) const GUARD_OF_CLAIM: &str = "tx_read_only = 1";
 
-/// The last two statements of the packet: the write guard stays if this condition says that the claim is fresh, and the
-/// mark is set. If the only claim is not fresh, nothing is left to do, and turning `autocommit` on commits what there
-/// is. With several claims that must not happen, since some may be fresh.
+/// Returns the last two statements of a claim's packet. The first keeps the write guard only if the SQL condition
+/// `is_fresh` holds, and the second sets the mark.
+///
+/// If the delivery's only claim is a duplicate, nothing is left to do, so `autocommit` is restored at once, which
+/// commits the transaction. With several claims that must not happen, since some of them may be fresh.
 pub(crate) fn after_claim(is_fresh: &str, mark: u64, options: ClaimOptions<'_>, is_one: bool) -> String {
-    let write_guard = match (options.joins, is_one) {
-        (true, _) => "SET @idem_joins = NULL".to_owned(),
-        (false, false) => format!("SET SESSION {READ_ONLY} = IF({is_fresh}, 1, @idem_read_only)"),
-        (false, true) => format!(
+    let write_guard = if options.joins {
+        "SET @idem_joins = NULL".to_owned()
+    } else if is_one {
+        format!(
             "SET SESSION {READ_ONLY} = IF({is_fresh}, 1, @idem_read_only), SESSION autocommit = IF({is_fresh}, 0, @idem_autocommit)"
-        ),
+        )
+    } else {
+        format!("SET SESSION {READ_ONLY} = IF({is_fresh}, 1, @idem_read_only)")
     };
     let lift = lift_limit(options.in_flight);
     format!("; {write_guard}{lift}; SAVEPOINT idem_mark_{mark}")

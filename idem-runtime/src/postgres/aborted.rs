@@ -9,10 +9,10 @@ use sqlx::{Connection as _, PgConnection, Postgres, SqlSafeStr as _};
 
 use crate::codes::{self, ErrorClass};
 use crate::postgres::query::desynced;
-use crate::sqlx_internals::detached::{ForgottenWhenDropped, start};
+use crate::sqlx_internals::detached::{LeakOnDrop, start};
 use crate::sqlx_internals::{nesting, sleep};
 
-/// Aborts the transaction.
+/// Aborts the transaction by dividing by zero.
 const ABORT: &str = "SELECT 1 OPERATOR(pg_catalog./) 0";
 
 /// Leaves the transaction aborted, at this depth. If the round trips that this takes fail or are dropped half-way, the
@@ -22,6 +22,7 @@ pub(crate) async fn restore(conn: &mut PgConnection, outer: usize) {
     repair.is_done = abort_again(repair.conn, outer).await.is_ok();
 }
 
+/// Ends the session when it is dropped, unless the repair completed.
 struct Repair<'c> {
     conn: &'c mut PgConnection,
     is_done: bool,
@@ -35,12 +36,14 @@ impl Drop for Repair<'_> {
     }
 }
 
+/// Brings sqlx's depth back to `outer`, and aborts the transaction there.
 async fn abort_again(conn: &mut PgConnection, outer: usize) -> sqlx::Result<()> {
-    // Only the innermost level was aborted. If sqlx has rolled back more, work is gone that could have been committed.
+    // Only the innermost level was aborted. If sqlx rolled back further than that, committable work was lost, and the
+    // session must end.
     if nesting::depth::<Postgres>(conn) + 1 < outer {
         return Err(desynced());
     }
-    // Each queued statement may have an error to report, which would keep the next one from being sent.
+    // Drain the errors of queued statements first, since each would keep the next statement from being sent.
     while let Err(error) = conn.ping().await {
         if error.as_database_error().is_none() {
             return Err(error);
@@ -53,7 +56,14 @@ async fn abort_again(conn: &mut PgConnection, outer: usize) -> sqlx::Result<()> 
         nesting::begin::<Postgres>(conn, None).await?;
     }
     match sqlx::raw_sql(ABORT).execute(conn).await {
-        Err(error) if matches!(codes::of(&error), ErrorClass::DivisionByZero | ErrorClass::Aborted) => Ok(()),
+        Err(error)
+            if matches!(
+                codes::classify(&error),
+                ErrorClass::DivisionByZero | ErrorClass::Aborted
+            ) =>
+        {
+            Ok(())
+        }
         Err(error) => Err(error),
         Ok(_) => Err(desynced()),
     }
@@ -70,9 +80,9 @@ pub(crate) async fn disconnect(conn: &mut PgConnection) {
     let mut repair = Repair { conn, is_done: false };
     for _ in 0..TRIES {
         let result = sqlx::raw_sql(END).execute(&mut *repair.conn).await;
-        // A result that was left behind does not show that the connection is closed.
+        // A protocol error only means that an earlier result was left unread, and not that the connection is closed.
         let is_closed =
-            |error| !matches!(error, sqlx::Error::Protocol(_)) && codes::of(&error) == ErrorClass::Disconnected;
+            |error| !matches!(error, sqlx::Error::Protocol(_)) && codes::classify(&error) == ErrorClass::Disconnected;
         if result.is_err_and(is_closed) {
             repair.is_done = true;
             return;
@@ -83,7 +93,7 @@ pub(crate) async fn disconnect(conn: &mut PgConnection) {
 
 /// Makes the server close the connection before it runs any later statement. Does not wait, so a drop can call it.
 pub(crate) fn end_session(conn: &mut PgConnection) {
-    // The session's user may end it, whereas a role that the body has set may not.
+    // Reset the role first: the session's user may terminate the session, but a role that the body set may not.
     const END: &str = "ROLLBACK; BEGIN; SET LOCAL ROLE NONE; \
         SELECT pg_catalog.pg_terminate_backend(pg_catalog.pg_backend_pid())";
     while nesting::depth::<Postgres>(conn) > 0 {
@@ -91,5 +101,5 @@ pub(crate) fn end_session(conn: &mut PgConnection) {
     }
     // `begin` is the only call of sqlx that queues a statement behind unanswered ones.
     let end = nesting::begin::<Postgres>(conn, Some(END.into_sql_str()));
-    start(ForgottenWhenDropped::new(Box::pin(end)));
+    start(LeakOnDrop::new(Box::pin(end)));
 }

@@ -13,7 +13,8 @@ use crate::postgres::query::{rows, scalar};
 
 const IS_INSTALLED: &str = "SELECT to_regclass('pg_catalog.pg_dist_partition') IS NOT NULL";
 
-/// Each table's name, and what is wrong with its place, if anything. Another program's `outbox` has neither column.
+/// Selects each table's name, and what is wrong with its placement, if anything. A table with neither `message_id` nor
+/// `key_hash` is another program's `outbox`, and is ignored.
 const PLACES: &str = "SELECT name, CASE \
       WHEN to_regclass(name) IS NULL THEN CASE WHEN groupid <> 0 AND name = 'processed_messages' THEN 'new on a worker' END \
       WHEN NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(name) AND attname IN ('message_id', 'key_hash')) THEN NULL \
@@ -25,7 +26,7 @@ const PLACES: &str = "SELECT name, CASE \
         SELECT FROM pg_trigger WHERE tgrelid = to_regclass(name) AND tgname = 'idem_two_phase' AND tgenabled IN ('O', 'A')) THEN 'one phase' \
     END FROM pg_dist_local_group AS node, unnest(ARRAY['processed_messages', 'processed_messages_by_day', 'outbox']) AS name";
 
-/// Finds nothing without Citus.
+/// Reports the library's tables that are misplaced in the cluster, or lack the trigger. Finds nothing without Citus.
 pub(super) async fn examine(conn: &mut PgConnection) -> sqlx::Result<Vec<Finding>> {
     if !scalar::<bool>(conn, IS_INSTALLED, &[]).await? {
         return Ok(Vec::new());

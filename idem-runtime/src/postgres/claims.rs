@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use sqlx::postgres::PgRow;
 use sqlx::{PgConnection, Postgres, Row as _};
 
-use crate::backend::claims::{ClaimKey, ClaimOptions, Claims, Engine, Inserted, Row, Stored, keys};
+use crate::backend::claims::{ClaimKey, ClaimOptions, Claims, Engine, InsertOutcome, Row, StoredClaim, keys};
 use crate::backend::data;
 use crate::backend::transactions::next_nonce;
 use crate::message::version::ClaimedVersion;
@@ -19,8 +19,9 @@ use crate::postgres::query::{check, desynced, query, quote};
 use crate::postgres::shortcut;
 use crate::postgres::tx_state::{COLUMNS, SEAL, TxState};
 
-/// The time is that of the claim, not `now()`, which is when the transaction began: a caller's transaction may have
-/// been open for long, and the claim would be pruned before its window is over.
+/// Inserts one claim. `processed_at` is `clock_timestamp()` and not `now()`, which is when the transaction began: a
+/// caller's transaction may have been open for a long time, and the claim would then be pruned before its window is
+/// over.
 static INSERT: LazyLock<Claiming> = LazyLock::new(|| {
     Claiming::new(
         "WITH claimed AS (\
@@ -30,7 +31,7 @@ static INSERT: LazyLock<Claiming> = LazyLock::new(|| {
     )
 });
 
-/// The rows are inserted in the order of the query. $5 is their number.
+/// Inserts several claims, in the order of the arrays. $5 is the number of claims.
 static INSERT_MANY: LazyLock<Claiming> = LazyLock::new(|| {
     Claiming::new(
         "WITH claimed AS (\
@@ -43,8 +44,9 @@ static INSERT_MANY: LazyLock<Claiming> = LazyLock::new(|| {
     )
 });
 
-/// $5 is what a missing version counts as, and $6 the lowest stored version that may be followed. A version
-/// with a [tombstone](crate::message::tombstone) follows none.
+/// The condition that the new version $4 may follow the stored one. $5 replaces a missing stored version, and $6 is the
+/// lowest stored version that may be followed. A version that has a [tombstone](crate::message::tombstone) is always
+/// refused.
 macro_rules! may_follow {
     () => {
         "(processed_messages.version IS NULL OR processed_messages.version < $4::int8) \
@@ -75,7 +77,7 @@ static UPDATE_VERSION: LazyLock<Claiming> = LazyLock::new(|| {
     ))
 });
 
-/// Returns a row for each key, even without a claim.
+/// Reads claims. It returns a row for each key, even one without a claim, so that the result always has the nonce.
 const READ: &str = "SELECT $1::int8, asked.message_id, claim.message_id IS NOT NULL, claim.version, claim.fingerprint, claim.result \
     FROM unnest($3::text[]) AS asked (message_id) \
     LEFT JOIN processed_messages AS claim ON claim.consumer = $2 AND claim.message_id = asked.message_id";
@@ -109,7 +111,7 @@ impl Claims for Postgres {
         options: ClaimOptions<'_>,
         tx_state: &mut TxState,
         rows: &[Row<'_>],
-    ) -> sqlx::Result<Inserted> {
+    ) -> sqlx::Result<InsertOutcome> {
         let mut values = vec![Value::keys(rows), Value::fingerprints(rows)];
         if let Some(days) = Value::days(rows) {
             values.insert(1, days);
@@ -117,10 +119,10 @@ impl Claims for Postgres {
         }
         values.push(Value::Number(i64::try_from(rows.len()).unwrap_or(i64::MAX)));
         let row = INSERT_MANY.run(conn, options, tx_state, rows.len(), values);
-        are_new(&row.await?, rows).map(Inserted::New)
+        are_new(&row.await?, rows).map(InsertOutcome::New)
     }
 
-    /// A version that may not be the first of its key can only update a claim, not insert one.
+    /// Uses an upsert if the version may be the first of its key. Any other version can only update an existing claim.
     async fn advance(
         conn: &mut PgConnection,
         options: ClaimOptions<'_>,
@@ -146,7 +148,7 @@ impl Claims for Postgres {
         conn: &mut PgConnection,
         options: ClaimOptions<'_>,
         claim_keys: &[ClaimKey<'_>],
-    ) -> sqlx::Result<Vec<Stored>> {
+    ) -> sqlx::Result<Vec<StoredClaim>> {
         let nonce = next_nonce();
         let days: Vec<i32> = claim_keys.iter().filter_map(ClaimKey::day_number).collect();
         let sql = if days.is_empty() { READ } else { READ_BY_DAY };
@@ -184,7 +186,8 @@ impl Claims for Postgres {
             )
         };
         let update = Box::pin(stage(conn, update)).await?;
-        // The seal makes the UPDATE run in the claim's transaction, and with the claim's settings.
+        // Send the seal first. It fails unless this is still the claim's transaction, and restores the claim's session
+        // settings for the UPDATE.
         let nonce = next_nonce();
         let seal = if options.joins {
             format!("SELECT {nonce}::pg_catalog.int8, {}", tx_state.seal_joined())
@@ -197,7 +200,7 @@ impl Claims for Postgres {
     }
 }
 
-/// Whether the claim returned a row.
+/// Whether the claiming statement inserted or updated its row.
 fn is_one(row: &PgRow) -> sqlx::Result<bool> {
     let count: i64 = row.try_get(COLUMNS).map_err(|_| desynced())?;
     if count == 1 {
@@ -206,8 +209,8 @@ fn is_one(row: &PgRow) -> sqlx::Result<bool> {
     Ok(count == 1)
 }
 
-/// The claims that [`READ`] found, if its result is complete.
-fn stored(rows: &[PgRow], nonce: i64, expected: usize) -> sqlx::Result<Vec<Stored>> {
+/// Decodes the claims that [`READ`] found. Fails unless the result has the nonce and a row for each key.
+fn stored(rows: &[PgRow], nonce: i64, expected: usize) -> sqlx::Result<Vec<StoredClaim>> {
     if rows.len() != expected {
         return Err(desynced());
     }
@@ -215,7 +218,7 @@ fn stored(rows: &[PgRow], nonce: i64, expected: usize) -> sqlx::Result<Vec<Store
     for row in rows {
         check(row, nonce)?;
         if row.try_get(2)? {
-            found.push(Stored {
+            found.push(StoredClaim {
                 key: row.try_get(1)?,
                 version: row.try_get(3)?,
                 fingerprint: row.try_get(4)?,

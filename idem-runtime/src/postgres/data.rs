@@ -7,10 +7,12 @@ use crate::backend::data::{self, Place};
 use crate::backend::transactions::next_nonce;
 use crate::postgres::query::{check, desynced};
 
-/// A session never forgets a setting's name, and each name makes the end of its transactions a little dearer.
+/// The maximum number of settings that hold data. A session never forgets a setting's name, and each name makes its
+/// transactions a little slower to end.
 const MOST_SLOTS: usize = 256;
 
-/// Names are qualified, since this runs before the seal, and the body may have put its own schemas first.
+/// Stores each element of $2 in a setting, and selects the nonce $1. Function names are qualified, because this runs
+/// before the seal restores `search_path`, and the body may have put its own schemas first.
 const STAGE: &str = "SELECT $1, pg_catalog.count(pg_catalog.set_config(\
     pg_catalog.concat('idem.data_', slot), pg_catalog.encode(bytes, 'hex'), true)) \
     FROM pg_catalog.unnest($2) WITH ORDINALITY AS slots (bytes, slot)";
@@ -26,8 +28,8 @@ pub(super) async fn stage(conn: &mut PgConnection, statements: String) -> sqlx::
     }
     let packed = data::pack(&statements, MOST_SLOTS, read)?;
     let nonce = next_nonce();
-    // A prepared statement saves a round trip, but some poolers lose it. A program that runs behind one keeps no statement
-    // prepared, so this one is never a connection's first.
+    // Keep the statement prepared only if the connection already has prepared statements. That saves a round trip, but
+    // some poolers lose prepared statements, and a program behind such a pooler keeps none.
     let persistent = conn.cached_statements_size() > 0;
     let query = sqlx::query(STAGE).persistent(persistent).bind(nonce).bind(packed.slots);
     match query.fetch_optional(conn).await? {
@@ -36,6 +38,7 @@ pub(super) async fn stage(conn: &mut PgConnection, statements: String) -> sqlx::
     }
 }
 
+/// Returns the SQL expression that reads a staged value.
 fn read(place: Place) -> String {
     let bytes = format!(
         "substr(decode(current_setting('idem.data_{}'), 'hex'), {}, {})",

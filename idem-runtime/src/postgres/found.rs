@@ -4,9 +4,9 @@ use sqlx::PgConnection;
 
 use crate::postgres::query::{scalar, scalars, text};
 
-/// The tables of this name in all schemas of the `search_path`. This includes schemas without USAGE for the user:
-/// PostgreSQL silently skips those, and finds a table in a later schema, or none. The first row is the table that
-/// statements find.
+/// Selects the tables of this name in all schemas of the `search_path`. The first row is the table that statements
+/// find. Schemas on which the user lacks USAGE are included, because PostgreSQL silently skips those, and finds a table
+/// in a later schema, or none.
 const FOUND: &str = "SELECT quote_ident(nspname) || '.' || relname FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace \
      LEFT JOIN unnest(string_to_array(current_setting('search_path'), ',')) WITH ORDINALITY AS path (part, place) \
        ON nspname = CASE WHEN btrim(part, ' \"') = '$user' THEN current_user WHEN btrim(part) LIKE '\"%' THEN btrim(part, ' \"') ELSE lower(btrim(part)) END \

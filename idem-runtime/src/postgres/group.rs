@@ -1,4 +1,4 @@
-//! What keeps the members of a group from harming each other on PostgreSQL.
+//! Keeps the members of a group, which share one transaction, from harming each other on PostgreSQL.
 
 use sqlx::PgConnection;
 
@@ -7,11 +7,11 @@ use crate::backend::transactions::next_nonce;
 use crate::postgres::query::{Packet, query};
 use crate::postgres::tx_state::{SEAL, TxState};
 
-/// The mark before the first turn.
+/// The value of the setting `idem.turn`, called the *mark*, before the first member's body runs.
 pub(crate) const FIRST_MARK: i64 = 0;
 
-/// Returns the old mark, sets $1 as the new one, and returns the settings that the seal restores. Gives the settings $2
-/// their values $3 again.
+/// The check after each member's body. It sets $1 as the new mark, and returns one text with the old mark, the new mark
+/// and the settings that the seal restores. It also resets the settings named in $2 to the values in $3.
 const CHECK: &str = "SELECT pg_catalog.concat_ws(' ', pg_catalog.current_setting('idem.turn', true), \
     pg_catalog.set_config('idem.turn', $1, true), pg_catalog.current_setting('client_encoding'), \
     pg_catalog.current_setting('session_authorization'), pg_catalog.current_setting('role'), \
@@ -24,22 +24,24 @@ const CHECK: &str = "SELECT pg_catalog.concat_ws(' ', pg_catalog.current_setting
 /// the body may run again before that, and a pooler keeps the session.
 pub(crate) const UNLOCK: &str = "; SELECT pg_catalog.pg_advisory_unlock_all()";
 
-/// The statements after a group's BEGIN. They take the place of [`BOUND`](crate::postgres::wait::BOUND), and like it
-/// return one row.
+/// Returns the statements that follow a group's BEGIN. They replace [`BOUND`](crate::postgres::wait::BOUND), and also
+/// return exactly one row.
 ///
-/// They set the group's limits, which the claim then keeps, and its first mark. They also make COMMIT fail: COMMIT runs the
-/// query of a cursor WITH HOLD, and this one raises an error. <https://www.postgresql.org/docs/current/sql-declare.html>
+/// They set the group's timeouts, which stay in force after the claim, and the first mark. They also make a body's
+/// COMMIT fail: COMMIT runs the query of a cursor WITH HOLD, and this cursor's query raises an error.
+/// <https://www.postgresql.org/docs/current/sql-declare.html>
 pub(crate) fn guard(options: GroupOptions) -> [String; 4] {
-    let (lock, backstop) = (
-        options.turn_limit.as_micros().div_ceil(1000),
-        options.backstop().as_millis(),
-    );
-    // A shorter limit of the session stays, as it would for a delivery alone.
-    let [lock_timeout, statement_timeout] =
-        [("lock_timeout", lock), ("statement_timeout", backstop)].map(|(name, most)| {
-            let own = format!("nullif(1000 * date_part('epoch', current_setting('{name}')::interval), 0)::int8");
-            format!("set_config('{name}', least({own}, {most})::text, true)")
-        });
+    let turn_limit = options.turn_limit.as_micros().div_ceil(1000);
+    let backstop = options.backstop().as_millis();
+
+    // Keep the session's own timeout if it is shorter, as a delivery that runs alone would.
+    let cap = |name: &str, most: u128| {
+        let own = format!("nullif(1000 * date_part('epoch', current_setting('{name}')::interval), 0)::int8");
+        format!("set_config('{name}', least({own}, {most})::text, true)")
+    };
+    let lock_timeout = cap("lock_timeout", turn_limit);
+    let statement_timeout = cap("statement_timeout", backstop);
+
     [
         format!(
             "SELECT set_config('idem.lock_timeout', current_setting('lock_timeout'), true), \
@@ -52,8 +54,11 @@ pub(crate) fn guard(options: GroupOptions) -> [String; 4] {
     ]
 }
 
-/// Takes the place of the seal, since the last turn's check has already restored the session. CLOSE fails in any other
-/// transaction. The session gets its own lock timeout back: nobody would notice if a deferred trigger swallowed ours.
+/// Adds the statements that allow a group to commit. They replace the seal: closing the cursor fails in any other
+/// transaction, and the check after the last body already restored the session.
+///
+/// They also restore the session's own lock timeout. A deferred trigger could otherwise hit the group's short timeout
+/// and swallow the error, which nobody would notice.
 pub(crate) fn lift_guard(packet: &mut Packet<'_>, nonce: i64) {
     packet.push(format_args!(
         "SELECT {nonce}::pg_catalog.int8, \
@@ -62,15 +67,22 @@ pub(crate) fn lift_guard(packet: &mut Packet<'_>, nonce: i64) {
     packet.push("CLOSE idem_group");
 }
 
-/// The new mark is the nonce of this query.
+/// Fails if the last body undid any of the group's work, and restores the session for the next body. The query's nonce
+/// becomes the new mark.
 pub(crate) async fn check_turn(conn: &mut PgConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
     let lost = || sqlx::Error::Protocol("the group's transaction has lost some of its work".to_owned());
-    let (group, nonce) = (tx_state.group.as_mut().ok_or_else(lost)?, next_nonce());
-    let marks = format!("{} {nonce} ", std::mem::replace(&mut group.mark, nonce));
+    let group = tx_state.group.as_mut().ok_or_else(lost)?;
+    let nonce = next_nonce();
+    let previous_mark = std::mem::replace(&mut group.mark, nonce);
+    let expected_marks = format!("{previous_mark} {nonce} ");
+
     let check = sqlx::query_scalar(CHECK).persistent(group.options.persistent);
     let check = check.bind(nonce.to_string()).bind(&group.settings).bind(&group.values);
     let found: String = check.fetch_one(&mut *conn).await?;
-    if !tx_state.is_session(found.strip_prefix(&marks).ok_or_else(lost)?) {
+
+    let settings = found.strip_prefix(&expected_marks).ok_or_else(lost)?;
+    if !tx_state.is_session(settings) {
+        // The body changed the session, and the seal restores it.
         query(conn, SEAL.with(&tx_state.seal(nonce))).await.whole(nonce)?;
     }
     Ok(())

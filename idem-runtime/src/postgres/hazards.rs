@@ -1,4 +1,5 @@
-//! Finds what belongs to a whole transaction on PostgreSQL, so that the members of a group would share it.
+//! Finds the hazards of groups on PostgreSQL: state that belongs to a whole transaction, and that the members of a
+//! group would therefore share.
 //!
 //! A transaction's locks say which tables its bodies have used, also through triggers and views. So only the handlers that
 //! touch a hazard lose their groups.
@@ -41,11 +42,13 @@ const SETTINGS: &str = "transaction_isolation transaction_read_only synchronous_
     row_security lock_timeout statement_timeout application_name TimeZone DateStyle IntervalStyle extra_float_digits \
     bytea_output lc_monetary lc_numeric lc_time default_text_search_config";
 
-/// The seal restores these settings for the whole session, which it could not do once a turn's check had hidden the change.
+/// The settings that the check after each body leaves to the seal. The seal restores them for the whole session, and
+/// could not do so if the check had already hidden a change by resetting them for the transaction.
 const SEALED: [&str; 2] = ["role", "search_path"];
 
-/// Each setting of $1 with its value, and whether it may select a tenant and differs from the value that RESET gives.
-/// `OFFSET 0`, here and below, makes the planner evaluate a subquery before the conditions around it.
+/// Selects the name and value of each setting in $1, and a flag. The flag is true if the setting could select a tenant,
+/// and differs from the value that RESET would give. `OFFSET 0`, here and below, makes the planner evaluate a subquery
+/// before the conditions around it.
 const VALUES: &str = "SELECT name, value, CASE WHEN value <> '' AND (name LIKE '%.%' OR name = ANY ($2)) \
       THEN set_config(name, NULL, true) <> set_config(name, value, true) ELSE false END \
     FROM (SELECT name, coalesce(current_setting(name, true), '') AS value FROM unnest($1) AS name OFFSET 0) AS now";
@@ -53,6 +56,7 @@ const VALUES: &str = "SELECT name, value, CASE WHEN value <> '' AND (name LIKE '
 /// Objects with a lower id are built in.
 const FIRST_OWN_OID: u32 = 16384;
 
+/// Selects the custom settings that the database's own functions mention.
 static SETTINGS_OF_FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
     settings_in(&format!(
         "SELECT CASE prosrc WHEN '' THEN pg_get_functiondef(oid) ELSE prosrc END FROM pg_proc \
@@ -60,6 +64,7 @@ static SETTINGS_OF_FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
     ))
 });
 
+/// Selects the hazards of the tables that this transaction has locked, and any custom settings that were not known yet.
 static AFTER_TURNS: LazyLock<String> = LazyLock::new(|| {
     let hazards = hazards_of(&format!(
         "SELECT relation, mode = 'RowExclusiveLock' FROM pg_locks WHERE pid = pg_backend_pid() AND relation >= {FIRST_OWN_OID}"
@@ -104,14 +109,15 @@ fn settings_in(texts: &str) -> String {
     )
 }
 
-/// The hazard with this name, if it rules out a group.
+/// Returns the kind of hazard with this name, if that kind rules out a group.
 fn obstacle(name: &str) -> Option<Kind> {
     [Kind::DEFERRED, Kind::HISTORY, TEMPORARY]
         .into_iter()
         .find(|kind| kind.name == name)
 }
 
-/// Checks the session, and notes the settings to restore. The claim's nonce has just proved that results are in step.
+/// Checks the session before the first body runs, and records the settings to restore after each body. It needs no
+/// nonce, because the claim's nonce just proved that the connection is in sync.
 pub(crate) async fn before_turns(
     conn: &mut PgConnection,
     group: &mut GroupState,
@@ -129,10 +135,10 @@ pub(crate) async fn before_turns(
     let settings: Vec<(String, String, bool)> = select.bind(names).bind(SEALED).fetch_all(conn).await?;
     for (name, value, is_set) in settings {
         if name == "transaction_isolation" && Postgres::keeps_snapshot(&value) {
-            return Ok(Some(Objection::Hazard(Kind::ISOLATION.of(value))));
+            return Ok(Some(Objection::Hazard(Kind::ISOLATION.hazard(value))));
         }
         if is_set && !group.options.has_tenant {
-            return Ok(Some(Objection::Hazard(Kind::SESSION.of(name))));
+            return Ok(Some(Objection::Hazard(Kind::SESSION.hazard(name))));
         }
         if !SEALED.contains(&name.as_str()) {
             group.settings.push(name);
@@ -142,7 +148,8 @@ pub(crate) async fn before_turns(
     Ok(None)
 }
 
-/// Checks what the bodies have used. If the group is to commit, the last turn's nonce has just proved that results are in step.
+/// Checks the tables and settings that the bodies used. It needs no nonce: if the group is to commit, the check after
+/// the last body just proved that the connection is in sync.
 pub(crate) async fn after_turns(
     conn: &mut PgConnection,
     group: &GroupState,
@@ -153,7 +160,7 @@ pub(crate) async fn after_turns(
     let mut objection = None;
     for (name, subject) in found {
         if let Some(kind) = obstacle(&name) {
-            return Ok(Some(Objection::Hazard(kind.of(subject))));
+            return Ok(Some(Objection::Hazard(kind.hazard(subject))));
         }
         if name == "setting" {
             survey.settings().insert(subject);
@@ -163,7 +170,8 @@ pub(crate) async fn after_turns(
     Ok(objection)
 }
 
-/// Looks at all tables on the `search_path`, since the doctor cannot know which of them a body uses.
+/// Returns the default isolation level and the hazards, for the doctor. It looks at all tables on the `search_path`,
+/// since the doctor cannot know which of them a body uses.
 pub(crate) async fn examine(conn: &mut PgConnection, turn_limit: Duration) -> sqlx::Result<(String, Vec<Hazard>)> {
     const TABLES: &str = "SELECT oid, true FROM pg_class WHERE relkind IN ('r', 'p', 'v') \
         AND relnamespace IN (SELECT oid FROM pg_namespace WHERE nspname = ANY (current_schemas(false)))";
@@ -171,8 +179,10 @@ pub(crate) async fn examine(conn: &mut PgConnection, turn_limit: Duration) -> sq
     let mut hazards = Vec::new();
     for row in Postgres::query(conn, hazards_of(TABLES)).await?.rows {
         let name = row.text(0)?;
-        if let Some(kind) = obstacle(&name).or((name == SHARED.name).then_some(SHARED)) {
-            hazards.push(kind.of(row.text(1)?));
+        if let Some(kind) = obstacle(&name) {
+            hazards.push(kind.hazard(row.text(1)?));
+        } else if name == SHARED.name {
+            hazards.push(SHARED.hazard(row.text(1)?));
         }
     }
     let server = Postgres::query(conn, SERVER.to_owned())
@@ -180,9 +190,10 @@ pub(crate) async fn examine(conn: &mut PgConnection, turn_limit: Duration) -> sq
         .rows
         .pop()
         .ok_or_else(desynced)?;
-    // A client looks for a deadlock once, after it has waited this long. By then the group must have stopped waiting.
+    // A waiting client checks for a deadlock once, after `deadlock_timeout`. The group must have stopped waiting by
+    // then, or the server may abort that client.
     if turn_limit * (GroupOptions::LIMITS_PER_GROUP + 1) >= Duration::from_millis(server.count(1)?.into()) {
-        hazards.push(DEADLOCKS.of("deadlock_timeout"));
+        hazards.push(DEADLOCKS.hazard("deadlock_timeout"));
     }
     Ok((server.text(0)?, hazards))
 }

@@ -2,12 +2,15 @@
 
 use crate::backend::inbox::{InboxQueries, InboxSql};
 
-/// The statistics of a queue are always out of date, so the planner would choose a scan of the table.
+/// Forces the planner to use indexes. The statistics of a queue are always out of date, so the planner would otherwise
+/// scan the table.
 pub(super) const BY_INDEX: &str = "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; \
     SET LOCAL enable_sort = off; SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off; \
     SET LOCAL enable_material = off; SET LOCAL jit = off; SET LOCAL bytea_output = hex; ";
 
-/// Every role sees these columns. A standby's sender has no database, and a vacuum, which keeps no rows, has no user.
+/// Selects the oldest transaction id that another session still needs, if the inbox has many dead rows. Every role may
+/// read these columns. The filter includes a standby's WAL sender, which has no database. It excludes vacuum, which has
+/// no user and keeps no rows alive.
 const OLDEST_SNAPSHOT: &str = "SELECT oldest::text::int8 FROM ( \
       SELECT coalesce(backend_xmin, backend_xid) AS oldest FROM pg_catalog.pg_stat_activity \
       WHERE (datname = current_database() OR datname IS NULL) AND usesysid IS NOT NULL AND pid <> pg_backend_pid() \
@@ -29,9 +32,11 @@ impl InboxQueries for sqlx::Postgres {
     };
 }
 
-/// Every index has the column `id`, and if the statistics show an empty table, the planner may read the whole of any of
-/// them. Only the order makes it use the primary key. A change has no order, so it finds the rows by their addresses. It
-/// still compares the ids, because each partition of a table has its own addresses.
+/// Builds an UPDATE or DELETE of those rows that are not locked.
+///
+/// Every index contains the column `id`, and if the statistics show an empty table, the planner may scan any of them in
+/// full. Only ORDER BY makes it use the primary key. UPDATE and DELETE cannot have an order, so they find the locked
+/// rows by `ctid`. They also compare the ids, because each partition of a table has its own `ctid` values.
 fn change_unlocked(change: &str, rows: &str) -> String {
     format!(
         "WITH unlocked AS (SELECT ctid, id FROM idem_inbox WHERE {rows} ORDER BY id FOR UPDATE SKIP LOCKED) \

@@ -6,12 +6,13 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, PgConnection, Postgres};
 
-use crate::backend::inject::{Inject, Injected, Injector};
+use crate::backend::inject::{Inject, Injection, Injector};
 use crate::backend::transactions::Transactions as _;
 use crate::codes::{self, ErrorClass};
 use crate::sqlx_internals::sleep;
 
-/// A sequence keeps its count when a savepoint rolls back. CREATE TRIGGER waits for anybody else who writes to the
+/// Installs triggers that count writes and refuse the write with a given number. The counter is a sequence, which keeps
+/// its value when a savepoint rolls back. The lock timeout is set because CREATE TRIGGER waits for other writers of the
 /// table.
 const REFUSE: &str = "CREATE TEMP SEQUENCE idem_writes; \
     CREATE FUNCTION pg_temp.idem_refuse() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $idem$ BEGIN \
@@ -24,13 +25,14 @@ const REFUSE: &str = "CREATE TEMP SEQUENCE idem_writes; \
     $triggers \
     SELECT set_config('lock_timeout', current_setting('idem.lock_timeout'), true)";
 
-/// Only a statement that writes to a table takes this lock on it. The claims are the library's own.
+/// Selects the tables that this transaction wrote to, by their `RowExclusiveLock`, which only writes take. The
+/// library's own tables of claims are left out.
 const WRITTEN: &str = "SELECT format('%I.%I', nspname, relname) FROM pg_locks \
     JOIN pg_class ON pg_class.oid = relation JOIN pg_namespace ON pg_namespace.oid = relnamespace \
     WHERE pid = pg_backend_pid() AND locktype = 'relation' AND mode = 'RowExclusiveLock' AND relkind IN ('r', 'p') \
     AND nspname NOT LIKE 'pg\\_%' AND relname NOT LIKE 'processed\\_messages%'";
 
-/// The body may have switched to another role.
+/// Saves and resets the role before the triggers are removed, since the body may have switched to another role.
 const ALLOW: &str = "SELECT set_config('idem.role', current_setting('role'), true), set_config('role', 'none', true)";
 
 const ALLOWED: &str = "DROP FUNCTION pg_temp.idem_refuse() CASCADE; DROP SEQUENCE pg_temp.idem_writes; \
@@ -56,18 +58,18 @@ impl Injector for PgConnection {
         })
     }
 
-    fn written(&mut self) -> Injected<'_, Vec<String>> {
+    fn written(&mut self) -> Injection<'_, Vec<String>> {
         Box::pin(async move {
             match sqlx::query_scalar(WRITTEN).fetch_all(self).await {
                 // The seal will report the aborted transaction.
-                Err(error) if codes::of(&error) == ErrorClass::Aborted => Ok(Vec::new()),
+                Err(error) if codes::classify(&error) == ErrorClass::Aborted => Ok(Vec::new()),
                 tables => tables,
             }
         })
     }
 
     /// The triggers belong to this transaction: they disappear when it rolls back, and no other session sees them.
-    fn refuse_write<'a>(&'a mut self, number: u32, tables: &'a BTreeSet<String>) -> Injected<'a> {
+    fn refuse_write<'a>(&'a mut self, number: u32, tables: &'a BTreeSet<String>) -> Injection<'a> {
         Box::pin(async move {
             let triggers = tables.iter().map(|table| {
                 format!(
@@ -82,12 +84,12 @@ impl Injector for PgConnection {
         })
     }
 
-    fn allow_writes(&mut self) -> Injected<'_, u32> {
+    fn allow_writes(&mut self) -> Injection<'_, u32> {
         Box::pin(async move {
             const WRITES: &str = "SELECT CASE WHEN is_called THEN last_value ELSE 0 END FROM pg_temp.idem_writes";
             match Postgres::run(self, ALLOW).await {
                 // The seal will report the aborted transaction.
-                Err(error) if codes::of(&error) == ErrorClass::Aborted => return Ok(u32::MAX),
+                Err(error) if codes::classify(&error) == ErrorClass::Aborted => return Ok(u32::MAX),
                 allowed => allowed?,
             }
             let writes: i64 = sqlx::query_scalar(WRITES).fetch_one(&mut *self).await?;
@@ -96,7 +98,7 @@ impl Injector for PgConnection {
         })
     }
 
-    fn remove_claim<'a>(&'a mut self, consumer: &'a str, key: &'a str) -> Injected<'a> {
+    fn remove_claim<'a>(&'a mut self, consumer: &'a str, key: &'a str) -> Injection<'a> {
         Box::pin(async move {
             for table in ["processed_messages", "processed_messages_by_day"] {
                 let is_there = sqlx::query_scalar("SELECT to_regclass($1) IS NOT NULL").bind(table);

@@ -27,7 +27,8 @@ const USER: &str = "SELECT quote_ident(current_user)";
 
 const NAMES: &str = "SELECT attname::text FROM pg_attribute WHERE attrelid = 'processed_messages'::regclass";
 
-/// Neon turns `fsync` off, because its storage nodes make each commit durable. Only its servers have a timeline's id.
+/// Selects the session's settings that the doctor checks. `fsync` counts as on for Neon, which turns it off because its
+/// storage nodes make each commit durable. Only Neon's servers have the setting `neon.timeline_id`.
 const SESSION: &str = "SELECT current_setting('synchronous_commit'), \
     CASE WHEN current_setting('neon.timeline_id', true) <> '' THEN 'on' ELSE current_setting('fsync') END, \
     current_setting('default_transaction_isolation'), pg_is_in_recovery(), current_setting('transaction_read_only')";
@@ -141,8 +142,9 @@ impl Inspect for Postgres {
     }
 }
 
-/// A row is visible if one permissive policy and all restrictive ones allow it, and only `USING (true)` is known to
-/// allow every row. The outbox's tables need no policy for UPDATE, because nothing updates them.
+/// Builds the query for the tables in which row-level security may hide rows. A row is visible if one permissive policy
+/// and all restrictive policies allow it, and only `USING (true)` is known to allow every row. The outbox's tables need
+/// no policy for UPDATE, because nothing updates them.
 fn hidden_rows(tables: &[&str]) -> String {
     let oids = tables.iter().map(|table| format!("to_regclass('{table}')::oid"));
     format!(

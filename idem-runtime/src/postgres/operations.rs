@@ -8,7 +8,7 @@ use crate::operator::Operator;
 /// About how many rows an estimate reads.
 const SAMPLE: f64 = 300_000.0;
 
-/// Limits the wait of one transaction, because a pooler may have refused the session's limit.
+/// Sets a lock timeout for one transaction, because a pooler may have refused the session's own timeout.
 const LIMIT_WAIT: &str = "SELECT WHERE set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '5s'), true) IS NULL";
 
 impl Operations for sqlx::Postgres {
@@ -53,7 +53,8 @@ impl Operations for sqlx::Postgres {
         #[allow(clippy::cast_precision_loss, reason = "an estimate")]
         let rows = size.rows.unwrap_or(size.bytes / 100).max(1) as f64;
         let percent = (SAMPLE / rows * 100.0).min(100.0);
-        // The sample consists of whole pages, so few pages are read, but it easily misses consumers with few rows.
+        // The sample consists of whole pages, so few pages are read. It easily misses consumers with few rows, so those
+        // are added below without counts.
         let sample = format!("TABLESAMPLE SYSTEM ({percent})");
         let mut consumers = operator.count(table, &sample, 100.0 / percent).await?;
         for name in operator.consumers(table, usize::MAX).await? {

@@ -21,7 +21,8 @@ impl OutboxQueries for Postgres {
         delete: |table, condition| format!("DELETE FROM {table} WHERE {condition}"),
         event_size: "octet_length(o.payload) + octet_length(o.headers)",
         resent_key_hash: || "o.key_hash".to_owned(),
-        // Locking the rows would need the right to update them. The lock's number is arbitrary.
+        // Use an advisory lock, because locking the rows would need the right to update them. The lock's number is
+        // arbitrary.
         lock_sent: |_| "SELECT pg_advisory_xact_lock(7236838, 'idem_outbox_sent'::regclass::oid::int)".to_owned(),
         // <https://www.postgresql.org/docs/current/view-pg-locks.html>
         writers: Some(Writers {
@@ -53,7 +54,8 @@ impl OutboxQueries for Postgres {
     });
 }
 
-/// A pool whose search path names its own schema belongs to one tenant or service, so it answers for no other schemas.
+/// Selects the other schemas that have an outbox to which this user may publish. It selects none if the search path
+/// names a specific schema, because such a pool serves one tenant or service and is not responsible for the others.
 const OTHERS: &str = "SELECT quote_ident(nspname) FROM pg_catalog.pg_class AS blocks \
     JOIN pg_catalog.pg_namespace AS n ON n.oid = blocks.relnamespace \
     WHERE (current_schema() = 'public' OR current_setting('search_path') = '\"$user\", public') \
@@ -72,7 +74,8 @@ const SHARED_LEASES: &str = "SELECT blocks.relnamespace::regnamespace::text, lea
             WHERE own.relname = 'idem_leases' AND own.relnamespace = other.relnamespace AND own.oid <> leases.oid))";
 
 fn without_relay(schemas: &[String], due_for: u32) -> String {
-    let (sql, now) = (Postgres::SYNTAX, Postgres::SYNTAX.now);
+    let sql = Postgres::SYNTAX;
+    let now = sql.now;
     let selects = schemas.iter().map(|schema| {
         format!(
             "SELECT {} WHERE NOT EXISTS (SELECT FROM {schema}.idem_leases WHERE name LIKE 'outbox %' AND ends_at > {now}) \
@@ -88,8 +91,8 @@ fn without_relay(schemas: &[String], due_for: u32) -> String {
 /// Listens on a connection outside the user's pool, until that connection fails or goes silent.
 async fn listen(pool: &PgPool, wakeup: &Event, deadline: Duration) -> Option<Infallible> {
     let options = (*pool.connect_options()).clone();
-    // Behind a pooler, the notifications would go to whichever client has the session.
-    // If the test could not run, the caller repeats it.
+    // Never listen behind a pooler, where notifications would go to whichever client has the session. If the test for a
+    // pooler fails, return, so that the caller retries.
     if pooler::is_present(&options).await.ok()? {
         return std::future::pending().await;
     }
@@ -97,7 +100,8 @@ async fn listen(pool: &PgPool, wakeup: &Event, deadline: Duration) -> Option<Inf
     let own = own.acquire_timeout(deadline).connect_lazy_with(options);
     let mut listener = PgListener::connect_with(&own).await.ok()?;
     loop {
-        // The server ignores a repeated LISTEN, and its result tells a quiet channel from a dead connection.
+        // Repeat LISTEN as a heartbeat. The server ignores the repetition, but its answer distinguishes a quiet channel
+        // from a dead connection.
         let listen = listener.execute(AssertSqlSafe("LISTEN idem_outbox"));
         timeout(deadline, listen).await.ok()?.ok()?;
         wakeup.notify(usize::MAX);

@@ -16,29 +16,31 @@ use crate::finding::Finding;
 use crate::postgres::query::{run, scalar};
 use crate::sqlx_internals::timeout;
 
-/// A busy pooler queues each transaction of the test.
+/// The timeout for the whole test. It is generous, because a busy pooler queues each of the test's transactions.
 const LIMIT: Duration = Duration::from_secs(15);
 
-/// Which of two clients runs each transaction. In this order, a client changes its session or meets the other's, whether
-/// the pooler reuses the last session or goes round.
+/// Which of two clients runs each transaction. With this order, a client either changes its session or gets the other
+/// client's session, whether the pooler reuses the last session or assigns them round-robin.
 const TURNS: [usize; 8] = [0, 1, 1, 0, 0, 0, 1, 0];
 
+/// What the test's two clients observed.
 #[derive(Default)]
-struct Seen {
-    /// Each client with each session that it has had.
+struct Observations {
+    /// The pairs of client index and backend process id that occurred.
     sessions: BTreeSet<(usize, i32)>,
     /// Whether a statement has failed, or has returned another's result.
     has_failed: bool,
 }
 
-impl Seen {
+impl Observations {
+    /// Whether a client had several sessions, or a session had several clients.
     fn is_pooled(&self) -> bool {
         let (clients, sessions): (BTreeSet<_>, BTreeSet<_>) = self.sessions.iter().copied().unzip();
         self.sessions.len() > clients.len().min(sessions.len())
     }
 }
 
-/// Fails if the test could not be run to its end.
+/// Returns whether the connections go through a pooler in transaction mode. Fails if the test could not be completed.
 pub(super) async fn is_present(options: &PgConnectOptions) -> sqlx::Result<bool> {
     Ok(observe(options, false).await?.is_pooled())
 }
@@ -66,11 +68,11 @@ pub(super) async fn examine(options: &PgConnectOptions) -> Option<Finding> {
 }
 
 /// Runs the transactions on two new connections. With `prepares`, each client runs a statement of its own in them.
-async fn observe(options: &PgConnectOptions, prepares: bool) -> sqlx::Result<Seen> {
-    let mut seen = Seen::default();
+async fn observe(options: &PgConnectOptions, prepares: bool) -> sqlx::Result<Observations> {
+    let mut seen = Observations::default();
     let ended = timeout(LIMIT, Box::pin(take_turns(options, prepares, &mut seen))).await;
     let ended = ended.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
-    // The remaining turns could not have changed this result.
+    // Ignore an error or a timeout if the remaining transactions could not have changed the result.
     let is_settled = seen.is_pooled() && (seen.has_failed || !prepares);
     if !is_settled {
         ended?;
@@ -78,7 +80,7 @@ async fn observe(options: &PgConnectOptions, prepares: bool) -> sqlx::Result<See
     Ok(seen)
 }
 
-async fn take_turns(options: &PgConnectOptions, prepares: bool, seen: &mut Seen) -> sqlx::Result<()> {
+async fn take_turns(options: &PgConnectOptions, prepares: bool, seen: &mut Observations) -> sqlx::Result<()> {
     let connect = async || Ok::<_, sqlx::Error>((PgConnection::connect_with(options).await?, random_number()));
     let mut clients = [connect().await?, connect().await?];
     for client in TURNS {
@@ -91,19 +93,20 @@ async fn take_turns(options: &PgConnectOptions, prepares: bool, seen: &mut Seen)
         run(conn, "ROLLBACK".to_owned()).await?;
     }
     for (mut conn, _) in clients {
-        // A pooler that does not track the statement would leave it in its session.
+        // Close the prepared statement, which a pooler that does not track it would leave in the server's session.
         conn.clear_cached_statements().await.ok();
         conn.close().await.ok();
     }
     Ok(())
 }
 
-/// Runs a prepared statement. Fails if it was interrupted, which says nothing about the pooler.
+/// Runs a prepared statement, and returns whether it gave this client's `number`. Fails if the statement was
+/// interrupted, since that says nothing about the pooler.
 async fn returns_its_own_result(conn: &mut PgConnection, number: i64) -> sqlx::Result<bool> {
     let select = sqlx::query_scalar::<_, i64>(AssertSqlSafe(format!("SELECT {number}::int8")));
     match select.fetch_one(conn).await {
         Ok(result) => Ok(result == number),
-        Err(error) => match codes::of(&error) {
+        Err(error) => match codes::classify(&error) {
             ErrorClass::Disconnected | ErrorClass::StatementTimeout => Err(error),
             _ => Ok(false),
         },

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use sqlx::{PgConnection, Postgres};
 
-use crate::backend::probe::{Fate, Probe, Probed, TransactionId};
+use crate::backend::probe::{Fate, Probe, ProbeResult, TransactionId};
 use crate::postgres::query::{code, scalar};
 use crate::postgres::tx_state::TxState;
 
-/// A standby does not know the primary's open transactions.
+/// Identifies the server by its start time. It selects null on a standby, which does not know the primary's open
+/// transactions.
 const SERVER: &str =
     "SELECT CASE WHEN NOT pg_is_in_recovery() THEN date_part('epoch', pg_postmaster_start_time())::text END";
 
@@ -23,7 +24,7 @@ impl Probe for Postgres {
     async fn probe(
         conn: &mut PgConnection,
         transaction: Option<(&TransactionId, Duration)>,
-    ) -> sqlx::Result<Option<Probed>> {
+    ) -> sqlx::Result<Option<ProbeResult>> {
         let Some(server) = scalar::<Option<String>>(conn, SERVER, &[]).await? else {
             return Ok(None);
         };
@@ -31,7 +32,7 @@ impl Probe for Postgres {
             Some((id, _)) => fate(conn, id).await?,
             None => Fate::Unknown,
         };
-        Ok(Some(Probed { server, fate }))
+        Ok(Some(ProbeResult { server, fate }))
     }
 }
 

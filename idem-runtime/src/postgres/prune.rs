@@ -5,7 +5,7 @@ use sqlx::{PgConnection, Postgres, Row as _};
 
 use crate::backend::prune::report::{Due, Pruned};
 use crate::backend::prune::{
-    Bounds, Chunk, ConsumerClaims, Narrowed, Portion, Prune, PruneSql, Scope, Sink, Taken, Takes, check_type,
+    Bounds, Chunk, ChunkResult, ConsumerClaims, Narrowing, Portion, Prune, PruneSql, Scope, Sink, Takes, check_type,
 };
 use crate::backend::query::Query as _;
 use crate::postgres::found::{found, is_found};
@@ -17,9 +17,9 @@ use crate::postgres::web_roles;
 use crate::registry::windows::Windows;
 use crate::retention::index::{self, Index, Name};
 
-/// The claims that are past their window, as `claim`. $1 to $3 are the consumers with their own windows, $4 is the
-/// default, and $5 the shortest window of all, for the index. Versions belong to their aggregates and are never taken,
-/// and business keys begin with a bar.
+/// The FROM and WHERE clauses for the claims that are past their window, with the alias `claim`. $1 to $3 list the
+/// consumers that have their own windows, $4 is the default window, and $5 is the shortest window of all, which lets
+/// the index be used. Claims that hold a version are never removed. Business keys are recognised by their leading `|`.
 macro_rules! past_window {
     ($more:literal) => {
         concat!(
@@ -41,8 +41,8 @@ const DUE: &str = concat!(
     past_window!(" GROUP BY claim.consumer ORDER BY claim.consumer")
 );
 
-/// Ranges of pages with about $6 claims each. A range has no more than 1024 pages (eight megabytes), because all pages
-/// in it are read.
+/// Selects ranges of pages that have about $6 expired claims each. A range has at most 1024 pages (eight megabytes),
+/// because removing its claims reads all of its pages.
 const PLAN: &str = concat!(
     "SELECT min(page), max(page) + 1 FROM (\
        SELECT page, page / 1024 AS region, (sum(claims) OVER (ORDER BY page) - claims)::bigint / $6 AS chunk FROM (\
@@ -50,8 +50,9 @@ const PLAN: &str = concat!(
     past_window!(" GROUP BY page) AS pages) AS chunks GROUP BY region, chunk ORDER BY 1")
 );
 
-/// Skips locked claims, so a chunk never waits. What counts is what a page holds now, not what the plan saw there. If
-/// the table has partitions, several rows have the same `ctid`, each in its own partition.
+/// Deletes the expired claims between the positions $6 and $7. Locked claims are skipped, so a chunk never waits. The
+/// windows are checked again, because a page may have changed since the plan was made. Rows are matched by `tableoid`
+/// too, since each partition of a table has its own `ctid` values.
 macro_rules! take {
     () => {
         concat!(
@@ -141,15 +142,16 @@ impl Prune for Postgres {
         check_type(&kind, "timestamp with time zone")?;
         let pages = |row: &PgRow| {
             let position = |column| row.try_get(column).map(|page: i64| page * ROWS_OF_A_PAGE);
-            let (first, end) = (position(0_usize)?, position(1)?);
+            let first = position(0_usize)?;
+            let end = position(1)?;
             Ok(Pages { first, end })
         };
         let rows = bind(PLAN, scope.bounds).bind(i64::from(chunk)).fetch_all(conn).await?;
         rows.iter().map(pages).collect()
     }
 
-    /// The lock belongs to the transaction and ends with it, even behind a pooler. The upper half of its number is
-    /// arbitrary.
+    /// Takes an advisory lock that ends with the transaction, so it also works behind a pooler. The upper half of the
+    /// lock's number is arbitrary.
     async fn lock_pruning(conn: &mut PgConnection) -> sqlx::Result<bool> {
         const LOCK: &str =
             "SELECT pg_try_advisory_xact_lock((7236837::bigint << 32) | 'processed_messages'::regclass::oid::bigint)";
@@ -160,7 +162,7 @@ impl Prune for Postgres {
         Ok(())
     }
 
-    async fn take_chunk(conn: &mut PgConnection, pages: &mut Pages, chunk: Chunk<'_>) -> sqlx::Result<Taken> {
+    async fn take_chunk(conn: &mut PgConnection, pages: &mut Pages, chunk: Chunk<'_>) -> sqlx::Result<ChunkResult> {
         let sql = match chunk.takes {
             Takes::Nothing => TAKE,
             Takes::Copies => TAKE_COPIES,
@@ -169,9 +171,9 @@ impl Prune for Postgres {
         let ctid = |position: i64| format!("({},{})", position / ROWS_OF_A_PAGE, position % ROWS_OF_A_PAGE);
         let taking = bind(sql, chunk.bounds).bind(ctid(pages.first)).bind(ctid(pages.end));
         let rows = taking.fetch_all(conn).await?;
-        let mut taken = Taken {
+        let mut taken = ChunkResult {
             is_done: true,
-            ..Taken::default()
+            ..ChunkResult::default()
         };
         if chunk.takes == Takes::Rows {
             taken.rows = rows.iter().map(|row| removed(row, false)).collect::<Result<_, _>>()?;
@@ -203,12 +205,13 @@ impl Prune for Postgres {
         let range = |position: i64| position / ROWS_OF_A_PAGE / pages_of_a_range;
         let mut ranges: Vec<i64> = Vec::new();
         for pages in portions {
-            let (first, last) = (range(pages.first), range(pages.end - 1));
+            let first = range(pages.first);
+            let last = range(pages.end - 1);
             let first = ranges.last().map_or(first, |known| first.max(known + 1));
             ranges.extend(first..=last);
         }
         let pages: Vec<i64> = ranges.iter().map(|range| range * pages_of_a_range).collect();
-        // The statement takes the same lock as vacuum, so it works in small parts, and does not wait for a vacuum.
+        // The statement takes the same lock as vacuum. So run it in small batches, with a short lock timeout.
         for pages in pages.chunks(100) {
             fetch(conn, DESUMMARIZE, &[index.to_string(), format!("ARRAY{pages:?}")]).await?;
         }
@@ -233,7 +236,7 @@ impl Prune for Postgres {
     }
 }
 
-/// More rows than any page has.
+/// The number of positions reserved for each page, which is more than the rows of any page.
 const ROWS_OF_A_PAGE: i64 = 1 << 16;
 
 /// A range of positions in the table. A position is the page's number times [`ROWS_OF_A_PAGE`], plus the row's number.
@@ -245,7 +248,7 @@ pub struct Pages {
 }
 
 impl Portion for Pages {
-    fn narrow(&mut self, _: Self, _: &mut u32) -> Narrowed<Self> {
+    fn narrow(&mut self, _: Self, _: &mut u32) -> Narrowing<Self> {
         let Self { first, mut end } = *self;
         let page = first - first % ROWS_OF_A_PAGE;
         if end <= page + ROWS_OF_A_PAGE {
@@ -253,23 +256,23 @@ impl Portion for Pages {
             end = end.min(page + 2048);
         }
         if end - first <= 1 {
-            return Narrowed::Found;
+            return Narrowing::Found;
         }
         let mut middle = first + (end - first) / 2;
         if end - first > ROWS_OF_A_PAGE {
             middle -= middle % ROWS_OF_A_PAGE;
         }
         self.end = middle;
-        Narrowed::Rest(Self { first: middle, end })
+        Narrowing::Rest(Self { first: middle, end })
     }
 
-    fn of_consumer(&mut self) -> Option<&mut ConsumerClaims> {
+    fn as_consumer_claims(&mut self) -> Option<&mut ConsumerClaims> {
         None
     }
 }
 
 impl Index {
-    /// Looks in the schema that has the claims, or will have them.
+    /// Chooses a name for the index, given the names in the schema that has the claims table, or will have it.
     pub(crate) async fn on_postgres(&self, conn: &mut PgConnection) -> sqlx::Result<Name> {
         const TAKEN: &str = "SELECT named.relname::text, EXISTS (SELECT FROM pg_index \
                  JOIN pg_class AS indexed ON indexed.oid = indrelid \

@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use futures_util::StreamExt as _;
 use sqlx::{AssertSqlSafe, Either, Executor as _, FromRow, PgConnection, Row as _, postgres::PgRow};
 
-use crate::backend::transactions::Prepared;
+use crate::backend::transactions::PreparedNames;
 
 /// The result of a packet of statements.
 #[derive(Default)]
@@ -19,7 +19,8 @@ pub(crate) struct QueryResult {
 }
 
 impl QueryResult {
-    /// The first row, whose first column must be the nonce. The first statement of a packet selects the nonce.
+    /// Returns the first row, and fails unless its first column is the nonce. The first statement of a packet selects
+    /// the nonce.
     pub(crate) fn first(&self, nonce: i64) -> sqlx::Result<&PgRow> {
         let row = self.rows.first().ok_or_else(desynced)?;
         check(row, nonce)?;
@@ -62,6 +63,7 @@ pub(crate) fn check(row: &PgRow, nonce: i64) -> sqlx::Result<()> {
     }
 }
 
+/// The error for a result that belongs to another statement than the one that was sent.
 pub(crate) fn desynced() -> sqlx::Error {
     sqlx::Error::Protocol(
         "the connection returned the answer to another statement: a COPY that was neither finished nor aborted, or another statement, left \
@@ -70,16 +72,18 @@ pub(crate) fn desynced() -> sqlx::Error {
     )
 }
 
-/// A text as an ASCII constant that does not depend on `standard_conforming_strings`, nor on the `client_encoding` that
-/// a body may have set: the bytes are in the database's encoding. A function call would not do, since its result would
-/// have its own collation. <https://www.postgresql.org/docs/current/sql-syntax-lexical.html#SQL-SYNTAX-STRINGS-ESCAPE>
+/// Quotes a text as an ASCII constant. Its meaning depends neither on `standard_conforming_strings` nor on a
+/// `client_encoding` that a body may have set, because escaped bytes are in the database's encoding. A decoding
+/// function is not used, since its result would have its own collation.
+/// <https://www.postgresql.org/docs/current/sql-syntax-lexical.html#SQL-SYNTAX-STRINGS-ESCAPE>
 pub(crate) fn quote(text: &str) -> String {
     let mut quoted = "E'".to_owned();
     for character in text.chars() {
         match character {
             '\\' => quoted.push_str("\\\\"),
             '\'' => quoted.push_str("''"),
-            // The server refuses an escaped NUL. A plain one could pass for the mark of users' data.
+            // NUL is not in this range, so it is escaped below, and the server refuses it. An unescaped NUL could be
+            // mistaken for the marker of users' data.
             '\x01'..='\x7f' => quoted.push(character),
             _ => {
                 for byte in character.encode_utf8(&mut [0; 4]).bytes() {
@@ -100,7 +104,8 @@ pub(crate) fn text(text: &str) -> String {
 /// A statement with fewer than ten parameters, whose types the server can infer.
 pub(crate) struct Template {
     pub(crate) sql: String,
-    /// Derived from the text, because a pooler may pass on what another program has prepared.
+    /// The name for PREPARE. It is a hash of the text, because behind a pooler the session may contain statements that
+    /// another program prepared.
     name: String,
 }
 
@@ -123,6 +128,7 @@ impl Template {
     }
 }
 
+/// Replaces the parameters `$1` to `$9` with these constants.
 fn substitute(sql: &str, constants: &[String]) -> String {
     let mut parts = sql.split('$');
     let mut text = parts.next().unwrap_or_default().to_owned();
@@ -181,7 +187,7 @@ where
 /// Statements for one round trip. The server parses and plans each template only once:
 /// <https://www.postgresql.org/docs/current/sql-prepare.html>
 pub(crate) struct Packet<'p> {
-    prepared: &'p Prepared,
+    prepared: &'p PreparedNames,
     text: String,
     statements: usize,
     /// The position and the name of each PREPARE.
@@ -189,7 +195,7 @@ pub(crate) struct Packet<'p> {
 }
 
 impl<'p> Packet<'p> {
-    pub(crate) fn new(prepared: &'p Prepared) -> Self {
+    pub(crate) fn new(prepared: &'p PreparedNames) -> Self {
         Self {
             prepared,
             text: String::with_capacity(256),
@@ -208,7 +214,8 @@ impl<'p> Packet<'p> {
         self.statements += 1;
     }
 
-    /// Prepares the template unless that was done before. Returns `false` if nothing is prepared on this connection.
+    /// Adds a PREPARE for the template, unless it is already prepared. Returns `false` if this connection does not use
+    /// prepared statements.
     pub(crate) fn prepare(&mut self, template: &'static Template) -> bool {
         let Some(names) = &*self.prepared.names() else {
             return false;
@@ -220,6 +227,7 @@ impl<'p> Packet<'p> {
         true
     }
 
+    /// Adds the template as an EXECUTE, or as plain text if this connection does not use prepared statements.
     pub(crate) fn execute(&mut self, template: &'static Template, constants: &[String]) {
         if self.prepare(template) {
             self.push(format_args!("EXECUTE {}({})", template.name, constants.join(", ")));
@@ -228,13 +236,14 @@ impl<'p> Packet<'p> {
         }
     }
 
+    /// Sends the packet, and updates the list of the connection's prepared statements.
     pub(crate) async fn send(self, conn: &mut PgConnection) -> QueryResult {
         let result = query(conn, self.text).await;
         let mut names = self.prepared.names();
         if disagrees(&result) {
             *names = None;
         } else if let Some(names) = &mut *names {
-            // A rollback does not undo PREPARE.
+            // Record each PREPARE that ran, even if a later statement failed: a rollback does not undo PREPARE.
             let made = self.new.iter().filter(|(position, _)| *position < result.done.len());
             names.extend(made.map(|(_, name)| name));
         }

@@ -13,7 +13,7 @@ use crate::retention::index;
 use crate::schema::sql;
 use crate::sqlx_internals::nesting;
 
-/// Names every column that the library uses, and the index.
+/// Fails unless the table has every column that the library uses, and the pruner's index.
 const PROBE: &str = "SELECT consumer, message_id, processed_at, version, fingerprint, result FROM processed_messages WHERE 1 = 0; \
         SELECT 1 / count(*) FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = indkey[0] \
         WHERE indrelid = 'processed_messages'::regclass AND attname = 'processed_at'";
@@ -56,8 +56,9 @@ impl Schema for Postgres {
         sqlx::raw_sql(PROBE).execute(conn).await.map(drop)
     }
 
-    /// `CREATE TABLE IF NOT EXISTS` fails if two sessions run it at once, hence the lock. That statement also looks only
-    /// in the first schema of the search path, where it would create an empty table that hides one in a later schema.
+    /// Upgrades the table if any schema of the search path has it, and otherwise creates it under a lock.
+    /// `CREATE TABLE IF NOT EXISTS` alone is not enough: it fails if two sessions run it at once, and it looks only in
+    /// the first schema, where it would create an empty table that hides one in a later schema.
     async fn upgrade_claims(conn: &mut PgConnection) -> sqlx::Result<()> {
         const CREATE: &str = concat!(lock!(), include_str!("claims.sql"), include_str!("upgrade.sql"));
         let is_there = !found(conn, "processed_messages").await?.is_empty();
@@ -70,8 +71,8 @@ impl Schema for Postgres {
         change(conn, &index.put_into(&statements)).await
     }
 
-    /// The default in older tables is `now()`, the start of the transaction. Only the owner may change it, and this
-    /// release does not depend on it.
+    /// Replaces the default `now()` of `processed_at` in older tables, which is the start of the transaction. Tables of
+    /// other owners are skipped: only the owner may change the default, and this release does not depend on it.
     async fn upgrade_defaults(conn: &mut PgConnection) -> sqlx::Result<()> {
         const OLD: &str = "SELECT relname = 'processed_messages_by_day' FROM pg_class \
         JOIN pg_attribute ON attrelid = pg_class.oid AND attname = 'processed_at' \
@@ -109,7 +110,8 @@ impl Schema for Postgres {
         })
     }
 
-    /// Checks the rights first, because a refusal would be in the server's log after every start of the program.
+    /// Checks the rights beforehand. Otherwise every start of the program would leave a refused statement in the
+    /// server's log.
     fn may_record_format(table: &str, is_missing: bool) -> String {
         let table = Self::SYNTAX.text(table);
         let right = if is_missing {
@@ -134,10 +136,12 @@ impl Schema for Postgres {
     }
 }
 
-/// The statements of one simple query run in one transaction, which also limits their waits:
+/// Runs DDL with a short lock timeout, and retries when that expires. The statements of one simple query run in one
+/// transaction, so the timeout applies to all of them:
 /// <https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-MULTI-STATEMENT>
 ///
-/// In the caller's transaction, which an error aborts, there is only one try, with the session's own limit.
+/// Inside the caller's transaction, the DDL runs only once, with the session's own timeout, because an error aborts
+/// that transaction.
 async fn change(conn: &mut PgConnection, statements: &str) -> sqlx::Result<()> {
     if nesting::depth::<Postgres>(conn) > 0 {
         return sqlx::raw_sql(AssertSqlSafe(statements)).execute(conn).await.map(drop);

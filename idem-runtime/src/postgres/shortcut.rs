@@ -1,7 +1,8 @@
-//! The cheap checks of a plain delivery without `in_flight`, which send no statement that the server has to plan.
+//! The *shortcut*: cheaper checks for a delivery with one key and no `in_flight`, which send no statement that the
+//! server has to plan.
 //!
-//! The full checks bound the claim's waits with a statement in front of it. Here, BEGIN locks the table without waiting,
-//! and the claim allows itself only a short wait for its row. If the server objects to either, the delivery starts
+//! The full checks send an extra statement that sets timeouts for the claim. With the shortcut, BEGIN instead locks the
+//! table without waiting, and the claim itself sets a short timeout for its row. If either fails, the delivery starts
 //! again with the full checks. The claim also reports whether this session has prepared the seal.
 
 use std::io;
@@ -19,23 +20,26 @@ use crate::postgres::tx_state::{SEAL, TxState};
 use crate::postgres::wait;
 use crate::sqlx_internals::timeout;
 
-/// Follows BEGIN. It is the lock that the claim would otherwise wait for before it can set any bound.
+/// Is sent right after BEGIN, and fails instead of waiting. The claim would otherwise wait for this table lock before
+/// it can set any timeout.
 pub(crate) const LOCK: &str = "LOCK processed_messages IN ROW EXCLUSIVE MODE NOWAIT";
 
-/// Bounds the rare waits that neither the lock nor the claim does, such as for an index that is being moved. The
-/// connection is then given up.
+/// A client-side timeout for the rare waits that neither NOWAIT nor the claim's lock timeout covers, such as for an
+/// index that is being moved. The connection is given up when it expires.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// The seal under a name of its own, since a worker expects that a connection from the pool has none of its statements.
+/// The seal for pooled connections. The SQL comment gives it another name than a worker's seal, because a worker
+/// assumes that none of its statements is prepared on a connection from the pool.
 static POOLED_SEAL: LazyLock<Template> = LazyLock::new(|| Template::new(format!("{} /* on a pool */", SEAL.sql)));
 
 static POOLED_CLAIM: LazyLock<Template> = LazyLock::new(|| claim_template(&has_seal()));
 
-/// A worker keeps its own list of what it has prepared.
+/// The claim for a worker's connection. It does not ask the server about the seal, because a worker tracks what it has
+/// prepared.
 static WORKERS_CLAIM: LazyLock<Template> = LazyLock::new(|| claim_template("false"));
 
-/// Selects the nonce and a [`Report`]. The server's time grows with each column and each function, so the report is one
-/// text, and the client judges it.
+/// Builds the claim, which selects the nonce and a [`ClaimReport`]. Each column and each function costs the server time, so
+/// the report is a single text that the client parses and checks.
 fn claim_template(has_seal: &str) -> Template {
     Template::new(format!(
         "WITH claimed AS (\
@@ -51,7 +55,8 @@ fn claim_template(has_seal: &str) -> Template {
     ))
 }
 
-/// An expression of the claim: whether it is fresh, and this session has prepared [`POOLED_SEAL`].
+/// Returns an expression for the claim's result. It is true if the claim is fresh and this session has prepared
+/// [`POOLED_SEAL`].
 ///
 /// Listing the prepared statements is slow, so the setting `idem.seal` remembers that the seal was found. DEALLOCATE ALL
 /// leaves that setting behind. But it also removes the claim, so the setting counts only for a claim that was parsed at the
@@ -69,39 +74,51 @@ fn has_seal() -> String {
     )
 }
 
-/// What the claim says about itself and its session.
-struct Report<'r> {
+/// What the claim's result says about the claim and its session.
+struct ClaimReport<'r> {
     is_fresh: bool,
     xid: Option<i64>,
     has_seal: bool,
-    /// The user, the role and the `search_path`.
-    session: [&'r str; 3],
+    user: &'r str,
+    role: &'r str,
+    search_path: &'r str,
 }
 
-impl<'r> Report<'r> {
-    /// `None` for what only the full checks can handle or explain: an encoding that may change keys, a line break in a name,
-    /// or a claim that Citus has written on another node.
+impl<'r> ClaimReport<'r> {
+    /// Parses the report. Returns `None` in the cases that only the full checks can handle or explain: an encoding that
+    /// may change keys, a line break in a name, or a claim that Citus wrote on another node.
     fn read(row: &'r PgRow) -> Option<Self> {
         let lines: Vec<&str> = row.try_get::<&str, _>(1).ok()?.split('\n').collect();
         let [count, xid, "UTF8" | "SQL_ASCII", "UTF8", seal, user, role, path, _] = lines[..] else {
             return None;
         };
-        let (is_fresh, xid) = (count == "1", Some(xid.parse().ok()?).filter(|xid| *xid != 0));
-        (xid.is_some() || !is_fresh).then_some(Self {
+        let is_fresh = count == "1";
+        let xid = match xid.parse::<i64>().ok()? {
+            0 => None,
+            xid => Some(xid),
+        };
+        // A fresh claim that did not give the transaction an id was written on another node.
+        if is_fresh && xid.is_none() {
+            return None;
+        }
+        Some(Self {
             is_fresh,
             xid,
             has_seal: seal == "t",
-            session: [user, role, path],
+            user,
+            role,
+            search_path: path,
         })
     }
 }
 
-/// Whether the full checks have to decide after this error. Remembers an objection that will not go away.
+/// Returns whether the delivery should retry with the full checks after this error. If the cause is permanent, it also
+/// turns the shortcut off for the pool.
 pub(crate) fn objects(shortcut: &Shortcut, error: &sqlx::Error) -> bool {
     match code(error).as_deref() {
-        // A lock, a missing table, a standby.
+        // Temporary causes: a lock is held, the table is missing, or the server is a standby.
         Some("55P03" | "42P01" | "25006") => true,
-        // Grants on columns only, or a table or an engine without LOCK.
+        // Permanent causes: the user has grants on columns only, or the table or the engine does not support LOCK.
         Some("42501" | "42809" | "42601" | "0A000") => {
             shortcut.refuse();
             true
@@ -110,8 +127,8 @@ pub(crate) fn objects(shortcut: &Shortcut, error: &sqlx::Error) -> bool {
     }
 }
 
-/// Makes the delivery's first claim, and returns whether it is fresh. Returns `None` if it has no shortcut, or after an
-/// objection; the connection is then as the full checks expect it.
+/// Makes the delivery's first claim with the shortcut, and returns whether the claim is fresh. Returns `None` if the
+/// delivery has no shortcut, or if the server rejected it. The connection is then ready for the full checks.
 pub(crate) async fn claim(
     conn: &mut PgConnection,
     tx_state: &mut TxState,
@@ -133,18 +150,21 @@ pub(crate) async fn claim(
         shortcut.refuse();
         return Err(io::Error::new(io::ErrorKind::TimedOut, "the claim has had no answer for ten seconds").into());
     };
+
     let row = match claimed {
-        // A worker that has met a pooler has stopped preparing, and can go on.
+        // A worker also retries if its prepared statements are gone. It is then behind a pooler, and has just stopped
+        // preparing.
         Err(error) if objects(&shortcut, &error) || tx_state.pipelined.is_some() && is_disagreement(&error) => {
             return start_again(conn, tx_state, isolation).await.map(|()| None);
         }
         claimed => claimed?.ok_or_else(desynced)?,
     };
     check(&row, nonce)?;
-    let Some(report) = Report::read(&row) else {
+    let Some(report) = ClaimReport::read(&row) else {
         return start_again(conn, tx_state, isolation).await.map(|()| None);
     };
-    tx_state.set_alone(nonce, report.xid, report.session);
+
+    tx_state.set_alone(nonce, report.xid, report.user, report.role, report.search_path);
     if tx_state.pipelined.is_none() && !tx_state.holds_nothing() && conn.cached_statements_size() > 0 {
         tx_state.sealing = Some((shortcut, report.has_seal));
     }
@@ -153,13 +173,15 @@ pub(crate) async fn claim(
 
 /// Adds the seal to a packet on a pooled connection, after preparing it if the session lacks it.
 pub(crate) fn seal(packet: &mut Packet<'_>, has_seal: bool, constants: &[String]) {
-    let (name, sql) = (POOLED_SEAL.name(), &POOLED_SEAL.sql);
+    let name = POOLED_SEAL.name();
+    let sql = &POOLED_SEAL.sql;
     if !has_seal {
         packet.push(format_args!("PREPARE {name} AS {sql}"));
     }
     packet.push(format_args!("EXECUTE {name}({})", constants.join(", ")));
 }
 
+/// Sends BEGIN, the table lock and the claim in one round trip, on a worker's pipelined connection.
 async fn begin_and_claim(
     conn: &mut PgConnection,
     pipelined: &PipelinedBegin,
@@ -170,7 +192,8 @@ async fn begin_and_claim(
     let mut packet = Packet::new(&pipelined.prepared);
     packet.push(pipelined.begin.as_str());
     packet.push(LOCK);
-    // A server that has the claim has the seal too, so a pooler is noticed before the body runs.
+    // Prepare the seal together with the claim. A session that has one then has both, so a pooler is detected at the
+    // claim, before the body runs.
     packet.prepare(&SEAL);
     let constants = [format!("'{nonce}'"), quote(consumer), quote(key)];
     packet.execute(&WORKERS_CLAIM, &constants);
@@ -178,13 +201,16 @@ async fn begin_and_claim(
     result.error.map_or(Ok(result.rows.into_iter().next()), Err)
 }
 
-/// On a pipelined connection, the next claim begins the transaction. AND CHAIN would not do: after an error, it forgets
-/// the isolation level.
+/// Rolls back and begins a transaction for the full checks. On a pipelined connection it only rolls back, because the
+/// next claim sends BEGIN. `ROLLBACK AND CHAIN` is not used, since it forgets the isolation level after an error.
 async fn start_again(conn: &mut PgConnection, tx_state: &TxState, isolation: Option<Isolation>) -> sqlx::Result<()> {
     if tx_state.pipelined.is_some() {
         return Postgres::run(conn, "ROLLBACK").await;
     }
-    let (in_flight, claims) = (InFlight::Wait, 1);
-    let begin = Postgres::begin_with(isolation, Wait { in_flight, claims });
+    let wait = Wait {
+        in_flight: InFlight::Wait,
+        claims: 1,
+    };
+    let begin = Postgres::begin_with(isolation, wait);
     Postgres::run(conn, AssertSqlSafe(format!("ROLLBACK; {}", begin.as_str()))).await
 }

@@ -24,7 +24,7 @@ use crate::protocol::source::Source;
 use crate::protocol::trace::Trace;
 use crate::sqlx_internals::nesting;
 
-/// Stands for the condition in the user's statement.
+/// The placeholder in the user's statement for the condition that the claim is fresh.
 const FRESH: &str = "{fresh}";
 
 impl Delivery<'_> {
@@ -74,7 +74,8 @@ impl Delivery<'_> {
         let message = self.request()?;
         let request = Request::Message(message);
         let effect = Effect::new(effect).inspect_err(|error| Trace::refused(message.consumer, error))?;
-        let (mut trace, mut driver) = (Trace::start(request), Driver::new());
+        let mut trace = Trace::start(request);
+        let mut driver = Driver::new();
         let taken = driver.look_up(source, request, false);
         if let Taken::Known(decision) = taken {
             return Ok(Outcome::of(&decision, None, trace)?);
@@ -85,15 +86,17 @@ impl Delivery<'_> {
             Ok((effect.try_with_claim(guard, message).await?, guard.persistent))
         });
         match tried.await {
-            Ok((Done::Applied(rows), _)) => {
+            Ok((StatementResult::Applied(rows), _)) => {
                 if let Some(on_commit) = driver.on_commit.take() {
                     on_commit();
                 }
                 trace.processed();
                 Ok(Outcome::Processed(rows))
             }
-            Ok((Done::Duplicate, _)) => Ok(Outcome::of(&Decision::Duplicate(Earlier::default()), None, trace)?),
-            Ok((Done::Nothing, persistent)) => {
+            Ok((StatementResult::Duplicate, _)) => {
+                Ok(Outcome::of(&Decision::Duplicate(Earlier::default()), None, trace)?)
+            }
+            Ok((StatementResult::Nothing, persistent)) => {
                 let started = Box::pin(start_with(&mut driver, Taken::Nothing, request, trace)).await?;
                 Box::pin(effect.after_claim(started, persistent)).await
             }
@@ -137,7 +140,8 @@ impl Effect {
             .replace(FRESH, condition)
     }
 
-    /// Whether the statement may have a parameter without a value, which would get one of the claim's three.
+    /// Whether the statement may have a parameter without a bound value. That parameter would wrongly get one of the
+    /// three values that are appended for the claim.
     fn lacks_values(&self) -> bool {
         (1..=3).any(|offset| {
             self.sql
@@ -146,28 +150,34 @@ impl Effect {
         })
     }
 
-    /// Runs claim and effect as one statement, if they can be.
+    /// Runs the claim and the effect as one statement. Returns [`StatementResult::Nothing`] if the delivery must run as an
+    /// ordinary transaction instead.
     async fn try_with_claim(
         &self,
         guard: &mut ConnectionGuard<'_, Postgres>,
         message: &MessageRequest<'_>,
-    ) -> Result<Done, Error> {
+    ) -> Result<StatementResult, Error> {
         let is_alone = !guard.joins && guard.letter().is_none() && nesting::depth::<Postgres>(guard.connection()) == 0;
-        // The testing kit injects its faults between the steps of a transaction.
+        // The test kit needs an ordinary transaction, because it injects its faults between the transaction's steps.
         let fits = is_alone && guard.persistent && self.persistent && !failpoints::is_watched() && !self.lacks_values();
-        let Some(key) = plain_key(message).filter(|_| fits) else {
-            return Ok(Done::Nothing);
+        if !fits {
+            return Ok(StatementResult::Nothing);
+        }
+        let Some(key) = plain_key(message) else {
+            return Ok(StatementResult::Nothing);
         };
-        let (effect, arguments) = (self.with_condition(IS_FRESH), self.arguments.clone());
-        // The outer error is the only one that closes the connection.
+        let effect = self.with_condition(IS_FRESH);
+        let arguments = self.arguments.clone();
+        // The guard closes the connection only after the outer error, so errors that leave the connection usable go in
+        // the inner result.
         let done = guard.run(|conn| async move {
             match run(conn, message.consumer, key, &effect, arguments).await {
-                Err(error) if codes::of(&error) == ErrorClass::Disconnected => Err(Error::CommitUnknown(error)),
+                Err(error) if codes::classify(&error) == ErrorClass::Disconnected => Err(Error::CommitUnknown(error)),
                 Err(error) if is_refused(&error) => {
                     let text = format!("`execute` needs a single INSERT, UPDATE or DELETE without RETURNING: {error}");
                     Ok(Err(Error::database(Step::Execute)(sqlx::Error::InvalidArgument(text))))
                 }
-                done => Ok(Ok(done.unwrap_or(Done::Nothing))),
+                done => Ok(Ok(done.unwrap_or(StatementResult::Nothing))),
             }
         });
         done.await?
@@ -194,7 +204,7 @@ impl Effect {
     }
 }
 
-/// The key of a request that claims nothing else.
+/// Returns the request's key, or `None` if the request has any option that a single statement cannot handle.
 fn plain_key<'m>(message: &'m MessageRequest<'_>) -> Option<&'m str> {
     match message {
         MessageRequest {
@@ -215,18 +225,18 @@ fn plain_key<'m>(message: &'m MessageRequest<'_>) -> Option<&'m str> {
     }
 }
 
-/// Whether the error is `syntax_error` or `feature_not_supported`. A transaction might accept such an effect, but then
-/// every delivery would fail once before it succeeds.
+/// Whether PostgreSQL rejected the effect as part of another statement (`syntax_error` or `feature_not_supported`).
+/// This is reported instead of falling back to a transaction, where every delivery would fail once before it succeeds.
 fn is_refused(error: &sqlx::Error) -> bool {
     let code = error.as_database_error().and_then(sqlx::error::DatabaseError::code);
-    matches!(code.as_deref(), Some("42601" | "0A000")) && codes::of(error) == ErrorClass::Permanent
+    matches!(code.as_deref(), Some("42601" | "0A000")) && codes::classify(error) == ErrorClass::Permanent
 }
 
 /// The condition under which the effect may change rows.
 const IS_FRESH: &str = "(SELECT is_fresh FROM idem_gate)";
 
 /// What the statement has done.
-enum Done {
+enum StatementResult {
     /// The claim is committed, and the effect has changed this many rows.
     Applied(u64),
     Duplicate,
@@ -234,28 +244,34 @@ enum Done {
     Nothing,
 }
 
-/// Whether the statement began its own transaction, so that its end commits. sqlx may not know of an open one, for
-/// example after a cancelled `begin()`. A portal is as old as its transaction only if the same message made both:
-/// <https://www.postgresql.org/docs/current/view-pg-cursors.html>
+/// A condition that is true if the statement began its own transaction, and so commits when it ends. sqlx may not know
+/// of an open transaction, for example after a cancelled `begin()`. The portal's creation time equals the transaction's
+/// start only if the same protocol message created both: <https://www.postgresql.org/docs/current/view-pg-cursors.html>
 const COMMITS: &str = "EXISTS (SELECT FROM pg_cursor() WHERE name = '' AND creation_time = now())";
 
 /// Runs the effect, which is an INSERT, UPDATE or DELETE with [`IS_FRESH`] among its conditions.
 ///
-/// The claim hardly waits for a lock; a message in flight is left to a transaction, which can bound the whole wait. A
-/// duplicate does not rely on the condition alone. If the effect changes a row nevertheless, the statement divides by
-/// zero; and its transaction becomes read-only, which stops the writes of functions and of triggers that fire for each
-/// statement. Subqueries and CASE fix the order of these steps.
+/// The claim waits only 20 ms for a lock. A message in flight is left to an ordinary transaction, which can limit the
+/// whole wait.
+///
+/// A duplicate has two safeguards besides the condition. If the effect changes a row anyway, the statement divides by
+/// zero. And the transaction becomes read-only, which stops the writes of functions and of statement-level triggers.
+/// Subqueries and CASE fix the order of these steps.
 async fn run(
     conn: &mut PgConnection,
     consumer: &str,
     key: &str,
     effect: &str,
     arguments: PgArguments,
-) -> Result<Done, sqlx::Error> {
+) -> Result<StatementResult, sqlx::Error> {
     if !names_statements(conn).await? {
-        return Ok(Done::Nothing);
+        return Ok(StatementResult::Nothing);
     }
-    let [nonce_at, consumer_at, key_at] = [1, 2, 3].map(|offset| arguments.len() + offset);
+
+    // The claim's three parameters follow the effect's own.
+    let nonce_at = arguments.len() + 1;
+    let consumer_at = arguments.len() + 2;
+    let key_at = arguments.len() + 3;
     let sql = format!(
         "WITH idem_session AS MATERIALIZED (\
            SELECT current_setting('lock_timeout') AS wait, \
@@ -280,15 +296,19 @@ async fn run(
         return Err(desynced());
     };
     check(row, nonce)?;
-    Ok(match (row.try_get(1)?, row.try_get(2)?) {
-        (false, _) => {
-            // A leaked transaction is read-only now.
-            conn.execute("ROLLBACK").await?;
-            Done::Nothing
-        }
-        (true, false) => Done::Duplicate,
-        (true, true) => Done::Applied(row.try_get::<i64, _>(3)?.unsigned_abs()),
-    })
+
+    let is_fit: bool = row.try_get(1)?;
+    let is_fresh: bool = row.try_get(2)?;
+    if !is_fit {
+        // The session was unsuitable, perhaps because a leaked transaction is open. The statement made that transaction
+        // read-only, so end it.
+        conn.execute("ROLLBACK").await?;
+        return Ok(StatementResult::Nothing);
+    }
+    if !is_fresh {
+        return Ok(StatementResult::Duplicate);
+    }
+    Ok(StatementResult::Applied(row.try_get::<i64, _>(3)?.unsigned_abs()))
 }
 
 /// Whether sqlx names its prepared statements.

@@ -13,12 +13,13 @@ use crate::postgres::query::{query, quote};
 use crate::sqlx_internals::detached::start;
 use crate::sqlx_internals::nesting;
 
-/// Settings for one transaction. Only PostgreSQL waits for a lock forever by default, and sqlx only reads UTF-8.
+/// Configures one of the library's own transactions. It sets a lock timeout, because PostgreSQL waits forever by
+/// default, and the encoding, because sqlx only reads UTF-8.
 pub(crate) const BOUND: &str = "SELECT WHERE set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '10s'), true) \
     || set_config('client_encoding', 'UTF8', true) IS NULL";
 
-/// Ends a packet after its BEGIN, so that the data of the next one can be staged in the transaction. The transaction holds
-/// no lock and no snapshot until that packet, which also commits it.
+/// A marker that splits the statements into two round trips after BEGIN, so that users' data can be staged inside the
+/// transaction. The transaction holds no lock and no snapshot until the second packet, which also commits it.
 const PAUSE: &str = "\0pause\0";
 
 impl Query for Postgres {
@@ -60,7 +61,7 @@ impl Query for Postgres {
             let is_armed = sql.contains(PAUSE);
             let mut guard = RollBackOnDrop { conn, is_armed };
             let result = send(guard.conn, &sql).await;
-            // The caller rolls back after an error of the server.
+            // Disarm the guard after a database error too, because the caller rolls back in that case.
             if matches!(result, Ok(_) | Err(sqlx::Error::Database(_))) {
                 guard.is_armed = false;
             }
@@ -69,6 +70,7 @@ impl Query for Postgres {
     }
 }
 
+/// Sends the statements in one packet for each part between [`PAUSE`] markers, and stages each part's data first.
 async fn send(conn: &mut PgConnection, statements: &str) -> sqlx::Result<QueryResult> {
     let mut all = QueryResult::default();
     for packet in statements.split(PAUSE) {
@@ -89,8 +91,8 @@ async fn send(conn: &mut PgConnection, statements: &str) -> sqlx::Result<QueryRe
     Ok(all)
 }
 
-/// Ends a transaction that is dropped at a [`PAUSE`]. sqlx does not know of that transaction, and a connection that the
-/// caller owns cannot be closed, so the caller's next writes would never commit.
+/// Rolls back if the future is dropped at a [`PAUSE`]. sqlx does not know of that transaction, and a connection that
+/// the caller owns cannot be closed, so the caller's next writes would otherwise never commit.
 struct RollBackOnDrop<'c> {
     conn: &'c mut PgConnection,
     is_armed: bool,
@@ -99,8 +101,8 @@ struct RollBackOnDrop<'c> {
 impl Drop for RollBackOnDrop<'_> {
     fn drop(&mut self) {
         if self.is_armed {
-            // `begin` is the only call of sqlx that queues a statement behind unanswered ones. It refuses on a pipelined
-            // connection, which is closed instead.
+            // Send the ROLLBACK through `begin`, the only call of sqlx that queues a statement behind unanswered ones.
+            // That call fails on a pipelined connection, but such a connection is closed anyway.
             let rollback = SqlStr::from_static("ROLLBACK");
             start(nesting::begin::<Postgres>(self.conn, Some(rollback)));
         }
@@ -125,7 +127,8 @@ impl Row for PgRow {
 /// Decodes what PostgreSQL sends with `bytea_output = escape`, which sqlx cannot read:
 /// <https://www.postgresql.org/docs/current/datatype-binary.html#DATATYPE-BINARY-BYTEA-ESCAPE-FORMAT>
 fn unescape(text: &str) -> sqlx::Result<Vec<u8>> {
-    let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
+    let mut bytes = Vec::with_capacity(text.len());
+    let mut rest = text.as_bytes();
     loop {
         let (byte, after) = match rest {
             [] => return Ok(bytes),

@@ -11,7 +11,9 @@ use crate::backend::options::{GroupOptions, Isolation};
 #[cfg(feature = "outbox")]
 use crate::backend::query::Query as _;
 use crate::backend::shortcut::Shortcut;
-use crate::backend::transactions::{self, PipelinedBegin, Prepared, Transactions, Unfinished, Wait, next_nonce};
+use crate::backend::transactions::{
+    self, CommitFailure, PipelinedBegin, PreparedNames, Transactions, Wait, next_nonce,
+};
 use crate::codes;
 use crate::codes::ErrorClass;
 #[cfg(feature = "outbox")]
@@ -21,7 +23,7 @@ use crate::postgres::group;
 use crate::postgres::query::{Packet, QueryResult, check, code, desynced, is_disagreement, query};
 use crate::postgres::tx_state::{GroupState, SEAL, TxState, has_restored};
 use crate::postgres::{aborted, hazards, shortcut, wait};
-use crate::sqlx_internals::detached::{ForgottenWhenDropped, start};
+use crate::sqlx_internals::detached::{LeakOnDrop, start};
 use crate::sqlx_internals::{SQLX_SAVEPOINT, nesting};
 
 impl Transactions for Postgres {
@@ -46,9 +48,12 @@ impl Transactions for Postgres {
         isolation: Option<Isolation>,
         is_plain: bool,
     ) -> Option<SqlStr> {
-        tx_state.shortcut = is_plain.then_some((shortcut, isolation));
-        let begins = tx_state.shortcut.is_some() && tx_state.pipelined.is_none();
-        begins.then(|| AssertSqlSafe(format!("{}; {}", begin(isolation), shortcut::LOCK)).into_sql_str())
+        tx_state.shortcut = if is_plain { Some((shortcut, isolation)) } else { None };
+        // A pipelined connection sends BEGIN and the lock together with the claim.
+        if !is_plain || tx_state.pipelined.is_some() {
+            return None;
+        }
+        Some(AssertSqlSafe(format!("{}; {}", begin(isolation), shortcut::LOCK)).into_sql_str())
     }
 
     fn leave_shortcut(tx_state: &mut TxState, error: &sqlx::Error) -> bool {
@@ -84,36 +89,43 @@ impl Transactions for Postgres {
         conn: &mut PgConnection,
         tx_state: &mut TxState,
         returns_to_pool: bool,
-    ) -> Result<(), Unfinished> {
+    ) -> Result<(), CommitFailure> {
         let events = match stage_events(conn, tx_state).await {
             Ok(events) => events,
-            Err(error) if is_disagreement(&error) => return Err(Unfinished::Unprepared(error)),
-            Err(error) => return Err(Unfinished::Seal(error)),
+            Err(error) if is_disagreement(&error) => return Err(CommitFailure::Unprepared(error)),
+            Err(error) => return Err(CommitFailure::Seal(error)),
         };
         let nonce = next_nonce();
         let (prepared, commit) = match &tx_state.pipelined {
             Some(pipelined) => (&pipelined.prepared, "COMMIT"),
-            None => (&Prepared::never(), "COMMIT AND CHAIN"),
+            None => (&PreparedNames::never(), "COMMIT AND CHAIN"),
         };
+
         let mut packet = Packet::new(prepared);
-        match tx_state.sealing {
-            _ if tx_state.group.is_some() => group::lift_guard(&mut packet, nonce),
-            Some((_, has_seal)) => shortcut::seal(&mut packet, has_seal, &tx_state.seal(nonce)),
-            None => packet.execute(&SEAL, &tx_state.seal(nonce)),
+        if tx_state.group.is_some() {
+            group::lift_guard(&mut packet, nonce);
+        } else if let Some((_, has_seal)) = tx_state.sealing {
+            shortcut::seal(&mut packet, has_seal, &tx_state.seal(nonce));
+        } else {
+            packet.execute(&SEAL, &tx_state.seal(nonce));
         }
-        let sealing = packet.len();
+        let seal_statements = packet.len();
         if let Some(statement) = &events {
             packet.push(statement);
         }
-        let before = packet.len();
+        let before_commit = packet.len();
         packet.push(commit);
+
         let mut result = packet.send(conn).await;
-        let is_at_seal = result.done.len() < sealing;
+        let is_at_seal = result.done.len() < seal_statements;
         if let Some(error) = result.error.take_if(|error| is_at_seal && is_disagreement(error)) {
-            tx_state.sealing.iter().for_each(|(shortcut, _)| shortcut.refuse());
-            return Err(Unfinished::Unprepared(error));
+            if let Some((shortcut, _)) = &tx_state.sealing {
+                shortcut.refuse();
+            }
+            return Err(CommitFailure::Unprepared(error));
         }
-        committed(result, nonce, before)?;
+        committed(result, nonce, before_commit)?;
+
         if tx_state.pipelined.is_some() {
             return Ok(());
         }
@@ -126,15 +138,15 @@ impl Transactions for Postgres {
         Ok(())
     }
 
-    /// Inserts the events right after the seal, in the same round trip. The seal stops the insert if the transaction is
-    /// gone, and puts `search_path` back first.
+    /// Keeps the INSERT to be sent right after the seal, in the same round trip. The seal stops the INSERT if the
+    /// transaction is gone, and restores `search_path` first.
     #[cfg(feature = "outbox")]
     async fn publish(_: &mut PgConnection, tx_state: &mut TxState, events: &[EventRow]) -> sqlx::Result<()> {
         tx_state.after_seal = Some(events::insert(Self::SYNTAX, "", events));
         Ok(())
     }
 
-    async fn commit_foreign(conn: &mut PgConnection) -> Result<(), Unfinished> {
+    async fn commit_foreign(conn: &mut PgConnection) -> Result<(), CommitFailure> {
         Box::pin(commit_foreign(conn)).await
     }
 
@@ -149,15 +161,15 @@ impl Transactions for Postgres {
         }
     }
 
-    /// The captured state belongs to the old transaction. The next claim counts as the first again, whose wait BEGIN
-    /// has bounded.
+    /// Discards the captured state, which belongs to the old transaction. The next claim then counts as the first one
+    /// again, and relies on the timeouts that BEGIN sets.
     async fn claim_again(conn: &mut PgConnection, tx_state: &mut TxState, _: ClaimOptions<'_>) -> sqlx::Result<()> {
         *tx_state = TxState::default();
         Self::run(conn, "ROLLBACK").await
     }
 
     async fn savepoint(conn: &mut PgConnection) -> sqlx::Result<()> {
-        ForgottenWhenDropped::new(Box::pin(nesting::begin::<Self>(conn, None))).await
+        LeakOnDrop::new(Box::pin(nesting::begin::<Self>(conn, None))).await
     }
 
     async fn release(conn: &mut PgConnection) -> sqlx::Result<()> {
@@ -181,27 +193,30 @@ impl Transactions for Postgres {
             nesting::rollback::<Self>(conn).await?;
         }
         let is_open = nesting::depth::<Self>(conn) > outer;
-        match (outer, is_open) {
-            (0, _) => roll_back_own(conn, tx_state, is_open, returns_to_pool).await,
-            (_, true) => roll_back_joined(conn, tx_state, outer).await,
-            // The body has rolled back beyond its own savepoint.
-            (_, false) => Err(desynced()),
+        if outer == 0 {
+            roll_back_own(conn, tx_state, is_open, returns_to_pool).await
+        } else if is_open {
+            roll_back_joined(conn, tx_state, outer).await
+        } else {
+            // The body rolled back beyond its own savepoint.
+            Err(desynced())
         }
     }
 
-    /// A ROLLBACK would not do: sqlx would not know of it, and the next write would be outside of any transaction.
+    /// Leaves the transaction aborted. A ROLLBACK would be unsafe: sqlx would not know of it, and the caller's next
+    /// write would run outside any transaction.
     async fn doom(conn: &mut PgConnection, outer: usize) {
         Box::pin(aborted::restore(conn, outer)).await;
     }
 
-    /// Selects a nonce, because a COPY that the closure dropped leaves a result behind.
+    /// Rolls back and selects a nonce, to detect a result that was left behind by a COPY which the closure dropped.
     async fn roll_back_savepoint(conn: &mut PgConnection) -> sqlx::Result<()> {
         let nonce = next_nonce();
         let level = nesting::depth::<Self>(conn).saturating_sub(1);
         let text = format!("ROLLBACK TO SAVEPOINT {SQLX_SAVEPOINT}{level}; SELECT {nonce}::pg_catalog.int8");
         let result = query(conn, text).await.whole(nonce);
         match result {
-            Err(error) if codes::of(&error) == ErrorClass::StatementTimeout => {
+            Err(error) if codes::classify(&error) == ErrorClass::StatementTimeout => {
                 // The timeout is the leftover result of a COPY that was dropped.
                 return Err(desynced());
             }
@@ -212,7 +227,8 @@ impl Transactions for Postgres {
         Ok(())
     }
 
-    /// A nested `begin()` that was dropped along with the savepoint may have rolled back what is around it.
+    /// Ends the session if sqlx's depth is already below `outer`. That happens when a nested `begin()` was dropped
+    /// along with the savepoint, and rolled back the caller's work around it.
     fn drop_to(conn: &mut PgConnection, outer: usize) {
         if nesting::depth::<Self>(conn) < outer {
             return aborted::end_session(conn);
@@ -231,7 +247,7 @@ impl Transactions for Postgres {
     }
 
     async fn nested(conn: &mut PgConnection) -> sqlx::Result<Transaction<'_, Self>> {
-        ForgottenWhenDropped::new(Transaction::begin(conn, None)).await
+        LeakOnDrop::new(Transaction::begin(conn, None)).await
     }
 
     /// PostgreSQL aborts a transaction instead of ending it, so no guard is needed.
@@ -249,7 +265,8 @@ impl Transactions for Postgres {
     }
 
     fn begin_group(options: GroupOptions) -> Option<SqlStr> {
-        let (begin, guard) = (begin(options.isolation), group::guard(options).join("; "));
+        let begin = begin(options.isolation);
+        let guard = group::guard(options).join("; ");
         Some(AssertSqlSafe(format!("{begin}; {guard}")).into_sql_str())
     }
 
@@ -277,12 +294,13 @@ impl Transactions for Postgres {
         group::check_turn(conn, tx_state).await
     }
 
-    /// `CLOSE ALL` removes the group's guard.
+    /// PostgreSQL needs this probe, because a body can run `CLOSE ALL`, which removes the cursor that makes its COMMIT
+    /// fail.
     fn commit_probe(tx_state: &TxState) -> Option<String> {
         tx_state.commit_probe()
     }
 
-    /// The statement that stores a value is sent behind its own seal.
+    /// Does nothing, because the statement that stores a value is preceded by its own seal.
     async fn prove(_: &mut PgConnection, _: &TxState) -> sqlx::Result<()> {
         Ok(())
     }
@@ -301,7 +319,8 @@ impl Transactions for Postgres {
     async fn write_if_open(conn: &mut PgConnection, statement: String) -> sqlx::Result<bool> {
         let nonce = next_nonce();
         let written = async {
-            // Staging may take two round trips, which outside a transaction a pooler may send to different sessions.
+            // Check first that a transaction is open. Staging may take two round trips, and outside a transaction a
+            // pooler may send them to different sessions.
             if nesting::depth::<Self>(conn) == 0 {
                 Self::run(conn, IS_OPEN).await?;
             }
@@ -310,7 +329,9 @@ impl Transactions for Postgres {
             query(conn, text).await.whole(nonce)
         };
         match written.await {
-            Err(error) if matches!(codes::of(&error), ErrorClass::NoTransaction | ErrorClass::Aborted) => Ok(false),
+            Err(error) if matches!(codes::classify(&error), ErrorClass::NoTransaction | ErrorClass::Aborted) => {
+                Ok(false)
+            }
             result => result.map(|_| true),
         }
     }
@@ -339,30 +360,31 @@ async fn stage_events(conn: &mut PgConnection, tx_state: &mut TxState) -> sqlx::
 }
 
 /// Commits a transaction whose state was not captured. SAVEPOINT fails if no transaction is open.
-async fn commit_foreign(conn: &mut PgConnection) -> Result<(), Unfinished> {
+async fn commit_foreign(conn: &mut PgConnection) -> Result<(), CommitFailure> {
     let nonce = next_nonce();
     let text = format!(
         "SELECT {nonce}::pg_catalog.int8; SAVEPOINT idem_commit; RELEASE SAVEPOINT idem_commit; COMMIT AND CHAIN"
     );
     committed(query(conn, text).await, nonce, 3)?;
-    // The effect is committed, whatever becomes of the connection.
+    // This ROLLBACK only lowers sqlx's depth. Its error is ignored, because the work is already committed.
     nesting::rollback::<Postgres>(conn).await.ok();
     Ok(())
 }
 
-/// The result of a packet with this many statements before its COMMIT. An earlier error is the seal's, whatever its
-/// code; a later one is COMMIT's own.
-fn committed(QueryResult { rows, done, error }: QueryResult, nonce: i64, before: usize) -> Result<(), Unfinished> {
+/// Interprets the result of a packet that has `before` statements in front of its COMMIT. An error in those counts as
+/// the seal's, whatever its code. A later error is COMMIT's own.
+fn committed(QueryResult { rows, done, error }: QueryResult, nonce: i64, before: usize) -> Result<(), CommitFailure> {
     let is_in_sync = rows.first().is_some_and(|row| check(row, nonce).is_ok());
     match error {
-        Some(error) if done.len() < before => Err(Unfinished::Seal(error)),
-        Some(error) if is_in_sync => Err(Unfinished::Commit(error)),
+        Some(error) if done.len() < before => Err(CommitFailure::Seal(error)),
+        Some(error) if is_in_sync => Err(CommitFailure::Commit(error)),
         None if is_in_sync && done.len() == before + 1 => Ok(()),
-        _ => Err(Unfinished::Commit(desynced())),
+        _ => Err(CommitFailure::Commit(desynced())),
     }
 }
 
-/// Ends a transaction on which no outcome depends, without waiting for the result: the connection's next use reads it.
+/// Sends the ROLLBACK of a transaction on which no outcome depends. It does not wait for the result, which the
+/// connection's next use reads.
 async fn send_rollback(conn: &mut PgConnection) {
     nesting::start_rollback::<Postgres>(conn);
     start(conn.flush());
@@ -373,12 +395,13 @@ async fn send_rollback(conn: &mut PgConnection) {
     }
 }
 
-/// Releases the innermost savepoint if these columns can be computed, and any statements after them succeed.
+/// Releases the innermost savepoint. `columns` is appended to a SELECT that runs first, and may end with further
+/// statements. If any of that fails, the savepoint is not released.
 ///
-/// If the future is dropped half-way, sqlx's ROLLBACK TO is sent after the packet. ROLLBACK TO keeps its savepoint, so
-/// after any nested rollback there may be an older savepoint with the same name, and returning to that would undo other
-/// work done since. So a new savepoint is set in front of it, which makes the ROLLBACK TO do nothing. The same ROLLBACK
-/// TO also lowers sqlx's depth here.
+/// The packet ends by setting a new, empty savepoint with the same name. sqlx's ROLLBACK TO follows the packet, either
+/// to lower sqlx's depth or because the future was dropped, and the new savepoint makes that rollback do nothing.
+/// Without it, ROLLBACK TO could find an older savepoint with that name, left by any earlier nested rollback, and undo
+/// other work done since.
 async fn release(conn: &mut PgConnection, columns: String) -> sqlx::Result<()> {
     let nonce = next_nonce();
     let level = nesting::depth::<Postgres>(conn).saturating_sub(1);
@@ -400,7 +423,7 @@ async fn roll_back_own(
     returns_to_pool: bool,
 ) -> sqlx::Result<()> {
     let nonce = next_nonce();
-    let unlock = tx_state.group.as_ref().map_or("", |_| group::UNLOCK);
+    let unlock = if tx_state.group.is_some() { group::UNLOCK } else { "" };
     let select = format!("SELECT {nonce}::pg_catalog.int8{}{unlock}", tx_state.restoring());
     // AND CHAIN gives sqlx's own ROLLBACK something to end. If sqlx believes that nothing is open, a dropped BEGIN may
     // still have opened a transaction. Otherwise the ROLLBACK only makes the server log a warning.
@@ -415,7 +438,8 @@ async fn roll_back_own(
         result => result?,
     };
     if is_open {
-        // The new transaction holds only the restored settings, which sqlx's ROLLBACK would undo.
+        // If settings were restored, commit them. They are all that the chained transaction contains, and sqlx's
+        // ROLLBACK would undo them.
         if has_restored(result.first(nonce)?) {
             Postgres::run(conn, "COMMIT AND CHAIN").await?;
         }

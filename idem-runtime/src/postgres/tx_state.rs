@@ -13,43 +13,49 @@ use crate::postgres::query::{Template, check, desynced, query, quote};
 /// How many columns of a claim's result hold the transaction state.
 pub(crate) const COLUMNS: usize = 7;
 
-/// The first of them, with the nonce $1.
+/// The first five columns of the transaction state, beginning with the nonce $1.
 pub(crate) const SESSION_COLUMNS: &str = "$1::int8, txid_current_if_assigned(), current_setting('search_path'), \
     current_setting('role'), current_setting('session_authorization')";
 
-/// A condition: that the encodings preserve keys. In others, some characters are merged or missing. `SQL_ASCII` takes bytes
-/// as they are. The client's encoding is set by sqlx, unless someone has changed it. A failed check looks up a
-/// nonexistent name, whose error has the message. The planner cannot evaluate that in advance, and it runs once per
-/// statement.
+/// A condition that raises an error unless the encodings preserve keys. Encodings other than UTF-8 merge or lack some
+/// characters, except `SQL_ASCII`, which stores bytes unchanged. sqlx sets the client's encoding, but someone may have
+/// changed it.
+///
+/// To raise the error, the condition looks up a nonexistent name that contains the message. The planner cannot evaluate
+/// that in advance, and it runs once per statement.
 pub(crate) const KEEPS_KEYS: &str = "CASE WHEN getdatabaseencoding() NOT IN ('UTF8', 'SQL_ASCII') \
        THEN (quote_ident('idem needs a database in UTF8, and this is in ' || getdatabaseencoding())::text)::regconfig IS NULL \
      WHEN current_setting('client_encoding') <> 'UTF8' \
        THEN (quote_ident('idem needs client_encoding UTF8, and it is ' || current_setting('client_encoding'))::text)::regconfig IS NULL \
      ELSE true END";
 
-/// Selects the nonce $1, divides by zero unless the transaction's id is $2, and restores what the claim ran with: the
-/// user, the `search_path`, the encoding. Names are qualified, since the body may have put its own schemas first.
+/// The seal. It selects the nonce $1, and divides by zero unless the transaction's id is $2. It also restores the
+/// settings that the claim ran with: the user, the role, the `search_path` and the encoding. Names are qualified, since
+/// the body may have put its own schemas first.
 ///
-/// Otherwise a body's `SET` of these would remain in the session after COMMIT, and the next claim would look into
-/// another table, or for another key. The result has one column, since each further one costs both sides time.
+/// Without the restore, a body's `SET` would remain in the session after COMMIT, and the next claim could use another
+/// table or another key. The result has only one column, since each further column costs the server and the client
+/// time.
 pub(crate) static SEAL: LazyLock<Template> = LazyLock::new(|| {
     Template::new(format!(
         "SELECT CASE WHEN pg_catalog.concat({}) IS NOT NULL THEN $1::pg_catalog.int8 OPERATOR(pg_catalog./) \
            (coalesce(pg_catalog.txid_current_if_assigned(), '0') OPERATOR(pg_catalog.=) $2)::pg_catalog.int4 END",
-        restore(["$3", "$4", "$5"], |_, _| "false".to_owned()),
+        restore("$3", "$4", "$5", never_local),
     ))
 });
 
+/// The state of one delivery's transaction.
 #[derive(Debug, Default)]
 pub struct TxState {
     /// `None` before the claim.
-    set: Option<Set>,
+    captured: Option<CapturedState>,
     pub(crate) pipelined: Option<PipelinedBegin>,
-    /// Set until the first claim, if BEGIN has left the bound on its wait to it.
+    /// The shortcut and the isolation level, if BEGIN set no timeouts and left that to the shortcut's claim. The first
+    /// claim takes this value.
     pub(crate) shortcut: Option<(Shortcut, Option<Isolation>)>,
-    /// After that claim on a pool: whether the session has prepared the seal.
+    /// Is set after a shortcut's claim on a pooled connection. The flag says whether the session has prepared the seal.
     pub(crate) sealing: Option<(Shortcut, bool)>,
-    /// A statement to send between the seal and the end.
+    /// The INSERT of the delivery's events, which is sent between the seal and COMMIT or RELEASE.
     pub(crate) after_seal: Option<String>,
     pub(crate) group: Option<GroupState>,
 }
@@ -57,17 +63,19 @@ pub struct TxState {
 #[derive(Debug)]
 pub(crate) struct GroupState {
     pub(crate) options: GroupOptions,
-    /// The value of the setting `idem.turn`. Whatever undoes a member's work, or ends the transaction, undoes it too.
+    /// The expected value of the setting `idem.turn`. Anything that undoes a member's work, or ends the transaction,
+    /// also reverts the setting, so a different value reveals lost work.
     pub(crate) mark: i64,
     /// The settings that are restored after each turn, and their values before the first.
     pub(crate) settings: Vec<String>,
     pub(crate) values: Vec<String>,
 }
 
+/// What the claim found out about its transaction and its session.
 #[derive(Debug)]
-struct Set {
-    /// The claim's nonce. In a caller's transaction the nonce is also the mark, which disappears with this delivery's
-    /// savepoint.
+struct CapturedState {
+    /// The claim's nonce. In a caller's transaction, the claim also stores it in the setting `idem.mark`. A rollback of
+    /// this delivery's savepoint reverts that *mark*, which the seal detects.
     nonce: i64,
     /// The transaction's id.
     xid: Option<i64>,
@@ -87,15 +95,16 @@ impl TxState {
     }
 
     /// Captures the state from a claim's result, which begins with [`COLUMNS`] columns for it.
-    pub(crate) fn set(&mut self, row: &PgRow, nonce: i64) -> sqlx::Result<()> {
+    pub(crate) fn capture(&mut self, row: &PgRow, nonce: i64) -> sqlx::Result<()> {
         check(row, nonce)?;
         let wrong = |_| desynced();
-        // A delivery may have claims in both tables. The second one finds the mark of the first.
-        let mark_outside = match self.set.take() {
-            Some(set) => set.mark_outside,
+        // A delivery may have claims in both tables. Its second claim would read the first claim's mark, so keep the
+        // outer mark that the first claim found.
+        let mark_outside = match self.captured.take() {
+            Some(captured) => captured.mark_outside,
             None => row.try_get(5).map_err(wrong)?,
         };
-        self.set = Some(Set {
+        self.captured = Some(CapturedState {
             nonce,
             xid: row.try_get(1).map_err(wrong)?,
             search_path: row.try_get(2).map_err(wrong)?,
@@ -106,9 +115,10 @@ impl TxState {
         Ok(())
     }
 
-    /// Captures the state from a shortcut's claim, which is never inside another delivery.
-    pub(crate) fn set_alone(&mut self, nonce: i64, xid: Option<i64>, [user, role, search_path]: [&str; 3]) {
-        self.set = Some(Set {
+    /// Captures the state from a shortcut's claim. Such a delivery never runs inside another one, so there is no outer
+    /// mark.
+    pub(crate) fn set_alone(&mut self, nonce: i64, xid: Option<i64>, user: &str, role: &str, search_path: &str) {
+        self.captured = Some(CapturedState {
             nonce,
             xid,
             search_path: search_path.to_owned(),
@@ -126,83 +136,98 @@ impl TxState {
              pg_catalog.current_setting('search_path'), pg_catalog.current_setting('role'), \
              pg_catalog.current_setting('session_authorization'), ''"
         );
-        self.set(query(conn, text).await.whole(nonce)?.first(nonce)?, nonce)
+        self.capture(query(conn, text).await.whole(nonce)?.first(nonce)?, nonce)
     }
 
     /// The transaction's id, if it has one.
     pub(crate) fn xid(&self) -> Option<i64> {
-        self.set.as_ref()?.xid
+        self.captured.as_ref()?.xid
     }
 
     pub(crate) fn search_path(&self) -> &str {
-        self.set.as_ref().map_or("", |set| &set.search_path)
+        self.captured.as_ref().map_or("", |captured| &captured.search_path)
     }
 
     /// Whether these are the encoding, user, role and `search_path` of the claim, separated by spaces.
     pub(crate) fn is_session(&self, settings: &str) -> bool {
-        self.set.as_ref().is_some_and(|set| {
-            let (user, role, search_path) = (&set.session_authorization, &set.role, &set.search_path);
-            settings == format!("UTF8 {user} {role} {search_path}")
+        self.captured.as_ref().is_some_and(|captured| {
+            let CapturedState {
+                session_authorization,
+                role,
+                search_path,
+                ..
+            } = captured;
+            settings == format!("UTF8 {session_authorization} {role} {search_path}")
         })
     }
 
     /// A query that returns a row, and restores the session, if the claim's transaction has been committed.
     pub(crate) fn commit_probe(&self) -> Option<String> {
-        let set = self.set.as_ref()?;
-        let restore = restore(set.session().each_ref().map(String::as_str), |_, _| "false".to_owned());
-        let status = format!("pg_catalog.txid_status({})", set.xid?);
+        let captured = self.captured.as_ref()?;
+        let restore = captured.restore_columns(never_local);
+        let status = format!("pg_catalog.txid_status({})", captured.xid?);
         Some(format!(
             "SELECT {restore} WHERE {status} OPERATOR(pg_catalog.=) 'committed'"
         ))
     }
 
-    /// Columns to follow a nonce, which restore the session as the claim found it. There are none before the claim.
+    /// Returns columns, to be appended after a nonce, that restore the session as the claim found it. The text is empty
+    /// before the claim.
     pub(crate) fn restoring(&self) -> String {
-        let Some(session) = self.set.as_ref().map(Set::session) else {
+        let Some(captured) = &self.captured else {
             return String::new();
         };
-        let columns = restore(session.each_ref().map(String::as_str), |_, _| "false".to_owned());
+        let columns = captured.restore_columns(never_local);
         format!(", {columns}")
     }
 
     pub(crate) fn is_set(&self) -> bool {
-        self.set.is_some()
+        self.captured.is_some()
     }
 
-    /// The name of the [`savepoint`] behind the claim, in a caller's transaction.
+    /// Returns the name of the [`savepoint`] that follows the claim in a caller's transaction.
     pub(crate) fn savepoint(&self) -> Option<String> {
-        self.set.as_ref().map(|set| savepoint(set.nonce))
+        self.captured.as_ref().map(|captured| savepoint(captured.nonce))
     }
 
     /// Whether the claim has neither written nor locked a row.
     pub(crate) fn holds_nothing(&self) -> bool {
-        self.set.as_ref().is_some_and(|set| set.xid.is_none())
+        self.captured.as_ref().is_some_and(|captured| captured.xid.is_none())
     }
 
-    /// The parameters of [`SEAL`], which fails without a claim.
+    /// Returns the parameters of [`SEAL`]. If no claim was made, they make the seal fail.
     pub(crate) fn seal(&self, nonce: i64) -> [String; 5] {
-        let set = self.set.as_ref();
-        let xid = set.and_then(|set| set.xid).unwrap_or(-1);
-        let [user, role, search_path] = set.map_or_else(|| ["NULL"; 3].map(str::to_owned), Set::session);
-        [format!("'{nonce}'"), format!("'{xid}'"), user, role, search_path]
+        let nonce = format!("'{nonce}'");
+        let Some(captured) = &self.captured else {
+            let null = || "NULL".to_owned();
+            return [nonce, "'-1'".to_owned(), null(), null(), null()];
+        };
+        [
+            nonce,
+            format!("'{}'", captured.xid.unwrap_or(-1)),
+            quote(&captured.session_authorization),
+            quote(&captured.role),
+            quote(&captured.search_path),
+        ]
     }
 
-    /// Columns that do what [`SEAL`] does, in a caller's transaction, where the savepoint has the mark.
+    /// Returns columns that do the work of [`SEAL`] in a caller's transaction. They check the mark instead of the
+    /// transaction's id, because the delivery's savepoint can be lost while the transaction continues.
     pub(crate) fn seal_joined(&self) -> String {
-        let Some(set) = &self.set else {
+        let Some(captured) = &self.captured else {
             return "1 OPERATOR(pg_catalog./) 0".to_owned();
         };
         format!(
             "1 OPERATOR(pg_catalog./) (coalesce(pg_catalog.current_setting('idem.mark', true), '') OPERATOR(pg_catalog.=) '{}')::pg_catalog.int4, {}",
-            set.nonce,
-            restore(set.session().each_ref().map(String::as_str), is_the_callers),
+            captured.nonce,
+            captured.restore_columns(is_the_callers),
         )
     }
 
-    /// Like [`seal_joined`](Self::seal_joined), for the last time: it restores the mark of the delivery around this
-    /// one.
+    /// Like [`seal_joined`](Self::seal_joined), but for the end of the delivery: it also restores the mark of the
+    /// enclosing delivery.
     pub(crate) fn seal_released(&self) -> String {
-        let outside = self.set.as_ref().map_or("", |set| &set.mark_outside);
+        let outside = self.captured.as_ref().map_or("", |captured| &captured.mark_outside);
         format!(
             "{}, pg_catalog.set_config('idem.mark', {}, true)",
             self.seal_joined(),
@@ -211,16 +236,19 @@ impl TxState {
     }
 }
 
-/// A savepoint that follows the claim with this nonce. Unlike sqlx's savepoints, it has a unique name; unlike the mark,
-/// it can be checked in an aborted transaction.
+/// Returns the name of the savepoint that follows the claim with this nonce. Unlike sqlx's savepoints, it has a unique
+/// name. Unlike the mark, it can be checked in an aborted transaction.
 pub(crate) fn savepoint(nonce: i64) -> String {
     format!("idem_claim_{nonce}")
 }
 
-impl Set {
-    /// The constants for [`restore`].
-    fn session(&self) -> [String; 3] {
-        [&self.session_authorization, &self.role, &self.search_path].map(|value| quote(value))
+impl CapturedState {
+    /// Returns the columns of [`restore`] for the settings that the claim found.
+    fn restore_columns(&self, is_local: impl Fn(&str, &str) -> String) -> String {
+        let user = quote(&self.session_authorization);
+        let role = quote(&self.role);
+        let search_path = quote(&self.search_path);
+        restore(&user, &role, &search_path, is_local)
     }
 }
 
@@ -229,8 +257,9 @@ pub(crate) fn has_restored(row: &PgRow) -> bool {
     (1..row.len()).any(|column| row.try_get_raw(column).is_ok_and(|value| !value.is_null()))
 }
 
-/// Columns that restore the session to these values.
-fn restore([user, role, search_path]: [&str; 3], is_local: impl Fn(&str, &str) -> String) -> String {
+/// Returns columns that restore the session's settings to these SQL constants. Given a setting's name and value,
+/// `is_local` returns the expression for the last argument of `set_config`.
+fn restore(user: &str, role: &str, search_path: &str, is_local: impl Fn(&str, &str) -> String) -> String {
     let one = |name: &str, value: &str| {
         let is_local = is_local(name, value);
         format!(
@@ -238,7 +267,8 @@ fn restore([user, role, search_path]: [&str; 3], is_local: impl Fn(&str, &str) -
              THEN pg_catalog.set_config('{name}', {value}, {is_local}) END"
         )
     };
-    // The order matters: the role must be available to the session user. Without both, the table may not be accessible.
+    // The order matters: the role must be available to the session's user, so the user is restored first. Without both,
+    // the table may not be accessible.
     [
         one("session_authorization", user),
         one("role", role),
@@ -248,9 +278,15 @@ fn restore([user, role, search_path]: [&str; 3], is_local: impl Fn(&str, &str) -
     .join(", ")
 }
 
-/// An expression that is true if the caller has set the value that the claim ran with, perhaps for its transaction
-/// only. If the value is the session's default instead, a body's `SET` without LOCAL is undone beyond the end of the
-/// transaction. Evaluated only if there is something to restore.
+/// Makes [`restore`] restore every setting for the whole session, and not only for the transaction.
+fn never_local(_name: &str, _value: &str) -> String {
+    "false".to_owned()
+}
+
+/// Returns an expression that is true if the claim's value of a setting differs from the session's default. The caller
+/// then set that value, perhaps with `SET LOCAL`, so it is restored only for the transaction. A default is restored for
+/// the whole session, which undoes a body's `SET` without LOCAL. The server evaluates the expression only if there is
+/// something to restore.
 fn is_the_callers(name: &str, value: &str) -> String {
     // `pg_settings` lists neither the role nor the session's user.
     let default = match name {

@@ -7,9 +7,9 @@ use crate::backend::options::InFlight;
 use crate::backend::transactions::Wait;
 use crate::postgres::query::Template;
 
-/// After a power cut or a network failure, the server is not notified, and keeps the transaction until its keepalive
-/// probes have failed: after two hours by default. With these settings it takes two minutes, since
-/// `tcp_keepalives_count` is nine on Linux.
+/// An expression that shortens the TCP keepalive for a transaction that holds a claim. After a power cut or a network
+/// failure, the server is not notified, and keeps the transaction until its keepalive probes fail, which takes two
+/// hours by default. With these settings it takes two minutes, since `tcp_keepalives_count` is nine on Linux.
 /// <https://www.postgresql.org/docs/current/runtime-config-connection.html#GUC-TCP-KEEPALIVES-IDLE>
 pub(crate) const PROBES: &str = "CASE WHEN txid_current_if_assigned() IS NOT NULL THEN \
     set_config('tcp_keepalives_idle', '30', true) || set_config('tcp_keepalives_interval', '10', true) END";
@@ -19,8 +19,9 @@ pub(crate) const PROBES: &str = "CASE WHEN txid_current_if_assigned() IS NOT NUL
 /// values are kept in a custom setting until the claim is made. If the session's `statement_timeout` is shorter, that
 /// one applies.
 ///
-/// $1 bounds one wait; without it, the session's own bound does, or else ten seconds. $2 is the time for the claim's
-/// own work. $2 must not be null: the planner would drop the whole sum, and with it the first bound.
+/// $1 is the timeout for one lock. If it is null, the session's own timeout applies, or else ten seconds. $2 is the
+/// extra time for the claim's own work. $2 must not be null: the planner would drop the whole sum, and with it the call
+/// that sets the lock timeout.
 pub(crate) static BOUND: LazyLock<Template> = LazyLock::new(|| {
     Template::new(
         "SELECT set_config('idem.waits', \
@@ -36,7 +37,7 @@ pub(crate) static BOUND: LazyLock<Template> = LazyLock::new(|| {
 pub(crate) fn constants(wait: Wait) -> [String; 2] {
     let lock = wait.in_flight.milliseconds().map(lock_timeout);
     let work = match wait.in_flight {
-        // The first wait that reaches its bound ends the statement.
+        // No overall timeout is needed, because the first lock timeout already ends the statement.
         InFlight::Fail => "'2147483s'".to_owned(),
         InFlight::Wait | InFlight::Within(_) => format!("'{}ms'", work_milliseconds(wait.claims)),
     };
@@ -53,10 +54,10 @@ fn work_milliseconds(claims: usize) -> usize {
     250 + claims
 }
 
-/// The text of the setting; 0 would mean no bound. Failing at once means waiting for a quarter of a second: a shorter
-/// bound would also be hit by waits for locks that have nothing to do with the message, such as the one that extends
-/// the table. In a batch that has already used up its wait, a thousand messages may be in flight, so the bound has to
-/// be shorter.
+/// Returns the value for `lock_timeout`. Zero would disable the timeout, so "fail at once" becomes a quarter of a
+/// second. Anything shorter would also expire on locks that have nothing to do with the message, such as the lock that
+/// extends the table. The exception is a batch that already used up its timeout: it waits only 20 ms, since a thousand
+/// of its messages may be in flight.
 fn lock_timeout(milliseconds: i32) -> String {
     let milliseconds = match milliseconds {
         0 if options::hurries() => 20,

@@ -1,5 +1,5 @@
-//! Keeps the library's tables from the roles under which a web API serves tables to anybody, as on Supabase. Default
-//! privileges there grant each new table to those roles.
+//! Revokes access to the library's tables from the roles of public web APIs, such as Supabase's. Default privileges
+//! there grant each new table to those roles.
 
 use sqlx::PgConnection;
 
@@ -9,14 +9,16 @@ use crate::postgres::query::{rows, scalar};
 const ROLES: &str = "SELECT oid, rolname FROM pg_catalog.pg_roles \
     WHERE rolname IN ('anon', 'authenticated', 'anonymous', 'web_anon') AND rolname <> current_user";
 
-/// A statement to follow the one that creates this table, with its semicolon in front. Empty without web roles.
+/// Returns a REVOKE statement, preceded by a semicolon, to append to this table's CREATE statement. The text is empty
+/// if there are no web roles.
 pub(super) async fn revoke(conn: &mut PgConnection, table: &str) -> sqlx::Result<String> {
     let select = format!("SELECT string_agg(rolname::text, ', ') FROM ({ROLES}) AS roles");
     let roles: Option<String> = scalar(conn, &select, &[]).await?;
     Ok(roles.map_or_else(String::new, |roles| format!(";\nREVOKE ALL ON {table} FROM {roles}")))
 }
 
-/// The library's tables that are granted to web roles without row-level security, and those roles, as two SQL lists.
+/// Finds the library's tables that web roles can access without row-level security. Returns the tables and the roles,
+/// each as an SQL list, or `None` if there are no such tables.
 pub(super) async fn exposed(conn: &mut PgConnection) -> sqlx::Result<Option<(String, String)>> {
     let select = format!(
         "SELECT string_agg(DISTINCT own.oid::regclass::text, ', '), string_agg(DISTINCT rolname::text, ', ') \

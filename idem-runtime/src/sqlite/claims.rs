@@ -2,7 +2,7 @@
 
 use sqlx::{QueryBuilder, Row as _, Sqlite, SqliteConnection};
 
-use crate::backend::claims::{ClaimKey, ClaimOptions, Claims, Engine, Inserted, Row, Stored};
+use crate::backend::claims::{ClaimKey, ClaimOptions, Claims, Engine, InsertOutcome, Row, StoredClaim};
 use crate::message::version::ClaimedVersion;
 use crate::sqlite::tx_state::TxState;
 
@@ -12,8 +12,9 @@ const ROWS_OF_A_STATEMENT: usize = 10_000;
 /// Statements with more rows than this are not kept prepared.
 const ROWS_KEPT: usize = 500;
 
-/// `?4` is what a missing version counts as, and `?5` the lowest stored version that may be followed. A version
-/// with a [tombstone](crate::message::tombstone) follows none.
+/// The condition that the new version `?3` may follow the stored one. `?4` replaces a missing stored version, and `?5`
+/// is the lowest stored version that may be followed. A version that has a [tombstone](crate::message::tombstone) is
+/// always refused.
 macro_rules! may_follow {
     () => {
         "(processed_messages.version IS NULL OR processed_messages.version < ?3) \
@@ -22,10 +23,13 @@ macro_rules! may_follow {
     };
 }
 
+/// Begins an expression that fails the claim if a database has no journal, by producing a value that is too big. The
+/// caller appends the real value and a closing parenthesis.
+///
 /// Without a journal nothing can be rolled back to a savepoint:
-/// <https://www.sqlite.org/pragma.html#pragma_journal_mode>. Without a journal, the claim therefore stores a value that
-/// is too big, which is an error. The journal mode cannot change within a transaction. Attached databases have their
-/// own journals, and are checked as well, since their effects must be rolled back with the claim.
+/// <https://www.sqlite.org/pragma.html#pragma_journal_mode>. The journal mode cannot change within a transaction.
+/// Attached databases have their own journals, and are checked as well, since their writes must be rolled back with the
+/// claim.
 macro_rules! if_journaled {
     () => {
         "iif(EXISTS (SELECT 1 FROM pragma_database_list AS list CROSS JOIN pragma_journal_mode AS journal \
@@ -33,15 +37,16 @@ macro_rules! if_journaled {
     };
 }
 
-/// The time of a claim. The column's default would not do: in an older table it may be only a date, or in local time,
-/// and its claims would be pruned too early.
+/// The time of a claim, in UTC. The column's default is not used, because in an older table it may be only a date, or
+/// in local time, and claims would be pruned too early.
 macro_rules! now {
     () => {
         "strftime('%Y-%m-%d %H:%M:%f', 'now')"
     };
 }
 
-/// A duplicate writes nothing, so it skips the check, which costs much more than the lookup.
+/// Inserts one claim. A duplicate skips the check for a journal, since it writes nothing, and the check costs much more
+/// than looking up the key.
 const INSERT: &str = concat!(
     "INSERT INTO processed_messages (consumer, message_id, processed_at) VALUES (?1, \
      iif(EXISTS (SELECT 1 FROM processed_messages WHERE consumer = ?1 AND message_id = ?2), ?2, ",
@@ -101,7 +106,7 @@ impl Claims for Sqlite {
         options: ClaimOptions<'_>,
         _: &mut TxState,
         rows: &[Row<'_>],
-    ) -> sqlx::Result<Inserted> {
+    ) -> sqlx::Result<InsertOutcome> {
         let mut fresh = std::collections::HashSet::new();
         for rows in rows.chunks(ROWS_OF_A_STATEMENT) {
             let mut insert = QueryBuilder::<Sqlite>::new(
@@ -110,6 +115,7 @@ impl Claims for Sqlite {
             let mut is_first = true;
             insert.push_values(rows, |mut values, row| {
                 values.push_bind(options.consumer);
+                // Check for a journal only once in each statement.
                 if std::mem::take(&mut is_first) {
                     values
                         .push(if_journaled!())
@@ -130,10 +136,10 @@ impl Claims for Sqlite {
             fresh.extend(claimed);
         }
         let are_new = rows.iter().map(|row| fresh.contains(row.place.key));
-        Ok(Inserted::New(are_new.collect()))
+        Ok(InsertOutcome::New(are_new.collect()))
     }
 
-    /// A version that may not be the first of its key can only update a claim, not insert one.
+    /// Uses an upsert if the version may be the first of its key. Any other version can only update an existing claim.
     async fn advance(
         conn: &mut SqliteConnection,
         options: ClaimOptions<'_>,
@@ -162,7 +168,7 @@ impl Claims for Sqlite {
         conn: &mut SqliteConnection,
         options: ClaimOptions<'_>,
         claim_keys: &[ClaimKey<'_>],
-    ) -> sqlx::Result<Vec<Stored>> {
+    ) -> sqlx::Result<Vec<StoredClaim>> {
         let mut found = Vec::new();
         for claim_keys in claim_keys.chunks(ROWS_OF_A_STATEMENT) {
             let mut select = QueryBuilder::<Sqlite>::new(
@@ -176,7 +182,7 @@ impl Claims for Sqlite {
                 .fetch_all(&mut *conn)
                 .await?;
             for row in rows {
-                found.push(Stored {
+                found.push(StoredClaim {
                     key: row.try_get(0)?,
                     version: row.try_get(1)?,
                     fingerprint: row.try_get(2)?,

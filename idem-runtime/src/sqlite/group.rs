@@ -5,7 +5,8 @@ use sqlx::{AssertSqlSafe, SqliteConnection};
 
 use crate::backend::group::{Hazard, Kind};
 
-/// The tables that declare such a key, in all attached databases. No pragma lists them.
+/// Returns a hazard for each table that declares a deferred foreign key, in all attached databases. It searches the
+/// tables' SQL, because no pragma lists such keys.
 pub(crate) async fn deferred_keys(conn: &mut SqliteConnection) -> sqlx::Result<Vec<Hazard>> {
     let databases = sqlx::query_scalar("SELECT name FROM pragma_database_list, pragma_foreign_keys WHERE foreign_keys");
     let databases: Vec<String> = databases.fetch_all(&mut *conn).await?;
@@ -16,14 +17,17 @@ pub(crate) async fn deferred_keys(conn: &mut SqliteConnection) -> sqlx::Result<V
             database.replace('"', r#""""#)
         );
         let tables: Vec<String> = sqlx::query_scalar(AssertSqlSafe(select)).fetch_all(&mut *conn).await?;
-        hazards.extend(tables.into_iter().map(|table| Kind::DEFERRED.of(table)));
+        hazards.extend(tables.into_iter().map(|table| Kind::DEFERRED.hazard(table)));
     }
     Ok(hazards)
 }
 
-/// Finds that a body has deferred all keys, which lasts until the end of the transaction.
+/// Returns a hazard if a body set `PRAGMA defer_foreign_keys`, which lasts until the end of the transaction.
 pub(crate) async fn deferred_by_body(conn: &mut SqliteConnection) -> sqlx::Result<Option<Hazard>> {
     let select = sqlx::query_scalar("SELECT * FROM pragma_defer_foreign_keys");
     let is_deferred: bool = select.fetch_one(conn).await?;
-    Ok(is_deferred.then(|| Kind::DEFERRED.of("PRAGMA defer_foreign_keys")))
+    if !is_deferred {
+        return Ok(None);
+    }
+    Ok(Some(Kind::DEFERRED.hazard("PRAGMA defer_foreign_keys")))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Sqlite, SqliteConnection};
 
-use crate::backend::inject::{Inject, Injected, Injector};
+use crate::backend::inject::{Inject, Injection, Injector};
 use crate::backend::transactions::Transactions as _;
 
 const CREATE: &str = "CREATE TEMP TABLE idem_writes (number INTEGER NOT NULL); INSERT INTO idem_writes VALUES (0)";
@@ -30,7 +30,7 @@ impl Injector for SqliteConnection {
     /// Creates temporary triggers, which disappear when the transaction rolls back. SQLite only has row triggers, so the
     /// writes of rows are counted. FAIL keeps the count, ABORT would not:
     /// <https://www.sqlite.org/lang_createtrigger.html#the_raise_function>
-    fn refuse_write<'a>(&'a mut self, number: u32, _: &'a BTreeSet<String>) -> Injected<'a> {
+    fn refuse_write<'a>(&'a mut self, number: u32, _: &'a BTreeSet<String>) -> Injection<'a> {
         Box::pin(async move {
             let tables: Vec<String> = sqlx::query_scalar(TABLES).fetch_all(&mut *self).await?;
             let mut statements = vec![CREATE.to_owned()];
@@ -48,7 +48,7 @@ impl Injector for SqliteConnection {
         })
     }
 
-    fn allow_writes(&mut self) -> Injected<'_, u32> {
+    fn allow_writes(&mut self) -> Injection<'_, u32> {
         Box::pin(async move {
             const TRIGGERS: &str = "SELECT name FROM sqlite_temp_master WHERE type = 'trigger' AND name LIKE 'idem\\_refuse\\_%' ESCAPE '\\'";
             let writes = sqlx::query_scalar("SELECT number FROM idem_writes")
@@ -62,7 +62,7 @@ impl Injector for SqliteConnection {
         })
     }
 
-    fn remove_claim<'a>(&'a mut self, consumer: &'a str, key: &'a str) -> Injected<'a> {
+    fn remove_claim<'a>(&'a mut self, consumer: &'a str, key: &'a str) -> Injection<'a> {
         Box::pin(async move {
             let forget = sqlx::query("DELETE FROM processed_messages WHERE consumer = ? AND message_id = ?");
             forget.bind(consumer).bind(key).execute(self).await.map(drop)

@@ -5,7 +5,8 @@ mod files;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use sqlx::{Sqlite, SqliteConnection};
+use sqlx::sqlite::SqliteRow;
+use sqlx::{Row as _, Sqlite, SqliteConnection};
 
 use crate::backend::group::Hazard;
 use crate::backend::inspect::Inspect;
@@ -34,8 +35,28 @@ static ANEW: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// A column's name, type, position in the primary key or 0, whether it is NOT NULL, and its default.
-type Column = (String, String, i64, bool, String);
+/// A column of the claims table.
+struct Column {
+    name: String,
+    /// The declared type.
+    kind: String,
+    /// The position in the primary key, or 0 for a column outside the key.
+    key_position: i64,
+    not_null: bool,
+    default: String,
+}
+
+impl Column {
+    fn from_row(row: &SqliteRow) -> sqlx::Result<Self> {
+        Ok(Self {
+            name: row.try_get(0)?,
+            kind: row.try_get(1)?,
+            key_position: row.try_get(2)?,
+            not_null: row.try_get(3)?,
+            default: row.try_get(4)?,
+        })
+    }
+}
 
 impl Inspect for Sqlite {
     const GRANTEE: Option<&str> = None;
@@ -70,7 +91,8 @@ impl Inspect for Sqlite {
         // The library's statements never quote column names: SQLite takes the quoted name of a missing column for a string.
         let select =
             "SELECT name, type, pk, \"notnull\", coalesce(dflt_value, '') FROM pragma_table_info('processed_messages')";
-        let columns: Vec<Column> = sqlx::query_as(select).fetch_all(&mut *conn).await?;
+        let rows = sqlx::query(select).fetch_all(&mut *conn).await?;
+        let columns = rows.iter().map(Column::from_row).collect::<sqlx::Result<Vec<_>>>()?;
         if columns.is_empty() {
             findings.push(Finding::no_table(""));
             return Ok(false);
@@ -81,7 +103,7 @@ impl Inspect for Sqlite {
             findings.push(Finding::view("processed_messages"));
             return Ok(false);
         }
-        let names: Vec<String> = columns.iter().map(|(name, ..)| name.clone()).collect();
+        let names: Vec<String> = columns.iter().map(|column| column.name.clone()).collect();
         if let Some(foreign) = Finding::foreign(&names) {
             findings.push(foreign);
             return Ok(false);
@@ -95,17 +117,16 @@ impl Inspect for Sqlite {
     async fn examine_times(conn: &mut SqliteConnection) -> sqlx::Result<Option<Finding>> {
         let count = format!("SELECT count(*) FROM processed_messages WHERE {UNREADABLE}");
         let claims: i64 = sqlx::query_scalar(sqlx::AssertSqlSafe(count)).fetch_one(conn).await?;
-        Ok((claims > 0).then(|| {
-            Finding::warning(
-                "columns",
-                format!(
-                    "`processed_at` cannot be read as a date and time in {claims} of the claims: they are never pruned"
-                ),
-                format!(
-                    "start their windows now: `UPDATE processed_messages SET processed_at = {NOW} WHERE {UNREADABLE}`"
-                ),
-            )
-        }))
+        if claims == 0 {
+            return Ok(None);
+        }
+        Ok(Some(Finding::warning(
+            "columns",
+            format!(
+                "`processed_at` cannot be read as a date and time in {claims} of the claims: they are never pruned"
+            ),
+            format!("start their windows now: `UPDATE processed_messages SET processed_at = {NOW} WHERE {UNREADABLE}`"),
+        )))
     }
 }
 
@@ -116,8 +137,14 @@ async fn keys_and_columns(
     findings: &mut Vec<Finding>,
 ) -> sqlx::Result<()> {
     let mut key = Vec::new();
-    for (name, kind, in_key, ..) in columns {
-        if *in_key > 0 {
+    for Column {
+        name,
+        kind,
+        key_position,
+        ..
+    } in columns
+    {
+        if *key_position > 0 {
             key.push(name.clone());
         }
         if ["consumer", "message_id"].contains(&name.as_str()) && !keeps_text(kind) {
@@ -170,7 +197,14 @@ async fn other_columns(
     let select = "SELECT coalesce(max(strict), 0) FROM pragma_table_list('processed_messages') WHERE schema = 'main'";
     let is_strict: bool = sqlx::query_scalar(select).fetch_one(conn).await?;
     let mut others = Vec::new();
-    for &(ref name, ref kind, in_key, not_null, ref default) in columns {
+    for &Column {
+        ref name,
+        ref kind,
+        key_position,
+        not_null,
+        ref default,
+    } in columns
+    {
         let is_right = match name.as_str() {
             "consumer" | "message_id" => continue,
             "processed_at" => {
@@ -191,7 +225,7 @@ async fn other_columns(
                 !not_null && (!is_strict || kind.eq_ignore_ascii_case("blob") || kind.eq_ignore_ascii_case("any"))
             }
             "result" => !not_null && keeps_text(kind) && !(is_strict && kind.eq_ignore_ascii_case("blob")),
-            _ => in_key > 0 || !not_null || !default.is_empty(),
+            _ => key_position > 0 || !not_null || !default.is_empty(),
         };
         if !is_right {
             let end = if not_null { " NOT NULL" } else { "" };
@@ -252,12 +286,14 @@ async fn search_path(conn: &mut SqliteConnection, findings: &mut Vec<Finding>) -
     Ok(())
 }
 
-/// Triggers are BEFORE unless they say otherwise: <https://www.sqlite.org/lang_createtrigger.html>
+/// Reports the triggers on the claims table. A trigger is BEFORE unless it says otherwise:
+/// <https://www.sqlite.org/lang_createtrigger.html>
 async fn triggers(conn: &mut SqliteConnection, findings: &mut Vec<Finding>) -> sqlx::Result<()> {
     let select = "SELECT name, sql FROM (SELECT * FROM sqlite_schema UNION ALL SELECT * FROM sqlite_temp_schema) \
         WHERE type = 'trigger' AND tbl_name = 'processed_messages' COLLATE NOCASE";
     let triggers: Vec<(String, String)> = sqlx::query_as(select).fetch_all(conn).await?;
-    let (mut before, mut after) = (Vec::new(), Vec::new());
+    let mut before = Vec::new();
+    let mut after = Vec::new();
     for (name, sql) in triggers {
         let head = sql.to_uppercase();
         let mut head = head.split_whitespace().take_while(|word| *word != "ON");
@@ -278,7 +314,8 @@ async fn triggers(conn: &mut SqliteConnection, findings: &mut Vec<Finding>) -> s
     Ok(())
 }
 
-/// Foreign keys only work within one database: <https://www.sqlite.org/foreignkeys.html>
+/// Reports foreign keys to the claims table. Attached databases are not searched, because foreign keys only work within
+/// one database: <https://www.sqlite.org/foreignkeys.html>
 async fn references(conn: &mut SqliteConnection, findings: &mut Vec<Finding>) -> sqlx::Result<()> {
     let select = "SELECT DISTINCT tables.name FROM sqlite_schema AS tables, pragma_foreign_key_list(tables.name) AS list \
         WHERE tables.type = 'table' AND list.\"table\" = 'processed_messages' COLLATE NOCASE ORDER BY 1";

@@ -36,15 +36,16 @@ impl Operations for Sqlite {
     }
 }
 
-/// Counts 20,000 rows at a time. Each read stays short because a reader blocks commits, or in WAL mode the reuse of the
-/// log.
+/// Counts a consumer's claims, 20,000 rows at a time. Each read is kept short, because a reader blocks commits, or in
+/// WAL mode the reuse of the log.
 async fn count(pool: &SqlitePool, name: String) -> sqlx::Result<Consumer> {
     let select = format!(
         "SELECT max(message_id), {} FROM (SELECT message_id, version, result, processed_at FROM processed_messages \
            WHERE consumer = ? AND message_id > ? ORDER BY message_id LIMIT 20000)",
         Operator::<Sqlite>::counts(Table::Plain)
     );
-    let (mut total, mut last) = (Consumer::default(), String::new());
+    let mut total = Consumer::default();
+    let mut last = String::new();
     loop {
         let query = sqlx::query(AssertSqlSafe(select.clone())).bind(&name).bind(&last);
         let row = query.fetch_one(pool).await?;

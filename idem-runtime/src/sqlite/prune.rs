@@ -3,7 +3,9 @@
 use sqlx::{Row as _, Sqlite, SqliteConnection};
 
 use crate::backend::prune::report::Due;
-use crate::backend::prune::{Bounds, Chunk, ConsumerClaims, Prune, PruneSql, Removed, Scope, Taken, Takes};
+use crate::backend::prune::{
+    Bounds, Chunk, ChunkResult, ClaimWindow, ConsumerClaims, Prune, PruneSql, RemovedClaim, Scope, Takes,
+};
 use crate::backend::query::Query as _;
 use crate::retention::index::{self, Index, Name};
 use crate::sqlite::found::found;
@@ -23,14 +25,16 @@ macro_rules! is_whole_time {
 /// The condition for claims that are never removed because their time cannot be read.
 pub(crate) const UNREADABLE: &str = concat!("julianday(processed_at) IS NULL OR NOT ", is_whole_time!());
 
-/// Rows that got a local time from the table's default look like all others, and up to twelve hours older than they
-/// are. This query says by how many seconds every window is extended for that.
+/// Selects by how many seconds every window is extended: twelve hours if the default of `processed_at` uses local time,
+/// and otherwise zero. Rows with a local time cannot be told from the others, and may seem up to twelve hours older
+/// than they are.
 const MARGIN: &str = "SELECT count(*) * 12 * 3600.0 FROM pragma_table_info('processed_messages') \
      WHERE name = 'processed_at' COLLATE NOCASE AND dflt_value LIKE '%localtime%'";
 
-/// The claims of a consumer that are past their window. Versions belong to their aggregates and are never taken, and
-/// business keys begin with a bar. If another program has stored the time in another format, such as a date without a
-/// time, it does not compare, and the claim is kept. `julianday` takes an offset such as `-08:00` into account.
+/// The FROM and WHERE clauses for one consumer's claims that are past their window. Claims that hold a version are
+/// never removed. Business keys are recognised by their leading `|`. A claim is also kept if another program stored its
+/// time in a format that cannot be compared, such as a date without a time. `julianday` takes an offset such as
+/// `-08:00` into account.
 macro_rules! past_window {
     () => {
         concat!(
@@ -41,7 +45,7 @@ macro_rules! past_window {
     };
 }
 
-/// Costs one lookup in the index.
+/// Selects the time of a consumer's oldest claim, with one index lookup.
 const OLDEST_OF: &str = "SELECT CAST(min(processed_at) AS text) FROM processed_messages WHERE consumer = ?";
 
 const DUE: &str = concat!("SELECT count(*), min(processed_at) ", past_window!());
@@ -119,7 +123,8 @@ impl Prune for Sqlite {
         let mut due = Vec::new();
         for portion in Self::plan_pruning(conn, scope, 0).await? {
             let row = bind(DUE, scope.bounds, &portion).fetch_one(&mut *conn).await?;
-            let (claims, oldest): (i64, Option<String>) = (row.try_get(0)?, row.try_get(1)?);
+            let claims: i64 = row.try_get(0)?;
+            let oldest: Option<String> = row.try_get(1)?;
             portion.add_to(&mut due, claims, oldest.map(|time| utc(&time)));
         }
         Ok(due)
@@ -129,7 +134,11 @@ impl Prune for Sqlite {
         let margin: f64 = sqlx::query_scalar(MARGIN).fetch_one(&mut *conn).await?;
         let mut portions = Vec::new();
         for consumer in scope.consumers {
-            for (seconds, are_business_keys) in scope.bounds.of(consumer).into_iter().zip([false, true]) {
+            for ClaimWindow {
+                seconds,
+                are_business_keys,
+            } in scope.bounds.windows_for(consumer)
+            {
                 let Some(seconds) = seconds else { continue };
                 let query = sqlx::query_scalar("SELECT strftime('%Y-%m-%d %H:%M:%f', 'now', ?)");
                 let query = query.bind(format!("-{:.3} seconds", seconds + margin));
@@ -137,7 +146,10 @@ impl Prune for Sqlite {
                 let cutoff: Option<String> = query.fetch_one(&mut *conn).await?;
                 let query = sqlx::query_scalar(OLDEST_OF).bind(consumer);
                 let oldest: Option<String> = query.fetch_one(&mut *conn).await?;
-                if let Some((cutoff, oldest)) = cutoff.zip(oldest).filter(|(cutoff, oldest)| oldest < cutoff) {
+                if let Some(cutoff) = cutoff
+                    && let Some(oldest) = oldest
+                    && oldest < cutoff
+                {
                     portions.push(ConsumerClaims {
                         consumer: consumer.clone(),
                         are_business_keys,
@@ -164,7 +176,7 @@ impl Prune for Sqlite {
         conn: &mut SqliteConnection,
         portion: &mut ConsumerClaims,
         chunk: Chunk<'_>,
-    ) -> sqlx::Result<Taken> {
+    ) -> sqlx::Result<ChunkResult> {
         let from = portion.after.take().unwrap_or_default();
         let next = |sql, portion: &ConsumerClaims| {
             let key = String::from_utf8_lossy(&from.1).into_owned();
@@ -173,7 +185,8 @@ impl Prune for Sqlite {
                 .bind(key)
                 .bind(chunk.claims)
         };
-        // A DELETE that is refused does not name the claim, so note beforehand where the next chunk begins.
+        // With a chunk of one claim, advance the cursor past that claim before deleting it. If the DELETE is refused,
+        // its error does not say which claim to skip.
         if chunk.claims == 1 {
             let row = next(LAST, portion).fetch_one(&mut *conn).await?;
             let last: Option<String> = row.try_get(0)?;
@@ -185,20 +198,21 @@ impl Prune for Sqlite {
         }
         let take = if chunk.takes == Takes::Rows { TAKE_ROWS } else { TAKE };
         let rows = next(take, portion).fetch_all(&mut *conn).await?;
-        let mut taken = Taken {
+        let mut taken = ChunkResult {
             claims: rows.len() as u64,
             is_done: rows.len() < usize::try_from(chunk.claims).unwrap_or(usize::MAX),
-            ..Taken::default()
+            ..ChunkResult::default()
         };
         if portion.are_business_keys {
             taken.business_keys = taken.claims;
         }
         let mut last = from.clone();
         for row in rows {
-            let (processed_at, message_id): (String, String) = (row.try_get(0)?, row.try_get(1)?);
+            let processed_at: String = row.try_get(0)?;
+            let message_id: String = row.try_get(1)?;
             last = last.max((processed_at.clone(), message_id.clone().into_bytes()));
             if chunk.takes == Takes::Rows {
-                taken.rows.push(Removed {
+                taken.rows.push(RemovedClaim {
                     consumer: portion.consumer.clone(),
                     message_id,
                     day: None,
@@ -214,7 +228,7 @@ impl Prune for Sqlite {
 }
 
 impl Index {
-    /// Looks in the database that has the table, or will have it.
+    /// Chooses a name for the index, given the names in the database that has the table, or will have it.
     pub(crate) async fn on_sqlite(&self, conn: &mut SqliteConnection) -> sqlx::Result<Name> {
         let databases = found(conn, self.table).await?;
         let database = databases.first().map_or("main", String::as_str);

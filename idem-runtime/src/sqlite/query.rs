@@ -1,5 +1,5 @@
-//! Runs statements that wait for no lock and no disk by blocking, so that there is no await at which a delivery could
-//! be dropped.
+//! Runs statements by blocking the thread, so that there is no await at which a delivery could be dropped. This is only
+//! for statements that wait for no lock and no disk.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use sqlx::{AssertSqlSafe, SqlSafeStr, SqliteConnection};
 use crate::sqlx_internals::SQLX_SAVEPOINT;
 use crate::sqlx_internals::detached::start;
 
-/// Sets the savepoint to which sqlx rolls back from the depth above this one.
+/// Returns the statement that sets the savepoint to which sqlx rolls back from the depth `level + 1`.
 pub(crate) fn savepoint(level: usize) -> AssertSqlSafe<String> {
     AssertSqlSafe(format!("SAVEPOINT {SQLX_SAVEPOINT}{level}"))
 }

@@ -18,15 +18,24 @@ impl Schema for Sqlite {
     async fn probe_claims(conn: &mut SqliteConnection) -> sqlx::Result<()> {
         sqlx::raw_sql(SELECT_COLUMNS).execute(&mut *conn).await?;
         let index = index::OF_CLAIMS.on_sqlite(conn).await?;
-        index.exists.then_some(()).ok_or(sqlx::Error::RowNotFound)
+        if !index.exists {
+            return Err(sqlx::Error::RowNotFound);
+        }
+        Ok(())
     }
 
-    /// SQLite has no "IF NOT EXISTS" for adding a column. IMMEDIATE keeps other processes out meanwhile.
+    /// Looks for each column before adding it, because SQLite has no "IF NOT EXISTS" for that. BEGIN IMMEDIATE keeps
+    /// other processes out meanwhile.
     async fn upgrade_claims(conn: &mut SqliteConnection) -> sqlx::Result<()> {
         let is_outermost = nesting::depth::<Sqlite>(conn) == 0;
-        let begin = is_outermost.then(|| SqlSafeStr::into_sql_str("BEGIN IMMEDIATE"));
+        let begin = if is_outermost {
+            Some(SqlSafeStr::into_sql_str("BEGIN IMMEDIATE"))
+        } else {
+            None
+        };
         let mut transaction: Transaction<'_, Sqlite> = Transaction::begin(conn, begin).await?;
-        // If the table is in an attached database, a second table without any claims would hide it.
+        // Look for the table in all attached databases first. Creating another one in `main` would hide the existing
+        // claims.
         let database = found(&mut transaction, "processed_messages").await?;
         let database = database.into_iter().next();
         let index = index::OF_CLAIMS.on_sqlite(&mut transaction).await?;
@@ -36,15 +45,20 @@ impl Schema for Sqlite {
                 .await?;
         }
         for statement in sql::SQLITE_UPGRADE.split_inclusive(";\n") {
-            let mut words = statement.split_whitespace();
-            let column = words.nth(5).filter(|_| statement.starts_with("ALTER"));
+            // The column's name follows `ALTER TABLE processed_messages ADD COLUMN`. Other statements always run.
+            let column = if statement.starts_with("ALTER") {
+                statement.split_whitespace().nth(5)
+            } else {
+                None
+            };
             let is_there: bool =
                 sqlx::query_scalar("SELECT count(*) > 0 FROM pragma_table_info('processed_messages') WHERE name = ?")
                     .bind(column)
                     .fetch_one(&mut *transaction)
                     .await?;
             if !is_there {
-                // An index is created in the first database unless its name says otherwise.
+                // Qualify the index's name with the table's database. SQLite would otherwise create the index in the
+                // first database.
                 let statement = match &database {
                     Some(database) => statement.replace("EXISTS ", &format!("EXISTS {database}.")),
                     None => statement.to_owned(),

@@ -10,7 +10,7 @@ use crate::backend::group::{Objection, Opening, Survey};
 use crate::backend::options::{InFlight, Isolation};
 #[cfg(feature = "outbox")]
 use crate::backend::query::Query as _;
-use crate::backend::transactions::{self, Limit, PipelinedBegin, Transactions, Unfinished, Wait};
+use crate::backend::transactions::{self, CommitFailure, Limit, PipelinedBegin, Transactions, Wait};
 use crate::sqlite::group;
 use crate::sqlite::query::{busy_timeout, now, savepoint, tell, wait_for};
 use crate::sqlite::tx_state::{self, TxState};
@@ -19,10 +19,10 @@ use crate::sqlx_internals::nesting;
 
 impl Transactions for Sqlite {
     const PIPELINES_BEGIN: bool = false;
-    /// sqlx's worker thread rolls a BEGIN back if nobody receives its result.
+    /// The connection can stay open, because sqlx's worker thread rolls back a BEGIN whose result nobody receives.
     const CLOSES: bool = false;
     const HAS_LEVELS: bool = false;
-    /// The worker thread keeps the depth.
+    /// sqlx tracks the depth on the connection's worker thread.
     const COUNTS_HERE: bool = false;
     const MOST_WRITERS: u32 = 1;
     const END_EMPTY: &str = "ROLLBACK";
@@ -47,16 +47,20 @@ impl Transactions for Sqlite {
         tx_state.guard_writes(conn).await
     }
 
-    async fn seal_and_commit(conn: &mut SqliteConnection, tx_state: &mut TxState, _: bool) -> Result<(), Unfinished> {
+    async fn seal_and_commit(
+        conn: &mut SqliteConnection,
+        tx_state: &mut TxState,
+        _: bool,
+    ) -> Result<(), CommitFailure> {
         let sealed = Self::run(conn, AssertSqlSafe(tx_state.seal())).await;
-        // The seal has brought the depth up to date.
+        // sqlx's depth is up to date here, because the worker thread just answered the seal.
         if nesting::depth::<Self>(conn) != 1 {
-            return Err(Unfinished::Lost);
+            return Err(CommitFailure::Lost);
         }
-        sealed.map_err(Unfinished::Seal)?;
+        sealed.map_err(CommitFailure::Seal)?;
         tx_state.open();
         let committed = nesting::commit::<Self>(conn).await;
-        committed.map_err(Unfinished::Commit)
+        committed.map_err(CommitFailure::Commit)
     }
 
     async fn seal_and_release(conn: &mut SqliteConnection, tx_state: &mut TxState) -> sqlx::Result<()> {
@@ -67,8 +71,11 @@ impl Transactions for Sqlite {
         Ok(())
     }
 
-    /// If the base is gone, the body has rolled back beyond its own savepoint, or SQLite has rolled back everything. It
-    /// is then unknown what remains of the caller's earlier work, so the caller's transaction is ended.
+    /// Rolls back to the *base*, the savepoint that precedes a delivery in a caller's transaction. Without a base, the
+    /// whole transaction is rolled back.
+    ///
+    /// If the base is gone, the body rolled back beyond its own savepoint, or SQLite rolled back everything. It is then
+    /// unknown what remains of the caller's earlier work, so the caller's transaction is ended.
     async fn undo(conn: &mut SqliteConnection, tx_state: &mut TxState, outer: usize, _: bool) -> sqlx::Result<()> {
         Self::settle(conn).await?;
         let back = tx_state.back_to_base();
@@ -81,7 +88,7 @@ impl Transactions for Sqlite {
 
     async fn roll_back_claim(conn: &mut SqliteConnection, tx_state: &mut TxState, outer: usize) -> sqlx::Result<()> {
         if outer > 0 {
-            // Blocks for the same reason as `release`.
+            // Block instead of awaiting: if the call were cancelled, the worker thread would ignore the next ROLLBACK.
             Self::settle(conn).await?;
             wait_for(transactions::roll_back_to::<Self>(conn, outer))?;
         } else {
@@ -90,7 +97,7 @@ impl Transactions for Sqlite {
         tx_state.release_base(conn)
     }
 
-    /// If the transaction is gone, the write guard refuses the statement's own commit.
+    /// Inserts the events at once. If the transaction is gone, the write guard refuses the INSERT's implicit commit.
     #[cfg(feature = "outbox")]
     async fn publish(conn: &mut SqliteConnection, _: &mut TxState, events: &[EventRow]) -> sqlx::Result<()> {
         /// A statement accepts 32,766 parameters, and each event has two.
@@ -121,7 +128,7 @@ impl Transactions for Sqlite {
         Self::run(conn, AssertSqlSafe(tx_state.prove())).await
     }
 
-    /// Like [`Transactions::start_lifting_limit`]: the worker thread lifts the write guard when it gets to it.
+    /// Queues a statement that lifts the write guard when the worker thread reaches it.
     fn start_lifting_write_guard(conn: &mut SqliteConnection, tx_state: &mut TxState) {
         if tx_state.leave_to_the_worker() {
             tell(conn, tx_state::OPEN);
@@ -132,9 +139,11 @@ impl Transactions for Sqlite {
         nesting::begin::<Self>(conn, None).await
     }
 
-    /// The depth on the worker thread lags behind: anything nested in the savepoint has already queued its own
-    /// ROLLBACK, and a cancelled `begin()` one too many. If that ends the whole transaction, the seal notices. It may not
-    /// notice the loss of another savepoint, so inside one, the worker thread is asked for the depth.
+    /// Queues one rollback or, inside another savepoint, waits for the worker thread and queues as many as are needed.
+    ///
+    /// The depth that is visible here lags behind: everything nested in the savepoint already queued its own ROLLBACK,
+    /// and a cancelled `begin()` queued one too many. If an extra rollback ends the whole transaction, the seal
+    /// notices. But the seal may not notice the loss of an enclosing savepoint, so there the exact depth is needed.
     fn drop_to(conn: &mut SqliteConnection, outer: usize) {
         if outer <= 1 || wait_for(Self::settle(conn)).is_err() {
             return nesting::start_rollback::<Self>(conn);
@@ -144,13 +153,15 @@ impl Transactions for Sqlite {
         }
     }
 
-    /// At the outermost level, a superfluous ROLLBACK does nothing, and whatever a body has nested and forgotten is
-    /// rolled back as well. In a caller's transaction it would roll back too much, so the worker thread is asked for
-    /// the depth. At most it has one statement to finish first.
+    /// Rolls back a dropped delivery. In its own transaction, it queues more rollbacks than needed: extra ones do
+    /// nothing, and they also undo whatever the body nested and leaked. In a caller's transaction they would undo too
+    /// much, so it blocks until the worker thread reports the depth. That thread has at most one statement to finish
+    /// first.
     fn drop_delivery(conn: &mut SqliteConnection, tx_state: &mut TxState, outer: usize) {
         let depth = nesting::depth::<Self>(conn);
         if outer == 0 {
-            // If SQLite has ended the transaction, sqlx 0.9.0 lowers its depth only if there is something to roll back.
+            // Recreate the transaction and its savepoints, in case SQLite ended it. sqlx 0.9.0 lowers its depth only if
+            // there is something to roll back.
             if depth > 0 {
                 tell(conn, "BEGIN");
             }
@@ -170,8 +181,9 @@ impl Transactions for Sqlite {
         tx_state.set_base(conn).await
     }
 
-    /// If the call were dropped half-way, the worker thread would ignore the next ROLLBACK, of whichever transaction.
-    /// RELEASE and ROLLBACK TO do not wait for the disk, so blocking is harmless, as in [`Transactions::nested`].
+    /// Blocks instead of awaiting. If the call were cancelled, the worker thread would ignore the next ROLLBACK, of
+    /// whichever transaction. RELEASE and ROLLBACK TO do not wait for the disk, so blocking is harmless, as in
+    /// [`Transactions::nested`].
     async fn release(conn: &mut SqliteConnection) -> sqlx::Result<()> {
         Self::settle(conn).await?;
         wait_for(nesting::commit::<Self>(conn))
@@ -182,9 +194,8 @@ impl Transactions for Sqlite {
         wait_for(nesting::rollback::<Self>(conn))
     }
 
-    /// [`Transaction::begin`] must not be dropped half-way, since that would roll the outer transaction back. SAVEPOINT
-    /// waits for no lock and no disk, and the worker thread has nothing else to do, so blocking on it costs some
-    /// microseconds.
+    /// Blocks instead of awaiting, because cancelling [`Transaction::begin`] would roll back the outer transaction.
+    /// SAVEPOINT waits for no lock and no disk, and the worker thread is idle, so this takes some microseconds.
     async fn nested(conn: &mut SqliteConnection) -> sqlx::Result<Transaction<'_, Self>> {
         Self::settle(conn).await?;
         wait_for(Transaction::begin(conn, None))
@@ -194,9 +205,9 @@ impl Transactions for Sqlite {
         conn.ping().await
     }
 
-    /// A full disk, an I/O error or a conflict under `OR ROLLBACK` ends the transaction:
-    /// <https://www.sqlite.org/lang_transaction.html>. Only then does BEGIN succeed. That new transaction is rolled
-    /// back without an await, since it must not remain if the delivery is dropped.
+    /// Tries BEGIN, which succeeds only if SQLite ended the transaction, as it does after a full disk, an I/O error or
+    /// a conflict under `OR ROLLBACK`: <https://www.sqlite.org/lang_transaction.html>. The new transaction is rolled
+    /// back without an await, so that it cannot remain if the delivery is dropped.
     async fn is_alive(conn: &mut SqliteConnection) -> bool {
         if Self::settle(conn).await.is_err() {
             return true;
@@ -208,8 +219,8 @@ impl Transactions for Sqlite {
         !is_dead
     }
 
-    /// sqlx lowers its depth only when a ROLLBACK succeeds, so it is given something to roll back. An outer transaction
-    /// stays as dead as it was, so that its owner's COMMIT fails.
+    /// Begins an empty transaction for sqlx to roll back, because sqlx lowers its depth only when a ROLLBACK succeeds.
+    /// Afterwards no transaction is open, so the COMMIT of a caller whose transaction was lost still fails.
     async fn lower_depth(conn: &mut SqliteConnection, outer: usize) -> sqlx::Result<()> {
         Self::settle(conn).await?;
         if nesting::depth::<Self>(conn) <= outer {
@@ -239,8 +250,8 @@ impl Transactions for Sqlite {
         sqlx::raw_sql(busy_timeout(session)).execute(conn).await.map(drop)
     }
 
-    /// The worker thread does what it was told, in order, whether or not anybody waits for the result. One poll is
-    /// enough to queue the statement.
+    /// Queues the statement with a single poll. The worker thread runs queued statements in order, whether or not
+    /// anybody waits for the result.
     fn start_lifting_limit(conn: &mut SqliteConnection, limit: Limit) {
         start(Self::lift_limit(conn, limit));
     }
@@ -249,8 +260,8 @@ impl Transactions for Sqlite {
         TxState::default()
     }
 
-    async fn commit_foreign(conn: &mut SqliteConnection) -> Result<(), Unfinished> {
-        nesting::commit::<Self>(conn).await.map_err(Unfinished::Commit)
+    async fn commit_foreign(conn: &mut SqliteConnection) -> Result<(), CommitFailure> {
+        nesting::commit::<Self>(conn).await.map_err(CommitFailure::Commit)
     }
 
     async fn doom(conn: &mut SqliteConnection, _: usize) {
@@ -277,7 +288,7 @@ impl Transactions for Sqlite {
     }
 }
 
-/// Sets sqlx's savepoints again from the level `first` up, and has sqlx roll back through them to the depth `outer`.
+/// Recreates sqlx's savepoints from the level `first` up, and lets sqlx roll back through them to the depth `outer`.
 fn unwind(conn: &mut SqliteConnection, first: usize, outer: usize) -> sqlx::Result<()> {
     for level in first..nesting::depth::<Sqlite>(conn) {
         now(conn, savepoint(level))?;

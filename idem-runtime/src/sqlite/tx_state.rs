@@ -14,25 +14,27 @@ use sqlx::{AssertSqlSafe, SqliteConnection};
 use crate::backend::transactions::next_nonce;
 use crate::sqlite::query::now;
 
-/// Begins a transaction and sets its mark, in one call to the worker thread. The name needs no number: if a body ends
-/// the transaction and another delivery begins one, the write guard keeps that from being committed.
+/// Begins a transaction and sets its *mark*, the savepoint that the seal releases, in one call to the worker thread.
+/// The name need not be unique: if a body ends the transaction and another delivery begins one, the write guard keeps
+/// that from being committed.
 pub(crate) const BEGIN: &str = "BEGIN IMMEDIATE; SAVEPOINT idem_mark_0";
 
 /// The write guard and the savepoints of a delivery. Empty before a fresh claim.
 #[derive(Debug, Default)]
 pub struct TxState {
     write_guard: Option<Arc<WriteGuard>>,
-    /// The nonce of a savepoint that is set with the claim. Whatever undoes the claim removes the savepoint, too.
+    /// The nonce in the name of the mark, a savepoint that is set with the claim. Whatever undoes the claim also
+    /// removes that savepoint, which the seal detects.
     mark: Option<i64>,
-    /// The nonce of a savepoint around sqlx's own, in a caller's transaction. A savepoint with sqlx's name may not be
-    /// the delivery's.
+    /// The nonce in the name of the *base*, a savepoint that precedes sqlx's own in a caller's transaction. The base is
+    /// needed because sqlx reuses names, so a savepoint with sqlx's name may not be this delivery's.
     base: Option<i64>,
 }
 
 impl TxState {
     /// Sets the write guard, and sets the mark unless [`BEGIN`] has done so.
     pub(crate) async fn guard_writes(&mut self, conn: &mut SqliteConnection) -> sqlx::Result<()> {
-        let write_guard = WriteGuard::of(conn).await?;
+        let write_guard = WriteGuard::for_connection(conn).await?;
         write_guard.deliveries.fetch_add(1, Ordering::AcqRel);
         self.write_guard = Some(write_guard);
         if self.base.is_none() {
@@ -60,7 +62,8 @@ impl TxState {
         now(conn, AssertSqlSafe(format!("RELEASE SAVEPOINT idem_base_{base}")))
     }
 
-    /// Statements that undo everything since the base, and fail if the base is gone.
+    /// Returns statements that undo everything since the base, and that fail if the base is gone. `None` if no base was
+    /// set.
     pub(crate) fn back_to_base(&self) -> Option<String> {
         let base = self.base?;
         Some(format!(
@@ -68,8 +71,8 @@ impl TxState {
         ))
     }
 
-    /// A statement that fails unless the claim still exists, in its transaction. If no body has run, nothing can have
-    /// happened to it.
+    /// Returns the seal: a statement that fails unless the claim's transaction is still open, and the claim was not
+    /// rolled back. Without a mark no body ran, so there is nothing to check.
     pub(crate) fn seal(&self) -> String {
         match self.mark {
             Some(mark) => format!("RELEASE SAVEPOINT idem_mark_{mark}"),
@@ -92,7 +95,8 @@ impl TxState {
         }
     }
 
-    /// Returns whether a write guard is set. From here on, [`OPEN`] has to lift it.
+    /// Gives up responsibility for the write guard, and returns whether one is set. If so, the caller must queue
+    /// [`OPEN`] to lift it.
     pub(crate) fn leave_to_the_worker(&mut self) -> bool {
         self.write_guard.take().is_some()
     }
@@ -104,14 +108,14 @@ impl Drop for TxState {
     }
 }
 
-/// Lifts the write guard for one delivery, when the connection's worker thread gets to it: a comparison with this
-/// collation does that.
+/// A statement that lifts the write guard for one delivery when the connection's worker thread runs it. The comparison
+/// calls the collation `idem_fence`, whose callback lifts the guard.
 pub(crate) const OPEN: &str = "SELECT 'a' < 'b' COLLATE idem_fence";
 
 /// The write guard of one connection.
 #[derive(Debug, Default)]
 struct WriteGuard {
-    /// How many deliveries run on the connection, one within another.
+    /// How many nested deliveries are running on the connection. Commits are refused unless this is zero.
     deliveries: AtomicUsize,
 }
 
@@ -121,9 +125,10 @@ impl WriteGuard {
         let _ = self.deliveries.fetch_update(Ordering::AcqRel, Ordering::Acquire, less);
     }
 
-    /// The connection's write guard. The collation owns the guard, since SQLite drops collations when the connection is
-    /// closed, while sqlx keeps hooks forever.
-    async fn of(conn: &mut SqliteConnection) -> sqlx::Result<Arc<Self>> {
+    /// Returns the connection's write guard, and installs the commit hook and the collation on first use. The collation
+    /// holds the strong reference, because SQLite drops collations when the connection is closed, whereas sqlx keeps
+    /// hooks forever.
+    async fn for_connection(conn: &mut SqliteConnection) -> sqlx::Result<Arc<Self>> {
         /// Keyed by the address of the connection's handle, which a later connection may reuse.
         static GUARDS: Mutex<BTreeMap<usize, Weak<WriteGuard>>> = Mutex::new(BTreeMap::new());
 

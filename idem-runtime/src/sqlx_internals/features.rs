@@ -22,12 +22,12 @@ macro_rules! discard {
     ($($code:tt)*) => {};
 }
 
-/// The result for each name if sqlx has no such macro.
+/// The macro that each name resolves to if sqlx has no macro of that name.
 mod if_missing {
     pub(crate) use {discard as query, keep as FromRow};
 }
 
-/// The result for each name if sqlx has such a macro.
+/// The macro that each name resolves to if sqlx has a macro of that name.
 mod if_present {
     pub(crate) use {discard as FromRow, keep as query};
 }

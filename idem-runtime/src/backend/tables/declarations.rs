@@ -10,13 +10,14 @@ pub const DECLARATION_TABLES: &[SideTable] = &[DECLARATIONS, CHANGES];
 pub(crate) const DECLARATIONS: SideTable = SideTable {
     name: "idem_declarations",
     columns: &[
-        // Empty in the outbox's row.
+        // Empty in the one row that describes the outbox instead of a consumer.
         ("consumer", Type::Name, REQUIRED),
         // The version of the record's layout and of its normal form. A release only compares the rows that it knows.
         ("version", Type::Number, REQUIRED),
-        // The number of the last write. Every write raises it in the outbox's row, so two writers cannot miss each other.
+        // The number of the last write. Every write also raises this number in the outbox's row, so that concurrent
+        // writers always conflict there and notice each other.
         ("revision", Type::Number, REQUIRED),
-        // The windows that are in force, in milliseconds. The pruner reads these, and not the record.
+        // The retention windows that are in force, in milliseconds. The pruner reads these columns instead of `record`.
         ("retain", Type::Number, OPTIONAL),
         ("business_retain", Type::Number, OPTIONAL),
         ("letter_retain", Type::Number, OPTIONAL),

@@ -1,4 +1,5 @@
-//! Defines the optional tables that go with attempts and dead letters. Like the history, they are not part of the format.
+//! Defines the optional tables that go with attempts and dead letters. Like `idem_history`, they are not covered by the
+//! format version in `idem_format`.
 
 use crate::backend::tables::syntax::Type;
 use crate::backend::tables::{OPTIONAL, REQUIRED, SideTable, ZERO};
@@ -21,8 +22,8 @@ pub const ERRORS_TABLE: SideTable = SideTable {
     indexes: &[("received", "received_id")],
 };
 
-/// The tables that follow replays and drops of dead letters. They are optional: without them, those actions work, but
-/// have no progress and cannot be stopped.
+/// The tables that track the progress of replays and drops of dead letters. They are optional: without them, those
+/// actions work, but show no progress and cannot be stopped.
 pub const JOB_TABLES: &[SideTable] = &[JOBS, JOB_LETTERS];
 
 pub(crate) const JOBS: SideTable = SideTable {
@@ -35,12 +36,13 @@ pub(crate) const JOBS: SideTable = SideTable {
         ("rate", Type::Number, OPTIONAL),
         // 1 if a single letter was named, which is then replayed even if it has an undone effect.
         ("names_one", Type::Number, REQUIRED),
-        // How many letters were confirmed, but had left the selection when the job was stored.
+        // How many of the letters that the operator confirmed no longer matched the selection when the job was stored.
         ("vanished", Type::Number, REQUIRED),
         ("actor", Type::Text, REQUIRED),
         // `preparing` until all its letters are listed, and then `running`, `applied` or `stopped`.
         ("state", Type::Name, REQUIRED),
-        // Rises whenever a process takes the job up, so that the previous one can change nothing more.
+        // A fencing token. It rises whenever a process takes over the job, so that the previous process can no longer
+        // change the job.
         ("run", Type::Number, ZERO),
         ("started_at", Type::Number, REQUIRED),
         // The time of the last step.
@@ -57,7 +59,7 @@ pub(crate) const JOB_LETTERS: SideTable = SideTable {
     columns: &[
         ("job", Type::Number, REQUIRED),
         ("letter", Type::Number, REQUIRED),
-        // The letter as it was confirmed.
+        // The next four columns record the letter as it was when the operator confirmed the job.
         ("version", Type::Number, OPTIONAL),
         ("state", Type::Name, REQUIRED),
         ("last_at", Type::Number, REQUIRED),

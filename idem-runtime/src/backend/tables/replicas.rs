@@ -17,9 +17,9 @@ const PROCESSES: SideTable = SideTable {
         ("state", Type::Name, REQUIRED),
         ("started_at", Type::Number, REQUIRED),
         ("seen_at", Type::Number, REQUIRED),
-        // Lets a process skip the rows whose routes are its own.
+        // A hash of `routes`, so that a process can skip the rows that have the same routes as its own.
         ("routes_hash", Type::Number, REQUIRED),
-        // Both are JSON.
+        // `routes` and `report` are JSON.
         ("routes", Type::Text, REQUIRED),
         ("report", Type::Text, REQUIRED),
     ],

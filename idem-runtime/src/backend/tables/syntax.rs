@@ -1,12 +1,12 @@
 //! What differs between databases in the statements that create and find the side tables.
 
-/// How one database spells those statements.
+/// How one database spells the statements that create and find tables.
 #[derive(Debug)]
 pub(crate) struct TableSyntax {
     pub(crate) type_name: fn(Type) -> &'static str,
     /// Whether indexes are declared within CREATE TABLE. Otherwise each has a statement of its own.
     pub(crate) has_inline_indexes: bool,
-    /// Follows the closing parenthesis of CREATE TABLE.
+    /// The table options, which follow the closing parenthesis of CREATE TABLE.
     pub(crate) options: &'static str,
     /// Statements that create whatever else the outbox needs on this database.
     pub(crate) before_outbox: &'static str,
@@ -14,6 +14,7 @@ pub(crate) struct TableSyntax {
     pub(crate) find: fn(&str) -> String,
 }
 
+/// A column's type, which each database maps to one of its own.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Type {
     /// A primary key whose numbers are never used again.

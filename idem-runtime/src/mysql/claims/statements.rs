@@ -6,10 +6,10 @@ use crate::message::version::ClaimedVersion;
 use crate::mysql::query::constant;
 use crate::mysql::tx_state::GUARD_OF_CLAIM;
 
-/// The start of a statement with this keyword, with bounds for its waits. On MariaDB, they cover rows, a lock on the
-/// table, and all waits together; on MySQL, only a lock on the table
-/// (<https://dev.mysql.com/doc/refman/8.4/en/optimizer-hints.html#optimizer-hints-set-var>), and `before_claim`
-/// bounds the wait for rows.
+/// Returns the start of a statement with this keyword, including its timeouts. On MariaDB, they cover row locks, the
+/// table lock, and all waits together. On MySQL, they cover only the table lock
+/// (<https://dev.mysql.com/doc/refman/8.4/en/optimizer-hints.html#optimizer-hints-set-var>), and `before_claim` sets
+/// the timeout for rows.
 fn bounded(keyword: &str, options: ClaimOptions<'_>, claims: usize) -> String {
     // The time for the claims' own work must not count as a wait.
     let work = std::time::Duration::from_millis(250 + claims as u64);
@@ -33,21 +33,23 @@ fn bounded(keyword: &str, options: ClaimOptions<'_>, claims: usize) -> String {
     )
 }
 
-/// Inserts one claim. The "last insert id" becomes the nonce `fresh` if the claim is new, and `duplicate` if it already
-/// existed. The row count cannot tell, because sqlx makes the server count the rows found.
+/// Returns the statement that inserts one claim. The "last insert id" becomes the nonce `fresh` if the claim is new,
+/// and `duplicate` if it already existed. The row count cannot distinguish these, because sqlx makes the server count
+/// the rows found instead of the rows changed.
 ///
 /// When a transaction with the claim rolls back, all but one of its waiters deadlock, as with a plain INSERT, and try
 /// again.
 pub(super) fn insert(options: ClaimOptions<'_>, key: &str, fresh: u64, duplicate: u64) -> String {
     let insert = bounded("INSERT", options, 1);
-    let [consumer, key] = [options.consumer, key].map(|text| constant(text.as_bytes()));
+    let consumer = constant(options.consumer.as_bytes());
+    let key = constant(key.as_bytes());
     format!(
         "{insert}INTO processed_messages (consumer, message_id) SELECT {consumer}, {key} FROM DUAL WHERE LAST_INSERT_ID({fresh}) > 0 \
          ON DUPLICATE KEY UPDATE consumer = IF(LAST_INSERT_ID({duplicate}) > 0, processed_messages.consumer, processed_messages.consumer)"
     )
 }
 
-/// A condition: whether the version may follow the stored one, and has no [tombstone](crate::message::tombstone).
+/// Returns the condition that the version may follow the stored one, and has no [tombstone](crate::message::tombstone).
 fn may_follow(version: ClaimedVersion) -> String {
     format!(
         "(processed_messages.version IS NULL OR processed_messages.version < {0}) \
@@ -59,16 +61,32 @@ fn may_follow(version: ClaimedVersion) -> String {
     )
 }
 
-/// Assignments run from left to right, so both conditions see the stored version.
+/// The nonces that [`insert_version`] leaves as the "last insert id", one for each outcome.
+#[derive(Clone, Copy)]
+pub(super) struct VersionNonces {
+    pub(super) inserted: u64,
+    pub(super) updated: u64,
+    pub(super) refused: u64,
+}
+
+/// Returns the statement that inserts a key's first version, or raises its stored version. MySQL runs assignments from
+/// left to right, so `version` is assigned last, and both conditions see the stored version.
 pub(super) fn insert_version(
     options: ClaimOptions<'_>,
     key: &str,
     version: ClaimedVersion,
-    [inserted, updated, refused]: [u64; 3],
+    nonces: VersionNonces,
 ) -> String {
+    let VersionNonces {
+        inserted,
+        updated,
+        refused,
+    } = nonces;
     let insert = bounded("INSERT", options, 1);
-    let [consumer, key] = [options.consumer, key].map(|text| constant(text.as_bytes()));
-    let (new, follows) = (version.number, may_follow(version));
+    let consumer = constant(options.consumer.as_bytes());
+    let key = constant(key.as_bytes());
+    let new = version.number;
+    let follows = may_follow(version);
     format!(
         "{insert}INTO processed_messages (consumer, message_id, version) \
          SELECT {consumer}, {key}, {new} FROM DUAL WHERE LAST_INSERT_ID({inserted}) > 0 \
@@ -78,10 +96,13 @@ pub(super) fn insert_version(
     )
 }
 
+/// Returns the statement that raises a key's stored version. The nonce `applied` becomes the "last insert id".
 pub(super) fn update_version(options: ClaimOptions<'_>, key: &str, version: ClaimedVersion, applied: u64) -> String {
     let update = bounded("UPDATE", options, 1);
-    let [consumer, key] = [options.consumer, key].map(|text| constant(text.as_bytes()));
-    let (new, follows) = (version.number, may_follow(version));
+    let consumer = constant(options.consumer.as_bytes());
+    let key = constant(key.as_bytes());
+    let new = version.number;
+    let follows = may_follow(version);
     format!(
         "{update}processed_messages SET processed_at = CURRENT_TIMESTAMP(6), version = {new} \
          WHERE consumer = {consumer} AND message_id = {key} AND {follows} AND LAST_INSERT_ID({applied}) > 0"
@@ -90,7 +111,8 @@ pub(super) fn update_version(options: ClaimOptions<'_>, key: &str, version: Clai
 
 /// A condition that a row of the table meets once the claim is committed.
 pub(super) fn proof(options: ClaimOptions<'_>, key: &str, version: Option<ClaimedVersion>) -> String {
-    let (consumer, key) = (constant(options.consumer.as_bytes()), constant(key.as_bytes()));
+    let consumer = constant(options.consumer.as_bytes());
+    let key = constant(key.as_bytes());
     let version = version.map(|version| format!(" AND version >= {}", version.number));
     format!(
         "consumer = {consumer} AND message_id = {key}{}",
@@ -98,7 +120,8 @@ pub(super) fn proof(options: ClaimOptions<'_>, key: &str, version: Option<Claime
     )
 }
 
-/// An INSERT of these rows, up to its ON DUPLICATE KEY UPDATE. Each row leaves the number given for its index as the "last insert id".
+/// Returns an INSERT of these rows, ending with `ON DUPLICATE KEY UPDATE`. Each row sets the "last insert id" to the
+/// expression that `id` returns for its index.
 pub(super) fn insert_rows(options: ClaimOptions<'_>, rows: &[Row<'_>], id: impl Fn(usize) -> String) -> String {
     let consumer = constant(options.consumer.as_bytes());
     let values = rows.iter().enumerate().map(|(index, row)| {

@@ -7,7 +7,8 @@ use crate::finding::Finding;
 use crate::message::consumer::MAX_CONSUMER_BYTES;
 use crate::message::key::MAX_KEY_BYTES;
 
-/// The query contains no empty string, because some SQL modes treat that as NULL.
+/// Selects the columns of the claims table. It uses `'-'` for missing values, because some SQL modes treat an empty
+/// string as NULL.
 pub(super) const COLUMNS: &str = "SELECT CAST(column_name AS CHAR), CAST(data_type AS CHAR), CAST(character_octet_length AS SIGNED), \
     CAST(COALESCE(collation_name, '-') AS CHAR), CAST(is_nullable AS CHAR), CAST(column_type AS CHAR), \
     CAST(COALESCE(LOWER(column_default), '-') AS CHAR), CAST(COALESCE(LOWER(extra), '-') AS CHAR) \
@@ -25,7 +26,7 @@ pub(super) struct Column {
 }
 
 impl Column {
-    pub(super) fn of(row: &MySqlRow) -> sqlx::Result<Self> {
+    pub(super) fn from_row(row: &MySqlRow) -> sqlx::Result<Self> {
         Ok(Self {
             name: row.try_get(0)?,
             kind: row.try_get(1)?,
@@ -74,18 +75,19 @@ impl Column {
 }
 
 pub(super) fn examine(columns: &[Column], findings: &mut Vec<Finding>) {
-    let (mut others, mut alter) = (Vec::new(), Vec::new());
+    let mut others = Vec::new();
+    let mut alter = Vec::new();
     for column in columns {
         match column.name.as_str() {
             "consumer" => key_column(column, MAX_CONSUMER_BYTES, findings),
             "message_id" => key_column(column, MAX_KEY_BYTES, findings),
             "processed_at" => processed_at(column, findings),
-            _ if column.is_right() => {}
-            name => {
+            name if !column.is_right() => {
                 let not_null = if column.may_be_null { "" } else { " NOT NULL" };
                 others.push(format!("{name} {}{not_null}", column.whole_type));
                 alter.push(format!("MODIFY {name} {}", column.right_type()));
             }
+            _ => {}
         }
     }
     if !others.is_empty() {
@@ -97,7 +99,8 @@ pub(super) fn examine(columns: &[Column], findings: &mut Vec<Finding>) {
 /// The remedy sets the time zone because sqlx's sessions are in UTC, and the operator's session may not be.
 const TIME: &str = "`SET time_zone = '+00:00'` and `ALTER TABLE processed_messages MODIFY processed_at timestamp(6) NOT NULL DEFAULT CURRENT_TIMESTAMP(6)`";
 
-/// A claim's time comes from the column's default.
+/// Checks the type and the default of `processed_at`. The default matters, because claims on MySQL get their time from
+/// it.
 fn processed_at(column: &Column, findings: &mut Vec<Finding>) {
     if column.kind != "timestamp" {
         findings.push(Finding::processed_at(&column.kind, "timestamp", TIME));
@@ -113,8 +116,12 @@ fn processed_at(column: &Column, findings: &mut Vec<Finding>) {
     }
 }
 
+/// Checks that a column of the primary key compares byte by byte, and holds at least `limit` bytes.
 fn key_column(column: &Column, limit: usize, findings: &mut Vec<Finding>) {
-    let (name, kind, collation, bytes) = (&column.name, &column.kind, &column.collation, column.bytes);
+    let Column {
+        name, kind, collation, ..
+    } = column;
+    let bytes = column.bytes;
     // A `_bin` collation compares bytes, but ignores trailing spaces unless it is a NO PAD collation.
     let is_exact = kind == "varbinary"
         || kind == "varchar"
@@ -135,8 +142,8 @@ fn key_column(column: &Column, limit: usize, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Keys compare as UTF-8 bytes. `MODIFY` to a binary type takes the bytes of the column's own character set, and from
-/// `binary` also the zeros that pad the value.
+/// Returns the remedy that converts a key column to `varbinary` with UTF-8 bytes. Some types need a second statement:
+/// `MODIFY` keeps the bytes of the column's own character set, and from `binary` also the zeros that pad the value.
 fn bytes_of_utf8(name: &str, kind: &str, collation: &str, bytes: i64, limit: usize) -> String {
     let modify = |to: &str| format!("`ALTER TABLE processed_messages MODIFY {name} {to} NOT NULL`");
     let to_bytes = modify(&format!("varbinary({limit})"));

@@ -20,7 +20,8 @@ pub(crate) async fn find(conn: &mut MySqlConnection) -> sqlx::Result<Option<Find
     Ok(gone_machine(&found))
 }
 
-/// A setting of 0 means the operating system's default, or never.
+/// Returns a note if these settings let a lost machine's transactions stay open for more than five minutes. A setting
+/// of 0 means the operating system's default, or never.
 fn gone_machine(settings: &HashMap<String, i64>) -> Option<Finding> {
     let set = |name: &str, otherwise: i64| {
         let value = settings.get(name).copied().filter(|value| *value > 0);
@@ -32,19 +33,24 @@ fn gone_machine(settings: &HashMap<String, i64>) -> Option<Finding> {
         .min(set("wait_timeout", i64::MAX))
         .min(set("idle_transaction_timeout", i64::MAX))
         .min(set("idle_write_transaction_timeout", i64::MAX));
+    if seconds <= 5 * 60 {
+        return None;
+    }
+
     let mut shown: Vec<_> = settings
         .iter()
         .map(|(name, value)| format!("`{name}` {value}"))
         .collect();
     shown.sort();
-    let (minutes, shown) = (seconds / 60, shown.join(", "));
-    (seconds > 5 * 60).then(|| {
-        Finding::note(
-            "lost-machines",
-            format!("a machine that disappears without closing its connections (a power cut, a lost link) keeps its transactions open for up to {minutes} minutes ({shown}; 0 means never, or the operating system's default); until then the messages that it was processing are in flight, and their redeliveries fail with a transient error"),
-            "on MariaDB, `SET GLOBAL tcp_keepalive_time = 30, tcp_keepalive_interval = 10, tcp_keepalive_probes = 3`; or, for the consumers' sessions, a `wait_timeout` that is longer than any pause in a handler",
-        )
-    })
+    let shown = shown.join(", ");
+    let minutes = seconds / 60;
+    Some(Finding::note(
+        "lost-machines",
+        format!(
+            "a machine that disappears without closing its connections (a power cut, a lost link) keeps its transactions open for up to {minutes} minutes ({shown}; 0 means never, or the operating system's default); until then the messages that it was processing are in flight, and their redeliveries fail with a transient error"
+        ),
+        "on MariaDB, `SET GLOBAL tcp_keepalive_time = 30, tcp_keepalive_interval = 10, tcp_keepalive_probes = 3`; or, for the consumers' sessions, a `wait_timeout` that is longer than any pause in a handler",
+    ))
 }
 
 #[cfg(test)]
@@ -53,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_that_keep_the_claims_of_a_gone_machine_are_named() {
+    fn the_doctor_reports_timeouts_that_let_a_lost_machine_keep_its_claims() {
         let settings = |settings: &[(&str, i64)]| {
             let settings = settings.iter().map(|(name, value)| ((*name).to_owned(), *value));
             gone_machine(&settings.collect())

@@ -12,7 +12,7 @@ pub(super) async fn examine(conn: &mut MySqlConnection, purpose: Purpose) -> sql
     const TABLE: &str = "idem_outbox_gates";
     let mut findings = Vec::from_iter(servers(conn).await?);
     findings.extend(MySql::examine_engine(conn, TABLE).await?);
-    // A locking read needs a right to write.
+    // Check for UPDATE too, because the relay's locking read needs a right to write.
     findings.extend(rights::<MySql>(conn, (TABLE, "gate"), &["SELECT", "UPDATE"], purpose).await?);
     let is_whole = match MySql::query(conn, format!("SELECT 1 FROM {TABLE} WHERE gate IN (0, 1)")).await {
         Ok(result) => result.rows.len() == 2,
@@ -30,7 +30,8 @@ pub(super) async fn examine(conn: &mut MySqlConnection, purpose: Purpose) -> sql
     Ok(findings)
 }
 
-/// Uses SHOW, because selecting `wsrep_on` fails on MySQL, which has no such variable.
+/// Warns if several servers may assign the outbox's positions. It uses SHOW, because selecting `wsrep_on` fails on
+/// MySQL, which has no such variable.
 async fn servers(conn: &mut MySqlConnection) -> sqlx::Result<Option<Finding>> {
     let show = "SHOW VARIABLES WHERE Variable_name = 'auto_increment_increment' AND Value <> '1' \
         OR Variable_name = 'wsrep_on' AND Value = 'ON'";

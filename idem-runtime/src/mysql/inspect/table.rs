@@ -8,7 +8,8 @@ use crate::finding::table::each;
 use crate::finding::{Finding, MIGRATE};
 use crate::mysql::primaries::check;
 
-/// Statements refer to the pruner's index by name, so `migrate` cannot choose another.
+/// The remedy if another index has the name of the pruner's index. Statements refer to that index by name, so `migrate`
+/// cannot choose another.
 const NAME_IS_TAKEN: &str = "an index on other columns has its name: `ALTER TABLE processed_messages \
     RENAME INDEX processed_messages_processed_at TO processed_messages_other`, then `idem migrate`";
 
@@ -19,11 +20,15 @@ pub(super) async fn indexes(conn: &mut MySqlConnection, findings: &mut Vec<Findi
         FROM information_schema.statistics WHERE table_schema = DATABASE() AND table_name = 'processed_messages' ORDER BY index_name, seq_in_index";
     let query = sqlx::query(select).persistent(false);
     let parts = query.fetch_all(conn).await?;
-    let (mut key, mut unique, mut has_index) = (Vec::new(), Vec::new(), false);
+    let mut key = Vec::new();
+    let mut unique = Vec::new();
+    let mut has_index = false;
     let mut remedy = MIGRATE;
     for part in parts {
-        let (index, column): (String, String) = (part.try_get(0)?, part.try_get(1)?);
-        let (prefix, non_unique): (Option<i64>, i64) = (part.try_get(2)?, part.try_get(3)?);
+        let index: String = part.try_get(0)?;
+        let column: String = part.try_get(1)?;
+        let prefix: Option<i64> = part.try_get(2)?;
+        let non_unique: i64 = part.try_get(3)?;
         has_index |= column == "processed_at" && part.try_get::<i64, _>(4)? <= 2;
         if index.eq_ignore_ascii_case("processed_messages_processed_at") {
             remedy = NAME_IS_TAKEN;

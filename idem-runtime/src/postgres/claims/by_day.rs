@@ -1,10 +1,10 @@
-//! Claims in the table by days.
+//! Inserts and reads claims in the table by days, which has a partition for each day.
 
 use std::sync::LazyLock;
 
 use sqlx::{PgConnection, Row as _};
 
-use crate::backend::claims::{ClaimOptions, Inserted, NoDay, Row};
+use crate::backend::claims::{ClaimOptions, InsertOutcome, NoDay, Row};
 use crate::postgres::claims::statement::{Claiming, Value, are_new};
 use crate::postgres::tx_state::{COLUMNS, TxState};
 
@@ -19,9 +19,9 @@ macro_rules! last_made {
 
 pub(crate) use last_made;
 
-/// Rows of days without a partition are skipped, since inserting one would abort the transaction without saying which
-/// days exist. Partitions are recognised by their names, which takes one index lookup in the catalogue. A partition
-/// that is being detached accepts no more rows.
+/// Inserts claims, and skips those whose day has no partition: inserting such a row would abort the transaction without
+/// saying which days exist. Partitions are recognised by their names, which takes one index lookup in the catalogue. A
+/// partition that is being detached accepts no more rows.
 static INSERT_BY_DAY: LazyLock<Claiming> = LazyLock::new(|| {
     Claiming::new(concat!(
         "WITH asked AS (\
@@ -62,14 +62,18 @@ pub(super) async fn insert_by_day(
     tx_state: &mut TxState,
     rows: &[Row<'_>],
     values: Vec<Value>,
-) -> sqlx::Result<Inserted> {
+) -> sqlx::Result<InsertOutcome> {
     let row = INSERT_BY_DAY.run(conn, options, tx_state, rows.len(), values).await?;
     let day_at = |index| row.try_get::<Option<i32>, _>(COLUMNS + index);
-    if let (Some(day), Some(today)) = (day_at(1)?, day_at(3)?) {
+    let first_missing_day = day_at(1)?;
+    let today = day_at(3)?;
+    if let Some(day) = first_missing_day
+        && let Some(today) = today
+    {
         let known: Option<Vec<Option<i32>>> = row.try_get(COLUMNS + 2)?;
         let mut known = known.unwrap_or_default().into_iter();
         let mut known = || known.next().flatten();
-        return Ok(Inserted::NoDay(NoDay {
+        return Ok(InsertOutcome::NoDay(NoDay {
             day,
             today,
             oldest: known(),
@@ -77,5 +81,5 @@ pub(super) async fn insert_by_day(
             last_made: known(),
         }));
     }
-    are_new(&row, rows).map(Inserted::New)
+    are_new(&row, rows).map(InsertOutcome::New)
 }

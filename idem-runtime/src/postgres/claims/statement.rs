@@ -19,17 +19,18 @@ use crate::postgres::{group, wait};
 /// A claiming statement: a SELECT over the INSERT, so that its result always has a row with the nonce.
 pub(super) struct Claiming(Template);
 
-/// The other columns of the transaction state. The bounds of the wait are lifted here, for the handler's statements.
+/// The remaining columns of the transaction state. They also restore the session's own timeouts, so that the handler's
+/// statements do not run with the claim's.
 const STATE_COLUMNS: &str = "coalesce(current_setting('idem.mark', true), ''), \
      set_config('lock_timeout', split_part(current_setting('idem.waits'), ' ', 1), true) || \
      set_config('statement_timeout', split_part(current_setting('idem.waits'), ' ', 2), true) || \
      set_config('idem.mark', ($1::int8)::text, true)";
 
-/// The new keys, each after its length in bytes. An array would not do: sqlx 0.9.0 fails to decode some keys in a
-/// plain-text array.
+/// An expression that lists the inserted keys in one text, each preceded by its length in bytes. It is not an array,
+/// because sqlx 0.9.0 fails to decode some keys in a plain-text array.
 const KEYS: &str = "coalesce(string_agg(concat(octet_length(message_id), ':', message_id), ''), '')";
 
-/// Stands for [`KEYS`] if every claim is new, which spares the server the list.
+/// Is returned instead of [`KEYS`] if every claim is new, so that the server need not build the list.
 const ALL: &str = "all";
 
 /// The values of the parameters from $3 on; $1 is the nonce, and $2 the consumer.
@@ -42,8 +43,8 @@ pub(super) enum Value {
 }
 
 impl Claiming {
-    /// In the template, `{encoding}` takes the place of a table, `{columns}` that of the result's first columns, and
-    /// `{keys}` or `{all}` that of the column which [`are_new`] reads.
+    /// Expands the template's placeholders. `{encoding}` becomes a one-row table that checks the encoding, and
+    /// `{columns}` the columns of the transaction state. `{keys}` and `{all}` become the column that [`are_new`] reads.
     pub(super) fn new(template: &str) -> Self {
         let columns = format!("{SESSION_COLUMNS}, {STATE_COLUMNS} || {}", wait::PROBES);
         Self(Template::new(
@@ -55,7 +56,7 @@ impl Claiming {
         ))
     }
 
-    /// Claims, and captures the transaction state.
+    /// Runs the statement, captures the transaction state, and returns the result's row.
     pub(super) async fn run(
         &'static self,
         conn: &mut PgConnection,
@@ -65,8 +66,8 @@ impl Claiming {
         values: Vec<Value>,
     ) -> sqlx::Result<PgRow> {
         let nonce = next_nonce();
-        // BEGIN has bounded the wait of the first claim. Later claims, and those in a caller's transaction, must be
-        // bounded by a separate statement before them, because a statement waits for the table before it runs.
+        // BEGIN already set the timeouts for the first claim of a delivery's own transaction. Any other claim needs a
+        // separate statement in front that sets them, because a statement waits for its table lock before it runs.
         let row = if options.joins || tx_state.is_set() || tx_state.pipelined.is_some() {
             self.bounded(conn, options, tx_state, claims, nonce, &values).await?
         } else {
@@ -80,11 +81,11 @@ impl Claiming {
                 row => row?,
             }
         };
-        tx_state.set(&row, nonce)?;
+        tx_state.capture(&row, nonce)?;
         Ok(row)
     }
 
-    /// Claims in plain text, with the bounds of the wait in the same packet.
+    /// Sends the claim as plain text, in one packet with the statement that sets its timeouts.
     pub(super) async fn bounded(
         &'static self,
         conn: &mut PgConnection,
@@ -119,6 +120,8 @@ impl Claiming {
         }
     }
 
+    /// Sends BEGIN, the timeouts and the claim in one packet, on a pipelined connection. If the session's prepared
+    /// statements are not the expected ones, it rolls back and retries once without preparing.
     pub(super) async fn begin_and_claim(
         &'static self,
         conn: &mut PgConnection,
@@ -129,13 +132,19 @@ impl Claiming {
     ) -> QueryResult {
         let packet = |first: Option<&str>| {
             let mut packet = Packet::new(&pipelined.prepared);
-            for statement in first.into_iter().chain([pipelined.begin.as_str()]) {
+            if let Some(statement) = first {
                 packet.push(statement);
             }
-            // A server that has the claim has the seal too, so a pooler is noticed before the body runs.
+            packet.push(pipelined.begin.as_str());
+            // Prepare the seal together with the claim. A session that has one then has both, so a pooler is detected
+            // at the claim, before the body runs.
             packet.prepare(&tx_state::SEAL);
             match group {
-                Some(options) => group::guard(options).iter().for_each(|it| packet.push(it)),
+                Some(options) => {
+                    for statement in group::guard(options) {
+                        packet.push(statement);
+                    }
+                }
                 None => packet.execute(&wait::BOUND, &wait::constants(wait)),
             }
             packet.execute(&self.0, constants);
@@ -149,7 +158,8 @@ impl Claiming {
     }
 }
 
-/// Whether each claim is new. The keys of the new claims follow the columns of the transaction state.
+/// Returns, for each of `rows`, whether its claim was inserted. The inserted keys are in the column that follows the
+/// transaction state.
 pub(super) fn are_new(row: &PgRow, rows: &[Row<'_>]) -> sqlx::Result<Vec<bool>> {
     let mut keys: &str = row.try_get(COLUMNS).map_err(|_| desynced())?;
     if !keys.is_empty() && !rows.is_empty() {
@@ -177,10 +187,13 @@ impl Value {
         Self::Texts(rows.iter().map(|row| row.place.key.to_owned()).collect())
     }
 
-    /// `None` for the plain table.
+    /// Returns the days of the claims, or `None` if the claims belong in the plain table.
     pub(super) fn days(rows: &[Row<'_>]) -> Option<Self> {
         let days: Vec<i32> = rows.iter().filter_map(|row| row.place.day_number()).collect();
-        (!days.is_empty()).then_some(Self::Numbers(days))
+        if days.is_empty() {
+            return None;
+        }
+        Some(Self::Numbers(days))
     }
 
     pub(super) fn fingerprints(rows: &[Row<'_>]) -> Self {
@@ -198,8 +211,9 @@ impl Value {
         }
     }
 
+    /// Formats the value as an SQL constant, for a statement in plain text.
     pub(super) fn constant(&self) -> String {
-        /// One literal, which is much cheaper to parse than `ARRAY[…]`:
+        /// Formats an array as one literal, which is much cheaper to parse than `ARRAY[…]`:
         /// <https://www.postgresql.org/docs/current/arrays.html#ARRAYS-IO>
         fn array<T>(values: &[T], element: impl Fn(&T) -> String) -> String {
             let elements: Vec<String> = values.iter().map(element).collect();
@@ -212,9 +226,10 @@ impl Value {
                 format!("\"{}\"", text.replace('\\', r"\\").replace('"', "\\\""))
             }),
             Self::Numbers(numbers) => array(numbers, i32::to_string),
-            // `unnest` pads a shorter array with nulls.
+            // A null array is enough if there are no fingerprints, because `unnest` pads a shorter array with nulls.
             Self::Bytes(all) if all.iter().all(Option::is_none) => "NULL".to_owned(),
-            // Not one literal, in which a null would depend on the setting `array_nulls`.
+            // Use `ARRAY[…]` here, because the meaning of NULL inside an array literal depends on the setting
+            // `array_nulls`.
             Self::Bytes(all) => {
                 let bytea = |bytes: &Vec<u8>| format!("E'\\\\x{}'", hex::encode(bytes));
                 let all: Vec<String> = all.iter().map(|bytes| or_null(bytes.as_ref().map(bytea))).collect();
@@ -224,8 +239,8 @@ impl Value {
     }
 }
 
-/// Refuses a fresh claim that has not given the transaction an id, which means that Citus has written it on another node.
-/// Otherwise the body would run, and be blamed for the seal's failure.
+/// Fails if a fresh claim did not give the transaction an id, which means that Citus wrote the claim on another node.
+/// Otherwise the body would run, and would then be blamed when the seal fails.
 pub(super) fn require_local(row: &PgRow) -> sqlx::Result<()> {
     match row.try_get::<Option<i64>, _>(1).map_err(|_| desynced())? {
         Some(_) => Ok(()),

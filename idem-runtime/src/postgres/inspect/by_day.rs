@@ -69,6 +69,7 @@ pub(super) async fn examine(
     Ok(())
 }
 
+/// Reports days that were removed out of order, and upcoming days that were never created.
 fn order(gaps: &Gaps, findings: &mut Vec<Finding>) {
     let today = gaps.today;
     if gaps.has_none {
@@ -82,17 +83,19 @@ fn order(gaps: &Gaps, findings: &mut Vec<Finding>) {
         ));
         return;
     }
-    if let (Some(one), Some(other)) = (gaps.removed.first(), gaps.removed.last()) {
-        let days = if one == other {
-            format!("the day {one}")
+    if let Some(first) = gaps.removed.first()
+        && let Some(last) = gaps.removed.last()
+    {
+        let days = if first == last {
+            format!("the day {first}")
         } else {
-            format!("days between {one} and {other}")
+            format!("days between {first} and {last}")
         };
         let what = format!(
             "`processed_messages_by_day` no longer has {days}: dropped or detached by hand, or while the database's clock was ahead"
         );
-        let remedy = create_again(*one);
-        findings.push(if *other >= today {
+        let remedy = create_again(*first);
+        findings.push(if *last >= today {
             Finding::error("days", format!("{what}; messages of today or later fail"), remedy)
         } else {
             Finding::warning("days", format!("{what}; their messages are refused"), remedy)
@@ -108,6 +111,7 @@ fn order(gaps: &Gaps, findings: &mut Vec<Finding>) {
     }
 }
 
+/// Returns the remedy for days that were removed, beginning with this day.
 fn create_again(from: Day) -> String {
     format!(
         "`idem days create --again-from {from}`, or `idem::retention::Days::create_again`: a detached day comes back with its claims, and a dropped one empty, so \

@@ -10,7 +10,8 @@ pub(super) async fn examine(conn: &mut PgConnection) -> sqlx::Result<Vec<Finding
     let cached = "SELECT seqrelid::regclass::text, seqcache FROM pg_catalog.pg_sequence \
         WHERE seqrelid = pg_get_serial_sequence('outbox', 'position')::regclass AND seqcache > 1";
     for row in Postgres::query(conn, cached.to_owned()).await?.rows {
-        let (sequence, cache) = (row.text(0)?, row.number(1)?);
+        let sequence = row.text(0)?;
+        let cache = row.number(1)?;
         findings.push(Finding::error(
             "outbox-order",
             format!(

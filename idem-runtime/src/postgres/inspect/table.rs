@@ -46,6 +46,7 @@ const TABLE: &str = "SELECT \
           WHERE indrelid = $1::regclass AND indisunique AND NOT indisprimary) \
      FROM pg_class WHERE oid = $1::regclass";
 
+/// Checks one table of claims, whose primary key should have the columns `key`.
 pub(super) async fn table(
     conn: &mut PgConnection,
     name: &str,
@@ -232,8 +233,9 @@ pub(super) async fn neighbours(conn: &mut PgConnection, findings: &mut Vec<Findi
     Ok(())
 }
 
-/// The statement that corrects these columns, each given by its name, its type and perhaps `NOT NULL`. A fingerprint of
-/// another type cannot be converted and is removed: a claim without one matches any content.
+/// Returns the statement that corrects these columns, each given by its name, its type and perhaps `NOT NULL`.
+/// Fingerprints of another type cannot be converted, so they are set to null. A claim without a fingerprint matches any
+/// content.
 fn alter_columns(table: &str, columns: &str) -> String {
     let alter = |column: &str| {
         let (name, kind) = column.split_once(' ').unwrap_or((column, ""));

@@ -1,4 +1,4 @@
-//! Creates days, in order and never twice.
+//! Creates the day partitions of the table by days, in order. No day is ever created twice.
 
 use sqlx::{PgConnection, Postgres, Row as _, SqlStr};
 
@@ -14,16 +14,18 @@ use crate::registry::windows::Windows;
 use crate::retention::pruner::DAYS_AHEAD;
 use crate::sqlx_internals::nesting;
 
-/// How far back the first days are created if no window says so, in seconds.
+/// How far back the first days reach if no retention window is known, in seconds.
 const MONTH: f64 = 31.0 * 24.0 * 60.0 * 60.0;
 
 /// How far back days are created at most, in seconds: three years, about a thousand partitions.
 const LONGEST: f64 = 1096.0 * 24.0 * 60.0 * 60.0;
 
-/// The schema, quoted if necessary, and the days that are missing there. No day is created twice: a dropped day took
-/// its claims with it, and its messages would run again. So days continue after the last one ever created and, in a
-/// table of an earlier version, after the last one that has begun, unless $4 gives the first day. Initially, the
-/// earliest day is the first whose messages are within the window.
+/// Selects the days that are missing, each with the name of its schema, quoted if necessary.
+///
+/// No day is created twice: a dropped day took its claims with it, so its messages would run again. The list therefore
+/// starts after the last day ever created or, in a table of an earlier release, after the last existing day that has
+/// begun. If $4 is set, it starts at that day instead. In a new table, it starts with the first day whose messages are
+/// within the window.
 const MISSING: &str = concat!(
     "SELECT quote_ident(nspname), to_char(day, 'YYYY_MM_DD'), to_char(day, 'YYYY-MM-DD'), to_char(day + 1, 'YYYY-MM-DD'), table_of_day.oid IS NOT NULL \
      FROM pg_class AS parent JOIN pg_namespace ON pg_namespace.oid = parent.relnamespace \
@@ -44,31 +46,35 @@ const MISSING: &str = concat!(
      ORDER BY day LIMIT 31"
 );
 
-/// The last day that exists once none is missing up to $1 days ahead; not before the last one ever created, unless $2.
+/// Selects the date to record as the last day created: $1 days after today. Unless $2 is true, the result is never
+/// earlier than the date that is already recorded.
 const LAST: &str = concat!(
     "SELECT to_char(greatest((now() AT TIME ZONE 'UTC')::date + $1, CASE WHEN NOT $2 THEN date '1970-01-01' + ",
     last_made!(),
     " END), 'YYYY-MM-DD')"
 );
 
-/// More partitions make planning slow, and a producer's clock is never wrong by this much.
+/// The maximum number of days to create ahead. More partitions make planning slow, and a producer's clock is never
+/// wrong by this much.
 const FARTHEST: u16 = 366;
 
-/// How many days are created in one transaction, as in [`MISSING`]: new tables stay locked until it ends, and the
-/// server has room for a few thousand locks. Days are created in order, so an interruption leaves no gap.
+/// How many days are created in one transaction. It must equal the LIMIT of [`MISSING`]. New tables stay locked until
+/// the transaction ends, and the server has room for only a few thousand locks. Days are created in order, so an
+/// interruption leaves no gap.
 const DAYS_AT_ONCE: u32 = 31;
 
 /// Which days should exist.
 #[derive(Clone, Copy)]
-struct Wanted {
+struct DayRange {
     /// How many seconds back the first days reach.
     retain: f64,
     ahead: i32,
-    /// The first day to bring back, although it was created before.
+    /// The first day to create again, although it was created before. Only an operator asks for this.
     again: Option<Day>,
 }
 
-/// Attaching, unlike `CREATE TABLE … PARTITION OF`, does not block consumers:
+/// Creates the table and its missing days, and returns how many days it created. Each day is created as a table and
+/// then attached, because that, unlike `CREATE TABLE … PARTITION OF`, does not block consumers:
 /// <https://www.postgresql.org/docs/current/ddl-partitioning.html>
 pub(crate) async fn create(
     conn: &mut PgConnection,
@@ -76,10 +82,10 @@ pub(crate) async fn create(
     ahead: u16,
     again: Option<Day>,
 ) -> sqlx::Result<u32> {
-    // Keeps the session's own limit if that is shorter.
+    // Sets a lock timeout of ten seconds, unless the session's own is shorter.
     const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; SELECT set_config('lock_timeout', '10s', true) \
         WHERE current_setting('lock_timeout')::interval NOT BETWEEN '1ms' AND '10s'";
-    let wanted = Wanted {
+    let wanted = DayRange {
         retain: retain.and_then(Retain::seconds).unwrap_or(MONTH).min(LONGEST),
         ahead: ahead.min(FARTHEST).into(),
         again,
@@ -87,27 +93,28 @@ pub(crate) async fn create(
     let mut created = 0;
     loop {
         nesting::begin::<Postgres>(conn, Some(SqlStr::from_static(BEGIN))).await?;
-        let some = create_in_transaction(conn, wanted).await;
-        match &some {
+        let result = create_in_transaction(conn, wanted).await;
+        match &result {
             Ok(_) => nesting::commit::<Postgres>(conn).await?,
             Err(_) => nesting::rollback::<Postgres>(conn).await?,
         }
-        let some = some?;
-        created += some;
-        if some < DAYS_AT_ONCE {
+        let batch = result?;
+        created += batch;
+        if batch < DAYS_AT_ONCE {
             return Ok(created);
         }
     }
 }
 
-async fn create_in_transaction(conn: &mut PgConnection, wanted: Wanted) -> sqlx::Result<u32> {
-    // The lock is for other processes that do the same; its number is arbitrary.
+/// Creates up to [`DAYS_AT_ONCE`] days, records the last day in the column's comment, and returns how many it created.
+async fn create_in_transaction(conn: &mut PgConnection, wanted: DayRange) -> sqlx::Result<u32> {
+    // The advisory lock makes concurrent processes create the table one at a time. Its number is arbitrary.
     const CREATE: &str = concat!(
         "SELECT pg_advisory_xact_lock(7236837105318);\n",
         include_str!("../by_day.sql")
     );
-    // Attaching takes this lock anyway. A session that waits in a SELECT, such as one for an advisory lock, holds a
-    // snapshot, and detaching a day may wait for that.
+    // Serialise the creation of days with the table lock that attaching takes anyway. An advisory lock would be worse:
+    // a session that waits in a SELECT holds a snapshot, and detaching a day may have to wait for that snapshot.
     const LOCK: &str = "LOCK TABLE processed_messages_by_day IN SHARE UPDATE EXCLUSIVE MODE";
     if found(conn, TABLE).await?.is_empty() {
         let revoke = web_roles::revoke(conn, TABLE).await?;
@@ -116,10 +123,11 @@ async fn create_in_transaction(conn: &mut PgConnection, wanted: Wanted) -> sqlx:
     if missing(conn, wanted).await?.is_empty() && wanted.again.is_none() {
         return Ok(0);
     }
+
     run(conn, LOCK.to_owned()).await?;
     let missing = missing(conn, wanted).await?;
     for day in &missing {
-        let Missing { table, from, to, .. } = day;
+        let NewPartition { table, from, to, .. } = day;
         let before = if day.is_there {
             format!("COMMENT ON TABLE {table} IS NULL")
         } else {
@@ -131,17 +139,18 @@ async fn create_in_transaction(conn: &mut PgConnection, wanted: Wanted) -> sqlx:
         );
         run(conn, attach).await?;
     }
+
     let created = u32::try_from(missing.len()).unwrap_or(u32::MAX);
     let last = if created < DAYS_AT_ONCE {
         let query = sqlx::query_scalar(LAST).persistent(false);
         let query = query.bind(wanted.ahead).bind(wanted.again.is_some());
         Some(query.fetch_one(&mut *conn).await?)
+    } else if wanted.again.is_none() {
+        // More days follow, but the caller may be interrupted, so record the progress so far.
+        missing.last().map(|day| day.from.clone())
     } else {
-        // More days follow, unless the caller is interrupted. Days that are brought back come before others.
-        missing
-            .last()
-            .filter(|_| wanted.again.is_none())
-            .map(|day| day.from.clone())
+        // Days that are created again precede the recorded last day, so the record stays as it is.
+        None
     };
     if let Some(last) = last {
         let comment = format!(
@@ -153,7 +162,7 @@ async fn create_in_transaction(conn: &mut PgConnection, wanted: Wanted) -> sqlx:
 }
 
 /// A day to be created.
-struct Missing {
+struct NewPartition {
     /// The name of its table, as SQL.
     table: String,
     from: String,
@@ -162,7 +171,7 @@ struct Missing {
     is_there: bool,
 }
 
-async fn missing(conn: &mut PgConnection, wanted: Wanted) -> sqlx::Result<Vec<Missing>> {
+async fn missing(conn: &mut PgConnection, wanted: DayRange) -> sqlx::Result<Vec<NewPartition>> {
     let query = sqlx::query(MISSING)
         .persistent(false)
         .bind(wanted.retain)
@@ -171,8 +180,9 @@ async fn missing(conn: &mut PgConnection, wanted: Wanted) -> sqlx::Result<Vec<Mi
         .bind(wanted.again.map(Day::number));
     let rows = query.fetch_all(conn).await?;
     let missing = |row: &sqlx::postgres::PgRow| {
-        let (schema, name): (String, String) = (row.try_get(0)?, row.try_get(1)?);
-        Ok(Missing {
+        let schema: String = row.try_get(0)?;
+        let name: String = row.try_get(1)?;
+        Ok(NewPartition {
             table: format!("{schema}.processed_messages_{name}"),
             from: row.try_get(2)?,
             to: row.try_get(3)?,

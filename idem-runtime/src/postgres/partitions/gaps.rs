@@ -1,5 +1,5 @@
-//! Compares the days with what they should be: contiguous, from the oldest to some days ahead of today, none of them
-//! created twice.
+//! Finds missing day partitions. The days should be contiguous, from the oldest to some days ahead of today, and none
+//! is created twice.
 
 use sqlx::PgConnection;
 
@@ -10,7 +10,7 @@ use crate::postgres::query::row;
 
 /// Days that should exist and do not.
 pub(crate) struct Gaps {
-    /// By the database's clock.
+    /// Today, by the database's clock.
     pub(crate) today: Day,
     /// Whether there is no day at all.
     pub(crate) has_none: bool,
@@ -28,10 +28,12 @@ pub(crate) async fn gaps(conn: &mut PgConnection) -> sqlx::Result<Gaps> {
     );
     let (last_made, today): (Option<i32>, i32) = row(conn, LAST_AND_TODAY, &[]).await?;
     let days = list(conn).await?;
-    of(&days, today, last_made).ok_or_else(|| sqlx::Error::Decode("the server's clock is out of range".into()))
+    find_gaps(&days, today, last_made).ok_or_else(|| sqlx::Error::Decode("the server's clock is out of range".into()))
 }
 
-fn of(days: &[Table], today: i32, last_made: Option<i32>) -> Option<Gaps> {
+/// Finds the missing days, given the existing tables and the last day ever created. Returns `None` if `today` is out of
+/// range.
+fn find_gaps(days: &[Table], today: i32, last_made: Option<i32>) -> Option<Gaps> {
     let attached = days.iter().filter(|day| day.public.is_attached);
     let attached: Vec<i32> = attached.map(|day| day.public.day.number()).collect();
     let first = attached.first().copied().unwrap_or(today);

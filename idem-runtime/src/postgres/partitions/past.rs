@@ -4,7 +4,7 @@ use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, SqlStr};
 
 use crate::backend::prune::report::Pruned;
-use crate::backend::prune::{Removed, Sink, Takes};
+use crate::backend::prune::{RemovedClaim, Sink, Takes};
 use crate::postgres::found::is_found;
 use crate::postgres::partitions::table::{DayTable, MARK, MARK_ARCHIVE, TABLE, Table, list};
 use crate::postgres::pooler;
@@ -13,26 +13,28 @@ use crate::registry::retain::Retain;
 use crate::registry::windows::Windows;
 use crate::sqlx_internals::nesting;
 
-/// `lock_timeout` limits the wait for DDL, the only thing that a chunk may wait for, and
-/// `idle_in_transaction_session_timeout` ends a pruner that hangs while others wait for its lock. `statement_timeout`
-/// is meant for interactive statements, so it is off.
+/// Begins a transaction of the pruner. `lock_timeout` limits the wait for DDL, the only thing that a chunk may wait
+/// for. `idle_in_transaction_session_timeout` ends a pruner that hangs while others wait for its lock.
+/// `statement_timeout` is turned off, because the session's value is meant for interactive statements.
 pub(crate) const BEGIN_CHUNK: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '1s'; \
     SET LOCAL idle_in_transaction_session_timeout = '1min'; SET LOCAL statement_timeout = 0";
 
-/// Costs one lookup in the index for each consumer.
+/// Lists the consumers that have claims. This costs one index lookup for each consumer.
 pub(crate) const CONSUMERS: &str = "WITH RECURSIVE found AS (\
        (SELECT consumer FROM processed_messages ORDER BY consumer LIMIT 1) \
        UNION ALL SELECT (SELECT next.consumer FROM processed_messages AS next WHERE next.consumer > found.consumer \
          ORDER BY next.consumer LIMIT 1) FROM found WHERE found.consumer IS NOT NULL) \
      SELECT consumer FROM found WHERE consumer IS NOT NULL";
 
-/// Whether no window keeps the day. Records the consumers that keep it because they have no window.
+/// Whether the day is past the retention window of every consumer. Consumers without a window keep the day, and are
+/// added to `pruned.without_window`.
 async fn is_over(conn: &mut PgConnection, table: &Table, windows: &Windows, pruned: &mut Pruned) -> sqlx::Result<bool> {
     if table.age <= 0.0 {
         return Ok(false);
     }
     let is_past = |retain: Retain| retain.seconds().is_some_and(|seconds| table.age > seconds);
-    // Do not read a day that stays anyway, because a role without rights on the days may ask whether there is work.
+    // Return before reading a day that is kept anyway. The caller may only be checking for work, under a role that may
+    // not read the partitions.
     let known = windows.retain_of_days();
     if known.is_some_and(|retain| !is_past(retain)) {
         return Ok(false);
@@ -72,9 +74,11 @@ pub(crate) async fn past(conn: &mut PgConnection, windows: &Windows) -> sqlx::Re
     Ok(past)
 }
 
-/// Detaches and drops days from the oldest on, up to the first that is kept. Detaching cannot run in a transaction, so
-/// the time limit is set on the session: the caller has to close the connection after cancellation or any error.
-/// Behind a pooler there is no limit, because it would stay in a session that other clients get.
+/// Detaches and drops days from the oldest on, up to the first day that is kept. The inner error is the archive's.
+///
+/// Detaching cannot run in a transaction, so the lock timeout is set on the session: the caller must close the
+/// connection after a cancellation or any error. Behind a pooler no timeout is set, because it would stay in a session
+/// that other clients get.
 pub(crate) async fn drop_past<S: Sink>(
     conn: &mut PgConnection,
     options: &PgConnectOptions,
@@ -89,14 +93,15 @@ pub(crate) async fn drop_past<S: Sink>(
     if !is_found(conn, TABLE).await? {
         return Ok(Ok(()));
     }
-    // If the test could not run, there may be one.
+    // If the test for a pooler fails, assume that there is a pooler.
     let own_timeout: Option<String> = if pooler::is_present(options).await.unwrap_or(true) {
         None
     } else {
         Some(scalar(conn, LIMIT, &[]).await?)
     };
     let tables = list(conn).await?;
-    // The last day stays, whatever its age. It records which days existed, so none of them is created again.
+    // The newest day is never dropped, whatever its age. It shows which days existed, so that none of them is created
+    // again.
     let last = tables.iter().rposition(|table| table.public.is_attached);
     for (position, table) in tables.iter().enumerate() {
         let is_archived = archive.takes() != Takes::Nothing;
@@ -128,7 +133,7 @@ pub(crate) async fn drop_past<S: Sink>(
     Ok(Ok(()))
 }
 
-/// Returns whether the day is now detached and may be dropped.
+/// Detaches the day if it is past its windows. Returns whether the day is now detached and may be dropped.
 async fn detach_if_over(
     conn: &mut PgConnection,
     table: &Table,
@@ -173,8 +178,8 @@ async fn drop_table<S: Sink>(
 ) -> sqlx::Result<Result<bool, S::Error>> {
     loop {
         nesting::begin::<Postgres>(conn, Some(SqlStr::from_static(BEGIN_CHUNK))).await?;
-        // Another process that tries to detach the table holds a lock on it until that fails. Without waiting for that
-        // lock, both processes would give up.
+        // Wait for the lock instead of using NOWAIT. Another process that tries to detach the table holds a lock on it
+        // until its attempt fails, and without waiting both processes would give up.
         if let Err(error) = run(conn, format!("LOCK TABLE {name} IN SHARE ROW EXCLUSIVE MODE")).await {
             nesting::rollback::<Postgres>(conn).await?;
             // lock_not_available, undefined_table
@@ -193,8 +198,9 @@ async fn drop_table<S: Sink>(
     }
 }
 
-/// Deletes some claims for the archive, if there is one. Returns how many, and the claims that a file has to get.
-async fn move_claims(conn: &mut PgConnection, name: &str, takes: Takes) -> sqlx::Result<(u64, Vec<Removed>)> {
+/// Moves up to a thousand claims towards the archive, or does nothing without an archive. Returns how many were
+/// deleted, and the rows themselves if the archive is a file.
+async fn move_claims(conn: &mut PgConnection, name: &str, takes: Takes) -> sqlx::Result<(u64, Vec<RemovedClaim>)> {
     const COLUMNS: &str = "consumer, message_id, day, processed_at, fingerprint, result";
     let take = format!("DELETE FROM {name} WHERE ctid = ANY (ARRAY(SELECT ctid FROM {name} LIMIT 1000))");
     match takes {
@@ -218,9 +224,9 @@ async fn move_claims(conn: &mut PgConnection, name: &str, takes: Takes) -> sqlx:
 }
 
 /// Reads a deleted claim. The rows of a day's table have the day as their third column.
-pub(crate) fn removed(row: &sqlx::postgres::PgRow, has_day: bool) -> sqlx::Result<Removed> {
+pub(crate) fn removed(row: &sqlx::postgres::PgRow, has_day: bool) -> sqlx::Result<RemovedClaim> {
     let time = 2 + usize::from(has_day);
-    Ok(Removed {
+    Ok(RemovedClaim {
         consumer: row.try_get(0)?,
         message_id: row.try_get(1)?,
         day: if has_day { row.try_get(2)? } else { None },

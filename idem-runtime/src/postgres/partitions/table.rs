@@ -7,14 +7,15 @@ use crate::postgres::query::{count, fetch, text};
 
 pub(crate) const TABLE: &str = "processed_messages_by_day";
 
-/// Days are recognised by name, in the schema of the table by days, whatever else the search path contains.
+/// The pattern of a day's table name. Days are found by this name in the parent table's schema, whatever else the
+/// search path contains.
 pub(crate) const NAMES: &str = "^processed_messages_[0-9]{4}_[0-9]{2}_[0-9]{2}$";
 
-/// The mark that a day gets before it is detached, so that the next run continues with it if this one is interrupted.
-/// A detached table without the mark is left alone.
+/// The table comment that a day gets before it is detached, so that the next run can drop the day if this run is
+/// interrupted. A detached table without this comment is left alone.
 pub(crate) const MARK: &str = "idem: past its window, to be dropped";
 
-/// The mark for a day whose claims have to be archived first.
+/// Like [`MARK`], for a day whose claims must be archived first.
 pub(crate) const MARK_ARCHIVE: &str = "idem: past its window, to be archived and dropped";
 
 /// The tables of all days, including detached ones that are marked with $1 or $2, from the oldest on, and how many
@@ -56,6 +57,7 @@ pub(crate) struct Table {
     pub(crate) age: f64,
     /// The qualified name, as SQL.
     pub(crate) name: String,
+    /// Whether the table's comment is [`MARK`] or [`MARK_ARCHIVE`].
     pub(crate) is_marked: bool,
 }
 
@@ -71,8 +73,8 @@ pub(crate) async fn list(conn: &mut PgConnection) -> sqlx::Result<Vec<Table>> {
                 public: DayTable {
                     table: row.try_get(0)?,
                     day: day.ok_or_else(|| sqlx::Error::Decode("a day out of range".into()))?,
-                    // -1 before the first vacuum or analyze.
-                    rows: (rows >= 0).then_some(count(rows)),
+                    // `reltuples` is -1 before the first vacuum or analyze.
+                    rows: u64::try_from(rows).ok(),
                     bytes: count(row.try_get(3)?),
                     is_attached: row.try_get(4)?,
                     awaits_archive: mark == Some(MARK_ARCHIVE),

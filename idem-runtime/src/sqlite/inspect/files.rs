@@ -6,8 +6,8 @@ use sqlx::{Sqlite, SqliteConnection};
 use crate::backend::transactions::Transactions as _;
 use crate::finding::Finding;
 
-/// Each attached database has its own journal. Unless the kind of journal spans files, the databases commit in turn:
-/// <https://www.sqlite.org/lang_attach.html>
+/// Checks the journal mode of each attached database. Unless the mode supports commits across files, the databases
+/// commit one after the other: <https://www.sqlite.org/lang_attach.html>
 async fn journals(conn: &mut SqliteConnection, findings: &mut Vec<Finding>) -> sqlx::Result<()> {
     let select = "SELECT list.name, coalesce(list.file, ''), journal.journal_mode FROM pragma_database_list AS list, pragma_journal_mode AS journal \
         WHERE journal.schema = list.name AND list.name <> 'temp'";
@@ -54,7 +54,8 @@ pub(crate) async fn durability(conn: &mut SqliteConnection, findings: &mut Vec<F
     Ok(())
 }
 
-/// SQLite only says whether the file can be written when a statement is about to write.
+/// Checks that the file can be written, with a DELETE that matches no row. SQLite reports a read-only file only when a
+/// statement is about to write.
 pub(crate) async fn writing(conn: &mut SqliteConnection, findings: &mut Vec<Finding>) {
     const NOTHING: &str = "DELETE FROM processed_messages WHERE 1 = 0";
     if let Err(error) = Sqlite::run(conn, NOTHING).await
