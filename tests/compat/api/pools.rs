@@ -63,7 +63,7 @@ async fn assert_outage(pool: &SqlitePool, is_expected: fn(&sqlx::Error) -> bool)
 }
 
 #[tokio::test]
-async fn p17_a_closed_pool_is_pool_closed() {
+async fn p17_a_closed_pool_fails_with_sqlx_pool_closed() {
     let database = Fixture::<Sqlite>::new().await;
     let pool = database.pool(1).await;
     pool.close().await;
@@ -71,7 +71,7 @@ async fn p17_a_closed_pool_is_pool_closed() {
 }
 
 #[tokio::test]
-async fn p17_an_exhausted_pool_is_pool_timed_out() {
+async fn p17_an_exhausted_pool_fails_with_sqlx_pool_timed_out() {
     let database = Fixture::<Sqlite>::new().await;
     let pool = database.pool(1).await;
     let _only_connection = pool.acquire().await.unwrap();
@@ -89,7 +89,7 @@ async fn exhausts_another_pool(tx: &mut SqliteConnection, id: &str) -> sqlx::Res
 
 /// Under `attempts` the library knows which errors are the body's, so the policy's rules still decide about those.
 #[tokio::test]
-async fn p17_a_rule_applies_to_the_bodys_own_pool() {
+async fn p17_a_policy_rule_applies_to_errors_of_a_pool_that_the_body_uses() {
     let database = Fixture::<Sqlite>::new().await;
     let pool = database.pool(2).await;
     idem::migrate(&pool).await.unwrap();

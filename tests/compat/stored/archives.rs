@@ -9,7 +9,7 @@ use crate::inspect::Inspect;
 use crate::program::archives;
 
 on_each_database! {
-    p17_every_archive_is_continued
+    p17_the_archive_of_every_release_can_be_appended_to
 }
 
 /// A pruner would create each day since the data was written, which takes longer every year.
@@ -17,7 +17,7 @@ async fn drop_days<DB: Inspect>(pool: &Pool<DB>) {
     DB::execute(pool, "DROP TABLE IF EXISTS processed_messages_by_day").await;
 }
 
-async fn p17_every_archive_is_continued<DB: Inspect>() {
+async fn p17_the_archive_of_every_release_can_be_appended_to<DB: Inspect>() {
     before_and_after_migrate::<DB>(1, async |pool, format| {
         drop_days(pool).await;
         let folder = tempfile::tempdir().unwrap();

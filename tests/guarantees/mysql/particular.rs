@@ -44,7 +44,7 @@ async fn p3_ddl_in_a_body_commits_the_claim_and_fails() {
 
 /// The seal is a savepoint, and disappears with its transaction.
 #[tokio::test]
-async fn p3_another_transaction_is_noticed() {
+async fn p3_a_body_that_replaces_its_transaction_fails_with_transaction_lost() {
     let test = Test::new(1).await;
     for (sql, redelivered) in [
         ("ROLLBACK; BEGIN", Outcome::Processed(7)),
@@ -188,7 +188,7 @@ async fn p1_after_a_deadlock_the_outer_transaction_takes_no_more_deliveries() {
 }
 
 #[tokio::test]
-async fn p9_waiting_is_bounded() {
+async fn p9_waiting_for_another_worker_times_out_as_in_flight() {
     let test = Test::new(2).await;
     let Claimed::Fresh(first) = idem::claim(&test.pool, "billing", "evt-1").await.unwrap() else {
         panic!("it is new");
@@ -210,7 +210,7 @@ async fn p9_waiting_is_bounded() {
 /// sqlx gets out of step if a statement is cancelled while it is being prepared. On such a connection, the answer to an
 /// earlier statement must not make a duplicate look new.
 #[tokio::test]
-async fn p2_a_connection_out_of_step_decides_nothing() {
+async fn p2_a_desynchronized_connection_never_reports_a_duplicate_as_new() {
     let test = Test::slow(1).await;
     let _ = on_connection(&test.pool, "evt-1", Body::Succeeds).await.unwrap();
     let mut noticed = 0;
@@ -242,7 +242,7 @@ async fn p2_a_connection_out_of_step_decides_nothing() {
 
 /// Only the error number counts, even behind `#[error(transparent)]`.
 #[tokio::test]
-async fn p4_transient_or_not_by_number() {
+async fn p4_errors_are_classified_as_transient_or_permanent_by_their_number() {
     let test = Test::new(1).await;
     let transient = [
         1020, 1021, 1040, 1041, 1044, 1045, 1047, 1049, 1053, 1054, 1142, 1146, 1158, 1161, 1180, 1205, 1213, 1223,
@@ -298,7 +298,7 @@ async fn p2_a_stale_answer_does_not_make_a_duplicate_new() {
 /// The claim's answer is then ambiguous. The delivery fails with an error that says why, and leaves no transaction
 /// open.
 #[tokio::test]
-async fn a_trigger_with_auto_increment_on_the_table_of_claims() {
+async fn an_auto_increment_trigger_on_the_claims_fails_deliveries_with_an_explanation() {
     let test = Test::new(1).await;
     let audit = "CREATE TABLE audit (id bigint PRIMARY KEY AUTO_INCREMENT, what varbinary(2000)) ENGINE = InnoDB; \
         CREATE TRIGGER audited AFTER INSERT ON processed_messages FOR EACH ROW INSERT INTO audit (what) VALUES (NEW.message_id)";

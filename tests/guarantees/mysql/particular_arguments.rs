@@ -15,7 +15,7 @@ impl Test {
 }
 
 #[tokio::test]
-async fn p2_repeats_tell_new_claims_from_others() {
+async fn p2_the_repeats_column_distinguishes_new_claims_from_existing_ones() {
     let test = Test::new(1).await;
     let _ = on_connection(&test.pool, "single", Body::Succeeds).await.unwrap();
     for round in 0..6_i64 {
@@ -39,7 +39,7 @@ async fn p2_repeats_tell_new_claims_from_others() {
 /// If a batch claims in several statements, a later one may deadlock. The first one has set the fence, which would keep
 /// a new transaction from beginning.
 #[tokio::test]
-async fn p2_a_batch_of_several_statements_asks_again_after_a_deadlock() {
+async fn p2_a_batch_of_several_statements_retries_its_claims_after_a_deadlock() {
     const CLAIM: &str = "INSERT INTO processed_messages (consumer, message_id) VALUES ('billing', '{}')";
     let test = Test::new(3).await;
     let messages: Vec<String> = (0..4_000).map(|index| format!("{index:04}")).collect();
@@ -68,7 +68,7 @@ async fn p2_a_batch_of_several_statements_asks_again_after_a_deadlock() {
 
 /// Within one transaction, one batch finds the claims of the one before.
 #[tokio::test]
-async fn p2_repeats_within_an_outer_transaction() {
+async fn p2_a_batch_finds_the_claims_of_earlier_batches_in_the_same_transaction() {
     for together in TOGETHER {
         let test = Test::new(1).await;
         let mut outer = test.pool.begin().await.unwrap();
@@ -92,7 +92,7 @@ async fn p2_repeats_within_an_outer_transaction() {
 
 /// A claim is found even if the snapshot does not show it.
 #[tokio::test]
-async fn p2_a_batch_meets_what_was_committed_after_its_snapshot() {
+async fn p2_a_batch_finds_claims_that_were_committed_after_its_snapshot() {
     let test = Test::new(2).await;
     let mut outer = test.pool.begin().await.unwrap();
     let found = number(&mut outer, "SELECT count(*) FROM effects").await;

@@ -175,14 +175,14 @@ async fn assert_nothing_stays(sources: &[From], writes: &[&[&'static str]]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p1_what_a_body_writes_after_a_deadlock_that_it_drops() {
+async fn p1_writes_after_an_ignored_deadlock_are_not_committed() {
     assert_nothing_stays(&[From::Pool, From::Held, From::Plain], &WRITES).await;
 }
 
 /// In a transaction that `idem::begin` has opened. In one of sqlx's own, the first statement is committed: see the
 /// documentation of the limits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p1_what_a_joined_body_writes_after_a_deadlock_that_it_drops() {
+async fn p1_writes_after_an_ignored_deadlock_in_an_outer_transaction_are_not_committed() {
     assert_nothing_stays(&[From::Joined], &WRITES).await;
 }
 
@@ -217,7 +217,7 @@ async fn p1_after_a_deadlock_in_a_joined_delivery_the_caller_rolls_back() {
 
 /// sqlx rolls the whole transaction back when a nested `begin()` is dropped half-way.
 #[tokio::test]
-async fn p1_what_a_body_writes_after_a_cancelled_nested_begin() {
+async fn p1_writes_after_a_cancelled_nested_begin_are_not_committed() {
     let test = Test::slow(1).await;
     let result = db::once(&test.pool, "billing", "evt-1", async |tx: &mut Conn| {
         let nested = idem_tests::cancelled_after(1, sqlx::Connection::begin(&mut *tx)).await;

@@ -53,7 +53,7 @@ impl Two {
 }
 
 #[tokio::test]
-async fn p2_the_same_message_after_a_body_that_has_changed_its_session() {
+async fn p2_a_redelivery_is_recognised_after_the_body_changed_its_session() {
     let two = Two::new().await;
     let test = &two.test;
     for from in SOURCES {
@@ -86,7 +86,7 @@ async fn p2_the_same_message_after_a_body_that_has_changed_its_session() {
 
 /// A body that fails after the change.
 #[tokio::test]
-async fn p4_a_body_that_fails_after_it_has_changed_its_session() {
+async fn p4_the_session_is_restored_after_a_body_changes_it_and_fails() {
     let two = Two::new().await;
     let test = &two.test;
     for from in SOURCES {
@@ -149,7 +149,7 @@ async fn p5_locks_on_tables_do_not_outlive_their_delivery() {
 /// A documented limit: this is a COMMIT. Everything before it stays, including the claim. In sqlx's own transaction,
 /// where autocommit is on already, it changes nothing.
 #[tokio::test]
-async fn p3_turning_autocommit_on_is_a_commit_by_hand() {
+async fn p3_turning_autocommit_on_in_a_body_counts_as_a_manual_commit() {
     let test = Test::new(1).await;
     for from in SOURCES {
         let message = format!("{from:?}");

@@ -32,7 +32,7 @@ fn has(packets: &[String], text: &str) -> bool {
 }
 
 #[tokio::test]
-async fn a_single_mariadb_is_not_asked_again() {
+async fn a_standalone_mariadb_does_not_read_the_claim_back_after_commit() {
     let (packets, is_mariadb) = packets(false).await;
     let statements: usize = packets.iter().map(|sql| sql.split("; ").count()).sum();
     assert_eq!(statements, if is_mariadb { 10 } else { 12 }, "{packets:?}");

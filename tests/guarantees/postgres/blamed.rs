@@ -158,7 +158,7 @@ async fn binds(#[tx] tx: &mut Conn, message: &str, is_there: bool) -> Result<(),
 
 /// The server receives the value in binary form.
 #[tokio::test]
-async fn p4_a_type_or_a_value_of_it_that_is_still_to_come() {
+async fn p4_a_type_or_enum_value_that_is_not_migrated_yet_is_a_transient_error() {
     let test = Test::new(1).await;
     let mut conn = test.pool.acquire().await.unwrap();
     for statement in AHEAD_SETUP.split(";;") {
@@ -173,7 +173,7 @@ async fn p4_a_type_or_a_value_of_it_that_is_still_to_come() {
 
 /// A full NOTIFY queue is only noticed at COMMIT. So are deferred constraints, but those are the message's fault.
 #[tokio::test]
-async fn p4_at_commit() {
+async fn p4_at_commit_a_full_notify_queue_is_transient_and_a_failed_constraint_is_not() {
     for (code, expected) in [("54000", true), ("23514", false), ("P0001", false)] {
         let test = Test::new(1).await;
         let sql = format!(
@@ -194,7 +194,7 @@ async fn p4_at_commit() {
 
 /// Only a wait for a row means that another worker has the message.
 #[tokio::test]
-async fn p9_a_lock_on_the_table_is_not_another_worker() {
+async fn p9_a_table_lock_is_not_reported_as_another_worker() {
     let mut test = Test::new(1).await;
     let mut holder = test.pool.begin().await.unwrap();
     let options = test
@@ -240,7 +240,7 @@ async fn refers(#[tx] tx: &mut Conn, message: &str) -> Result<(), sqlx::Error> {
 /// The body's deferred constraint fails at COMMIT. A handler's `sqlx::Error` is the same as without the library, and
 /// the library's error can also be found.
 #[tokio::test]
-async fn p4_a_deferred_constraint_keeps_its_type() {
+async fn p4_a_failed_deferred_constraint_reaches_the_caller_as_the_databases_own_error() {
     let test = Test::new(1).await;
     let mut conn = test.pool.acquire().await.unwrap();
     let tables = "CREATE TABLE orders (id int PRIMARY KEY); \

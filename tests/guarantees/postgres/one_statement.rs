@@ -49,7 +49,7 @@ async fn one_statement_is_one_round_trip() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_one_of_many_statements_takes_effect() {
+async fn p2_racing_single_statement_deliveries_apply_each_message_once() {
     let test = Test::new(6).await;
     let racer = |pool: Pool<Db>| async move {
         let mut processed = 0;
@@ -95,7 +95,7 @@ async fn p2_a_statement_that_escapes_its_condition_is_not_applied_twice() {
 }
 
 #[tokio::test]
-async fn a_statement_that_cannot_be_gated_is_refused() {
+async fn execute_refuses_a_statement_that_cannot_be_made_conditional_on_the_claim() {
     let test = Test::new(1).await;
     let error = execute(&test.pool, "evt-1", db::EFFECT).await.unwrap_err();
     assert!(matches!(Error::find(&error), Some(Error::Combination(_))), "{error:?}");
@@ -161,7 +161,7 @@ async fn p4_a_statement_fails_like_a_transaction() {
 }
 
 #[tokio::test]
-async fn p4_the_answer_to_a_statement_is_lost() {
+async fn p4_a_lost_answer_to_execute_is_commit_unknown_and_the_retry_a_duplicate() {
     let (test, proxy) = through_a_proxy().await;
     proxy.cut_answer_to("evt-1");
     let error = execute(&test.pool, "evt-1", EFFECT).await.unwrap_err();
@@ -174,7 +174,7 @@ async fn p4_the_answer_to_a_statement_is_lost() {
 }
 
 #[tokio::test]
-async fn p5_a_statement_is_cancelled() {
+async fn p5_a_cancelled_execute_leaves_a_clean_pool_and_its_retry_applies_once() {
     let test = Test::slow(1).await;
     for polls in 0.. {
         let message = polls.to_string();

@@ -158,7 +158,7 @@ async fn reads_lock_timeout(#[tx] tx: &mut Conn, message: &str) -> Result<String
 
 /// The time limit applies to the claim alone: the body has the session's setting, and the session keeps it.
 #[tokio::test]
-async fn p9_the_bound_is_not_left_set() {
+async fn p9_the_claims_lock_timeout_reaches_neither_the_body_nor_the_session() {
     let test = Test::new(1).await;
     let outcome = reads_lock_timeout(&test.pool, "evt-1").await.unwrap();
     assert_eq!(outcome, Outcome::Processed("0".into()));
@@ -185,7 +185,7 @@ async fn p9_the_bound_is_not_left_set() {
 }
 
 #[tokio::test]
-async fn p9_waiting_is_bounded() {
+async fn p9_waiting_for_another_worker_times_out_as_in_flight() {
     let test = Test::new(2).await;
     let Claimed::Fresh(first) = db::claim(&test.pool, "billing", "evt-1").await.unwrap() else {
         panic!("it is new");
@@ -264,7 +264,7 @@ async fn unprepared_leaves_no_prepared_statement() {
 
 /// Only the SQLSTATE counts, even behind `#[error(transparent)]`.
 #[tokio::test]
-async fn p4_transient_or_not_by_sqlstate() {
+async fn p4_errors_are_classified_as_transient_or_permanent_by_their_sqlstate() {
     let test = Test::new(1).await;
     let transient = [
         "08006", "25006", "25P03", "25P04", "28P01", "3D000", "40001", "40003", "40P01", "42501", "42703", "42P01",
@@ -286,7 +286,7 @@ async fn p4_transient_or_not_by_sqlstate() {
 }
 
 #[tokio::test]
-async fn p9_waiting_is_bounded_in_a_transaction_of_the_callers() {
+async fn p9_waiting_for_another_worker_also_times_out_in_the_callers_transaction() {
     let test = Test::new(2).await;
     let Claimed::Fresh(first) = db::claim(&test.pool, "billing", "evt-1").await.unwrap() else {
         panic!("it is new");
@@ -343,7 +343,7 @@ async fn p5_a_cancelled_wait_does_not_keep_its_place_in_the_pool() {
 /// For as long as a delivery lasts, the server probes its client, so it notices when a machine disappears without
 /// closing its connections, and releases the machine's claims.
 #[tokio::test]
-async fn p9_the_server_probes_whoever_holds_a_claim() {
+async fn p9_tcp_keepalive_is_shortened_only_while_a_claim_is_held() {
     const PROBES: &str =
         "SELECT current_setting('tcp_keepalives_idle') || ' ' || current_setting('tcp_keepalives_interval')";
     let test = Test::new(1).await;
@@ -369,7 +369,7 @@ async fn p9_the_server_probes_whoever_holds_a_claim() {
 
 /// An overtaken version is claimed again, and its body still has the session's own time limits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p9_the_bound_is_not_left_set_where_a_version_is_claimed_again() {
+async fn p9_the_claims_lock_timeout_is_reset_when_a_version_is_claimed_again() {
     const WORKERS: i64 = 8;
     let test = Test::new(8).await;
     let workers = (0..WORKERS).map(|worker| {

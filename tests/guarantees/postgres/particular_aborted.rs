@@ -97,7 +97,7 @@ async fn p6_a_delivery_that_is_dropped_while_it_gives_up_a_connection_leaves_the
 
 /// The part's rollback gets the error of a statement that was cancelled in it.
 #[tokio::test]
-async fn p5_a_part_whose_rollback_fails_leaves_the_pool_clean() {
+async fn p5_a_savepoint_whose_rollback_fails_leaves_the_pool_clean() {
     let test = Test::slow(1).await;
     let mut outer = test.pool.begin().await.unwrap();
     let part = idem::savepoint(&mut *outer, async |conn: &mut Conn| {

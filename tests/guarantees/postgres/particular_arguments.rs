@@ -70,7 +70,7 @@ async fn goes_off_duty(tx: &mut idem::Tx<'_, Db>, who: i64, both_have_looked: &B
 
 /// This is write skew, which surfaces in the later delivery's statement or in its COMMIT.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_what_a_handler_has_read_is_protected_and_the_loser_runs_again() {
+async fn p2_write_skew_between_handlers_is_prevented_and_the_loser_is_retried() {
     let test = Test::new(2).await;
     for round in 0..5 {
         let mut conn = test.pool.acquire().await.unwrap();

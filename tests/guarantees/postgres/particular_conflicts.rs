@@ -32,7 +32,7 @@ async fn tries_again(#[tx] tx: &mut Conn, message: &str) -> Result<u64, Fail> {
 
 /// A claim is tried six times, and a delivery with two retries has three runs.
 #[tokio::test]
-async fn p4_a_claim_that_goes_on_losing_is_tried_again_and_not_forever() {
+async fn p4_a_claim_that_keeps_losing_conflicts_is_retried_a_limited_number_of_times() {
     for (failures, expected) in [(5, 6), (7, 8), (17, 18), (1000, 18)] {
         let test = Test::new(1).await;
         fail_claims(&test, "40001", failures).await;

@@ -163,7 +163,7 @@ async fn p7_keys_are_exact_in_sql_ascii() {
 /// An older table in a later schema of the search path is upgraded there. An empty table must not hide it, because all
 /// duplicates would then be new.
 #[tokio::test]
-async fn p12_migrate_makes_no_second_table_in_front_of_the_first() {
+async fn p12_migrate_creates_no_second_table_that_would_hide_the_existing_one() {
     let (front, test) = (Fixture::<Db>::new().await, Test::new(1).await);
     let behind = test.fixture.name();
     // The name is as given in a connection's options, not yet folded to lower case.
@@ -217,7 +217,7 @@ async fn p12_migrate_makes_no_second_table_in_front_of_the_first() {
 /// If the library's strings had their own collation, it would conflict with the column's. Each statement must find the
 /// row by its key.
 #[tokio::test]
-async fn p7_keys_beyond_ascii_in_columns_of_another_collation() {
+async fn p7_non_ascii_keys_are_found_in_columns_of_any_collation() {
     for collation in ["\"und-x-icu\"", "\"POSIX\"", "\"default\""] {
         let test = Test::new(1).await;
         let alter = format!(

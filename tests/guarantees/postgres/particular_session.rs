@@ -57,7 +57,7 @@ impl Two {
 }
 
 #[tokio::test]
-async fn p2_the_same_message_after_a_body_that_has_changed_its_session() {
+async fn p2_a_redelivery_is_recognised_after_the_body_changed_its_session() {
     let two = Two::new().await;
     let test = &two.test;
     for from in SOURCES {
@@ -90,7 +90,7 @@ async fn p2_the_same_message_after_a_body_that_has_changed_its_session() {
 
 /// A body that fails after the change.
 #[tokio::test]
-async fn p4_a_body_that_fails_after_it_has_changed_its_session() {
+async fn p4_the_session_is_restored_after_a_body_changes_it_and_fails() {
     let two = Two::new().await;
     let test = &two.test;
     for from in SOURCES {
@@ -116,7 +116,7 @@ async fn p4_a_body_that_fails_after_it_has_changed_its_session() {
 /// A delivery leaves the settings that the caller has made for its transaction, and they last no longer than the
 /// transaction.
 #[tokio::test]
-async fn p2_the_callers_own_settings_are_left_to_it() {
+async fn p2_a_delivery_preserves_the_local_settings_of_the_callers_transaction() {
     let two = Two::new().await;
     let test = &two.test;
     for kind in KINDS {
@@ -151,7 +151,7 @@ async fn p2_the_callers_own_settings_are_left_to_it() {
 
 /// Statements that reset or discard the whole session. PostgreSQL refuses DISCARD ALL within a transaction.
 #[tokio::test]
-async fn p3_a_body_that_resets_its_session() {
+async fn p3_a_body_that_resets_its_session_is_committed_whole_or_not_at_all() {
     const RESETS: [&str; 6] = [
         "RESET ALL",
         "DISCARD PLANS",
@@ -196,7 +196,7 @@ async fn p3_a_body_that_resets_its_session() {
 
 /// The time limit of a claim's wait ends with its transaction, whoever learns of its end.
 #[tokio::test]
-async fn p5_a_wait_that_is_dropped_on_a_held_connection_and_ends_by_its_bound_leaves_no_mark() {
+async fn p5_a_dropped_claim_that_then_times_out_leaves_a_held_connection_unchanged() {
     let bound = crate::dropped_wait::SHORT;
     crate::dropped_wait::assert_no_mark_on_a_held_connection(bound, false).await;
 }

@@ -53,7 +53,7 @@ async fn a_plain_delivery_sends_nothing_to_plan() {
 
 /// The server plans a prepared statement five times, and goes on doing so if its parameters make those plans cheaper.
 #[tokio::test]
-async fn the_server_keeps_its_plans() {
+async fn the_server_reuses_the_plans_of_prepared_claims() {
     #[idempotent(key = "message", consumer = "billing")]
     async fn most_plans(#[tx] tx: &mut Conn, message: u32) -> Result<i64, Fail> {
         Ok(number(tx, "SELECT max(custom_plans) FROM pg_prepared_statements").await?)
@@ -122,7 +122,7 @@ async fn settings(#[tx] tx: &mut Conn, message: &str) -> Result<String, Fail> {
 }
 
 #[tokio::test]
-async fn the_body_sees_the_same_session_after_any_objection() {
+async fn the_body_sees_the_same_settings_after_a_fallback_to_the_full_checks() {
     let claim = "BEGIN; INSERT INTO processed_messages (consumer, message_id) VALUES ('billing', 'evt-1')";
     for on_worker in [false, true] {
         for obstacle in [None, Some(claim), Some(db::LOCK_TABLE)] {

@@ -59,7 +59,7 @@ fn p7_what_is_stored_can_be_read_back_or_is_a_clear_error() {
 }
 
 #[test]
-fn p7_keys_that_look_alike_are_two() {
+fn p7_keys_that_look_alike_stay_distinct() {
     let runtime = runtime();
     let pool = runtime.block_on(sqlite());
     proptest!(cases(400), |([one, other] in near())| {

@@ -51,7 +51,7 @@ proptest! {
     #![proptest_config(cases(2000))]
 
     #[test]
-    fn a_text_is_what_the_documentation_accepts_or_a_fault(text in prop_oneof![nearly(), text(20)]) {
+    fn a_duration_parses_as_documented_or_fails_with_usable_advice(text in prop_oneof![nearly(), text(20)]) {
         let parsed = idem::duration::parse(&text);
         prop_assert_eq!(parsed.as_ref().ok().copied(), accepted(&text));
         if let Err(fault) = parsed {
@@ -64,7 +64,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_written_is_read(millis in prop_oneof![any::<u64>(), 0_u64..100_000_000], nanos in 0_u32..1_000_000) {
+    fn a_formatted_duration_parses_back_to_the_same_milliseconds(millis in prop_oneof![any::<u64>(), 0_u64..100_000_000], nanos in 0_u32..1_000_000) {
         let whole = Duration::from_millis(millis);
         let text = idem::duration::write(whole + Duration::from_nanos(nanos.into()));
         prop_assert_eq!(idem::duration::parse(&text), Ok(whole));
@@ -72,7 +72,7 @@ proptest! {
     }
 
     #[test]
-    fn more_is_longer(number in any::<u64>(), more in any::<u64>()) {
+    fn a_larger_number_or_unit_never_gives_a_shorter_duration(number in any::<u64>(), more in any::<u64>()) {
         let parse = |number: u64, unit| idem::duration::parse(&format!("{number}{unit}")).unwrap();
         for (unit, length) in UNITS {
             let span = parse(number, unit);
@@ -85,7 +85,7 @@ proptest! {
     }
 
     #[test]
-    fn a_window_is_read_as_it_is_written(text in prop_oneof![nearly(), Just("forever".to_owned())], redelivery in any::<u32>()) {
+    fn a_retention_window_round_trips_through_its_text(text in prop_oneof![nearly(), Just("forever".to_owned())], redelivery in any::<u32>()) {
         let redelivery = Duration::from_secs(redelivery.into());
         match text.parse::<Retain>() {
             Ok(retain) => {

@@ -74,7 +74,7 @@ proptest! {
     }
 
     #[test]
-    fn an_id_of_another_version_has_none(id in any::<u128>()) {
+    fn only_a_version_7_uuid_has_a_day(id in any::<u128>()) {
         let id = uuid::Uuid::from_u128(id);
         let day = id.day();
         prop_assert_eq!(day.is_err_and(|fault| fault == InvalidTime::NoTime), id.get_version_num() != 7);

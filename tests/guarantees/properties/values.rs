@@ -67,7 +67,7 @@ async fn forget(pool: &sqlx::SqlitePool) {
 }
 
 #[test]
-fn p2_a_duplicate_gets_the_very_value() {
+fn p2_a_duplicate_replays_exactly_the_stored_value() {
     let runtime = runtime();
     let pool = runtime.block_on(sqlite());
     proptest!(cases(300), |(value in value())| {

@@ -74,7 +74,7 @@ async fn p1_a_deferred_constraint_fails_at_commit() {
 
 /// The database has one writer at a time; others get an error after their `busy_timeout`.
 #[tokio::test]
-async fn p9_waiting_is_bounded() {
+async fn p9_waiting_for_another_worker_times_out_as_in_flight() {
     let test = Test::new(2).await;
     let Claimed::Fresh(first) = idem::claim(&test.pool, "billing", "evt-1").await.unwrap() else {
         panic!("it is new");
@@ -182,7 +182,7 @@ async fn p8_a_table_with_another_key_is_refused() {
 
 /// A delivery that is dropped while it finds this out must not revive the transaction.
 #[tokio::test]
-async fn p5_cancelled_while_joining_a_dead_transaction() {
+async fn p5_a_delivery_cancelled_while_joining_a_dead_transaction_does_not_revive_it() {
     let test = Test::new(1).await;
     let table = "CREATE TABLE one (id integer PRIMARY KEY); INSERT INTO one VALUES (1)";
     sqlx::raw_sql(table).execute(&test.pool).await.unwrap();
@@ -214,7 +214,7 @@ async fn p5_cancelled_while_joining_a_dead_transaction() {
 /// An older table in an attached database is upgraded there. An empty table must not hide it, because all duplicates
 /// would then be new.
 #[tokio::test]
-async fn p12_migrate_makes_no_second_table_in_front_of_the_first() {
+async fn p12_migrate_creates_no_second_table_that_would_hide_the_existing_one() {
     let (front, test) = (Fixture::<Db>::new().await, Test::new(1).await);
     let _ = on_connection(&test.pool, "evt-1", Body::Succeeds).await.unwrap();
     let behind = test.fixture.url.trim_start_matches("sqlite://");

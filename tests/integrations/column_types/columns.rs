@@ -61,16 +61,16 @@ where
 }
 
 #[tokio::test]
-async fn on_postgres() -> Result<(), DbErr> {
+async fn columns_round_trip_on_postgres() -> Result<(), DbErr> {
     round_trip::<sqlx::Postgres>().await
 }
 
 #[tokio::test]
-async fn on_mysql() -> Result<(), DbErr> {
+async fn columns_round_trip_on_mysql() -> Result<(), DbErr> {
     round_trip::<sqlx::MySql>().await
 }
 
 #[tokio::test]
-async fn on_sqlite() -> Result<(), DbErr> {
+async fn columns_round_trip_on_sqlite() -> Result<(), DbErr> {
     round_trip::<sqlx::Sqlite>().await
 }

@@ -29,7 +29,7 @@ async fn p4_a_clock_that_is_days_ahead_is_a_permanent_error() {
 
 /// A producer whose clock is some days fast does no harm, as long as these days exist.
 #[tokio::test]
-async fn p2_a_day_ahead_that_is_there_takes_its_messages() {
+async fn p2_a_message_from_a_future_day_is_accepted_if_its_partition_exists() {
     let clocked = Clocked::with_days("2126-12-31", 2, 3, 1).await;
     for days in [1, 2, 3] {
         let event = clocked.event(format!("{days}"), days);
@@ -47,7 +47,7 @@ async fn p2_a_day_ahead_that_is_there_takes_its_messages() {
 
 /// Nobody has created the day, which is not the message's fault.
 #[tokio::test]
-async fn p4_a_day_that_was_not_made_is_transient() {
+async fn p4_a_day_that_was_not_created_yet_is_a_transient_error() {
     for (clock, days) in [("2126-12-31 12:00:00+00", 1), ("2127-01-02 00:00:00+00", 2)] {
         let clocked = Clocked::with_days("2126-12-31", 2, 0, 1).await;
         clocked.set_clock(clock).await;
@@ -76,7 +76,7 @@ async fn p4_a_day_that_was_not_made_is_transient() {
 
 /// The table exists but has no days: nothing was dropped, so no message is expired.
 #[tokio::test]
-async fn p4_a_table_without_days_is_transient() {
+async fn p4_a_table_without_partitions_is_a_transient_error() {
     let clocked = Clocked::new("2126-11-30", 1).await;
     clocked.run(idem::sql::POSTGRES_BY_DAY).await;
     for days in [-5, 0, 1] {

@@ -19,7 +19,7 @@ async fn deliver(clocked: &Clocked, way: Way, event: &Event, action: &str, body:
 }
 
 #[tokio::test]
-async fn p2_one_action_of_messages_of_different_days() {
+async fn p2_messages_of_different_days_with_one_business_key_are_applied_once() {
     for first in WAYS {
         for second in WAYS {
             let clocked = Clocked::with_days("2126-11-30", 5, 1, 1).await;
@@ -51,7 +51,7 @@ async fn p2_one_action_of_messages_of_different_days() {
 
 /// A refused message does not count as the action.
 #[tokio::test]
-async fn p12_a_refused_message_claims_no_action() {
+async fn p12_an_expired_message_does_not_claim_its_business_key() {
     let clocked = Clocked::with_days("2126-11-30", 2, 1, 1).await;
     for way in WAYS {
         let action = format!("{way:?}");
@@ -66,7 +66,7 @@ async fn p12_a_refused_message_claims_no_action() {
 
 /// Using the two tables in both orders at once would deadlock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_messages_and_actions_race() {
+async fn p2_racing_messages_with_shared_business_keys_neither_deadlock_nor_apply_twice() {
     let clocked = std::sync::Arc::new(Clocked::with_days("2126-11-30", 2, 1, 6).await);
     let mut tasks = tokio::task::JoinSet::new();
     for worker in 0_i64..6 {

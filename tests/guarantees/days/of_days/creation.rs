@@ -73,7 +73,7 @@ async fn p12_a_dropped_day_is_never_made_again() {
 
 /// After months without a pruner, whichever of the two comes first.
 #[tokio::test]
-async fn p12_nor_when_all_days_have_passed() {
+async fn p12_a_dropped_day_is_not_created_again_even_after_all_days_expired() {
     let clocked = Clocked::with_days("2126-11-30", 2, 2, 1).await;
     let event = clocked.event("evt-1", 0);
     assert!(
@@ -98,7 +98,7 @@ async fn p12_nor_when_all_days_have_passed() {
 
 /// Creates the days and the table.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn eight_at_once_create_each_day_once() {
+async fn eight_concurrent_callers_create_each_day_only_once() {
     for round in 0..5 {
         let clocked = Clocked::new("2126-11-30", 1).await;
         for (ahead, expected) in [(3, 7), (20, 17)] {
@@ -128,7 +128,7 @@ async fn eight_at_once_create_each_day_once() {
 
 /// Neither waits for the other.
 #[tokio::test]
-async fn p10_creation_beside_an_open_claim() {
+async fn p10_creating_days_and_an_open_claim_do_not_wait_for_each_other() {
     let clocked = Clocked::with_days("2126-11-30", 1, 0, 3).await;
     let event = clocked.event("open", 0);
     let Claimed::Fresh(mut open) = event.delivery().claim(clocked.pool()).await.unwrap() else {
@@ -166,7 +166,7 @@ async fn p10_creation_beside_an_open_claim() {
 
 /// It leaves no open transaction behind, and no half-created days.
 #[tokio::test]
-async fn p5_a_creation_that_is_cancelled_anywhere() {
+async fn p5_creating_days_cancelled_anywhere_leaves_no_gap_and_a_usable_pool() {
     for is_new in [true, false] {
         let mut polls = 0;
         loop {
@@ -195,7 +195,7 @@ async fn p5_a_creation_that_is_cancelled_anywhere() {
 
 /// `migrate` creates the first days, in a transaction.
 #[tokio::test]
-async fn p5_a_migration_that_is_cancelled_anywhere() {
+async fn p5_migrate_cancelled_anywhere_leaves_a_clean_pool_and_can_be_repeated() {
     let mut polls = 0;
     loop {
         let mut test = Clocked::new("2126-11-30", 1).await.test;

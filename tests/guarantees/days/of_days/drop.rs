@@ -145,7 +145,7 @@ async fn p12_a_drop_does_not_wait_forever() {
 
 /// Each day is dropped once. A session that finds another one at work leaves it the rest.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p12_eight_drop_at_once() {
+async fn p12_eight_concurrent_pruners_drop_and_archive_each_day_once() {
     let clocked = Clocked::with_days("2126-11-30", 20, 1, 1).await;
     for days in -20..0 {
         let event = clocked.event(format!("{days}"), days);
@@ -177,7 +177,7 @@ async fn p12_eight_drop_at_once() {
 
 /// The session's own limit on waiting is restored.
 #[tokio::test]
-async fn p9_the_bound_of_a_drop_is_not_left_set() {
+async fn p9_dropping_days_restores_the_sessions_lock_timeout() {
     let clocked = Clocked::with_days("2126-11-30", 3, 1, 1).await;
     // Just under the library's own bound, because creating days waits for a lock that other tests take too.
     clocked.run("SET lock_timeout = '9876ms'").await;
@@ -191,7 +191,7 @@ async fn p9_the_bound_of_a_drop_is_not_left_set() {
 
 /// Like the pruner: without any window, every redelivery would run again.
 #[tokio::test]
-async fn p12_without_any_time_to_be_redelivered_in_nothing_is_dropped() {
+async fn p12_a_window_of_zero_is_refused_and_drops_nothing() {
     let clocked = Clocked::with_days("2126-11-30", 3, 3, 1).await;
     clocked.set_clock("2127-01-10 12:00:00+00").await;
     let days = clocked.names().await;

@@ -28,7 +28,7 @@ fn ulid(milliseconds: u64) -> String {
 }
 
 #[tokio::test]
-async fn p2_an_id_with_a_time_needs_no_other() {
+async fn p2_a_uuid_v7_or_ulid_is_claimed_under_the_day_in_the_id() {
     let clocked = Clocked::with_days("2026-11-30", 1, 1, 1).await;
     let noon = clocked.start.duration_since(UNIX_EPOCH).unwrap().as_millis();
     let noon = u64::try_from(noon).unwrap();

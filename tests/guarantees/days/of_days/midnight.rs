@@ -34,7 +34,7 @@ async fn p2_a_redelivery_across_midnight_is_a_duplicate() {
 
 /// Why the day of arrival will not do: it gives the redelivery a different claim.
 #[tokio::test]
-async fn a_partition_by_arrival_forgets_at_midnight() {
+async fn partitioning_by_arrival_would_miss_a_duplicate_after_midnight() {
     let clocked = Clocked::new("2126-11-30", 1).await;
     clocked
         .run(

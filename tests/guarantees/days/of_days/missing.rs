@@ -51,7 +51,7 @@ async fn is_healthy(clocked: &Clocked) {
 
 /// Even if all later ones are missing as well.
 #[tokio::test]
-async fn p12_today_is_not_made_again() {
+async fn p12_todays_dropped_partition_is_recreated_only_on_request() {
     for later in [false, true] {
         let clocked = Clocked::with_days("2126-11-30", 3, 2, 1).await;
         let event = process(&clocked, "evt-1", 0).await;
@@ -77,7 +77,7 @@ async fn p12_today_is_not_made_again() {
 
 /// However many there are; they are created in chunks.
 #[tokio::test]
-async fn p12_all_days_are_known_to_have_been_made() {
+async fn p12_a_dropped_day_is_reported_as_removed_however_many_days_were_created() {
     for behind in [22, 23, 24, 54] {
         let clocked = Clocked::with_days("2126-11-30", behind, 7, 1).await;
         let event = process(&clocked, "evt-1", 0).await;
@@ -96,7 +96,7 @@ async fn p12_all_days_are_known_to_have_been_made() {
 }
 
 #[tokio::test]
-async fn p12_a_hole_in_the_middle_is_named_as_it_is() {
+async fn p12_a_day_dropped_between_others_refuses_its_messages_as_expired() {
     let clocked = Clocked::with_days("2126-11-30", 5, 2, 1).await;
     let event = process(&clocked, "evt-1", -3).await;
     clocked.run("DROP TABLE processed_messages_2126_11_27").await;
@@ -131,7 +131,7 @@ async fn p12_a_detached_day_is_attached_again() {
 
 /// A clock was forty days ahead for a while, and a pruner ran meanwhile.
 #[tokio::test]
-async fn p12_after_a_clock_that_was_ahead() {
+async fn p12_days_dropped_while_the_clock_was_ahead_are_recreated_only_on_request() {
     let clocked = Clocked::with_days("2126-11-30", 3, 2, 1).await;
     let event = process(&clocked, "evt-1", 0).await;
     clocked.set_clock("2127-01-09 12:00:00+00").await;
@@ -153,7 +153,7 @@ async fn p12_after_a_clock_that_was_ahead() {
 
 /// The producer is not to blame if another clock agrees with it.
 #[tokio::test]
-async fn p4_a_database_whose_clock_is_behind() {
+async fn p4_a_database_clock_that_is_behind_is_reported_instead_of_blaming_the_message() {
     let clocked = Clocked::with_days("2026-01-10", 1, 1, 1).await;
     let event = Event {
         id: "evt-1".to_owned(),
@@ -168,7 +168,7 @@ async fn p4_a_database_whose_clock_is_behind() {
 }
 
 #[tokio::test]
-async fn days_are_made_whatever_the_session_makes_of_dates() {
+async fn days_are_created_whatever_the_sessions_date_settings() {
     for style in ["SQL, YMD", "German", "Postgres, DMY"] {
         let clocked = Clocked::new("2126-11-30", 1).await;
         clocked.run(format!("SET DateStyle = '{style}'")).await;
@@ -180,14 +180,14 @@ async fn days_are_made_whatever_the_session_makes_of_dates() {
 }
 
 #[tokio::test]
-async fn days_ahead_have_an_end() {
+async fn days_are_created_at_most_a_year_ahead() {
     let clocked = Clocked::new("2126-11-30", 1).await;
     assert_eq!(clocked.days(1).ahead(u16::MAX).create().await.unwrap(), 368);
 }
 
 /// A pruner has detached the day, but could not write its archive.
 #[tokio::test]
-async fn p12_a_day_that_waits_for_its_archive_is_not_dropped_without() {
+async fn p12_a_day_that_awaits_archiving_is_not_dropped_without_an_archive() {
     let clocked = Clocked::with_days("2126-11-30", 3, 1, 1).await;
     process(&clocked, "evt-1", -3).await;
     clocked.next_day().await;

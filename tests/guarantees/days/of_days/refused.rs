@@ -85,7 +85,7 @@ async fn returns_sqlx(#[tx] tx: &mut Conn, event: &Event) -> Result<(), sqlx::Er
 }
 
 #[tokio::test]
-async fn p4_the_verdict_survives_sqlx_error() {
+async fn p4_a_missing_day_stays_transient_or_permanent_when_wrapped_in_an_sqlx_error() {
     let clocked = Clocked::with_days("2126-11-30", 2, 0, 1).await;
     for (days, text, is_transient) in [
         (-3, "claims are only kept from 2126-11-28 on", false),
@@ -104,7 +104,7 @@ async fn p4_the_verdict_survives_sqlx_error() {
 
 /// The other arguments do not bypass the refusal, and leave nothing behind.
 #[tokio::test]
-async fn p12_whatever_else_is_asked_for() {
+async fn p12_an_expired_message_is_refused_whatever_its_other_options() {
     let clocked = Clocked::with_days("2126-11-30", 2, 1, 1).await;
     let expired = clocked.event("evt-1", -3);
     let with_action = Delivery::with_business_key("billing", "evt-1", "action").time(expired.time);
@@ -161,7 +161,7 @@ async fn pay_all_by_hand(clocked: &Clocked, events: Vec<Event>) -> Result<BatchO
 }
 
 #[tokio::test]
-async fn p4_one_expired_message_fails_its_batch_and_only_itself_alone() {
+async fn p4_an_expired_message_fails_its_batch_but_the_others_succeed_one_by_one() {
     for by_hand in [false, true] {
         let clocked = Clocked::with_days("2126-11-30", 2, 1, 1).await;
         let deliver = async |events: Vec<Event>| {

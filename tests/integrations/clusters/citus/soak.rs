@@ -101,7 +101,7 @@ async fn recover(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_p3_nodes_crash_during_two_phase_commits() {
+async fn p2_p3_each_message_is_applied_once_when_nodes_crash_during_two_phase_commits() {
     let cluster = Cluster::new().await;
     let (workers, broker) = (cluster.workers().await, Broker::endless(1));
     let load = sqlx::pool::PoolOptions::new().max_connections(4);

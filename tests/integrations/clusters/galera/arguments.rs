@@ -24,7 +24,7 @@ async fn charge(tx: &mut MySqlConnection, message: i64, order: i64) -> Result<()
 
 /// Three messages that ask for one action, each on a different node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_one_action_for_three_messages() {
+async fn p2_three_messages_with_one_business_key_on_three_nodes_apply_once() {
     const ORDERS: i64 = 60;
     let cluster = turn().await;
     let pools = cluster.tables(4).await;
@@ -164,7 +164,7 @@ async fn all(tx: &mut MySqlConnection, messages: Vec<i64>) -> Result<(), Failed>
 
 /// Overlapping batches, on all nodes at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_batches_that_overlap() {
+async fn p2_overlapping_batches_on_all_nodes_apply_each_message_once() {
     let cluster = turn().await;
     let pools = cluster.tables(4).await;
     for start in 0..30_i64 {

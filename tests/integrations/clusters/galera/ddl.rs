@@ -70,7 +70,7 @@ async fn deliver(pool: &MySqlPool, worker: i64, message: i64) -> Result<(), Fail
 /// If a transaction is aborted while a statement is being prepared, the server answers OK, nobody is told of the
 /// deadlock, and what follows would run outside any transaction.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_ddl_beside_the_load_doubles_nothing() {
+async fn p2_ddl_under_load_applies_no_message_twice() {
     let cluster = turn().await;
     let pools = cluster.tables(4).await;
     Outbox::new(&pools[0]).migrate().await.unwrap();

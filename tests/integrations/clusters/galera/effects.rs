@@ -23,7 +23,7 @@ const LEASE: Duration = Duration::from_mins(10);
 
 /// "Started" is committed on one node only, so the others do not call.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p13_of_three_nodes_that_start_or_take_over_at_once_one_calls() {
+async fn p13_only_one_of_three_racing_nodes_calls_the_effect() {
     let cluster = turn().await;
     let pools = tables(&cluster).await;
     for number in 0..40 {
@@ -97,7 +97,7 @@ async fn p13_another_node_takes_over_from_a_dead_worker() {
 
 /// The first worker's late success is taken, and the rejection on the other node has made no new key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p13_lease_over_and_first_worker_alive_on_another_node() {
+async fn p13_an_effect_acts_once_when_a_worker_on_another_node_outlives_its_lease() {
     let cluster = turn().await;
     let pools = tables(&cluster).await;
     for (row, is_rejected) in [(0, false), (1, true)] {

@@ -78,7 +78,7 @@ async fn assert_once(pools: &[MySqlPool], messages: i64) {
 /// A node dies, the others continue, and it comes back with what it has missed: once by the missing transactions (IST),
 /// once by a full copy (SST).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_p3_a_node_dies_and_comes_back() {
+async fn p2_p3_each_message_is_applied_once_while_a_node_dies_and_rejoins() {
     let mut cluster = turn().await;
     let pools = cluster.tables(2).await;
     let broker = Broker::endless(1);

@@ -14,7 +14,7 @@ const MESSAGES: i64 = 400;
 
 /// Each message is delivered to all three nodes at once, and again until each has returned `Ok`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_the_same_messages_on_all_nodes_at_once() {
+async fn p2_a_message_delivered_to_all_nodes_at_once_is_applied_once() {
     let cluster = turn().await;
     let pools = cluster.pools(4).await;
     // Creates the table, too, on all nodes at once.

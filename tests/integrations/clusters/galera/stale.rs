@@ -28,7 +28,7 @@ async fn knows(source: impl MySqlExecutor<'_>, message: i64) -> bool {
 /// If a node has not received the claim yet, certification refuses the redelivery at its COMMIT. `Duplicate` is
 /// returned only where the claim exists.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_p3_a_node_that_lags_behind_doubles_nothing() {
+async fn p2_p3_a_node_that_lags_behind_applies_no_message_twice() {
     let cluster = turn().await;
     let pools = cluster.tables(2).await;
     sqlx::raw_sql(BALLAST).execute(&pools[0]).await.unwrap();

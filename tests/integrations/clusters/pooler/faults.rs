@@ -40,7 +40,7 @@ async fn p5_cancelled_deliveries_leave_nothing_in_a_session() {
 /// Backends are killed, the pooler is killed, the server restarts: all errors are transient, and each message is
 /// applied once.
 #[tokio::test]
-async fn p2_p4_killed_backends_and_restarts() {
+async fn p2_p4_each_message_is_applied_once_despite_killed_backends_and_restarts() {
     const MESSAGES: i64 = 900;
     let mut setup = Setup::start().await;
     let broker = Broker::new(2, 0..MESSAGES);

@@ -13,7 +13,7 @@ const CLIENTS: usize = 12;
 
 /// With `Unprepared`, everything works as without a pooler.
 #[tokio::test]
-async fn p2_twelve_clients_over_four_sessions() {
+async fn p2_twelve_clients_that_share_four_sessions_apply_each_message_once() {
     const MESSAGES: i64 = 600;
     let setup = Setup::start().await;
     let broker = Broker::new(1, 0..MESSAGES);
@@ -42,7 +42,7 @@ async fn p2_twelve_clients_over_four_sessions() {
 
 /// All clients deliver the same message at once, and use the arguments.
 #[tokio::test]
-async fn p2_p9_the_arguments_behind_a_pooler() {
+async fn p2_p9_timeouts_replays_versions_and_batches_work_behind_a_pooler() {
     let setup = Setup::start().await;
     let pool = setup.clients(u32::try_from(CLIENTS).unwrap()).await;
     for message in 0..20_i64 {
