@@ -20,12 +20,13 @@ type Fetching = Pin<Box<dyn Future<Output = Result<(String, SystemTime), BoxErro
 #[derive(Clone)]
 pub struct TokenSource(Arc<dyn Fn() -> Fetching + Send + Sync>);
 
-// The function runs in a task of its own, so no caller sees it half-way through a panic.
+// The user's function runs in its own task, so no caller can observe its state in the middle of a panic.
 impl UnwindSafe for TokenSource {}
 impl RefUnwindSafe for TokenSource {}
 
 impl TokenSource {
-    /// Also makes the configuration use the tokens, over TLS unless it names another protocol.
+    /// Wraps `fetch`, and configures `config` for SASL/OAUTHBEARER. The protocol becomes `SASL_SSL` unless `config`
+    /// already sets one.
     pub fn new<F, E>(config: &mut ClientConfig, fetch: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<(String, SystemTime), E>> + Send + 'static,
@@ -42,7 +43,7 @@ impl TokenSource {
     }
 }
 
-/// The context of one client.
+/// The rdkafka context of one client. It fetches that client's tokens, and remembers why the last fetch failed.
 #[derive(Clone)]
 pub struct Tokens {
     source: Option<(TokenSource, Handle)>,
@@ -50,7 +51,7 @@ pub struct Tokens {
 }
 
 impl Tokens {
-    /// The source will run on the current runtime.
+    /// Creates a context that runs `source` on the current tokio runtime. Pass `None` if the client does not use OAuth.
     #[must_use]
     pub fn new(source: Option<&TokenSource>) -> Self {
         Self {
@@ -59,7 +60,8 @@ impl Tokens {
         }
     }
 
-    /// Adds why the client has no token, if it has none. The client's own error is then only a timeout.
+    /// Prefixes `error` with the reason why the last token fetch failed, if it did. A client without a token reports
+    /// only a timeout.
     pub fn explain(&self, error: impl Into<BoxError>) -> BoxError {
         match &*self.failure() {
             Some(failure) => format!("cannot get an OAuth token: {failure} ({})", error.into()).into(),
@@ -67,13 +69,15 @@ impl Tokens {
         }
     }
 
-    /// Blocks the thread that polls the client. The source runs in a task, so its panic cannot end that thread.
+    /// Fetches a token, blocking the thread that polls the client. The user's function runs in a tokio task, so a panic
+    /// in it cannot end that thread.
     fn fetch(&self) -> Result<(String, SystemTime), BoxError> {
         let (source, runtime) = self.source.clone().ok_or("there is no source; call `oauth(…)`")?;
-        let (answer, answered) = mpsc::channel();
-        let task = runtime.spawn(async move { answer.send(source.0().await).ok() });
-        let answer = answered.recv_timeout(TOKEN_TIMEOUT);
+        let (token_tx, token_rx) = mpsc::channel();
+        let task = runtime.spawn(async move { token_tx.send(source.0().await).ok() });
+        let answer = token_rx.recv_timeout(TOKEN_TIMEOUT);
         task.abort();
+
         match answer.map_err(|_| "the function given to `oauth` has panicked, or has not returned in time")?? {
             (_, expiry) if expiry <= SystemTime::now() => Err("the token has already expired".into()),
             token => Ok(token),

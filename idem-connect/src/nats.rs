@@ -6,18 +6,22 @@ use std::error::Error;
 use async_nats::{Client, ConnectOptions, ServerAddr};
 use percent_encoding::percent_decode_str;
 
-/// How many more attempts to reconnect the client makes than it has servers: enough for those that it has discovered.
+/// The client may try to reconnect once for each listed server, plus this many times for servers that it discovered.
 const SPARE_ATTEMPTS: usize = 4;
 
-/// Connects to one of these URLs, which are separated by commas. No error repeats them, since they may have a password.
+/// Connects to one of the comma-separated `urls`. Errors never quote the URLs, since a URL may contain a password.
 pub async fn connect(urls: &str, options: &ConnectOptions) -> Result<Client, Box<dyn Error + Send + Sync>> {
     let servers = urls.split(',').map(|url| url.trim().parse());
     let servers: Vec<ServerAddr> = servers.collect::<Result<_, _>>()?;
-    let mut credentials = servers.iter().filter_map(|it| Some((it.username()?, it.password())));
+
+    let mut credentials = servers
+        .iter()
+        .filter_map(|server| Some((server.username()?, server.password())));
     let first = credentials.next();
     if credentials.any(|other| Some(other) != first) {
         return Err("the servers' URLs have different credentials; give them all the same".into());
     }
+
     let decode = |text: &str| percent_decode_str(text).decode_utf8().map(String::from);
     let options = match first {
         Some((user, Some(password))) => options.clone().user_and_password(decode(user)?, decode(password)?),

@@ -25,11 +25,13 @@ use self::socket::{Cut, Cutter, Socket, Timers};
 const PER_SERVER: Duration = Duration::from_secs(8);
 /// How long lapin gets to close a dropped connection politely.
 const LINGER: Duration = Duration::from_secs(1);
-/// How long a message in flight waits for an alarm to end. Giving up means sending a duplicate later.
+/// How long an unconfirmed message waits for a resource alarm to end. If the publisher gives up, it later sends a
+/// duplicate.
 const BRIEF_ALARM: Duration = Duration::from_secs(2);
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
+/// The nodes of one RabbitMQ cluster, and the TLS settings for connecting to them.
 #[derive(Clone)]
 pub struct Servers {
     urls: Vec<String>,
@@ -52,16 +54,22 @@ impl Servers {
         self.urls.push(url);
     }
 
+    /// Trusts the PEM certificates in `pem` as additional roots.
     pub fn trust(&mut self, pem: &[u8]) {
         self.tls.cert_chain = Some(String::from_utf8_lossy(pem).into_owned());
     }
 
+    /// Sets the client certificate and its PKCS #8 key, both in PEM.
     pub fn identify(&mut self, pem: &[u8], key: &[u8]) {
-        let (pem, key) = (pem.to_vec(), key.to_vec());
+        let pem = pem.to_vec();
+        let key = key.to_vec();
         self.tls.identity = Some(OwnedIdentity::PKCS8 { pem, key });
     }
 
-    /// Tries each server once. lapin reads through `filter`. What `on_alarm` returns is kept until the alarm ends.
+    /// Connects to the first server that answers, trying each server once.
+    ///
+    /// `filter` wraps the socket's read half, so the caller sees incoming bytes before lapin does. `on_alarm` is called
+    /// when the broker blocks publishers, and the guard that it returns is dropped when the alarm ends.
     pub async fn connect<G: Send + 'static>(
         &self,
         filter: impl Fn(Reader) -> Reader + Clone + Send + Sync + 'static,
@@ -71,16 +79,21 @@ impl Servers {
         if self.tls != OwnedTLSConfig::default() && uris.iter().any(|uri| uri.scheme == AMQPScheme::AMQP) {
             return Err("certificates are set, but a URL starts with `amqp:`, which has no TLS; write `amqps:`".into());
         }
-        let (count, mut failures) = (uris.len(), Vec::new());
+
+        let count = uris.len();
+        let mut failures = Vec::new();
         let in_turn = uris.into_iter().enumerate().cycle();
         for (index, uri) in in_turn.skip(self.preferred.load(SeqCst)).take(count) {
-            // Should the caller's deadline end this attempt, the next call starts with another server.
+            // Advance the index before connecting. If the caller's timeout cancels this attempt, the next call starts
+            // with the following server.
             self.preferred.store(index + 1, SeqCst);
+
             let server = format!("{}:{}", uri.authority.host, uri.authority.port);
             let is_last = failures.len() + 1 == count;
             let cutter = Cutter(Arc::default());
             let opening = open(uri, self.tls.clone(), Arc::clone(&cutter.0), filter.clone());
-            match timeout(if is_last { Duration::MAX } else { PER_SERVER }, opening).await {
+            let time_limit = if is_last { Duration::MAX } else { PER_SERVER };
+            match timeout(time_limit, opening).await {
                 Ok(Ok(inner)) => {
                     self.preferred.store(index, SeqCst);
                     return Ok(Connection::watched(inner, cutter, on_alarm));
@@ -116,7 +129,8 @@ async fn open(
     lapin::Connection::connector(uri, runtime, connect, ConnectionProperties::default()).await
 }
 
-/// A connection whose socket, and lapin's thread, end soon after it is dropped, whatever the broker does.
+/// A lapin connection that tracks resource alarms. Its socket and lapin's thread end soon after it is dropped, even if
+/// the broker does not answer.
 pub struct Connection {
     inner: lapin::Connection,
     alarm: watch::Receiver<Option<String>>,
@@ -124,20 +138,25 @@ pub struct Connection {
 }
 
 impl Connection {
+    /// Wraps `inner`, and spawns a task that tracks its alarms. The task cuts the socket shortly after the connection
+    /// is dropped.
     fn watched<G: Send + 'static>(
         inner: lapin::Connection,
         cutter: Cutter,
         on_alarm: impl Fn(&str) -> G + Send + 'static,
     ) -> Self {
         let (sender, alarm) = watch::channel(None);
-        let (events, status, cut) = (inner.events_listener(), inner.status().clone(), Arc::clone(&cutter.0));
+        let events = inner.events_listener();
+        let status = inner.status().clone();
+        let cut = Arc::clone(&cutter.0);
         tokio::spawn(async move {
-            let (mut events, mut guard) = (pin!(events), None);
+            let mut events = pin!(events);
+            let mut guard = None;
             loop {
                 let event = tokio::select! {
                     () = sender.closed() => break,
                     Some(event) = events.next() => Some(event),
-                    // Not every way for a connection to end has an event.
+                    // Poll during an alarm, because a connection can end without an event.
                     () = sleep(LINGER), if guard.is_some() => None,
                 };
                 if let Some(Event::ConnectionBlocked(why)) = event {
@@ -150,6 +169,7 @@ impl Connection {
                     sender.send_replace(None);
                 }
             }
+
             drop(guard);
             sleep(LINGER).await;
             drop(cutter);
@@ -162,14 +182,19 @@ impl Connection {
         self.cut.now();
     }
 
-    /// Why the broker has stopped reading from this connection, if it has. The broker would block a new one too, and
-    /// would not notice that this one is closed until the alarm ends.
+    /// Returns the reason if a resource alarm blocks this connection. Reconnecting does not help: the broker would
+    /// block the new connection too, and would not notice that the old one is closed until the alarm ends.
     #[must_use]
     pub fn alarm(&self) -> Option<String> {
-        self.alarm.borrow().clone().filter(|_| self.inner.status().connected())
+        let alarm = self.alarm.borrow().clone()?;
+        if self.inner.status().connected() {
+            Some(alarm)
+        } else {
+            None
+        }
     }
 
-    /// Waits for an alarm that is not brief.
+    /// Waits until an alarm has lasted for `BRIEF_ALARM`, and returns its reason.
     pub async fn lasting_alarm(&self) -> String {
         let mut alarm = self.alarm.clone();
         loop {

@@ -14,7 +14,8 @@ use tokio::time::Instant;
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
-/// After this time without a request, the server may have closed the connection. Its `timeout` is at least a second.
+/// A connection that was idle for this long is pinged before use, because the server may have closed it. The server's
+/// `timeout` setting is at least a second.
 const QUIET: Duration = Duration::from_millis(800);
 
 const SENTINEL_URL: &str = "redis+sentinel://HOST:PORT,HOST:PORT/NAME";
@@ -49,7 +50,8 @@ pub struct Link {
 }
 
 impl Link {
-    /// Connects with this timeout for connecting and for each answer. The client's own are a second or less.
+    /// Connects to the primary. `timeout` applies to connecting and to each response, and replaces the client's
+    /// defaults of a second or less.
     pub async fn open(server: &Server, timeout: Option<Duration>) -> Result<Self, BoxError> {
         let config = AsyncConnectionConfig::new()
             .set_connection_timeout(timeout)
@@ -61,8 +63,8 @@ impl Link {
         })
     }
 
-    /// The connection for the next request. An idle one is tested first, because a request that fails cannot be
-    /// repeated: it may have taken effect.
+    /// Returns the connection for the next request. An idle connection is pinged first, and replaced if it is dead. A
+    /// failed request cannot simply be retried, because it may have taken effect.
     pub async fn get(&self) -> Result<MultiplexedConnection, BoxError> {
         let (connection, used) = &mut *self.current.lock().await;
         if used.elapsed() >= QUIET
@@ -76,7 +78,8 @@ impl Link {
     }
 }
 
-/// Names Redis Cluster where the client would only give the number of a slot.
+/// Replaces a `MOVED` or `ASK` error, which only gives a slot number, with an error that says Redis Cluster is not
+/// supported.
 #[must_use]
 pub fn explain(error: RedisError) -> BoxError {
     match error.code() {
@@ -102,7 +105,8 @@ async fn connect(server: &Server, config: &AsyncConnectionConfig) -> Result<Mult
     connect_to_primary(&client, config).await
 }
 
-/// The client checks each server with `ROLE`, which `-@dangerous` forbids.
+/// Adds a remedy to a `NOPERM` error. A `SentinelClient` checks each server with `ROLE`, which the ACL rule
+/// `-@dangerous` forbids.
 fn explain_role(error: RedisError) -> BoxError {
     if error.code() == Some("NOPERM") {
         format!("{error}; a `SentinelClient` needs a user with `+role`, unlike the URL `{SENTINEL_URL}`").into()
@@ -111,7 +115,8 @@ fn explain_role(error: RedisError) -> BoxError {
     }
 }
 
-/// Refuses a replica, which is what a failover leaves at the old address. It would answer reads, and deliver nothing.
+/// Connects, and fails if the server is a replica or a Sentinel. After a failover, the old address often leads to a
+/// replica, which would answer reads but deliver nothing.
 async fn connect_to_primary(
     client: &Client,
     config: &AsyncConnectionConfig,
@@ -133,7 +138,8 @@ async fn connect_to_primary(
     }
 }
 
-/// What a URL of Sentinels says. The client's own discovery is not used, because it needs the right to `ROLE` or `INFO`.
+/// A parsed `redis+sentinel://` URL. We ask the Sentinels ourselves, because the client's discovery needs permission to
+/// run `ROLE` or `INFO`.
 struct Sentinels<'u> {
     clients: Vec<Client>,
     /// The name that the Sentinels monitor.
@@ -144,7 +150,7 @@ struct Sentinels<'u> {
 }
 
 impl<'u> Sentinels<'u> {
-    /// Reads what follows the scheme. No error repeats the URL, since it may have a password.
+    /// Parses the part of the URL after the scheme. Errors never quote the URL, since it may contain a password.
     fn parse(scheme: &'u str, url: &'u str) -> Result<Self, BoxError> {
         let (url, query) = url.split_once('?').unwrap_or((url, ""));
         let (credentials, url) = url.rsplit_once('@').unwrap_or(("", url));
@@ -153,6 +159,7 @@ impl<'u> Sentinels<'u> {
         if name.is_empty() {
             return Err(format!("the URL lacks the name that the Sentinels monitor; write `{SENTINEL_URL}`").into());
         }
+
         let mut user = "";
         let mut password = "";
         for parameter in query.split_terminator('&') {
@@ -162,6 +169,7 @@ impl<'u> Sentinels<'u> {
                 _ => return Err("a URL of Sentinels only takes `sentinel_username` and `sentinel_password`".into()),
             }
         }
+
         let mut clients = Vec::new();
         for host in hosts.split(',').map(str::trim) {
             let has_port = host.contains(':') && !host.ends_with(']');
@@ -177,8 +185,8 @@ impl<'u> Sentinels<'u> {
         })
     }
 
-    /// Asks the Sentinels in turn, until one names a server that is the primary. That server's error says more than a
-    /// Sentinel's, so it is preferred.
+    /// Asks each Sentinel for the primary, and connects to the first server that really is one. If all attempts fail,
+    /// an error from a named server is preferred to one from a Sentinel, because it says more.
     async fn connect(&self, config: &AsyncConnectionConfig) -> Result<MultiplexedConnection, BoxError> {
         let mut sentinel_error = None;
         let mut primary_error = None;
@@ -196,7 +204,8 @@ impl<'u> Sentinels<'u> {
             .unwrap_or_else(|| "the URL has no Sentinel".into()))
     }
 
-    /// Uses the client's short timeouts, so that a silent Sentinel leaves time for the others.
+    /// Asks one Sentinel for the primary's address, and returns a client for that address. This keeps the client's
+    /// short default timeouts, so that a silent Sentinel leaves time to ask the others.
     async fn ask(&self, sentinel: &Client) -> Result<Client, BoxError> {
         let Self {
             name,
@@ -212,6 +221,7 @@ impl<'u> Sentinels<'u> {
             .iter()
             .find(|primary| primary.get("name").is_some_and(|found| found == name));
         let primary = primary.ok_or_else(|| format!("the name `{name}` was not found by the Sentinel"))?;
+
         let field = |key: &str| primary.get(key).map_or("", String::as_str);
         if field("flags")
             .split(',')
@@ -219,6 +229,7 @@ impl<'u> Sentinels<'u> {
         {
             return Err(format!("the Sentinel reports that the primary `{name}` is down").into());
         }
+
         let address = match field("ip") {
             ip if ip.contains(':') => format!("[{ip}]:{}", field("port")),
             host => format!("{host}:{}", field("port")),

@@ -34,15 +34,15 @@ use crate::error::Error;
 ///
 /// For a broker of your own, implement [`CustomBroker`](crate::custom::CustomBroker), which gives you this trait.
 pub trait Broker: std::any::Any + Send + Sync + 'static {
-    /// Declares or checks the topology, and starts to receive.
+    /// Declares the queue or checks that it exists, and opens a session that receives from it.
     #[doc(hidden)]
     fn connect(&self, options: SessionOptions) -> BoxFuture<'_, Result<Box<dyn Session>, Error>>;
 
-    /// Asks the broker what bounds redelivery.
+    /// Asks the broker for the settings that limit redelivery, which the doctor compares with the handlers.
     #[doc(hidden)]
     fn examine(&self) -> BoxFuture<'_, Result<RedeliveryInfo, Error>>;
 
-    /// What identifies and orders the broker's messages.
+    /// Returns which kinds of id and order the broker's messages have.
     #[doc(hidden)]
     fn capabilities(&self) -> Capabilities;
 }
@@ -54,32 +54,39 @@ pub(crate) const INBOX: &str = "idem_inbox";
 pub struct Capabilities {
     /// The broker's name as OpenTelemetry's `messaging.system`.
     pub(crate) system: &'static str,
-    /// Tells the consumer's queue from others on the same kind of broker. Replicas have to agree on it, so it has no address.
+    /// Distinguishes the consumer's queue from other queues on the same kind of broker. It leaves out the server's
+    /// address, because all replicas must report the same value.
     pub(crate) queue: String,
+    /// Whether messages can have an id that the producer set, for `Id::Producer`.
     pub(crate) producer_id: bool,
+    /// Whether messages have a unique position in the broker, for `Id::Position`.
     pub(crate) position: bool,
-    /// Whether the broker's users expect messages with the same key in order.
+    /// Whether the broker keeps messages with the same key in order, which makes `Order::Key` the default.
     pub(crate) order: bool,
 }
 
 /// What the loop gives a broker for a new session.
 pub struct SessionOptions {
-    /// How many messages the loop can work on at once. A session bounds the unsettled ones, at no less than this.
+    /// How many messages the loop can work on at once. A session must limit its unsettled messages, but should allow at
+    /// least this many.
     pub(crate) capacity: usize,
-    /// Whether the consumer has an order, so that no message may arrive before an unsettled one that is ahead of it.
+    /// Whether the consumer has an order. If so, the session must not deliver a message while an earlier one is
+    /// unsettled elsewhere.
     pub(crate) is_ordered: bool,
     /// Cancelled when the session is about to close, or has failed.
     pub(crate) cancelled: CancellationToken,
+    /// Bounds the total size of the unsettled messages.
     pub(crate) budget: Budget,
-    /// For how long messages may wait without moving before the health is false.
+    /// How long messages may wait without progress before the consumer is unhealthy.
     pub(crate) stall_after: Duration,
-    /// For how long the inbox reserves a row.
+    /// How long the inbox leases a row to this session. Other brokers ignore it.
     pub(crate) lease: Duration,
     pub(crate) status: Arc<Status>,
 }
 
 impl SessionOptions {
-    /// How many unsettled messages a session may have: what the user has chosen, or else what keeps the loop busy.
+    /// Returns how many unsettled messages a session may have: the user's `chosen` number, or by default eight times
+    /// the loop's capacity, up to 2,000.
     pub(crate) fn prefetch(&self, chosen: Option<u16>) -> u16 {
         let default = u16::try_from(self.capacity.saturating_mul(8)).unwrap_or(u16::MAX);
         chosen.unwrap_or(default.min(2000)).max(1)
@@ -92,13 +99,16 @@ pub trait Session: Send {
     /// Returns the next message. An error ends the session. The future must be safe to cancel.
     fn next(&mut self) -> BoxFuture<'_, Result<Incoming, Error>>;
 
-    /// Asks the broker how many messages it has for this session: ready, and neither delayed nor another consumer's to
-    /// take. Any positive number will do for "some". The loop asks, with a deadline, when nothing has arrived for a
-    /// while. An error ends the session, so this also finds a dead connection and a missing queue.
+    /// Asks the broker how many messages are ready for this session, not counting those that are delayed or meant for
+    /// another consumer. A broker without an exact count may return any positive number for "some".
+    ///
+    /// The loop calls this, with a timeout, when nothing has arrived for a while. An error ends the session, so the
+    /// call also detects a dead connection and a missing queue.
     fn backlog(&self) -> BoxFuture<'static, Result<u64, Error>>;
 
-    /// How many more messages the broker has, but may not deliver yet. They count as backlog for operators, but a new
-    /// session would not get them either, so the session itself has to tell the health if they wait for too long.
+    /// Returns how many messages the broker has but may not deliver yet, such as Kafka records behind an open
+    /// transaction. They count in the backlog that operators see. Reconnecting would not release them, so the session
+    /// itself must report a stall if they wait too long.
     fn withheld(&self) -> u64 {
         0
     }
@@ -113,30 +123,33 @@ pub struct Incoming {
     pub(crate) headers: Vec<(String, Vec<u8>)>,
     pub(crate) producer_id: Option<Vec<u8>>,
     pub(crate) position: Option<String>,
-    /// What the broker partitions or routes by.
+    /// The key that the broker partitions or routes by, for `Order::Key`.
     pub(crate) key: Option<Vec<u8>>,
     pub(crate) origin: Origin,
-    /// One more than the message's known failures.
+    /// The number of this attempt: the message's known failures, plus one.
     pub(crate) attempt: u32,
     pub(crate) is_redelivered: bool,
     pub(crate) sent: SystemTime,
-    /// Cancelled when the message must not start any more. The broker then has to deliver it again, together with every
-    /// unsettled message behind it, which would otherwise overtake it.
+    /// Cancelled when the message may no longer start. The broker must then redeliver it, along with every later
+    /// unsettled message, so that none overtakes it.
     pub(crate) cancelled: CancellationToken,
+    /// Counts the message's bytes against the budget until it is dropped.
     pub(crate) reservation: Reservation,
     pub(crate) handle: Box<dyn Settle>,
 }
 
-/// What else the broker says about a message. None of it may come from a header that a producer can set.
+/// The broker's metadata about a message. None of it may come from a header that a producer can set.
 #[derive(Default)]
 pub(crate) struct Origin {
     /// The topic, subject, routing key, queue or stream.
     pub(crate) topic: Vec<u8>,
     pub(crate) time: Option<SystemTime>,
+    /// Whether the message is a Kafka record without a value.
     pub(crate) is_tombstone: bool,
     /// The name of the payload's field, if a Redis entry lacks that field.
     pub(crate) missing_field: Option<String>,
-    /// For a copy that has waited in the inbox, the consumer of its handler. Its headers have its origin and its id.
+    /// Set if the message is a copy that waited in the inbox for one handler, to that handler's consumer name. A copy's
+    /// headers already contain its origin and its id.
     pub(crate) copy_for: Option<String>,
 }
 
@@ -150,13 +163,13 @@ impl Origin {
     }
 }
 
-/// How to tell the broker about one delivery.
+/// Settles one delivery with the broker: acknowledges it, postpones it, or forwards it as a dead letter.
 pub(crate) trait Settle: Send + Sync {
     /// Lets the broker forget the message. Returns `false` if the acknowledgement is known to be lost.
     fn acknowledge(&self) -> BoxFuture<'_, bool>;
 
-    /// Has the message delivered again after a delay, as this attempt. After `Ok(false)` or an error, the loop holds
-    /// the message instead.
+    /// Asks the broker to redeliver the message after a delay, with the given attempt number. After `Ok(false)` or an
+    /// error, the message waits in the process instead.
     fn postpone<'a>(
         &'a self,
         _received: &'a Received,
@@ -166,11 +179,12 @@ pub(crate) trait Settle: Send + Sync {
         Box::pin(async { Ok(false) })
     }
 
-    /// Gives a waiting copy back to the inbox. No other broker delivers such copies.
+    /// Returns a handler's copy of a message to the inbox, to wait there again. Only the inbox delivers such copies, so
+    /// other brokers keep this default.
     fn wait_again(&self, _wait: Wait, _error: Option<&str>) {}
 
-    /// Copies a dead letter to the broker's dead-letter queue, if the table does not have it or the user wants copies. `Ok`
-    /// means that the letter is kept somewhere, so the message may be acknowledged.
+    /// Copies a dead letter to the broker's dead-letter queue, if the letter is not in the table or the user asked for
+    /// copies. `Ok` means that the letter is stored somewhere, so the message may be acknowledged.
     fn forward<'a>(&'a self, letter: Letter<'a>) -> BoxFuture<'a, Result<(), Error>>;
 }
 
@@ -184,17 +198,18 @@ pub(crate) struct Letter<'a> {
 }
 
 impl Letter<'_> {
-    /// The header that has the reason.
+    /// The name of the header that says why the message was dead-lettered.
     pub(crate) const REASON: &'static str = "idem-reason";
 
-    /// The result of `forward` on a broker that has no route for dead letters. `call` is how the user gives it one.
+    /// Implements `forward` for a broker with no dead-letter queue configured: succeeds only if the table has the
+    /// letter. The error suggests `call`, the builder method that configures such a queue.
     pub(crate) fn without_route(self, call: &str) -> Result<(), Error> {
         self.require_stored(&format!(
             "a dead letter is too large for the table, and is held; call `{call}`"
         ))
     }
 
-    /// Fails with this text unless the table has the letter.
+    /// Returns `error` as a settings error, unless the letter is stored in the table.
     pub(crate) fn require_stored(self, error: &str) -> Result<(), Error> {
         if self.is_stored {
             Ok(())

@@ -38,13 +38,45 @@ use crate::message::Message;
 use crate::message::id::{Id, Order};
 use crate::message::reader::Reader;
 
-/// The loop that takes messages from a broker to a handler, and each verdict back.
+/// Receives messages from a broker, calls your code for each, and then acknowledges, retries or dead-letters it.
+///
+/// Create a consumer with [`new`](Self::new), and start it with [`run`](Self::run). To route messages to several
+/// handlers, give it to a `Service` instead.
+///
+/// # Examples
+///
+/// This works with any [`Broker`], such as `idem::rabbitmq::Queue` or `idem::kafka::Topic`:
+///
+/// ```no_run
+/// use idem::consumer::{Broker, Consumer, Error, Id};
+/// use sqlx::{PgConnection, PgPool};
+///
+/// #[idem::idempotent(key = "id", consumer = "billing", attempts = 5)]
+/// async fn book(tx: &mut PgConnection, id: &str, amount: i64) -> anyhow::Result<()> {
+///     sqlx::query("INSERT INTO payments (amount) VALUES ($1)").bind(amount).execute(tx).await?;
+///     Ok(())
+/// }
+///
+/// async fn consume(pool: &PgPool, queue: impl Broker) -> Result<(), Error> {
+///     Consumer::new("billing", queue, Id::Header("id"))
+///         .run(pool, tokio::signal::ctrl_c(), async |message| {
+///             book(message.source(), message.id(), message.json()?).await
+///         })
+///         .await
+/// }
+/// ```
+///
+/// # Failures
+///
+/// An error of the handler does not end the consumer. The message is retried, and becomes a dead letter when its
+/// attempts are used up or the error is permanent. A lost connection is reopened. [`Control::health`] reports what is
+/// stuck.
 ///
 /// # Waits
 ///
-/// A failed message waits at the broker, if that can deliver it later and its delivery limit allows it. A wait that is
-/// no attempt, such as for an effect, stays in the process unless it lasts ten seconds or more, because the broker
-/// counts each return. On Kafka and under an [`Order`], a failed message waits in the process.
+/// A failed message waits at the broker, if the broker can deliver it later and its delivery limit allows that. A wait
+/// that does not count as an attempt, such as for an effect, stays in the process unless it lasts ten seconds or more,
+/// because the broker counts each redelivery. On Kafka and under an [`Order`], a failed message waits in the process.
 ///
 /// # Outages
 ///
@@ -52,15 +84,16 @@ use crate::message::reader::Reader;
 /// the broker from sending more, and tries again after a pause of 1 to 30 seconds. The first success ends the pause.
 /// Only a message whose error asks for more than 70 seconds goes back to the broker.
 ///
-/// If an outage is only suspected, new messages are the probes that tell it from poison. Messages that fail again go
-/// back to the broker a few times to make room, for twice as long as they were held and at most five minutes.
+/// If an outage is only suspected, the loop tries new messages to tell an outage from poison messages. To make room for
+/// them, messages that fail again go back to the broker a few times, for twice as long as they were held and at most
+/// five minutes.
 ///
 /// An outage together with crashes can make a dead letter: the broker counts what a process holds when it dies, and a
 /// start that was recorded may count as a crash.
 ///
-/// A handler may take any time. While its transaction is open, the loop looks for it every ten seconds over a new
-/// connection, and tries the message again if the transaction or its server is gone. The library's own statements get
-/// about twenty seconds.
+/// A handler may take any time. While its transaction is open, the loop checks every ten seconds, over a new
+/// connection, that the transaction still exists. If the transaction or its server is gone, the message is tried again.
+/// The library's own statements time out after about twenty seconds.
 ///
 /// # Dead letters
 ///
@@ -80,9 +113,10 @@ pub struct Consumer {
     pub(crate) grace: Option<Duration>,
     max_bytes: usize,
     pub(crate) timeout: Option<Duration>,
-    rate: Option<(u32, Duration)>,
+    rate: Option<Rate>,
     stall_after: Duration,
     pub(crate) status: Arc<Status>,
+    /// Whether the user called `policy`, so that `wait_in_inbox` must not replace the policy.
     has_own_policy: bool,
     #[cfg(feature = "service")]
     pub(crate) waiting: Option<Waiting>,
@@ -90,9 +124,20 @@ pub struct Consumer {
     pub(crate) inbox_pool: Option<usize>,
 }
 
+/// At most this many deliveries start in each period.
+#[derive(Clone, Copy)]
+struct Rate {
+    deliveries: u32,
+    period: Duration,
+}
+
 impl Consumer {
-    /// A consumer of this queue or topic. Its name is the handler's `consumer`. The loop stores its own dead letters
-    /// under that name, and they can be replayed to handlers of any name.
+    /// Creates a consumer of this queue or topic. `id` says where each message's id is found. Nothing connects until
+    /// the consumer runs.
+    ///
+    /// Pass the handler's `consumer` as `name`. The loop stores its own dead letters under that name, and they can be
+    /// replayed to handlers of any name.
+    ///
     /// With the feature `metrics`, install the recorder first, unless a service runs the consumer.
     pub fn new(name: impl Into<String>, broker: impl Broker, id: Id) -> Self {
         let capabilities = broker.capabilities();
@@ -115,32 +160,36 @@ impl Consumer {
         }
     }
 
-    /// Which messages run one after the other. Default: by key on Kafka, on a FIFO queue of SQS and in the inbox,
+    /// Sets which messages run one after the other. Default: by key on Kafka, on a FIFO queue of SQS and in the inbox,
     /// otherwise [`Order::Any`].
     pub fn order(mut self, order: Order) -> Self {
         self.reader.order = order;
         self
     }
 
-    /// How many deliveries, or batches, run at once. Default: the size of the pool, less a reserve for its other
-    /// users: a fifth, and at least two connections of five or more, or one of three or four. The default does not count
-    /// up to 127 times as many that wait for a group under `coalesce`. A limit that you set counts those too.
+    /// Sets how many deliveries, or batches, run at once.
     ///
-    /// Give consumers that share a pool the same limit. One above the pool's size only pays if handlers call effects,
-    /// which hold no connection meanwhile. The pool then bounds the transactions, and each effect's
-    /// `Provider::concurrency` its calls.
+    /// The default is the size of the pool, less a reserve for its other users. The reserve is a fifth of the pool, but
+    /// at least two connections in a pool of five or more, and one in a pool of three or four. Under `coalesce`, up to
+    /// 127 times as many deliveries may also wait for a group, which the default does not count. A limit that you set
+    /// counts those too.
     ///
-    /// Messages that have failed before take at most half of the places. So do those that the broker has redelivered, until as
-    /// many of them have succeeded as there are places, with no failure in between.
+    /// Give consumers that share a pool the same limit. A limit above the pool's size only helps if handlers call
+    /// effects, which hold no connection during the call. The pool then bounds the transactions, and each effect's
+    /// `Provider::concurrency` bounds its calls.
+    ///
+    /// Messages that failed before take at most half of the limit. So do redelivered messages, until as many of them as
+    /// the limit have succeeded in a row.
     pub fn limit(mut self, limit: &Limit) -> Self {
         self.limit = Some(limit.clone());
         self
     }
 
-    /// The delays between attempts, and what counts as an outage. Default: [`Policy::new`], or [`Policy::patient`] with an inbox.
+    /// Sets the delays between attempts, and what counts as an outage. Default: [`Policy::new`], or [`Policy::patient`]
+    /// with an inbox.
     ///
-    /// With an inbox, any policy retries a missing row, and treats a missing table or column as an outage. To change that,
-    /// give it a [rule](Policy::on) for `sqlx::Error`.
+    /// With an inbox, any policy retries a missing row, and treats a missing table or column as an outage. To change
+    /// that, give it a [rule](Policy::on) for `sqlx::Error`.
     pub fn policy(mut self, policy: &Policy) -> Self {
         self.policy = policy.clone();
         self.has_own_policy = true;
@@ -151,9 +200,9 @@ impl Consumer {
         self
     }
 
-    /// Lets a message that has to wait for a second or more do so in the service's database. The service stores a copy
-    /// for each handler that is not done, and acknowledges the message. So an outage pauses only the handler that has met
-    /// it, and uses up neither the prefetch nor the broker's delivery limit.
+    /// Lets a message that has to wait for a second or more wait in the service's database. The service stores a copy
+    /// for each handler that is not done, and acknowledges the message. So an outage pauses only the handler that it
+    /// affects, and uses up neither the prefetch nor the broker's delivery limit.
     ///
     /// A message that succeeds writes nothing there. Under an [`Order`], each message first asks the inbox whether an
     /// earlier one of its key waits, and then queues behind it. That keeps the order for each handler, but one
@@ -177,7 +226,8 @@ impl Consumer {
 
     /// How long running deliveries get to finish at a shutdown or a pause, before they are cancelled and rolled back.
     /// The connection is closed in what is left of this time, or in two more seconds. Meanwhile, no effect is called
-    /// whose provider's timeout exceeds the time that is left. Default: 20 seconds, or in a service that service's grace.
+    /// whose provider's timeout exceeds the time that is left. Default: 20 seconds, or in a service that service's
+    /// grace.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = Some(grace);
         self
@@ -199,18 +249,32 @@ impl Consumer {
     /// Starts at most this many deliveries in each period, evenly spaced. Further attempts and dead letters count too,
     /// and each process has its own rate. Default: no limit.
     pub fn rate(mut self, deliveries: u32, period: Duration) -> Self {
-        self.rate = Some((deliveries, period));
+        self.rate = Some(Rate { deliveries, period });
         self
     }
 
-    /// For how long messages may wait while nothing is settled, before the [health](Control::health) is false. Keep it
-    /// above the duration of the slowest delivery. Default: a minute.
+    /// Sets how long messages may wait while none is settled, before the consumer is [unhealthy](Control::health). Keep
+    /// it above the duration of the slowest delivery. Default: a minute.
     pub fn stall_after(mut self, time: Duration) -> Self {
         self.stall_after = time;
         self
     }
 
-    /// A handle to pause and resume the consumer, and to check its health.
+    /// Returns a handle that pauses and resumes the consumer, and reports its health. Get it before [`run`](Self::run),
+    /// which takes the consumer by value.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use idem::consumer::testing::InMemory;
+    /// use idem::consumer::{Consumer, Id};
+    ///
+    /// let consumer = Consumer::new("billing", InMemory::new(), Id::Producer);
+    /// let control = consumer.control();
+    ///
+    /// // A consumer is unhealthy until it runs.
+    /// assert!(!control.health().is_healthy());
+    /// ```
     #[must_use]
     pub fn control(&self) -> Control {
         Control(Arc::clone(&self.status))
@@ -229,7 +293,7 @@ impl Consumer {
         let name = &self.status.consumer;
         let own: Vec<_> = handlers().filter(|handler| handler.consumer == name).collect();
         let mut info = examine(&*self.broker, &self.reader.order).await?;
-        info.losses.extend(hazards::of_settings(name, &self.reader));
+        info.losses.extend(hazards::check_settings(name, &self.reader));
         Ok(doctor::findings(name, &own, 0, &self.policy, &info))
     }
 
@@ -240,6 +304,34 @@ impl Consumer {
     ///
     /// Give the handlers `attempts`. Without it, `Policy::attempts` is the limit, a restart may forget the count, and a
     /// message that kills its process is never given up. Such a program also has to call `DeadLetters::migrate`.
+    ///
+    /// # Examples
+    ///
+    /// This consumes until Ctrl-C, and cancels any call that takes more than 30 seconds:
+    ///
+    /// ```no_run
+    /// use std::time::Duration;
+    ///
+    /// use idem::consumer::{Broker, Consumer, Error, Id};
+    /// use sqlx::{PgConnection, PgPool};
+    ///
+    /// #[idem::idempotent(key = "id", consumer = "billing", attempts = 5)]
+    /// async fn book(tx: &mut PgConnection, id: &str, amount: i64) -> anyhow::Result<()> {
+    ///     sqlx::query("INSERT INTO payments (amount) VALUES ($1)").bind(amount).execute(tx).await?;
+    ///     Ok(())
+    /// }
+    ///
+    /// async fn consume(pool: &PgPool, queue: impl Broker) -> Result<(), Error> {
+    ///     let consumer = Consumer::new("billing", queue, Id::Header("id")).timeout(Duration::from_secs(30));
+    ///     let stop = tokio::signal::ctrl_c();
+    ///     consumer
+    ///         .run(pool, stop, async |message| {
+    ///             let amount: i64 = message.json()?;
+    ///             book(message.source(), message.id(), amount).await
+    ///         })
+    ///         .await
+    /// }
+    /// ```
     ///
     /// # Errors
     ///
@@ -255,7 +347,9 @@ impl Consumer {
     {
         let handler = handler::of_closure(handler, self.timeout);
         let mut limit = self.limit_for(pool);
-        if self.limit.is_none() && handlers().any(|it| it.coalesces && it.consumer == self.status.consumer) {
+        if self.limit.is_none()
+            && handlers().any(|registered| registered.coalesces && registered.consumer == self.status.consumer)
+        {
             limit = limit.with_groups();
         }
         self.serve(pool, stop, handler, limit).await
@@ -263,10 +357,11 @@ impl Consumer {
 
     /// Like [`run`](Self::run), for a handler with `each`. The closure gets up to `size` messages that are ready, and
     /// has to pass on all of them, in their order. If a batch fails, [`idem::batch`](idem::batch()) delivers its
-    /// messages one by one. If the handler has `attempts`, pass it the [`source`](Message::source) of the closure's first
-    /// message. Otherwise a message that kills the process never becomes a dead letter.
+    /// messages one by one. If the handler has `attempts`, pass it the [`source`](Message::source) of the closure's
+    /// first message. Otherwise a message that kills the process never becomes a dead letter.
     ///
-    /// A batch is whatever is ready when a place is free, so it adds no delay.
+    /// A batch starts as soon as the [`limit`](Self::limit) allows, with the messages that are ready by then, so
+    /// batching adds no delay.
     ///
     /// # Errors
     ///
@@ -286,13 +381,15 @@ impl Consumer {
         E: From<idem::Error> + AsError<Kind> + Send + 'static,
         Kind: 'static,
     {
-        let (limit, size) = (self.limit_for(pool), size.max(1));
-        // One more batch gathers while the others run.
+        let limit = self.limit_for(pool);
+        let size = size.max(1);
+        // Admit enough messages for every running batch, plus one batch that fills up meanwhile.
         let messages = Limit::new(size.saturating_mul(limit.size + 1));
         let handler = handler::batched(handler, size, limit, self.timeout);
         self.serve(pool, stop, handler, messages).await
     }
 
+    /// Checks the settings and the database, and then runs the loop until `stop` completes.
     async fn serve<DB: Backend>(
         self,
         pool: &Pool<DB>,
@@ -306,8 +403,11 @@ impl Consumer {
                 "only a service lets messages wait in an inbox; add routes with `on`, and call `Service::consume`";
             return Err(Error::Settings(what.to_owned()));
         }
+
         let workers = Workers::new(pool, share(pool, None));
-        let (runner, mut stop) = (self.runner(workers, always(handler), limit)?, std::pin::pin!(stop));
+        let runner = self.runner(workers, always(handler), limit)?;
+        let mut stop = std::pin::pin!(stop);
+
         // Only a missing table is fatal. Any other error is an outage, which the deliveries will wait for.
         let probed = tokio::select! {
             probed = probe(&runner) => probed,
@@ -328,12 +428,13 @@ impl Consumer {
     ) -> Result<Runner<DB>, Error> {
         self.reader.check(&self.broker.capabilities())?;
         self.status
-            .warn(hazards::of_settings(&self.status.consumer, &self.reader));
+            .warn(hazards::check_settings(&self.status.consumer, &self.reader));
         let spacing = self.spacing()?;
         #[cfg(feature = "service")]
         let lease = self.waiting.unwrap_or_default().lease;
         #[cfg(not(feature = "service"))]
         let lease = Duration::ZERO;
+
         let settlement = Settlement {
             status: self.status,
             letters: Box::new(DeadLetters::new(workers.pool())),
@@ -362,21 +463,29 @@ impl Consumer {
         })
     }
 
-    /// The least time between two deliveries, if there is a rate.
+    /// Validates the timeout and the rate. Returns the least time between the starts of two deliveries, or `None`
+    /// without a rate.
     fn spacing(&self) -> Result<Option<Duration>, Error> {
-        let wrong = match (self.rate, self.timeout) {
-            (_, Some(Duration::ZERO)) => "a `timeout` of zero would cancel every delivery; give a longer one",
-            (Some((0, _)), _) => {
-                "a `rate` of no deliveries would never start one; call `pause()` on the control instead"
-            }
-            (Some((_, period)), _) if period > Duration::from_hours(24 * 366) => {
-                "the period of a `rate` can be at most a year; give a shorter one"
-            }
-            (rate, _) => return Ok(rate.map(|(deliveries, period)| period / deliveries)),
+        if self.timeout == Some(Duration::ZERO) {
+            let what = "a `timeout` of zero would cancel every delivery; give a longer one";
+            return Err(Error::Settings(what.to_owned()));
+        }
+
+        let Some(Rate { deliveries, period }) = self.rate else {
+            return Ok(None);
         };
-        Err(Error::Settings(wrong.to_owned()))
+        if deliveries == 0 {
+            let what = "a `rate` of no deliveries would never start one; call `pause()` on the control instead";
+            return Err(Error::Settings(what.to_owned()));
+        }
+        if period > Duration::from_hours(24 * 366) {
+            let what = "the period of a `rate` can be at most a year; give a shorter one";
+            return Err(Error::Settings(what.to_owned()));
+        }
+        Ok(Some(period / deliveries))
     }
 
+    /// Returns the user's limit, or the default one for the pool's size.
     fn limit_for<DB: Backend>(&self, pool: &Pool<DB>) -> Limit {
         self.limit
             .clone()
@@ -384,14 +493,16 @@ impl Consumer {
     }
 }
 
-/// How many of the pool's connections deliveries may hold, beside this reserve or the default one.
+/// Returns how many of the pool's connections deliveries may hold, which is at least one. `reserve` connections are
+/// left for the rest of the program: by default a fifth of the pool, and at least two if it has five or more.
 pub(crate) fn share<DB: Backend>(pool: &Pool<DB>, reserve: Option<u32>) -> u32 {
     let size = pool.options().get_max_connections();
     let default = (size.saturating_sub(1) / 2).min(2).max(size / 5);
     size.saturating_sub(reserve.unwrap_or(default)).max(1)
 }
 
-/// A number that all clones of a pool share, while one of them exists.
+/// Returns a number that identifies the pool. All its clones have the same number, which is unique for as long as the
+/// pool exists.
 pub(crate) fn address<DB: Backend>(pool: &Pool<DB>) -> usize {
     std::ptr::from_ref(pool.options()).addr()
 }
@@ -403,11 +514,12 @@ async fn probe<DB: Backend>(runner: &Runner<DB>) -> Result<(), Error> {
     } = &*runner.shared;
     settlement.probe_database().await?;
     workers.watchdog().note_server().await;
-    // Only a warning, because the closure may deliver to `Unprepared`.
+    // A pooler that breaks prepared statements only gets a warning, because the closure may use the source
+    // `Unprepared`, which works behind it.
     let pooler = idem::doctor::unsafe_pooler(workers.pool()).await;
     settlement
         .status
-        .warn(pooler.map(|it| Finding::warning(it.check, it.what, &it.remedy)));
+        .warn(pooler.map(|found| Finding::warning(found.check, found.what, &found.remedy)));
     Ok(())
 }
 

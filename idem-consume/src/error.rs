@@ -35,7 +35,8 @@ pub enum Error {
     Database(#[source] idem::Error),
 }
 
-/// Ends a session that only needs to be replaced, for example by one with other settings. The loop counts no failure.
+/// The error with which a session asks to be replaced, for example to change its prefetch. The loop reconnects at once,
+/// and counts no failure.
 #[derive(Debug, thiserror::Error)]
 #[error("that needs a new session")]
 pub(crate) struct Resubscribe;
@@ -51,7 +52,7 @@ impl Error {
         Self::Database(idem::Error::Database { step, source })
     }
 
-    /// Wraps a client's error in `map_err`, so that it reads "cannot ACTION".
+    /// Returns a function for `map_err` that wraps a broker client's error in one that reads "cannot ACTION".
     pub(crate) fn cannot<E>(action: impl Into<String>) -> impl FnOnce(E) -> Self
     where
         E: Into<Box<dyn StdError + Send + Sync>>,

@@ -1,6 +1,7 @@
 //! Gathers the requests of many tasks into few calls.
 //!
-//! A batch is whatever has gathered by the time that the limit has room for it, so no request waits for a batch to fill.
+//! A batch starts as soon as the concurrency limit allows, with the requests that are queued by then. So no request
+//! waits for a batch to fill.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -10,8 +11,10 @@ use tokio::sync::oneshot;
 
 use crate::delivery::admission::Limit;
 
-/// A request always goes into a batch that begins after it was made. Each batch has a task of its own, so a caller that gives
-/// up does not cancel the others' requests.
+/// Queues requests of type `T`, runs them in batches, and gives each caller its answer of type `R`.
+///
+/// A request always goes into a batch that begins after it was made. Each batch runs in its own task, so a caller that
+/// gives up does not cancel the other requests.
 pub(crate) struct Gatherer<T, R> {
     limit: Limit,
     bounds: Bounds<T>,
@@ -30,19 +33,21 @@ pub(crate) struct Bounds<T> {
 
 struct Queue<T, R> {
     waiting: VecDeque<(T, oneshot::Sender<R>)>,
-    /// Alive for as long as a task is starting batches. A flag would stay set if that task's runtime were shut down.
+    /// Points to a token that the collector task holds while it is starting batches. A plain flag would stay set
+    /// forever if that task's runtime were shut down.
     collector: Weak<()>,
 }
 
-/// Those who wait for a batch, in the order of its requests.
+/// The reply channels of a batch, in the order of its requests.
 pub(crate) struct Callers<R>(Vec<oneshot::Sender<R>>);
 
 impl<R> Callers<R> {
-    /// Completes once none of them waits any more.
+    /// Completes once every caller has dropped its receiver.
     pub(crate) async fn gone(&mut self) {
         join_all(self.0.iter_mut().map(oneshot::Sender::closed)).await;
     }
 
+    /// Sends each caller its answer. `answers` must be in the order of the requests.
     pub(crate) fn answer(self, answers: impl IntoIterator<Item = R>) {
         for (caller, answer) in self.0.into_iter().zip(answers) {
             caller.send(answer).ok();
@@ -51,7 +56,7 @@ impl<R> Callers<R> {
 }
 
 impl<T: Send + 'static, R: Send + 'static> Gatherer<T, R> {
-    /// `limit` bounds how many batches run at once.
+    /// Creates a gatherer that calls `run` for each batch. `limit` bounds how many batches run at once.
     pub(crate) fn new<F>(
         limit: Limit,
         bounds: Bounds<T>,
@@ -100,7 +105,8 @@ impl<T: Send + 'static, R: Send + 'static> Gatherer<T, R> {
         }
     }
 
-    /// If no request waits, this also ends the collector's duty, so that the next request starts another.
+    /// Takes the next batch from the queue. If no request waits, this returns `None` and clears `collector` under the
+    /// same lock, so that the next request spawns a new collector task.
     fn next_batch(&self) -> Option<(Vec<T>, Callers<R>)> {
         let mut queue = self.queue();
         let mut requests = Vec::new();
@@ -120,6 +126,7 @@ impl<T: Send + 'static, R: Send + 'static> Gatherer<T, R> {
             requests.push(request);
             callers.push(caller);
         }
+
         if requests.is_empty() {
             queue.collector = Weak::new();
             return None;
@@ -160,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gatherer_outlives_the_runtime_of_its_first_request() -> std::io::Result<()> {
+    fn a_gatherer_still_answers_after_the_runtime_of_its_first_request_was_dropped() -> std::io::Result<()> {
         let gatherer = echo();
         let runtime = || {
             tokio::runtime::Builder::new_current_thread()

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Takes a level, a message, and the names of the variables that become its fields.
+/// Logs an event through `tracing`, or to stderr if no subscriber would show it. Takes a level, a message, and the
+/// variables that become the event's fields under their own names.
 macro_rules! announce {
     ($level:ident, $message:literal $(, $field:ident)*) => {{
         #[cfg(feature = "tracing")]
@@ -30,7 +31,8 @@ pub(crate) fn to_stderr(text: &dyn std::fmt::Display) {
     writeln!(std::io::stderr(), "idem: {text}").ok();
 }
 
-/// The start of a text that may quote a message, unless the program hides such data from its logs.
+/// Prepares text that may quote a message for the log: returns its first 1,000 bytes, or `(hidden)` if the program
+/// keeps such data out of its logs.
 pub(crate) fn shown(text: &str) -> &str {
     #[cfg(feature = "tracing")]
     if !idem::observe::shows_keys() {
@@ -39,7 +41,8 @@ pub(crate) fn shown(text: &str) -> &str {
     &text[..text.floor_char_boundary(1000)]
 }
 
-/// A loop's own error, which rarely quotes a message. So it is only left out if the program hides all data.
+/// Prepares one of the loop's own errors for the log. Such errors rarely quote a message, so they are hidden only if
+/// the program hides all data.
 #[cfg(feature = "tracing")]
 pub(crate) fn loop_error(text: &str) -> &str {
     if idem::observe::hides_data() { "(hidden)" } else { text }
@@ -70,10 +73,12 @@ struct Allowance {
 }
 
 impl FailureLog {
-    /// `next` says what happens to the message.
+    /// Logs a failed attempt as a warning, unless the rate limit is reached. `next` says what happens to the message
+    /// now.
     pub(crate) fn write(&self, consumer: &str, id: &str, error: &str, next: &str) {
         if let Some(omitted) = self.retries.admit() {
-            let [id, error] = [id, error].map(shown);
+            let id = shown(id);
+            let error = shown(error);
             announce!(WARN, "a message has failed", consumer, id, error, next, omitted);
         }
     }
@@ -82,7 +87,8 @@ impl FailureLog {
     pub(crate) fn write_letter(&self, consumer: &str, id: &str, error: &str, next: &str, letter: Option<i64>) {
         if let Some(omitted) = self.letters.admit() {
             let show = show_command(consumer, id, letter);
-            let [id, error] = [id, error].map(shown);
+            let id = shown(id);
+            let error = shown(error);
             announce!(ERROR, "a message has failed", consumer, id, error, next, show, omitted);
         }
     }
@@ -101,8 +107,8 @@ fn show_command(consumer: &str, id: &str, letter: Option<i64>) -> String {
     command
 }
 
-/// An option that is safe to paste into a shell. It is left out if the log would escape its value, which a producer may
-/// have chosen.
+/// Formats `--option=value` so that it is safe to paste into a shell. Returns `None` if the value is empty or has
+/// characters that the log would escape, since a producer may have chosen it.
 fn filter(option: &str, value: &str) -> Option<String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:/@".contains(c);
     let is_quotable = |c: char| c.escape_debug().len() == 1;

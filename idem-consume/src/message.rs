@@ -17,13 +17,13 @@ use idem::{Backend, Received};
 use sqlx::Pool;
 
 use crate::message::id::Id;
-use crate::message::reader::Opened;
+use crate::message::reader::OpenEnvelope;
 
 /// One delivery of a message. It derefs to its [`Received`], which has the payload, `json()`, the headers, the number
 /// of the attempt, and whether this is a redelivery.
 ///
-/// The key, topic, time and position are those that the broker reports, and are the same in a replay. They are `None` for a
-/// dead letter that was stored without them.
+/// The key, topic, time and position are those that the broker reports, and are the same in a replay. They are `None`
+/// for a dead letter that was stored without them.
 ///
 /// The loop keeps these values in headers that start with `idem-origin-`, and first removes all such headers that the
 /// producer has sent.
@@ -50,8 +50,8 @@ pub struct Message<DB: Backend> {
     pub(crate) id: Arc<str>,
     pub(crate) received: Received,
     pub(crate) workers: Workers<DB>,
-    /// What the envelope holds, if the loop has kept that.
-    pub(crate) opened: Option<Arc<Opened>>,
+    /// The content of the message's envelope, if the loop opened one and kept the result.
+    pub(crate) opened: Option<Arc<OpenEnvelope>>,
 }
 
 impl<DB: Backend> Message<DB> {
@@ -67,8 +67,8 @@ impl<DB: Backend> Message<DB> {
         Ok(Self::replayed(letter, id))
     }
 
-    /// Like [`of_letter`](Self::of_letter), but if the message had no id, this reads one from the dead letter. So a dead
-    /// letter can be replayed once the `Id` or the payload is corrected. Pass the `Id` that the consumer has now.
+    /// Like [`of_letter`](Self::of_letter), but if the message had no id, this reads one from the dead letter. So a
+    /// dead letter can be replayed once the `Id` or the payload is corrected. Pass the `Id` that the consumer has now.
     ///
     /// A dead letter that has an id keeps it, because handlers may have claimed the message under that id.
     ///
@@ -76,10 +76,12 @@ impl<DB: Backend> Message<DB> {
     ///
     /// [`LetterError::Decode`] if the message still has no id.
     pub fn of_letter_with(letter: &Replaying<DB>, id: &Id) -> Result<Self, idem::Error> {
-        Self::of_letter_or(letter, || id.read(letter.payload(), letter.headers()))
+        Self::from_letter_or(letter, || id.read(letter.payload(), letter.headers()))
     }
 
-    pub(crate) fn of_letter_or(
+    /// Returns the message in a dead letter, with the letter's stored id, or with the result of `read_id` if it has
+    /// none.
+    pub(crate) fn from_letter_or(
         letter: &Replaying<DB>,
         read_id: impl FnOnce() -> Result<String, String>,
     ) -> Result<Self, idem::Error> {

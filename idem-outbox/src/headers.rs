@@ -4,7 +4,8 @@ use std::borrow::Cow;
 
 use idem::outbox::Outgoing;
 
-/// An event's headers, and then its CloudEvents attributes under the prefix of the protocol's binding.
+/// Returns an event's headers, followed by its CloudEvents attributes. Each attribute's name gets `prefix`, which the
+/// CloudEvents binding for the protocol defines.
 #[cfg(any(feature = "rabbitmq", feature = "kafka", feature = "redis", feature = "sqs"))]
 pub(crate) fn all<'e>(event: &'e Outgoing, prefix: &'static str) -> impl Iterator<Item = (Cow<'e, str>, &'e str)> {
     let attributes = event.cloud_events();
@@ -15,7 +16,8 @@ pub(crate) fn all<'e>(event: &'e Outgoing, prefix: &'static str) -> impl Iterato
         .chain(attributes)
 }
 
-/// NATS has no content type of its own, and its binding allows only printable ASCII in an attribute:
+/// Returns an event's headers for NATS. A CloudEvent's content type becomes an attribute, because NATS has no field for
+/// it. Attribute values are percent-encoded, because the binding allows only printable ASCII:
 /// <https://github.com/cloudevents/spec/blob/main/cloudevents/bindings/nats-protocol-binding.md>
 #[cfg(feature = "nats")]
 pub(crate) fn for_nats(event: &Outgoing) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
@@ -32,8 +34,9 @@ pub(crate) fn for_nats(event: &Outgoing) -> impl Iterator<Item = (Cow<'_, str>, 
         .chain(attributes)
 }
 
-/// Only the first nine headers are sure to get their own attribute. So the headers that identify the event, its
-/// CloudEvents attributes and its trace come first, for receivers that cannot unpack the rest.
+/// Returns an event's headers for SQS, the most important first. Only the first nine are sure to get their own message
+/// attribute, and the rest are packed as JSON, which some receivers cannot unpack. So the event's identity, its
+/// CloudEvents attributes and its trace context come first.
 #[cfg(feature = "sqs")]
 pub(crate) fn for_sqs(event: &Outgoing) -> impl Iterator<Item = (Cow<'_, str>, &str)> {
     const FIRST: [&str; 10] = [

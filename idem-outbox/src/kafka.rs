@@ -15,11 +15,11 @@ use crate::headers;
 use crate::reconnecting::{Failure, Reconnecting};
 
 const DEFAULTS: [(&str, &str); 8] = [
-    // A key has one event in flight, so lingering limits its rate.
+    // The relay has only one event of each key in flight, so a long linger would limit a key's rate.
     ("linger.ms", "1"),
-    // The broker refuses a batch as a whole. With Java's default, a large event has a batch to itself.
+    // Use Java's default size, at which a large event gets its own batch. The broker refuses a batch as a whole.
     ("batch.size", "16384"),
-    // The broker decides what is too large.
+    // Raise the client's limit, so that the broker decides what is too large.
     ("message.max.bytes", "2000000"),
     // Partition as Java's producers do, so that a key keeps its partition if Debezium takes over.
     ("partitioner", "murmur2_random"),
@@ -31,8 +31,10 @@ const DEFAULTS: [(&str, &str); 8] = [
     ("topic.metadata.refresh.interval.ms", "10000"),
 ];
 
+/// The properties that users cannot override.
 const DURABLE: [(&str, &str); 2] = [("enable.idempotence", "true"), ("acks", "all")];
 
+/// The properties of the producer that sends each record in its own batch.
 const SINGLE: [(&str, &str); 1] = [("batch.num.messages", "1")];
 
 /// Produces to Kafka with an idempotent producer and `acks=all`. The event's key is the record's.
@@ -47,6 +49,30 @@ const SINGLE: [(&str, &str); 1] = [("batch.num.messages", "1")];
 /// Keys are partitioned as Java's producers do it. `acks=all` is only as safe as the topic's `min.insync.replicas`.
 ///
 /// CloudEvents attributes have the prefix `ce_`, and `datacontenttype` is the header `content-type`.
+///
+/// # Examples
+///
+/// In a service, pass the publisher to `Service::publish_to`. Without one, run the outbox's relay yourself:
+///
+/// ```no_run
+/// # use idem_outbox::Kafka;
+/// use idem::Outbox;
+///
+/// async fn relay(
+///     pool: &sqlx::PgPool,
+///     stop: impl Future<Output = ()> + Send,
+/// ) -> Result<(), idem::Error> {
+///     let outbox = Outbox::new(pool);
+///     outbox.migrate().await?;
+///     let publisher = Kafka::new("localhost:9092");
+///     outbox.relay(publisher).on_error(|error| eprintln!("{error}")).run(stop).await
+/// }
+/// ```
+///
+/// # Failures
+///
+/// A refusal, as listed above, uses up one of the event's attempts. Any other failure, such as a lost connection or
+/// wrong credentials, is an outage: it uses up no attempts, and is reported to the relay's `on_error` until it ends.
 pub struct Kafka {
     config: ClientConfig,
     oauth: Option<TokenSource>,
@@ -95,8 +121,9 @@ impl Kafka {
         self
     }
 
-    /// The client reconnects by itself, but an idempotent producer that has lost track of its records may stay broken.
-    /// So the producer is replaced like any other connection.
+    /// Sends the event through `producer`, which is created on demand with the `fixed` properties. After an outage the
+    /// producer is replaced: librdkafka reconnects by itself, but an idempotent producer that lost track of its records
+    /// may stay broken.
     async fn send(
         &self,
         producer: &Reconnecting<Producer>,
@@ -114,20 +141,24 @@ impl Kafka {
         }
         let tokens = Tokens::new(self.oauth.as_ref());
         let producer = config.create_with_context(tokens.clone()).map_err(|mut error| {
-            // The value of a property that is refused may be a password.
+            // Remove the refused property's value from the error, since it may be a password.
             if let KafkaError::ClientConfig(.., value) = &mut error {
                 value.clear();
             }
             error
         });
-        Ok(Producer(Some(producer?), tokens))
+        Ok(Producer {
+            client: Some(producer?),
+            tokens,
+        })
     }
 }
 
 impl Publisher for Kafka {
     async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
         match self.send(&self.batching, &[], event).await {
-            // The broker refuses a batch as a whole, such as for one record without a key on a compacted topic.
+            // Retry the record in its own batch, because another record may have caused the refusal. For example, one
+            // keyless record on a compacted topic fails its whole batch.
             Err(PublishError::Refused(_)) => Box::pin(self.send(&self.single, &SINGLE, event)).await,
             answer => answer,
         }
@@ -139,13 +170,16 @@ impl Publisher for Kafka {
     }
 }
 
-/// The option is only empty while the producer is dropped.
-struct Producer(Option<FutureProducer<Tokens>>, Tokens);
+struct Producer {
+    /// `None` only during `drop`.
+    client: Option<FutureProducer<Tokens>>,
+    tokens: Tokens,
+}
 
 impl Producer {
     async fn send(&self, event: &Outgoing) -> Result<(), PublishError> {
         let producer = self
-            .0
+            .client
             .as_ref()
             .ok_or_else(|| PublishError::unavailable("the producer has stopped"))?;
         let headers = headers::all(event, "ce_").fold(OwnedHeaders::new(), |all, (name, value)| {
@@ -154,27 +188,30 @@ impl Producer {
                 value: Some(value),
             })
         });
+
         let mut record = FutureRecord::to(event.topic())
             .payload(event.payload())
             .headers(headers);
         record.key = event.key();
+
         let delivery = producer
             .send_result(record)
-            .map_err(|(error, _)| classify(error, &self.1))?;
+            .map_err(|(error, _)| classify(error, &self.tokens))?;
         let report = delivery.await.map_err(PublishError::unavailable)?;
-        report.map(drop).map_err(|(error, _)| classify(error, &self.1))
+        report.map(drop).map_err(|(error, _)| classify(error, &self.tokens))
     }
 }
 
-/// Dropping the client waits for its threads, which must not hold up the relay.
+/// Drops the client on a blocking thread, because the drop waits for librdkafka's threads and would hold up the relay.
 impl Drop for Producer {
     fn drop(&mut self) {
-        if let (Some(producer), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
+        if let (Some(producer), Ok(runtime)) = (self.client.take(), Handle::try_current()) {
             runtime.spawn_blocking(|| drop(producer));
         }
     }
 }
 
+/// Tells a refusal of this record, which counts as an attempt, from an outage, which does not.
 fn classify(error: KafkaError, tokens: &Tokens) -> PublishError {
     match error.rdkafka_error_code() {
         Some(

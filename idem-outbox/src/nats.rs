@@ -16,10 +16,11 @@ use self::interest::Interest;
 use crate::headers;
 use crate::reconnecting::{Failure, Reconnecting};
 
-/// The client does not fail the requests of a lost connection, so they end after this time.
+/// How long a request may take. The client does not fail pending requests when it loses its connection, so only this
+/// timeout ends them.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The answers that concern one event or one stream.
+/// The error codes that count as a refusal, because they concern only one event or one stream.
 const REFUSALS: [ErrorCode; 3] = [
     ErrorCode::STREAM_MESSAGE_EXCEEDS_MAXIMUM,
     ErrorCode::STREAM_HEADER_EXCEEDS_MAXIMUM,
@@ -38,6 +39,30 @@ const REFUSALS: [ErrorCode; 3] = [
 ///
 /// CloudEvents attributes have the prefix `ce-`, including `ce-datacontenttype`. Spaces, `"`, `%` and all that is not
 /// ASCII are percent-encoded in their values, and `idem-consume` does not decode them.
+///
+/// # Examples
+///
+/// In a service, pass the publisher to `Service::publish_to`. Without one, run the outbox's relay yourself:
+///
+/// ```no_run
+/// # use idem_outbox::Nats;
+/// use idem::Outbox;
+///
+/// async fn relay(
+///     pool: &sqlx::PgPool,
+///     stop: impl Future<Output = ()> + Send,
+/// ) -> Result<(), idem::Error> {
+///     let outbox = Outbox::new(pool);
+///     outbox.migrate().await?;
+///     let publisher = Nats::new("nats://localhost:4222");
+///     outbox.relay(publisher).on_error(|error| eprintln!("{error}")).run(stop).await
+/// }
+/// ```
+///
+/// # Failures
+///
+/// A refusal, as listed above, uses up one of the event's attempts. Any other failure, such as a lost connection or
+/// wrong credentials, is an outage: it uses up no attempts, and is reported to the relay's `on_error` until it ends.
 pub struct Nats {
     url: String,
     options: ConnectOptions,
@@ -101,7 +126,9 @@ async fn send(context: &Context, event: &Outgoing) -> Result<(), PublishError> {
     }
     let id: HeaderValue = event.id().parse().map_err(PublishError::refused)?;
     all.insert(NATS_MESSAGE_ID, id);
-    let (subject, payload) = (event.topic().to_owned(), event.payload().to_vec());
+
+    let subject = event.topic().to_owned();
+    let payload = event.payload().to_vec();
     let stored = async { context.publish_with_headers(subject, all, payload.into()).await?.await };
     match stored.await {
         // An older cluster answers like this for an id whose first copy it has not stored yet, and may never store.
@@ -111,6 +138,7 @@ async fn send(context: &Context, event: &Outgoing) -> Result<(), PublishError> {
     }
 }
 
+/// Tells a refusal of this event, which counts as an attempt, from an outage, which does not.
 async fn classify(context: &Context, subject: &str, error: context::PublishError) -> PublishError {
     let answer = error
         .source()
@@ -118,8 +146,8 @@ async fn classify(context: &Context, subject: &str, error: context::PublishError
     if answer.is_some_and(is_refusal) || error.kind() == PublishErrorKind::MaxPayloadExceeded {
         return PublishError::refused(error);
     }
-    // Silence proves nothing: a stream that is electing its leader is silent, and so is a subject with plain
-    // subscribers but no stream. So ask whether there is a stream.
+    // Ask whether any stream stores the subject, because a timeout is ambiguous. A stream that is electing its leader
+    // does not answer, and neither does a subject that has plain subscribers but no stream.
     match context.stream_by_subject(subject).await.map_err(|error| error.kind()) {
         Err(Lookup::NotFound) => PublishError::refused(format!("no stream stores the subject `{subject}`; create one")),
         Err(Lookup::InvalidSubject) => PublishError::refused(format!(
@@ -129,7 +157,8 @@ async fn classify(context: &Context, subject: &str, error: context::PublishError
     }
 }
 
-/// A failing disk has the same code as a stream that is full, or an event that its store cannot hold.
+/// Whether the server's error is about this event or its stream. For `STREAM_STORE_FAILED` the text decides, because a
+/// failing disk has the same code as a full stream or an oversized event.
 fn is_refusal(answer: &jetstream::Error) -> bool {
     let is_limit = || {
         ["maximum", "large"]

@@ -18,10 +18,11 @@ use crate::throttle::Throttle;
 
 const PERSISTENT: u8 = 2;
 
-/// What a frame needs beside the headers: four short properties, and its own fields.
+/// The bytes that a header frame needs besides the headers: four short properties, and the frame's own fields.
 const FRAME_OVERHEAD: usize = 1100;
 
-/// Publishes to an exchange of RabbitMQ, with the event's topic as the routing key: persistent, mandatory and confirmed.
+/// Publishes to an exchange of RabbitMQ, with the event's topic as the routing key: persistent, mandatory and
+/// confirmed.
 ///
 /// The id, name, correlation id and content type are also set as the properties `message_id`, `type`, `correlation_id`
 /// and `content_type`.
@@ -31,13 +32,37 @@ const FRAME_OVERHEAD: usize = 1100;
 /// publisher keeps its connection.
 ///
 /// A queue that is full or has no leader is an outage too, since the broker gives the same answer for both. The other
-/// queues with its routing key get a copy at each try. So the publisher then probes that routing key with one event at a
-/// time, after pauses that grow to 30 seconds, and sends more at once as they are confirmed.
+/// queues with its routing key get a copy at each try. So the publisher then probes that routing key with one event at
+/// a time, after pauses that grow to 30 seconds, and sends more at once as they are confirmed.
 ///
 /// Use durable queues, because a confirm from any other means nothing after a restart. Each event in flight has its own
 /// channel: up to 256 with the relay's default `concurrency`, and never more than half of `channel_max`.
 ///
 /// CloudEvents attributes have the prefix `cloudEvents_`, and `datacontenttype` is the property `content_type`.
+///
+/// # Examples
+///
+/// In a service, pass the publisher to `Service::publish_to`. Without one, run the outbox's relay yourself:
+///
+/// ```no_run
+/// # use idem_outbox::RabbitMq;
+/// use idem::Outbox;
+///
+/// async fn relay(
+///     pool: &sqlx::PgPool,
+///     stop: impl Future<Output = ()> + Send,
+/// ) -> Result<(), idem::Error> {
+///     let outbox = Outbox::new(pool);
+///     outbox.migrate().await?;
+///     let publisher = RabbitMq::new("amqp://localhost", "amq.topic");
+///     outbox.relay(publisher).on_error(|error| eprintln!("{error}")).run(stop).await
+/// }
+/// ```
+///
+/// # Failures
+///
+/// A refusal, as listed above, uses up one of the event's attempts. Any other failure, such as a lost connection or
+/// wrong credentials, is an outage: it uses up no attempts, and is reported to the relay's `on_error` until it ends.
 pub struct RabbitMq {
     servers: Servers,
     exchange: String,
@@ -45,11 +70,13 @@ pub struct RabbitMq {
     throttle: Throttle,
 }
 
-/// Each event in flight has a channel to itself. On a shared one, lapin attaches a returned message to whichever confirm
-/// comes next, so an unroutable event could pass as stored; and one event that closes it would fail its neighbours.
+/// A connection and its pool of channels. Each event in flight has its own channel. On a shared channel, lapin attaches
+/// a returned message to whichever confirm comes next, so an unroutable event could pass as stored. Also, an event that
+/// closed the channel would fail the other events on it.
 struct Channels {
     connection: Connection,
     idle: Mutex<Vec<Channel>>,
+    /// Bounds the number of channels in use.
     allowed: Semaphore,
 }
 
@@ -68,7 +95,7 @@ impl RabbitMq {
         }
     }
 
-    /// Another node of the same cluster. The servers are tried in turn, starting with the last one that worked.
+    /// Adds another node of the same cluster. The servers are tried in turn, starting with the last one that worked.
     #[must_use]
     pub fn or_server(mut self, url: impl Into<String>) -> Self {
         self.servers.add(url.into());
@@ -82,8 +109,8 @@ impl RabbitMq {
         self
     }
 
-    /// Shows the broker this chain of certificates, with an unencrypted PKCS #8 key, both in PEM. Every URL then has to
-    /// be `amqps`.
+    /// Authenticates with this chain of certificates and its unencrypted PKCS #8 key, both in PEM. Every URL then has
+    /// to be `amqps`.
     #[must_use]
     pub fn client_certificate(mut self, chain: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Self {
         self.servers.identify(chain.as_ref(), key.as_ref());
@@ -92,7 +119,7 @@ impl RabbitMq {
 
     async fn connect(&self) -> Result<Channels, Failure> {
         let connection = self.servers.connect(identity, |_: &str| ()).await?;
-        // A channel that the broker has closed keeps its number for a moment.
+        // Use only half of the channel numbers, because a channel that the broker closed keeps its number for a moment.
         let allowed = (connection.configuration().channel_max() / 2).max(1);
         Ok(Channels {
             connection,
@@ -109,17 +136,21 @@ impl RabbitMq {
             mandatory: true,
             ..BasicPublishOptions::default()
         };
+
         let _permit = channels.allowed.acquire().await.map_err(PublishError::unavailable)?;
         let channel = channels.take().await.map_err(PublishError::unavailable)?;
         let sent = channel.basic_publish(exchange, topic, options, event.payload(), properties);
         let confirmation = sent.await.map_err(classify)?.await.map_err(classify)?;
-        // On RabbitMQ 3, a channel that has once missed a queue's leader may never look for the new one.
+        // Reuse the channel only after an ack. On RabbitMQ 3, a channel that once missed a queue's leader may never
+        // look for the new one.
         if confirmation.is_ack() {
             channels.idle().push(channel);
         }
         Ok(confirmation)
     }
 
+    /// Converts the broker's confirmation into the publisher's result. An ack with a returned message means that no
+    /// queue took the event.
     fn judge(&self, confirmation: &Confirmation, event: &Outgoing) -> Result<(), PublishError> {
         match confirmation {
             Confirmation::Ack(None) => Ok(()),
@@ -141,11 +172,13 @@ impl Publisher for RabbitMq {
             .admit(event.topic())
             .await
             .ok_or_else(|| rejection(event))?;
+
         let is_blocked = |channels: &Channels| channels.connection.alarm().is_some();
         let open = self.channels.open_or_keep(is_blocked, || self.connect()).await?;
         if let Some(alarm) = open.connection.alarm() {
             return Err(PublishError::unavailable(alarm));
         }
+
         let confirmation = tokio::select! {
             // A nack leaves the connection in use, because other topics share it.
             answer = open.watch(self.send(&open, event)) => answer?,
@@ -166,6 +199,7 @@ impl Publisher for RabbitMq {
 }
 
 impl Channels {
+    /// Takes an idle channel, or opens a new one in confirm mode.
     async fn take(&self) -> lapin::Result<Channel> {
         if let Some(channel) = self.idle().pop() {
             return Ok(channel);
@@ -180,6 +214,7 @@ impl Channels {
     }
 }
 
+/// The error for an event that the broker nacked, or whose topic is throttled after a nack.
 fn rejection(event: &Outgoing) -> PublishError {
     PublishError::unavailable(format!(
         "a queue for `{}` is full or has no leader; check its length and the cluster's nodes",
@@ -188,18 +223,20 @@ fn rejection(event: &Outgoing) -> PublishError {
 }
 
 fn properties(event: &Outgoing, frame_max: usize) -> Result<BasicProperties, PublishError> {
-    let (mut table, mut bytes) = (FieldTable::default(), FRAME_OVERHEAD);
+    let mut table = FieldTable::default();
+    let mut bytes = FRAME_OVERHEAD;
     for (name, value) in headers::all(event, "cloudEvents_") {
         bytes += name.len() + value.len() + 6;
         let name = ShortString::try_new(name).map_err(PublishError::refused)?;
         table.insert(name, AMQPValue::LongString(value.into()));
     }
-    // The broker would close the connection, on which every other event is waiting.
+    // Refuse oversized headers here. The broker would close the connection, and fail every other event in flight.
     if bytes > frame_max {
         return Err(PublishError::refused(format!(
             "its headers do not fit into a frame of {frame_max} bytes; move their content to the payload"
         )));
     }
+
     let mut properties = BasicProperties::default()
         .with_delivery_mode(PERSISTENT)
         .with_headers(table);
@@ -218,8 +255,9 @@ fn properties(event: &Outgoing, frame_max: usize) -> Result<BasicProperties, Pub
     Ok(properties)
 }
 
-/// A soft error closes one channel, and so is the answer to one event. But an exchange that is missing or forbidden
-/// fails all events alike. Only the text tells a forbidden topic from a forbidden exchange.
+/// Tells a refusal of this event from an outage. A soft error closes only the event's own channel, so it usually is a
+/// refusal. A missing or forbidden exchange is an outage, because it fails all events alike. Only the error's text
+/// tells a forbidden topic from a forbidden exchange.
 fn classify(error: lapin::Error) -> PublishError {
     let is_refusal = match error.kind() {
         ErrorKind::ProtocolError(reply) => match reply.kind() {

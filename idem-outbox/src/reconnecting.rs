@@ -19,14 +19,17 @@ const SPACING: Duration = Duration::from_millis(200);
 
 pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
+/// Connects on first use, and again after the connection was retired.
 pub(crate) struct Reconnecting<C>(Mutex<Option<Attempt<C>>>);
 
+/// The last attempt to connect.
 struct Attempt<C> {
     ended: Instant,
-    result: Result<Arc<Open<C>>, Arc<dyn std::error::Error + Send + Sync>>,
+    result: Result<Arc<SharedConnection<C>>, Arc<dyn std::error::Error + Send + Sync>>,
 }
 
-pub(crate) struct Open<C> {
+/// An established connection. Once it is *retired*, the next call replaces it.
+pub(crate) struct SharedConnection<C> {
     connection: C,
     is_retired: AtomicBool,
 }
@@ -36,21 +39,23 @@ impl<C> Reconnecting<C> {
         Self(Mutex::new(None))
     }
 
-    /// The connection, or a new one if it is retired. Calls that wait for the same attempt share its failure.
+    /// Returns the current connection, or connects if there is none or it is retired. Calls that were waiting for the
+    /// same attempt all get its error.
     #[allow(dead_code, reason = "RabbitMQ's publisher only uses `open_or_keep`")]
-    pub(crate) async fn open<F>(&self, connect: impl FnOnce() -> F) -> Result<Arc<Open<C>>, PublishError>
+    pub(crate) async fn open<F>(&self, connect: impl FnOnce() -> F) -> Result<Arc<SharedConnection<C>>, PublishError>
     where
         F: Future<Output = Result<C, Failure>>,
     {
         self.open_or_keep(|_| false, connect).await
     }
 
-    /// Like `open`, but a retired connection stays for as long as `keep` says that a new one would do no better.
+    /// Like `open`, but keeps a retired connection while `keep` returns `true`, for cases where reconnecting would not
+    /// help.
     pub(crate) async fn open_or_keep<F>(
         &self,
         keep: impl Fn(&C) -> bool,
         connect: impl FnOnce() -> F,
-    ) -> Result<Arc<Open<C>>, PublishError>
+    ) -> Result<Arc<SharedConnection<C>>, PublishError>
     where
         F: Future<Output = Result<C, Failure>>,
     {
@@ -63,8 +68,9 @@ impl<C> Reconnecting<C> {
                 _ => sleep_until(*ended + SPACING).await,
             }
         }
+
         let result = match timeout(CONNECT_TIMEOUT, catching(Box::pin(async { connect().await }))).await {
-            Ok(Ok(connection)) => Ok(Arc::new(Open {
+            Ok(Ok(connection)) => Ok(Arc::new(SharedConnection {
                 connection,
                 is_retired: AtomicBool::new(false),
             })),
@@ -91,33 +97,33 @@ async fn catching<C>(connecting: impl Future<Output = Result<C, Failure>>) -> Re
         })
 }
 
-impl<C> Open<C> {
-    /// Retires the connection unless the broker answers. That includes a call that is dropped, which is how the relay's
-    /// timeout ends a silent connection.
+impl<C> SharedConnection<C> {
+    /// Awaits `sending`, and retires the connection if the broker is unavailable. Dropping this future retires it too,
+    /// which is how the relay's timeout gets rid of a silent connection.
     pub(crate) async fn watch<T>(
         &self,
         sending: impl Future<Output = Result<T, PublishError>>,
     ) -> Result<T, PublishError> {
-        let unanswered = Unanswered(&self.is_retired);
+        let retire_guard = RetireGuard(&self.is_retired);
         let answer = sending.await;
         if !matches!(answer, Err(PublishError::Unavailable(_))) {
-            std::mem::forget(unanswered);
+            std::mem::forget(retire_guard);
         }
         answer
     }
 }
 
-/// Retires a connection when it is dropped. Later calls get another connection, and the retired one closes once those
-/// that use it have ended.
-struct Unanswered<'o>(&'o AtomicBool);
+/// Retires a connection when dropped. Later calls get a new connection, and the retired one closes once its running
+/// calls end.
+struct RetireGuard<'o>(&'o AtomicBool);
 
-impl Drop for Unanswered<'_> {
+impl Drop for RetireGuard<'_> {
     fn drop(&mut self) {
         self.0.store(true, Relaxed);
     }
 }
 
-impl<C> Deref for Open<C> {
+impl<C> Deref for SharedConnection<C> {
     type Target = C;
 
     fn deref(&self) -> &C {

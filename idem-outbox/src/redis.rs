@@ -19,6 +19,30 @@ use crate::reconnecting::Reconnecting;
 /// who may not run `XADD` at all meets an outage. Redis never drops a repetition.
 ///
 /// CloudEvents attributes have the prefix `ce-`, and `datacontenttype` is the field `content-type`.
+///
+/// # Examples
+///
+/// In a service, pass the publisher to `Service::publish_to`. Without one, run the outbox's relay yourself:
+///
+/// ```no_run
+/// # use idem_outbox::Redis;
+/// use idem::Outbox;
+///
+/// async fn relay(
+///     pool: &sqlx::PgPool,
+///     stop: impl Future<Output = ()> + Send,
+/// ) -> Result<(), idem::Error> {
+///     let outbox = Outbox::new(pool);
+///     outbox.migrate().await?;
+///     let publisher = Redis::new("redis://localhost:6379");
+///     outbox.relay(publisher).on_error(|error| eprintln!("{error}")).run(stop).await
+/// }
+/// ```
+///
+/// # Failures
+///
+/// A refusal, as listed above, uses up one of the event's attempts. Any other failure, such as a lost connection or
+/// wrong credentials, is an outage: it uses up no attempts, and is reported to the relay's `on_error` until it ends.
 pub struct Redis {
     server: Server,
     connection: Reconnecting<Link>,
@@ -62,7 +86,7 @@ impl Redis {
 
 impl Publisher for Redis {
     async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
-        // `Reconnecting` and the relay have their own timeouts.
+        // The link needs no timeout, because `Reconnecting` and the relay have their own.
         let open = self.connection.open(|| Link::open(&self.server, None)).await?;
         open.watch(send(&open, event)).await
     }
@@ -81,6 +105,7 @@ async fn send(link: &Link, event: &Outgoing) -> Result<(), PublishError> {
         add.arg((&*name, value));
     }
     add.arg(("payload", event.payload()));
+
     match add.query_async::<Option<String>>(&mut connection).await {
         Ok(Some(_entry)) => Ok(()),
         Ok(None) => Err(PublishError::refused(format!(
@@ -92,7 +117,8 @@ async fn send(link: &Link, event: &Outgoing) -> Result<(), PublishError> {
     }
 }
 
-/// A user who may not run XADD at all gets the same code as one who may not write to this stream.
+/// Whether the error concerns only this stream. For `NOPERM` the text decides, because a user who may not run `XADD` at
+/// all gets the same code as one who may not write to this stream.
 fn is_refusal(error: &RedisError) -> bool {
     match error.code() {
         Some("WRONGTYPE") => true,

@@ -16,16 +16,18 @@ use sha2::{Digest as _, Sha256};
 use self::batches::Batches;
 use crate::headers;
 
+/// The most attributes that SQS allows on a message:
 /// <https://docs.aws.amazon.com/AWSSimpleQueueService/latest/SQSDeveloperGuide/quotas-messages.html>
 const MOST_ATTRIBUTES: usize = 10;
 const LONGEST_GROUP: usize = 128;
 
-/// The attribute for the headers that cannot have their own.
+/// The attribute that carries, as a JSON object, the headers that cannot have their own attribute.
 const PACKED: &str = "idem-headers";
 
 const FIFO: &str = ".fifo";
 
-/// The codes that concern one request or one queue. Denied access is not among them, since it usually fails all events.
+/// The error codes that count as a refusal, because they concern only one request or one queue. Denied access is an
+/// outage instead, since it usually fails all events.
 const REFUSALS: [&str; 8] = [
     "BatchRequestTooLong",
     "AWS.SimpleQueueService.BatchRequestTooLong",
@@ -44,8 +46,8 @@ const REFUSALS: [&str; 8] = [
 /// the others. On a FIFO queue, the event's id is the `MessageDeduplicationId`, so SQS drops a repetition within five
 /// minutes.
 ///
-/// SQS only carries text, so an empty or binary payload is refused. Headers become attributes, of which a message has at
-/// most ten; the rest travel as a JSON object in the attribute `idem-headers`, which `idem-consume` unpacks.
+/// SQS only carries text, so an empty or binary payload is refused. Headers become attributes, of which a message has
+/// at most ten; the rest travel as a JSON object in the attribute `idem-headers`, which `idem-consume` unpacks.
 ///
 /// The id, name, key, content type, `traceparent` and the four required attributes of CloudEvents always have
 /// attributes of their own. Those of CloudEvents have the prefix `ce-`, and `datacontenttype` is `content-type`.
@@ -56,6 +58,32 @@ const REFUSALS: [&str; 8] = [
 /// An event is also refused if the queue does not exist, the event is too large, or its payload has control
 /// characters. Allow `sqs:GetQueueUrl` and `sqs:SendMessage`: without the first, SQS may say that the queue does not
 /// exist.
+///
+/// # Examples
+///
+/// In a service, pass the publisher to `Service::publish_to`. Without one, run the outbox's relay yourself:
+///
+/// ```no_run
+/// # use idem_outbox::aws_sdk_sqs;
+/// # use idem_outbox::Sqs;
+/// use idem::Outbox;
+///
+/// async fn relay(
+///     pool: &sqlx::PgPool,
+///     client: &aws_sdk_sqs::Client,
+///     stop: impl Future<Output = ()> + Send,
+/// ) -> Result<(), idem::Error> {
+///     let outbox = Outbox::new(pool);
+///     outbox.migrate().await?;
+///     let publisher = Sqs::new(client);
+///     outbox.relay(publisher).on_error(|error| eprintln!("{error}")).run(stop).await
+/// }
+/// ```
+///
+/// # Failures
+///
+/// A refusal, as listed above, uses up one of the event's attempts. Any other failure, such as a lost connection or
+/// wrong credentials, is an outage: it uses up no attempts, and is reported to the relay's `on_error` until it ends.
 pub struct Sqs {
     client: Client,
     /// The URLs that have been looked up, by the queues' names.
@@ -74,6 +102,7 @@ impl Sqs {
         }
     }
 
+    /// Returns the URL of the queue that `topic` names, from the cache if possible.
     async fn url(&self, topic: &str) -> Result<String, PublishError> {
         if topic.contains("://") {
             return Ok(topic.to_owned());
@@ -95,13 +124,15 @@ impl Sqs {
 
 impl Publisher for Sqs {
     async fn publish(&self, event: &Outgoing) -> Result<(), PublishError> {
-        let (entry, url) = (entry(event)?, self.url(event.topic()).await?);
+        let entry = entry(event)?;
+        let url = self.url(event.topic()).await?;
         match self.batches.send(&self.client, &url, &entry).await {
             Ok(true) => return Ok(()),
             Err(error) if !is_refusal(&*error) => return Err(PublishError::unavailable(error)),
-            // The event is sent alone, so that a refusal is its own.
+            // Send the event in its own request, so that it is not blamed for another event of the batch.
             Ok(false) | Err(_) => {}
         }
+
         let request = self.client.send_message().queue_url(url);
         let request = request
             .message_body(entry.message_body)
@@ -120,17 +151,20 @@ impl Publisher for Sqs {
 }
 
 fn entry(event: &Outgoing) -> Result<SendMessageBatchRequestEntry, PublishError> {
-    // A FIFO queue needs a group even for an event without a key.
-    let id = event.topic().ends_with(FIFO).then(|| event.id());
+    // On a FIFO queue, the event's id is the deduplication id. It is also the group of an event without a key, since
+    // such a queue requires a group.
+    let is_fifo = event.topic().ends_with(FIFO);
+    let fifo_id = if is_fifo { Some(event.id()) } else { None };
     let entry = SendMessageBatchRequestEntry::builder()
         .id(event.id())
         .message_body(body(event)?)
         .set_message_attributes(Some(attributes(event)?))
-        .set_message_group_id(event.key().or(id).map(group))
-        .set_message_deduplication_id(id.map(str::to_owned));
+        .set_message_group_id(event.key().or(fifo_id).map(group))
+        .set_message_deduplication_id(fifo_id.map(str::to_owned));
     entry.build().map_err(PublishError::refused)
 }
 
+/// Returns the payload as text, or refuses it if SQS would:
 /// <https://docs.aws.amazon.com/AWSSimpleQueueService/latest/APIReference/API_SendMessage.html>
 fn body(event: &Outgoing) -> Result<&str, PublishError> {
     let is_allowed = |char| matches!(char, '\t' | '\n' | '\r' | ' '..='\u{FFFD}' | '\u{10000}'..);
@@ -140,6 +174,8 @@ fn body(event: &Outgoing) -> Result<&str, PublishError> {
     })
 }
 
+/// Converts the event's headers to message attributes. Headers that do not fit, or whose names SQS forbids, are packed
+/// into one attribute.
 fn attributes(event: &Outgoing) -> Result<HashMap<String, MessageAttributeValue>, PublishError> {
     let all = headers::for_sqs(event).map(|(name, value)| (name.into_owned(), value.to_owned()));
     let (mut own, mut rest): (Vec<_>, Vec<_>) = all.partition(|(name, _)| is_attribute(name));
@@ -148,6 +184,7 @@ fn attributes(event: &Outgoing) -> Result<HashMap<String, MessageAttributeValue>
         let packed = serde_json::to_string(&BTreeMap::from_iter(rest));
         own.push((PACKED.to_owned(), packed.map_err(PublishError::refused)?));
     }
+
     let attribute = |(name, value)| {
         let value = MessageAttributeValue::builder().data_type("String").string_value(value);
         Ok((name, value.build().map_err(PublishError::refused)?))
@@ -155,14 +192,15 @@ fn attributes(event: &Outgoing) -> Result<HashMap<String, MessageAttributeValue>
     own.into_iter().map(attribute).collect()
 }
 
+/// Whether SQS accepts this name for a message attribute:
 /// <https://docs.aws.amazon.com/AWSSimpleQueueService/latest/SQSDeveloperGuide/sqs-message-metadata.html>
 fn is_attribute(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     !name.split('.').any(str::is_empty) && !name.starts_with("aws.") && !name.starts_with("amazon.")
 }
 
-/// The `MessageGroupId` of a key. The mapping must never change. Otherwise a key's new events would overtake those in
-/// the queue.
+/// Returns the `MessageGroupId` for a key: the key itself, or a digest if SQS would not accept it. This mapping must
+/// never change, or a key's new events would overtake those in the queue.
 fn group(key: &str) -> String {
     if key.len() <= LONGEST_GROUP && key.bytes().all(|byte| byte.is_ascii_graphic()) {
         return key.to_owned();

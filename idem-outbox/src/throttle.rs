@@ -1,8 +1,8 @@
 //! Limits how often RabbitMQ gets the events of a topic for which a queue is full.
 //!
-//! The broker rejects such an event, but still gives it to the topic's other queues, so each try leaves them a duplicate.
-//! After a rejection, the topic therefore rests, and then a single event probes it. Each confirm admits one more event at a
-//! time, because a queue that drains slowly would reject most of a burst.
+//! The broker nacks such an event, but still delivers it to the topic's other queues, so each retry gives them a
+//! duplicate. After a nack, the topic therefore *rests*: nothing is sent for a while, and then a single event probes
+//! it. Each confirm allows one more event in flight, because a queue that drains slowly would reject most of a burst.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,14 +20,16 @@ const RECOVERED: usize = 256;
 /// After this long without a rejection, a topic that has had too few events to recover may be forgotten.
 const MEMORY: Duration = Duration::from_mins(10);
 
-/// The topics that have lately had a rejection.
+/// The limits of the topics that had a recent nack.
 #[derive(Default)]
 pub(crate) struct Throttle(Mutex<HashMap<String, Limit>>);
 
 struct Limit {
-    /// The events in flight hold its permits. The next rejection closes it.
+    /// Each event in flight holds a permit of this semaphore. The next nack closes it, which fails the events that wait
+    /// for a permit.
     window: Arc<Semaphore>,
     rejected_at: Instant,
+    /// How long after `rejected_at` no event of the topic is sent.
     rest: Duration,
     confirms: usize,
 }
@@ -36,6 +38,7 @@ struct Limit {
 pub(crate) struct Turn<'t> {
     throttle: &'t Throttle,
     topic: &'t str,
+    /// `None` if the topic was not limited when the event was admitted.
     permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -64,6 +67,7 @@ impl Throttle {
 }
 
 impl Turn<'_> {
+    /// Records that the broker confirmed the event, which widens the topic's window or lifts its limit.
     pub(crate) fn confirm(self) {
         let mut limits = self.throttle.limits();
         let Some(limit) = limits.get_mut(self.topic).filter(|limit| self.is_under(limit)) else {
@@ -73,16 +77,18 @@ impl Turn<'_> {
         if limit.confirms < RECOVERED {
             limit.window.add_permits(1);
         } else {
-            // Events may still be waiting for the window.
+            // The topic has recovered. Release the events that still wait for a permit.
             limit.window.add_permits(usize::from(u16::MAX));
             limits.remove(self.topic);
         }
     }
 
+    /// Records that the broker nacked the event, and starts a rest. The rest doubles if nothing was confirmed since the
+    /// last one.
     pub(crate) fn reject(self) {
         let mut limits = self.throttle.limits();
         let rest = match limits.get(self.topic) {
-            // The event was in flight beside the one whose rejection has started the rest.
+            // This event was sent before the current rest began, so its nack is not a new failure.
             Some(limit) if !self.is_under(limit) => return,
             Some(limit) if limit.confirms == 0 => (limit.rest * 2).min(LONGEST_REST),
             _ => SHORTEST_REST,
@@ -99,6 +105,7 @@ impl Turn<'_> {
         }
     }
 
+    /// Whether this event was admitted under `limit`, and not before that limit was set.
     fn is_under(&self, limit: &Limit) -> bool {
         let window = self.permit.as_ref().map(OwnedSemaphorePermit::semaphore);
         window.is_some_and(|window| Arc::ptr_eq(window, &limit.window))

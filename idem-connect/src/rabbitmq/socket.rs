@@ -14,10 +14,10 @@ use async_rs::traits::Reactor;
 use futures_util::task::AtomicWaker;
 use futures_util::{AsyncRead, AsyncWrite, Stream};
 
-/// The bytes that lapin reads.
+/// The read half of the socket that lapin uses.
 pub type Reader = Pin<Box<dyn AsyncRead + Send>>;
 
-/// Makes the socket's reads fail, upon which lapin ends the connection.
+/// A switch that makes the socket's reads fail. lapin ends the connection at the first failed read.
 #[derive(Default)]
 pub(super) struct Cut {
     is_done: AtomicBool,
@@ -40,7 +40,7 @@ impl Drop for Cutter {
     }
 }
 
-/// The decrypted side of a connection.
+/// The stream that lapin reads and writes. TLS, if any, is below it, so its bytes are plain AMQP.
 pub(super) struct Socket {
     pub(super) reader: Reader,
     pub(super) writer: Pin<Box<dyn AsyncWrite + Send>>,
@@ -67,7 +67,8 @@ impl AsyncWrite for Socket {
         self.writer.as_mut().poll_flush(context)
     }
 
-    /// Tries once, because TLS would wait for the peer. Dropping the socket closes it anyway.
+    /// Polls the close once and then reports success, because a TLS shutdown would wait for the peer. Dropping the
+    /// socket closes it anyway.
     fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.writer.as_mut().poll_close(context) {
             Poll::Pending => Poll::Ready(Ok(())),

@@ -2,7 +2,8 @@
 //! timeout, `AckWait`, idle time) has passed, whatever has become of the connection.
 //!
 //! Such a broker implements [`Source`] and [`Acker`], and [`open`] makes the session from them: one task fetches while
-//! there is room, and another, the heartbeat, acknowledges and extends the deadlines. A failed request ends the session.
+//! there is room, and another, the heartbeat, acknowledges and extends the deadlines. A failed request ends the
+//! session.
 
 #[cfg(test)]
 mod tests;
@@ -26,46 +27,54 @@ use crate::error::Error;
 pub(crate) trait Source: Send + 'static {
     type Acker: Acker;
 
-    /// Returns up to `room` messages, or none after a few seconds. A closing session waits for this call, since the
-    /// broker would otherwise deliver messages to a request that nobody listens to. `room` assumes messages as large as
-    /// the recent ones, so a broker that can also limit the bytes takes them from `Budget::fetch_bytes`.
+    /// Returns up to `room` messages, or an empty list after a few seconds. A closing session waits for this call,
+    /// because the broker would otherwise deliver messages to a request that nobody reads.
+    ///
+    /// `room` is estimated from the size of recent messages. If the broker can also limit a fetch in bytes, pass it
+    /// `Budget::fetch_bytes`.
     fn fetch(
         &mut self,
         room: usize,
         intake: &Intake<Self::Acker>,
     ) -> impl Future<Output = Result<Vec<Incoming>, Error>> + Send;
 
-    /// Whether the broker may still answer an earlier request. Then `fetch` makes no new one.
+    /// Whether the broker may still answer an earlier request. While this is true, `fetch` is called with no room, even
+    /// during a shutdown, to collect that answer.
     fn is_asking(&self) -> bool {
         false
     }
 }
 
+/// Opens a session, and spawns its fetch task and its heartbeat task.
 pub(crate) fn open<S: Source>(
     source: S,
     acker: S::Acker,
     prefetch: Option<u16>,
     options: SessionOptions,
 ) -> Box<dyn Session> {
-    let ((intake, acknowledged), (sender, incoming)) =
-        (Intake::new(acker, prefetch, options), mpsc::unbounded_channel());
+    let (intake, acknowledged) = Intake::new(acker, prefetch, options);
+    let (sender, incoming) = mpsc::unbounded_channel();
     let unacked = Arc::clone(&intake.unacked);
     let outlet = || Outlet {
         unacked: Arc::clone(&unacked),
         sender: sender.clone(),
     };
-    let (of_heartbeat, of_fetcher) = (outlet(), outlet());
+    let heartbeat_outlet = outlet();
+    let fetcher_outlet = outlet();
+
     let heartbeat = tokio::spawn(async move {
-        of_heartbeat
+        heartbeat_outlet
             .unacked
-            .heartbeat(acknowledged, |error| of_heartbeat.fail(error))
+            .heartbeat(acknowledged, |error| heartbeat_outlet.fail(error))
             .await;
     });
+
     let mut fetcher = JoinSet::new();
     fetcher.spawn(async move {
-        let ended = fetch(source, &intake, &of_fetcher).await;
-        ended.unwrap_or_else(|error| of_fetcher.fail(error));
+        let ended = fetch(source, &intake, &fetcher_outlet).await;
+        ended.unwrap_or_else(|error| fetcher_outlet.fail(error));
     });
+
     Box::new(Subscription {
         abandon: unacked.abandoned.clone().drop_guard(),
         unacked,
@@ -75,8 +84,10 @@ pub(crate) fn open<S: Source>(
     })
 }
 
+/// Fetches messages whenever there is room for them, until the session is cancelled or a request fails.
 async fn fetch<S: Source>(mut source: S, intake: &Intake<S::Acker>, outlet: &Outlet<S::Acker>) -> Result<(), Error> {
-    let (unacked, cancelled) = (&intake.unacked, &intake.options().cancelled);
+    let unacked = &intake.unacked;
+    let cancelled = &intake.options().cancelled;
     loop {
         let room = if source.is_asking() {
             0
@@ -86,6 +97,7 @@ async fn fetch<S: Source>(mut source: S, intake: &Intake<S::Acker>, outlet: &Out
                 _ => return Ok(()),
             }
         };
+
         let messages = with_timeout("receive messages", source.fetch(room, intake)).await?;
         if room > 0 && !messages.is_empty() {
             unacked.options.budget.grow_fetches();
@@ -103,8 +115,8 @@ struct Outlet<A: Acker> {
 }
 
 impl<A: Acker> Outlet<A> {
-    /// Ends the session, and makes fetches smaller: any request may have failed because a large fetch was ahead of it
-    /// on the connection.
+    /// Ends the session with this error. The first error also shrinks later fetches, because any request may have timed
+    /// out behind a large fetch on the same connection.
     fn fail(&self, error: Error) {
         if !self.unacked.abandoned.is_cancelled() {
             self.unacked.options.budget.shrink_fetches();
@@ -118,11 +130,12 @@ impl<A: Acker> Outlet<A> {
 
 struct Subscription<A: Acker> {
     unacked: Arc<Unacked<A>>,
-    /// The prefetch bounds this channel.
+    /// The channel needs no bound of its own, because the prefetch limits how many messages are fetched.
     incoming: mpsc::UnboundedReceiver<Result<Incoming, Error>>,
-    /// The set ends its task when it is dropped.
+    /// Holds the fetch task. A `JoinSet` aborts its task when it is dropped.
     fetcher: JoinSet<()>,
     heartbeat: JoinHandle<()>,
+    /// Stops the heartbeat from extending deadlines once the session is dropped.
     abandon: DropGuard,
 }
 
@@ -135,7 +148,7 @@ impl<A: Acker> Session for Subscription<A> {
                 _ = self.fetcher.join_next() => {}
                 _ = &mut self.heartbeat => {}
             }
-            // A task that has ended without leaving an error has panicked.
+            // One of the two tasks ended. Return the error that it sent; if there is none, the task panicked.
             let left = std::iter::from_fn(|| self.incoming.try_recv().ok()).find_map(Result::err);
             Err(left.unwrap_or_else(|| Error::cannot("receive messages")("the client has stopped")))
         })
@@ -151,7 +164,8 @@ impl<A: Acker> Session for Subscription<A> {
         })
     }
 
-    /// The messages go back to the broker last. Otherwise the session's own open request would get them again.
+    /// Waits for both tasks to end, and only then returns the unsettled messages to the broker. Otherwise the session's
+    /// own pending fetch would receive them again.
     fn close(mut self: Box<Self>) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(async move {
             self.incoming.close();
@@ -160,11 +174,12 @@ impl<A: Acker> Session for Subscription<A> {
                     self.unacked.options.status.report(&error);
                 }
             }
+
             self.fetcher.join_next().await;
             (&mut self.heartbeat).await.ok();
-            let given = self.unacked.nack().await;
+            let released = self.unacked.nack().await;
             drop(self.abandon);
-            given
+            released
         })
     }
 }

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use tokio::sync::watch;
 
-/// The most bytes in one fetch. The client's buffers hold them too, acknowledgements queue behind them, and NATS cuts a
-/// connection that has 64 MB to be sent.
+/// The most bytes in one fetch. Larger fetches would fill the client's buffers and delay the acknowledgements behind
+/// them, and NATS cuts a connection that has 64 MB pending.
 const LARGEST_FETCH: usize = 16 << 20;
-/// The share at which fetches have their full size.
+/// The value of `fetch_share` at which fetches have their full size.
 const WHOLE: usize = 1024;
 
 /// How many bytes of messages a consumer may have in the process. The budget outlives sessions, as running deliveries
@@ -24,13 +24,14 @@ struct Account {
     used: watch::Sender<usize>,
     /// The size of the largest recent message. Zero before the first one.
     largest: AtomicUsize,
-    /// The size of fetches, as a part of `WHOLE`. The budget keeps this size, since a failed fetch ends its session.
+    /// The current size of fetches, in units of `1 / WHOLE` of the full size. It is stored here because a failed fetch
+    /// ends its session, and the next session must fetch less.
     fetch_share: AtomicUsize,
 }
 
 impl Budget {
     pub(crate) const DEFAULT: usize = 64 << 20;
-    /// What is assumed of messages before the first one has arrived.
+    /// The size that is assumed for a message until the first one arrives.
     const UNKNOWN_SIZE: usize = 1 << 20;
 
     pub(crate) fn new(limit: usize) -> Self {
@@ -46,14 +47,17 @@ impl Budget {
         self.0.limit
     }
 
-    /// Counts a message that has arrived, whether or not it fits.
+    /// Adds a received message's size to the bytes in use, even if that exceeds the limit. Dropping the result frees
+    /// them.
     pub(crate) fn reserve(&self, payload: &[u8], headers: &[(String, Vec<u8>)]) -> Reservation {
-        let of_headers: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
-        let bytes = payload.len() + of_headers;
-        // The estimate halves within some 700 smaller messages, so that one large message is not remembered for ever.
+        let header_bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let bytes = payload.len() + header_bytes;
+        // Let the estimate of the largest size decay, so that one large message is eventually forgotten. It halves
+        // within about 700 smaller messages.
         let decayed = |largest: usize| Some(bytes.max(largest - largest / 1024).max(1));
         self.0.largest.fetch_update(Relaxed, Relaxed, decayed).ok();
-        // Nobody is notified, since nobody waits for the room to shrink.
+
+        // Return `false` to skip the notification: waiters only care when room is freed.
         self.0.used.send_if_modified(|used| {
             *used += bytes;
             false
@@ -73,11 +77,12 @@ impl Budget {
         used.wait_for(|used| *used < self.0.limit).await.ok();
     }
 
-    /// How many messages as large as the recent ones fit into these bytes, but at least one. This is for brokers that
-    /// only take a count.
+    /// Estimates how many messages fit into `bytes`, from the size of recent messages, but returns at least one. This
+    /// is for brokers that limit a fetch only by count.
     pub(crate) fn messages_in(&self, bytes: usize) -> usize {
         let largest = self.0.largest.load(Relaxed);
-        (bytes / if largest == 0 { Self::UNKNOWN_SIZE } else { largest }).max(1)
+        let message_size = if largest == 0 { Self::UNKNOWN_SIZE } else { largest };
+        (bytes / message_size).max(1)
     }
 }
 
@@ -98,18 +103,21 @@ impl Budget {
         self.scale(prefetch).min(self.messages_in(self.fetch_bytes()))
     }
 
-    /// Quarters the size. A fetch that is too large for the network or the server would otherwise fail for ever.
+    /// Reduces fetches to a quarter of their size, after a failure. A fetch that is too large for the network or the
+    /// server would otherwise fail forever.
     pub(crate) fn shrink_fetches(&self) {
         let shrunk = |share: usize| Some((share / 4).max(1));
         self.0.fetch_share.fetch_update(Relaxed, Relaxed, shrunk).ok();
     }
 
-    /// Grows the size slowly, so that many fetches succeed before one is too large again.
+    /// Increases the size of fetches by a sixteenth, after a success. The growth is slow, so that many fetches succeed
+    /// before one is too large again.
     pub(crate) fn grow_fetches(&self) {
         let grown = |share: usize| Some((share + share.div_ceil(16)).min(WHOLE));
         self.0.fetch_share.fetch_update(Relaxed, Relaxed, grown).ok();
     }
 
+    /// Scales a fetch's full size, in bytes or messages, down to the current share.
     fn scale(&self, full: usize) -> usize {
         (full.saturating_mul(self.0.fetch_share.load(Relaxed)) / WHOLE).max(1)
     }

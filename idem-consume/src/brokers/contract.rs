@@ -24,7 +24,7 @@ use sqlx::Pool;
 pub use fixture::{Fixture, Sample};
 use trial::Trial;
 
-/// The check that a broker has failed.
+/// The error of a failed check.
 #[derive(Debug, thiserror::Error)]
 #[error("the broker fails the check `{check}`: {what}")]
 #[non_exhaustive]

@@ -23,9 +23,10 @@
 //!
 //! # What the loop guarantees
 //!
-//! It acknowledges a message only after its commit, or after its dead letter is kept. It passes a receipt only to the
-//! session that made it. It gives every call but `next` a deadline, and may drop any future; it drops that of `next` only
-//! when the session ends. Calls run side by side, but there is one `next` at a time.
+//! The loop acknowledges a message only after its transaction committed, or after its dead letter was stored. It passes
+//! a receipt only to the session that made it. Every call but `next` has a timeout, so any future may be dropped; the
+//! future of `next` is dropped only when the session ends. Calls run concurrently, but there is only one `next` at a
+//! time.
 
 mod adapter;
 mod data;

@@ -1,4 +1,5 @@
-//! Kafka, through [`rdkafka`]. Start with [the guide](https://docs.rs/idem-sqlx/latest/idem/guide/brokers/index.html); this page has the details.
+//! Kafka, through [`rdkafka`]. Start with [the guide](https://docs.rs/idem-sqlx/latest/idem/guide/brokers/index.html);
+//! this page has the details.
 //!
 //! # Connecting
 //!
@@ -25,20 +26,20 @@
 //! The loop commits all partitions in one request, once a second and sooner under load. It overrides
 //! `enable.auto.commit`, with which librdkafka would commit records that it has only handed out.
 //!
-//! Kafka has no flag for a redelivery, and without one, a record that kills its process would never be dead-lettered. Only
-//! a partition's first [`ahead`](Topic::ahead) records after an assignment can have started before, and only if the
-//! partition already had them, so these get the flag. Under `attempts`, each of them costs two more round trips. Raise
-//! `ahead` if handlers are fast and the broker is far away, and keep it above twice the size of your batches.
+//! Kafka has no flag for a redelivery, and without one, a record that kills its process would never be dead-lettered.
+//! Only a partition's first [`ahead`](Topic::ahead) records after an assignment can have started before, and only if
+//! the partition already had them, so these get the flag. Under `attempts`, each of them costs two more round trips.
+//! Raise `ahead` if handlers are fast and the broker is far away, and keep it above twice the size of your batches.
 //!
 //! # Where a group starts
 //!
-//! A new group starts at the earliest offset. With `auto.offset.reset = latest`, it starts where the topic ended when its
-//! first consumer connected. That consumer commits the ends of all partitions before it reads any. In the classic
+//! A new group starts at the earliest offset. With `auto.offset.reset = latest`, it starts where the topic ended when
+//! its first consumer connected. That consumer commits the ends of all partitions before it reads any. In the classic
 //! protocol, it is not healthy until then.
 //!
-//! From then on, `latest` skips nothing. A partition that is added later is read from its beginning, and one whose offset is
-//! out of range from its earliest record. Only a group whose offsets have expired or were deleted starts at the end again.
-//! To recognize added partitions, the commits carry the initial number of partitions as their metadata.
+//! From then on, `latest` skips nothing. A partition that is added later is read from its beginning, and one whose
+//! offset is out of range from its earliest record. Only a group whose offsets have expired or were deleted starts at
+//! the end again. To recognize added partitions, the commits carry the initial number of partitions as their metadata.
 //!
 //! # Memory
 //!
@@ -72,8 +73,8 @@
 //! deliveries finish, but commit no offset, even if the partition comes back. If the new owner meets such a record, the
 //! claim makes it wait for the result. A partition that is lost with an expired session gets no last commit.
 //!
-//! A consumer that is paused leaves the group, so its partitions go to the other members. Partitions that are added to the
-//! topic cause a rebalance within about five seconds.
+//! A consumer that is paused leaves the group, so its partitions go to the other members. Partitions that are added to
+//! the topic cause a rebalance within about five seconds.
 //!
 //! # Health
 //!
@@ -128,14 +129,45 @@ use futures_util::future::BoxFuture;
 use idem_connect::kafka::TokenSource;
 use rdkafka::ClientConfig;
 
-use self::connection::Settings;
+use self::connection::{Layout, Settings};
 use self::instance::InstanceGuard;
 use self::start::Ends;
 use crate::brokers::{Broker, Capabilities, Session, SessionOptions};
 use crate::consumer::doctor::RedeliveryInfo;
 use crate::error::Error;
 
-/// A Kafka topic as a consumer group reads it, for [`Consumer::new`](crate::Consumer::new).
+/// A Kafka topic, and the consumer group that reads it.
+///
+/// Pass it to [`Consumer::new`](crate::Consumer::new), or to `Service::broker`.
+///
+/// # Examples
+///
+/// ```no_run
+/// # use idem_consume::kafka::Topic;
+/// use idem::consumer::{Consumer, Error, Id};
+/// use sqlx::{PgConnection, PgPool};
+///
+/// #[idem::idempotent(key = "id", consumer = "billing", attempts = 5)]
+/// async fn book(tx: &mut PgConnection, id: &str, amount: i64) -> anyhow::Result<()> {
+///     sqlx::query("INSERT INTO payments (amount) VALUES ($1)").bind(amount).execute(tx).await?;
+///     Ok(())
+/// }
+///
+/// async fn consume(pool: &PgPool) -> Result<(), Error> {
+///     let topic = Topic::new("localhost:9092", "payments", "billing").declare(4, 1);
+///     Consumer::new("billing", topic, Id::Header("id"))
+///         .run(pool, tokio::signal::ctrl_c(), async |message| {
+///             book(message.source(), message.id(), message.json()?).await
+///         })
+///         .await
+/// }
+/// ```
+///
+/// # Failures
+///
+/// Nothing connects until the consumer runs. [`Consumer::run`](crate::Consumer::run) returns an error if the first
+/// connection fails, or if the topic is missing and not declared. After that, the consumer reconnects by itself, and
+/// reports problems in its [`Health`](crate::Health). [The module's page](self) has the details.
 #[must_use]
 pub struct Topic {
     settings: Settings,
@@ -178,8 +210,8 @@ impl Topic {
     /// | `topic.metadata.refresh.interval.ms` | 5 s | New partitions are noticed at a refresh. |
     /// | `statistics.interval.ms` | 3 s, also in place of 0 | The statistics show open transactions. They are only logged if you set this. |
     ///
-    /// Each consumer is a member of its own. One that shares its group and its `group.instance.id` with another consumer
-    /// of the process refuses to start.
+    /// Each consumer is a member of its own. One that shares its group and its `group.instance.id` with another
+    /// consumer of the process refuses to start.
     pub fn set(mut self, property: impl Into<String>, value: impl Into<String>) -> Self {
         self.settings.client.set(property, value);
         self
@@ -204,7 +236,10 @@ impl Topic {
     /// Creates the topic, and the topic for dead letters, unless they exist. The doctor warns if the topic exists with
     /// other numbers. Partitions are never added, since that would move keys and break their order.
     pub fn declare(mut self, partitions: u16, replicas: u8) -> Self {
-        self.settings.declared = Some((partitions.into(), replicas.into()));
+        self.settings.declared = Some(Layout {
+            partitions: partitions.into(),
+            replicas: replicas.into(),
+        });
         self
     }
 
@@ -217,9 +252,9 @@ impl Topic {
         self
     }
 
-    /// Also produces each dead letter to this topic, once the table has it, with its key, its headers, and the header
-    /// `idem-reason`. A tombstone stays one. Without such a topic, a letter that is too large for the table stops its
-    /// partition.
+    /// Also produces each dead letter to this topic, once it is in the table. The copy has the record's key and
+    /// headers, and the header `idem-reason`. The copy of a tombstone is a tombstone. Without such a topic, a letter
+    /// that is too large for the table stops its partition.
     pub fn copy_dead_letters(mut self, topic: impl Into<String>) -> Self {
         self.settings.dead_letters = Some(topic.into());
         self
@@ -250,7 +285,7 @@ impl Broker for Topic {
     }
 }
 
-/// A clone is for another consumer, so it only shares the settings.
+/// A clone is meant for another consumer, so it copies the settings and none of the runtime state.
 impl Clone for Topic {
     fn clone(&self) -> Self {
         Self::with_settings(self.settings.clone())

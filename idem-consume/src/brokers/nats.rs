@@ -1,4 +1,5 @@
-//! NATS JetStream, through [`async_nats`]. Start with [the guide](https://docs.rs/idem-sqlx/latest/idem/guide/brokers/index.html); this page has the details.
+//! NATS JetStream, through [`async_nats`]. Start with
+//! [the guide](https://docs.rs/idem-sqlx/latest/idem/guide/brokers/index.html); this page has the details.
 //!
 //! # Connecting
 //!
@@ -117,7 +118,38 @@ use crate::brokers::{Broker, Capabilities, Session, SessionOptions};
 use crate::consumer::doctor::RedeliveryInfo;
 use crate::error::Error;
 
-/// A durable pull consumer of a JetStream stream, for [`Consumer::new`](crate::Consumer::new).
+/// A NATS JetStream stream, and the durable pull consumer that reads it.
+///
+/// Pass it to [`Consumer::new`](crate::Consumer::new), or to `Service::broker`.
+///
+/// # Examples
+///
+/// ```no_run
+/// # use idem_consume::nats::Stream;
+/// use idem::consumer::{Consumer, Error, Id};
+/// use sqlx::{PgConnection, PgPool};
+///
+/// #[idem::idempotent(key = "id", consumer = "billing", attempts = 5)]
+/// async fn book(tx: &mut PgConnection, id: &str, amount: i64) -> anyhow::Result<()> {
+///     sqlx::query("INSERT INTO payments (amount) VALUES ($1)").bind(amount).execute(tx).await?;
+///     Ok(())
+/// }
+///
+/// async fn consume(pool: &PgPool) -> Result<(), Error> {
+///     let stream = Stream::new("nats://localhost:4222", "payments", "billing").declare(["payments.>"]);
+///     Consumer::new("billing", stream, Id::Header("id"))
+///         .run(pool, tokio::signal::ctrl_c(), async |message| {
+///             book(message.source(), message.id(), message.json()?).await
+///         })
+///         .await
+/// }
+/// ```
+///
+/// # Failures
+///
+/// Nothing connects until the consumer runs. [`Consumer::run`](crate::Consumer::run) returns an error if the first
+/// connection fails, or if the durable consumer is missing and not declared. After that, the consumer reconnects by
+/// itself, and reports problems in its [`Health`](crate::Health). [The module's page](self) has the details.
 #[must_use]
 pub struct Stream {
     topology: Topology,
@@ -233,7 +265,7 @@ impl Broker for Stream {
     }
 }
 
-/// A clone is for another consumer, so it has a history of its own.
+/// A clone is meant for another consumer, so it copies the settings and none of the runtime state.
 impl Clone for Stream {
     fn clone(&self) -> Self {
         Self {

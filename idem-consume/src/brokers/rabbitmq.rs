@@ -1,4 +1,5 @@
-//! RabbitMQ, through [`lapin`]. Start with [the guide](https://docs.rs/idem-sqlx/latest/idem/guide/brokers/index.html); this page has the details.
+//! RabbitMQ, through [`lapin`]. Start with [the guide](https://docs.rs/idem-sqlx/latest/idem/guide/brokers/index.html);
+//! this page has the details.
 //!
 //! # Queues
 //!
@@ -76,9 +77,9 @@
 //! is too early under `gapless` waits without using up attempts, so its window has no bound.
 
 mod acks;
+mod buffer;
 mod consume;
 mod headers;
-mod inbox;
 mod inspect;
 mod properties;
 mod publisher;
@@ -97,7 +98,38 @@ use crate::brokers::{Broker, Capabilities, Session, SessionOptions};
 use crate::consumer::doctor::RedeliveryInfo;
 use crate::error::Error;
 
-/// A RabbitMQ queue, for [`Consumer::new`](crate::Consumer::new).
+/// A RabbitMQ queue to consume from.
+///
+/// Pass it to [`Consumer::new`](crate::Consumer::new), or to `Service::broker`.
+///
+/// # Examples
+///
+/// ```no_run
+/// # use idem_consume::rabbitmq::Queue;
+/// use idem::consumer::{Consumer, Error, Id};
+/// use sqlx::{PgConnection, PgPool};
+///
+/// #[idem::idempotent(key = "id", consumer = "billing", attempts = 5)]
+/// async fn book(tx: &mut PgConnection, id: &str, amount: i64) -> anyhow::Result<()> {
+///     sqlx::query("INSERT INTO payments (amount) VALUES ($1)").bind(amount).execute(tx).await?;
+///     Ok(())
+/// }
+///
+/// async fn consume(pool: &PgPool) -> Result<(), Error> {
+///     let queue = Queue::new("amqp://localhost", "payments").declare().bind("amq.topic", "payments.#");
+///     Consumer::new("billing", queue, Id::Producer)
+///         .run(pool, tokio::signal::ctrl_c(), async |message| {
+///             book(message.source(), message.id(), message.json()?).await
+///         })
+///         .await
+/// }
+/// ```
+///
+/// # Failures
+///
+/// Nothing connects until the consumer runs. [`Consumer::run`](crate::Consumer::run) returns an error if the first
+/// connection fails, or if the queue is missing and not declared. After that, the consumer reconnects by itself,
+/// and reports problems in its [`Health`](crate::Health). [The module's page](self) has the details.
 #[must_use]
 pub struct Queue {
     topology: Topology,
@@ -105,7 +137,7 @@ pub struct Queue {
     history: Arc<History>,
 }
 
-/// A clone is for another consumer, so it shares no history.
+/// A clone is meant for another consumer, so it copies the settings and none of the runtime state.
 impl Clone for Queue {
     fn clone(&self) -> Self {
         Self {
@@ -137,7 +169,7 @@ impl Queue {
         }
     }
 
-    /// Another node of the same cluster. The servers are tried in turn, starting with the last one that worked.
+    /// Adds another node of the same cluster. The servers are tried in turn, starting with the last one that worked.
     pub fn or_server(mut self, url: impl Into<String>) -> Self {
         self.topology.servers.add(url.into());
         self
@@ -149,8 +181,8 @@ impl Queue {
         self
     }
 
-    /// Shows the broker this chain of certificates, with an unencrypted PKCS #8 key, both in PEM. Every URL then has to
-    /// be `amqps`.
+    /// Authenticates with this chain of certificates and its unencrypted PKCS #8 key, both in PEM. Every URL then has
+    /// to be `amqps`.
     pub fn client_certificate(mut self, chain: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Self {
         self.topology.servers.identify(chain.as_ref(), key.as_ref());
         self
@@ -170,9 +202,10 @@ impl Queue {
         self
     }
 
-    /// The queue's `x-message-ttl`, after which a message goes to `NAME.dead`. Default: none. Like the next two, this
-    /// is what [`declare`](Self::declare) asks for, and what [`doctor`](crate::Consumer::doctor) has the broker
-    /// confirm.
+    /// States the queue's `x-message-ttl`, after which a message goes to `NAME.dead`. Default: none.
+    ///
+    /// As with `delivery_limit` and `single_active_consumer`, [`declare`](Self::declare) creates the queue with this
+    /// value, and [`doctor`](crate::Consumer::doctor) has the broker confirm it.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.topology.ttl = Some(ttl);
         self
@@ -214,7 +247,8 @@ impl Queue {
 impl Broker for Queue {
     fn connect(&self, options: SessionOptions) -> BoxFuture<'_, Result<Box<dyn Session>, Error>> {
         let prefetch = options.prefetch(self.prefetch);
-        let (topology, history) = (Arc::new(self.topology.clone()), Arc::clone(&self.history));
+        let topology = Arc::new(self.topology.clone());
+        let history = Arc::clone(&self.history);
         Box::pin(consume::open(topology, history, prefetch, options))
     }
 

@@ -1,5 +1,5 @@
-//! Redis Streams, through [`redis`](https://docs.rs/redis). Start with [the guide](https://docs.rs/idem-sqlx/latest/idem/guide/brokers/index.html); this page has
-//! the details.
+//! Redis Streams, through [`redis`](https://docs.rs/redis). Start with
+//! [the guide](https://docs.rs/idem-sqlx/latest/idem/guide/brokers/index.html); this page has the details.
 //!
 //! # Entry ids
 //!
@@ -82,7 +82,38 @@ use crate::brokers::{Broker, Capabilities, Session, SessionOptions};
 use crate::consumer::doctor::RedeliveryInfo;
 use crate::error::Error;
 
-/// A consumer group of a Redis stream, for [`Consumer::new`](crate::Consumer::new).
+/// A Redis stream, and the consumer group that reads it.
+///
+/// Pass it to [`Consumer::new`](crate::Consumer::new), or to `Service::broker`.
+///
+/// # Examples
+///
+/// ```no_run
+/// # use idem_consume::redis::Stream;
+/// use idem::consumer::{Consumer, Error, Id};
+/// use sqlx::{PgConnection, PgPool};
+///
+/// #[idem::idempotent(key = "id", consumer = "billing", attempts = 5)]
+/// async fn book(tx: &mut PgConnection, id: &str, amount: i64) -> anyhow::Result<()> {
+///     sqlx::query("INSERT INTO payments (amount) VALUES ($1)").bind(amount).execute(tx).await?;
+///     Ok(())
+/// }
+///
+/// async fn consume(pool: &PgPool) -> Result<(), Error> {
+///     let stream = Stream::new("redis://localhost:6379", "payments", "billing").declare();
+///     Consumer::new("billing", stream, Id::Header("id"))
+///         .run(pool, tokio::signal::ctrl_c(), async |message| {
+///             book(message.source(), message.id(), message.json()?).await
+///         })
+///         .await
+/// }
+/// ```
+///
+/// # Failures
+///
+/// Nothing connects until the consumer runs. [`Consumer::run`](crate::Consumer::run) returns an error if the first
+/// connection fails, or if the group is missing and not declared. After that, the consumer reconnects by itself,
+/// and reports problems in its [`Health`](crate::Health). [The module's page](self) has the details.
 #[must_use]
 pub struct Stream {
     group: ConsumerGroup,
@@ -192,7 +223,8 @@ impl Broker for Stream {
     }
 }
 
-/// A clone is for another consumer, which must not take this one's entries for its own.
+/// A clone is meant for another consumer. It gets its own member names, so that it does not reclaim the original's
+/// pending entries as its own.
 impl Clone for Stream {
     fn clone(&self) -> Self {
         let group = ConsumerGroup {

@@ -1,4 +1,5 @@
-//! Amazon SQS, through [`aws_sdk_sqs`]. Start with [the guide](https://docs.rs/idem-sqlx/latest/idem/guide/brokers/index.html); this page has the details.
+//! Amazon SQS, through [`aws_sdk_sqs`]. Start with
+//! [the guide](https://docs.rs/idem-sqlx/latest/idem/guide/brokers/index.html); this page has the details.
 //!
 //! # Visibility
 //!
@@ -84,7 +85,39 @@ use crate::brokers::{Broker, Capabilities, Session, SessionOptions};
 use crate::consumer::doctor::RedeliveryInfo;
 use crate::error::Error;
 
-/// An SQS queue, for [`Consumer::new`](crate::Consumer::new).
+/// An Amazon SQS queue to consume from.
+///
+/// Pass it to [`Consumer::new`](crate::Consumer::new), or to `Service::broker`.
+///
+/// # Examples
+///
+/// ```no_run
+/// # use idem_consume::aws_sdk_sqs;
+/// # use idem_consume::sqs::Queue;
+/// use idem::consumer::{Consumer, Error, Id};
+/// use sqlx::{PgConnection, PgPool};
+///
+/// #[idem::idempotent(key = "id", consumer = "billing", attempts = 5)]
+/// async fn book(tx: &mut PgConnection, id: &str, amount: i64) -> anyhow::Result<()> {
+///     sqlx::query("INSERT INTO payments (amount) VALUES ($1)").bind(amount).execute(tx).await?;
+///     Ok(())
+/// }
+///
+/// async fn consume(pool: &PgPool, client: &aws_sdk_sqs::Client) -> Result<(), Error> {
+///     let queue = Queue::new(client, "payments").declare();
+///     Consumer::new("billing", queue, Id::Header("id"))
+///         .run(pool, tokio::signal::ctrl_c(), async |message| {
+///             book(message.source(), message.id(), message.json()?).await
+///         })
+///         .await
+/// }
+/// ```
+///
+/// # Failures
+///
+/// Nothing connects until the consumer runs. [`Consumer::run`](crate::Consumer::run) returns an error if the first
+/// connection fails, or if the queue is missing and not declared. After that, the consumer reconnects by itself,
+/// and reports problems in its [`Health`](crate::Health). [The module's page](self) has the details.
 #[derive(Clone)]
 #[must_use]
 pub struct Queue {
@@ -157,7 +190,7 @@ impl Broker for Queue {
         Box::pin(inspect::examine(&self.topology))
     }
 
-    /// `MessageDeduplicationId` is no producer's id: it may be a hash of the body.
+    /// There is no `producer_id`, because the `MessageDeduplicationId` may be just a hash of the body.
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             system: "aws_sqs",

@@ -9,7 +9,7 @@ use idem::health::Condition;
 use tokio::sync::watch;
 
 use crate::consumer::doctor::Finding;
-use crate::consumer::meters::{Counted, Meters};
+use crate::consumer::meters::{GaugeGuard, Meters};
 use crate::consumer::progress::Progress;
 use crate::consumer::stop::Deadline;
 use crate::error::{Error, describe};
@@ -34,7 +34,8 @@ impl Control {
         self.0.paused.send_modify(|paused| paused.here = false);
     }
 
-    /// Returns the consumer's current health. This does not wait for a server or the loop, so it works even if they hang.
+    /// Returns the consumer's current health. This does not wait for a server or the loop, so it works even if they
+    /// hang.
     #[must_use]
     pub fn health(&self) -> Health {
         self.0.health()
@@ -79,8 +80,8 @@ pub struct Health {
     pub last_loss: Option<Condition>,
     /// The loop's last error, from which it may have recovered since.
     pub last_error: Option<String>,
-    /// Warnings about the consumer's id, order and messages. They do not make it unhealthy. Each is also logged once, or
-    /// written to stderr if no `tracing` subscriber would show it.
+    /// Warnings about the consumer's id, order and messages. They do not make it unhealthy. Each is also logged once,
+    /// or written to stderr if no `tracing` subscriber would show it.
     pub findings: Vec<Finding>,
 }
 
@@ -96,40 +97,43 @@ impl Health {
 /// The state that the loop, its sessions and every `Control` share.
 pub(crate) struct Status {
     pub(crate) consumer: String,
-    pub(crate) paused: watch::Sender<Paused>,
+    pub(crate) paused: watch::Sender<PauseState>,
     pub(crate) meters: Meters,
     pub(crate) progress: Progress,
+    /// When running deliveries are cancelled, while the loop is stopping.
     pub(crate) deadline: Arc<Deadline>,
-    /// Set by a service. A consumer without one leaves the logging of failures to its closure.
+    /// The log for handlers' failures, which a service sets. Without a service, the user's closure has to log them.
     pub(crate) failures: OnceLock<FailureLog>,
     notes: Mutex<Notes>,
 }
 
 /// Who has paused the consumer.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Paused {
+pub(crate) struct PauseState {
     /// The program, in this process.
     pub(crate) here: bool,
     /// An operator, on all replicas.
     pub(crate) everywhere: bool,
 }
 
-impl Paused {
+impl PauseState {
     pub(crate) fn is_any(self) -> bool {
         self.here || self.everywhere
     }
 }
 
+/// The parts of a consumer's health that are not counters or gauges.
 struct Notes {
-    /// While the loop runs, for how long messages may wait without moving.
+    /// How long messages may wait without progress. `None` while the loop is not running.
     stall_after: Option<Duration>,
     /// When the loop last started, ended, connected or disconnected.
     changed: SystemTime,
+    /// The reasons why the consumer is unhealthy. Each lasts until its `Impairment` is dropped.
     impairments: Vec<Weak<Condition>>,
     last_loss: Option<Condition>,
     last_error: Option<Condition>,
     findings: Vec<Finding>,
-    /// What the broker has last said in this session.
+    /// The backlog that the broker last reported in this session.
     backlog: Option<u64>,
 }
 
@@ -154,7 +158,8 @@ impl Status {
         }
     }
 
-    /// The status of the loop that delivers this consumer's waiting copies. It has its own metrics, and the same pause.
+    /// Creates the status for the consumer's second loop, which delivers the copies that wait in the inbox. That loop
+    /// has its own metrics, but pauses together with this one.
     pub(crate) fn for_copies(&self) -> Self {
         let status = Self {
             paused: self.paused.clone(),
@@ -166,23 +171,29 @@ impl Status {
     }
 
     pub(crate) fn health(&self) -> Health {
-        let (notes, meters) = (self.notes(), &self.meters);
-        let (is_connected, is_paused) = (meters.connected.get() == 1, self.paused.borrow().is_any());
+        let notes = self.notes();
+        let meters = &self.meters;
+        let is_connected = meters.connected.get() == 1;
+        let is_paused = self.paused.borrow().is_any();
         let impairment = notes.impairments.iter().find_map(Weak::upgrade);
-        let stall = match (notes.stall_after, impairment) {
-            (None, _) => Some(Condition::new("the consumer is not running", notes.changed)),
-            _ if is_paused && meters.held.get() == 0 => None,
-            (_, Some(impairment)) if is_connected => Some(Condition::clone(&impairment)),
-            (Some(stall_after), None) if is_connected => self.progress.stall(stall_after),
-            _ => {
+
+        let stall = if let Some(stall_after) = notes.stall_after {
+            if is_paused && meters.held.get() == 0 {
+                None
+            } else if !is_connected {
                 let cause = notes.last_error.as_ref().filter(|error| error.since >= notes.changed);
                 let cause = cause.map(|error| format!(": {}", error.reason)).unwrap_or_default();
-                Some(Condition::new(
-                    format!("not connected to the broker{cause}"),
-                    notes.changed,
-                ))
+                let reason = format!("not connected to the broker{cause}");
+                Some(Condition::new(reason, notes.changed))
+            } else if let Some(impairment) = impairment {
+                Some(Condition::clone(&impairment))
+            } else {
+                self.progress.stall(stall_after)
             }
+        } else {
+            Some(Condition::new("the consumer is not running", notes.changed))
         };
+
         Health {
             is_connected,
             is_paused,
@@ -199,17 +210,18 @@ impl Status {
         }
     }
 
-    /// Counts the loop as running, and keeps the metric of its health current, until the future is dropped.
+    /// Marks the loop as running, and updates its health metrics every second, until the future is dropped.
     pub(crate) async fn watch(&self, stall_after: Duration) -> Infallible {
-        struct Running<'a>(&'a Status);
-        impl Drop for Running<'_> {
+        struct RunningGuard<'a>(&'a Status);
+        impl Drop for RunningGuard<'_> {
             fn drop(&mut self) {
                 self.0.set_stall_after(None);
                 self.0.meters.stalled.set(true);
             }
         }
+
         self.set_stall_after(Some(stall_after));
-        let _running = Running(self);
+        let _running = RunningGuard(self);
         loop {
             self.meters.stalled.set(!self.health().is_healthy());
             self.meters
@@ -221,7 +233,8 @@ impl Status {
 
     fn set_stall_after(&self, stall_after: Option<Duration>) {
         let mut notes = self.notes();
-        (notes.stall_after, notes.changed) = (stall_after, SystemTime::now());
+        notes.stall_after = stall_after;
+        notes.changed = SystemTime::now();
     }
 
     pub(crate) fn set_connected(&self, is_connected: bool) {
@@ -244,17 +257,19 @@ impl Status {
         self.meters.lost_acknowledgements.increment();
     }
 
-    /// Makes the health false at once, for this reason, until the result is dropped. The result may outlive a session.
+    /// Makes the consumer unhealthy for this reason, until the returned guard is dropped. The guard may outlive a
+    /// session.
     pub(crate) fn impair(&self, reason: impl Into<String>) -> Impairment {
         let condition = Arc::new(Condition::new(reason, SystemTime::now()));
         let impairments = &mut self.notes().impairments;
-        impairments.retain(|it| it.strong_count() > 0);
+        impairments.retain(|impairment| impairment.strong_count() > 0);
         impairments.push(Arc::downgrade(&condition));
         Impairment { _condition: condition }
     }
 
-    /// Counts a message as held by this error, until the result is dropped.
-    pub(crate) fn hold(&self, error: &str) -> (Counted<'_>, Impairment) {
+    /// Counts a message as held because of `error`, and makes the consumer unhealthy, until the returned guards are
+    /// dropped.
+    pub(crate) fn hold(&self, error: &str) -> (GaugeGuard<'_>, Impairment) {
         let reason = format!("a message is held: {}", &error[..error.floor_char_boundary(500)]);
         let impairment = self.impair(reason);
         (self.meters.held.count(), impairment)
@@ -272,7 +287,8 @@ impl Status {
         self.notes().last_loss = Some(Condition::new(loss, SystemTime::now()));
     }
 
-    /// Announces a finding once, and keeps it for the health. Its text must not vary from message to message.
+    /// Logs a finding and adds it to the health, unless an equal one is already there. Its text must not vary from
+    /// message to message, or the list would grow without bound.
     pub(crate) fn warn(&self, finding: Option<Finding>) {
         let Some(finding) = finding else { return };
         let mut notes = self.notes();
@@ -283,6 +299,7 @@ impl Status {
         }
     }
 
+    /// Logs and counts an error that the loop recovers from, and keeps it as the health's `last_error`.
     pub(crate) fn report(&self, error: &Error) {
         self.report_text(describe(error));
     }
@@ -299,7 +316,7 @@ impl Status {
     }
 }
 
-/// Makes the health false until the value is dropped.
+/// A guard that keeps the consumer unhealthy until it is dropped.
 #[must_use]
 pub(crate) struct Impairment {
     _condition: Arc<Condition>,

@@ -50,12 +50,12 @@ impl Finding {
         crate::log::to_stderr(self);
     }
 
-    /// A way in which the broker drops messages that nobody has handled.
+    /// Creates a finding about a setting under which the broker can drop unhandled messages.
     pub(crate) fn loss(severity: Severity, what: impl Into<String>, remedy: &str) -> Self {
         Self::new(severity, "loss", what, remedy)
     }
 
-    /// Messages that the broker has dropped already.
+    /// Creates a finding about messages that the broker has already dropped.
     pub(crate) fn past_loss(severity: Severity, what: impl Into<String>, remedy: &str) -> Self {
         Self {
             is_past: true,
@@ -78,7 +78,7 @@ impl fmt::Display for Finding {
 #[derive(Default)]
 #[allow(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub struct RedeliveryInfo {
-    /// For how long a message may come again, if that has an end.
+    /// How long after its first delivery a message may be redelivered. `None` if there is no bound.
     pub(crate) redelivery: Option<Duration>,
     /// Whether that time starts again with each delayed attempt.
     pub(crate) restarts: bool,
@@ -88,7 +88,7 @@ pub struct RedeliveryInfo {
     pub(crate) is_observed: bool,
     /// Whether the queue has yet to be declared, so that nothing is known.
     pub(crate) is_undeclared: bool,
-    /// The settings behind these times.
+    /// The settings from which these times follow, in words that a finding can quote.
     pub(crate) because: String,
     /// How to limit the age of messages on this broker.
     pub(crate) to_limit_age: Option<&'static str>,
@@ -96,16 +96,17 @@ pub struct RedeliveryInfo {
     pub(crate) delivery_limit: Option<u32>,
     /// Other ways in which the broker drops messages.
     pub(crate) losses: Vec<Finding>,
-    /// What only matters to a consumer with an order.
+    /// Findings that apply only if the consumer has an order.
     pub(crate) with_order: Vec<Finding>,
-    /// Whether an order keeps a version that comes too early in the process, where it takes up the prefetch.
+    /// Whether, under an order, a `gapless` version that arrives before its predecessor waits in the process and takes
+    /// up prefetch.
     pub(crate) holds_early_versions: bool,
-    /// Why the rest is unknown, and what to do about that.
+    /// Set if the broker's settings could not be read, to the reason and the remedy.
     pub(crate) unknown: Option<(String, &'static str)>,
 }
 
 impl RedeliveryInfo {
-    /// For a broker that cannot tell: `what` says why, and `remedy` what to do about that.
+    /// Describes a broker whose settings could not be read. `what` says why, and `remedy` what to do about that.
     pub(crate) fn unknown(what: String, remedy: &'static str) -> Self {
         Self {
             unknown: Some((what, remedy)),
@@ -114,8 +115,10 @@ impl RedeliveryInfo {
     }
 }
 
-/// Compares the broker's settings with each of the handlers that this consumer calls. The worst findings come first.
-/// `most_attempts` is the most that any handler which gets the same messages has, since its retries bring them back too.
+/// Compares the broker's settings with each handler in `own`, and returns the findings, the worst first.
+///
+/// `most_attempts` is the highest `attempts` among all handlers that get the same messages. It matters because any
+/// handler's retry redelivers the message to the others too.
 pub(crate) fn findings(
     consumer: &str,
     own: &[&Handler],
@@ -133,24 +136,31 @@ pub(crate) fn findings(
     } else {
         for handler in own {
             let is_past = info.is_observed;
-            let of_times = |finding: Option<Finding>| finding.map(|finding| Finding { is_past, ..finding });
-            findings.extend(of_times(window(handler, most_attempts, policy, info)));
+            let mark_if_observed = |finding: Option<Finding>| finding.map(|finding| Finding { is_past, ..finding });
+            findings.extend(mark_if_observed(window(handler, most_attempts, policy, info)));
             findings.extend(limit(handler, info));
             findings.extend(early_versions(handler, info));
-            findings.extend(of_times(expiry(handler, policy, info)));
+            findings.extend(mark_if_observed(expiry(handler, policy, info)));
         }
     }
     findings.sort_by_key(|finding| finding.severity);
     findings
 }
 
-/// Checks that the handler keeps its claims for longer than the broker may redeliver. Versions are never pruned.
+/// Checks that the handler keeps its claims for longer than the broker may redeliver. A handler with a `version` always
+/// passes, because its claims are never pruned.
 fn window(handler: &Handler, most_attempts: u32, policy: &Policy, info: &RedeliveryInfo) -> Option<Finding> {
-    let (name, because) = (handler.name, &info.because);
+    if handler.has_version {
+        return None;
+    }
+
+    let name = handler.name;
+    let because = &info.because;
     let bound = info.redelivery.map(|time| {
         if !info.restarts {
             return time;
         }
+        // Each delayed attempt restarts the broker's time limit, so add one limit and one delay for each retry.
         let (attempts, delay) = policy.bounds();
         let delays = handler
             .attempts
@@ -159,23 +169,24 @@ fn window(handler: &Handler, most_attempts: u32, policy: &Policy, info: &Redeliv
             .saturating_sub(1);
         time.saturating_add(delay).saturating_mul(delays).saturating_add(time)
     });
-    let lasts = |time: Duration| bound.is_none_or(|bound| bound > time);
+
+    let redelivers_after = |time: Duration| bound.is_none_or(|bound| bound > time);
     let (severity, declared) = match (handler.retain, handler.redelivery) {
-        _ if handler.has_version => return None,
         (Some(Retain::Forever), _) => return None,
-        (Some(Retain::For(retain)), _) if lasts(retain) || bound == Some(retain) => (
+        (Some(Retain::For(retain)), _) if redelivers_after(retain) || bound == Some(retain) => (
             Severity::Error,
             format!(
                 "keeps its claims for {}, so a late copy takes effect again",
                 write(retain)
             ),
         ),
-        (_, Some(redelivery)) if lasts(redelivery) => (
+        (_, Some(redelivery)) if redelivers_after(redelivery) => (
             Severity::Warning,
             format!("declares {}, so its claims may be pruned too early", write(redelivery)),
         ),
         _ => return None,
     };
+
     let (time, remedy) = match bound.map(write) {
         Some(time) => (
             format!("for {time}"),
@@ -193,29 +204,34 @@ fn window(handler: &Handler, most_attempts: u32, policy: &Policy, info: &Redeliv
     Some(Finding::new(severity, "redelivery", what, &remedy))
 }
 
-/// Checks that versions which wait for their predecessor cannot keep it from being fetched.
+/// Warns if early versions of a `gapless` handler could fill the prefetch, so that the version they wait for is never
+/// fetched.
 fn early_versions(handler: &Handler, info: &RedeliveryInfo) -> Option<Finding> {
-    (handler.is_gapless && info.holds_early_versions).then(|| {
-        let what = format!(
-            "`{}` is `gapless`, and its consumer has an order; if early versions fill the prefetch, the missing one is \
-             never fetched",
-            handler.name
-        );
-        Finding::warning(
-            "order",
-            what,
-            "use `Order::Any`, since `gapless` keeps the order by itself",
-        )
-    })
+    if !(handler.is_gapless && info.holds_early_versions) {
+        return None;
+    }
+
+    let what = format!(
+        "`{}` is `gapless`, and its consumer has an order; if early versions fill the prefetch, the missing one is \
+         never fetched",
+        handler.name
+    );
+    let remedy = "use `Order::Any`, since `gapless` keeps the order by itself";
+    Some(Finding::warning("order", what, remedy))
 }
 
 /// Checks the broker's delivery limit. A message that kills its process is delivered twice before idem suspects it,
-/// `attempts` times while it runs alone, and once more to be dead-lettered. Each time, the broker also counts a delivery
-/// for the messages that were waiting beside it.
+/// `attempts` times while it runs alone, and once more to be dead-lettered. Each time, the broker also counts a
+/// delivery for the messages that were waiting beside it.
 fn limit(handler: &Handler, info: &RedeliveryInfo) -> Option<Finding> {
-    let (limit, attempts) = (info.delivery_limit?, handler.attempts?);
+    let limit = info.delivery_limit?;
+    let attempts = handler.attempts?;
     let needed = attempts.saturating_add(2);
-    (limit < needed).then(|| Finding {
+    if limit >= needed {
+        return None;
+    }
+
+    Some(Finding {
         severity: Severity::Error,
         check: "delivery-limit",
         what: format!(
@@ -231,7 +247,8 @@ fn limit(handler: &Handler, info: &RedeliveryInfo) -> Option<Finding> {
 
 /// Checks that the broker keeps a message through all its attempts, and through an outage that nobody notices at once.
 fn expiry(handler: &Handler, policy: &Policy, info: &RedeliveryInfo) -> Option<Finding> {
-    let (expiry, (attempts, delay)) = (info.expiry?, policy.bounds());
+    let expiry = info.expiry?;
+    let (attempts, delay) = policy.bounds();
     let delays = delay.saturating_mul(handler.attempts.unwrap_or(attempts).saturating_sub(1));
     let (severity, risk) = if expiry <= delays {
         let risk = format!("the attempts of `{}` may take {}", handler.name, write(delays));
@@ -241,7 +258,9 @@ fn expiry(handler: &Handler, policy: &Policy, info: &RedeliveryInfo) -> Option<F
     } else {
         return None;
     };
-    let (expiry, because) = (write(expiry), &info.because);
+
+    let expiry = write(expiry);
+    let because = &info.because;
     let what = format!("the broker drops a message after {expiry} ({because}), without a dead letter, but {risk}");
     let remedy = "keep messages for at least a day, and for longer than their attempts take";
     Some(Finding::loss(severity, what, remedy))

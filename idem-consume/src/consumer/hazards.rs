@@ -1,4 +1,5 @@
-//! Finds ids, orders, envelopes and handlers that leave no dead letter, but lose messages or apply them twice.
+//! Warns about ids, orders, envelopes and handlers that can silently lose messages or apply them twice, without any
+//! dead letter.
 
 use std::error::Error as StdError;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -8,7 +9,7 @@ use sqlx::error::DatabaseError;
 
 use crate::consumer::doctor::Finding;
 use crate::message::id::{Headers, Id, Order};
-use crate::message::reader::{Opened, Reader};
+use crate::message::reader::{OpenEnvelope, Reader};
 
 /// What producers send when they forget to set an id.
 const PLACEHOLDERS: [&str; 5] = [
@@ -30,11 +31,14 @@ const CLOUD_EVENT: [&str; 2] = ["/specversion", "/source"];
 const SWITCH: &str = "use `Id::Envelope` in a service; if messages have been processed already, keep the present `Id` \
                       and add `switch_id(Id::Envelope, TIME)`";
 
-/// What the settings alone show.
-pub(crate) fn of_settings(consumer: &str, reader: &Reader) -> Option<Finding> {
+/// Returns a warning if the consumer's `Id` is unsafe with its order or its envelope. This needs no message.
+pub(crate) fn check_settings(consumer: &str, reader: &Reader) -> Option<Finding> {
     let id = reader.newest_id();
+    if id.is_cloud_events_header() {
+        return Some(without_source(consumer, id));
+    }
+
     let (fault, remedy) = match (id, &reader.order) {
-        _ if id.is_cloud_events_header() => return Some(without_source(consumer, id)),
         (Id::Position, _) if reader.envelope.is_some() => (
             "differs between copies of one envelope, so each copy takes effect",
             SWITCH,
@@ -45,83 +49,89 @@ pub(crate) fn of_settings(consumer: &str, reader: &Reader) -> Option<Finding> {
         ),
         _ => return None,
     };
-    Some(of_id(consumer, id, fault, remedy))
+    Some(id_warning(consumer, id, fault, remedy))
 }
 
 /// The warning about an `Id` that reads the attribute `id` of CloudEvents.
 pub(crate) fn without_source(consumer: &str, id: &Id) -> Finding {
     let fault = "reads the `id` of a CloudEvent, which is only unique within its `source`; if two sources use one id, \
                  the second event is lost";
-    of_id(consumer, id, fault, SWITCH)
+    id_warning(consumer, id, fault, SWITCH)
 }
 
-fn of_id(consumer: &str, id: &Id, fault: &str, remedy: &str) -> Finding {
+fn id_warning(consumer: &str, id: &Id, fault: &str, remedy: &str) -> Finding {
     Finding::warning("id", format!("`Id::{id:?}` of `{consumer}` {fault}"), remedy)
 }
 
+/// Returns a warning if a message's id is a placeholder such as `null`, which many messages may share.
 pub(crate) fn placeholder(consumer: &str, id: &str) -> Option<Finding> {
-    PLACEHOLDERS.contains(&id).then(|| {
-        let what =
-            format!("a message of `{consumer}` has the id `{id}`; all further ones with that id count as duplicates");
-        Finding::warning(
-            "id",
-            what,
-            "have the producer give each message its own id, and send these again",
-        )
-    })
+    if !PLACEHOLDERS.contains(&id) {
+        return None;
+    }
+
+    let what =
+        format!("a message of `{consumer}` has the id `{id}`; all further ones with that id count as duplicates");
+    let remedy = "have the producer give each message its own id, and send these again";
+    Some(Finding::warning("id", what, remedy))
 }
 
-pub(crate) fn undated(consumer: &str, reader: &Reader, opened: Option<&Opened>) -> Option<Finding> {
-    (reader.switch.is_some() && opened?.time.is_none()).then(|| {
-        let what = format!("an envelope of `{consumer}` has no valid time, so it keeps the old id despite `switch_id`");
-        Finding::warning(
-            "id",
-            what,
-            "have the producer date each new message, in RFC 3339 format",
-        )
-    })
+/// Returns a warning if the consumer switches its `Id` at a certain time, but this envelope has no time to compare.
+pub(crate) fn undated(consumer: &str, reader: &Reader, opened: Option<&OpenEnvelope>) -> Option<Finding> {
+    if reader.switch.is_none() || opened?.time.is_some() {
+        return None;
+    }
+
+    let what = format!("an envelope of `{consumer}` has no valid time, so it keeps the old id despite `switch_id`");
+    let remedy = "have the producer date each new message, in RFC 3339 format";
+    Some(Finding::warning("id", what, remedy))
 }
 
+/// Returns a warning if a message lacks the field or header that the consumer orders by, so that its `lane` is empty.
 pub(crate) fn unordered(consumer: &str, order: &Order, lane: Option<&[u8]>) -> Option<Finding> {
-    (matches!(order, Order::Field(_) | Order::Header(_)) && lane?.is_empty()).then(|| {
-        let what = format!(
-            "`Order::{order:?}` finds nothing in a message of `{consumer}`; all such messages run one at a time, and \
-             may overtake the others"
-        );
-        Finding::warning(
-            "order",
-            what,
-            "correct the name, or have the producer always send that value",
-        )
-    })
+    let lacks_value = matches!(order, Order::Field(_) | Order::Header(_)) && lane?.is_empty();
+    if !lacks_value {
+        return None;
+    }
+
+    let what = format!(
+        "`Order::{order:?}` finds nothing in a message of `{consumer}`; all such messages run one at a time, and \
+         may overtake the others"
+    );
+    let remedy = "correct the name, or have the producer always send that value";
+    Some(Finding::warning("order", what, remedy))
 }
 
-/// What a payload shows about the id. This parses it several times, so it is only for a sample of the messages.
-pub(crate) fn of_payload(
+/// Returns a warning if this message shows that `id` reads an ambiguous value. This parses the payload several times,
+/// so call it only for a sample of the messages.
+pub(crate) fn check_payload(
     consumer: &str,
     id: &Id,
     payload: &[u8],
     headers: &Headers,
-    opened: Option<&Opened>,
+    opened: Option<&OpenEnvelope>,
 ) -> Option<Finding> {
     let inner = opened.map_or(payload, |opened| opened.payload(payload));
     if *id == Id::Field("/id") && (has_all(payload, CLOUD_EVENT) || has_all(inner, CLOUD_EVENT)) {
         return Some(without_source(consumer, id));
     }
-    // A closure may be written for the envelope alone, and panic at anything else.
-    let opened = opened.filter(|_| !matches!(id, Id::With(_)))?;
-    (opened.inside(id, payload, headers).ok()? != id.value(payload, headers).ok()?).then(|| {
-        let fault = "finds one value outside the envelope and another inside, and uses the one outside";
-        of_id(
-            consumer,
-            id,
-            fault,
-            "if the inner one identifies the message, add `switch_id(Id::inside(…), TIME)`",
-        )
-    })
+
+    // Do not try a closure on the inner message: it may be written for the envelope alone, and panic at anything else.
+    if matches!(id, Id::With(_)) {
+        return None;
+    }
+    let inner_id = opened?.inside(id, payload, headers).ok()?;
+    let outer_id = id.value(payload, headers).ok()?;
+    if inner_id == outer_id {
+        return None;
+    }
+
+    let fault = "finds one value outside the envelope and another inside, and uses the one outside";
+    let remedy = "if the inner one identifies the message, add `switch_id(Id::inside(…), TIME)`";
+    Some(id_warning(consumer, id, fault, remedy))
 }
 
-/// The warning for a payload that is an envelope, although its routes expect none. Only for a sample, too.
+/// Returns a warning if the payload looks like a known envelope, for routes that expect none. This parses the payload
+/// several times, so call it only for a sample of the messages.
 pub(crate) fn unopened(consumer: &str, payload: &[u8]) -> Option<Finding> {
     let (name, _) = ENVELOPES.iter().find(|(_, fields)| has_all(payload, *fields))?;
     let what = format!(
@@ -132,39 +142,45 @@ pub(crate) fn unopened(consumer: &str, payload: &[u8]) -> Option<Finding> {
     Some(Finding::warning("envelope", what, &remedy))
 }
 
-/// The warning for a handler's error which shows that its transaction ended before its body did.
+/// Returns a warning if a handler's error shows that its transaction ended before its body did.
 pub(crate) fn lost_transaction(handler: &str, error: &(dyn StdError + 'static)) -> Option<Finding> {
     const READ_ONLY_TRANSACTION: &str = "25006";
     let is_lost = match idem::Error::find(error) {
         Some(error) => matches!(error, idem::Error::TransactionLost(_)),
-        // The claim was written, so the transaction was not read-only. On MySQL, the write guard gives this error to
-        // DDL, which has committed by then, and to any later write.
+        // A "read-only transaction" error cannot be about the handler's own transaction, which wrote the claim. On
+        // MySQL, idem's write guard raises it for DDL, which has committed implicitly by then, and for any later write.
         None => std::iter::successors(Some(error), |error| (*error).source())
             .filter_map(|cause| cause.downcast_ref::<Box<dyn DatabaseError>>()?.code())
             .any(|code| code == READ_ONLY_TRANSACTION),
     };
+    if !is_lost {
+        return None;
+    }
+
     let what = format!(
         "the transaction of `{handler}` seems to have ended before its body did; if the body ended it, a message may \
          be applied in part, or twice"
     );
     let remedy = "check what the handler has written; remove any COMMIT, ROLLBACK or nested `begin()` from it, and on \
                   MySQL and MariaDB any DDL, such as TRUNCATE; return database errors with `?`";
-    is_lost.then(|| Finding::warning("transaction", what, remedy))
+    Some(Finding::warning("transaction", what, remedy))
 }
 
+/// Whether the JSON payload has a value at each of these pointers.
 fn has_all(payload: &[u8], pointers: [&str; 2]) -> bool {
     pointers
         .iter()
         .all(|pointer| matches!(decode::field(payload, &[], pointer), Ok(Some(_))))
 }
 
-/// Picks the first messages of a consumer, for the checks that would slow it down.
+/// Selects a consumer's first 32 messages, for checks that are too slow to run on every message.
 #[derive(Default)]
 pub(crate) struct Sample(AtomicUsize);
 
 impl Sample {
     const SIZE: usize = 32;
 
+    /// Counts a message, and returns whether it belongs to the sample.
     pub(crate) fn takes_next(&self) -> bool {
         self.0.load(Relaxed) < Self::SIZE && self.0.fetch_add(1, Relaxed) < Self::SIZE
     }

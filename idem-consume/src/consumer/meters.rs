@@ -1,4 +1,4 @@
-//! The loop's numbers, for both the health and the metrics.
+//! The loop's gauges and counters. The health reads them, and with the feature `metrics` they are also exported.
 
 #[cfg(feature = "metrics")]
 use std::sync::RwLock;
@@ -17,13 +17,15 @@ pub(crate) struct Meters {
     pub(crate) lost_acknowledgements: Counter,
     pub(crate) losses: Counter,
     pub(crate) errors: Counter,
-    /// The calls of handlers, for the process's report. The runtime has their metrics.
+    /// How many handler calls succeeded and failed, for the process's row in `idem_processes`. They are not exported
+    /// here, because the runtime has its own metrics for them.
     pub(crate) succeeded: AtomicU64,
     pub(crate) failed: AtomicU64,
 }
 
 impl Meters {
-    /// A test compares the names and meanings with `monitoring/README.md` and the dashboard.
+    /// Creates and registers the consumer's meters. A test compares their names and descriptions with
+    /// `monitoring/README.md` and the dashboard.
     pub(crate) fn new(consumer: &str) -> Self {
         let gauge = Gauge::new;
         let counter = Counter::new;
@@ -84,7 +86,8 @@ impl Meters {
         meters
     }
 
-    /// Binds the metrics to the present recorder. A service installs its recorder only after its consumers were made.
+    /// Binds the metrics to the current recorder. A service calls this again, because it installs its recorder after
+    /// its consumers were created.
     #[cfg_attr(
         not(feature = "metrics"),
         allow(unused_variables, clippy::unused_self, reason = "there are no metrics")
@@ -161,6 +164,7 @@ impl Gauge {
         self.value.load(Relaxed)
     }
 
+    /// Sets the gauge to 1 or 0.
     pub(crate) fn set(&self, holds: bool) {
         self.set_to(holds.into());
     }
@@ -172,18 +176,18 @@ impl Gauge {
         self.metric.update(|gauge| gauge.set(value));
     }
 
-    /// Counts a message until the result is dropped.
-    pub(crate) fn count(&self) -> Counted<'_> {
+    /// Adds one to the gauge until the returned guard is dropped.
+    pub(crate) fn count(&self) -> GaugeGuard<'_> {
         self.value.fetch_add(1, Relaxed);
         #[cfg(feature = "metrics")]
         self.metric.update(|gauge| gauge.increment(1));
-        Counted(self)
+        GaugeGuard(self)
     }
 }
 
-pub(crate) struct Counted<'a>(&'a Gauge);
+pub(crate) struct GaugeGuard<'a>(&'a Gauge);
 
-impl Drop for Counted<'_> {
+impl Drop for GaugeGuard<'_> {
     fn drop(&mut self) {
         self.0.value.fetch_sub(1, Relaxed);
         #[cfg(feature = "metrics")]

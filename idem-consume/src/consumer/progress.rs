@@ -8,25 +8,25 @@ use idem::duration::write;
 use idem::health::Condition;
 use tokio::time::Instant;
 
-/// The messages in the process, and the last signs of movement.
+/// Tracks the unsettled messages in the process and when one was last settled, so that the health can detect a stall.
 #[derive(Clone, Default)]
 pub(crate) struct Progress(Arc<Mutex<ProgressState>>);
 
 #[derive(Default)]
 struct ProgressState {
-    messages: BTreeMap<u64, Entry>,
+    messages: BTreeMap<u64, MessageProgress>,
     arrivals: u64,
     last_settled: Option<Instant>,
     /// Since when messages may have waited at the broker, while none was settled.
     backlog: Option<Instant>,
-    /// Messages that wait at the broker because they may have met an outage.
-    doubt: Option<Postponed>,
-    /// Messages that wait at the broker for any other reason.
-    delayed: Option<Postponed>,
+    /// Set while messages are back at the broker because their failure may have been an outage.
+    doubt: Option<Postponement>,
+    /// Set while messages are back at the broker for any other reason.
+    delayed: Option<Postponement>,
 }
 
-struct Entry {
-    /// The hash of the key that orders the message.
+struct MessageProgress {
+    /// The hash of the message's ordering key. Messages with the same key form a *lane*, and run one at a time.
     lane: Option<u64>,
     sent: SystemTime,
     phase: Phase,
@@ -34,7 +34,7 @@ struct Entry {
     leading: Instant,
     /// Since when the message has been expected to move. A deliberate delay puts this in the future.
     due: Instant,
-    /// Why its last call has not settled the message.
+    /// The error of the message's last failed call.
     error: Option<String>,
 }
 
@@ -43,7 +43,7 @@ struct Entry {
 pub(crate) enum Phase {
     /// The message waits for an earlier message of its key.
     Behind,
-    /// The message waits for a permit.
+    /// The message waits for a permit from the concurrency limit.
     Ready,
     /// The message waits for its next call.
     Delayed,
@@ -52,7 +52,8 @@ pub(crate) enum Phase {
     Settling,
 }
 
-struct Postponed {
+/// A period in which messages wait at the broker, with the error of the latest one.
+struct Postponement {
     error: String,
     since: Instant,
     /// After this time another process has probably got the messages.
@@ -61,11 +62,12 @@ struct Postponed {
 
 impl Progress {
     /// Tracks a message that has arrived, until the result is dropped.
-    pub(crate) fn track(&self, lane: Option<u64>, sent: SystemTime) -> Tracked {
-        let (mut state, now) = (self.state(), Instant::now());
+    pub(crate) fn track(&self, lane: Option<u64>, sent: SystemTime) -> ProgressHandle {
+        let mut state = self.state();
+        let now = Instant::now();
         state.arrivals += 1;
         let number = state.arrivals;
-        let entry = Entry {
+        let entry = MessageProgress {
             lane,
             sent,
             phase: Phase::Behind,
@@ -75,14 +77,15 @@ impl Progress {
         };
         state.messages.insert(number, entry);
         let progress = self.clone();
-        Tracked { progress, number }
+        ProgressHandle { progress, number }
     }
 
     /// Notes that messages may be waiting at the broker: the broker has said so, or there is no session to ask. Only a
     /// settled message counts as movement, since messages that arrive again and again are no progress.
     pub(crate) fn suspect_backlog(&self) {
         let mut state = self.state();
-        // The messages of a session that has failed go on waiting at the broker.
+        // Date the backlog from the oldest wait in the process, because a failed session's messages go on waiting at
+        // the broker.
         let since = state
             .leaders()
             .map(|entry| state.idle_since(entry))
@@ -90,10 +93,11 @@ impl Progress {
         state.backlog.get_or_insert(since);
     }
 
-    /// Notes that the broker has nothing for this consumer. Messages that came back after a failed session may still be
-    /// overdue.
+    /// Notes that the broker has no messages for this consumer. The suspected backlog is kept while a message in the
+    /// process is overdue, since it may be a redelivery after a failed session.
     pub(crate) fn refute_backlog(&self) {
-        let (mut state, now) = (self.state(), Instant::now());
+        let mut state = self.state();
+        let now = Instant::now();
         if state.leaders().all(|entry| entry.due > now) {
             state.backlog = None;
         }
@@ -116,13 +120,14 @@ impl Progress {
     /// How many messages are neither running nor waiting to run.
     #[cfg(feature = "service")]
     pub(crate) fn resting(&self) -> usize {
-        let is_resting = |entry: &&Entry| matches!(entry.phase, Phase::Delayed | Phase::Settling);
+        let is_resting = |entry: &&MessageProgress| matches!(entry.phase, Phase::Delayed | Phase::Settling);
         self.state().messages.values().filter(is_resting).count()
     }
 
-    /// Why messages have waited for `stall_after` without moving, if they have.
+    /// Returns the reason and the start of a stall, if messages have made no progress for `stall_after`.
     pub(crate) fn stall(&self, stall_after: Duration) -> Option<Condition> {
         let state = self.state();
+        // A message in the process is overdue, and no other was settled meanwhile.
         let overdue = state
             .leaders()
             .filter(|entry| state.idle_since(entry).elapsed() >= stall_after);
@@ -130,6 +135,8 @@ impl Progress {
             let reason = format!("no progress: a message {}", entry.describe());
             return Some(condition(reason, state.idle_since(entry)));
         }
+
+        // Other keys move, but one key's messages are stuck behind their first.
         if let Some((entry, followers)) = state.blocker(stall_after) {
             let reason = format!(
                 "a backlog of {followers} with the same key is waiting behind a message that {}",
@@ -137,10 +144,14 @@ impl Progress {
             );
             return Some(condition(reason, entry.leading));
         }
+
+        // Messages keep returning to the broker in a suspected outage.
         let doubt = state.doubt.as_ref().filter(|doubt| doubt.lasts());
-        if let Some(Postponed { error, since, .. }) = doubt.filter(|doubt| doubt.since.elapsed() >= stall_after) {
+        if let Some(Postponement { error, since, .. }) = doubt.filter(|doubt| doubt.since.elapsed() >= stall_after) {
             return Some(condition(format!("no delivery succeeds: {error}"), *since));
         }
+
+        // The broker has messages for this consumer, but none gets settled.
         let since = state.backlog?;
         let (reason, stall_after) = match state.leaders().max_by_key(|entry| entry.phase) {
             Some(entry) => (
@@ -149,10 +160,15 @@ impl Progress {
             ),
             None => ("the broker is not delivering any messages".to_owned(), stall_after / 2),
         };
-        (since.elapsed() >= stall_after).then(|| condition(reason, since))
+        if since.elapsed() >= stall_after {
+            Some(condition(reason, since))
+        } else {
+            None
+        }
     }
 
-    /// The oldest wait that has lasted for `stall_after`, or is meant to.
+    /// Returns the oldest wait that has lasted for `stall_after`, or is scheduled to. The health shows it, but stays
+    /// healthy.
     pub(crate) fn wait(&self, stall_after: Duration) -> Option<Condition> {
         let state = self.state();
         let long = state
@@ -161,7 +177,8 @@ impl Progress {
         if let Some(entry) = long.min_by_key(|entry| entry.leading) {
             return Some(condition(format!("a message {}", entry.describe()), entry.leading));
         }
-        let Postponed { error, since, .. } = [&state.doubt, &state.delayed]
+
+        let Postponement { error, since, .. } = [&state.doubt, &state.delayed]
             .into_iter()
             .flatten()
             .find(|postponed| postponed.lasts() && postponed.until - postponed.since >= stall_after)?;
@@ -177,22 +194,25 @@ impl Progress {
 }
 
 impl ProgressState {
-    fn leaders(&self) -> impl Iterator<Item = &Entry> {
+    /// Returns the messages that are not waiting for an earlier message of their key.
+    fn leaders(&self) -> impl Iterator<Item = &MessageProgress> {
         self.messages.values().filter(|entry| entry.phase != Phase::Behind)
     }
 
-    fn idle_since(&self, entry: &Entry) -> Instant {
+    /// Returns since when this message has been due while no message at all was settled.
+    fn idle_since(&self, entry: &MessageProgress) -> Instant {
         self.last_settled.map_or(entry.due, |settled| settled.max(entry.due))
     }
 
-    /// A message that holds up others of its key for `stall_after`, and their number.
-    fn blocker(&self, stall_after: Duration) -> Option<(&Entry, usize)> {
+    /// Finds a message that has blocked its key for `stall_after`, or is scheduled to, and returns it with the number
+    /// of messages behind it.
+    fn blocker(&self, stall_after: Duration) -> Option<(&MessageProgress, usize)> {
         let mut followers = HashMap::new();
         for entry in self.messages.values().filter(|entry| entry.phase == Phase::Behind) {
             *followers.entry(entry.lane).or_insert(0) += 1;
         }
-        // A message that only waits for its first permit is part of a backlog that moves.
-        let is_stuck = |entry: &&Entry| entry.phase != Phase::Ready || entry.error.is_some();
+        // A message that only waits for its first permit is not stuck: the consumer is just busy.
+        let is_stuck = |entry: &&MessageProgress| entry.phase != Phase::Ready || entry.error.is_some();
         self.leaders()
             .filter(is_stuck)
             .filter(|entry| entry.lane.is_some() && entry.lasts(stall_after))
@@ -200,12 +220,14 @@ impl ProgressState {
     }
 }
 
-impl Entry {
+impl MessageProgress {
     fn enter(&mut self, phase: Phase) {
         let is_first = self.error.is_none() && self.phase <= Phase::Ready;
         if self.phase == Phase::Behind {
             self.due = Instant::now();
         }
+        // Until the first call starts, restart the clock, so that waiting for a permit does not count as blocking the
+        // lane.
         if is_first {
             self.leading = Instant::now();
         }
@@ -217,6 +239,7 @@ impl Entry {
         self.due.max(Instant::now()) - self.leading >= time
     }
 
+    /// Says what the message is doing, as the end of a sentence that starts with "a message".
     fn describe(&self) -> String {
         let left = self.due.saturating_duration_since(Instant::now()).as_secs();
         let doing = match self.phase {
@@ -233,13 +256,16 @@ impl Entry {
     }
 }
 
-impl Postponed {
+impl Postponement {
     fn lasts(&self) -> bool {
         Instant::now() < self.until
     }
 
+    /// Records in `earlier` that a message waits at the broker for `time`. A period that is still running keeps its
+    /// start.
     fn extend(earlier: &mut Option<Self>, error: String, time: Duration) {
-        let (now, earlier_times) = (Instant::now(), earlier.take().filter(Self::lasts));
+        let now = Instant::now();
+        let earlier_times = earlier.take().filter(Self::lasts);
         let (since, until) = earlier_times.map_or((now, now), |earlier| (earlier.since, earlier.until));
         let until = until.max(later(now, time));
         *earlier = Some(Self { error, since, until });
@@ -247,19 +273,20 @@ impl Postponed {
 }
 
 /// The handle through which a delivery reports on its message. Dropping it removes the entry.
-pub(crate) struct Tracked {
+pub(crate) struct ProgressHandle {
     progress: Progress,
     number: u64,
 }
 
-impl Tracked {
+impl ProgressHandle {
     pub(crate) fn enter(&self, phase: Phase) {
         self.change(|entry| entry.enter(phase));
     }
 
     /// Like [`enter`](Self::enter), for a future that cannot borrow the delivery.
     pub(crate) fn reporter(&self) -> impl Fn(Phase) + use<> {
-        let (progress, number) = (self.progress.clone(), self.number);
+        let progress = self.progress.clone();
+        let number = self.number;
         move |phase| {
             if let Some(entry) = progress.state().messages.get_mut(&number) {
                 entry.enter(phase);
@@ -267,6 +294,7 @@ impl Tracked {
         }
     }
 
+    /// Records the error of the message's last call, for the health's text.
     pub(crate) fn failed(&self, error: &str) {
         let error = error[..error.floor_char_boundary(500)].to_owned();
         self.change(|entry| entry.error = Some(error));
@@ -277,27 +305,31 @@ impl Tracked {
         self.change(|entry| entry.due = later(Instant::now(), time));
     }
 
+    /// Notes that the message no longer blocks the later messages of its key.
     pub(crate) fn leave_lane(&self) {
         self.change(|entry| entry.lane = None);
     }
 
+    /// Records that the message was settled, which counts as progress for the whole consumer.
     pub(crate) fn settled(&self) {
         let mut state = self.progress.state();
-        (state.last_settled, state.backlog, state.doubt) = (Some(Instant::now()), None, None);
+        state.last_settled = Some(Instant::now());
+        state.backlog = None;
+        state.doubt = None;
     }
 
-    /// Notes that the broker has the message back for this long, because the message may have met an outage.
+    /// Notes that the message was returned to the broker for `time`, because its failure may have been an outage.
     pub(crate) fn returned_in_doubt(&self, time: Duration) {
         /// How late a broker may deliver a message that is due.
         const SLACK: Duration = Duration::from_mins(1);
         let error = self.error();
-        Postponed::extend(&mut self.progress.state().doubt, error, time.saturating_add(SLACK));
+        Postponement::extend(&mut self.progress.state().doubt, error, time.saturating_add(SLACK));
     }
 
-    /// Notes that the broker has the message back for this long, for any other reason.
+    /// Notes that the message was returned to the broker for `time`, for any reason but a suspected outage.
     pub(crate) fn returned(&self, time: Duration) {
         let error = self.error();
-        Postponed::extend(&mut self.progress.state().delayed, error, time);
+        Postponement::extend(&mut self.progress.state().delayed, error, time);
     }
 
     fn error(&self) -> String {
@@ -306,24 +338,27 @@ impl Tracked {
         entry.and_then(|entry| entry.error.clone()).unwrap_or_default()
     }
 
-    fn change(&self, change: impl FnOnce(&mut Entry)) {
-        self.progress.state().messages.get_mut(&self.number).map(change);
+    fn change(&self, change: impl FnOnce(&mut MessageProgress)) {
+        if let Some(entry) = self.progress.state().messages.get_mut(&self.number) {
+            change(entry);
+        }
     }
 }
 
-impl Drop for Tracked {
+impl Drop for ProgressHandle {
     fn drop(&mut self) {
         self.progress.state().messages.remove(&self.number);
     }
 }
 
-/// Adds without overflow, since users' delays can be too long for the clock.
+/// Returns `now + time`, with `time` capped at 30 years, because a user's delay can overflow the clock.
 pub(crate) fn later(now: Instant, time: Duration) -> Instant {
     now + time.min(Duration::from_hours(24 * 365 * 30))
 }
 
+/// Creates a `Condition`, converting `since` from the monotonic clock to the system's.
 fn condition(reason: String, since: Instant) -> Condition {
-    // Both clocks are read once, so that one instant is the same time in every answer.
+    // Read both clocks only once, so that an instant converts to the same time in every health report.
     static ORIGIN: LazyLock<(Instant, SystemTime)> = LazyLock::new(|| (Instant::now(), SystemTime::now()));
     let (instant, time) = *ORIGIN;
     Condition::new(

@@ -32,10 +32,11 @@ use crate::error::{Error, describe};
 use crate::log::announce;
 use crate::message::id::Order;
 use crate::message::origin;
-use crate::message::reader::{Opened, Opening, Reader};
+use crate::message::reader::{OpenEnvelope, Opening, Reader};
 
-/// How long closing may take, at least and at most, if that much of the grace is left.
-const CLOSE_TIMEOUT: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(8));
+/// Closing a session may take what is left of the grace, but at least and at most these times.
+const MIN_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_CLOSE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The longest time between two requests for the backlog of a broker that sends nothing.
 const LONGEST_PROBE_PERIOD: Duration = Duration::from_secs(10);
@@ -43,7 +44,8 @@ const LONGEST_PROBE_PERIOD: Duration = Duration::from_secs(10);
 /// A session that settles nothing and ends sooner than this counts as a failure. Three of these in a row are a stall.
 const STABLE: Duration = Duration::from_mins(1);
 
-/// How long a session has to outlive an acknowledgement, which may itself be what makes the broker end the session.
+/// How long a session must survive after settling a message before it counts as working. The acknowledgement itself may
+/// be what makes the broker end the session.
 const AFTERMATH: Duration = Duration::from_secs(1);
 
 /// Opens one session after the other, and starts a delivery for each message.
@@ -53,41 +55,49 @@ pub(crate) struct Runner<DB: Backend> {
     pub(crate) grace: Duration,
     /// For how long messages may wait without moving.
     pub(crate) stall_after: Duration,
+    /// How long the inbox leases a row to a session.
     pub(crate) lease: Duration,
     pub(crate) capacity: usize,
     pub(crate) budget: Budget,
     pub(crate) shared: Arc<Shared<DB>>,
 }
 
-/// What outlives a session: a delivery that is running when its connection fails runs to its end.
+/// The state that is kept across reconnections. A delivery that is running when its connection fails runs to its end.
 #[derive(Default)]
 struct Work {
     deliveries: JoinSet<()>,
     lanes: Lanes,
     sample: Sample,
-    /// How many sessions in a row have failed early, and what says so in the health.
-    failures: (u32, Option<Impairment>),
+    /// How many sessions in a row failed before they had shown that they work.
+    early_failures: u32,
+    /// Keeps the consumer unhealthy from the third such failure on.
+    impairment: Option<Impairment>,
 }
 
-struct Open<'a> {
+struct OpenSession<'a> {
     session: Box<dyn Session>,
     guard: SessionGuard<'a>,
 }
 
-/// When a session ends, however it does, this guard cancels its messages and tells the health.
-struct SessionGuard<'a>(CancellationToken, Option<&'a Status>);
+/// Cancels a session's messages and marks the consumer as disconnected when the session ends, for whatever reason.
+struct SessionGuard<'a> {
+    cancelled: CancellationToken,
+    /// `None` until the session is connected.
+    status: Option<&'a Status>,
+}
 
 impl Drop for SessionGuard<'_> {
     fn drop(&mut self) {
-        self.0.cancel();
-        if let Some(status) = self.1 {
+        self.cancelled.cancel();
+        if let Some(status) = self.status {
             status.set_connected(false);
         }
     }
 }
 
 impl<DB: Backend> Runner<DB> {
-    /// `stop` yields the moment by which running deliveries have to end, if there is one besides the loop's own grace.
+    /// Runs the loop until `stop` completes. `stop` may yield a deadline for running deliveries, which applies if it is
+    /// earlier than the end of the loop's own grace.
     pub(crate) async fn run(&self, stop: Pin<&mut impl Future<Output = Option<Instant>>>) -> Result<(), Error> {
         tokio::select! {
             biased;
@@ -96,6 +106,7 @@ impl<DB: Backend> Runner<DB> {
         }
     }
 
+    /// Consumes until `stop` completes, and disconnects for the length of each pause.
     async fn until(&self, mut stop: Pin<&mut impl Future<Output = Option<Instant>>>) -> Result<(), Error> {
         let mut paused = self.status().paused.subscribe();
         let mut has_connected = false;
@@ -105,7 +116,8 @@ impl<DB: Backend> Runner<DB> {
                 _ = &mut stop => return Ok(()),
                 _ = paused.wait_for(|paused| !paused.is_any()) => {}
             }
-            let (mut work, mut open) = (Work::default(), None);
+            let mut work = Work::default();
+            let mut open = None;
             let (is_stopped, deadline) = tokio::select! {
                 biased;
                 deadline = &mut stop => (true, deadline),
@@ -119,17 +131,18 @@ impl<DB: Backend> Runner<DB> {
         }
     }
 
-    /// Connects once and leaves again, so that the broker declares what it was told to.
+    /// Connects once and disconnects again, so that the queues which the user asked to `declare` are created.
     pub(crate) async fn declare(&self) -> Result<(), Error> {
         let open = self.connect().await?;
         self.close(Some(open), Work::default(), None).await;
         Ok(())
     }
 
-    /// Only returns if the very first connection fails.
+    /// Receives messages, and reconnects with a backoff whenever the session fails. Returns only if the very first
+    /// connection fails. `open` and `work` belong to the caller, which closes them after cancelling this future.
     async fn stay_connected<'a>(
         &'a self,
-        open: &mut Option<Open<'a>>,
+        open: &mut Option<OpenSession<'a>>,
         work: &mut Work,
         has_connected: &mut bool,
     ) -> Error {
@@ -146,15 +159,16 @@ impl<DB: Backend> Runner<DB> {
                     if error.is_resubscribe() {
                         continue;
                     }
-                    // A session that fails at once is no better than a connection that does.
+
+                    // Reset the backoff only if the session lasted a while. One that fails at once counts like a failed
+                    // connection.
                     if since.elapsed() > Duration::from_secs(1) {
                         pauses = 0;
                     }
-                    let (count, impairment) = &mut work.failures;
-                    *count = count.saturating_add(1);
-                    if *count >= 3 && impairment.is_none() {
+                    work.early_failures = work.early_failures.saturating_add(1);
+                    if work.early_failures >= 3 && work.impairment.is_none() {
                         let reason = format!("each connection to the broker soon fails: {}", describe(&error));
-                        *impairment = Some(self.status().impair(reason));
+                        work.impairment = Some(self.status().impair(reason));
                     }
                     error
                 }
@@ -166,48 +180,64 @@ impl<DB: Backend> Runner<DB> {
         }
     }
 
-    async fn connect(&self) -> Result<Open<'_>, Error> {
-        let (status, mut guard) = (self.status(), SessionGuard(CancellationToken::new(), None));
+    async fn connect(&self) -> Result<OpenSession<'_>, Error> {
+        let status = self.status();
+        let mut guard = SessionGuard {
+            cancelled: CancellationToken::new(),
+            status: None,
+        };
         let connecting = self.broker.connect(SessionOptions {
             capacity: self.capacity,
             is_ordered: self.reader.order != Order::Any,
-            cancelled: guard.0.clone(),
+            cancelled: guard.cancelled.clone(),
             budget: self.budget.clone(),
             stall_after: self.stall_after,
             lease: self.lease,
             status: Arc::clone(status),
         });
-        // Connecting takes several requests.
+
+        // Allow more than one request's timeout, because connecting takes several requests.
         let deadline = self.shared.settlement.deadline.saturating_mul(3) / 2;
         let session = timeout(deadline, connecting).await;
         let session = session.map_err(Error::cannot("connect to the broker"))??;
         status.set_connected(true);
-        guard.1 = Some(status);
-        Ok(Open { session, guard })
+        guard.status = Some(status);
+        Ok(OpenSession { session, guard })
     }
 
     /// Starts a delivery for each message, until the session fails. While no message arrives, the loop asks the broker
     /// whether any should.
-    async fn receive(&self, open: &mut Open<'_>, work: &mut Work) -> Error {
+    async fn receive(&self, open: &mut OpenSession<'_>, work: &mut Work) -> Error {
         const ACTION: &str = "ask the broker for its backlog";
-        let (progress, deadline) = (&self.status().progress, self.shared.settlement.deadline);
+        let progress = &self.status().progress;
+        let deadline = self.shared.settlement.deadline;
         let period = (self.stall_after / 6).clamp(Duration::from_millis(50), LONGEST_PROBE_PERIOD);
         let opened = Instant::now();
-        let (failures, mut failed) = mpsc::unbounded_channel();
-        let link = Arc::new(SessionLink::new(open.guard.0.clone(), failures));
+
+        let (error_tx, mut error_rx) = mpsc::unbounded_channel();
+        let link = Arc::new(SessionLink::new(open.guard.cancelled.clone(), error_tx));
         let mut probation = pin!(self.probation(opened).fuse());
+
         let mut ticks = interval_at(opened + period / 10, period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // The backlog request that is made while nothing arrives. Its failure ends the session.
         let mut probe: Fuse<BoxFuture<'_, Result<Result<u64, Error>, Elapsed>>> = Fuse::terminated();
-        // Operators want the backlog while messages arrive, too. That answer decides nothing.
+        // The backlog request that is made while messages arrive. Its answer only feeds the metric, and an error is
+        // ignored.
         let mut count = Fuse::terminated();
         // Since when the broker has had messages for this session, while the process has had none.
-        let (mut withheld, mut is_quiet) = (None, true);
+        let mut withheld = None;
+        // Whether no message arrived since the last tick.
+        let mut is_quiet = true;
+
         loop {
             tokio::select! {
                 biased;
-                Some(error) = failed.recv() => return error,
-                () = &mut probation => work.failures = (0, None),
+                Some(error) = error_rx.recv() => return error,
+                () = &mut probation => {
+                    work.early_failures = 0;
+                    work.impairment = None;
+                }
                 _ = ticks.tick() => {
                     if std::mem::replace(&mut is_quiet, true) && probe.is_terminated() {
                         probe = timeout(deadline / 2, open.session.backlog()).boxed().fuse();
@@ -224,8 +254,10 @@ impl<DB: Backend> Runner<DB> {
                         Ok(incoming) => self.start(incoming, work, &link),
                         Err(error) => return error,
                     }
-                    // A message makes the request for the backlog unnecessary.
-                    (withheld, is_quiet, probe) = (None, false, Fuse::terminated());
+                    // A message shows that the session works, so cancel the probe.
+                    withheld = None;
+                    is_quiet = false;
+                    probe = Fuse::terminated();
                 }
                 backlog = &mut probe, if !probe.is_terminated() => {
                     let has_backlog = match backlog.map_err(Error::cannot(ACTION)).flatten() {
@@ -257,25 +289,31 @@ impl<DB: Backend> Runner<DB> {
         timeout(STABLE.min(self.stall_after), settled).await.ok();
     }
 
+    /// Spawns the task that delivers one message. The message joins its key's queue before the spawn, so that messages
+    /// keep their order of arrival.
     fn start(&self, mut incoming: Incoming, work: &mut Work, session: &Arc<SessionLink>) {
-        // A waiting copy has been through these steps, and the inbox keeps its order.
+        // A copy from the inbox already has its origin headers and was checked for hazards. It joins no lane here,
+        // because the inbox keeps its order.
         let is_new = incoming.origin.copy_for.is_none();
         if is_new {
             origin::stamp(&mut incoming);
         }
+
         let reader = Arc::clone(&self.reader);
         let opening = reader.open(&incoming.payload, &incoming.headers);
         let key = reader.lane(&incoming.payload, &incoming.headers, incoming.key.as_deref(), &opening);
-        let key = key.filter(|_| is_new);
+        let key = if is_new { key } else { None };
         let copy_place = copy_place(&reader, &incoming, &opening);
         if is_new && let Ok(opened) = &opening {
             self.inspect(&incoming, opened.as_deref(), key.as_deref(), &work.sample);
         }
-        let lane = (key.as_ref()).map(|key| BuildHasherDefault::<DefaultHasher>::new().hash_one(key));
-        let (tracked, mut key_permit) = (
-            self.status().progress.track(lane, incoming.sent),
-            key.zip(lane).map(|(key, hash)| work.lanes.join(key, hash)),
-        );
+
+        let lane = key
+            .as_ref()
+            .map(|key| BuildHasherDefault::<DefaultHasher>::new().hash_one(key));
+        let tracked = self.status().progress.track(lane, incoming.sent);
+        let mut key_permit = key.zip(lane).map(|(key, hash)| work.lanes.join(key, hash));
+
         let shared = Arc::clone(&self.shared);
         let session = Arc::clone(session);
         work.deliveries.spawn(async move {
@@ -290,28 +328,31 @@ impl<DB: Backend> Runner<DB> {
                     copy_place,
                     Arc::clone(&session),
                 );
-                // An interrupted message is back where it came from, or will be once its session has ended.
+                // Ignore an interruption: the message is back at the broker, or will be once its session ends.
                 deliver(&mut delivery).await.ok();
             });
-            // A policy's hook can panic. Only a new session gets the message again.
+            // A policy's hook can panic. End the session in that case, because the broker redelivers the message only
+            // to a new one.
             if AssertUnwindSafe(delivery).catch_unwind().await.is_err() {
                 // Cancel the other messages before this one gives up its key's permit. Otherwise its successor would
                 // overtake it.
                 session.end(Error::cannot("settle a message")("its task has panicked"));
             }
         });
+
+        // Remove finished tasks, so that the set does not grow.
         while work.deliveries.try_join_next().is_some() {}
     }
 
-    /// Warns about the hazards that only a message shows.
-    fn inspect(&self, incoming: &Incoming, opened: Option<&Opened>, lane: Option<&[u8]>, sample: &Sample) {
+    /// Warns if this message shows a problem with the consumer's id or order.
+    fn inspect(&self, incoming: &Incoming, opened: Option<&OpenEnvelope>, lane: Option<&[u8]>, sample: &Sample) {
         let status = self.status();
         let name = &status.consumer;
         status.warn(hazards::unordered(name, &self.reader.order, lane));
         status.warn(hazards::undated(name, &self.reader, opened));
         if sample.takes_next() {
             let id = self.reader.newest_id();
-            status.warn(hazards::of_payload(
+            status.warn(hazards::check_payload(
                 name,
                 id,
                 &incoming.payload,
@@ -321,10 +362,13 @@ impl<DB: Backend> Runner<DB> {
         }
     }
 
-    async fn close(&self, open: Option<Open<'_>>, mut work: Work, deadline: Option<Instant>) {
+    /// Shuts down gracefully: starts no more deliveries, lets the running ones finish until the grace or `deadline`
+    /// ends, aborts the rest, and closes the session.
+    async fn close(&self, open: Option<OpenSession<'_>>, mut work: Work, deadline: Option<Instant>) {
         if let Some(open) = &open {
-            open.guard.0.cancel();
+            open.guard.cancelled.cancel();
         }
+
         let end_of_grace = later(Instant::now(), self.grace);
         let end_of_grace = deadline.map_or(end_of_grace, |deadline| deadline.min(end_of_grace));
         self.status().deadline.set(Some(end_of_grace));
@@ -339,20 +383,22 @@ impl<DB: Backend> Runner<DB> {
                 deliveries
             );
         }
+
         let left = end_of_grace.saturating_duration_since(Instant::now());
         let closing = async {
             work.deliveries.shutdown().await;
-            let Some(Open { session, guard }) = open else {
+            let Some(OpenSession { session, guard }) = open else {
                 return Ok(());
             };
             let closed = session.close().await;
             drop(guard);
             closed
         };
-        let closed = timeout(left.clamp(CLOSE_TIMEOUT.0, CLOSE_TIMEOUT.1), closing).await;
+        let closed = timeout(left.clamp(MIN_CLOSE_TIMEOUT, MAX_CLOSE_TIMEOUT), closing).await;
         if let Err(error) = closed.map_err(Error::cannot("close the connection")).flatten() {
             self.status().report(&error);
         }
+
         self.status().deadline.set(None);
         self.status().progress.refute_backlog();
     }
@@ -362,13 +408,15 @@ impl<DB: Backend> Runner<DB> {
     }
 }
 
-/// Reads the id, and adds it to the headers, where a dead letter keeps it.
+/// Reads the message's id, and stores it in a header so that a dead letter keeps it. A copy from the inbox already has
+/// that header.
 fn identify(reader: &Reader, message: &mut Incoming, opening: Opening, status: &Status) -> Identity {
     if message.origin.copy_for.is_some()
         && let Some(id) = exact_header(&message.headers, ID_HEADER)
     {
         return Ok((String::from_utf8_lossy(id).into_owned(), opening?));
     }
+
     let id = reader.id(&message.payload, &message.headers, &opening);
     // Remove any such header that the producer has sent. Otherwise a message without an id could get one from a header
     // that its producer has copied.
@@ -379,7 +427,8 @@ fn identify(reader: &Reader, message: &mut Incoming, opening: Opening, status: &
     Ok((id, opening?))
 }
 
-/// Finds the key of a copy again, from the headers that its message was stamped with.
+/// Returns the ordering key and the inbox position of a copy that waited in the inbox. Returns `None` for any other
+/// message, and for a copy without an order. The broker's key comes from the original message's headers.
 fn copy_place(reader: &Reader, message: &Incoming, opening: &Opening) -> Option<CopyPlace> {
     message.origin.copy_for.as_ref()?;
     let broker_key = exact_header(&message.headers, origin::KEY);

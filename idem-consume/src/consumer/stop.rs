@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Empty while the loop is not stopping. Deliveries read it, so that they begin no call that would be cut off.
+/// When a stopping loop cancels its deliveries, or `None` while it is not stopping. Deliveries read this, so that they
+/// start no call that would be cut off.
 #[derive(Default)]
 pub(crate) struct Deadline(Mutex<Option<Instant>>);
 

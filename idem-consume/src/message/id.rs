@@ -18,7 +18,7 @@ pub(crate) type Headers = [(String, Vec<u8>)];
 
 const EVENT_KEY: &str = "event-key";
 
-/// What precedes the name of a CloudEvent's attribute in the bindings for NATS and HTTP, Kafka, and AMQP.
+/// The prefixes of CloudEvents attributes in headers: for NATS and HTTP, for Kafka, and two for AMQP.
 pub(crate) const CLOUD_EVENTS_PREFIXES: [&str; 4] = ["ce-", "ce_", "cloudEvents_", "cloudEvents:"];
 
 pub(crate) const NEEDS_ENVELOPE: &str = "needs an envelope; call `envelope(…)` on the consumer's routes, in a service";
@@ -27,7 +27,8 @@ pub(crate) const NEEDS_ENVELOPE: &str = "needs an envelope; call `envelope(…)`
 ///
 /// A message without an id becomes a dead letter. idem never generates an id for it.
 ///
-/// If a service's routes have an `Envelope`, an id that is not found on the outer message is looked up inside the envelope.
+/// If a service's routes have an `Envelope`, an id that is not found on the outer message is looked up inside the
+/// envelope.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Id {
@@ -57,14 +58,14 @@ pub enum Id {
     Inside(Box<Id>),
 }
 
-/// Selects the messages that run sequentially, in the order in which they arrived. A message that fails blocks those behind
-/// it, until it succeeds or is dead-lettered.
+/// Selects the messages that run sequentially, in the order in which they arrived. A message that fails blocks those
+/// behind it, until it succeeds or is dead-lettered.
 ///
 /// Messages that lack the value count as having the same one. With `Header` and `Field`, the first such message
 /// causes a warning. If a service's routes have an `Envelope`, the value is also looked for inside it.
 ///
-/// A dead letter that is replayed comes out of order. So can a message that was dead-lettered without `attempts`: it has no
-/// claim, and may succeed if a crash brings it back. If that matters, give the handler a `version`.
+/// A dead letter that is replayed comes out of order. So can a message that was dead-lettered without `attempts`: it
+/// has no claim, and may succeed if a crash brings it back. If that matters, give the handler a `version`.
 ///
 /// Under `gapless`, a version that arrives before its predecessor waits without blocking the other messages of its key.
 /// On SQS, NATS and Redis, an order makes it wait in the process, so **if such versions fill the prefetch, the missing
@@ -132,7 +133,8 @@ impl Id {
         }
     }
 
-    /// The name under which a service records that it uses this `Id`. It must never change.
+    /// Returns the name under which a service records in the database that it uses this `Id`. These names must never
+    /// change.
     pub(crate) fn stored_name(&self) -> String {
         match self {
             Self::Producer => "producer".to_owned(),
@@ -146,6 +148,7 @@ impl Id {
         }
     }
 
+    /// Fails if no message of this broker could have this kind of id.
     pub(crate) fn check(&self, capabilities: &Capabilities) -> Result<(), Error> {
         let lacks = match self {
             Self::Producer => !capabilities.producer_id,
@@ -163,33 +166,36 @@ impl Id {
         Ok(())
     }
 
-    /// The id of a message or a dead letter whose headers have its origin, or why it has none.
+    /// Reads the id of a message or a dead letter, or returns the reason why it has none. `headers` must include the
+    /// `idem-origin-…` headers.
     pub(crate) fn read(&self, payload: &[u8], headers: &Headers) -> Result<String, String> {
         self.value(payload, headers).map_err(|fault| self.missing(&fault))
     }
 
-    /// The reason for the dead letter of a message without an id.
+    /// Words the dead letter's reason for a message without an id. `fault` is an error of `value`.
     pub(crate) fn missing(&self, fault: &str) -> String {
         format!("the message has no id: `Id::{self:?}` {fault}")
     }
 
-    /// The text in this place of a message, or the end of a sentence that says why there is none.
+    /// Reads the value that this `Id` selects. The error is the end of a sentence, such as "is missing or empty", which
+    /// `missing` completes.
     pub(crate) fn value(&self, payload: &[u8], headers: &Headers) -> Result<String, String> {
         let by_name = |name| match decode::header(headers, name) {
             Some(value) => Ok(value.to_vec()),
             None => Err(missing_header(payload, headers, name)),
         };
-        let of_origin = |name| Ok(exact_header(headers, name).unwrap_or_default().to_vec());
+        let from_origin = |name| Ok(exact_header(headers, name).unwrap_or_default().to_vec());
         let bytes = match self {
-            Self::Producer => of_origin(PRODUCER_ID),
+            Self::Producer => from_origin(PRODUCER_ID),
             Self::Event => by_name("message-id"),
             Self::Header(name) => by_name(name),
             Self::Field(pointer) => field(payload, headers, pointer),
-            Self::Position => of_origin(POSITION),
+            Self::Position => from_origin(POSITION),
             Self::With(read) => read.call(payload, headers).map(String::into_bytes),
             Self::Envelope | Self::Inside(_) => Err(NEEDS_ENVELOPE.to_owned()),
         };
-        // Replacing the invalid bytes would merge different ids.
+
+        // Refuse an id that is not UTF-8, because a lossy conversion could make different ids equal.
         let fault = match bytes.map(String::from_utf8) {
             Ok(Ok(id)) if !id.is_empty() => return Ok(id),
             Ok(Ok(_)) => "is missing or empty".to_owned(),
@@ -208,17 +214,19 @@ impl Order {
         }
     }
 
-    /// The lane of a message or a dead letter, given the broker's key. `None` if it has no order.
-    pub(crate) fn of(&self, payload: &[u8], headers: &Headers, key: Option<&[u8]>) -> Option<Vec<u8>> {
+    /// Returns the value by which a message is ordered, which names its *lane*. `key` is the broker's own key for the
+    /// message. The result is `None` if the message has no order, and empty if it lacks the header or field.
+    pub(crate) fn lane(&self, payload: &[u8], headers: &Headers, key: Option<&[u8]>) -> Option<Vec<u8>> {
         let header = |name| decode::header(headers, name).unwrap_or_default().to_vec();
         match self {
             Self::Any => None,
             Self::Key => key.map(<[u8]>::to_vec),
             Self::EventKey => {
-                // No event has an empty key. Debezium sends the header without a value if there is none.
+                // Treat an empty key as no key. No event has an empty one, but Debezium sends the header without a
+                // value for a keyless event.
                 let mut keys = headers.iter().filter(|(name, _)| name.eq_ignore_ascii_case(EVENT_KEY));
                 let has_key = keys.any(|(_, value)| !value.is_empty());
-                has_key.then(|| header(EVENT_KEY))
+                if has_key { Some(header(EVENT_KEY)) } else { None }
             }
             Self::Header(name) => Some(header(name)),
             Self::Field(pointer) => Some(field(payload, headers, pointer).unwrap_or_default()),
@@ -236,13 +244,15 @@ pub(crate) fn check_pointer(pointer: &str) -> Result<(), Error> {
     )))
 }
 
-/// Names the headers that differ from the wanted one in case, in punctuation or by an `x-`.
+/// Explains why the header `wanted` was not found. The text names any headers that differ from it only in case, in
+/// punctuation or by an `x-`.
 fn missing_header(payload: &[u8], headers: &Headers, wanted: &str) -> String {
     let plain = |name: &str| {
         let name = name.to_ascii_lowercase();
         name.trim_start_matches("x-").replace(['-', '_', '.', ':', ' '], "")
     };
-    let (names, wanted) = (headers.iter().map(|(name, _)| name.as_str()), plain(wanted));
+    let names = headers.iter().map(|(name, _)| name.as_str());
+    let wanted = plain(wanted);
     let similar: BTreeSet<_> = names.filter(|name| plain(name) == wanted).collect();
     if !similar.is_empty() {
         let similar = Vec::from_iter(similar).join("` and `");
@@ -254,12 +264,13 @@ fn missing_header(payload: &[u8], headers: &Headers, wanted: &str) -> String {
     }
 }
 
-/// The value at this JSON pointer. Empty if the field is missing or null.
+/// Reads the string or integer at this JSON pointer. The result is empty if the field is missing or null.
 fn field(payload: &[u8], headers: &Headers, pointer: &str) -> Result<Vec<u8>, String> {
     match decode::field(payload, headers, pointer) {
         Ok(None | Some(Value::Null)) => Ok(Vec::new()),
         Ok(Some(Value::String(text))) => Ok(text.into_bytes()),
-        // Any other number has been rounded, and may equal its neighbour.
+        // Accept only 64-bit integers. Parsing may have rounded any other number, so two different ids could look
+        // equal.
         Ok(Some(Value::Number(number))) if number.is_i64() || number.is_u64() => Ok(number.to_string().into_bytes()),
         Ok(Some(_)) => Err("is neither a string nor a 64-bit integer; read it with `Id::with(…)`".to_owned()),
         Err(cause) => Err(format!("is in a payload that cannot be decoded: {cause}")),
@@ -290,7 +301,7 @@ impl Deref for Arrival {
 
 type Read = dyn Fn(&Arrival) -> Result<String, Box<dyn std::error::Error + Send + Sync>> + Send + Sync;
 
-/// The closure in an [`Id::With`]. Only its clones are equal to it.
+/// The closure in an [`Id::With`]. Two values are equal only if one is a clone of the other.
 pub struct IdFn(AssertUnwindSafe<Arc<Read>>);
 
 impl IdFn {

@@ -1,4 +1,5 @@
-//! What the broker says about a message, as headers. A dead letter keeps headers, so a replay gets the same answers.
+//! Stores the broker's metadata about a message in `idem-origin-…` headers. A dead letter keeps its headers, so a
+//! replay sees the same metadata.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,18 +14,21 @@ pub(crate) const PRODUCER_ID: &str = "idem-origin-id";
 pub(crate) const POSITION: &str = "idem-origin-position";
 pub(crate) const KEY: &str = "idem-origin-key";
 pub(crate) const TOPIC: &str = "idem-origin-topic";
-/// In the letter of a routed handler, the names of the loop and of the handler's function.
+/// On the dead letter of a service's handler, the name of the loop that received the message.
 pub(crate) const LOOP: &str = "idem-origin-loop";
+/// On the dead letter of a service's handler, the name of the handler's function.
 pub(crate) const HANDLER: &str = "idem-origin-handler";
-/// The value of [`HANDLER`] that leads a letter to every function with the letter's consumer.
+/// The value of [`HANDLER`] with which a letter is replayed to every function that has the letter's consumer name.
 pub(crate) const ANY_FUNCTION: &str = "-";
-/// Marks a letter that has not failed, and was stored for a handler of another version or a paused one.
+/// Marks a dead letter that did not fail. It was stored for a handler that is paused, or that only another version of
+/// the service has.
 #[cfg(feature = "service")]
 pub(crate) const HANDED_OVER: &str = "idem-origin-handed-over";
-/// In a message that may or may not be for its handler, the way of reading types that can tell.
+/// Marks a message that is offered to another version's handler, because this process cannot tell whether it matches
+/// that handler's route. The value names how that version reads a message's type.
 #[cfg(feature = "service")]
 pub(crate) const OFFERED_TO: &str = "idem-origin-offered-to";
-/// Seconds since 1970, with nine decimals.
+/// When the message was sent, in seconds since 1970 with nine decimals.
 const TIME: &str = "idem-origin-time";
 
 /// Whether only the loop may set a header with this name.
@@ -32,20 +36,27 @@ pub(crate) fn is_reserved(name: &str) -> bool {
     name.starts_with(PREFIX)
 }
 
-/// Adds the headers, after removing any of their kind that the producer has sent.
+/// Adds the origin headers to a message. Any such headers that the producer sent are removed first, so they cannot be
+/// forged.
 pub(crate) fn stamp(message: &mut Incoming) {
     let origin = &message.origin;
     let time = origin.time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let time = time.map(|time| format!("{}.{:09}", time.as_secs(), time.subsec_nanos()));
+    let tombstone = if origin.is_tombstone {
+        Some("true".as_bytes())
+    } else {
+        None
+    };
     let values = [
         (PRODUCER_ID, message.producer_id.as_deref()),
         (POSITION, message.position.as_deref().map(str::as_bytes)),
         (KEY, message.key.as_deref()),
         (TOPIC, Some(origin.topic.as_slice())),
         (TIME, time.as_deref().map(str::as_bytes)),
-        (TOMBSTONE, origin.is_tombstone.then_some("true".as_bytes())),
+        (TOMBSTONE, tombstone),
         (MISSING_FIELD, origin.missing_field.as_deref().map(str::as_bytes)),
     ];
+
     message.headers.retain(|(name, _)| !is_reserved(name));
     for (name, value) in values {
         if let Some(value) = value.filter(|value| !value.is_empty()) {
@@ -108,11 +119,13 @@ pub(crate) fn time(received: &Received) -> Option<SystemTime> {
     time.checked_add(Duration::from_nanos(nanos.parse().ok()?))
 }
 
-/// A dead letter that was given a corrected payload is no longer a tombstone.
+/// Whether the message is a Kafka tombstone. The payload is checked too, because an operator may have given a
+/// tombstone's dead letter a corrected payload.
 pub(crate) fn is_tombstone(received: &Received) -> bool {
     received.payload().is_empty() && exact_header(received.headers(), TOMBSTONE).is_some()
 }
 
+/// Returns the header with exactly this name, if it is UTF-8.
 pub(crate) fn text<'r>(received: &'r Received, name: &str) -> Option<&'r str> {
     str::from_utf8(exact_header(received.headers(), name)?).ok()
 }

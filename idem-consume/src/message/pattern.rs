@@ -1,9 +1,11 @@
 //! Matches a message's type against a route's pattern, with the wildcards of both NATS and AMQP.
 
-/// What may separate words. A dot always does, and any other only in a pattern that has it next to a wildcard.
+/// The characters that can separate words. A dot always does. Each of the others does only in a pattern that has it
+/// next to a wildcard.
 const SEPARATORS: [char; 5] = ['.', ':', '/', '-', '_'];
 
-/// Words between separators. `*` stands for one word, `#` for any number, and a final `>` for at least one.
+/// A route's pattern, which consists of words between separators. `*` matches one word, `#` any number, and a final `>`
+/// at least one.
 #[derive(Debug, Clone)]
 pub(crate) struct Pattern {
     pub(crate) text: String,
@@ -26,7 +28,7 @@ impl Pattern {
         }
     }
 
-    /// Says why no type would ever match as its author meant.
+    /// Fails, with a remedy, if the pattern is empty or has a wildcard in a place where it cannot work.
     pub(crate) fn check(&self) -> Result<(), String> {
         let words: Vec<&str> = self.text.split(&self.separators[..]).collect();
         let is_partial = |word: &&str| word.len() > 1 && word.contains('*');
@@ -43,17 +45,22 @@ impl Pattern {
         Err(format!("the pattern `{}` {fault}", self.text))
     }
 
-    /// Takes time in proportion to the product of the two lengths at worst, whatever a producer sends.
+    /// Whether the message type `kind` matches. This uses dynamic programming instead of backtracking, so the time is
+    /// at worst proportional to the product of the two lengths, whatever a producer sends.
     pub(crate) fn matches(&self, kind: &str) -> bool {
         if !self.text.contains(['*', '#', '>']) {
             return self.text == kind;
         }
-        // For each word of the type, whether the part of the pattern that was read so far can end with it.
+
+        // `ends[i]` says whether the pattern's words so far can match the type up to and including its word `i`.
         let mut ends = vec![false; split(kind, &self.separators).count()];
+        // Whether the pattern's words so far can match no word at all.
         let mut can_be_empty = true;
         for (wanted_separator, wanted) in split(&self.text, &self.separators) {
             let takes_many = matches!(wanted, "#" | ">");
+            // Whether the earlier pattern words can match everything before the type's current word.
             let mut can_start = can_be_empty;
+            // Whether `wanted` can consume the type's current word.
             let mut is_taken = false;
             for ((separator, word), end) in split(kind, &self.separators).zip(&mut ends) {
                 let fits = (separator.is_none() || separator == wanted_separator)
@@ -68,9 +75,12 @@ impl Pattern {
     }
 }
 
-/// Each word, with the separator before it.
+/// Splits `text` into words, each with the separator before it. The first word has none.
 fn split<'a>(text: &'a str, separators: &'a [char]) -> impl Iterator<Item = (Option<char>, &'a str)> {
-    let found = text.chars().filter(|it| separators.contains(it)).map(Some);
+    let found = text
+        .chars()
+        .filter(|character| separators.contains(character))
+        .map(Some);
     std::iter::once(None).chain(found).zip(text.split(separators))
 }
 
@@ -109,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_that_cannot_be_meant_is_refused() {
+    fn an_empty_pattern_or_a_misplaced_wildcard_is_refused_with_a_remedy() {
         for (pattern, remedy) in [("", "`#` for all"), ("orders*", "`orders.*`"), ("a.>.b", "write `#`")] {
             assert!(Pattern::new(pattern).check().is_err_and(|fault| fault.contains(remedy)));
         }

@@ -1,4 +1,5 @@
-//! Opens a message's envelope, and finds its id and its lane. Deliveries and replays share these rules.
+//! Opens a message's envelope, and finds its id and its lane, which is the value that it is ordered by. Deliveries and
+//! replays share these rules.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::message::origin;
 /// How one consumer reads its messages.
 #[derive(Clone)]
 pub(crate) struct Reader {
-    /// The broker's name. A protocol decides how an envelope's attributes are encoded.
+    /// The broker's name, which determines how an envelope's attributes are encoded in headers.
     pub(crate) system: &'static str,
     pub(crate) id: Id,
     pub(crate) order: Order,
@@ -23,40 +24,43 @@ pub(crate) struct Reader {
 }
 
 /// Opens the envelope in a payload and its headers, given the broker's name.
-pub(crate) type Opener = fn(&[u8], &Headers, &str) -> Result<Opened, String>;
+pub(crate) type Opener = fn(&[u8], &Headers, &str) -> Result<OpenEnvelope, String>;
 
 /// What an envelope holds, or why it cannot be opened. `Ok(None)` if the consumer expects no envelope.
-pub(crate) type Opening = Result<Option<Arc<Opened>>, String>;
+pub(crate) type Opening = Result<Option<Arc<OpenEnvelope>>, String>;
 
-/// The id of the messages whose envelope is dated at or after a certain time.
+/// The setting `switch_id`: messages whose envelope is dated at or after `from` use this `id` instead of the
+/// consumer's.
 #[derive(Clone)]
 pub(crate) struct Switch {
     pub(crate) id: Id,
-    /// Whole seconds since 1970, so that copies which differ only in the precision of their time agree.
+    /// The time of the switch, in whole seconds since 1970. Fractions are dropped, so that copies of a message whose
+    /// times differ only in precision get the same id.
     pub(crate) from: i64,
 }
 
-/// What an envelope holds, and what it says about that.
-pub(crate) struct Opened {
-    /// `None` if the envelope consists of headers alone, as for a CloudEvent in binary mode.
+/// A parsed envelope: the inner message, and the envelope's own id, types and time.
+pub(crate) struct OpenEnvelope {
+    /// The inner payload. `None` if the envelope consists of headers alone, as for a CloudEvent in binary mode.
     pub(crate) payload: Option<Vec<u8>>,
     pub(crate) headers: Vec<(String, Vec<u8>)>,
     pub(crate) types: Vec<String>,
     /// The value of [`Id::Envelope`], or why there is none.
     pub(crate) id: Result<String, String>,
-    /// The pointer to the envelope's own id.
+    /// The JSON pointer to the envelope's own id.
     pub(crate) id_field: &'static str,
-    /// Whole seconds since 1970.
+    /// The envelope's time, in whole seconds since 1970.
     pub(crate) time: Option<i64>,
 }
 
-impl Opened {
+impl OpenEnvelope {
     /// The payload of the inner message, given the one that arrived.
     pub(crate) fn payload<'a>(&'a self, outer: &'a [u8]) -> &'a [u8] {
         self.payload.as_deref().unwrap_or(outer)
     }
 
-    /// The headers of the inner message, given those that arrived.
+    /// Returns the inner message's headers: the `outer` ones, followed by the envelope's attributes. If the envelope
+    /// wraps a payload, the outer content type and encoding are left out.
     pub(crate) fn headers(&self, outer: &Headers) -> Vec<(String, Vec<u8>)> {
         let is_wrapped = self.payload.is_some();
         let describes_payload =
@@ -64,9 +68,15 @@ impl Opened {
         let kept = outer
             .iter()
             .filter(|(name, _)| !(is_wrapped && describes_payload(name)));
-        // In binary mode, a header keeps the encoding in which it arrived, because a handler may derive its key from it.
-        let arrived = outer.iter().filter(|_| !is_wrapped);
-        let arrived: BTreeSet<_> = arrived.map(|(name, _)| name.to_ascii_lowercase()).collect();
+
+        // In binary mode, do not override a header with its decoded attribute, because a handler may derive its key
+        // from the header as it arrived.
+        let arrived: BTreeSet<String> = if is_wrapped {
+            BTreeSet::new()
+        } else {
+            outer.iter().map(|(name, _)| name.to_ascii_lowercase()).collect()
+        };
+
         // A producer must not be able to set the loop's own headers.
         let is_allowed = |name: &str| !origin::is_reserved(name) && name != ID_HEADER && !arrived.contains(name);
         let added = self.headers.iter().filter(|(name, _)| is_allowed(name));
@@ -115,7 +125,7 @@ impl Reader {
         Err(Error::Settings(format!("`{setting}` {NEEDS_ENVELOPE}")))
     }
 
-    /// The `Id` of future messages.
+    /// Returns the `Id` that applies to new messages: that of `switch_id` if it is set, and otherwise the consumer's.
     pub(crate) fn newest_id(&self) -> &Id {
         self.switch.as_ref().map_or(&self.id, |switch| &switch.id)
     }
@@ -126,12 +136,14 @@ impl Reader {
             .transpose()
     }
 
-    /// The id of a message whose headers have its origin. It depends on the message alone, so all replicas agree on it.
+    /// Reads a message's id, or returns why it has none. `headers` must include the `idem-origin-…` headers. The id
+    /// depends on the message alone, so all replicas agree on it.
     pub(crate) fn id(&self, payload: &[u8], headers: &Headers, opening: &Opening) -> Result<String, String> {
         let opened = match opening {
             Ok(Some(opened)) => opened,
             Ok(None) => return self.id.read(payload, headers),
-            // A letter keeps its id, so it gets none until a corrected envelope shows which one applies.
+            // Under `switch_id`, a broken envelope hides which `Id` applies. Return no id, because the dead letter
+            // would keep a wrong one even after the envelope is corrected.
             Err(fault) if self.switch.is_some() => return Err(fault.clone()),
             Err(fault) => return self.id.value(payload, headers).map_err(|_| fault.clone()),
         };
@@ -139,15 +151,17 @@ impl Reader {
             Some(switch) if opened.time >= Some(switch.from) => &switch.id,
             _ => &self.id,
         };
+
+        let reads_envelope_id = *id == Id::Field(opened.id_field) || id.is_cloud_events_header();
         let value = match id {
             Id::Envelope => opened.id.clone().map_err(|fault| format!("finds none: {fault}")),
             Id::Inside(inner) => opened.inside(inner, payload, headers),
-            // Inside, these would find the id of something else, or one that different events may share.
-            _ if *id == Id::Field(opened.id_field) || id.is_cloud_events_header() => {
+            Id::Field(_) | Id::Header(_) if reads_envelope_id => {
+                // Do not look inside: that would find the id of something else, or one that different events may share.
                 let remedy = "on the message as it arrived; see `Id::Envelope` and `Id::inside`";
                 id.value(payload, headers).map_err(|fault| format!("{fault} {remedy}"))
             }
-            // The outside comes first, because messages have been claimed under the ids that are found there.
+            // Try the outer message first, because existing claims use the ids that are found there.
             _ => id
                 .value(payload, headers)
                 .or_else(|_| opened.inside(id, payload, headers)),
@@ -155,7 +169,9 @@ impl Reader {
         value.map_err(|fault| id.missing(&fault))
     }
 
-    /// The lane of a message, given the broker's key. `None` if it has no order, and empty if it lacks the value.
+    /// Returns the value by which a message is ordered, looking both inside and outside its envelope. `key` is the
+    /// broker's own key for the message. The result is `None` if the message has no order, and empty if it lacks the
+    /// value.
     pub(crate) fn lane(
         &self,
         payload: &[u8],
@@ -163,12 +179,13 @@ impl Reader {
         key: Option<&[u8]>,
         opening: &Opening,
     ) -> Option<Vec<u8>> {
-        let outside = || self.order.of(payload, headers, key);
+        let outside = || self.order.lane(payload, headers, key);
         let Ok(Some(opened)) = opening else { return outside() };
-        let inside = || self.order.of(opened.payload(payload), &opened.headers, key);
+        let inside = || self.order.lane(opened.payload(payload), &opened.headers, key);
         let is_found = |lane: &Vec<u8>| !lane.is_empty();
         match self.order {
-            // A pointer may lead through the envelope, or to one of its fields. Only its id would order nothing.
+            // Try a pointer on the outer payload first, since it may name a field of the envelope or lead through it.
+            // The exception is the envelope's own id, which is unique and so would order nothing.
             Order::Field(pointer) if pointer != opened.id_field => outside().filter(is_found).or_else(inside),
             _ => inside().filter(is_found).or_else(outside),
         }

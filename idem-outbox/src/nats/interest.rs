@@ -12,25 +12,29 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-/// How long an answer is cached: about a stream with Interest retention, and about any other.
+/// How long the settings of a stream with Interest retention are cached.
 const TTL_OF_INTEREST: Duration = Duration::from_secs(1);
+/// How long the settings of any other stream are cached.
 const TTL_OF_OTHERS: Duration = Duration::from_mins(1);
-/// The server does not answer a user who may not ask. Events then wait this long, once in each `TTL_OF_SILENCE`.
+/// How long the lookup may take. The server does not answer a user who lacks the permission.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the check is skipped after a lookup timed out, so that events rarely wait for `REQUEST_TIMEOUT`.
 const TTL_OF_SILENCE: Duration = Duration::from_mins(10);
 
-/// For each stream, the patterns of the subjects that it is known to keep, and until when that counts.
+/// Caches which subjects each stream keeps, by the stream's name.
 #[derive(Default)]
-pub(super) struct Interest(Mutex<HashMap<String, Kept>>);
+pub(super) struct Interest(Mutex<HashMap<String, StreamInterest>>);
 
-struct Kept {
+/// The subjects whose messages one stream keeps.
+struct StreamInterest {
     subjects: Vec<String>,
-    /// The filters of the consumers, if the stream needs one.
+    /// The subject filters of all consumers. `None` if the stream keeps messages even without a consumer.
     filters: Option<Vec<String>>,
+    /// When this cache entry expires.
     until: Instant,
 }
 
-impl Kept {
+impl StreamInterest {
     fn covers(&self, subject: &str) -> bool {
         let any = |patterns: &Vec<String>| patterns.iter().any(|pattern| matches(pattern, subject));
         any(&self.subjects) && self.filters.as_ref().is_none_or(any)
@@ -38,17 +42,24 @@ impl Kept {
 }
 
 impl Interest {
-    /// Refuses an event only on a fresh answer. Otherwise the event is sent, and the server's reply to it decides.
+    /// Fails if a stream would drop an event with this subject. Only a fresh answer from the server causes a refusal.
+    /// If the lookup fails, the event is sent anyway, and the server's reply to it decides.
     pub(super) async fn check(&self, context: &Context, subject: &str) -> Result<(), PublishError> {
-        let (mut known, now) = (self.0.lock().await, Instant::now());
-        if known.values().any(|kept| kept.until > now && kept.covers(subject)) {
+        let mut cache = self.0.lock().await;
+        let now = Instant::now();
+        if cache
+            .values()
+            .any(|interest| interest.until > now && interest.covers(subject))
+        {
             return Ok(());
         }
-        let (stream, kept) = match timeout(REQUEST_TIMEOUT, Box::pin(ask(context, subject))).await {
+
+        let (stream, interest) = match timeout(REQUEST_TIMEOUT, Box::pin(ask(context, subject))).await {
             Ok(Some(answer)) => answer,
             Ok(None) => return Ok(()),
             Err(_) => {
-                let all = Kept {
+                // The user probably may not ask, so let every subject pass for a while.
+                let all = StreamInterest {
                     subjects: vec![">".to_owned()],
                     filters: None,
                     until: now + TTL_OF_SILENCE,
@@ -56,7 +67,8 @@ impl Interest {
                 (String::new(), all)
             }
         };
-        let verdict = if kept.filters.is_some() && !kept.covers(subject) {
+
+        let verdict = if interest.filters.is_some() && !interest.covers(subject) {
             Err(PublishError::refused(format!(
                 "the stream `{stream}` has Interest retention and no consumer for `{subject}`, so it would drop the \
                  event; create the consumer"
@@ -64,33 +76,36 @@ impl Interest {
         } else {
             Ok(())
         };
-        known.insert(stream, kept);
+        cache.insert(stream, interest);
         verdict
     }
 }
 
-async fn ask(context: &Context, subject: &str) -> Option<(String, Kept)> {
+/// Asks which stream stores the subject, and returns its name and what it keeps. Returns `None` if there is no such
+/// stream or a request fails.
+async fn ask(context: &Context, subject: &str) -> Option<(String, StreamInterest)> {
     let request = async |api: String, body: Value| context.request::<_, _, Value>(api, &body).await.ok();
     let names = request("STREAM.NAMES".to_owned(), json!({ "subject": subject })).await?;
     let stream = names["streams"][0].as_str()?;
     let info = request(format!("STREAM.INFO.{stream}"), json!({})).await?;
-    let mut kept = Kept {
+    let mut interest = StreamInterest {
         subjects: texts(&info["config"]["subjects"]),
         filters: None,
         until: Instant::now() + TTL_OF_OTHERS,
     };
+
     if info["config"]["retention"].as_str()? == "interest" {
-        let (mut filters, mut offset) = (Vec::new(), 0);
-        let (total, is_transformed) = (
-            info["state"]["consumer_count"].as_u64()?,
-            info["config"]["subject_transform"].is_object(),
-        );
+        let mut filters = Vec::new();
+        let mut offset = 0;
+        let total = info["state"]["consumer_count"].as_u64()?;
+        let is_transformed = info["config"]["subject_transform"].is_object();
         while offset < total {
             let page = request(format!("CONSUMER.LIST.{stream}"), json!({ "offset": offset })).await?;
             for consumer in page["consumers"].as_array().filter(|all| !all.is_empty())? {
                 let mut own = texts(&consumer["config"]["filter_subjects"]);
                 own.extend(consumer["config"]["filter_subject"].as_str().map(str::to_owned));
-                // If the stream rewrites subjects, filters match the rewritten ones, so assume that they take everything.
+                // If the stream rewrites subjects, filters match the rewritten ones, so assume that they take
+                // everything.
                 if own.is_empty() || is_transformed {
                     own.push(">".to_owned());
                 }
@@ -98,16 +113,19 @@ async fn ask(context: &Context, subject: &str) -> Option<(String, Kept)> {
                 offset += 1;
             }
         }
-        (kept.filters, kept.until) = (Some(filters), Instant::now() + TTL_OF_INTEREST);
+        interest.filters = Some(filters);
+        interest.until = Instant::now() + TTL_OF_INTEREST;
     }
-    Some((stream.to_owned(), kept))
+    Some((stream.to_owned(), interest))
 }
 
+/// Returns the strings in a JSON array, or nothing if the value is no array.
 fn texts(list: &Value) -> Vec<String> {
     let all = list.as_array().into_iter().flatten();
     all.filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
+/// Whether the subject matches a NATS pattern, in which `*` stands for one token and `>` for the rest.
 fn matches(pattern: &str, subject: &str) -> bool {
     let mut tokens = subject.split('.');
     for wanted in pattern.split('.') {

@@ -13,14 +13,14 @@ use futures_util::future::{BoxFuture, Shared, WeakShared};
 use tokio::time::sleep;
 
 const MOST_ENTRIES: usize = 10;
-/// SQS takes 1 MiB today. Its imitations may still have this earlier limit.
+/// The most bytes in a batch. SQS takes 1 MiB today, but its emulators may still have this earlier limit.
 const MOST_BYTES: usize = 256 << 10;
 
 /// How long a batch waits for more messages. Batches that are not full then make at most 200 requests a second, of the
 /// 300 that a FIFO queue allows.
 const LINGER: Duration = Duration::from_millis(5);
 
-/// `None` if the batch had only one message, and was not sent.
+/// The result of a batch's request. `None` if the batch had only one message, which its caller then sends by itself.
 type Answer = Option<Result<Arc<SendMessageBatchOutput>, Arc<SdkError<SendMessageBatchError>>>>;
 type Request = BoxFuture<'static, Answer>;
 
@@ -28,15 +28,17 @@ type Request = BoxFuture<'static, Answer>;
 #[derive(Default)]
 pub(super) struct Batches(Mutex<HashMap<String, Batch>>);
 
-/// The calls that wait for a batch drive its request, which ends when all of them are dropped.
+/// One batch of messages for a queue. No task is spawned for it: its callers poll the shared request, which is
+/// cancelled when all of them are dropped.
 struct Batch {
-    /// `None` once the request has taken them.
+    /// The messages gathered so far. `None` once the request has started, after which no message can join.
     entries: Arc<Mutex<Option<Vec<Entry>>>>,
     request: Option<WeakShared<Request>>,
 }
 
 impl Batches {
-    /// Sends the message with others, and returns whether SQS has confirmed it. An error is the whole batch's.
+    /// Sends the message in a batch. Returns `Ok(false)` if SQS did not confirm this entry or no other message joined
+    /// the batch, and an error if the whole request failed.
     pub(super) async fn send(
         &self,
         client: &Client,
@@ -51,9 +53,11 @@ impl Batches {
         }
     }
 
-    /// Returns the entry's id within its batch, and the batch's request.
+    /// Adds the entry to the queue's open batch, or starts a new batch. Returns the entry's id within the batch, and
+    /// the batch's request.
     fn join(&self, client: &Client, url: &str, entry: &Entry) -> (String, Shared<Request>) {
-        let (mut batches, mut entry) = (lock(&self.0), entry.clone());
+        let mut batches = lock(&self.0);
+        let mut entry = entry.clone();
         if let Some(batch) = batches.get(url)
             && let Some(request) = batch.request.as_ref().and_then(WeakShared::upgrade)
             && let Some(entries) = &mut *lock(&batch.entries)
@@ -65,16 +69,20 @@ impl Batches {
             entries.push(entry);
             return (id, request);
         }
+
+        // There is no open batch with room, so start one.
         let id = "0".to_owned();
         entry.id.clone_from(&id);
         let entries = Arc::new(Mutex::new(Some(vec![entry])));
-        let (gathered, builder) = (Arc::clone(&entries), client.send_message_batch().queue_url(url));
+        let gathered = Arc::clone(&entries);
+        let builder = client.send_message_batch().queue_url(url);
         let request = async move {
             sleep(LINGER).await;
             let entries = lock(&gathered).take().filter(|entries| entries.len() > 1)?;
             let answer = Box::pin(builder.set_entries(Some(entries)).send()).await;
             Some(answer.map(Arc::new).map_err(Arc::new))
         };
+
         let shared = request.boxed().shared();
         let request = shared.downgrade();
         batches.insert(url.to_owned(), Batch { entries, request });
@@ -85,7 +93,8 @@ impl Batches {
 /// The bytes that SQS counts: the body, and the name, type and value of each attribute.
 fn size(entry: &Entry) -> usize {
     let attributes = entry.message_attributes.iter().flatten();
-    let sizes = attributes.map(|(name, it)| name.len() + it.data_type.len() + it.string_value().map_or(0, str::len));
+    let sizes =
+        attributes.map(|(name, value)| name.len() + value.data_type.len() + value.string_value().map_or(0, str::len));
     entry.message_body.len() + sizes.sum::<usize>()
 }
 

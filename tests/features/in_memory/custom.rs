@@ -271,7 +271,7 @@ fn consumer(flaw: Flaw, messages: usize) -> (Arc<Queue>, Consumer) {
 }
 
 #[tokio::test]
-async fn the_loop_bounds_a_broker_in_number_and_in_bytes() {
+async fn the_loop_stops_taking_messages_from_a_custom_broker_at_its_prefetch_or_max_bytes() {
     let (_fixture, pool) = database().await;
     for (bytes, taken) in [(usize::MAX, 8), (250, 3)] {
         let (queue, consumer) = consumer(Flaw::None, 50);
@@ -286,7 +286,7 @@ async fn the_loop_bounds_a_broker_in_number_and_in_bytes() {
 }
 
 #[tokio::test]
-async fn a_refused_acknowledgement_brings_a_new_session() {
+async fn a_failed_acknowledgement_makes_the_consumer_reconnect() {
     let ((_fixture, pool), (queue, consumer)) = (database().await, consumer(Flaw::RefusesAnAcknowledgement, 1));
     let control = consumer.control();
     let stop = until("an empty queue", async || queue.messages.lock().unwrap().is_empty());
@@ -307,7 +307,7 @@ async fn a_broker_that_withholds_its_messages_is_unhealthy() {
 }
 
 #[tokio::test]
-async fn the_doctor_compares_what_a_broker_states() {
+async fn the_doctor_compares_a_custom_brokers_redelivery_settings_with_the_handlers() {
     for (flaw, checks) in [
         (Flaw::None, &["delivery-limit", "loss", "redelivery"][..]),
         (Flaw::Plain, &["broker"]),

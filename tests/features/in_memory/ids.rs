@@ -105,7 +105,7 @@ async fn events_with_an_empty_key_have_no_order() {
 }
 
 #[tokio::test]
-async fn a_field_is_read_whatever_the_other_fields_hold() {
+async fn an_id_field_is_read_although_other_fields_have_huge_numbers_bad_text_or_deep_nesting() {
     let (broker, deep) = (InMemory::new(), "[".repeat(100_000) + &"]".repeat(100_000));
     let others: [&[u8]; 6] = [
         br#""huge": 1e999"#,
@@ -129,7 +129,7 @@ async fn a_field_is_read_whatever_the_other_fields_hold() {
 
 /// Earlier releases parsed the whole payload, and used `Value::pointer`.
 #[test]
-fn p17_a_pointer_finds_what_it_found_before() {
+fn p17_a_json_pointer_finds_the_same_value_as_in_earlier_releases() {
     const KEYS: [&str; 7] = ["a", r"\u0061", "0", "01", "", "a/b", "~1"];
     const STEPS: [&str; 10] = ["a", "0", "1", "01", "+1", "-", "", "a~1b", "~01", "~1"];
     const LEAVES: [&str; 8] = [
@@ -173,7 +173,7 @@ fn p17_a_pointer_finds_what_it_found_before() {
 }
 
 #[tokio::test]
-async fn p16_an_id_comes_from_a_closure_whose_errors_and_panics_are_letters() {
+async fn p16_an_error_or_panic_in_an_id_closure_makes_the_message_a_dead_letter() {
     fn keeps_its_traits<T: Clone + Eq + Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>(_: &T) {}
     let id = Id::with(|message| match message.payload() {
         b"panic" => panic!("in the closure"),

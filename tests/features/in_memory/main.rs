@@ -75,7 +75,7 @@ async fn settled(broker: &InMemory) {
 }
 
 #[tokio::test]
-async fn no_id_is_made_up_rounded_or_repaired() {
+async fn a_missing_inexact_or_binary_id_makes_a_dead_letter_instead_of_being_repaired() {
     let (_database, pool) = database().await;
     let (broker, seen) = (InMemory::new(), Arc::new(Mutex::new(Vec::new())));
     for id in [
@@ -157,7 +157,7 @@ async fn p15_without_attempts_the_policy_counts_failures_and_panics_but_no_outag
 
 /// The held message asks for the longest pause, which only a success can end sooner.
 #[tokio::test]
-async fn p16_a_new_message_probes_while_the_others_pause() {
+async fn p16_during_an_outage_a_new_message_is_tried_at_once_while_held_messages_wait() {
     static CALLS: AtomicUsize = AtomicUsize::new(0);
     let (_database, pool) = database().await;
     let broker = InMemory::new();
@@ -182,7 +182,7 @@ async fn p16_a_new_message_probes_while_the_others_pause() {
 
 /// The messages share a key, so the good ones wait until every other one is a letter.
 #[tokio::test]
-async fn p16_the_messages_behind_eighty_panics_run() {
+async fn p16_ordered_messages_still_run_after_eighty_earlier_ones_panic() {
     static CALLS: AtomicUsize = AtomicUsize::new(0);
     let (_database, pool) = database().await;
     let broker = InMemory::new();
@@ -200,7 +200,7 @@ async fn p16_the_messages_behind_eighty_panics_run() {
 }
 
 #[tokio::test]
-async fn p15_under_attempts_a_panic_is_a_crash() {
+async fn p15_a_panicking_message_is_dead_lettered_after_the_handlers_attempts() {
     let (_database, pool) = database().await;
     let broker = InMemory::new();
     broker.publish("panics", serde_json::to_vec(&Act::Panic).unwrap());
@@ -211,7 +211,7 @@ async fn p15_under_attempts_a_panic_is_a_crash() {
 }
 
 #[tokio::test]
-async fn consumers_share_a_limit_which_an_outage_of_one_does_not_use_up() {
+async fn an_outage_of_one_consumer_does_not_use_up_a_concurrency_limit_shared_with_another() {
     static RUNNING: AtomicUsize = AtomicUsize::new(0);
     static MOST: AtomicUsize = AtomicUsize::new(0);
     let (_database, pool) = database().await;
@@ -239,7 +239,7 @@ async fn consumers_share_a_limit_which_an_outage_of_one_does_not_use_up() {
 }
 
 #[tokio::test]
-async fn what_cannot_work_is_refused_at_the_start() {
+async fn an_invalid_id_pointer_or_a_missing_dead_letter_table_fails_the_start_with_a_remedy() {
     let database = Fixture::<Postgres>::new().await;
     let (pool, broker) = (database.pool(1).await, InMemory::new());
     for (consumer, remedy) in [
@@ -279,7 +279,7 @@ async fn a_version_that_is_early_lets_its_predecessor_pass() {
 }
 
 #[tokio::test]
-async fn a_panic_in_a_batch_makes_no_letter_of_its_neighbours() {
+async fn a_panic_in_a_batch_does_not_dead_letter_the_other_messages() {
     let (_database, pool) = database().await;
     let broker = InMemory::new();
     for (id, act) in [("a", "Pay"), ("b", "Panic"), ("c", "Pay")] {

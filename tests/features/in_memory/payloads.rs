@@ -60,7 +60,7 @@ fn gzip_inflates_to_sixteen_mebibytes_and_no_further() {
 
 /// The loop keeps a clone of each waiting message, and its bound in bytes only counts the compressed ones.
 #[test]
-fn clones_share_no_inflated_payload() {
+fn clones_of_a_gzip_message_do_not_share_its_decompressed_payload() {
     let kept = Received::new(gzip(ORDER));
     let handed = kept.clone();
     let [first, second] = [&handed, &kept].map(|received| received.json::<Order<'_>>().unwrap().id.as_ptr());
@@ -68,7 +68,7 @@ fn clones_share_no_inflated_payload() {
 }
 
 #[test]
-fn an_error_names_the_field() {
+fn a_json_decoding_error_names_the_field_at_fault() {
     for (items, expected) in [
         (r#"[{"amount": 1}, {"amount": "2"}]"#, "in the field items[1].amount"),
         (r#"[{"amount": 1e999}]"#, "in the field items[0].amount"),
@@ -82,7 +82,7 @@ fn an_error_names_the_field() {
 }
 
 #[tokio::test]
-async fn a_letter_names_what_its_payload_is_and_keeps_its_bytes() {
+async fn the_dead_letter_of_an_undecodable_payload_names_its_format_and_keeps_its_bytes() {
     let marked = format!("\u{FEFF}{ORDER}");
     let sns = serde_json::json!({"Type": "Notification", "TopicArn": "arn", "Message": ORDER});
     let mut cases = vec![
@@ -126,7 +126,7 @@ async fn a_letter_names_what_its_payload_is_and_keeps_its_bytes() {
 }
 
 #[tokio::test]
-async fn letters_that_differ_in_an_index_are_one_group() {
+async fn dead_letters_whose_errors_differ_only_in_an_array_index_form_one_group() {
     let ((_database, pool), broker) = (database().await, InMemory::new());
     broker.publish("a", r#"{"items": [{"amount": -1}]}"#);
     broker.publish("b", r#"{"items": [{"amount": 1}, {"amount": -2}]}"#);

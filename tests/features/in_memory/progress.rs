@@ -29,7 +29,7 @@ async fn hang(tx: &mut PgConnection, id: &str) -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn p15_a_timeout_is_one_of_the_handlers_own_attempts() {
+async fn p15_a_timeout_counts_towards_the_handlers_attempts() {
     let ((_database, pool), broker) = (database().await, InMemory::new());
     broker.publish("hangs", "");
     let handler = async |message: Message<Postgres>| hang(message.source(), message.id()).await;
@@ -56,7 +56,7 @@ async fn p15_without_attempts_the_policy_counts_timeouts() {
 }
 
 #[tokio::test]
-async fn p15_a_timeout_while_no_connection_is_to_be_had_is_no_attempt() {
+async fn p15_a_timeout_while_no_database_connection_is_available_does_not_count_as_an_attempt() {
     static CALLS: AtomicUsize = AtomicUsize::new(0);
     let ((database, pool), broker) = (database().await, InMemory::new());
     let narrow = database.pool(1).await;
@@ -79,7 +79,7 @@ async fn p15_a_timeout_while_no_connection_is_to_be_had_is_no_attempt() {
 }
 
 #[tokio::test]
-async fn a_timeout_in_a_batch_makes_no_letter_of_its_neighbours() {
+async fn a_timeout_in_a_batch_does_not_dead_letter_the_other_messages() {
     let ((_database, pool), broker) = (database().await, InMemory::new());
     for id in ["a", "hangs", "c"] {
         broker.publish(id, "");

@@ -40,7 +40,7 @@ async fn replay(pool: &PgPool, broken: &'static str) -> u64 {
 }
 
 #[tokio::test]
-async fn p15_wherever_the_closure_fails_its_letter_stays_until_every_handler_is_done() {
+async fn p15_a_replayed_dead_letter_is_kept_until_every_handler_in_the_closure_succeeds() {
     for broken in ["bill", "decode", "ship"] {
         let (_database, pool) = database().await;
         let broker = InMemory::new();

@@ -9,27 +9,27 @@ use tokio::task::block_in_place;
 use crate::stage::World;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn on_rabbitmq() {
+async fn the_rabbitmq_example_books_each_payment_once() {
     books_once("consume_rabbitmq", Kind::Rabbit, ["AMQP_URL", "QUEUE"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn on_kafka() {
+async fn the_kafka_example_books_each_payment_once() {
     books_once("consume_kafka", Kind::Kafka, ["KAFKA_SERVERS", "TOPIC"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn on_nats() {
+async fn the_nats_example_books_each_payment_once() {
     books_once("consume_nats", Kind::Nats, ["NATS_URL", "STREAM"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn on_redis() {
+async fn the_redis_example_books_each_payment_once() {
     books_once("consume_redis", Kind::Redis, ["REDIS_URL", "STREAM"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn on_sqs() {
+async fn the_sqs_example_books_each_payment_once() {
     books_once("consume_sqs", Kind::Sqs, ["SQS_ENDPOINT", "QUEUE"]).await;
 }
 
@@ -39,12 +39,12 @@ async fn p14_the_outbox_keeps_three_sums_equal_however_it_is_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_shop_on_nats() {
+async fn the_shop_example_works_on_nats() {
     shop(Kind::Nats).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_shop_on_rabbitmq() {
+async fn the_shop_example_works_on_rabbitmq() {
     shop(Kind::Rabbit).await;
 }
 

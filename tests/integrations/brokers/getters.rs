@@ -109,7 +109,9 @@ async fn publish(world: &World, seconds: u64) {
     }
 }
 
-pub(crate) async fn are_the_brokers_word_also_in_a_retry_and_a_replay(mut world: World) {
+pub(crate) async fn a_messages_key_topic_time_and_position_come_from_the_broker_and_survive_retry_and_replay(
+    mut world: World,
+) {
     let kind = world.setup.kind;
     if kind == Kind::Sqs {
         world.setup.name.push_str(".fifo");

@@ -27,7 +27,7 @@ pub(crate) fn in_one_partition(count: usize) -> Vec<Sent> {
 
 /// The other tests rely on this. Otherwise a busy machine would cause redeliveries that they do not expect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_tests_only_consumer_keeps_its_partitions_through_a_freeze() {
+async fn a_lone_test_worker_that_freezes_for_five_seconds_gets_no_redelivery() {
     let world = World::new(Kind::Kafka).await;
     let mut worker = world.worker().await;
     let messages = [sent("slow", Act::WaitInside)];
@@ -41,7 +41,7 @@ async fn a_tests_only_consumer_keeps_its_partitions_through_a_freeze() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_head_holds_back_the_commit_and_bounds_what_starts() {
+async fn a_slow_record_holds_back_the_offset_commit_and_limits_how_many_later_records_start() {
     let mut world = World::new(Kind::Kafka).await;
     world.setup.window = 10;
     let (mut first, mut messages) = (world.worker().await, in_one_partition(40));
@@ -122,7 +122,7 @@ async fn a_partition_that_was_paused_goes_on_after_a_rebalance() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_large_letter_stops_its_partition_only_while_it_has_no_home() {
+async fn an_oversized_dead_letter_stops_its_partition_until_a_dead_letter_topic_is_set() {
     let mut world = World::new(Kind::Kafka).await;
     world.setup.copies_letters = true;
     world.declare().await;
@@ -190,7 +190,7 @@ async fn doctor_compares_the_retention_with_the_handlers_windows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_topic_that_is_only_checked_has_to_exist() {
+async fn a_missing_topic_fails_the_start_without_declare() {
     let mut world = World::new(Kind::Kafka).await;
     world.setup.declares = false;
     assert!(world.refusal().await.starts_with("cannot find the topic"));

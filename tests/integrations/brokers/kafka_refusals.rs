@@ -27,7 +27,7 @@ async fn cluster_with(messages: &[Sent]) -> (World, MockCluster<'static, Default
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_commit_that_is_refused_makes_no_room() {
+async fn while_commits_are_refused_no_record_starts_beyond_the_window() {
     let (mut world, cluster) = cluster_with(&in_one_partition(12)).await;
     world.setup.window = 4;
     cluster.request_errors(OffsetCommit, &vec![TOO_LARGE; 10_000]);

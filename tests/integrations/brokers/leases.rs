@@ -11,7 +11,7 @@ use idem_consume_tests::{ATTEMPTS, Act, Kind};
 
 use crate::stage::{Sent, World, effects, ids, many, sent};
 
-pub(crate) async fn what_runs_and_what_waits_is_kept_alive_and_not_counted(mut world: World) {
+pub(crate) async fn running_and_waiting_messages_outlast_the_ack_deadline_without_a_redelivery(mut world: World) {
     world.setup.limit = 1;
     // More than fit into one request to SQS.
     let (mut first, messages) = (world.worker().await, many("m", 12, Act::WaitInside));
@@ -71,7 +71,7 @@ pub(crate) async fn the_order_survives_a_crash(world: World) {
     assert_eq!(effects(&world.pool).await, ids(&messages));
 }
 
-pub(crate) async fn what_is_only_checked_has_to_exist(mut world: World) {
+pub(crate) async fn a_missing_queue_or_stream_fails_the_start_without_declare(mut world: World) {
     world.setup.declares = false;
     let refusal = world.refusal().await;
     assert!(refusal.starts_with("cannot find the "), "{refusal}");

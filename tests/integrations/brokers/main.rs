@@ -12,7 +12,7 @@
 //! | `IDEM_OUTAGE=300` | `an_outage_makes_no_letter` | Five minutes without the database. |
 //! | `IDEM_EVENTS=400000 IDEM_SEED=11` | `soak_on_nats`, and likewise | Relays that are killed, frozen and cut off. |
 //! | `IDEM_MESSAGES=3000 IDEM_PAIRS=4` | `the_loop_does` | The speed against `program/by_hand.rs`; add `--release`. |
-//! | | `processor_time_for_each_record --ignored` | The cost of a Kafka record with 4 and 128 partitions. |
+//! | | `measures_the_processor_time_for_each_record --ignored` | The cost of a Kafka record with 4 and 128 partitions. |
 //! | `IDEM_BY_HAND=1` | `promises::on_rabbitmq::`, and likewise | The contract on that hand-written loop. |
 //!
 //! Tansu slows down as a topic grows, and moto is slow throughout, so give them several runs of 10,000 messages. No
@@ -69,27 +69,27 @@ mod promises {
     on_every_broker! {
         contract::p2_a_message_is_processed_once_and_its_duplicate_acknowledged,
         contract::p4_a_transient_failure_comes_again_after_its_delay,
-        contract::p15_what_cannot_succeed_is_a_letter_in_both_homes,
-        contract::p15_a_message_that_kills_its_process_is_a_letter_and_its_neighbours_are_not,
-        contract::p15_an_outage_makes_no_letter,
+        contract::p15_a_message_that_cannot_succeed_is_dead_lettered_in_the_table_and_on_the_broker,
+        contract::p15_only_the_message_that_kills_its_process_is_dead_lettered,
+        contract::p15_an_outage_dead_letters_no_message,
         contract::p2_a_kill_between_commit_and_acknowledgement_doubles_nothing,
-        contract::a_shutdown_finishes_what_runs_and_returns_the_rest,
-        contract::p5_a_shutdown_cancels_what_outlasts_its_grace,
+        contract::a_shutdown_finishes_running_deliveries_and_returns_waiting_messages_to_the_broker,
+        contract::p5_a_shutdown_cancels_deliveries_that_outlast_its_grace_period,
         contract::a_cut_connection_loses_and_doubles_nothing,
-        contract::messages_change_hands_in_the_middle,
-        contract::thirty_two_deliveries_share_a_pool_of_eight,
-        contract::a_key_keeps_its_order_while_others_go_on,
-        contract::a_batch_isolates_its_bad_messages,
-        contract::p16_effects_that_wait_for_hours_give_up_their_places,
+        contract::each_message_is_processed_once_while_workers_join_pause_resume_and_stop,
+        contract::a_limit_of_32_runs_32_deliveries_at_once_on_a_pool_of_8_connections,
+        contract::messages_with_one_key_run_in_order_without_blocking_other_keys,
+        contract::bad_messages_in_a_batch_are_dead_lettered_and_the_others_succeed,
+        contract::p16_messages_that_wait_hours_for_an_effect_do_not_block_other_messages,
         contract::p16_a_silent_broker_makes_the_health_false_and_delays_no_stop,
-        contract::a_success_costs_no_statement_more,
-        getters::are_the_brokers_word_also_in_a_retry_and_a_replay,
+        contract::a_successful_delivery_costs_no_more_database_round_trips_than_a_direct_call,
+        getters::a_messages_key_topic_time_and_position_come_from_the_broker_and_survive_retry_and_replay,
     }
 }
 
 on_every_broker! {
-    paired::the_loop_does_what_a_loop_by_hand_does,
-    soak::nothing_is_lost_doubled_or_wedged_under_harm,
+    paired::measures_the_rate_and_processor_time_against_a_hand_written_loop,
+    soak::no_message_is_lost_doubled_or_stuck_under_injected_faults,
 }
 
 on_every_broker! { delays_on_rabbitmq, Rabbit,
@@ -98,28 +98,28 @@ on_every_broker! { delays_on_rabbitmq, Rabbit,
 
 on_every_broker! { leases_on_nats, Nats,
     contract::p16_poison_that_fills_the_prefetch_lets_new_messages_through
-    leases::what_runs_and_what_waits_is_kept_alive_and_not_counted
+    leases::running_and_waiting_messages_outlast_the_ack_deadline_without_a_redelivery
     leases::a_failed_message_waits_in_the_broker_and_a_shutdown_returns_the_others_at_once
     leases::p15_a_message_on_its_last_delivery_is_held_until_it_is_a_letter
     leases::the_order_survives_a_crash
-    leases::what_is_only_checked_has_to_exist
+    leases::a_missing_queue_or_stream_fails_the_start_without_declare
     leases::p18_an_order_beside_gapless_warns
 }
 
 on_every_broker! { leases_on_redis, Redis,
     contract::p16_poison_that_fills_the_prefetch_lets_new_messages_through
-    leases::what_runs_and_what_waits_is_kept_alive_and_not_counted
+    leases::running_and_waiting_messages_outlast_the_ack_deadline_without_a_redelivery
     leases::a_failed_message_waits_in_the_broker_and_a_shutdown_returns_the_others_at_once
     leases::the_order_survives_a_crash
-    leases::what_is_only_checked_has_to_exist
+    leases::a_missing_queue_or_stream_fails_the_start_without_declare
     leases::p18_an_order_beside_gapless_warns
 }
 
 on_every_broker! { leases_on_sqs, Sqs,
     contract::p16_poison_that_fills_the_prefetch_lets_new_messages_through
-    leases::what_runs_and_what_waits_is_kept_alive_and_not_counted
+    leases::running_and_waiting_messages_outlast_the_ack_deadline_without_a_redelivery
     leases::a_failed_message_waits_in_the_broker_and_a_shutdown_returns_the_others_at_once
     leases::p15_a_message_on_its_last_delivery_is_held_until_it_is_a_letter
-    leases::what_is_only_checked_has_to_exist
+    leases::a_missing_queue_or_stream_fails_the_start_without_declare
     leases::p18_an_order_beside_gapless_warns
 }

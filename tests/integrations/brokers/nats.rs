@@ -74,7 +74,7 @@ async fn a_dead_letter_is_terminated_and_copied_whatever_its_headers_and_size() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ids_come_from_the_producer_or_from_a_position_that_no_new_stream_repeats() {
+async fn ids_come_from_the_producer_or_from_a_position_that_a_recreated_stream_does_not_repeat() {
     let world = World::new(Kind::Nats).await;
     let mut headers = HeaderMap::new();
     headers.insert("Nats-Msg-Id", "own");
@@ -109,7 +109,7 @@ async fn dead_letters_that_would_be_consumed_again_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_consumer_outlives_its_durable_and_its_server() {
+async fn a_consumer_recovers_from_a_deleted_durable_and_from_a_server_restart() {
     let mut world = World::new(Kind::Nats).await.hasty();
     let (mut worker, messages) = (world.worker().await, many("m", 10, Act::Pay));
     let context = &nats(&world).context;
@@ -153,7 +153,7 @@ async fn an_existing_consumer_is_obeyed_unless_it_would_lose_messages() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn doctor_finds_what_drops_messages_and_what_outlasts_the_claims() {
+async fn doctor_reports_settings_that_drop_messages_or_redeliver_after_the_claims_are_pruned() {
     let world = World::new(Kind::Nats).await;
     let aging = |hours| stream::Config {
         max_age: Duration::from_hours(hours),

@@ -5,7 +5,7 @@ use idem_consume_tests::{Act, Kind};
 
 use crate::stage::{Broker, Worker, World, ids, many, setting};
 
-pub(crate) async fn the_loop_does_what_a_loop_by_hand_does(world: World) {
+pub(crate) async fn measures_the_rate_and_processor_time_against_a_hand_written_loop(world: World) {
     let (kind, mut unused) = (world.setup.kind, Some(world));
     let (mut rates, mut costs) = (Vec::new(), Vec::new());
     for pair in 0..setting("IDEM_PAIRS", 1) {

@@ -42,7 +42,7 @@ with_publishers!(to_rabbitmq: Rabbit, to_kafka: Kafka, to_nats: Nats, to_redis: 
 ]);
 
 with_publishers!(soak_on_rabbitmq: Rabbit, soak_on_kafka: Kafka, soak_on_nats: Nats => [
-    soak::p14_nothing_is_lost_overtaken_or_doubled_under_harm,
+    soak::p14_no_event_is_lost_reordered_or_doubled_under_injected_faults,
 ]);
 
 /// With an outbox, and a queue, topic or stream.

@@ -199,7 +199,7 @@ async fn a_copy_that_gets_no_answer_times_out_and_holds_no_place() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn doctor_adds_the_bounds_up_and_compares_the_limit_with_attempts() {
+async fn doctor_sums_the_ttl_of_all_attempts_and_compares_the_delivery_limit_with_attempts() {
     let world = World::new(Kind::Rabbit).await;
     let queue = |hours, limit| {
         world
@@ -254,7 +254,7 @@ async fn doctor_adds_the_bounds_up_and_compares_the_limit_with_attempts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_queue_that_is_only_checked_has_to_exist() {
+async fn a_missing_queue_fails_the_start_without_declare() {
     let mut world = World::new(Kind::Rabbit).await;
     world.setup.declares = false;
     assert!(world.refusal().await.starts_with("cannot find the queue"));

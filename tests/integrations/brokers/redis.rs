@@ -64,7 +64,7 @@ async fn a_trimmed_entry_is_finished_by_the_process_that_has_it_or_else_reported
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_claim_is_not_taken_back_and_only_our_own_empty_consumers_are_removed() {
+async fn an_entry_claimed_by_another_program_stays_there_and_only_idems_empty_members_are_removed() {
     let mut world = World::new(Kind::Redis).await.hasty();
     world.setup.window = 1;
     let (redis, name, mut worker) = (redis(&world), &world.setup.name, world.worker().await);
@@ -90,7 +90,7 @@ async fn a_claim_is_not_taken_back_and_only_our_own_empty_consumers_are_removed(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_long_delay_is_spent_in_the_process_and_a_huge_letter_in_the_dead_stream() {
+async fn a_long_retry_delay_waits_in_the_process_and_an_oversized_letter_goes_to_the_dead_stream() {
     let mut world = World::new(Kind::Redis).await;
     // A claim that ran out on a busy machine would deliver the entry again, so a renewal has four seconds to spare.
     world.setup.session = Duration::from_secs(6);
@@ -127,7 +127,7 @@ async fn a_consumer_starts_at_the_first_entry_and_outlives_its_server() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn doctor_finds_the_traces_of_trimming_and_a_forgetful_server() {
+async fn doctor_reports_a_trimmed_stream_and_server_settings_that_lose_entries() {
     let world = World::new(Kind::Redis).await;
     let (redis, name) = (redis(&world), &world.setup.name);
     let daily = || world.setup.redis().trimmed_after(Duration::from_hours(24));

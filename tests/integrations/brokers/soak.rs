@@ -9,7 +9,7 @@ use crate::stage::{Worker, World, many, sent, setting};
 const WORKERS: usize = 2;
 const HARMS: [&str; 6] = ["kill", "cut the broker", "stop", "cut the database", "pause", "outage"];
 
-pub(crate) async fn nothing_is_lost_doubled_or_wedged_under_harm(world: World) {
+pub(crate) async fn no_message_is_lost_doubled_or_stuck_under_injected_faults(world: World) {
     let world = world.crowded();
     let count = usize::try_from(setting("IDEM_MESSAGES", 1500)).unwrap();
     let mut random = fastrand::Rng::with_seed(setting("IDEM_SEED", 1));

@@ -49,7 +49,7 @@ async fn until_active(prometheus: &Prometheus, expected: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p20_what_has_happened_before_the_first_scrape_raises_its_alert() {
+async fn p20_a_problem_from_before_the_first_scrape_still_raises_its_alert() {
     let (database, nats) = (Fixture::<sqlx::Postgres>::new().await, MessageServer::nats());
     let pool = database.pool(2).await;
     let refuse = "ALTER TABLE receipts ADD CHECK (false)";

@@ -258,7 +258,7 @@ async fn turn(pool: &PgPool, url: &str, (way, messages): (Way, usize), produced:
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement"]
-async fn from_a_broker_to_postgres() {
+async fn measures_rate_memory_and_latency_from_a_broker_to_postgres() {
     let (fixture, nats) = (Fixture::<Postgres>::new().await, MessageServer::nats());
     let pool = fixture.pool(CONNECTIONS).await;
     idem::DeadLetters::new(&pool).migrate().await.unwrap();

@@ -19,7 +19,7 @@ const FAULTS: [Fault<'_>; 7] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p1_on_nats() {
+async fn p1_orders_are_handled_once_under_faults_on_nats() {
     soak(
         World::start(Broker::Nats(MessageServer::nats()), Program::current()).await,
         &FAULTS,
@@ -28,7 +28,7 @@ async fn p1_on_nats() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p1_on_rabbitmq() {
+async fn p1_orders_are_handled_once_under_faults_on_rabbitmq() {
     soak(
         World::start(Broker::Rabbit(RabbitMq::start()), Program::current()).await,
         &FAULTS,
@@ -37,12 +37,12 @@ async fn p1_on_rabbitmq() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p19_on_the_inbox() {
+async fn p19_orders_are_handled_once_under_faults_on_the_inbox() {
     soak(World::start(Broker::Inbox(None), Program::current()).await, &FAULTS).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p19_on_the_inbox_behind_nats() {
+async fn p19_orders_are_handled_once_under_faults_on_the_inbox_behind_nats() {
     let broker = Broker::Inbox(Some(MessageServer::nats()));
     soak(World::start(broker, Program::current()).await, &FAULTS).await;
 }
@@ -74,11 +74,11 @@ async fn roll_forward_and_back(broker: Broker) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p20_through_a_deploy_and_a_rollback_on_nats() {
+async fn p20_orders_are_handled_once_through_a_deploy_and_a_rollback_on_nats() {
     roll_forward_and_back(Broker::Nats(MessageServer::nats())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p20_through_a_deploy_and_a_rollback_on_the_inbox() {
+async fn p20_orders_are_handled_once_through_a_deploy_and_a_rollback_on_the_inbox() {
     roll_forward_and_back(Broker::Inbox(None)).await;
 }

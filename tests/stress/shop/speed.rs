@@ -52,7 +52,7 @@ async fn turn(pool: &PgPool, round: usize, is_service: bool) -> f64 {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement"]
-async fn the_service_against_the_consumer() {
+async fn measures_the_rate_of_a_service_against_a_plain_consumer() {
     let ((_database, pool), mut ratios) = (database().await, Vec::new());
     for round in 0..ROUNDS {
         let service_is_first = round % 2 == 0;

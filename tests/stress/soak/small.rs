@@ -30,28 +30,28 @@ fn is_good(arguments: &str) {
 }
 
 #[test]
-fn postgres_and_rabbitmq() {
+fn a_short_soak_passes_on_postgres_and_rabbitmq() {
     is_good("--database postgres --broker rabbitmq --seconds 32 --every 40 --seed 101");
 }
 
 #[test]
-fn postgres_and_nats() {
+fn a_short_soak_passes_on_postgres_and_nats() {
     is_good("--database postgres --broker nats --seconds 20 --every 25 --seed 102");
 }
 
 #[test]
-fn mariadb_and_rabbitmq() {
+fn a_short_soak_passes_on_mariadb_and_rabbitmq() {
     is_good("--database mysql --broker rabbitmq --seconds 25 --every 25 --seed 103");
 }
 
 #[test]
-fn sqlite_and_rabbitmq() {
+fn a_short_soak_passes_on_sqlite_and_rabbitmq() {
     is_good("--database sqlite --broker rabbitmq --seconds 12 --every 20 --seed 104");
 }
 
 /// Nobody takes the messages, so they are lost, the queue is not empty at the end, and the report says so.
 #[test]
-fn without_consumers_it_fails() {
+fn a_soak_without_consumers_fails_and_reports_the_unapplied_messages() {
     let arguments =
         "--database sqlite --broker rabbitmq --consumers 0 --seconds 1 --patience 3 --messages 200 --seed 105";
     let output = soak(arguments);

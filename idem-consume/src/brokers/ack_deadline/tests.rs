@@ -25,14 +25,14 @@ enum Request {
 }
 
 /// A request that has taken effect, with its receipts.
-type Entry = (Request, Vec<usize>);
+type LogEntry = (Request, Vec<usize>);
 
 /// Answers every request after the same latency. Each fetch brings three messages.
 #[derive(Clone, Default)]
 struct SlowBroker {
     latency: Duration,
     delivered: Arc<Mutex<usize>>,
-    log: Arc<Mutex<Vec<Entry>>>,
+    log: Arc<Mutex<Vec<LogEntry>>>,
 }
 
 impl SlowBroker {
@@ -142,7 +142,7 @@ async fn a_stop_ends_with_one_release_of_all_unsettled_messages_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_spends_no_time_on_extending_what_it_is_about_to_release() {
+async fn a_stopping_session_releases_its_messages_without_extending_their_deadlines() {
     let broker = SlowBroker {
         latency: 3 * PERIOD + PERIOD / 10,
         ..SlowBroker::default()

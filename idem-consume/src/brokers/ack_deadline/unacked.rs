@@ -16,10 +16,10 @@ use crate::error::Error;
 
 /// How long any request may take.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long an acknowledgement waits for others to share its request.
+/// How long an acknowledgement waits for more acknowledgements, so that they can be sent in one request.
 const LINGER: Duration = Duration::from_millis(50);
 
-/// The requests that settle a broker's messages, or keep them in the process.
+/// The requests that acknowledge, extend or return a broker's messages.
 pub(crate) trait Acker: Send + Sync + 'static {
     /// What identifies a delivery to the broker.
     type Receipt: Send + Sync + 'static;
@@ -29,13 +29,14 @@ pub(crate) trait Acker: Send + Sync + 'static {
 
     fn acknowledge(&self, receipts: &[Arc<Self::Receipt>]) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// Starts the ack deadlines of these messages again, without counting a delivery.
+    /// Restarts the ack deadlines of these messages, without increasing their delivery counts.
     fn extend(&self, receipts: &[Arc<Self::Receipt>]) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Whether the broker would deliver the message again after this delay.
     fn can_postpone(&self, receipt: &Self::Receipt, after: Duration) -> bool;
 
-    /// Has these messages delivered again after a delay. Returns `false` if the broker has refused one.
+    /// Asks the broker to redeliver these messages after a delay. Returns `false` if the broker refused that for any of
+    /// them.
     fn nack(
         &self,
         receipts: &[Arc<Self::Receipt>],
@@ -49,10 +50,11 @@ pub(crate) trait Acker: Send + Sync + 'static {
     fn forward(&self, receipt: &Self::Receipt, letter: Letter<'_>) -> impl Future<Output = Result<(), Error>> + Send;
 }
 
-/// Where a source registers the messages that it has fetched. The heartbeat ends once the source and every `AckHandle`
-/// have dropped theirs.
+/// The handle through which a `Source` registers the messages that it fetched. Each `AckHandle` holds a clone, and the
+/// heartbeat ends once all clones are dropped.
 pub(crate) struct Intake<A: Acker> {
     pub(super) unacked: Arc<Unacked<A>>,
+    /// Sends the arrival numbers of acknowledged messages to the heartbeat.
     acknowledged: mpsc::UnboundedSender<u64>,
 }
 
@@ -63,16 +65,19 @@ pub(super) struct Unacked<A: Acker> {
     prefetch: usize,
     /// The receipts, by the order of their arrival.
     receipts: Mutex<BTreeMap<u64, Arc<A::Receipt>>>,
+    /// The number that the next message gets.
     arrivals: AtomicU64,
+    /// Notified when settled messages make room in the prefetch.
     freed: Notify,
-    /// Keeps extensions and postponements apart. An extension that overtook a postponement would replace its delay.
+    /// Locked for writing by an extension, and for reading by a postponement. If an extension reached the broker after
+    /// a postponement, it would overwrite the delay.
     extending: RwLock<()>,
     /// Cancelled when the session has failed or is gone. Its ack deadlines are then left to run out.
     pub(super) abandoned: CancellationToken,
 }
 
 impl<A: Acker> Intake<A> {
-    /// Also returns the channel of acknowledgements, for the heartbeat.
+    /// Creates the intake, and the receiver on which the heartbeat gets the numbers of acknowledged messages.
     pub(super) fn new(
         acker: A,
         prefetch: Option<u16>,
@@ -96,9 +101,11 @@ impl<A: Acker> Intake<A> {
         &self.unacked.options
     }
 
-    /// Keeps the message alive from now on, also while it only waits to run.
+    /// Registers a fetched message, and returns the handle that settles it. From now on the heartbeat extends its ack
+    /// deadline, even while it only waits to run.
     pub(crate) fn track(&self, receipt: A::Receipt) -> Box<dyn Settle> {
-        let (number, receipt) = (self.unacked.arrivals.fetch_add(1, Relaxed), Arc::new(receipt));
+        let number = self.unacked.arrivals.fetch_add(1, Relaxed);
+        let receipt = Arc::new(receipt);
         self.unacked.receipts().insert(number, Arc::clone(&receipt));
         let intake = Self {
             unacked: Arc::clone(&self.unacked),
@@ -117,7 +124,7 @@ impl<A: Acker> Unacked<A> {
         with_timeout("ask for the backlog", self.acker.backlog()).await
     }
 
-    /// Waits until both the prefetch and the budget have room, and tells how many messages to ask for.
+    /// Waits until both the prefetch and the byte budget have room, and returns how many messages to ask for.
     pub(super) async fn room(&self) -> usize {
         loop {
             self.options.budget.wait_for_room().await;
@@ -129,8 +136,8 @@ impl<A: Acker> Unacked<A> {
         }
     }
 
-    /// Extends the ack deadlines, and sends acknowledgements in batches. An abandoned session still tries to
-    /// acknowledge, since that can save duplicates.
+    /// Runs the heartbeat: extends the ack deadlines periodically, and sends acknowledgements in batches. Errors go to
+    /// `fail`. Acknowledgements are still sent after the session was abandoned, since each can prevent a duplicate.
     pub(super) async fn heartbeat(&self, mut acknowledged: mpsc::UnboundedReceiver<u64>, fail: impl Fn(Error)) {
         let period = self.acker.ack_deadline() / 3;
         let mut due = std::pin::pin!(sleep_until(Instant::now() + period));
@@ -162,19 +169,23 @@ impl<A: Acker> Unacked<A> {
         with_timeout("keep messages alive", self.acker.extend(&receipts)).await
     }
 
+    /// Acknowledges the message numbered `first`, together with those that arrive on `more` within `LINGER`.
     async fn acknowledge(&self, first: u64, more: &mut mpsc::UnboundedReceiver<u64>) -> Result<(), Error> {
-        let (mut numbers, enough) = (vec![first], self.receipts().len().min(self.prefetch / 4));
-        let gather = async { while numbers.len() < enough && more.recv_many(&mut numbers, enough).await > 0 {} };
+        let mut numbers = vec![first];
+        let batch_size = self.receipts().len().min(self.prefetch / 4);
+        let gather =
+            async { while numbers.len() < batch_size && more.recv_many(&mut numbers, batch_size).await > 0 {} };
         timeout(LINGER, gather).await.ok();
         numbers.extend(std::iter::from_fn(|| more.try_recv().ok()));
+
         let receipt_of = |number| self.receipts().get(number).cloned();
         let receipts: Vec<_> = numbers.iter().filter_map(receipt_of).collect();
         let result = with_timeout("acknowledge messages", self.acker.acknowledge(&receipts)).await;
         if result.is_ok() {
-            self.close(&numbers);
+            self.forget(&numbers);
         } else {
-            // These messages go on counting towards the prefetch. Otherwise the failing session would fetch more, which
-            // nobody handles.
+            // Keep the receipts, so that these messages still count towards the prefetch. Otherwise the failing session
+            // would fetch more messages that nobody handles.
             for _ in &receipts {
                 self.options.status.lose_acknowledgement();
             }
@@ -182,13 +193,14 @@ impl<A: Acker> Unacked<A> {
         result
     }
 
-    /// Gives the remaining messages back in the order of their arrival, so that nobody has to wait for their ack
-    /// deadlines.
+    /// Returns all unsettled messages to the broker, in the order of their arrival, so that they are redelivered
+    /// without waiting for their ack deadlines.
     pub(super) async fn nack(&self) -> Result<(), Error> {
         self.acker.nack(&self.all(), Duration::ZERO).await.map(drop)
     }
 
-    fn close(&self, numbers: &[u64]) {
+    /// Stops tracking these settled messages, and wakes the fetch task.
+    fn forget(&self, numbers: &[u64]) {
         let mut receipts = self.receipts();
         for number in numbers {
             receipts.remove(number);
@@ -216,8 +228,8 @@ impl<A: Acker> Settle for AckHandle<A> {
         Box::pin(async { self.intake.acknowledged.send(self.number).is_ok() })
     }
 
-    /// A consumer with an order never postpones, not even a version that is too early: the session would lose track of
-    /// what is pending.
+    /// Returns `Ok(false)` if the consumer has an order, even for a version that arrived too early. The session must
+    /// hold every pending message to keep them in order.
     fn postpone<'a>(&'a self, _: &'a Received, _: u32, after: Duration) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(async move {
             let unacked = &self.intake.unacked;
@@ -225,10 +237,10 @@ impl<A: Acker> Settle for AckHandle<A> {
                 return Ok(false);
             }
             let _not_extending = unacked.extending.read().await;
-            let giving = unacked.acker.nack(std::slice::from_ref(&self.receipt), after);
-            let is_back = with_timeout("postpone a message", giving).await?;
+            let nack = unacked.acker.nack(std::slice::from_ref(&self.receipt), after);
+            let is_back = with_timeout("postpone a message", nack).await?;
             if is_back {
-                unacked.close(&[self.number]);
+                unacked.forget(&[self.number]);
             }
             Ok(is_back)
         })

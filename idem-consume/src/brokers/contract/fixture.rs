@@ -12,7 +12,7 @@ use crate::message::id::Id;
 pub struct Sample {
     /// Its id, to be put where [`Fixture::id`] finds it.
     pub id: String,
-    /// What the broker orders by, in letters and digits. A broker without an order may ignore it.
+    /// The key that the broker orders by, in letters and digits. A broker without an order may ignore it.
     pub key: String,
     /// Its headers.
     pub headers: Vec<(String, String)>,
@@ -20,7 +20,8 @@ pub struct Sample {
     pub payload: Vec<u8>,
 }
 
-/// The other side of a broker under test. A queue's name is new for each check, in letters, digits and hyphens.
+/// Creates queues, publishes messages and breaks connections for the checks. Each check uses a new queue, whose name
+/// consists of letters, digits and hyphens.
 pub trait Fixture: Sync {
     /// The broker under test.
     type Broker: Broker;
@@ -28,7 +29,7 @@ pub trait Fixture: Sync {
     /// Makes an empty queue, which keeps messages from now on, also while it has no consumer.
     fn create(&self, queue: &str) -> impl Future<Output = Result<(), BoxError>> + Send;
 
-    /// What a consumer of this queue is given.
+    /// Returns the broker through which a consumer reads this queue.
     fn broker(&self, queue: &str) -> Self::Broker;
 
     /// Where a consumer finds a sample's id.

@@ -20,7 +20,7 @@ use crate::error::Error;
 use crate::message::Message;
 use crate::message::id::Order;
 
-pub(super) type Checked<T = ()> = Result<T, BoxError>;
+pub(super) type CheckResult<T = ()> = Result<T, BoxError>;
 
 /// How often a failing message is tried.
 pub(super) const ATTEMPTS: u32 = 3;
@@ -35,12 +35,12 @@ pub(super) enum Act {
     Reject,
 }
 
-/// Chooses the act from a message's number, and from how often this consumer has seen it before.
+/// Decides what the closure does, given a message's number and how often this consumer saw that message before.
 pub(super) type Script = fn(usize, usize) -> Act;
 
 /// One call of the closure.
-pub(super) struct Call {
-    /// `usize::MAX` for an id that no sample has.
+pub(super) struct ClosureCall {
+    /// The sample's number, or `usize::MAX` if the message's id belongs to no sample.
     pub(super) number: usize,
     pub(super) act: Act,
     pub(super) received: idem::Received,
@@ -52,7 +52,7 @@ pub(super) fn sample(number: usize) -> Sample {
         id: format!("sample-{number}"),
         key: format!("key{}", number % 3),
         headers: headers.map(|(name, value)| (name.to_owned(), value)).into(),
-        // The first one is empty, and the others are not UTF-8.
+        // Sample 0 has an empty payload, and the other payloads are not UTF-8.
         payload: (0..=u8::MAX).rev().cycle().take(number * 7).collect(),
     }
 }
@@ -60,12 +60,12 @@ pub(super) fn sample(number: usize) -> Sample {
 pub(super) struct Trial<'a, F, DB: Backend> {
     pub(super) fixture: &'a F,
     pub(super) pool: &'a Pool<DB>,
-    /// Also the consumer's name.
+    /// The queue's name, which is also the consumer's name.
     pub(super) queue: String,
 }
 
 impl<'a, F: Fixture, DB: Backend> Trial<'a, F, DB> {
-    pub(super) async fn new(fixture: &'a F, pool: &'a Pool<DB>, check: &str) -> Checked<Self> {
+    pub(super) async fn new(fixture: &'a F, pool: &'a Pool<DB>, check: &str) -> CheckResult<Self> {
         static TRIALS: AtomicU32 = AtomicU32::new(0);
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
         let queue = format!("idem-{now:x}-{}-{check}", TRIALS.fetch_add(1, Relaxed));
@@ -75,12 +75,13 @@ impl<'a, F: Fixture, DB: Backend> Trial<'a, F, DB> {
         Ok(trial)
     }
 
-    pub(super) async fn in_time<T>(&self, what: &str, future: impl Future<Output = T>) -> Checked<T> {
+    /// Awaits `future` for as long as the fixture's patience. `what` names it in the timeout error.
+    pub(super) async fn in_time<T>(&self, what: &str, future: impl Future<Output = T>) -> CheckResult<T> {
         let ended = timeout(self.fixture.patience(), future).await;
         Ok(ended.map_err(|_| format!("timed out waiting for {what}"))?)
     }
 
-    pub(super) async fn publish(&self, samples: impl IntoIterator<Item = Sample>) -> Checked {
+    pub(super) async fn publish(&self, samples: impl IntoIterator<Item = Sample>) -> CheckResult {
         for sample in samples {
             let publishing = self.fixture.publish(&self.queue, &sample);
             self.in_time("a message to be published", publishing).await??;
@@ -88,35 +89,46 @@ impl<'a, F: Fixture, DB: Backend> Trial<'a, F, DB> {
         Ok(())
     }
 
-    /// Starts a consumer that runs this many deliveries at once.
-    pub(super) fn start(&self, order: Order, limit: usize, script: Script) -> Running {
+    /// Starts a consumer that runs `limit` deliveries at once, and treats each message as `script` says.
+    pub(super) fn start(&self, order: Order, limit: usize, script: Script) -> RunningConsumer {
         let delay = Duration::from_millis(20);
         let policy = Policy::new()
             .attempts(ATTEMPTS)
             .immediate(0)
             .backoff(delay, delay)
             .without_breaker();
-        // A stop must not wait for a call that hangs, and must wait for all other acknowledgements.
+        // Use a short grace if calls hang, so that a stop does not wait for them. Otherwise use a long one, so that
+        // every acknowledgement is sent.
         let hangs = script(0, 0) == Act::Hang;
         let consumer = Consumer::new(&self.queue, self.fixture.broker(&self.queue), self.fixture.id())
             .order(order)
             .limit(&Limit::new(limit))
             .policy(&policy)
             .grace(if hangs { delay } else { self.fixture.patience() });
-        let mut running = Running {
+
+        let mut running = RunningConsumer {
             control: consumer.control(),
             calls: watch::Sender::default(),
             stop: CancellationToken::new(),
             task: JoinSet::new(),
         };
-        let (pool, stop, calls) = (self.pool.clone(), running.stop.clone(), running.calls.clone());
+        let pool = self.pool.clone();
+        let stop = running.stop.clone();
+        let calls = running.calls.clone();
         let closure = move |message| handle(message, script, calls.clone());
-        (running.task).spawn(async move { consumer.run(&pool, stop.cancelled(), closure).await });
+        running
+            .task
+            .spawn(async move { consumer.run(&pool, stop.cancelled(), closure).await });
         running
     }
 
     /// Waits until the condition holds, while the consumer runs.
-    pub(super) async fn until(&self, running: &mut Running, what: &str, holds: impl Fn(&Running) -> bool) -> Checked {
+    pub(super) async fn until(
+        &self,
+        running: &mut RunningConsumer,
+        what: &str,
+        holds: impl Fn(&RunningConsumer) -> bool,
+    ) -> CheckResult {
         let since = Instant::now();
         while !holds(running) {
             if let Some(ended) = running.task.try_join_next() {
@@ -133,9 +145,9 @@ impl<'a, F: Fixture, DB: Backend> Trial<'a, F, DB> {
     }
 
     /// Stops the consumer, and returns its calls.
-    pub(super) async fn stop(&self, mut running: Running) -> Checked<Vec<Call>> {
+    pub(super) async fn stop(&self, mut running: RunningConsumer) -> CheckResult<Vec<ClosureCall>> {
         running.stop.cancel();
-        // The loop bounds its own stop.
+        // This wait needs no timeout, because the consumer's grace bounds its stop.
         if let Some(ended) = running.task.join_next().await {
             ended??;
         }
@@ -143,14 +155,14 @@ impl<'a, F: Fixture, DB: Backend> Trial<'a, F, DB> {
     }
 }
 
-pub(super) struct Running {
+pub(super) struct RunningConsumer {
     pub(super) control: Control,
-    pub(super) calls: watch::Sender<Vec<Call>>,
+    pub(super) calls: watch::Sender<Vec<ClosureCall>>,
     stop: CancellationToken,
     pub(super) task: JoinSet<Result<(), Error>>,
 }
 
-impl Running {
+impl RunningConsumer {
     /// Whether each of these messages has arrived at least so many times.
     pub(super) fn has_seen(&self, numbers: impl IntoIterator<Item = usize>, times: usize) -> bool {
         let calls = self.calls.borrow();
@@ -158,22 +170,26 @@ impl Running {
     }
 }
 
-pub(super) fn count(calls: &[Call], number: usize) -> usize {
+pub(super) fn count(calls: &[ClosureCall], number: usize) -> usize {
     calls.iter().filter(|call| call.number == number).count()
 }
 
-/// Claims nothing, so that every delivery shows.
+/// The consumer's closure: records the call, and acts as `script` says. It does no deduplication, so that the checks
+/// see every delivery.
 async fn handle<DB: Backend>(
     message: Message<DB>,
     script: Script,
-    calls: watch::Sender<Vec<Call>>,
+    calls: watch::Sender<Vec<ClosureCall>>,
 ) -> Result<(), Marked> {
     let number = message.id().strip_prefix("sample-").and_then(|text| text.parse().ok());
-    let (number, received, mut act) = (number.unwrap_or(usize::MAX), message.received, Act::Succeed);
+    let number = number.unwrap_or(usize::MAX);
+    let received = message.received;
+    let mut act = Act::Succeed;
     calls.send_modify(|calls| {
         act = script(number, count(calls, number));
-        calls.push(Call { number, act, received });
+        calls.push(ClosureCall { number, act, received });
     });
+
     match act {
         Act::Succeed => Ok(()),
         Act::Hang => std::future::pending().await,

@@ -1,4 +1,5 @@
-//! Makes a `Broker` of each `CustomBroker`: bounds its messages, and ends its sessions.
+//! Implements `Broker` for every `CustomBroker`. The adapter limits the unsettled messages, and ends a session after an
+//! error.
 
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
@@ -29,7 +30,7 @@ impl<B: CustomBroker> Broker for B {
             };
             let session = CustomBroker::connect(self, wanted).await;
             let session = session.map_err(Error::cannot("connect to the broker"))?;
-            Ok(Box::new(Adapted::start(session, options)) as Box<dyn brokers::Session>)
+            Ok(Box::new(SessionAdapter::start(session, options)) as Box<dyn brokers::Session>)
         })
     }
 
@@ -63,15 +64,17 @@ impl<B: CustomBroker> Broker for B {
     }
 }
 
-/// The user's session, and the task that receives from it. With a task, the user's `next` need not be safe to cancel.
-struct Adapted<S> {
+/// The user's session, and the task that calls its `next`. Because a task makes those calls, the user's `next` need not
+/// be cancel-safe.
+struct SessionAdapter<S> {
     session: Arc<S>,
     arrivals: mpsc::UnboundedReceiver<Result<Incoming, Error>>,
     task: JoinSet<()>,
     _ended: DropGuard,
 }
 
-/// How a delivery reaches its session, without keeping it open: the broker only takes the messages back once it is gone.
+/// A delivery's weak reference to its session. It must not keep the session alive, because the broker only redelivers
+/// unsettled messages once the session is dropped.
 struct SessionRef<S> {
     session: Weak<S>,
     ended: CancellationToken,
@@ -79,16 +82,19 @@ struct SessionRef<S> {
     arrivals: mpsc::UnboundedSender<Result<Incoming, Error>>,
 }
 
-impl<S: Session> Adapted<S> {
+impl<S: Session> SessionAdapter<S> {
     fn start(session: S, options: SessionOptions) -> Self {
-        let (session, ended) = (Arc::new(session), CancellationToken::new());
+        let session = Arc::new(session);
+        let ended = CancellationToken::new();
         let (sender, arrivals) = mpsc::unbounded_channel();
         let session_ref = Arc::new(SessionRef {
             session: Arc::downgrade(&session),
             ended: ended.clone(),
             arrivals: sender,
         });
-        let (mut task, source) = (JoinSet::new(), Arc::clone(&session));
+
+        let mut task = JoinSet::new();
+        let source = Arc::clone(&session);
         task.spawn(async move {
             let receiving = AssertUnwindSafe(receive(&*source, &session_ref, &options)).catch_unwind();
             let error = match options.cancelled.run_until_cancelled(receiving).await {
@@ -118,6 +124,7 @@ async fn receive<S: Session>(
         let permit = Arc::clone(&permits).acquire_owned().await;
         let permit = permit.map_err(Error::cannot(RECEIVE))?;
         options.budget.wait_for_room().await;
+
         let (message, receipt) = session.next().await.map_err(Error::cannot(RECEIVE))?;
         let incoming = Incoming {
             reservation: options.budget.reserve(&message.payload, &message.headers),
@@ -131,7 +138,7 @@ async fn receive<S: Session>(
             is_redelivered: message.is_redelivered,
             sent: message.time.unwrap_or_else(SystemTime::now),
             cancelled: options.cancelled.clone(),
-            handle: Box::new(Handle {
+            handle: Box::new(AckHandle {
                 session_ref: Arc::clone(session_ref),
                 receipt,
                 _permit: permit,
@@ -141,7 +148,7 @@ async fn receive<S: Session>(
     }
 }
 
-impl<S: Session> brokers::Session for Adapted<S> {
+impl<S: Session> brokers::Session for SessionAdapter<S> {
     fn next(&mut self) -> BoxFuture<'_, Result<Incoming, Error>> {
         Box::pin(async {
             let arrived = self.arrivals.recv().await;
@@ -151,37 +158,47 @@ impl<S: Session> brokers::Session for Adapted<S> {
 
     fn backlog(&self) -> BoxFuture<'static, Result<u64, Error>> {
         let session = Arc::clone(&self.session);
-        Box::pin(async move { (session.backlog().await).map_err(Error::cannot("ask the broker for its backlog")) })
+        Box::pin(async move {
+            session
+                .backlog()
+                .await
+                .map_err(Error::cannot("ask the broker for its backlog"))
+        })
     }
 
     fn close(mut self: Box<Self>) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(async move {
             self.task.shutdown().await;
-            (self.session.close().await).map_err(Error::cannot("close the connection"))
+            self.session
+                .close()
+                .await
+                .map_err(Error::cannot("close the connection"))
         })
     }
 }
 
-struct Handle<S: Session> {
+struct AckHandle<S: Session> {
     session_ref: Arc<SessionRef<S>>,
     receipt: S::Receipt,
+    /// The message's slot in the prefetch.
     _permit: OwnedSemaphorePermit,
 }
 
 impl<S> SessionRef<S> {
-    /// Makes a call, unless the session ends first.
+    /// Runs `call` on the session. Returns `None` if the session has ended, or ends during the call.
     async fn call<F: Future>(&self, call: impl FnOnce(Arc<S>) -> F) -> Option<F::Output> {
         self.ended.run_until_cancelled(call(self.session.upgrade()?)).await
     }
 }
 
-impl<S: Session> Settle for Handle<S> {
+impl<S: Session> Settle for AckHandle<S> {
     fn acknowledge(&self) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             let call = |session: Arc<S>| async move { session.acknowledge(&self.receipt).await };
             match self.session_ref.call(call).await {
                 Some(Ok(())) => true,
-                // Only a new session gets the message again. Until then, it would take up room at the broker.
+                // End the session, because the broker redelivers the message only to a new one. Until then, the message
+                // would occupy a prefetch slot.
                 Some(Err(error)) => {
                     let error = Error::cannot("acknowledge a message")(error);
                     self.session_ref.arrivals.send(Err(error)).ok();
@@ -205,7 +222,9 @@ impl<S: Session> Settle for Handle<S> {
             if letter.is_stored {
                 return Ok(());
             }
-            let (received, reason) = (letter.received, letter.reason);
+
+            let received = letter.received;
+            let reason = letter.reason;
             let call = |session: Arc<S>| async move { session.forward(&self.receipt, received, reason).await };
             let forwarded = self.session_ref.call(call).await;
             let forwarded = forwarded.unwrap_or_else(|| Err("the session has ended".into()));

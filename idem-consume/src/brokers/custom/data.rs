@@ -1,20 +1,21 @@
-//! What the loop and a broker of the user's tell each other.
+//! The data types that the loop and a custom broker exchange.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-/// What the loop wants of a new session.
+/// The settings that the loop passes to [`connect`](crate::custom::CustomBroker::connect) for a new session.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Options {
-    /// How many unsettled messages the loop takes; at least 1. Let the broker send this many, and no more: what waits in
-    /// your client's buffer does not count towards [`max_bytes`](crate::Consumer::max_bytes).
+    /// How many unsettled messages the loop takes; at least 1. Let the broker send this many, and no more: what waits
+    /// in your client's buffer does not count towards [`max_bytes`](crate::Consumer::max_bytes).
     pub prefetch: u16,
     /// Whether the consumer has an [`Order`](crate::Order). If the broker cannot keep one, fail to connect.
     pub is_ordered: bool,
 }
 
-/// What identifies and orders a broker's messages. A consumer whose [`Id`](crate::Id) is not among them does not start.
+/// Which kinds of id and order a broker's messages have. A consumer refuses to start if its [`Id`](crate::Id) needs one
+/// that is missing.
 #[derive(Debug, Clone, Default)]
 #[must_use]
 pub struct Capabilities {
@@ -25,7 +26,7 @@ pub struct Capabilities {
 }
 
 impl Capabilities {
-    /// None: the id is in a header or the payload, and there is no order by default.
+    /// Creates an empty set: ids have to come from a header or the payload, and there is no order by default.
     pub fn new() -> Self {
         Self::default()
     }
@@ -66,7 +67,8 @@ pub struct Redelivery {
 }
 
 impl Redelivery {
-    /// A message may come again at any time, and is never dropped. The doctor quotes `because`, so name the settings.
+    /// Describes a broker that may redeliver a message at any time, and never drops one. The doctor quotes `because` in
+    /// its findings, so name the broker's settings there.
     pub fn new(because: impl Into<String>) -> Self {
         Self {
             because: because.into(),
@@ -138,7 +140,7 @@ impl Incoming {
         self
     }
 
-    /// What [`Order::Key`](crate::Order::Key) goes by. A message without a key has no order.
+    /// Sets the key by which [`Order::Key`](crate::Order::Key) orders messages. A message without a key has no order.
     pub fn key(mut self, key: impl Into<Vec<u8>>) -> Self {
         self.key = Some(key.into());
         self
@@ -150,8 +152,9 @@ impl Incoming {
         self
     }
 
-    /// The broker's own id, for [`Id::Position`](crate::Id::Position). No other message may ever have it, or that one
-    /// counts as a duplicate. So never pass a delivery's tag or a packet's number.
+    /// Sets the broker's own id for the message, for [`Id::Position`](crate::Id::Position). It must be unique forever,
+    /// because a later message with the same position counts as a duplicate. So never pass a delivery tag or a packet
+    /// number.
     pub fn position(mut self, position: impl Into<String>) -> Self {
         self.position = Some(position.into());
         self
@@ -170,8 +173,8 @@ impl Incoming {
         self
     }
 
-    /// Whether the message may have been delivered before. Pass `false` only if that is certain, or a message that kills
-    /// the process is never dead-lettered. Default: `true`.
+    /// Whether the message may have been delivered before. Pass `false` only if that is certain, or a message that
+    /// kills the process is never dead-lettered. Default: `true`.
     pub fn redelivered(mut self, is_redelivered: bool) -> Self {
         self.is_redelivered = is_redelivered;
         self

@@ -1,4 +1,4 @@
-//! The two traits that a broker of the user's implements.
+//! The two traits that a custom broker implements.
 
 use std::time::Duration;
 
@@ -11,19 +11,20 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The settings of one queue, topic or subscription. [The module](crate::custom) says what it has to guarantee.
 pub trait CustomBroker: Send + Sync + 'static {
-    /// One connection to it.
+    /// The type of one connection to this broker.
     type Session: Session;
 
-    /// Connects, and starts to receive. Only an error of the very first call ends the consumer.
+    /// Connects, and starts to receive. If the first call fails, the consumer returns the error. Later failures are
+    /// retried.
     fn connect(&self, options: Options) -> impl Future<Output = Result<Self::Session, BoxError>> + Send;
 
-    /// What identifies and orders the messages. Default: nothing.
+    /// Returns which kinds of id and order the messages have. Default: none.
     fn capabilities(&self) -> Capabilities {
         Capabilities::new()
     }
 
-    /// The broker's settings, for the doctor to compare with the handlers. It must change nothing. Default: `None`, for
-    /// which the doctor warns that it cannot compare them.
+    /// Reads the broker's redelivery settings, which the doctor compares with the handlers. This must change nothing on
+    /// the broker. Default: `None`, for which the doctor warns that it cannot compare them.
     fn redelivery(&self) -> impl Future<Output = Result<Option<Redelivery>, BoxError>> + Send {
         async { Ok(None) }
     }
@@ -34,10 +35,12 @@ pub trait Session: Send + Sync + 'static {
     /// What the session needs to settle one delivery, such as its tag.
     type Receipt: Send + Sync + 'static;
 
-    /// Waits for the next message. It is not called while the consumer is full. An error ends the session.
+    /// Waits for the next message. The loop does not call this while its prefetch or `max_bytes` is used up. An error
+    /// ends the session.
     fn next(&self) -> impl Future<Output = Result<(Incoming, Self::Receipt), BoxError>> + Send;
 
-    /// Lets the broker forget this message, at the latest in `close`. An error ends the session.
+    /// Acknowledges the message. The acknowledgement may be buffered, but must be sent at the latest in `close`. An
+    /// error ends the session.
     fn acknowledge(&self, receipt: &Self::Receipt) -> impl Future<Output = Result<(), BoxError>> + Send;
 
     /// Asks the broker how many messages are ready for this session: not those that are delivered, delayed, or another

@@ -21,13 +21,16 @@ use crate::message::origin;
 
 /// What all partitions of a session share.
 pub(super) struct Common {
+    /// How many records of a partition may start beyond its committed offset.
     pub(super) ahead: usize,
     pub(super) budget: Budget,
     pub(super) status: Arc<Status>,
+    /// The producer and the topic for copies of dead letters, if the user asked for them.
     pub(super) dead_letters: Option<(FutureProducer<Tokens>, String)>,
     /// The bytes of all records that wait or are unsettled.
     pub(super) held_bytes: AtomicUsize,
-    /// Whether a commit or a settled record may have made room, since the poller last looked at all partitions.
+    /// Set when a commit or a settled record may have made room for more records. The polling thread then checks all
+    /// partitions, and clears the flag.
     pub(super) has_new_room: AtomicBool,
     pub(super) poller: OnceLock<Thread>,
     pub(super) committer: OnceLock<Thread>,
@@ -35,21 +38,25 @@ pub(super) struct Common {
 
 impl Common {
     pub(super) fn wake_poller(&self) {
-        self.poller.get().into_iter().for_each(Thread::unpark);
+        if let Some(poller) = self.poller.get() {
+            poller.unpark();
+        }
     }
 
+    /// Tells the polling thread that partitions may be able to start more records, or to resume.
     pub(super) fn announce_room(&self) {
         self.has_new_room.store(true, Release);
         self.wake_poller();
     }
 }
 
-/// The part of a partition that its deliveries see.
+/// The state that an assigned partition shares with the deliveries of its records.
 pub(super) struct Assignment {
     pub(super) common: Arc<Common>,
     pub(super) window: Mutex<Window>,
     pub(super) is_revoked: AtomicBool,
     pub(super) is_paused: AtomicBool,
+    /// The total size of the records that were handed to the loop and are not settled.
     pub(super) started_bytes: AtomicUsize,
 }
 
@@ -58,13 +65,14 @@ impl Assignment {
         self.window.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether to commit early. With half of the window done, the other half keeps the handlers busy during the commit.
+    /// Whether this many finished records justify a commit before the regular one. The threshold is half of the window,
+    /// so the other half keeps the handlers busy during the commit.
     pub(super) fn is_worth_a_commit(&self, records: usize) -> bool {
         records >= self.common.ahead.div_ceil(2)
     }
 }
 
-/// Marks one record as done in its window.
+/// Settles one record, by marking it as done in its partition's window. The next commit tells the broker.
 pub(super) struct AckHandle {
     pub(super) assignment: Arc<Assignment>,
     pub(super) number: u64,
@@ -107,6 +115,7 @@ async fn produce(common: &Common, key: Option<&[u8]>, letter: Letter<'_>) -> Res
                      name a topic for it with `copy_dead_letters`";
         return letter.require_stored(error);
     };
+
     let own = letter.received.headers().iter();
     let own = own.map(|(name, value)| (name.as_str(), value.as_slice()));
     let mut headers = OwnedHeaders::new();
@@ -114,11 +123,13 @@ async fn produce(common: &Common, key: Option<&[u8]>, letter: Letter<'_>) -> Res
         let value = Some(value);
         headers = headers.insert(Header { key, value });
     }
+
     let mut record = FutureRecord::to(topic).headers(headers);
     record.key = key;
     if !origin::is_tombstone(letter.received) {
         record = record.payload(letter.received.payload());
     }
+
     let sent = producer.send(record, REQUEST_TIMEOUT).await.map_err(|(error, _)| error);
     let Err(error) = sent else { return Ok(()) };
     let is_too_large = error.rdkafka_error_code() == Some(RDKafkaErrorCode::MessageSizeTooLarge);
@@ -126,7 +137,8 @@ async fn produce(common: &Common, key: Option<&[u8]>, letter: Letter<'_>) -> Res
     if !(is_too_large && letter.is_stored) {
         return Err(error);
     }
-    // A copy that will never fit must not stop the partition.
+    // The copy is too large for the broker, but the table has the letter. Report that and go on, since retrying would
+    // stop the partition forever.
     common.status.report(&error);
     Ok(())
 }

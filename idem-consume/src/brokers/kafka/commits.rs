@@ -1,5 +1,5 @@
-//! Commits all partitions in one request, on a thread of its own. The client reports no result of an asynchronous commit,
-//! and a synchronous one would keep the member from polling.
+//! Commits the offsets of all partitions in one request, on a dedicated thread. librdkafka reports no result for an
+//! asynchronous commit, and a synchronous commit on the polling thread would keep that from polling.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -8,54 +8,63 @@ use rdkafka::Offset;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _, ConsumerContext};
 
 use super::connection::REQUEST_TIMEOUT;
-use super::faults::{Step, TOLERANCE};
+use super::faults::{Operation, TOLERANCE};
 use super::partition::Partition;
 use super::state::MemberState;
 use crate::error::{Error, describe};
 
 /// How long a record that is done may wait for its commit.
 const EVERY: Duration = Duration::from_secs(1);
+/// How long early commits are suspended after a commit failed.
 const AFTER_FAILURE: Duration = Duration::from_millis(500);
 const ACTION: &str = "commit an offset";
 
+/// Commits once a second, and sooner if half of a partition's window is done, until the member stops.
 pub(super) fn run(client: &BaseConsumer<impl ConsumerContext>, state: &MemberState) {
-    let (faults, mut last, mut earliest) = (&state.faults, Instant::now(), Instant::now());
+    let faults = &state.faults;
+    let mut last_commit = Instant::now();
+    let mut next_early_commit = Instant::now();
     while !state.stop.is_cancelled() {
-        let is_urgent = earliest <= Instant::now() && state.partitions().values().any(Partition::is_worth_a_commit);
-        if !is_urgent && last.elapsed() < EVERY {
-            thread::park_timeout(EVERY.saturating_sub(last.elapsed()));
+        let is_urgent =
+            next_early_commit <= Instant::now() && state.partitions().values().any(Partition::is_worth_a_commit);
+        if !is_urgent && last_commit.elapsed() < EVERY {
+            thread::park_timeout(EVERY.saturating_sub(last_commit.elapsed()));
             continue;
         }
+
         let _commits = state.lock_commits();
         let silence = "cannot commit an offset: the group's coordinator is not responding";
-        faults.set_deadline(Step::Commit, TOLERANCE, silence);
+        faults.set_deadline(Operation::Commit, TOLERANCE, silence);
         match commit(client, state, |_| true) {
-            Ok(()) => faults.clear(Step::Commit),
+            Ok(()) => faults.clear(Operation::Commit),
             Err(error) => {
                 state.common.status.report(&error);
-                faults.explain(Step::Commit, describe(&error));
-                earliest = Instant::now() + AFTER_FAILURE;
+                faults.explain(Operation::Commit, describe(&error));
+                next_early_commit = Instant::now() + AFTER_FAILURE;
             }
         }
-        last = Instant::now();
+        last_commit = Instant::now();
         state.common.announce_room();
     }
 }
 
-/// Commits what is done in the chosen partitions. The caller holds `lock_commits`.
+/// Commits the finished records of the partitions for which `is_chosen` returns `true`. The caller must hold
+/// `lock_commits`.
 pub(super) fn commit(
     client: &BaseConsumer<impl ConsumerContext>,
     state: &MemberState,
     is_chosen: impl Fn(i32) -> bool,
 ) -> Result<(), Error> {
     let mut due = Vec::new();
-    for (&number, partition) in state.partitions().iter_mut().filter(|(it, _)| is_chosen(**it)) {
+    for (&number, partition) in state.partitions().iter_mut().filter(|(number, _)| is_chosen(**number)) {
         due.extend(partition.committable().map(|done| (number, done)));
     }
-    // A partition that is lost, rather than being handed over, may have a new owner already.
+    // Do not commit if the assignment was lost instead of revoked in a rebalance: the partitions may already have a new
+    // owner.
     if due.is_empty() || client.assignment_lost() {
         return Ok(());
     }
+
     let offsets = due
         .iter()
         .map(|&(number, (_, offset))| (number, Offset::Offset(offset)));
@@ -64,15 +73,18 @@ pub(super) fn commit(
         start.label(&mut list);
     }
     client.commit(&list, CommitMode::Sync).map_err(Error::cannot(ACTION))?;
+
     // A commit of several partitions succeeds if any of them does, so the offsets are read back.
     if due.len() > 1 {
         let asked = state.list(due.iter().map(|&(number, _)| (number, Offset::Invalid)));
         let stored = asked.and_then(|asked| client.committed_offsets(asked, REQUEST_TIMEOUT));
         list = stored.map_err(Error::cannot(ACTION))?;
     }
-    let (mut partitions, mut result) = (state.partitions(), Ok(()));
+
+    let mut partitions = state.partitions();
+    let mut result = Ok(());
     for (number, (records, offset)) in due {
-        let stored = list.find_partition(&state.topic, number).map(|it| it.offset());
+        let stored = list.find_partition(&state.topic, number).map(|entry| entry.offset());
         if stored != Some(Offset::Offset(offset)) {
             let why = format!("the broker has not stored the offset of partition {number}");
             result = Err(Error::cannot(ACTION)(why));

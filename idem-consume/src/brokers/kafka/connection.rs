@@ -20,12 +20,20 @@ pub(super) struct Settings {
     pub(super) group: String,
     pub(super) ahead: usize,
     pub(super) dead_letters: Option<String>,
-    /// The numbers of partitions and replicas, if the topic is to be declared.
-    pub(super) declared: Option<(i32, i32)>,
+    /// Set if a missing topic is to be created.
+    pub(super) declared: Option<Layout>,
+}
+
+/// How many partitions and replicas a topic has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Layout {
+    pub(super) partitions: i32,
+    pub(super) replicas: i32,
 }
 
 impl Settings {
-    /// The configuration of the group's member, whose messages may take this many bytes.
+    /// Builds the configuration of the consumer client. Its queue gets a part of `max_bytes`, the consumer's memory
+    /// budget.
     pub(super) fn consumer(&self, max_bytes: usize) -> ClientConfig {
         let mut config = self.client.clone();
         let queue = (client_queue_bytes(max_bytes) / 1024).clamp(1, 65_536).to_string();
@@ -34,9 +42,10 @@ impl Settings {
             // A new group that started at the end would skip whatever was sent before it.
             ("auto.offset.reset", "earliest"),
             ("queued.max.messages.kbytes", queue.as_str()),
-            // The member empties the queue at once, and the client would wait for a second whenever it was full.
+            // By default the client stops fetching for a second whenever its queue is full, but we empty the queue at
+            // once.
             ("fetch.queue.backoff.ms", "10"),
-            // The member learns from these which records an open transaction withholds.
+            // The statistics show which records an open transaction withholds.
             ("statistics.interval.ms", "3000"),
         ];
         if self.is_classic() {
@@ -51,16 +60,19 @@ impl Settings {
         if !self.logs_statistics() {
             config.remove("statistics.interval.ms");
         }
+
         for (property, value) in defaults {
             if config.get(property).is_none() {
                 config.set(property, value);
             }
         }
-        // The member commits the ends itself, so a partition without an offset is one that was added later.
+
+        // Replace `latest` with `earliest`. A new group commits the end offsets itself (see `start.rs`), so a partition
+        // without an offset was added later, and must be read from its beginning.
         if self.starts_at_end() {
             config.set("auto.offset.reset", "earliest");
         }
-        // The client tells of lost records only in a warning.
+        // Enable warnings, because librdkafka reports lost records only in its log.
         if (config.log_level as i32) < (RDKafkaLogLevel::Warning as i32) {
             config.set_log_level(RDKafkaLogLevel::Warning);
         }
@@ -73,7 +85,8 @@ impl Settings {
         config
     }
 
-    /// Whether the group uses the protocol in which all members join together, and not that of Kafka 4.
+    /// Whether the group uses the classic rebalance protocol, in which all members join together, instead of the
+    /// protocol of Kafka 4.
     pub(super) fn is_classic(&self) -> bool {
         let protocol = self.client.get("group.protocol");
         protocol.is_none_or(|protocol| protocol.eq_ignore_ascii_case("classic"))
@@ -82,7 +95,8 @@ impl Settings {
     /// How long the group waits for a member that has died, in the classic protocol.
     pub(super) fn session_timeout(&self) -> Duration {
         const CLIENTS_DEFAULT: Duration = Duration::from_secs(45);
-        // A static member has to restart within its session. Any other only has to get a few heartbeats through.
+        // A static member keeps the long default, because it has to restart within its session. Other members only need
+        // time for a few heartbeats.
         let default = match self.instance_id() {
             Some(_) => CLIENTS_DEFAULT,
             None => (3 * self.heartbeat()).clamp(Duration::from_secs(15), CLIENTS_DEFAULT),
@@ -90,7 +104,8 @@ impl Settings {
         self.millis("session.timeout.ms").unwrap_or(default)
     }
 
-    /// How long a rebalance may take if all members are alive. Each hears of it with its next heartbeat.
+    /// How long a rebalance may take if all members are alive. Each member learns of the rebalance with its next
+    /// heartbeat.
     pub(super) fn join_time(&self) -> Duration {
         (2 * self.heartbeat()).max(Duration::from_secs(6))
     }
@@ -128,7 +143,7 @@ impl Settings {
         Some(Duration::from_millis(millis.into()))
     }
 
-    /// The context for a new client.
+    /// Creates the context that supplies a new client's OAuth tokens.
     pub(super) fn tokens(&self) -> Tokens {
         Tokens::new(self.oauth.as_ref())
     }
@@ -136,7 +151,8 @@ impl Settings {
     /// Creates one of the clients that join no group: an admin client or a producer.
     pub(super) fn create<C: FromClientConfigAndContext<Tokens>>(&self, tokens: Tokens) -> Result<C, Error> {
         let mut config = self.client.clone();
-        // The broker decides what is too large: the client's own limit is below what it can receive.
+        // Raise the client's size limit, so that the broker decides what is too large. By default, the client can
+        // receive larger records than it will send.
         if config.get("message.max.bytes").is_none() {
             config.set("message.max.bytes", "100000000");
         }
@@ -153,7 +169,7 @@ pub(super) fn client_queue_bytes(limit: usize) -> usize {
     limit / 8
 }
 
-/// Leaves out the value of a property that is refused, which may be a password.
+/// Wraps the error from creating a client. The value of a refused property is removed, since it may be a password.
 pub(super) fn cannot_create(mut error: KafkaError) -> Error {
     if let KafkaError::ClientConfig(.., value) = &mut error {
         value.clear();

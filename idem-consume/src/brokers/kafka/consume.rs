@@ -1,4 +1,4 @@
-//! The bridge between the loop and the member's threads.
+//! The Kafka session, which passes records from the polling thread to the async loop.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};
@@ -22,6 +22,7 @@ use crate::error::Error;
 /// How long closing waits for the member while no broker answers.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// Creates the consumer client, and starts the thread that polls it.
 pub(super) fn open(settings: &Settings, ends: &Ends, options: &SessionOptions) -> Result<Box<dyn Session>, Error> {
     let with_producer = |topic| settings.create(settings.tokens()).map(|producer| (producer, topic));
     let dead_letters = settings.dead_letters.clone().map(with_producer);
@@ -36,22 +37,26 @@ pub(super) fn open(settings: &Settings, ends: &Ends, options: &SessionOptions) -
         poller: OnceLock::new(),
         committer: OnceLock::new(),
     };
+
     let start = if settings.starts_at_end() {
         Some(Start::new(settings.topic.clone(), Arc::clone(ends)))
     } else {
         None
     };
     let state = Arc::new(MemberState::new(settings.topic.clone(), common, start));
+
     let member = Member::new(settings.clone(), Arc::clone(&state), options);
     let mut client: BaseConsumer<_> = config.create_with_context(member).map_err(cannot_create)?;
-    let ((sender, incoming), (end, ended)) = (mpsc::unbounded_channel(), oneshot::channel());
+
+    let (sender, incoming) = mpsc::unbounded_channel();
+    let (result_tx, ended) = oneshot::channel();
     let polling = thread::Builder::new().name("idem-kafka".to_owned()).spawn(move || {
         let poller = thread::current();
         client.set_nonempty_callback(move || poller.unpark());
         let result = client.context().run(&client, sender);
         // Dropping the client leaves the group, which blocks.
         drop(client);
-        end.send(result).ok();
+        result_tx.send(result).ok();
     });
     let poller = polling.map_err(Error::cannot("start a thread"))?.thread().clone();
     state.common.poller.set(poller).ok();
@@ -59,8 +64,9 @@ pub(super) fn open(settings: &Settings, ends: &Ends, options: &SessionOptions) -
 }
 
 struct Subscription {
-    /// The windows of the partitions bound this channel.
+    /// The channel needs no bound of its own, because each partition hands out at most `ahead` records.
     incoming: mpsc::UnboundedReceiver<Result<Incoming, Error>>,
+    /// Receives the result of the polling thread when it ends.
     ended: oneshot::Receiver<Result<(), Error>>,
     state: Arc<MemberState>,
 }
@@ -71,6 +77,7 @@ impl Subscription {
         self.state.common.wake_poller();
     }
 
+    /// Waits for the polling thread to end. Only the first call returns its error.
     async fn end(&mut self) -> Result<(), Error> {
         if self.ended.is_terminated() {
             return Ok(());
@@ -90,8 +97,8 @@ impl Session for Subscription {
         })
     }
 
-    /// Uses the probe's last answer, and never fails: the probe reports the brokers' faults itself, since a new session
-    /// would not fix them.
+    /// Computes the backlog from the end offsets that the probe thread last fetched. This never fails, because a new
+    /// session would not fix a broker's fault. The probe reports such faults itself.
     fn backlog(&self) -> BoxFuture<'static, Result<u64, Error>> {
         let partitions = self.state.partitions();
         let backlog = partitions.values().map(Partition::backlog).fold(0, u64::saturating_add);

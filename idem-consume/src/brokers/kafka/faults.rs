@@ -1,5 +1,5 @@
-//! Tracks what keeps a member from working. The client retries everything by itself, so few faults end a session.
-//! Instead, each fault makes the health false once it has lasted for too long.
+//! Tracks the faults that keep a group member from working. librdkafka retries everything by itself, so few faults end
+//! a session. Instead, a fault makes the consumer unhealthy once it has lasted too long.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,26 +7,37 @@ use std::time::{Duration, Instant};
 
 use crate::consumer::control::{Impairment, Status};
 
-/// How long a step may fail or take, which covers the election of a leader.
+/// How long an operation may fail or hang before the consumer is unhealthy. This leaves time for a leader election.
 pub(super) const TOLERANCE: Duration = Duration::from_secs(10);
 
+/// Something that the member has to do. Each operation has at most one fault at a time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Step {
+pub(super) enum Operation {
+    /// Joining the consumer group.
     Join,
-    /// The client never says that a refusal has ended, so this fault ends when it is no longer repeated.
+    /// Receiving records. librdkafka never reports that a refusal has ended, so this fault is cleared once the error
+    /// stops recurring.
     Receive,
+    /// Asking the brokers for the topic and its end offsets.
     Probe,
+    /// Committing offsets.
     Commit,
-    /// The loop cannot see that one partition stands still while others move.
+    /// Getting past a slow record. This is tracked here because the loop cannot see that one partition is stuck while
+    /// others move.
     Advance,
-    /// To the client, a partition ends where its first open transaction begins.
+    /// Getting past a producer's open transaction. To the client, the partition just seems to end where that
+    /// transaction begins.
     Transaction,
 }
 
+/// An operation that is pending or failing.
 struct Fault {
+    /// When the fault starts to make the consumer unhealthy.
     due: Instant,
+    /// When the operation last failed.
     repeated: Instant,
     reason: String,
+    /// Keeps the consumer unhealthy. `None` until the fault is due.
     shown: Option<Impairment>,
 }
 
@@ -38,7 +49,7 @@ pub(super) struct Faults {
 
 #[derive(Default)]
 struct FaultState {
-    faults: BTreeMap<Step, Fault>,
+    faults: BTreeMap<Operation, Fault>,
     is_down: bool,
 }
 
@@ -50,10 +61,11 @@ impl Faults {
         }
     }
 
-    /// Requires the step to succeed within this time. A step that is tried again keeps its first deadline.
-    pub(super) fn set_deadline(&self, step: Step, within: Duration, reason: &str) {
+    /// Makes the consumer unhealthy, with `reason`, unless `clear` is called within this time. A retried operation
+    /// keeps its first deadline.
+    pub(super) fn set_deadline(&self, operation: Operation, within: Duration, reason: &str) {
         if let Some(state) = &mut *self.state() {
-            state.faults.entry(step).or_insert_with(|| Fault {
+            state.faults.entry(operation).or_insert_with(|| Fault {
                 due: Instant::now() + within,
                 repeated: Instant::now(),
                 reason: reason.to_owned(),
@@ -62,9 +74,10 @@ impl Faults {
         }
     }
 
-    /// Says why a step that has a deadline has failed.
-    pub(super) fn explain(&self, step: Step, reason: String) {
-        if let Some(fault) = self.state().as_mut().and_then(|state| state.faults.get_mut(&step)) {
+    /// Records that the operation failed again, and replaces the reason that the health shows. Does nothing unless the
+    /// operation has a deadline.
+    pub(super) fn explain(&self, operation: Operation, reason: String) {
+        if let Some(fault) = self.state().as_mut().and_then(|state| state.faults.get_mut(&operation)) {
             fault.repeated = Instant::now();
             if fault.reason != reason {
                 fault.shown = fault.shown.as_ref().map(|_| self.status.impair(&reason));
@@ -73,20 +86,24 @@ impl Faults {
         }
     }
 
-    pub(super) fn clear(&self, step: Step) {
+    /// Records that the operation succeeded.
+    pub(super) fn clear(&self, operation: Operation) {
         if let Some(state) = &mut *self.state() {
-            state.faults.remove(&step);
+            state.faults.remove(&operation);
         }
     }
 
-    /// Brings the health up to date. Each thread calls this, since any of them may be waiting for a broker.
+    /// Shows the overdue faults in the health, and drops a `Receive` fault that stopped recurring. Several threads call
+    /// this, since any one of them may be blocked on a broker.
     pub(super) fn review(&self) {
         let mut state = self.state();
         let Some(FaultState { faults, .. }) = &mut *state else {
             return;
         };
-        let is_joined = !faults.contains_key(&Step::Join);
-        faults.retain(|step, fault| !(*step == Step::Receive && is_joined && fault.repeated.elapsed() > TOLERANCE));
+        let is_joined = !faults.contains_key(&Operation::Join);
+        faults.retain(|operation, fault| {
+            !(*operation == Operation::Receive && is_joined && fault.repeated.elapsed() > TOLERANCE)
+        });
         for fault in faults.values_mut() {
             if fault.shown.is_none() && fault.due <= Instant::now() {
                 fault.shown = Some(self.status.impair(&fault.reason));
@@ -94,6 +111,7 @@ impl Faults {
         }
     }
 
+    /// Records whether all brokers are unreachable, which the health shows as being disconnected.
     pub(super) fn set_down(&self, is_down: bool) {
         if let Some(state) = &mut *self.state()
             && std::mem::replace(&mut state.is_down, is_down) != is_down
@@ -107,6 +125,7 @@ impl Faults {
         self.state().as_ref().is_some_and(|state| state.is_down)
     }
 
+    /// Clears all faults when the session ends, and ignores later ones.
     pub(super) fn end(&self) {
         self.state().take();
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rdkafka::admin::ResourceSpecifier;
 use rdkafka::metadata::Metadata;
 
-use super::connection::Settings;
+use super::connection::{Layout, Settings};
 use super::topology::{Admin, missing, on_a_thread, options};
 use crate::consumer::doctor::{Finding, RedeliveryInfo};
 use crate::error::Error;
@@ -31,24 +31,31 @@ async fn describe(admin: &Admin) -> Result<RedeliveryInfo, Error> {
     Ok(info)
 }
 
-/// Compares the topic with what `declare` asks for.
+/// Returns a warning if the topic's partitions or replicas differ from what `declare` asks for.
 fn difference(settings: &Settings, metadata: &Metadata) -> Option<Finding> {
-    let (partitions, replicas) = settings.declared?;
+    let declared = settings.declared?;
     let existing = metadata.topics().first()?.partitions();
-    let fewest = existing.iter().map(|partition| partition.replicas().len()).min()?;
-    let found = (existing.len().try_into().ok()?, fewest.try_into().ok()?);
-    (found != (partitions, replicas)).then(|| {
-        let what = format!(
-            "`declare` asks for {partitions} partitions with {replicas} replicas, but the topic `{}` exists and has {} \
-             with {}",
-            settings.topic, found.0, found.1
-        );
-        let remedy = "give `declare` the topic's numbers; or change the topic, and let its consumers catch up before \
-                      you add partitions, since keys then move";
-        Finding::warning("broker", what, remedy)
-    })
+    let fewest_replicas = existing.iter().map(|partition| partition.replicas().len()).min()?;
+    let found = Layout {
+        partitions: existing.len().try_into().ok()?,
+        replicas: fewest_replicas.try_into().ok()?,
+    };
+    if found == declared {
+        return None;
+    }
+
+    let Layout { partitions, replicas } = declared;
+    let what = format!(
+        "`declare` asks for {partitions} partitions with {replicas} replicas, but the topic `{}` exists and has {} \
+         with {}",
+        settings.topic, found.partitions, found.replicas
+    );
+    let remedy = "give `declare` the topic's numbers; or change the topic, and let its consumers catch up before \
+                  you add partitions, since keys then move";
+    Some(Finding::warning("broker", what, remedy))
 }
 
+/// Reads the topic's retention, which bounds how long a record can be delivered again.
 async fn retention(admin: &Admin) -> Result<RedeliveryInfo, Error> {
     let topic = &admin.settings.topic;
     let Some(client) = admin.client()? else {
@@ -60,6 +67,7 @@ async fn retention(admin: &Admin) -> Result<RedeliveryInfo, Error> {
     let resource = ResourceSpecifier::Topic(topic);
     let described = client.describe_configs([&resource], &options()).await;
     let described = described.map_err(Error::cannot(format!("describe the topic `{topic}`")))?;
+
     let value = |name| described.last()?.as_ref().ok()?.get(name)?.value.as_deref();
     let millis = |name| value(name)?.parse::<i64>().ok();
     let known = |redelivery, because: String| RedeliveryInfo {
@@ -68,12 +76,15 @@ async fn retention(admin: &Admin) -> Result<RedeliveryInfo, Error> {
         to_limit_age: Some("give the topic a `retention.ms`, and a `cleanup.policy` with `delete`"),
         ..RedeliveryInfo::default()
     };
-    // A segment is deleted when its newest record has expired.
+
+    if value("cleanup.policy").is_some_and(|policy| !policy.contains("delete")) {
+        return Ok(known(None, "the topic is compacted".to_owned()));
+    }
+
+    // A record can outlive `retention.ms` by `segment.ms`, because a segment is only deleted when its newest record has
+    // expired.
     let segment = millis("segment.ms").unwrap_or(7 * 24 * 3_600_000);
     Ok(match millis("retention.ms") {
-        _ if value("cleanup.policy").is_some_and(|policy| !policy.contains("delete")) => {
-            known(None, "the topic is compacted".to_owned())
-        }
         Some(..0) => known(None, "`retention.ms` has no limit".to_owned()),
         Some(retention) => known(
             Some(Duration::from_millis(retention.saturating_add(segment).unsigned_abs())),

@@ -1,5 +1,5 @@
-//! Keeps two consumers of one process from using the same `group.instance.id` in one group. Each consumer is a member of its
-//! own, so the broker would fence whichever of them has joined first, again and again.
+//! Keeps two consumers of one process from using the same `group.instance.id` in one group. Each consumer is a separate
+//! group member, so the two would take turns at getting each other fenced by the broker.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -16,17 +16,22 @@ struct Instance {
     id: String,
 }
 
-/// One consumer's hold on its id, from its first connection until it is dropped.
+/// Reserves a consumer's `group.instance.id` in this process, from its first connection until the guard is dropped.
 #[derive(Default)]
 pub(super) struct InstanceGuard(Mutex<Option<Instance>>);
 
 impl InstanceGuard {
-    /// Fails if another consumer has the id.
+    /// Reserves the id, or fails if another consumer has it. Does nothing if the settings have no id, or this guard
+    /// already holds it.
     pub(super) fn acquire(&self, settings: &Settings) -> Result<(), Error> {
         let mut held = lock(&self.0);
-        let (None, Some(id)) = (&*held, settings.instance_id()) else {
+        if held.is_some() {
+            return Ok(());
+        }
+        let Some(id) = settings.instance_id() else {
             return Ok(());
         };
+
         let instance = Instance {
             servers: settings.client.get("bootstrap.servers").unwrap_or_default().to_owned(),
             group: settings.group.clone(),

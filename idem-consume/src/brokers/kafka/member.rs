@@ -1,5 +1,5 @@
-//! The group's member. One thread polls and handles rebalances. That thread never waits for a handler, so a slow one
-//! cannot exceed `max.poll.interval.ms`, and it waits for a broker only in a rebalance.
+//! The consumer group member, whose thread polls the client and handles rebalances. That thread never waits for a
+//! handler, so a slow handler cannot exceed `max.poll.interval.ms`. It waits for a broker only during a rebalance.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
@@ -20,7 +20,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio_util::sync::CancellationToken;
 
 use super::connection::Settings;
-use super::faults::Step;
+use super::faults::Operation;
 use super::partition::Partition;
 use super::state::MemberState;
 use super::{commits, probe};
@@ -33,15 +33,18 @@ const TICK: Duration = Duration::from_millis(100);
 const RECEIVE: &str = "receive from Kafka";
 const NOT_JOINED: &str = "this consumer has not joined its group";
 
+/// The consumer client's context. It runs the polling loop, and receives librdkafka's callbacks.
 pub(super) struct Member {
     settings: Settings,
     tokens: Tokens,
     state: Arc<MemberState>,
     cancelled: CancellationToken,
     stall_after: Duration,
-    /// A poll returns nothing if the queue is empty, but also after an event that has gone to a callback.
+    /// Set by callbacks. `poll` returns `None` both for an empty queue and after running a callback, and the thread may
+    /// only sleep in the first case.
     was_called: AtomicBool,
-    /// Why an assignment could not be taken. That ends the session.
+    /// The error of a failed assignment, which the rebalance callback cannot return. The polling loop takes it, and
+    /// ends the session.
     failure: Mutex<Option<Error>>,
 }
 
@@ -49,20 +52,23 @@ type Client = BaseConsumer<Member>;
 
 /// What a round of polls has found, other than records.
 #[derive(Default)]
-struct Round {
+struct PollRound {
+    /// Whether the client's queue is empty.
     is_idle: bool,
+    /// Whether the broker denied access to the topic.
     is_forbidden: bool,
     /// Whether a partition has used up its share of the budget.
     is_full: bool,
-    /// The partitions that have got records.
+    /// The partitions that received records.
     received: BTreeSet<i32>,
 }
 
 impl Member {
     pub(super) fn new(settings: Settings, state: Arc<MemberState>, options: &SessionOptions) -> Self {
-        // Until the start is committed, a crash would move it. So whoever waits for the health may produce afterwards.
+        // If the group starts at the topic's end, report unhealthy until that position is committed, because a crash
+        // before then would move it. So a record that is produced once the consumer is healthy is never skipped.
         if settings.is_classic() && state.start.is_some() {
-            state.faults.set_deadline(Step::Join, Duration::ZERO, NOT_JOINED);
+            state.faults.set_deadline(Operation::Join, Duration::ZERO, NOT_JOINED);
             state.faults.review();
         }
         Self {
@@ -76,8 +82,8 @@ impl Member {
         }
     }
 
-    /// Runs until the member is stopped, and then commits what is done. Fails if the client has failed permanently, or the
-    /// topic is gone.
+    /// Polls until the member is stopped, and then commits the finished records. Also runs the commit thread and the
+    /// probe thread. The session fails if the client has a fatal error, or the topic is gone.
     pub(super) fn run(&self, client: &Client, incoming: UnboundedSender<Result<Incoming, Error>>) -> Result<(), Error> {
         let state = &*self.state;
         client
@@ -85,7 +91,7 @@ impl Member {
             .map_err(Error::cannot("subscribe to the topic"))?;
         self.start_joining();
         thread::scope(|scope| {
-            // The scope waits for the other threads, also after an early return or a panic.
+            // Stop the other threads on an early return or a panic too, because the scope waits for them.
             let _stop = state.stop.clone().drop_guard();
             let named = |name: &str| thread::Builder::new().name(name.to_owned());
             let committer = named("idem-commit").spawn_scoped(scope, || commits::run(client, state));
@@ -103,6 +109,7 @@ impl Member {
                     prober.thread().unpark();
                 }
             }
+
             let is_stopped = state.stop.is_cancelled();
             state.stop.cancel();
             committer.thread().unpark();
@@ -110,11 +117,13 @@ impl Member {
             if prober.is_finished() {
                 served = served.and(prober.join().unwrap_or(Ok(())));
             }
-            // The loop hears of a failure at once, since the other threads may be waiting for a silent broker.
+            // Send the error to the loop now, since the other threads may be blocked on a silent broker for a while.
             if let Err(error) = served {
                 incoming.send(Err(error)).ok();
             }
             drop(incoming);
+
+            // Make a last commit only after a regular stop, and only if a broker is reachable.
             let _commits = state.lock_commits();
             let result = commits::commit(client, state, |_| is_stopped && !state.faults.is_down());
             state.partitions().clear();
@@ -122,8 +131,9 @@ impl Member {
         })
     }
 
-    /// Polls, and hands out what may start. As a rule, it only visits the partitions that have got records, so that the
-    /// work for one record does not grow with their number.
+    /// Polls once, sends the records that may start to the loop, and pauses or resumes partitions. Usually it visits
+    /// only the partitions that received records, so that the cost of a record does not grow with the number of
+    /// partitions.
     fn serve(
         &self,
         client: &Client,
@@ -134,12 +144,14 @@ impl Member {
         if let Some(error) = self.failure.lock().unwrap_or_else(PoisonError::into_inner).take() {
             return Err(error);
         }
+
         let is_tick = last_tick.elapsed() >= TICK;
         if is_tick {
             *last_tick = Instant::now();
             self.pass_markers(client)?;
             self.look_for_stalls();
         }
+
         let has_new_room = self.state.common.has_new_room.swap(false, Acquire);
         let mut partitions = self.state.partitions();
         let visited = if is_tick || has_new_room || round.is_full || round.is_forbidden {
@@ -147,6 +159,7 @@ impl Member {
         } else {
             round.received
         };
+
         let shares = self.state.shares(&partitions);
         let mut pausing = Vec::new();
         let mut resuming = Vec::new();
@@ -160,7 +173,8 @@ impl Member {
             match (partition.is_paused(), partition.decide_pause(shares)) {
                 (false, true) => pausing.push(number),
                 (true, false) => resuming.push(number),
-                // The client reports a forbidden topic only once, unless the partition is paused in between.
+                // Pause and resume the partition, so that the client reports the error again if the topic is still
+                // forbidden. Otherwise it reports that only once.
                 (false, false) if round.is_forbidden => {
                     pausing.push(number);
                     resuming.push(number);
@@ -169,6 +183,7 @@ impl Member {
             }
         }
         drop(partitions);
+
         self.pause(client, &pausing, true)?;
         self.pause(client, &resuming, false)?;
         self.state.faults.review();
@@ -178,9 +193,11 @@ impl Member {
         Ok(())
     }
 
-    /// Takes some of what the client has fetched, and stops at the record that fills a partition's share.
-    fn poll(&self, client: &Client) -> Result<Round, Error> {
-        let (state, mut round) = (&self.state, Round::default());
+    /// Moves up to 256 records from the client's queue to their partitions. Stops early at a record that fills its
+    /// partition's share of the budget.
+    fn poll(&self, client: &Client) -> Result<PollRound, Error> {
+        let state = &self.state;
+        let mut round = PollRound::default();
         let mut shares = state.shares(&state.partitions());
         for _ in 0..256 {
             match client.poll(Duration::ZERO) {
@@ -189,7 +206,8 @@ impl Member {
                     break;
                 }
                 Some(Ok(message)) => {
-                    let (mut partitions, number) = (state.partitions(), message.partition());
+                    let mut partitions = state.partitions();
+                    let number = message.partition();
                     let Some(partition) = partitions.get_mut(&number) else {
                         continue;
                     };
@@ -219,7 +237,8 @@ impl Member {
         Ok(round)
     }
 
-    /// The client's position also moves past the markers of transactions, which it does not hand out.
+    /// Lets partitions that reached their end commit past trailing transaction markers. The client does not hand out
+    /// markers, but its position moves past them.
     fn pass_markers(&self, client: &Client) -> Result<(), Error> {
         if !self.state.partitions().values().any(Partition::may_follow_markers) {
             return Ok(());
@@ -234,6 +253,7 @@ impl Member {
         Ok(())
     }
 
+    /// Makes the consumer unhealthy while a partition is stuck behind a slow record or an open transaction.
     fn look_for_stalls(&self) {
         let mut behind_record = None;
         let mut behind_transaction = None;
@@ -242,7 +262,7 @@ impl Member {
                 behind_record
                     .get_or_insert_with(|| format!("partition {number} waits behind a record that is not settled"));
             }
-            // A paused partition is not fetched, so its watermarks are out of date.
+            // Skip a paused partition: it is not fetched, so its watermarks are out of date.
             if let Some(offset) = partition.lag.blocking_transaction(self.stall_after / 2)
                 && !partition.is_paused()
             {
@@ -255,27 +275,35 @@ impl Member {
             }
         }
         let faults = &self.state.faults;
-        for (step, reason) in [(Step::Advance, behind_record), (Step::Transaction, behind_transaction)] {
+        for (operation, reason) in [
+            (Operation::Advance, behind_record),
+            (Operation::Transaction, behind_transaction),
+        ] {
             if let Some(reason) = reason {
-                faults.set_deadline(step, Duration::ZERO, &reason);
-                faults.explain(step, reason);
+                faults.set_deadline(operation, Duration::ZERO, &reason);
+                faults.explain(operation, reason);
             } else {
-                faults.clear(step);
+                faults.clear(operation);
             }
         }
     }
 
+    /// Pauses the partitions, or resumes them if `pauses` is false.
     fn pause(&self, client: &Client, partitions: &[i32], pauses: bool) -> Result<(), Error> {
         if partitions.is_empty() {
             return Ok(());
         }
         let change = if pauses { Client::pause } else { Client::resume };
-        let list = self.state.list(partitions.iter().map(|&it| (it, Offset::Invalid)));
+        let list = self
+            .state
+            .list(partitions.iter().map(|&number| (number, Offset::Invalid)));
         let changed = list.and_then(|list| change(client, &list));
         changed.map_err(Error::cannot("pause or resume a partition"))
     }
 
-    /// The client reads the offsets after this has returned. Records of partitions that were not taken are dropped.
+    /// Creates the state of newly assigned partitions. A new group commits its starting offsets here, because the
+    /// client reads the committed offsets right after this returns. If this fails or the member is stopping, the
+    /// partitions get no state, and `poll` drops their records.
     fn assign(&self, client: &Client, assigned: &TopicPartitionList) -> Result<(), Error> {
         let state = &self.state;
         if state.stop.is_cancelled() {
@@ -284,7 +312,7 @@ impl Member {
         if let Some(start) = &state.start {
             start.commit(client)?;
         }
-        state.faults.clear(Step::Join);
+        state.faults.clear(Operation::Join);
         for assigned in assigned.elements() {
             let partition = Partition::new(&state.common, self.cancelled.child_token());
             state.partitions().insert(assigned.partition(), partition);
@@ -292,25 +320,32 @@ impl Member {
         Ok(())
     }
 
+    /// Gives up the revoked partitions: cancels their waiting records, commits the finished ones, and drops their
+    /// state.
     fn revoke(&self, client: &Client, revoked: &TopicPartitionList) {
-        let (state, revoked) = (&self.state, revoked.elements());
+        let state = &self.state;
+        let revoked = revoked.elements();
         let revoked: Vec<_> = revoked.iter().map(TopicPartitionListElem::partition).collect();
         let mut paused = Vec::new();
-        for (&number, partition) in state.partitions().iter().filter(|(it, _)| revoked.contains(it)) {
+        for (&number, partition) in state.partitions().iter().filter(|(number, _)| revoked.contains(number)) {
             partition.cancel();
-            paused.extend(partition.is_paused().then_some(number));
+            if partition.is_paused() {
+                paused.push(number);
+            }
         }
+
         let _commits = state.lock_commits();
         let committed = commits::commit(client, state, |number| revoked.contains(&number));
         state.partitions().retain(|number, _| !revoked.contains(number));
-        // The client would remember the pause in the next assignment.
+        // Resume the paused partitions, or the client would keep them paused if they are assigned again.
         let resumed = self.pause(client, &paused, false);
         for error in [committed, resumed].into_iter().filter_map(Result::err) {
             state.common.status.report(&error);
         }
     }
 
-    /// In the classic protocol, each join ends with an assignment, which is empty for a standby.
+    /// Sets the deadline for joining the group, which `assign` clears. Only the classic protocol gets one, because
+    /// there every join ends with an assignment, even an empty one for a standby.
     fn start_joining(&self) {
         if self.settings.is_classic() {
             let reason = format!(
@@ -319,7 +354,7 @@ impl Member {
             );
             self.state
                 .faults
-                .set_deadline(Step::Join, self.settings.join_time(), &reason);
+                .set_deadline(Operation::Join, self.settings.join_time(), &reason);
         }
     }
 }
@@ -383,13 +418,15 @@ impl ConsumerContext for Member {
     }
 }
 
-/// Reports an error that the client retries by itself. Those that need an operator make the health false.
+/// Reports an error that the client retries by itself. Errors that an operator has to fix also make the consumer
+/// unhealthy.
 fn note_error(state: &MemberState, tokens: &Tokens, error: KafkaError) {
-    let (faults, code) = (&state.faults, error.rdkafka_error_code());
+    let faults = &state.faults;
+    let code = error.rdkafka_error_code();
     let error = Error::cannot(RECEIVE)(tokens.explain(error));
     state.common.status.report(&error);
     let error = describe(&error);
-    faults.explain(Step::Join, format!("{NOT_JOINED}: {error}"));
+    faults.explain(Operation::Join, format!("{NOT_JOINED}: {error}"));
     let remedy = match code {
         Some(Code::AllBrokersDown) => return faults.set_down(true),
         Some(Code::GroupAuthorizationFailed) => "allow this client to read the group",
@@ -405,8 +442,8 @@ fn note_error(state: &MemberState, tokens: &Tokens, error: KafkaError) {
         _ => return,
     };
     let reason = format!("{error}; {remedy}");
-    faults.set_deadline(Step::Receive, Duration::ZERO, &reason);
-    faults.explain(Step::Receive, reason);
+    faults.set_deadline(Operation::Receive, Duration::ZERO, &reason);
+    faults.explain(Operation::Receive, reason);
 }
 
 /// Reports lost records. The client only logs a warning when the broker no longer has the offset that was to be read

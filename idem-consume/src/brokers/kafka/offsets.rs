@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// The records that have started and are not committed. Records are numbered as they are received, because offsets have
-/// holes: compaction removes records, and the markers of transactions take offsets too.
+/// A partition's records that have started and are not committed. The window numbers records consecutively as they
+/// start, because offsets have holes: compaction removes records, and transaction markers take up offsets too.
 #[derive(Default)]
 pub(super) struct Window {
     /// The number of the first record, which is how many have been committed.
@@ -13,9 +13,9 @@ pub(super) struct Window {
     records: VecDeque<(i64, bool)>,
     /// How many records are done without a gap, from the first on.
     prefix: usize,
-    /// The number of the last record that is done. Numbers count records in their order, and are not offsets.
+    /// The highest number of any record that is done.
     furthest: u64,
-    /// Since when later records have been done before the first one that is not.
+    /// Since when the oldest unfinished record has had finished records behind it. `None` if it has none.
     pub(super) overtaken_since: Option<Instant>,
 }
 
@@ -28,14 +28,15 @@ impl Window {
         self.first + self.records.len() as u64
     }
 
-    /// Returns the record's number.
+    /// Adds a record to the window, and returns the number to pass to `finish`.
     pub(super) fn start(&mut self, offset: i64) -> u64 {
         let number = self.next_number();
         self.records.push_back((offset, false));
         number
     }
 
-    /// Returns the length of the prefix, which is the run of done records at the window's start.
+    /// Marks a record as done. Returns the length of the prefix: the unbroken run of done records at the window's
+    /// start.
     pub(super) fn finish(&mut self, number: u64) -> usize {
         let index = number
             .checked_sub(self.first)
@@ -54,39 +55,42 @@ impl Window {
         self.prefix
     }
 
-    /// The length of the prefix, and the offset to commit for it: that of the next record to read.
+    /// Returns how many records can be committed, and the offset to commit, which is one past the last of them. Returns
+    /// `None` while the first record is not done.
     pub(super) fn committable(&self) -> Option<(usize, i64)> {
         let (last, _) = self.records.get(self.prefix.checked_sub(1)?)?;
         Some((self.prefix, last + 1))
     }
 
-    /// Makes room, once the broker has confirmed the commit of this many records.
+    /// Removes this many records from the window's start, after the broker confirmed their commit.
     pub(super) fn committed(&mut self, records: usize) {
         self.records.drain(..records);
         self.prefix -= records;
         self.first += records as u64;
     }
 
-    /// Makes room without a commit, for the records of the prefix that are numbered below this.
+    /// Removes the done records at the window's start whose numbers are below `number`, without committing them.
     pub(super) fn discard_before(&mut self, number: u64) {
         let records = usize::try_from(number.saturating_sub(self.first)).unwrap_or(usize::MAX);
         self.committed(records.min(self.prefix));
     }
 }
 
-/// How far the client is behind the end of a partition. Offsets alone would show a lag where only holes are left, so
-/// the client's report that it has reached the end counts too.
+/// How far the client is behind the end of a partition. The client's end-of-partition events count too, because offsets
+/// alone would show a lag where only holes are left.
 #[derive(Default)]
 pub(super) struct Lag {
     /// Everything before this offset has been received. `None` until the client has shown where it is.
     reached: Option<i64>,
+    /// The partition's end offset, as the probe last fetched it.
     end: i64,
-    /// Whether the client has met the end since `end` was asked for.
+    /// Whether the client reported the end of the partition since its last record, and since `end` was updated.
     has_met_end: bool,
     transaction: Option<OpenTransaction>,
 }
 
-/// A producer's transaction that is neither committed nor aborted. The broker withholds all records from its first one on.
+/// A producer's transaction that is neither committed nor aborted. The broker withholds all records from its first one
+/// on.
 struct OpenTransaction {
     first_offset: i64,
     high_watermark: i64,
@@ -94,14 +98,19 @@ struct OpenTransaction {
 }
 
 impl Lag {
+    /// Records that the client received everything before the offset `next`.
     pub(super) fn note_position(&mut self, next: i64) {
-        (self.reached, self.has_met_end) = (Some(next), false);
+        self.reached = Some(next);
+        self.has_met_end = false;
     }
 
+    /// Records an end-of-partition event from the client.
     pub(super) fn note_meeting_end(&mut self) {
         self.has_met_end = true;
     }
 
+    /// Records the end offset that the broker reported. If the client had reached the end, only holes lie before that
+    /// offset.
     pub(super) fn note_end(&mut self, end: i64) {
         self.end = end;
         if std::mem::take(&mut self.has_met_end) {
@@ -109,7 +118,8 @@ impl Lag {
         }
     }
 
-    /// Takes the offsets from the last answer to a fetch. They are negative until there has been one.
+    /// Detects an open transaction from the watermarks of the last fetch response: one is open if the last stable
+    /// offset is below the high watermark. Both are negative before the first response.
     pub(super) fn note_watermarks(&mut self, last_stable: i64, high_watermark: i64) {
         let earlier = self.transaction.take();
         if (0..high_watermark).contains(&last_stable) {
@@ -128,7 +138,8 @@ impl Lag {
         transaction.map_or(0, |open| open.high_watermark.abs_diff(open.first_offset))
     }
 
-    /// The first offset of a transaction that has been open for this long, once all records before it have been received.
+    /// Returns the first offset of a transaction that has been open for at least `time`, if the client has received
+    /// every record before it.
     pub(super) fn blocking_transaction(&self, time: Duration) -> Option<i64> {
         let open = self.transaction.as_ref()?;
         if open.since.elapsed() >= time && self.offsets() == 0 {
@@ -142,9 +153,13 @@ impl Lag {
         self.reached = None;
     }
 
+    /// Returns how many offsets lie between the client's position and the partition's end.
     pub(super) fn offsets(&self) -> u64 {
+        if self.has_met_end {
+            return 0;
+        }
         let behind = self.end.saturating_sub(self.reached.unwrap_or(0));
-        u64::try_from(behind).ok().filter(|_| !self.has_met_end).unwrap_or(0)
+        u64::try_from(behind).unwrap_or(0)
     }
 }
 
@@ -153,7 +168,7 @@ mod tests {
     use super::{Lag, Window};
 
     #[test]
-    fn records_count_and_holes_at_the_end_do_not() {
+    fn the_lag_counts_unread_records_but_not_offset_holes_at_the_end() {
         let mut lag = Lag::default();
         lag.note_end(10);
         assert_eq!(lag.offsets(), 10);
@@ -180,9 +195,9 @@ mod tests {
         }
     }
 
-    /// All 120 orders of five records, with and without a commit after each.
+    /// Tries all 120 orders in which five records can finish, with and without a commit after each record.
     #[test]
-    fn only_a_prefix_is_committed_whatever_the_order_and_the_holes() {
+    fn the_committed_offset_never_passes_an_unfinished_record_in_any_finishing_order() {
         const OFFSETS: [i64; 5] = [3, 4, 9, 10, 70];
         for (mut choices, commits) in (0..120).flat_map(|choices| [(choices, false), (choices, true)]) {
             let mut window = Window::default();

@@ -21,23 +21,28 @@ use crate::brokers::{Incoming, Origin};
 /// has prefetched, so it must not happen each time that the window is full.
 const MOST_WAITING: usize = 4 << 20;
 
-/// For how long a paused partition waits for more room in the budget than it needs. Stuck partitions may never leave more.
+/// For this long after a pause, a partition resumes only if the budget has extra room. After that the margin is
+/// dropped, because stuck partitions may never free more.
 const MARGIN_FOR: Duration = Duration::from_secs(1);
 
 pub(super) struct Partition {
     assignment: Arc<Assignment>,
     cancelled: CancellationToken,
+    /// The records that were received, and wait for room in the window.
     waiting: VecDeque<(Record, Reservation)>,
     waiting_bytes: usize,
     paused_since: Option<Instant>,
     next: Option<i64>,
-    /// The offset after the markers that follow the last record, until it is committed.
+    /// The offset after the transaction markers that follow the last record. `None` once it is committed, or if there
+    /// are no such markers.
     passed: Option<i64>,
-    /// The number of the first record whose offset may be committed.
+    /// The window's number of the first record of the current log. Earlier records come from a log that was replaced,
+    /// so their offsets are never committed.
     first_of_log: u64,
     /// The records from this offset on were produced after the assignment, so no earlier owner can have started them.
     first_fresh: Option<i64>,
-    /// Whether the client has met the end, and has not been asked for its position since.
+    /// Whether the client reached the partition's end since `pass_markers` last ran, so that markers may follow the
+    /// last record.
     may_follow_markers: bool,
     pub(super) lag: Lag,
 }
@@ -70,14 +75,18 @@ impl Partition {
         self.next
     }
 
-    /// Returns the record's size.
+    /// Queues a received record until the window has room for it, and returns its size in bytes.
     pub(super) fn push(&mut self, message: &BorrowedMessage<'_>) -> usize {
-        let record = Record::of(message);
-        let (size, next) = (record.size(), record.offset.saturating_add(1));
+        let record = Record::from_message(message);
+        let size = record.size();
+        let next = record.offset.saturating_add(1);
         let reservation = self.assignment.common.budget.reserve(&record.payload, &record.headers);
-        (self.next, self.passed) = (Some(next), None);
+
+        self.next = Some(next);
+        self.passed = None;
         self.lag.note_position(next);
         self.may_follow_markers = false;
+
         self.waiting_bytes += size;
         self.assignment.common.held_bytes.fetch_add(size, Relaxed);
         self.waiting.push_back((record, reservation));
@@ -101,8 +110,8 @@ impl Partition {
         self.may_follow_markers
     }
 
-    /// Takes the client's position at the end, before which no record is left. A commit that stayed before the marker of a
-    /// transaction would be out of range once the marker expires, and look like a loss.
+    /// Moves the offset to commit past trailing transaction markers, given the client's `position` at the partition's
+    /// end. An offset that stayed before a marker would be out of range once the marker expires, and look like a loss.
     pub(super) fn pass_markers(&mut self, position: Offset) {
         if std::mem::take(&mut self.may_follow_markers)
             && let Offset::Offset(offset) = position
@@ -122,12 +131,15 @@ impl Partition {
         self.lag.forget_position();
     }
 
-    /// The next record, if the window has room for it.
+    /// Moves the next waiting record into the window, and returns it for the loop. Returns `None` if no record waits,
+    /// or the window is full.
     pub(super) fn start(&mut self) -> Option<Incoming> {
-        let (mut window, ahead) = (self.assignment.window(), self.assignment.common.ahead);
+        let mut window = self.assignment.window();
+        let ahead = self.assignment.common.ahead;
         if window.len() >= ahead {
             return None;
         }
+
         let (record, reservation) = self.waiting.pop_front()?;
         let size = record.size();
         self.waiting_bytes -= size;
@@ -143,7 +155,8 @@ impl Partition {
             key: record.key.clone(),
             origin: record.origin,
             attempt: 1,
-            // The previous owner cannot have started more than one window of records.
+            // Kafka has no redelivery flag. Flag the first `ahead` records, which are all that the previous owner can
+            // have started.
             is_redelivered: number < ahead as u64 && !is_fresh,
             sent: record.sent,
             cancelled: self.cancelled.clone(),
@@ -166,16 +179,22 @@ impl Partition {
         self.lag.offsets().saturating_add(self.waiting.len() as u64)
     }
 
-    /// Whether records wait for room in the window, whose first record was overtaken at least this long ago.
+    /// Whether records are queued behind a slow record: one that is unfinished although later records finished at least
+    /// `time` ago.
     pub(super) fn is_blocked(&self, time: Duration) -> bool {
-        !self.waiting.is_empty() && (self.assignment.window().overtaken_since).is_some_and(|it| it.elapsed() >= time)
+        if self.waiting.is_empty() {
+            return false;
+        }
+        let overtaken_since = self.assignment.window().overtaken_since;
+        overtaken_since.is_some_and(|since| since.elapsed() >= time)
     }
 
     pub(super) fn is_paused(&self) -> bool {
         self.paused_since.is_some()
     }
 
-    /// Returns whether the partition is paused from now on.
+    /// Decides whether fetching for this partition should be paused, and records the decision. A paused partition's
+    /// bytes count double, so that it does not flap between paused and resumed.
     pub(super) fn decide_pause(&mut self, shares: Shares) -> bool {
         let (margin, shares) = match self.paused_since {
             None => (1, shares),
@@ -183,7 +202,12 @@ impl Partition {
             Some(_) => (2, shares),
         };
         let pauses = margin * self.waiting_bytes > MOST_WAITING || !shares.admit(margin * self.held());
-        self.paused_since = pauses.then(|| self.paused_since.unwrap_or_else(Instant::now));
+
+        if pauses {
+            self.paused_since.get_or_insert_with(Instant::now);
+        } else {
+            self.paused_since = None;
+        }
         self.assignment.is_paused.store(pauses, Relaxed);
         pauses
     }
@@ -193,17 +217,21 @@ impl Partition {
         done.is_some_and(|(records, _)| self.assignment.is_worth_a_commit(records))
     }
 
-    /// How many records are done, and the offset to commit for them.
+    /// Returns how many records can be committed, and the offset to commit. Once all records are done, that offset also
+    /// skips trailing transaction markers.
     pub(super) fn committable(&mut self) -> Option<(usize, i64)> {
         let mut window = self.assignment.window();
         window.discard_before(self.first_of_log);
         let done = window.committable();
         let records = done.map_or(0, |(records, _)| records);
         let is_all_done = self.waiting.is_empty() && records == window.len();
-        let passed = self.passed.filter(|_| is_all_done);
-        passed.map(|offset| (records, offset)).or(done)
+        match self.passed {
+            Some(offset) if is_all_done => Some((records, offset)),
+            _ => done,
+        }
     }
 
+    /// Frees the window's room for these records, after the broker confirmed the commit of `offset`.
     pub(super) fn committed(&mut self, records: usize, offset: i64) {
         self.assignment.window().committed(records);
         self.passed.take_if(|passed| *passed == offset);
@@ -233,8 +261,8 @@ struct Record {
 }
 
 impl Record {
-    fn of(message: &BorrowedMessage<'_>) -> Self {
-        // rdkafka panics at a name that is not UTF-8. Without that header, the record can still go on.
+    fn from_message(message: &BorrowedMessage<'_>) -> Self {
+        // Skip a header whose name is not UTF-8, at which rdkafka panics. The record can still be delivered without it.
         let headers = message.headers().into_iter().flat_map(|headers| {
             (0..headers.count()).filter_map(|index| catch_unwind(AssertUnwindSafe(|| headers.try_get(index))).ok()?)
         });
@@ -264,11 +292,13 @@ impl Record {
 
 /// How the budget of bytes is divided among the partitions.
 ///
-/// A quarter is left to the client, for its queue and for the fetch that is under way. Half of the rest goes to whichever
-/// partitions need it first. The other half is divided equally, so partitions that are stuck cannot starve the others.
+/// A quarter is left to the client, for its queue and for the fetch that is under way. Half of the rest goes to
+/// whichever partitions need it first. The other half is divided equally, so partitions that are stuck cannot starve
+/// the others.
 #[derive(Clone, Copy)]
 pub(super) struct Shares {
     limit: usize,
+    /// The bytes that each partition may hold regardless of the others.
     each: usize,
     /// The bytes that all partitions hold together.
     pub(super) used: usize,

@@ -1,5 +1,5 @@
-//! Asks the brokers for the topic and for the ends of the member's partitions, every few seconds. A client that is idle
-//! looks the same as one whose brokers are silent, or whose topic is gone.
+//! Asks the brokers for the topic and for the end offsets of the member's partitions, every few seconds. Without these
+//! requests, an idle client would look the same as one whose brokers are silent or whose topic is gone.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -10,34 +10,41 @@ use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
 use rdkafka::error::KafkaResult;
 
 use super::connection::{REQUEST_TIMEOUT, Settings};
-use super::faults::{Step, TOLERANCE};
+use super::faults::{Operation, TOLERANCE};
 use super::state::MemberState;
 use super::topology::{has_topic, missing};
 use crate::error::{Error, describe};
 
 const EVERY: Duration = Duration::from_secs(3);
-/// How long a topic has to be missing. A broker may not have heard of a new topic yet, or have just started.
+/// How long a topic must be missing before it counts as deleted. A broker may not have heard of a new topic yet, or may
+/// have just started.
 const GONE: Duration = Duration::from_secs(5);
 
-/// Fails if the topic is gone, so that a new session can declare it.
+/// Probes the brokers until the member stops. Fails if the topic is gone, so that a new session can declare it again.
 pub(super) fn run(
     client: &BaseConsumer<impl ConsumerContext>,
     state: &MemberState,
     settings: &Settings,
 ) -> Result<(), Error> {
-    let (topic, faults, common) = (&state.topic, &state.faults, &state.common);
-    // The ends are kept across assignments, since a member loses its partitions while their topic is created again.
+    let topic = &state.topic;
+    let faults = &state.faults;
+    let common = &state.common;
+    // Each partition's last known end offset, to detect offsets that go back. The map outlives assignments, since a
+    // member loses its partitions while their topic is recreated.
     let mut ends = BTreeMap::new();
     let action = format!("ask Kafka for the topic `{topic}`");
     let silence = format!("cannot {action}: a broker is not responding");
-    let (mut was_found, mut missing_since) = (false, None);
+    let mut was_found = false;
+    let mut missing_since = None;
+
     while !state.stop.is_cancelled() {
-        faults.set_deadline(Step::Probe, TOLERANCE + 2 * settings.fetch_wait(), &silence);
+        faults.set_deadline(Operation::Probe, TOLERANCE + 2 * settings.fetch_wait(), &silence);
         let found = ask(client, state, settings, &mut ends);
         match found.map_err(Error::cannot(&action)) {
             Ok(true) => {
-                (was_found, missing_since) = (true, None);
-                faults.clear(Step::Probe);
+                was_found = true;
+                missing_since = None;
+                faults.clear(Operation::Probe);
             }
             Ok(false) if missing_since.get_or_insert_with(Instant::now).elapsed() < GONE => {}
             Ok(false) => {
@@ -51,7 +58,7 @@ pub(super) fn run(
             Err(error) => {
                 missing_since = None;
                 common.status.report(&error);
-                faults.explain(Step::Probe, describe(&error));
+                faults.explain(Operation::Probe, describe(&error));
             }
         }
         faults.review();
@@ -62,14 +69,14 @@ pub(super) fn run(
     Ok(())
 }
 
-/// Whether the topic exists.
+/// Runs one probe, which updates the end offsets of the member's partitions. Returns whether the topic exists.
 fn ask(
     client: &BaseConsumer<impl ConsumerContext>,
     state: &MemberState,
     settings: &Settings,
     ends: &mut BTreeMap<i32, i64>,
 ) -> KafkaResult<bool> {
-    // A request waits behind the fetch on its connection.
+    // Add the fetch wait, because a request queues behind the pending fetch on its connection.
     let timeout = REQUEST_TIMEOUT + settings.fetch_wait();
     let metadata = client.fetch_metadata(Some(&state.topic), timeout);
     state.faults.set_down(metadata.is_err());
@@ -79,6 +86,7 @@ fn ask(
     if let Some(start) = &state.start {
         start.note_ends(client)?;
     }
+
     let own = state.list(state.partitions().keys().map(|&number| (number, Offset::End)))?;
     if own.count() > 0 && !state.stop.is_cancelled() {
         for end in client.offsets_for_times(own, timeout)?.elements() {
@@ -88,13 +96,16 @@ fn ask(
             }
         }
     }
-    // In the classic protocol, a join shows whether the group works, and this request would wait behind the join.
+    // Check that the group's coordinator answers. The classic protocol skips this: its join already shows that, and
+    // this request would queue behind the join.
     if !settings.is_classic() {
         client.committed_offsets(state.list([(0, Offset::Invalid)])?, timeout)?;
     }
     Ok(true)
 }
 
+/// Records a partition's end offset. An end that moved back means that the log was replaced, which is reported as a
+/// loss.
 fn note_end(state: &MemberState, ends: &mut BTreeMap<i32, i64>, number: i32, end: i64) {
     let before = ends.insert(number, end).filter(|before| *before > end);
     if let Some(before) = before {

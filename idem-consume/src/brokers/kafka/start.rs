@@ -1,11 +1,12 @@
 //! Starts a group at the end of its topic, once.
 //!
-//! With `auto.offset.reset = latest`, the client would go to the end whenever a partition has no offset, and so skip what
-//! was produced to a quiet partition during a restart, or to a new one. Instead, the first member commits the ends of all
-//! partitions, and the client is told `earliest`.
+//! With `auto.offset.reset = latest`, the client would go to the end whenever a partition has no offset, and so skip
+//! what was produced to a quiet partition during a restart, or to a new one. Instead, the first member commits the ends
+//! of all partitions, and the client is told `earliest`.
 //!
-//! Each commit also says how many partitions the topic had then. That tells a partition that was added later, which is read
-//! from its beginning, from one that has never got an offset from an earlier release or from another client.
+//! Each commit's metadata also records how many partitions the topic had at that time. A partition without an offset is
+//! then one of two kinds. If it was added later, it is read from its beginning. If an earlier release or another client
+//! just never committed it, it starts at its end.
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -19,13 +20,16 @@ use crate::error::Error;
 /// In an offset's metadata, this precedes the number of partitions at the group's start.
 const LABEL: &str = "idem-initial-partitions=";
 
-/// The end of each partition when the consumer first connected, until the group has a start. It outlives a session that fails.
+/// The end offset of each partition when the consumer first connected. It is kept across failed sessions, until the
+/// group's starting offsets are committed.
 pub(super) type Ends = Arc<Mutex<Option<Vec<i64>>>>;
 
+/// Commits the starting offsets of a group that begins at the end of its topic.
 pub(super) struct Start {
     topic: String,
     ends: Ends,
-    /// Set once each of that many partitions is known to have an offset.
+    /// How many partitions the topic had when the group started. Set once all of those partitions are known to have a
+    /// committed offset.
     initial_partitions: OnceLock<i32>,
 }
 
@@ -45,7 +49,8 @@ impl Start {
         }
     }
 
-    /// Remembers the ends before the member has joined, because joining can take many seconds.
+    /// Fetches the end offsets, unless they are known or no longer needed. The probe calls this before the member has
+    /// joined, because joining can take many seconds.
     pub(super) fn note_ends(&self, client: &BaseConsumer<impl ConsumerContext>) -> KafkaResult<()> {
         let mut ends = self.ends();
         if ends.is_none() && self.initial_partitions.get().is_none() {
@@ -54,7 +59,8 @@ impl Start {
         Ok(())
     }
 
-    /// Gives each initial partition an offset. The member must not read before this has succeeded.
+    /// Commits the end offset for each initial partition that has no offset yet. The member must not read records
+    /// before this succeeds.
     pub(super) fn commit(&self, client: &BaseConsumer<impl ConsumerContext>) -> Result<(), Error> {
         const ACTION: &str = "commit the offsets at which the group starts";
         if self.initial_partitions.get().is_some() {
@@ -70,20 +76,22 @@ impl Start {
         Ok(())
     }
 
-    /// Adds the label to a later commit, which would otherwise erase it.
+    /// Adds the initial number of partitions to a regular commit's metadata. A commit without that label would erase
+    /// it.
     pub(super) fn label(&self, list: &mut TopicPartitionList) {
         if let Some(&partitions) = self.initial_partitions.get() {
             set_label(list, partitions);
         }
     }
 
+    /// Commits the missing starting offsets, and returns the group's offsets as the broker has them afterwards.
     fn commit_missing(&self, client: &BaseConsumer<impl ConsumerContext>) -> KafkaResult<Offsets> {
         let offsets = self.read_offsets(client, self.count_partitions(client)?)?;
         if offsets.missing.is_empty() {
             return Ok(offsets);
         }
-        // The offsets are read again after the ends. So if two members start together, and one overwrites the other's
-        // commit, it does so with ends that are older than that commit.
+        // Read the offsets again after fetching the ends. If two members start together and one overwrites the other's
+        // commit, its ends are then older than that commit, so it skips no record.
         self.note_ends(client)?;
         let ends = self.ends().clone().unwrap_or_default();
         let partitions = i32::try_from(ends.len()).unwrap_or(i32::MAX);
@@ -91,6 +99,7 @@ impl Start {
         if offsets.missing.is_empty() {
             return Ok(offsets);
         }
+
         let mut list = TopicPartitionList::new();
         for (number, end) in (0..).zip(ends) {
             if offsets.missing.contains(&number) {
@@ -99,7 +108,7 @@ impl Start {
         }
         set_label(&mut list, offsets.initial_partitions);
         client.commit(&list, CommitMode::Sync)?;
-        // A commit of several partitions succeeds if any of them does.
+        // Read the offsets back, because a commit of several partitions succeeds if any of them does.
         self.read_offsets(client, partitions)
     }
 
@@ -136,7 +145,8 @@ impl Start {
         Ok(ends)
     }
 
-    /// Never returns zero, which would make every partition look new.
+    /// Returns the topic's number of partitions. Zero is an error, because it would make every partition look newly
+    /// added.
     fn count_partitions(&self, client: &BaseConsumer<impl ConsumerContext>) -> KafkaResult<i32> {
         let metadata = client.fetch_metadata(Some(&self.topic), REQUEST_TIMEOUT)?;
         let count = metadata.topics().first().map_or(0, |topic| topic.partitions().len());

@@ -1,4 +1,4 @@
-//! What a member's threads share, above all its partitions.
+//! The state that a group member's polling, commit and probe threads share.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -40,24 +40,27 @@ impl MemberState {
         }
     }
 
-    /// Never wait for a broker while holding this lock.
+    /// Locks the assigned partitions. Never wait for a broker while holding this lock.
     pub(super) fn partitions(&self) -> MutexGuard<'_, Partitions> {
         self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps commits and revocations apart, so that neither overtakes the other. Take this lock before `partitions`.
+    /// Takes the lock that keeps a commit and a revocation from running at the same time. Take it before `partitions`.
     pub(super) fn lock_commits(&self) -> MutexGuard<'_, ()> {
         self.commit.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Divides the byte budget among these partitions, given the bytes that are now in use.
     pub(super) fn shares(&self, partitions: &Partitions) -> Shares {
         let budget = &self.common.budget;
-        // The budget also knows the deliveries of earlier sessions. The session's count includes each record's overhead.
+        // Use the larger of two counts: the budget includes deliveries from earlier sessions, and `held_bytes` includes
+        // each record's overhead.
         let held = self.common.held_bytes.load(Relaxed);
         let used = held.max(budget.limit() - budget.room());
         Shares::new(budget.limit(), partitions.len(), used)
     }
 
+    /// Builds rdkafka's list of this topic's partitions, from pairs of a partition and an offset.
     pub(super) fn list(&self, offsets: impl IntoIterator<Item = (i32, Offset)>) -> KafkaResult<TopicPartitionList> {
         let mut list = TopicPartitionList::new();
         for (partition, offset) in offsets {

@@ -12,11 +12,11 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use super::connection::{REQUEST_TIMEOUT, Settings};
+use super::connection::{Layout, REQUEST_TIMEOUT, Settings};
 use crate::error::Error;
 
 pub(super) struct Admin {
-    /// A producer asks for metadata, because rdkafka's admin client never fetches an OAuth token.
+    /// The client for metadata requests. It is a producer, because rdkafka's admin client never fetches an OAuth token.
     finder: FutureProducer<Tokens>,
     tokens: Tokens,
     pub(super) settings: Settings,
@@ -24,18 +24,22 @@ pub(super) struct Admin {
     abandoned: CancellationToken,
 }
 
+/// Checks that the topic and the topic for dead letters exist, and creates them if the user called `declare`.
 pub(super) async fn prepare(settings: &Settings) -> Result<(), Error> {
     on_a_thread(settings, declare).await
 }
 
-/// Runs the work on a thread of its own, since the client blocks, also when it is dropped. A runtime that shuts down
-/// would wait for `spawn_blocking`.
+/// Runs `work` with an `Admin` on a new thread, because rdkafka's client blocks, even when it is dropped.
+/// `spawn_blocking` is avoided because a runtime that shuts down would wait for it.
 pub(super) async fn on_a_thread<T: Send + 'static>(
     settings: &Settings,
     work: impl AsyncFnOnce(&Admin) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    let (abandoned, runtime, (answer, answered)) = (CancellationToken::new(), Handle::current(), oneshot::channel());
+    let abandoned = CancellationToken::new();
+    let runtime = Handle::current();
+    let (result_tx, result_rx) = oneshot::channel();
     let _abandon = abandoned.clone().drop_guard();
+
     let tokens = settings.tokens();
     let admin = Admin {
         finder: settings.create(tokens.clone())?,
@@ -43,22 +47,23 @@ pub(super) async fn on_a_thread<T: Send + 'static>(
         settings: settings.clone(),
         abandoned,
     };
+
     let working = thread::Builder::new().name("idem-admin".to_owned()).spawn(move || {
         if let Some(result) = runtime.block_on(admin.abandoned.run_until_cancelled(work(&admin))) {
-            answer.send(result).ok();
+            result_tx.send(result).ok();
         }
     });
     working.map_err(Error::cannot("start a thread"))?;
-    answered.await.map_err(Error::cannot("ask Kafka"))?
+    result_rx.await.map_err(Error::cannot("ask Kafka"))?
 }
 
 async fn declare(admin: &Admin) -> Result<(), Error> {
     let settings = &admin.settings;
     for topic in std::iter::once(&settings.topic).chain(&settings.dead_letters) {
-        // Asking first needs no right to create topics where they exist.
+        // Look the topic up first, so that an existing topic needs no permission to create topics.
         match (admin.find(topic)?, settings.declared) {
             (Some(_), _) => {}
-            (None, Some((partitions, replicas))) => {
+            (None, Some(Layout { partitions, replicas })) => {
                 let new = NewTopic::new(topic, partitions, TopicReplication::Fixed(replicas));
                 let action = format!("create the topic `{topic}`");
                 let remedy = "that is not possible with `oauth`, so create it yourself";
@@ -78,21 +83,31 @@ async fn declare(admin: &Admin) -> Result<(), Error> {
 }
 
 impl Admin {
-    /// A new admin client, unless it would need an OAuth token.
+    /// Creates an admin client. Returns `None` under OAuth, because rdkafka cannot give that client a token.
     pub(super) fn client(&self) -> Result<Option<AdminClient<Tokens>>, Error> {
-        let create = || self.settings.create(self.tokens.clone());
-        self.settings.oauth.is_none().then(create).transpose()
+        if self.settings.oauth.is_some() {
+            return Ok(None);
+        }
+        self.settings.create(self.tokens.clone()).map(Some)
     }
 
-    /// The topic's metadata, if it exists. A request cannot be cancelled, so the first ones have short timeouts.
+    /// Fetches the topic's metadata, or returns `None` if the topic does not exist. A request cannot be cancelled, so
+    /// this retries with growing timeouts, and stops early if the caller is gone.
     pub(super) fn find(&self, topic: &str) -> Result<Option<Metadata>, Error> {
-        let (deadline, mut wait) = (Instant::now() + REQUEST_TIMEOUT, Duration::from_millis(500));
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        let mut wait = Duration::from_millis(500);
         loop {
             let until = deadline.min(Instant::now() + wait);
             let left = || until.saturating_duration_since(Instant::now());
             let metadata = self.finder.client().fetch_metadata(Some(topic), left());
             if metadata.is_ok() || until == deadline || self.abandoned.is_cancelled() {
-                let found = metadata.and_then(|metadata| Ok(has_topic(&metadata)?.then_some(metadata)));
+                let found = metadata.and_then(|metadata| {
+                    if has_topic(&metadata)? {
+                        Ok(Some(metadata))
+                    } else {
+                        Ok(None)
+                    }
+                });
                 let found = found.map_err(|error| self.tokens.explain(error));
                 return found.map_err(Error::cannot(format!("ask Kafka for the topic `{topic}`")));
             }

@@ -15,9 +15,10 @@ use crate::brokers::Letter;
 use crate::brokers::ack_deadline::Acker;
 use crate::error::Error;
 
-/// The server's timers overflow at some 290 years.
+/// The longest delay that is sent with a `Nak`. The server's timers overflow at about 290 years.
 const LONGEST_DELAY: Duration = Duration::from_hours(365 * 24);
 
+/// Sends one session's acknowledgements to the server.
 pub(super) struct Acks {
     pub(super) watch: Arc<Watch>,
     pub(super) ack_wait: Duration,
@@ -25,19 +26,24 @@ pub(super) struct Acks {
     /// When the consumer that this session reads from was created.
     pub(super) created: SystemTime,
     pub(super) opened: Instant,
-    /// Whether other processes have to see that this one is alive.
+    /// Whether the session reports progress every second, so that standby processes see that it is alive. An order
+    /// needs that.
     pub(super) has_heartbeat: bool,
+    /// True while an ordered session waits to take over, and runs no messages.
     pub(super) is_standby: Arc<AtomicBool>,
     /// When the ack deadlines of all messages were last extended.
     pub(super) extended: Mutex<Instant>,
-    /// When any process had last got a message or reported progress, as of the last request for the backlog.
+    /// The durable consumer's `last_active` at the previous `backlog` call: when any process last got a message or
+    /// reported progress.
     pub(super) active: Mutex<Option<SystemTime>>,
 }
 
 pub(super) struct Receipt {
+    /// The subject to which the acknowledgement is published.
     pub(super) reply: Subject,
     pub(super) sequence: u64,
     pub(super) deliveries: u32,
+    /// Set once the message is a dead letter, so that it gets `Term` instead of `Ack`.
     pub(super) is_dead: AtomicBool,
 }
 
@@ -52,7 +58,8 @@ impl Acker for Acks {
         }
     }
 
-    /// `Term` ends a message as `Ack` does, and publishes an advisory for those who watch the server.
+    /// Sends `Ack`, or `Term` for a dead letter. Both end the message, but `Term` also publishes an advisory for
+    /// monitoring.
     async fn acknowledge(&self, receipts: &[Arc<Receipt>]) -> Result<(), Error> {
         let is_dead = |receipt: &Receipt| receipt.is_dead.load(Relaxed);
         let kind = |receipt: &Receipt| if is_dead(receipt) { AckKind::Term } else { AckKind::Ack };
@@ -62,7 +69,8 @@ impl Acker for Acks {
         Ok(())
     }
 
-    /// Progress on one message is enough as a sign of life, until the ack deadlines of all are due.
+    /// Reports progress on all messages when their ack deadlines need it. In between, a heartbeat reports on just one
+    /// message, which is enough to show standby processes that this one is alive.
     async fn extend(&self, receipts: &[Arc<Receipt>]) -> Result<(), Error> {
         let count = {
             let mut extended = self.extended.lock().unwrap_or_else(PoisonError::into_inner);
@@ -79,7 +87,7 @@ impl Acker for Acks {
         Ok(())
     }
 
-    /// After its last delivery, the message would never come again.
+    /// Refuses on the last delivery that `MaxDeliver` allows, because the server would never redeliver the message.
     fn can_postpone(&self, receipt: &Receipt, _: Duration) -> bool {
         self.max_deliver.is_none_or(|limit| receipt.deliveries < limit)
     }
@@ -88,13 +96,16 @@ impl Acker for Acks {
         let delay = Some(after.min(LONGEST_DELAY)).filter(|after| !after.is_zero());
         self.watch.history().ledger.give_back(sequences(receipts), after);
         self.tell(receipts, |_| AckKind::Nak(delay)).await?;
-        // Only a session that closes gives messages back without a delay.
-        self.watch.history().ledger.active.take_if(|_| delay.is_none());
+        // Only a closing session returns messages without a delay. It leaves nothing for the next session to take back.
+        if delay.is_none() {
+            self.watch.history().ledger.active = None;
+        }
         Ok(true)
     }
 
-    /// At `MaxAckPending`, the new messages wait for the processes that work on the pending ones. If none does, the
-    /// pending ones are all delayed, and block the others.
+    /// Returns the number of undelivered messages, or 0 if they are not this session's to take. That is so for a
+    /// standby, and at `MaxAckPending` while some process is working on the pending messages. If no process is, the
+    /// pending messages are all delayed and block the new ones, which then count as backlog.
     async fn backlog(&self) -> Result<u64, Error> {
         let info = self.own_consumer().await?;
         let limit = usize::try_from(info.config.max_ack_pending).unwrap_or(0);
@@ -116,8 +127,9 @@ impl Acker for Acks {
 }
 
 impl Acks {
-    /// Fails if the consumer was created again, as it is with its stream. The server finds the message of an
-    /// acknowledgement by its sequence alone, so an old one would settle the new message with that sequence.
+    /// Fetches the durable consumer's info, and fails if the consumer was recreated, as happens when its stream is. The
+    /// server matches an acknowledgement by its sequence alone, so an old one would settle a new message with the same
+    /// sequence.
     async fn own_consumer(&self) -> Result<Info, Error> {
         let info = self.watch.topology.durable(&self.watch.context).await?.info;
         if SystemTime::from(info.created) != self.created {
@@ -127,24 +139,31 @@ impl Acks {
         Ok(info)
     }
 
+    /// Sends each receipt the acknowledgement that `kind` chooses, after checking that the receipts are still valid.
     async fn tell(&self, receipts: &[Arc<Receipt>], kind: impl Fn(&Receipt) -> AckKind) -> Result<(), Error> {
         if !receipts.is_empty() {
             self.own_consumer().await?;
-            // A takeover counts the pending messages, and would miss one if another that it holds were settled.
+            // Settle nothing once a newer session took these messages back. Its takeover compares the number of
+            // messages that it holds with the number pending, so settling one of them would make it stop one message
+            // short.
             if self.has_heartbeat && self.watch.history().ledger.taken_back > Some(self.opened) {
                 let why = "a new connection has taken them back, and will find them to be duplicates";
                 return Err(Error::cannot("settle the earlier deliveries")(why));
             }
         }
-        let answers = receipts.iter().map(|it| (it.reply.clone(), kind(it))).collect();
+        let answers = receipts
+            .iter()
+            .map(|receipt| (receipt.reply.clone(), kind(receipt)))
+            .collect();
         self.watch.tell(answers).await
     }
 
-    /// Leaves out the headers that the server acts on: `Nats-Msg-Id` could make the copy a duplicate, and
-    /// `Nats-Expected-Stream` would have it refused.
+    /// Publishes a copy of a dead letter to `subject`. The copy leaves out the headers that the server acts on:
+    /// `Nats-Msg-Id` could make it a duplicate, and `Nats-Expected-Stream` would get it refused.
     async fn copy(&self, subject: &str, letter: Letter<'_>) -> Result<(), Error> {
         let action = format!("publish a dead letter to `{subject}`");
-        let (payload, mut headers) = (letter.received.payload(), HeaderMap::new());
+        let payload = letter.received.payload();
+        let mut headers = HeaderMap::new();
         // The twelve bytes are the headers' first line, with the version, and their empty last line.
         let mut size = payload.len() + 12;
         let own = letter.received.headers().iter();
@@ -152,20 +171,23 @@ impl Acks {
         let own = own.filter(|(name, _)| !name.starts_with("Nats-") && *name != Letter::REASON);
         for (name, value) in own.chain([(Letter::REASON, letter.reason.as_bytes())]) {
             let value = HeaderValue::from_lossy(&String::from_utf8_lossy(value));
-            let more = name.len() + value.as_str().len() + 4;
+            let header_size = name.len() + value.as_str().len() + 4;
             match name.parse::<HeaderName>() {
-                Ok(name) if size + more <= self.watch.client.max_payload() => {
+                Ok(name) if size + header_size <= self.watch.client.max_payload() => {
                     headers.append(name, value);
-                    size += more;
+                    size += header_size;
                 }
-                // The header is left out. Otherwise a message of the largest size would be held forever.
+                // Leave out a header that is invalid or does not fit. Otherwise the copy of a message of the largest
+                // size would always fail.
                 _ => self
                     .watch
                     .status
                     .report(&Error::cannot(format!("copy the header `{name}`"))("it does not fit")),
             }
         }
-        let (subject, payload) = (subject.to_owned(), payload.to_vec().into());
+
+        let subject = subject.to_owned();
+        let payload = payload.to_vec().into();
         let sent = if headers.is_empty() {
             self.watch.context.publish(subject, payload).await
         } else {

@@ -24,7 +24,7 @@ use crate::brokers::ack_deadline::{self, Intake, Source};
 use crate::brokers::{Incoming, Origin, Session, SessionOptions};
 use crate::error::Error;
 
-/// The header that has the subject.
+/// The header that gives handlers the message's subject.
 const SUBJECT: &str = "idem-subject";
 /// How many requests in a row may stay without an answer. A cluster loses one request when it elects a leader.
 const SILENCES: u32 = 3;
@@ -49,24 +49,30 @@ pub(super) async fn open(
         patience: options.stall_after / 2,
         dropped: Notify::new(),
     });
+
     // The first delivery moves the consumer past the messages that have expired, so the check for losses has to come
     // before it.
     let stream = watch.look_for_losses().await.ok().flatten();
     watch.take_back(&durable, options.is_ordered).await?;
-    let (mut watching, watcher, is_answered) = (JoinSet::new(), Arc::clone(&watch), stream.is_some());
+    let mut watching = JoinSet::new();
+    let watcher = Arc::clone(&watch);
+    let is_answered = stream.is_some();
     watching.spawn(async move { watcher.run(is_answered).await });
 
-    let (name, consumer) = (&topology.stream, &topology.durable);
-    let exhausted = format!("$JS.EVENT.ADVISORY.CONSUMER.MAX_DELIVERIES.{name}.{consumer}");
-    let exhausted = client.subscribe(exhausted).await;
-    // `BackOff` replaces `AckWait` with a time for each delivery.
+    let name = &topology.stream;
+    let consumer = &topology.durable;
+    let advisory_subject = format!("$JS.EVENT.ADVISORY.CONSUMER.MAX_DELIVERIES.{name}.{consumer}");
+    let advisories = client.subscribe(advisory_subject).await;
+    // `BackOff` replaces `AckWait` with a separate time for each delivery, so both the shortest and the longest matter.
     let waits = || config.backoff.iter().copied();
-    // With a `MaxAckPending` of 1, the server keeps the order.
+    // An order needs a takeover (see `takeover.rs`), except with a `MaxAckPending` of 1, where the server keeps the
+    // order itself.
     let guards_order = options.is_ordered && config.max_ack_pending != 1;
     let is_standby = Arc::new(AtomicBool::new(guards_order));
-    let reader = Reader {
+
+    let reader = StreamReader {
         pull: Pull::new(&client, topology, config).await?,
-        exhausted: exhausted.map_err(Error::cannot("subscribe to advisories"))?,
+        advisories: advisories.map_err(Error::cannot("subscribe to advisories"))?,
         mode: if guards_order {
             Mode::Standby(Standby::default())
         } else {
@@ -97,37 +103,45 @@ pub(super) async fn open(
     Ok(ack_deadline::open(reader, acks, prefetch, options))
 }
 
-struct Reader {
+struct StreamReader {
     pull: Pull,
-    exhausted: Subscriber,
+    /// The server's advisories about messages that exceeded `MaxDeliver`.
+    advisories: Subscriber,
     mode: Mode,
     is_standby: Arc<AtomicBool>,
-    /// How long the messages of a process that has died stay away.
+    /// The longest time until the server redelivers the messages of a process that died.
     longest_ack_wait: Duration,
-    /// With an order, the number of the last delivery. The server numbers those of all processes in one sequence.
+    /// With an order, the consumer sequence of the last delivery. The server numbers the deliveries to all processes in
+    /// one sequence, so a gap means that a message went elsewhere.
     delivery: Option<u64>,
-    /// How many deliveries the server had made when it was last asked after a request without an answer.
+    /// The server's consumer sequence, as fetched after the last pull request that got no answer. If it is ahead of
+    /// `delivery`, messages were lost on the way.
     announced: u64,
+    /// Detects messages that the stream removed unread. `None` if the consumer skips messages on purpose.
     frontier: Option<Frontier>,
     has_max_deliver: bool,
+    /// How many pull requests in a row got no answer.
     silences: u32,
     cancelled: CancellationToken,
     watch: Arc<Watch>,
-    /// The set ends its task when it is dropped.
+    /// Holds the task that runs `Watch::run`. A `JoinSet` aborts its task when it is dropped.
     _watching: JoinSet<()>,
 }
 
+/// How far a session is with its takeover. A session without an order starts as `Running`.
 enum Mode {
+    /// Waits until no other process is active.
     Standby(Standby),
+    /// Fetches all pending messages, and runs none yet.
     Collecting(Collection),
     Running,
 }
 
-impl Source for Reader {
+impl Source for StreamReader {
     type Acker = Acks;
 
     async fn fetch(&mut self, room: usize, intake: &Intake<Acks>) -> Result<Vec<Incoming>, Error> {
-        while let Some(Some(advisory)) = self.exhausted.next().now_or_never() {
+        while let Some(Some(advisory)) = self.advisories.next().now_or_never() {
             let advisory: Value = serde_json::from_slice(&advisory.payload).unwrap_or_default();
             let action = format!("get message {} of the stream again", advisory["stream_seq"]);
             let why = "it has exceeded `MaxDeliver` and has no dead letter; publish it again, and remove that limit";
@@ -135,9 +149,11 @@ impl Source for Reader {
             intake.options().status.report(&Error::cannot(action)(why));
             self.watch.history().ledger.forget(advisory["stream_seq"].as_u64());
         }
+
         if !matches!(self.mode, Mode::Running) {
             return self.take_over(intake).await;
         }
+
         let size = Size {
             messages: room,
             bytes: intake.options().budget.fetch_bytes(),
@@ -148,13 +164,13 @@ impl Source for Reader {
         Ok(messages.into_iter().map(|(_, incoming)| incoming).collect())
     }
 
-    /// A takeover needs all pending messages, whether or not the prefetch and the budget have room for them.
+    /// Also true during a takeover, which must fetch all pending messages even if the prefetch and the budget are full.
     fn is_asking(&self) -> bool {
         self.pull.is_open() || (matches!(self.mode, Mode::Collecting(_)) && !self.cancelled.is_cancelled())
     }
 }
 
-impl Reader {
+impl StreamReader {
     async fn info(&self) -> Result<Info, Error> {
         Ok(self.watch.topology.durable(&self.watch.context).await?.info)
     }
@@ -162,9 +178,10 @@ impl Reader {
     /// Returns the messages that have arrived, each with its sequence in the stream.
     async fn receive(&mut self, size: Size, intake: &Intake<Acks>) -> Result<Vec<(u64, Incoming)>, Error> {
         match self.pull.next(size).await? {
-            // Without a further message, nothing else would show that deliveries were lost.
+            // The server made deliveries that never arrived. Check for that here, because no later message may come to
+            // reveal the gap.
             Answer::Messages(messages)
-                if messages.is_empty() && self.delivery.is_some_and(|it| it < self.announced) =>
+                if messages.is_empty() && self.delivery.is_some_and(|last| last < self.announced) =>
             {
                 return Err(out_of_order());
             }
@@ -182,7 +199,8 @@ impl Reader {
             }
             Answer::Silence => self.silences += 1,
         }
-        // Silence is also the answer of a consumer that was deleted, and of a connection that is dead.
+
+        // Ask for the consumer's info, which fails if the silence came from a deleted consumer or a dead connection.
         self.announced = self.info().await?.delivered.consumer_sequence;
         if self.silences >= SILENCES {
             let why = "the server is not responding; allow the user to publish to `$JS.API.CONSUMER.MSG.NEXT.>`";
@@ -191,7 +209,8 @@ impl Reader {
         Ok(Vec::new())
     }
 
-    /// Returns nothing while another process shows signs of life, and then all pending messages at once.
+    /// Runs one step of the takeover. Returns no messages while another process is active or some are missing, and
+    /// finally all pending messages at once, in order.
     async fn take_over(&mut self, intake: &Intake<Acks>) -> Result<Vec<Incoming>, Error> {
         let step = if self.pull.is_open() {
             TakeoverStep::Ask(0)
@@ -224,9 +243,11 @@ impl Reader {
         Ok(ready)
     }
 
+    /// Fetches the consumer's info, and decides what the takeover does next.
     async fn next_step(&mut self) -> Result<TakeoverStep, Error> {
         let info = self.info().await?;
-        // No message may overtake one that cannot be received.
+        // Stay a standby while the stream has a message that the client cannot parse, because no later message may
+        // overtake it.
         if let Mode::Standby(standby) = &mut self.mode
             && let Some(since) = standby.is_alone_since(&info)
             && !self.watch.knows_unreadable()
@@ -245,6 +266,8 @@ impl Reader {
         Ok(TakeoverStep::Wait)
     }
 
+    /// Converts a delivery for the loop, and returns it with its stream sequence. With an order, this fails if a
+    /// delivery was skipped.
     fn read(&mut self, message: Message, intake: &Intake<Acks>) -> Result<(u64, Incoming), Error> {
         const ACTION: &str = "read a message's place in its stream";
         let context = self.watch.context.clone();
@@ -256,20 +279,24 @@ impl Reader {
                 return Err(out_of_order());
             }
         }
+
         self.watch.note_arrival(&info);
         if let Some(gap) = self.frontier.as_mut().and_then(|frontier| frontier.advance(&info)) {
             self.watch.report(&gap);
         }
+
         let sent = SystemTime::from(info.published);
         let deliveries = u32::try_from(info.delivered).unwrap_or(u32::MAX);
         let headers = message.headers.iter().flat_map(|headers| headers.iter());
         let headers = headers.flat_map(|(name, values)| values.iter().map(move |value| (name, value.as_str())));
         let headers = headers.map(|(name, value)| (name.to_string(), value.into()));
         let id = message.headers.as_ref().and_then(|all| all.get(NATS_MESSAGE_ID));
-        let (subject, reply) = (message.subject.as_bytes(), message.reply.clone());
-        // A stream that is created again starts at 1, and only the time tells its messages from the old ones.
+        let subject = message.subject.as_bytes();
+        let reply = message.reply.clone();
+        // The position includes the publish time, because a recreated stream starts again at sequence 1.
         let nanos = sent.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let headers: Vec<_> = headers.chain([(SUBJECT.to_owned(), subject.to_vec())]).collect();
+
         let incoming = Incoming {
             reservation: intake.options().budget.reserve(&message.payload, &headers),
             payload: message.payload.to_vec(),

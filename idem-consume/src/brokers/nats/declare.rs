@@ -18,13 +18,14 @@ use crate::consumer::control::Status;
 use crate::consumer::doctor::Finding;
 use crate::error::Error;
 
-/// Postponed messages count as pending, so the server's default of 1,000 would let that many stop all others.
+/// The declared `MaxAckPending`. Postponed messages count as pending, so with the server's default, 1,000 of them would
+/// block all others.
 const MAX_ACK_PENDING: i64 = 10_000;
 const ACK_WAIT: Duration = Duration::from_secs(30);
 /// The fewest replicas that outlast the loss of a server.
 const REPLICAS: usize = 3;
 
-/// The answers of a deployment that cannot place that many replicas.
+/// The error codes with which a deployment says that it cannot place the requested replicas.
 const TOO_SMALL: [ErrorCode; 4] = [
     ErrorCode::CLUSTER_NO_PEERS,
     ErrorCode::INSUFFICIENT_RESOURCES,
@@ -33,6 +34,8 @@ const TOO_SMALL: [ErrorCode; 4] = [
 ];
 
 impl Topology {
+    /// Creates the stream, the stream for dead letters and the durable consumer if they are missing, and warns about
+    /// settings that differ. Does nothing unless the user called `declare`.
     pub(super) async fn declare(&self, client: &Client, context: &Context, status: &Status) -> Result<(), Error> {
         let Some(wanted) = self.declared_stream(client) else {
             return Ok(());
@@ -48,21 +51,24 @@ impl Topology {
             };
             self.declare_stream(context, dead, status).await?;
         }
+
         let stream = self.declare_stream(context, wanted, status).await?;
         let consumer = stream.get_or_create_consumer(&self.durable, self.declared_consumer());
         let action = format!("declare the consumer `{}`", self.durable);
         let consumer = consumer.await.map_err(Error::cannot(action))?;
-        let (stream, consumer) = (&stream.cached_info().config, &consumer.cached_info().config);
+
+        let stream = &stream.cached_info().config;
+        let consumer = &consumer.cached_info().config;
         status.warn(self.too_few_replicas(client, stream));
         let ack_wait = self.ack_wait.filter(|wait| *wait != consumer.ack_wait);
         let max_age = self.max_age.filter(|age| *age != stream.max_age);
         let deliveries = self
             .max_deliver
-            .filter(|it| *it > 0 && Some(*it) != max_deliver(consumer));
+            .filter(|limit| *limit > 0 && Some(*limit) != max_deliver(consumer));
         let differences = [
             ("stream", "MaxAge", max_age.map(write)),
             ("consumer", "AckWait", ack_wait.map(write)),
-            ("consumer", "MaxDeliver", deliveries.map(|it| it.to_string())),
+            ("consumer", "MaxDeliver", deliveries.map(|limit| limit.to_string())),
         ];
         for (kind, setting, declared) in differences {
             status.warn(declared.map(|declared| {
@@ -74,6 +80,7 @@ impl Topology {
         Ok(())
     }
 
+    /// Returns the settings with which the stream would be created, or `None` if the user did not call `declare`.
     pub(super) fn declared_stream(&self, client: &Client) -> Option<stream::Config> {
         Some(stream::Config {
             name: self.stream.clone(),
@@ -96,24 +103,30 @@ impl Topology {
     }
 
     pub(super) fn too_few_replicas(&self, client: &Client, stream: &stream::Config) -> Option<Finding> {
-        let (name, has, wanted) = (&self.stream, stream.num_replicas, self.wanted_replicas(client));
-        (has < wanted).then(|| {
-            let what = format!(
-                "the stream `{name}` has {has} of {wanted} replicas, so losing a server can stop it or lose messages"
-            );
-            let remedy = format!(
-                "on {wanted} servers, run `nats stream edit {name} --replicas {wanted}`; or call `replicas({has})`"
-            );
-            Finding::warning("loss", what, &remedy)
-        })
+        let name = &self.stream;
+        let has = stream.num_replicas;
+        let wanted = self.wanted_replicas(client);
+        if has >= wanted {
+            return None;
+        }
+
+        let what = format!(
+            "the stream `{name}` has {has} of {wanted} replicas, so losing a server can stop it or lose messages"
+        );
+        let remedy = format!(
+            "on {wanted} servers, run `nats stream edit {name} --replicas {wanted}`; or call `replicas({has})`"
+        );
+        Some(Finding::warning("loss", what, &remedy))
     }
 
     fn wanted_replicas(&self, client: &Client) -> usize {
-        let by_size = client.server_info().cluster.map_or(1, |_| REPLICAS);
+        let is_cluster = client.server_info().cluster.is_some();
+        let by_size = if is_cluster { REPLICAS } else { 1 };
         self.replicas.map_or(by_size, usize::from)
     }
 
-    /// A client is not always told how large its cluster is, so the server's refusal shows that.
+    /// Gets or creates a stream, and adds the subjects that it lacks. If the server refuses the default number of
+    /// replicas, this retries with one, because a client is not always told how large its cluster is.
     async fn declare_stream(
         &self,
         context: &Context,
@@ -122,7 +135,7 @@ impl Topology {
     ) -> Result<stream::Stream, Error> {
         let mut found = context.get_or_create_stream(wanted.clone()).await;
         if let Err(error) = &found
-            && matches!(error.kind(), CreateStreamErrorKind::JetStream(it) if TOO_SMALL.contains(&it.error_code()))
+            && matches!(error.kind(), CreateStreamErrorKind::JetStream(cause) if TOO_SMALL.contains(&cause.error_code()))
             && self.replicas.is_none()
             && context.client().server_info().connect_urls.len() < REPLICAS
         {
@@ -131,10 +144,11 @@ impl Topology {
         }
         let stream::Config { name, subjects, .. } = wanted;
         let found = found.map_err(Error::cannot(format!("declare the stream `{name}`")))?;
+
         let stored = &found.cached_info().config.subjects;
         for subject in subjects {
-            // The messages of the other subjects can still be consumed, so a refusal ends no session.
-            if !stored.iter().any(|it| covers(it, &subject))
+            // Only warn if the subject cannot be added, since the stream's other subjects can still be consumed.
+            if !stored.iter().any(|existing| covers(existing, &subject))
                 && let Err(error) = add_subject(context, &name, &subject).await
             {
                 let what = format!("`{subject}` is declared, but cannot be added to the stream `{name}`: {error}");
@@ -146,14 +160,17 @@ impl Topology {
     }
 }
 
-/// Edits the server's own JSON, since the client's type would drop the settings that it does not know.
+/// Adds a subject to an existing stream. This edits the server's JSON directly, because the client's `Config` would
+/// drop the settings that it does not know.
 async fn add_subject(context: &Context, stream: &str, subject: &str) -> Result<(), Box<dyn StdError + Send + Sync>> {
     let info = ask(context, format!("STREAM.INFO.{stream}"), &json!({})).await?;
     let config = info.as_ref().and_then(|info| info["config"].as_object());
     let mut config = config.ok_or("it has been deleted")?.clone();
     let stored = config.get("subjects").and_then(Value::as_array).into_iter().flatten();
     // A stream's subjects may not overlap, so a wider one replaces those that it covers.
-    let kept = stored.filter_map(Value::as_str).filter(|it| !covers(subject, it));
+    let kept = stored
+        .filter_map(Value::as_str)
+        .filter(|existing| !covers(subject, existing));
     let subjects = kept.chain([subject]).collect();
     config.insert("subjects".to_owned(), subjects);
     let updated = ask(context, format!("STREAM.UPDATE.{stream}"), &config.into()).await;

@@ -20,18 +20,31 @@ pub(super) struct Gap {
 }
 
 impl Gap {
-    /// The messages between the consumer's position and the stream's start. Ask for the stream's state first. Otherwise
-    /// the stream may have removed what the consumer has read since.
+    /// Returns the messages that were removed between the consumer's position and the stream's first message, if any.
+    /// Fetch `stream` before `durable`. Otherwise messages that were read and removed between the two requests would
+    /// look lost.
     pub(super) fn ahead(stream: &stream::Info, durable: &Durable) -> Option<Self> {
-        let (first, end) = (position(durable)?.saturating_add(1), stream.state.first_sequence);
+        let first = position(durable)?.saturating_add(1);
+        let end = stream.state.first_sequence;
         let count = end.checked_sub(first).filter(|count| *count > 0)?;
-        let count = takes_all(Some(stream), durable).then_some(count);
-        // The other kinds of stream remove the messages of other filters as soon as those are acknowledged.
-        (count.is_some() || stream.config.retention == RetentionPolicy::Limits).then_some(Self {
-            first,
-            last: end - 1,
-            count,
-        })
+        let last = end - 1;
+
+        if takes_all(Some(stream), durable) {
+            Some(Self {
+                first,
+                last,
+                count: Some(count),
+            })
+        } else if stream.config.retention == RetentionPolicy::Limits {
+            Some(Self {
+                first,
+                last,
+                count: None,
+            })
+        } else {
+            // Work queues and Interest streams remove other filters' messages once those are acknowledged: no loss.
+            None
+        }
     }
 }
 
@@ -49,8 +62,8 @@ impl fmt::Display for Gap {
     }
 }
 
-/// The newest first delivery. The stream's sequence cannot advance further than the consumer's, whichever process gets
-/// the deliveries, unless messages are skipped.
+/// The two sequences of the newest message that was delivered for the first time. Each delivery, to any process,
+/// advances the consumer sequence by one. So if the stream sequence advances further, messages were skipped.
 pub(super) struct Frontier {
     stream_sequence: u64,
     consumer_sequence: u64,
@@ -58,28 +71,39 @@ pub(super) struct Frontier {
 }
 
 impl Frontier {
-    /// `None` for a consumer that skips messages on purpose.
+    /// Starts at the consumer's current position. Returns `None` if that is unknown, or if the consumer skips messages
+    /// on purpose, such as with a filter.
     pub(super) fn new(stream: Option<&stream::Info>, durable: &Durable) -> Option<Self> {
         let info = &durable.info;
         let skips = !takes_all(stream, durable) || info.config.deliver_policy == DeliverPolicy::LastPerSubject;
+        if skips {
+            return None;
+        }
         Some(Self {
-            stream_sequence: position(durable).filter(|_| !skips)?,
+            stream_sequence: position(durable)?,
             consumer_sequence: info.delivered.consumer_sequence,
             created: info.created.into(),
         })
     }
 
+    /// Moves the frontier to the delivery `to`, and returns the messages that were skipped on the way, if any.
     pub(super) fn advance(&mut self, to: &message::Info<'_>) -> Option<Gap> {
         if to.delivered > 1 {
             self.consumer_sequence = self.consumer_sequence.saturating_add(1);
             return None;
         }
+
         let from = std::mem::replace(&mut self.stream_sequence, to.stream_sequence);
         let before = std::mem::replace(&mut self.consumer_sequence, to.consumer_sequence);
         let deliveries = to.consumer_sequence.checked_sub(before).filter(|count| *count > 0)?;
         let skipped = to.stream_sequence.checked_sub(from)?.checked_sub(deliveries)?;
+
         // The holes that the stream had before the consumer was created are no loss.
-        (skipped > 0 && SystemTime::from(to.published) > self.created).then(|| Gap {
+        let is_loss = skipped > 0 && SystemTime::from(to.published) > self.created;
+        if !is_loss {
+            return None;
+        }
+        Some(Gap {
             first: from + 1,
             last: to.stream_sequence - 1,
             count: Some(skipped),
@@ -87,13 +111,20 @@ impl Frontier {
     }
 }
 
-/// The sequence up to which the consumer has read. Before its first delivery, some servers do not tell where it starts.
+/// Returns the stream sequence up to which the consumer has read. Returns `None` if that is unknown: before the first
+/// delivery, some servers do not report where a consumer starts.
 fn position(durable: &Durable) -> Option<u64> {
     let sequence = durable.info.delivered.stream_sequence;
-    (sequence > 0 || durable.info.config.deliver_policy == DeliverPolicy::All).then_some(sequence)
+    let is_known = sequence > 0 || durable.info.config.deliver_policy == DeliverPolicy::All;
+    if is_known { Some(sequence) } else { None }
 }
 
+/// Whether the consumer gets every message of the stream: it has no filter, or a filter for each of the stream's
+/// subjects.
 fn takes_all(stream: Option<&stream::Info>, durable: &Durable) -> bool {
-    let subjects = stream.map(|it| &it.config.subjects).filter(|all| !all.is_empty());
-    durable.filters.is_empty() || subjects.is_some_and(|all| all.iter().all(|it| durable.filters.contains(it)))
+    let subjects = stream
+        .map(|stream| &stream.config.subjects)
+        .filter(|all| !all.is_empty());
+    durable.filters.is_empty()
+        || subjects.is_some_and(|all| all.iter().all(|subject| durable.filters.contains(subject)))
 }

@@ -10,7 +10,8 @@ use super::topology::{Topology, max_deliver};
 use crate::consumer::doctor::{Finding, RedeliveryInfo};
 use crate::error::Error;
 
-/// What is missing but declared is judged by the settings that it will get.
+/// Reads the stream's and the consumer's settings for the doctor. If `declare` has yet to create one of them, this uses
+/// the settings that it will get.
 pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error> {
     let (client, context) = topology.connect().await?;
     let stream = topology.stream(&context).await?;
@@ -26,10 +27,15 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
     let config = config.or_else(|| topology.declared_stream(&client)).unwrap_or_default();
     let consumer = durable.map_or_else(|| topology.declared_consumer(), |durable| durable.info.config);
 
-    let mut losses = of_settings(&config, &consumer, is_missing);
+    let mut losses = check_settings(&config, &consumer, is_missing);
     losses.extend(topology.too_few_replicas(&client, &config));
     losses.extend(gap.map(|gap| {
-        let severity = gap.count.map_or(Severity::Warning, |_| Severity::Error);
+        // Without a count, the removed messages may not have matched the consumer's filter.
+        let severity = if gap.count.is_some() {
+            Severity::Error
+        } else {
+            Severity::Warning
+        };
         Finding::past_loss(severity, gap.to_string(), gaps::REMEDY)
     }));
     let max_age = Some(config.max_age).filter(|age| !age.is_zero());
@@ -51,7 +57,9 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
     })
 }
 
-fn of_settings(stream: &stream::Config, consumer: &consumer::Config, is_missing: bool) -> Vec<Finding> {
+/// Returns a warning for each setting that can lose messages. `is_missing` says that the durable consumer does not
+/// exist yet.
+fn check_settings(stream: &stream::Config, consumer: &consumer::Config, is_missing: bool) -> Vec<Finding> {
     let is_limited = stream.max_messages > 0 || stream.max_bytes > 0;
     let discards = (is_limited && stream.discard == DiscardPolicy::Old)
         || (stream.max_messages_per_subject > 0 && !stream.discard_new_per_subject);

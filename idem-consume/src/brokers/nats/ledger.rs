@@ -1,4 +1,4 @@
-//! What a process knows about its own pending messages. The server only tells how many all processes have together.
+//! Tracks this process's own pending messages. The server only reports how many all processes have together.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,32 +9,38 @@ use tokio::time::Instant;
 
 use crate::consumer::progress::later;
 
-/// The most sequences that are taken back blindly. Older messages return after `AckWait`.
+/// The most sequences that an ordered session nacks without knowing which of them are pending. Older messages return
+/// after `AckWait`.
 const LONGEST_RANGE: u64 = 50_000;
 
-/// Outlives the sessions.
+/// The pending messages of one consumer in this process. It is kept across sessions, so that a new session can take
+/// back what a failed one held.
 #[derive(Default)]
 pub(super) struct Ledger {
-    /// By the sequence in the stream.
-    messages: BTreeMap<u64, State>,
-    /// The number of the last known delivery. The server numbers those of all processes in one sequence.
+    /// Each pending message's state, by its stream sequence.
+    messages: BTreeMap<u64, PendingState>,
+    /// The consumer sequence of the last known delivery. The server numbers the deliveries to all processes in one
+    /// sequence.
     delivery: u64,
-    /// When a delivery was last seen to go elsewhere. It may have been any message that was due by then.
+    /// When a gap in the consumer sequence last showed that a delivery did not arrive here. Any message that was due by
+    /// then may have gone to another process.
     elsewhere: Option<Instant>,
     /// When a message last arrived again.
     redelivered: Option<Instant>,
     /// When the process last listened for messages.
     listened: Option<Instant>,
-    /// The server's count of deliveries and `listened`, as of the last look for withheld messages.
+    /// The server's consumer sequence and the value of `listened` at the last call of `withheld`.
     checked: Option<(u64, Instant)>,
     /// When a session last took back the messages of earlier ones.
     pub(super) taken_back: Option<Instant>,
-    /// When the process last listened or reported progress, unless it has given everything back since.
+    /// When the process last pulled messages or reported progress. `None` after it returned all its messages to the
+    /// server.
     pub(super) active: Option<Instant>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum PendingState {
+    /// The process has the message.
     Held,
     /// The acknowledgement may or may not have reached the server.
     Acknowledging,
@@ -43,28 +49,33 @@ enum State {
 }
 
 impl Ledger {
+    /// Records that a message was delivered to this process.
     pub(super) fn arrive(&mut self, info: &message::Info<'_>) {
         self.count_deliveries(info.consumer_sequence.saturating_sub(1));
         self.delivery = info.consumer_sequence;
-        self.messages.insert(info.stream_sequence, State::Held);
+        self.messages.insert(info.stream_sequence, PendingState::Held);
         if info.delivered > 1 {
             self.redelivered = Some(Instant::now());
         }
     }
 
+    /// Records that a pull request is being answered, so a message that is due could arrive.
     pub(super) fn listen(&mut self) {
         self.listened = Some(Instant::now());
         self.active = self.listened;
     }
 
+    /// Records that acknowledgements are about to be sent.
     pub(super) fn acknowledge(&mut self, sequences: impl Iterator<Item = u64>) {
-        self.messages.extend(sequences.map(|it| (it, State::Acknowledging)));
+        self.messages
+            .extend(sequences.map(|sequence| (sequence, PendingState::Acknowledging)));
     }
 
-    /// Call this before the request, since the message may arrive again before the server's answer.
+    /// Records that these messages are due again after a delay. Call this before sending the `Nak`, since a message may
+    /// arrive again before the server's reply.
     pub(super) fn give_back(&mut self, sequences: impl Iterator<Item = u64>, after: Duration) {
-        let due = State::Due(later(Instant::now(), after));
-        self.messages.extend(sequences.map(|it| (it, due)));
+        let due = PendingState::Due(later(Instant::now(), after));
+        self.messages.extend(sequences.map(|sequence| (sequence, due)));
     }
 
     pub(super) fn forget(&mut self, sequences: impl IntoIterator<Item = u64>) {
@@ -73,61 +84,84 @@ impl Ledger {
         }
     }
 
-    /// The sequences that an earlier session has left pending, unless `AckWait` has passed and others may have them.
-    /// With an order, only one process works, so they include the messages that were lost on their way.
+    /// Returns the sequences that an earlier session left pending, for a new session to nack. Returns none once
+    /// `AckWait` has passed, because other processes may have them by then.
+    ///
+    /// With an order, only one process works, so the result is the whole unacknowledged range. That includes messages
+    /// that were lost on the way.
     pub(super) fn left_behind(&self, info: &Info, is_ordered: bool) -> Vec<u64> {
-        let (floor, newest) = (info.ack_floor.stream_sequence, info.delivered.stream_sequence);
-        if info.num_ack_pending == 0 || self.active.is_none_or(|it| it.elapsed() >= info.config.ack_wait) {
+        let floor = info.ack_floor.stream_sequence;
+        let newest = info.delivered.stream_sequence;
+        if info.num_ack_pending == 0
+            || self
+                .active
+                .is_none_or(|active| active.elapsed() >= info.config.ack_wait)
+        {
             Vec::new()
         } else if is_ordered {
             (floor.max(newest.saturating_sub(LONGEST_RANGE)).saturating_add(1)..=newest).collect()
         } else {
-            let left = self.messages.iter().filter(|(_, it)| !matches!(it, State::Due(_)));
+            let left = self
+                .messages
+                .iter()
+                .filter(|(_, state)| !matches!(state, PendingState::Due(_)));
             left.map(|(sequence, _)| *sequence).collect()
         }
     }
 
-    /// Expects the messages that were taken back, and leaves the other ones of earlier sessions to their `AckWait`.
+    /// Starts a new session's bookkeeping. The messages in `taken_back`, which must be sorted, are due now. Other
+    /// messages that earlier sessions held are forgotten, and return after `AckWait`.
     pub(super) fn start_session(&mut self, taken_back: &[u64]) {
         if !taken_back.is_empty() {
             self.taken_back = Some(Instant::now());
         }
         self.messages.retain(|sequence, state| {
-            if *state == State::Held && taken_back.binary_search(sequence).is_ok() {
-                *state = State::Due(Instant::now());
+            if *state == PendingState::Held && taken_back.binary_search(sequence).is_ok() {
+                *state = PendingState::Due(Instant::now());
             }
-            matches!(state, State::Due(_))
+            matches!(state, PendingState::Due(_))
         });
     }
 
+    /// Whether the server should redeliver any message that this process returned.
     pub(super) fn expects_any(&self) -> bool {
-        self.messages.values().any(|state| matches!(state, State::Due(_)))
+        self.messages
+            .values()
+            .any(|state| matches!(state, PendingState::Due(_)))
     }
 
-    /// The oldest message that was overdue by this much at the last call, although the process listened and no other
-    /// one got any. The server's current count of deliveries includes those that are still on their way here.
+    /// Returns the oldest message that the server is holding back: it was overdue by `patience` although this process
+    /// was pulling, and no other process got a delivery.
+    ///
+    /// This judges the state at the previous call, because the server's current consumer sequence includes deliveries
+    /// that are still on their way here.
     pub(super) fn withheld(&mut self, info: &Info, patience: Duration) -> Option<u64> {
-        let (deliveries, listened) = self
-            .checked
-            .replace((info.delivered.consumer_sequence, self.listened?))?;
+        let current = (info.delivered.consumer_sequence, self.listened?);
+        let (deliveries, listened) = self.checked.replace(current)?;
         self.count_deliveries(deliveries);
+
+        // Stop expecting messages that were acknowledged since, or that another process may have received.
         self.messages.retain(|sequence, state| match state {
-            State::Due(due) => *sequence > info.ack_floor.stream_sequence && Some(*due) > self.elsewhere,
-            State::Held | State::Acknowledging => true,
+            PendingState::Due(due) => *sequence > info.ack_floor.stream_sequence && Some(*due) > self.elsewhere,
+            PendingState::Held | PendingState::Acknowledging => true,
         });
+
         let limit = listened.checked_sub(patience)?;
         let due = self.messages.iter().filter_map(|(sequence, state)| match state {
-            State::Due(due) => Some((*sequence, *due)),
-            State::Held | State::Acknowledging => None,
+            PendingState::Due(due) => Some((*sequence, *due)),
+            PendingState::Held | PendingState::Acknowledging => None,
         });
         let (overdue, delayed): (Vec<_>, Vec<_>) = due.partition(|(_, due)| *due <= limit);
         let (sequence, _) = overdue.first()?;
-        (self.redelivered <= Some(limit) && info.num_ack_pending > delayed.len()).then_some(*sequence)
+        let is_withheld = self.redelivered <= Some(limit) && info.num_ack_pending > delayed.len();
+        if is_withheld { Some(*sequence) } else { None }
     }
 
+    /// Records that the server has made this many deliveries. If this process knows of fewer, the rest went elsewhere.
     fn count_deliveries(&mut self, deliveries: u64) {
         if deliveries > self.delivery {
-            (self.delivery, self.elsewhere) = (deliveries, Some(Instant::now()));
+            self.delivery = deliveries;
+            self.elsewhere = Some(Instant::now());
         }
     }
 }

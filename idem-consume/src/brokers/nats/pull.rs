@@ -1,5 +1,5 @@
-//! Sends pull requests, one at a time. The client's own stream of messages asks for more whenever it is read, and keeps
-//! what it has buffered out of reach, where nothing could report progress on it.
+//! Sends pull requests, one at a time. The client's own message stream is not used: it requests more whenever it is
+//! read, and hides its buffered messages, so their ack deadlines could not be extended.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -21,7 +21,8 @@ pub(super) const EXPIRES: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(3);
 /// What a request's limit of bytes allows beyond payloads and headers. The server also counts subjects.
 const OVERHEAD: usize = 512 << 10;
-/// A request may ask for this many messages, however slowly they have come, unless they would exceed `LEAST_BYTES`.
+/// A request may always ask for `LEAST_BATCH` messages, however slowly recent ones came, unless they would exceed
+/// `LEAST_BYTES`.
 const LEAST_BATCH: usize = 128;
 const LEAST_BYTES: usize = 256 << 10;
 
@@ -34,16 +35,34 @@ pub(super) struct Pull {
     max_bytes: usize,
     expires: Duration,
     open: Option<Request>,
-    /// When the last request was made, and how many messages and bytes have come since.
-    asked: (Instant, usize, usize),
-    /// Whether the next message has exceeded a request's limit of bytes by itself.
+    throughput: Throughput,
+    /// Whether the next message alone exceeded the last request's byte limit. The next request then asks for one
+    /// message, without that limit.
     is_oversized: bool,
+    /// When the last request was made or the server last answered.
     heard: Instant,
     /// How often the client had connected when the last request was made.
     connects: u64,
 }
 
-/// What a request may still bring.
+/// What has arrived since the last request was made. The next request is sized by this rate.
+struct Throughput {
+    since: Instant,
+    messages: usize,
+    bytes: usize,
+}
+
+impl Throughput {
+    fn starting_now() -> Self {
+        Self {
+            since: Instant::now(),
+            messages: 0,
+            bytes: 0,
+        }
+    }
+}
+
+/// How many more messages and bytes the open request may bring.
 struct Request {
     messages: usize,
     bytes: usize,
@@ -55,13 +74,14 @@ struct Request {
 pub(super) struct Size {
     pub(super) messages: usize,
     pub(super) bytes: usize,
-    /// Whether the count alone has to bound the bytes. When a redelivery exceeds a request's limit of bytes, NATS 2.9
-    /// counts it as delivered, and holds it back for another `AckWait`.
+    /// Whether to bound the request by its message count alone, without a byte limit. When a redelivery exceeds a
+    /// request's byte limit, NATS 2.9 counts it as delivered, and holds it back for another `AckWait`.
     pub(super) spares_redeliveries: bool,
 }
 
 pub(super) enum Answer {
     Messages(Vec<Message>),
+    /// The server did not answer the request in time.
     Silence,
     /// The client has lost its connection, with whatever was on the way, and has a new one.
     Reconnected,
@@ -71,7 +91,12 @@ impl Pull {
     pub(super) async fn new(client: &Client, topology: &Topology, config: &Config) -> Result<Self, Error> {
         let inbox = client.new_inbox();
         let answers = client.subscribe(inbox.clone()).await;
-        let limit = |limit: i64| usize::try_from(limit).ok().filter(|it| *it > 0).unwrap_or(usize::MAX);
+        let limit = |limit: i64| {
+            usize::try_from(limit)
+                .ok()
+                .filter(|limit| *limit > 0)
+                .unwrap_or(usize::MAX)
+        };
         let max_expires = Some(config.max_expires).filter(|limit| !limit.is_zero());
         Ok(Self {
             client: client.clone(),
@@ -82,7 +107,7 @@ impl Pull {
             max_bytes: limit(config.max_bytes),
             expires: max_expires.unwrap_or(EXPIRES).min(EXPIRES),
             open: None,
-            asked: (Instant::now(), 0, 0),
+            throughput: Throughput::starting_now(),
             is_oversized: false,
             heard: Instant::now(),
             connects: 0,
@@ -111,22 +136,26 @@ impl Pull {
             self.open = None;
             return Ok(answer);
         };
+
         self.heard = Instant::now();
-        let (mut messages, mut next) = (Vec::new(), Some(first));
+        let mut messages = Vec::new();
+        let mut next = Some(first);
         while let Some(answer) = next {
             let answer = answer.ok_or_else(|| Error::cannot(ACTION)("the connection is lost"))?;
-            // A producer can put a status into a stored message, but only stored messages have a subject to reply to.
+            // Tell stored messages from status replies by their reply subject. The status field would not do, because a
+            // producer can set it on a stored message.
             if answer.reply.is_some() {
                 self.count(&answer);
                 messages.push(answer);
             } else {
-                self.obey(&answer)?;
+                self.handle_status(&answer)?;
             }
             next = self.answers.next().now_or_never();
         }
         Ok(Answer::Messages(messages))
     }
 
+    /// Sends a pull request for at most `size`, and for less if recent messages arrived slowly.
     async fn ask(&mut self, size: Size) -> Result<(), Error> {
         let largest = self.client.max_payload().max(1);
         let messages = if std::mem::take(&mut self.is_oversized) {
@@ -136,35 +165,45 @@ impl Pull {
         } else {
             size.messages
         };
-        let (asked, count, length) = std::mem::replace(&mut self.asked, (Instant::now(), 0, 0));
-        // A larger request would expire while messages flow. NATS 2.9 then may not say that it has, and nothing comes
-        // until it counts as lost.
-        let least = (LEAST_BYTES / (length / count.max(1)).max(1)).min(LEAST_BATCH);
-        let expected = at_same_rate(count, asked, self.expires / 4).max(least);
+
+        let recent = std::mem::replace(&mut self.throughput, Throughput::starting_now());
+        // Ask only for as many messages as should arrive well before the request expires. If it expires while messages
+        // flow, NATS 2.9 may not say so, and nothing comes until the request counts as lost.
+        let average_size = (recent.bytes / recent.messages.max(1)).max(1);
+        let least = (LEAST_BYTES / average_size).min(LEAST_BATCH);
+        let expected = at_same_rate(recent.messages, recent.since, self.expires / 4).max(least);
         let messages = messages.min(expected).clamp(1, self.max_batch);
+
         let mut request = json!({ "batch": messages, "expires": self.expires.as_nanos() });
         let mut bytes = usize::MAX;
         if messages > 1 && !size.spares_redeliveries {
-            // On a slow network, `AckWait` runs for the messages on their way, and all answers queue behind them.
-            let carried = at_same_rate(length, asked, EXPIRES);
+            // Ask only for the bytes that the network recently carried in one request's time. `AckWait` already runs
+            // for messages on their way, and all other replies queue behind them.
+            let carried = at_same_rate(recent.bytes, recent.since, EXPIRES);
             bytes = (size.bytes.min(carried).max(largest) + OVERHEAD).min(self.max_bytes);
             request["max_bytes"] = bytes.into();
         }
+
         self.open = Some(Request {
             messages,
             bytes,
             has_brought_any: false,
         });
-        (self.heard, self.connects) = (Instant::now(), self.client.statistics().connects.load(Relaxed));
-        let (subject, inbox, request) = (self.subject.clone(), self.inbox.clone(), request.to_string());
+        self.heard = Instant::now();
+        self.connects = self.client.statistics().connects.load(Relaxed);
+
+        let subject = self.subject.clone();
+        let inbox = self.inbox.clone();
+        let request = request.to_string();
         let asked = self.client.publish_with_reply(subject, inbox, request.into());
         asked.await.map_err(Error::cannot(ACTION))
     }
 
-    /// The server ends a request silently when its messages or its bytes are used up exactly.
+    /// Counts a message against the open request, and closes the request if its messages or bytes are used up. The
+    /// server sends no status in that case.
     fn count(&mut self, message: &Message) {
-        self.asked.1 += 1;
-        self.asked.2 += message.length;
+        self.throughput.messages += 1;
+        self.throughput.bytes += message.length;
         self.open.take_if(|request| {
             request.messages -= 1;
             request.bytes = request.bytes.saturating_sub(message.length);
@@ -173,7 +212,8 @@ impl Pull {
         });
     }
 
-    fn obey(&mut self, answer: &Message) -> Result<(), Error> {
+    /// Handles a status reply to a pull request. 408 means that the request expired.
+    fn handle_status(&mut self, answer: &Message) -> Result<(), Error> {
         let status = answer.status.map_or(0, |status| status.as_u16());
         match (status, answer.description.as_deref().unwrap_or_default()) {
             (408, _) => self.open = None,
@@ -189,7 +229,7 @@ impl Pull {
     }
 }
 
-/// How much will come in this time, if this amount has come since then.
+/// Extrapolates how much will arrive within `time`, given that `amount` arrived after `since`.
 fn at_same_rate(amount: usize, since: Instant, time: Duration) -> usize {
     let expected = time.as_micros() * amount as u128 / since.elapsed().as_micros().max(1);
     usize::try_from(expected).unwrap_or(usize::MAX)

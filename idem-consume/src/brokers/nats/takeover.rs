@@ -14,49 +14,65 @@ use crate::error::Error;
 
 /// How often a session with an order reports progress on a message, which other processes see as a sign of life.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
-/// After this time without a sign of life, the pending messages' process counts as gone.
+/// After this time without a sign of life, the process that holds the pending messages counts as gone.
 const QUIET: Duration = Duration::from_secs(3);
 
-/// The numbers of deliveries and of pending messages, and the time of the last delivery or report of progress.
-type Signs = (u64, usize, Option<SystemTime>);
+/// The parts of a durable consumer's info that change while any process is working on it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Signs {
+    deliveries: u64,
+    pending: usize,
+    /// The time of the last delivery or report of progress.
+    last_active: Option<SystemTime>,
+}
 
 /// Waits for other processes to end.
 #[derive(Default)]
 pub(super) struct Standby {
+    /// The signs at the last check, and since when they have been unchanged.
     seen: Option<(Signs, Instant)>,
     /// Whether another process has shown signs of life.
     pub(super) has_company: bool,
 }
 
 impl Standby {
-    /// Since when no other process has shown signs of life, once that is long enough.
+    /// Returns since when no other process has been active, if this session may now take over. That requires that no
+    /// pull request is open, and that either nothing is pending or `QUIET` has passed.
     pub(super) fn is_alone_since(&mut self, info: &Info) -> Option<Instant> {
-        let active = info.delivered.last_active.map(SystemTime::from);
-        let signs = (info.delivered.consumer_sequence, info.num_ack_pending, active);
+        let signs = Signs {
+            deliveries: info.delivered.consumer_sequence,
+            pending: info.num_ack_pending,
+            last_active: info.delivered.last_active.map(SystemTime::from),
+        };
         self.has_company |= self.seen.is_some_and(|(seen, _)| seen != signs);
         self.seen.take_if(|(seen, _)| *seen != signs || info.num_waiting > 0);
         let (_, since) = *self.seen.get_or_insert((signs, Instant::now()));
-        (info.num_waiting == 0 && (info.num_ack_pending == 0 || since.elapsed() >= QUIET)).then_some(since)
+
+        let is_alone = info.num_waiting == 0 && (info.num_ack_pending == 0 || since.elapsed() >= QUIET);
+        if is_alone { Some(since) } else { None }
     }
 }
 
-/// Gathers the pending messages. Once their process has given them back, the server delivers them at once. After a
-/// crash, it delivers new ones until their `AckWait` is over.
+/// Gathers all pending messages before any runs. If the previous process returned them, the server redelivers them at
+/// once. If it crashed, the server delivers new messages until the `AckWait` of the pending ones is over.
 pub(super) struct Collection {
     /// The messages, by their sequence in the stream. A message may be delivered more than once.
     held: BTreeMap<u64, Vec<Incoming>>,
-    /// The highest sequence that was delivered before.
+    /// The highest stream sequence that was delivered before the takeover. Messages above it are new.
     newest: u64,
     started: Instant,
     /// When all ack deadlines of the earlier process have run out.
     due: Instant,
-    /// When the last request was made, and whether it brought at least one message, all of them pending ones.
+    /// When the last request was made, and whether all messages that it brought were pending ones. The flag is `None`
+    /// while it has brought nothing.
     request: Option<(Instant, Option<bool>)>,
 }
 
 pub(super) enum TakeoverStep {
+    /// Request this many messages.
     Ask(usize),
     Wait,
+    /// All pending messages are here, so they can run.
     Start,
 }
 
@@ -71,24 +87,30 @@ impl Collection {
         }
     }
 
-    /// What to do while no request is open.
+    /// Decides the next step. Call this only while no pull request is open.
     pub(super) fn step(&mut self, info: &Info) -> Result<TakeoverStep, Error> {
         let missing = info.num_ack_pending.saturating_sub(self.held.len());
+        if missing == 0 {
+            return Ok(TakeoverStep::Start);
+        }
+
         let count = match self.request {
-            _ if missing == 0 => return Ok(TakeoverStep::Start),
+            // The server is redelivering the pending messages, so ask for all the rest.
             Some((_, Some(true))) => missing,
             Some((asked, _)) if asked >= self.due => return Err(out_of_order()),
-            // The other process may yet give them back. Each try can bring another new message, so the pauses double.
+            // The server sent a new message, so wait: the other process may still return the pending ones. The pauses
+            // double, because each request can bring another new message.
             Some((asked, Some(false))) if Instant::now() < self.due.min(asked + HEARTBEAT + (asked - self.started)) => {
                 return Ok(TakeoverStep::Wait);
             }
-            // One message shows whether the server has the pending ones ready.
+            // Ask for one message, to see whether the server is ready to redeliver the pending ones.
             _ => 1,
         };
         self.request = Some((Instant::now(), None));
         Ok(TakeoverStep::Ask(count))
     }
 
+    /// Stores received messages, each given with its stream sequence, until the takeover is complete.
     pub(super) fn hold(&mut self, messages: Vec<(u64, Incoming)>) {
         for (sequence, incoming) in messages {
             if let Some((_, only_pending)) = &mut self.request {
@@ -98,11 +120,13 @@ impl Collection {
         }
     }
 
+    /// Takes all gathered messages, in the stream's order.
     pub(super) fn finish(&mut self) -> Vec<Incoming> {
         std::mem::take(&mut self.held).into_values().flatten().collect()
     }
 }
 
+/// The error that ends an ordered session when earlier messages are missing.
 pub(super) fn out_of_order() -> Error {
     Error::cannot("keep the order")(
         "earlier messages are with another process or were lost on the way, so this one waits for them; \

@@ -35,7 +35,8 @@ pub(super) struct Topology {
 /// A consumer's settings and state.
 pub(super) struct Durable {
     pub(super) info: Info,
-    /// Empty if the consumer takes all subjects. The client's own type only has this list behind a feature.
+    /// The consumer's subject filters, or none if it takes all subjects. They are parsed here because the client's
+    /// `Config` has this list only behind a feature.
     pub(super) filters: Vec<String>,
 }
 
@@ -46,8 +47,8 @@ impl Topology {
         Ok((client.clone(), jetstream::new(client)))
     }
 
-    /// Refuses a subject of the consumer's own stream, since a letter that it receives again would be copied without
-    /// end.
+    /// Fails if the subject for dead letters belongs to the consumer's own stream. The consumer could then receive a
+    /// letter's copy, and copy it again without end.
     pub(super) async fn check_dead_letters(&self, context: &Context) -> Result<(), Error> {
         if let Some(subject) = &self.dead_letters
             && context.stream_by_subject(subject).await.ok().as_ref() == Some(&self.stream)
@@ -61,9 +62,10 @@ impl Topology {
         Ok(())
     }
 
-    /// Fails unless the consumer exists, and can serve the loop.
+    /// Like `find_durable`, but a missing consumer is an error.
     pub(super) async fn durable(&self, context: &Context) -> Result<Durable, Error> {
-        let (stream, durable) = (&self.stream, &self.durable);
+        let stream = &self.stream;
+        let durable = &self.durable;
         self.find_durable(context).await?.ok_or_else(|| {
             let action =
                 format!("find the consumer `{durable}` of the stream `{stream}`; create it, or call `declare(…)`");
@@ -71,16 +73,21 @@ impl Topology {
         })
     }
 
+    /// Fetches the durable consumer, or returns `None` if it does not exist. Fails if its settings do not suit the
+    /// loop.
     pub(super) async fn find_durable(&self, context: &Context) -> Result<Option<Durable>, Error> {
-        let (stream, durable) = (&self.stream, &self.durable);
+        let stream = &self.stream;
+        let durable = &self.durable;
         let action = format!("ask NATS about the consumer `{durable}` of the stream `{stream}`");
         let answer = ask(context, format!("CONSUMER.INFO.{stream}.{durable}"), &json!({})).await;
         let Some(answer) = answer.map_err(Error::cannot(&action))? else {
             return Ok(None);
         };
+
         let filters = answer["config"]["filter_subjects"].as_array().into_iter().flatten();
         let filters = filters.chain([&answer["config"]["filter_subject"]]);
         let filters = filters.filter_map(Value::as_str).map(str::to_owned).collect();
+
         let info: Info = serde_json::from_value(answer).map_err(Error::cannot(action))?;
         let fault = match &info.config {
             config if config.ack_policy != AckPolicy::Explicit => "would forget messages that have not been handled",
@@ -101,7 +108,7 @@ impl Topology {
     }
 }
 
-/// A request to JetStream's API. `None` if what it names does not exist.
+/// Sends a request to JetStream's API. Returns `None` if the stream, consumer or message does not exist.
 pub(super) async fn ask(
     context: &Context,
     api: String,
@@ -114,6 +121,7 @@ pub(super) async fn ask(
     }
 }
 
+/// Returns the consumer's `MaxDeliver`, or `None` if it has no limit.
 pub(super) fn max_deliver(consumer: &consumer::Config) -> Option<u32> {
     u32::try_from(consumer.max_deliver).ok().filter(|limit| *limit > 0)
 }

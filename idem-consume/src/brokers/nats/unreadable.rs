@@ -16,14 +16,16 @@ const GLANCE: usize = 8;
 /// How many messages are examined after an unreadable one, since its producer is likely to have sent more.
 const SEARCH: usize = 256;
 
-/// Finds the unreadable messages that were delivered after this sequence, and says what is wrong with each.
+/// Searches the delivered messages after `sequence` for headers that the client cannot parse. Returns what is wrong
+/// with each such message, by its stream sequence.
 pub(super) async fn after(
     sequence: u64,
     topology: &Topology,
     context: &Context,
     durable: &Durable,
 ) -> Result<BTreeMap<u64, String>, Error> {
-    let (mut found, all) = (BTreeMap::new(), [">".to_owned()]);
+    let mut found = BTreeMap::new();
+    let all = [">".to_owned()];
     let filters = if durable.filters.is_empty() {
         &all[..]
     } else {
@@ -31,7 +33,8 @@ pub(super) async fn after(
     };
     let delivered = durable.info.delivered.stream_sequence;
     for filter in filters {
-        let (mut last, mut left) = (sequence, GLANCE);
+        let mut last = sequence;
+        let mut left = GLANCE;
         while last < delivered && left > 0 {
             let request = json!({ "seq": last + 1, "next_by_subj": filter });
             let message = get(topology, context, &request).await?.unwrap_or_default();
@@ -39,7 +42,9 @@ pub(super) async fn after(
             let Some(next) = next.filter(|next| (last + 1..=delivered).contains(next)) else {
                 break;
             };
-            (last, left) = (next, left - 1);
+            last = next;
+            left -= 1;
+
             let headers = message["message"]["hdrs"].as_str();
             if let Some(fault) = headers.and_then(|headers| fault(&STANDARD.decode(headers).ok()?)) {
                 found.insert(next, fault);
@@ -54,13 +59,15 @@ pub(super) async fn is_deleted(sequence: u64, topology: &Topology, context: &Con
     Ok(get(topology, context, &json!({ "seq": sequence })).await?.is_none())
 }
 
-/// Gets a message through an API that encodes its headers, so that they pass the client's parser.
+/// Fetches a stored message through JetStream's API. The reply has the headers in Base64, so the client does not try to
+/// parse them.
 async fn get(topology: &Topology, context: &Context, request: &Value) -> Result<Option<Value>, Error> {
     let answer = ask(context, format!("STREAM.MSG.GET.{}", topology.stream), request).await;
     answer.map_err(Error::cannot("get a message from the stream"))
 }
 
-/// What the client refuses in a block of headers. A header's value is left out, since it may be a secret.
+/// Returns why the client would reject this block of headers, or `None` if it is valid. The text never quotes a
+/// header's value, which may be a secret.
 fn fault(block: &[u8]) -> Option<String> {
     let Ok(block) = str::from_utf8(block) else {
         return Some("its headers are not UTF-8".to_owned());
@@ -71,6 +78,7 @@ fn fault(block: &[u8]) -> Option<String> {
     if !status.is_some_and(|status| status.is_empty() || status.trim().parse::<StatusCode>().is_ok()) {
         return Some("the first line of its headers is not `NATS/1.0`".to_owned());
     }
+
     while let Some(line) = lines.find(|line| !line.is_empty()) {
         match line.split_once(':') {
             None => return Some("a line of its headers has no colon".to_owned()),

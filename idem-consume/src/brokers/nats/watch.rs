@@ -1,7 +1,7 @@
 //! Looks for what deliveries do not show: messages that were removed unread, that the client cannot parse, or that
 //! the server does not deliver again.
 //!
-//! These requests need rights that consuming does not, so their failure ends no session.
+//! These requests need permissions that consuming does not, so a failed request does not end the session.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,17 +21,19 @@ use crate::consumer::control::{Impairment, Status};
 use crate::error::Error;
 
 const PERIOD: Duration = Duration::from_secs(5);
-/// The period while the server does not answer, as happens if the user lacks the right. The server logs each such
-/// request.
+/// How often to look for losses while the server does not answer, as happens if the user lacks the permission. This is
+/// rare because the server logs each denied request.
 const PERIOD_UNANSWERED: Duration = Duration::from_mins(5);
-/// How long an unreadable message is kept away from the others. Each delivery of it cuts off those behind it.
+/// How long a message with unparsable headers is postponed. Each delivery of it drops the connection, with the messages
+/// behind it.
 const QUARANTINE: Duration = Duration::from_hours(1);
-/// After this many lost connections at the same message, that message is taken for their cause.
+/// After this many lost connections at the same message, the health names that message as the likely cause.
 const SUSPICIOUS: u32 = 3;
 
+/// The remedy for a server that does not redeliver pending messages.
 const UNSTICK: &str = "use NATS 2.10.25 or later, or create the durable consumer again";
 
-/// What a consumer's sessions pass on to the next one.
+/// The state that a consumer keeps across its sessions.
 #[derive(Default)]
 pub(super) struct History {
     /// When the stream was created, and its last sequence.
@@ -40,17 +42,21 @@ pub(super) struct History {
     reported: u64,
     /// The sequence of the last message that has arrived.
     received: Option<u64>,
+    /// The messages that the client cannot parse, by stream sequence, and what is wrong with each.
     unreadable: BTreeMap<u64, String>,
-    /// The acknowledgement floor, and how many connections were lost at it without a known cause.
-    drops: (u64, u32),
+    /// How many connections were lost without a known cause while the acknowledgement floor was at `drop_floor`.
+    drops: u32,
+    drop_floor: u64,
     pub(super) ledger: Ledger,
     /// A message that the server should have delivered again.
     withheld: Option<u64>,
-    /// Since when takeovers have waited for pending messages.
+    /// Since when an ordered consumer has been waiting to collect all pending messages (see `takeover.rs`).
     incomplete: Option<Instant>,
+    /// The reason that the health currently shows, and the guard that keeps it there.
     impairment: Option<(String, Impairment)>,
 }
 
+/// One session's client, and the checks that run in the background beside its deliveries.
 pub(super) struct Watch {
     pub(super) topology: Topology,
     pub(super) client: Client,
@@ -64,27 +70,35 @@ pub(super) struct Watch {
 }
 
 impl Watch {
+    /// Runs the checks every few seconds, and right after a lost connection. `is_answered` says whether the server
+    /// answered the first check for losses.
     pub(super) async fn run(&self, mut is_answered: bool) {
-        // An earlier session or process may have met an unreadable message.
-        let (mut searches, mut is_dropped, mut looked) = (true, false, Instant::now());
+        // Search on the first pass too, because an earlier session or process may have met an unreadable message.
+        let mut searches = true;
+        let mut is_dropped = false;
+        let mut last_loss_check = Instant::now();
         loop {
             if searches || self.history().impairment.is_some() {
                 self.look_for_unreadable(searches, is_dropped).await.ok();
             }
             self.look_for_withheld().await.ok();
+
             is_dropped = timeout(PERIOD, self.dropped.notified()).await.is_ok();
             searches = is_dropped;
-            if is_answered || looked.elapsed() >= PERIOD_UNANSWERED {
-                (is_answered, looked) = (self.look_for_losses().await.is_ok(), Instant::now());
+            if is_answered || last_loss_check.elapsed() >= PERIOD_UNANSWERED {
+                is_answered = self.look_for_losses().await.is_ok();
+                last_loss_check = Instant::now();
             }
         }
     }
 
+    /// Reports messages that were removed unread, and a stream that was recreated. Returns the stream's info, or `None`
+    /// if it does not exist.
     pub(super) async fn look_for_losses(&self) -> Result<Option<stream::Info>, Error> {
         let Some(stream) = self.topology.stream(&self.context).await? else {
             return Ok(None);
         };
-        self.recognise(&stream);
+        self.detect_new_stream(&stream);
         let durable = self.topology.durable(&self.context).await?;
         if let Some(gap) = Gap::ahead(&stream, &durable) {
             self.report(&gap);
@@ -92,6 +106,7 @@ impl Watch {
         Ok(Some(stream))
     }
 
+    /// Reports the gap as a loss, unless it was already reported.
     pub(super) fn report(&self, gap: &Gap) {
         let mut history = self.history();
         if gap.last > history.reported {
@@ -109,12 +124,12 @@ impl Watch {
     /// Notes whether a takeover still waits for pending messages.
     pub(super) fn note_takeover(&self, is_waiting: bool) {
         let since = self.history().incomplete.unwrap_or_else(Instant::now);
-        self.history().incomplete = is_waiting.then_some(since);
-        self.tell_health();
+        self.history().incomplete = if is_waiting { Some(since) } else { None };
+        self.update_health();
     }
 
-    /// Has the messages of a failed session delivered again at once. Each such return counts towards `MaxDeliver`, so
-    /// with that limit, a connection that keeps failing would soon have the server give them up.
+    /// Nacks the messages that a failed session held, so that the server redelivers them at once. This is skipped under
+    /// `MaxDeliver`: each redelivery counts, so a connection that keeps failing would soon exhaust the limit.
     pub(super) async fn take_back(&self, durable: &Durable, is_ordered: bool) -> Result<(), Error> {
         let mut sequences = Vec::new();
         if max_deliver(&durable.info.config).is_none() {
@@ -129,10 +144,11 @@ impl Watch {
         !self.history().unreadable.is_empty()
     }
 
-    /// Reports a stream that has been replaced since the last check. A restart may change its time of creation a
-    /// little.
-    fn recognise(&self, stream: &stream::Info) {
-        let (created, last) = (SystemTime::from(stream.created), stream.state.last_sequence);
+    /// Reports a loss if the stream was recreated or truncated since the last check. Creation times within a second
+    /// count as equal, because a server's restart may shift them a little.
+    fn detect_new_stream(&self, stream: &stream::Info) {
+        let created = SystemTime::from(stream.created);
+        let last = stream.state.last_sequence;
         let mut history = self.history();
         let is_new = |(before, had): (SystemTime, u64)| {
             last < had || created.duration_since(before).is_ok_and(|later| later.as_secs() > 0)
@@ -148,42 +164,56 @@ impl Watch {
         history.stream = Some((created, last));
     }
 
+    /// Updates the list of messages that the client cannot parse, and the health. New ones are looked for only if
+    /// `searches` is set. `is_dropped` says that the connection was just lost.
     async fn look_for_unreadable(&self, searches: bool, is_dropped: bool) -> Result<(), Error> {
         let durable = self.topology.durable(&self.context).await?;
-        let (floor, is_pending) = (durable.info.ack_floor.stream_sequence, durable.info.num_ack_pending > 0);
+        let floor = durable.info.ack_floor.stream_sequence;
+        let is_pending = durable.info.num_ack_pending > 0;
         {
             let mut history = self.history();
             history.unreadable.retain(|sequence, _| is_pending && *sequence > floor);
-            if history.drops.0 != floor || !is_pending {
-                history.drops = (floor, 0);
+            if history.drop_floor != floor || !is_pending {
+                history.drop_floor = floor;
+                history.drops = 0;
             }
         }
+
         let found = if searches && is_pending {
             self.search(&durable).await
         } else {
             Ok(())
         };
         if found.is_err() && is_dropped {
-            self.history().drops.1 += 1;
+            self.history().drops += 1;
         }
-        self.tell_health();
+        self.update_health();
         self.forget_deleted(&durable).await
     }
 
-    /// The message that cut the connection follows the last one that arrived, and in the end is the oldest pending one.
+    /// Looks for unreadable messages, and postpones all known ones. It searches after the last message that arrived,
+    /// where the culprit of a lost connection should be. It also searches after the acknowledgement floor, since the
+    /// culprit ends up as the oldest pending message.
     async fn search(&self, durable: &Durable) -> Result<(), Error> {
         let floor = durable.info.ack_floor.stream_sequence;
         let starts_at_first = durable.info.config.deliver_policy == DeliverPolicy::All;
         let received = self.history().received.filter(|received| *received > floor);
-        let oldest = (floor > 0 || starts_at_first).then_some(floor);
+        let oldest = if floor > 0 || starts_at_first {
+            Some(floor)
+        } else {
+            None
+        };
         for start in received.into_iter().chain(oldest) {
             let found = unreadable::after(start, &self.topology, &self.context, durable).await?;
             self.history().unreadable.extend(found);
         }
+
         let known: Vec<_> = self.history().unreadable.keys().copied().collect();
         self.answer(&known, durable, AckKind::Nak(Some(QUARANTINE))).await
     }
 
+    /// Makes the consumer unhealthy if the server does not redeliver a message that is due. If that message was
+    /// deleted, it is terminated instead.
     async fn look_for_withheld(&self) -> Result<(), Error> {
         let mut withheld = None;
         if self.history().ledger.expects_any() {
@@ -197,10 +227,11 @@ impl Watch {
             }
         }
         self.history().withheld = withheld;
-        self.tell_health();
+        self.update_health();
         Ok(())
     }
 
+    /// Terminates and forgets the oldest unreadable messages, as far as an operator has deleted them from the stream.
     async fn forget_deleted(&self, durable: &Durable) -> Result<(), Error> {
         loop {
             let oldest = self.history().unreadable.keys().next().copied();
@@ -208,33 +239,35 @@ impl Watch {
                 Some(sequence) if unreadable::is_deleted(sequence, &self.topology, &self.context).await? => {
                     self.end_deleted(sequence, durable).await?;
                     self.history().unreadable.remove(&sequence);
-                    self.tell_health();
+                    self.update_health();
                 }
                 _ => return Ok(()),
             }
         }
     }
 
-    /// NATS 2.9 counts a deleted message as pending until it is acknowledged.
+    /// Sends `Term` for a deleted message, because NATS 2.9 counts it as pending until it is acknowledged.
     async fn end_deleted(&self, sequence: u64, durable: &Durable) -> Result<(), Error> {
-        // In a stream that was created again, this sequence may yet be given to another message.
+        // Skip a sequence that was not delivered yet: in a recreated stream, it may later belong to another message.
         if sequence <= durable.info.delivered.stream_sequence {
             self.answer(&[sequence], durable, AckKind::Term).await?;
         }
         Ok(())
     }
 
-    /// Answers deliveries that this session has not got. The server finds them by their sequences in the stream, and
-    /// ignores those that are not pending.
+    /// Sends `kind` for messages that this session did not receive, by constructing their reply subjects. The server
+    /// finds them by their stream sequences, and ignores those that are not pending.
     async fn answer(&self, sequences: &[u64], durable: &Durable, kind: AckKind) -> Result<(), Error> {
-        let (stream, name) = (&self.topology.stream, &self.topology.durable);
+        let stream = &self.topology.stream;
+        let name = &self.topology.durable;
         let delivery = durable.info.delivered.consumer_sequence;
         let subject = |sequence| format!("$JS.ACK.{stream}.{name}.1.{sequence}.{delivery}.0.0").into();
-        self.tell(sequences.iter().map(|it| (subject(it), kind)).collect())
+        self.tell(sequences.iter().map(|sequence| (subject(sequence), kind)).collect())
             .await
     }
 
-    /// Sends each answer to its subject. The server keeps their order, so its reply to the last one confirms them all.
+    /// Publishes each acknowledgement to its reply subject, and waits only for the reply to the last one. The server
+    /// keeps their order, so that reply confirms them all.
     pub(super) async fn tell(&self, mut answers: Vec<(Subject, AckKind)>) -> Result<(), Error> {
         const ACTION: &str = "tell NATS about messages";
         let Some((last, kind)) = answers.pop() else {
@@ -248,14 +281,17 @@ impl Watch {
         answer.map(drop).map_err(Error::cannot(ACTION))
     }
 
-    fn tell_health(&self) {
-        let (mut history, stream) = (self.history(), &self.topology.stream);
+    /// Shows the most important current problem in the consumer's health, or clears the one that is shown.
+    fn update_health(&self) {
+        let mut history = self.history();
+        let stream = &self.topology.stream;
+        let floor = history.drop_floor;
         let reason = match (history.unreadable.first_key_value(), history.drops) {
             (Some((sequence, fault)), _) => Some(format!(
                 "the client cannot parse message {sequence} of the stream `{stream}`, since {fault}; publish it again \
                  with valid headers, and delete it with `nats stream rmm {stream} {sequence}`"
             )),
-            (None, (floor, SUSPICIOUS..)) => Some(format!(
+            (None, SUSPICIOUS..) => Some(format!(
                 "the connection keeps dropping, perhaps because of malformed headers in the first message after \
                  sequence {floor}; allow `$JS.API.STREAM.MSG.GET.{stream}` so that the message can be identified"
             )),

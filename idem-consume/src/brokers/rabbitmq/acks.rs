@@ -1,5 +1,5 @@
-//! How a delivery is settled. Nothing is ever rejected, so it does not matter which of `reject` and `nack` a version of
-//! the broker counts.
+//! Settles RabbitMQ deliveries. The loop never sends `reject` or `nack`, so it does not matter which of them a version
+//! of the broker counts towards the delivery limit.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -11,8 +11,8 @@ use lapin::options::BasicAckOptions;
 use lapin::types::{AMQPValue, ShortString};
 use lapin::{Acker, BasicProperties};
 
+use super::buffer::Metadata;
 use super::headers::{self, ATTEMPT, FIRST_SEEN, ROUTING_KEY};
-use super::inbox::Envelope;
 use super::publisher::Publisher;
 use super::topology::text;
 use crate::brokers::{Incoming, Letter, Origin, SessionOptions, Settle};
@@ -21,7 +21,7 @@ use crate::error::Error;
 /// The longest delay. The broker closes a channel that asks for much more.
 const LONGEST_WAIT: Duration = Duration::from_hours(30 * 24);
 
-/// A delivery that the loop does not have yet.
+/// A delivery from the broker, before it is converted for the loop.
 pub(super) struct RawDelivery {
     payload: Vec<u8>,
     is_redelivered: bool,
@@ -29,10 +29,16 @@ pub(super) struct RawDelivery {
 }
 
 impl RawDelivery {
-    pub(super) fn new(delivery: Delivery, envelope: Envelope, publisher: Arc<Publisher>) -> Self {
-        let (properties, route) = (&envelope.properties, &envelope.route);
-        // The loop's own copies come through the default exchange. On other messages, a producer has set the header.
-        let key = headers::get(properties, ROUTING_KEY).filter(|_| route.is_from_default_exchange);
+    pub(super) fn new(delivery: Delivery, metadata: Metadata, publisher: Arc<Publisher>) -> Self {
+        let properties = &metadata.properties;
+        let route = &metadata.route;
+        // Trust the routing-key header only on messages that we republished, which come through the default exchange.
+        // On any other message, a producer set that header.
+        let key = if route.is_from_default_exchange {
+            headers::get(properties, ROUTING_KEY)
+        } else {
+            None
+        };
         Self {
             payload: delivery.data,
             is_redelivered: delivery.redelivered,
@@ -40,30 +46,36 @@ impl RawDelivery {
                 acker: delivery.acker,
                 key: key.unwrap_or_else(|| route.key.clone()),
                 sent: headers::sent(properties),
-                envelope,
+                metadata,
                 publisher,
             }),
         }
     }
 
-    /// How often a quorum queue has taken the message back.
+    /// Returns how often a quorum queue has redelivered the message.
     pub(super) fn returns(&self) -> u32 {
-        let count = headers::number(&self.handle.envelope.properties, "x-delivery-count");
-        count.filter(|_| self.is_redelivered).unwrap_or(0)
+        if !self.is_redelivered {
+            return 0;
+        }
+        headers::number(&self.handle.metadata.properties, "x-delivery-count").unwrap_or(0)
     }
 
-    /// Replaces the message by a copy at the end of its queue, for which the broker counts from zero.
+    /// Republishes the message at the end of its queue, and acknowledges the original. That resets the broker's
+    /// delivery count.
     pub(super) async fn renew(&self) -> Result<(), Error> {
-        let (handle, queue) = (&self.handle, self.handle.publisher.topology.queue("")?);
-        let attempt = headers::number(&handle.envelope.properties, ATTEMPT).unwrap_or(1);
+        let handle = &self.handle;
+        let queue = self.handle.publisher.topology.queue("")?;
+        let attempt = headers::number(&handle.metadata.properties, ATTEMPT).unwrap_or(1);
         handle.replace(queue, &self.payload, handle.retry(attempt)).await
     }
 
     pub(super) fn incoming(self, options: &SessionOptions) -> Incoming {
-        let (properties, key) = (&self.handle.envelope.properties, &self.handle.key);
+        let properties = &self.handle.metadata.properties;
+        let key = &self.handle.key;
         // The attempt is not taken from `x-delivery-count`, which also counts restarts, and the crashes of other
         // messages.
         let attempt = headers::number(properties, ATTEMPT);
+
         let mut headers = headers::flatten(properties);
         headers.retain(|(name, _)| name != ROUTING_KEY);
         headers.push((ROUTING_KEY.to_owned(), key.clone()));
@@ -87,19 +99,22 @@ impl RawDelivery {
 /// Settles one delivery by its tag, which only means something on its own channel.
 struct AckHandle {
     acker: Acker,
-    envelope: Envelope,
+    metadata: Metadata,
+    /// The routing key with which the message was first published.
     key: Vec<u8>,
     sent: SystemTime,
     publisher: Arc<Publisher>,
 }
 
 impl AckHandle {
+    /// Returns the properties for republishing this message, with its original routing key and the headers in `more`.
     fn copy(&self, mut more: Vec<(&str, AMQPValue)>) -> BasicProperties {
         more.push((ROUTING_KEY, AMQPValue::LongString(self.key.clone().into())));
-        headers::copy(&self.envelope.properties, more)
+        headers::copy(&self.metadata.properties, more)
     }
 
-    /// The properties of a copy that comes back as this attempt.
+    /// Returns the properties for a retry: a copy that carries its attempt number, and the time when the message was
+    /// first seen.
     fn retry(&self, attempt: u32) -> BasicProperties {
         let first_seen = self.sent.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let first_seen = i64::try_from(first_seen).unwrap_or(i64::MAX);
@@ -109,9 +124,9 @@ impl AckHandle {
         ])
     }
 
-    /// Acknowledges the message once the broker has confirmed its copy.
+    /// Publishes a copy to `queue`, and acknowledges the original once the broker has confirmed the copy.
     async fn replace(&self, queue: ShortString, payload: &[u8], copy: BasicProperties) -> Result<(), Error> {
-        // Without its channel, the message is back in the queue, and a copy would be a second one.
+        // If the channel is closed, the broker has already requeued the message, and a copy would duplicate it.
         if self.acker.usable() {
             self.publisher.publish(queue, payload, copy).await?;
             self.acknowledge().await;
@@ -139,23 +154,30 @@ impl Settle for AckHandle {
         })
     }
 
-    /// The letter is published rather than rejected, because a queue without a dead-letter exchange drops what is
-    /// rejected.
+    /// Publishes the letter to `NAME.dead`. Rejecting the message would be unsafe, because a queue without a
+    /// dead-letter exchange drops rejected messages.
     fn forward<'a>(&'a self, letter: Letter<'a>) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let (publisher, topology) = (&self.publisher, &self.publisher.topology);
+            let publisher = &self.publisher;
+            let topology = &self.publisher.topology;
             if letter.is_stored && !topology.copies_letters {
                 return Ok(());
             }
+
             let mut copy = self.copy(vec![(Letter::REASON, text(letter.reason))]);
             if publisher.check_size(&copy).is_err() {
-                copy = headers::copy(&self.envelope.properties, Vec::new());
+                // Our extra headers do not fit into a frame, so try without them.
+                copy = headers::copy(&self.metadata.properties, Vec::new());
             }
-            // A copy that will never fit must not hold its message.
-            if let (Err(error), true) = (publisher.check_size(&copy), letter.is_stored) {
+            // If the copy is still too large but the table has the letter, report that and go on. Retrying would hold
+            // the message forever.
+            if let Err(error) = publisher.check_size(&copy)
+                && letter.is_stored
+            {
                 publisher.status.report(&error);
                 return Ok(());
             }
+
             let payload = letter.received.payload();
             publisher.publish(topology.dead()?, payload, copy).await
         })

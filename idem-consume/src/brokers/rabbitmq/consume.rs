@@ -15,7 +15,7 @@ use lapin::{Channel, Consumer};
 use tokio::time::timeout;
 
 use super::acks::RawDelivery;
-use super::inbox::Inbox;
+use super::buffer::ReceiveBuffer;
 use super::publisher::Publisher;
 use super::topology::{BROKERS_LIMIT, Topology, channel, find, is_missing, limit};
 use crate::brokers::{Incoming, Session, SessionOptions};
@@ -30,14 +30,15 @@ const LONGEST_FULL: Duration = Duration::from_secs(5);
 /// How long closing waits for messages that are being published again.
 const LAST_RENEWALS: Duration = Duration::from_secs(3);
 
-/// What a consumer's sessions pass on to the next.
+/// The state that a consumer keeps across its sessions.
 #[derive(Default)]
 pub(super) struct History {
     has_seen_queue: AtomicBool,
     /// Whether the broker has cancelled the last subscription, as it does when the queue is deleted.
     was_cancelled: AtomicBool,
     has_received: AtomicBool,
-    /// Set while nothing shows that messages still reach a queue that was created again.
+    /// Keeps the consumer unhealthy after its queue was recreated without bindings, until a message reaches the new
+    /// queue.
     unbound: Mutex<Option<Impairment>>,
 }
 
@@ -47,32 +48,41 @@ impl History {
     }
 }
 
+/// Connects, prepares the queues, and subscribes. `wanted` is the prefetch to use while messages are small.
 pub(super) async fn open(
     topology: Arc<Topology>,
     history: Arc<History>,
     wanted: u16,
     options: SessionOptions,
 ) -> Result<Box<dyn Session>, Error> {
-    let inbox = Inbox::new(options.budget.limit());
-    let filtering = Arc::clone(&inbox);
+    let buffer = ReceiveBuffer::new(options.budget.limit());
+    let filtering = Arc::clone(&buffer);
     let connection = topology
         .servers
         .connect(move |socket| filtering.filter(socket), |_: &str| ());
     let connection = connection.await.map_err(Error::cannot("connect to RabbitMQ"))?;
     prepare(&topology, &history, &connection, &options).await?;
+
     // With an order, the prefetch never changes. A quorum queue puts returned messages behind those that were returned
     // earlier, so a smaller prefetch and another lost connection would invert them.
     let adapts = !options.is_ordered && history.has_received.load(Relaxed);
-    let prefetch = if adapts { wanted.min(fitting(&options)) } else { wanted };
+    let prefetch = if adapts {
+        wanted.min(fitting_prefetch(&options))
+    } else {
+        wanted
+    };
     let channel = channel(&connection).await?;
     topology.bind(&channel).await?;
     limit(&channel, prefetch).await?;
-    // Deliveries could fill the inbox ahead of any later reply, so all other requests come before the subscription.
+    // Make all other requests before subscribing. Afterwards, deliveries could fill the buffer, and a reply would be
+    // stuck behind them.
     if !topology.declares && find(&channel, topology.queue("")?).await?.consumer_count() == 0 {
-        // A stream never reports consumers.
+        // The queue may be a stream, since a stream always reports zero consumers.
         topology.refuse_stream(&connection).await?;
     }
-    let (queue, flags) = (topology.queue("")?, BasicConsumeOptions::default());
+
+    let queue = topology.queue("")?;
+    let flags = BasicConsumeOptions::default();
     let deliveries = channel
         .basic_consume(queue, "".into(), flags, FieldTable::default())
         .await;
@@ -82,7 +92,7 @@ pub(super) async fn open(
         deliveries: deliveries.map_err(Error::cannot("subscribe to the queue"))?,
         channel,
         connection,
-        inbox,
+        buffer,
         publisher: Arc::new(publisher),
         renewals: FuturesUnordered::new(),
         topology,
@@ -102,14 +112,17 @@ async fn prepare(
     connection: &Connection,
     options: &SessionOptions,
 ) -> Result<(), Error> {
-    let (name, channel) = (&topology.name, channel(connection).await?);
+    let name = &topology.name;
+    let channel = channel(connection).await?;
     if topology.declares {
-        // Declare this queue first: a deletion between the main queue's lookup and its declaration goes unnoticed.
+        // Declare `NAME.dead` first, to keep the main queue's lookup close to its declaration. A deletion between those
+        // two would go unnoticed.
         topology.declare_dead(connection).await?;
     }
     let found = find(&channel, topology.queue("")?).await;
-    // The broker cancels a queue's consumers before it has finished deleting the queue, and another process may have
-    // declared it again since. In both cases, the queue is found.
+
+    // Treat a cancelled subscription as a deletion even if the queue is found. The broker cancels consumers before it
+    // finishes deleting the queue, and another process may have declared it again since.
     let was_cancelled = history.was_cancelled.swap(false, Relaxed) && topology.declares;
     if (was_cancelled || is_missing(&found)) && history.has_seen_queue.swap(false, Relaxed) {
         options.status.report_loss(format!(
@@ -123,6 +136,7 @@ async fn prepare(
             ))));
         }
     }
+
     if !(topology.declares && is_missing(&found)) {
         found?;
     }
@@ -137,8 +151,9 @@ async fn prepare(
     Ok(())
 }
 
-/// The prefetch that fits into the budget, with a margin for what the protocol adds to each message.
-fn fitting(options: &SessionOptions) -> u16 {
+/// Returns the prefetch at which messages of the recent size fit into the byte budget, with a margin for the protocol's
+/// overhead.
+fn fitting_prefetch(options: &SessionOptions) -> u16 {
     let bytes = options.budget.limit();
     u16::try_from(options.budget.messages_in(bytes - bytes / 16)).unwrap_or(u16::MAX)
 }
@@ -147,9 +162,10 @@ struct Subscription {
     deliveries: Consumer,
     channel: Channel,
     connection: Connection,
-    inbox: Arc<Inbox>,
+    buffer: Arc<ReceiveBuffer>,
     publisher: Arc<Publisher>,
-    /// Messages that are being published again. Each comes back, with the error, if that fails.
+    /// The messages that are being republished to reset their delivery count. If that fails, the future returns the
+    /// message and the error, and the message is delivered after all.
     renewals: FuturesUnordered<BoxFuture<'static, Option<(RawDelivery, Error)>>>,
     topology: Arc<Topology>,
     history: Arc<History>,
@@ -158,6 +174,7 @@ struct Subscription {
     /// The prefetch for small messages.
     wanted: u16,
     has_received: bool,
+    /// Whether this session already reported that its prefetch exceeds `max_bytes`.
     has_warned: bool,
 }
 
@@ -165,8 +182,9 @@ impl Session for Subscription {
     fn next(&mut self) -> BoxFuture<'_, Result<Incoming, Error>> {
         Box::pin(async {
             loop {
-                // RabbitMQ fixes the prefetch for a subscription, so only a new session can change it.
-                if self.prefetch < self.wanted && fitting(&self.options) / 4 >= self.prefetch {
+                // If messages have become much smaller, end the session to raise the prefetch. RabbitMQ cannot change
+                // it for a running subscription.
+                if self.prefetch < self.wanted && fitting_prefetch(&self.options) / 4 >= self.prefetch {
                     return Err(Error::cannot("change the prefetch")(Resubscribe));
                 }
                 tokio::select! {
@@ -178,24 +196,28 @@ impl Session for Subscription {
                     delivery = self.deliveries.next() => if let Some(raw) = self.arrive(delivery)? {
                         return Ok(raw.incoming(&self.options));
                     },
-                    () = self.inbox.full_for(LONGEST_FULL), if !self.has_warned => self.overflow()?,
+                    () = self.buffer.full_for(LONGEST_FULL), if !self.has_warned => self.overflow()?,
                 }
             }
         })
     }
 
     fn backlog(&self) -> BoxFuture<'static, Result<u64, Error>> {
-        let (topology, history) = (Arc::clone(&self.topology), Arc::clone(&self.history));
-        // The broker does not tell a consumer that it is a standby, and a queue that others declared may have standbys.
+        let topology = Arc::clone(&self.topology);
+        let history = Arc::clone(&self.history);
+        // Report no backlog if this consumer may be a standby behind a single active consumer. The broker does not say
+        // so, and any queue that we did not declare may have that setting.
         let may_stand_by = (topology.is_single || !topology.declares) && !self.has_received;
-        let (channel, is_full) = (self.channel.clone(), self.inbox.is_full());
+        let channel = self.channel.clone();
+        let is_full = self.buffer.is_full();
         Box::pin(async move {
-            // A delivery waits in the socket, and an answer would wait behind it.
+            // Reading has stopped at a delivery, so there is a backlog. Do not ask, since the reply would be stuck
+            // behind that delivery.
             if is_full {
                 return Ok(1);
             }
             let ready = find(&channel, topology.queue("")?).await?.message_count();
-            // An exchange that is deleted takes its bindings along, and the broker tells nobody.
+            // Restore the bindings, because deleting an exchange removes them without any notification.
             topology.bind(&channel).await?;
             if ready > 0 {
                 history.set_unbound(None);
@@ -206,7 +228,7 @@ impl Session for Subscription {
 
     fn close(mut self: Box<Self>) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(async move {
-            self.inbox.close();
+            self.buffer.close();
             timeout(LAST_RENEWALS, self.renewals.by_ref().count()).await.ok();
             // The broker confirms the closing of the channel only after the acknowledgements before it.
             let closed = self.channel.close(200, "stopped".into()).await;
@@ -217,25 +239,30 @@ impl Session for Subscription {
 }
 
 impl Subscription {
-    /// Returns `None` if the message is published again instead, to reset the broker's count of its deliveries.
+    /// Handles the next item of lapin's stream of deliveries. Returns `None` if the message is republished instead, to
+    /// reset the broker's count of its deliveries.
     fn arrive(&mut self, delivery: Option<lapin::Result<Delivery>>) -> Result<Option<RawDelivery>, Error> {
         let Some(delivery) = delivery else {
-            // The deliveries also end with their channel.
+            // The stream ends when the broker cancels the subscription, but also when the channel closes. Record only
+            // the first case.
             self.history
                 .was_cancelled
                 .store(self.channel.status().connected(), Relaxed);
             return Err(Error::cannot(RECEIVE)("the broker has ended the subscription"));
         };
+
         let delivery = delivery.map_err(Error::cannot(RECEIVE))?;
-        let envelope = self.inbox.take(delivery.delivery_tag);
-        let envelope = envelope.ok_or_else(|| Error::cannot(RECEIVE)("a delivery has come without its properties"))?;
+        let metadata = self.buffer.take(delivery.delivery_tag);
+        let metadata = metadata.ok_or_else(|| Error::cannot(RECEIVE)("a delivery has come without its properties"))?;
         if !std::mem::replace(&mut self.has_received, true) {
             self.history.has_received.store(true, Relaxed);
             self.history.set_unbound(None);
         }
-        let raw = RawDelivery::new(delivery, envelope, Arc::clone(&self.publisher));
-        // A queue that `declare()` has made keeps what exceeds its limit. Any other may drop it, and may have any
-        // limit. Half of the limit leaves room for sessions that end before they have published the copy.
+        let raw = RawDelivery::new(delivery, metadata, Arc::clone(&self.publisher));
+
+        // Republish a message that has used up half of the delivery limit, because a queue that we did not declare may
+        // drop it at the limit. The other half is for sessions that end before they publish the copy. A queue from
+        // `declare()` dead-letters such messages instead, and under an order the copy would be overtaken.
         let halfway = (self.topology.delivery_limit().min(BROKERS_LIMIT) / 2).max(1);
         if self.topology.declares || self.options.is_ordered || raw.returns() < halfway {
             return Ok(Some(raw));
@@ -245,10 +272,11 @@ impl Subscription {
         Ok(None)
     }
 
-    /// Handles a prefetch that exceeds the budget. The broker counts a delivery for each message that waits in the
-    /// socket whenever the connection ends, although no handler has seen it.
+    /// Handles a prefetch that exceeds the byte budget: resubscribes with a smaller one if possible, and otherwise
+    /// reports it once. Messages that wait in the socket are at risk, because the broker counts a delivery for each
+    /// when the connection ends, although no handler saw it.
     fn overflow(&mut self) -> Result<(), Error> {
-        if !self.options.is_ordered && fitting(&self.options) < self.prefetch {
+        if !self.options.is_ordered && fitting_prefetch(&self.options) < self.prefetch {
             return Err(Error::cannot("change the prefetch")(Resubscribe));
         }
         self.has_warned = true;
@@ -256,7 +284,7 @@ impl Subscription {
             "a prefetch of {} messages exceeds `max_bytes`, so reading has stopped, and the broker may close the \
              connection; lower `prefetch` to {}, or raise `max_bytes`",
             self.prefetch,
-            fitting(&self.options)
+            fitting_prefetch(&self.options)
         )));
         Ok(())
     }

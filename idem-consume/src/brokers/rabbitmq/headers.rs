@@ -1,4 +1,5 @@
-//! What a message keeps when it is published again. To the broker, the copy is a new message.
+//! Reads a message's headers, and builds the properties with which it is republished. To the broker, the copy is a new
+//! message.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -12,7 +13,8 @@ pub(super) const ATTEMPT: &str = "idem-attempt";
 pub(super) const FIRST_SEEN: &str = "idem-first-seen";
 pub(super) const ROUTING_KEY: &str = "idem-routing-key";
 
-/// The headers and the descriptive properties as bytes, numbers in decimal. Tables and arrays are left out.
+/// Returns the descriptive properties and the headers as one list of names and bytes. Numbers are written in decimal,
+/// and tables and arrays are left out.
 pub(super) fn flatten(properties: &BasicProperties) -> Vec<(String, Vec<u8>)> {
     let named = [
         ("content-type", properties.content_type()),
@@ -32,7 +34,7 @@ pub(super) fn flatten(properties: &BasicProperties) -> Vec<(String, Vec<u8>)> {
         .collect()
 }
 
-/// A property's bytes, also if they are not UTF-8.
+/// Returns a property's bytes: its `text`, or else the `idem-raw-…` header that holds a value which is not UTF-8.
 pub(super) fn property(properties: &BasicProperties, name: &str, text: Option<&ShortString>) -> Option<Vec<u8>> {
     let text = text.map(|text| text.as_str().into());
     text.or_else(|| get(properties, &format!("{RAW}{name}")))
@@ -70,7 +72,8 @@ pub(super) fn timestamp(properties: &BasicProperties) -> Option<SystemTime> {
     UNIX_EPOCH.checked_add(Duration::from_secs(properties.timestamp().filter(|time| *time > 0)?))
 }
 
-/// When the message was sent or, if its producer does not say, first seen.
+/// Returns when the message was sent or, if the producer set no timestamp, when it was first seen. The result is never
+/// in the future.
 pub(super) fn sent(properties: &BasicProperties) -> SystemTime {
     let first_seen = number(properties, FIRST_SEEN).map(Duration::from_millis);
     let since_1970 = first_seen.or(properties.timestamp().filter(|time| *time > 0).map(Duration::from_secs));
@@ -80,7 +83,7 @@ pub(super) fn sent(properties: &BasicProperties) -> SystemTime {
         .map_or(now, |time| time.min(now))
 }
 
-/// The properties of a persistent copy, with more headers.
+/// Returns the properties for a persistent copy of a message, with the headers in `more` added.
 ///
 /// The copy leaves out `expiration`, and `user_id`, which the broker would refuse from another user. It also leaves out
 /// the headers that the broker acts on: `CC` and `BCC` would send the copy to other queues, and `x-death` can make it
@@ -88,6 +91,7 @@ pub(super) fn sent(properties: &BasicProperties) -> SystemTime {
 pub(super) fn copy(original: &BasicProperties, more: Vec<(&str, AMQPValue)>) -> BasicProperties {
     type Set = fn(BasicProperties, ShortString) -> BasicProperties;
     const COUNTS: [&str; 4] = ["x-delivery-count", "x-acquired-count", ATTEMPT, FIRST_SEEN];
+
     let mut headers = FieldTable::default();
     for (name, value) in original.headers().iter().flatten() {
         let text = name.as_str();
@@ -99,6 +103,7 @@ pub(super) fn copy(original: &BasicProperties, more: Vec<(&str, AMQPValue)>) -> 
     for (name, value) in more {
         headers.insert(name.into(), value);
     }
+
     let mut copy = BasicProperties::default().with_headers(headers).with_delivery_mode(2);
     let texts: [(_, Set); 7] = [
         (original.message_id(), BasicProperties::with_message_id),
@@ -110,7 +115,9 @@ pub(super) fn copy(original: &BasicProperties, more: Vec<(&str, AMQPValue)>) -> 
         (original.app_id(), BasicProperties::with_app_id),
     ];
     for (value, set) in texts {
-        copy = value.iter().cloned().fold(copy, set);
+        if let Some(value) = value {
+            copy = set(copy, value.clone());
+        }
     }
     if let Some(priority) = *original.priority() {
         copy = copy.with_priority(priority);

@@ -1,5 +1,5 @@
-//! What the doctor can find out. AMQP cannot read a queue's arguments, but the broker refuses a declaration that
-//! differs from them. Only queues that exist are declared here, so nothing changes.
+//! Finds out a queue's settings for the doctor. AMQP cannot read a queue's arguments, but the broker refuses a
+//! declaration that differs from them. Only queues that exist are declared here, so nothing changes.
 
 use std::convert::identity;
 
@@ -24,6 +24,7 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
             Err(error) => unconfirmed(topology, &connection, &error).await?,
         }
     };
+
     let has_dead = find(&channel(&connection).await?, topology.dead()?).await.is_ok();
     if has_dead && matches!(topology.declare_dead(&connection).await, Ok(false)) {
         let what = format!(
@@ -38,11 +39,16 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
     Ok(info)
 }
 
+/// Describes a queue that has the arguments which the user stated.
 fn stated(topology: &Topology) -> RedeliveryInfo {
-    let what = "the queue has no single active consumer, so later messages overtake those of another process, and \
-                those of a lost connection that the broker has not noticed yet";
-    let remedy = "use a queue with `single_active_consumer()`";
-    let overtaking = (!topology.is_single).then(|| Finding::new(Severity::Warning, "order", what, remedy));
+    let mut with_order = Vec::new();
+    if !topology.is_single {
+        let what = "the queue has no single active consumer, so later messages overtake those of another process, and \
+                    those of a lost connection that the broker has not noticed yet";
+        let remedy = "use a queue with `single_active_consumer()`";
+        with_order.push(Finding::new(Severity::Warning, "order", what, remedy));
+    }
+
     RedeliveryInfo {
         redelivery: topology.ttl,
         restarts: true,
@@ -52,11 +58,12 @@ fn stated(topology: &Topology) -> RedeliveryInfo {
         ),
         to_limit_age: Some("give the queue a TTL, and state it with `Queue::ttl`"),
         delivery_limit: Some(topology.delivery_limit()),
-        with_order: overtaking.into_iter().collect(),
+        with_order,
         ..RedeliveryInfo::default()
     }
 }
 
+/// Describes a queue whose arguments are unknown, because the broker refused the stated ones with `error`.
 async fn unconfirmed(topology: &Topology, connection: &Connection, error: &Error) -> Result<RedeliveryInfo, Error> {
     topology.refuse_stream(connection).await?;
     let what = format!("the broker does not confirm the queue's arguments: {}", describe(error));

@@ -5,8 +5,8 @@ use lapin::BasicProperties;
 use lapin::types::parsing::parse_value;
 use lapin::types::{AMQPValue, FieldTable, ShortString};
 
-/// Starts the name of a header that has the bytes of a property that is not UTF-8. As a header, the property survives
-/// when its message is published again.
+/// The prefix of the headers that hold properties which are not UTF-8. As a header, such a property survives when its
+/// message is republished.
 pub(super) const RAW: &str = "idem-raw-";
 
 enum Field {
@@ -33,7 +33,8 @@ const FIELDS: [Field; 13] = [
     Field::Text("app-id", BasicProperties::with_app_id),
 ];
 
-/// Properties that are cut short, which the broker would have refused, are kept whole in one header.
+/// Parses the properties of a content header. If they are truncated, which the broker should have refused, all their
+/// bytes are kept in one header.
 pub(super) fn parse(bytes: &[u8]) -> BasicProperties {
     fields(Cursor(bytes)).unwrap_or_else(|| {
         let mut headers = FieldTable::default();
@@ -44,10 +45,14 @@ pub(super) fn parse(bytes: &[u8]) -> BasicProperties {
 
 fn fields(mut cursor: Cursor<'_>) -> Option<BasicProperties> {
     let flags = u16::from_be_bytes(cursor.array()?);
-    let (mut properties, mut headers) = (BasicProperties::default(), FieldTable::default());
+    let mut properties = BasicProperties::default();
+    let mut headers = FieldTable::default();
     for (field, bit) in FIELDS.iter().zip((0..16).rev()) {
+        let is_present = flags & (1 << bit) != 0;
+        if !is_present {
+            continue;
+        }
         match field {
-            _ if flags & (1 << bit) == 0 => {}
             Field::Text(name, set) => {
                 let bytes = cursor.short()?;
                 match str::from_utf8(bytes) {
@@ -63,11 +68,13 @@ fn fields(mut cursor: Cursor<'_>) -> Option<BasicProperties> {
     Some(properties.with_headers(headers))
 }
 
+/// Parses an AMQP field table into `headers`.
 fn table(mut rest: &[u8], headers: &mut FieldTable) {
     while !rest.is_empty() {
         let mut cursor = Cursor(rest);
         let Some((name, value)) = entry(&mut cursor) else {
-            // A value of an unknown type has an unknown length, so the next entry cannot be found.
+            // Keep the rest as raw bytes. A value of an unknown type has an unknown length, so the next entry cannot be
+            // found.
             return keep_raw(headers, "headers", rest);
         };
         headers.insert(name, value);
@@ -75,7 +82,8 @@ fn table(mut rest: &[u8], headers: &mut FieldTable) {
     }
 }
 
-/// In a name, each byte that is not UTF-8 becomes `?`. A table or array that lapin cannot parse becomes its bytes.
+/// Parses one entry of a field table. In its name, each byte that is not UTF-8 becomes `?`. A nested table or array
+/// that lapin cannot parse is kept as bytes.
 fn entry(cursor: &mut Cursor<'_>) -> Option<(ShortString, AMQPValue)> {
     let mut name = String::new();
     for chunk in cursor.short()?.utf8_chunks() {
@@ -105,13 +113,13 @@ impl<'a> Cursor<'a> {
         self.0.split_off(..N)?.try_into().ok()
     }
 
-    /// Bytes after a length of one byte.
+    /// Reads an AMQP short string: a one-byte length, and then that many bytes.
     pub(super) fn short(&mut self) -> Option<&'a [u8]> {
         let [length] = self.array()?;
         self.0.split_off(..usize::from(length))
     }
 
-    /// Bytes after a length of four bytes.
+    /// Reads an AMQP long string: a four-byte length, and then that many bytes.
     fn long(&mut self) -> Option<&'a [u8]> {
         let length = u32::from_be_bytes(self.array()?);
         self.0.split_off(..length as usize)

@@ -18,8 +18,8 @@ use crate::error::{Error, describe};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The publisher has a connection of its own: a broker that is short of memory stops reading from publishers, and would
-/// not see the acknowledgements that relieve it.
+/// Publishes retries and dead letters, over its own connection. A broker that is short of memory stops reading from
+/// connections that publish, so on a shared one it would miss the acknowledgements that free its memory.
 pub(super) struct Publisher {
     pub(super) topology: Arc<Topology>,
     pub(super) status: Arc<Status>,
@@ -30,9 +30,9 @@ pub(super) struct Publisher {
 #[derive(Default)]
 struct PublisherState {
     connection: Option<Connection>,
-    /// The channel is taken out while a copy is unanswered, and only used again after a confirm. The return of an
-    /// unroutable message does not say which confirmation it belongs to, and after a nack, a channel of RabbitMQ 3 may
-    /// never look for the queue's new leader.
+    /// The idle channel. It is taken out for each publish, and put back only after an ack. A channel with an unanswered
+    /// publish is not reused, because a returned message does not say which confirm it belongs to. Nor is one after a
+    /// nack, because on RabbitMQ 3 it may never look for the queue's new leader.
     channel: Option<Channel>,
     /// When and why a copy last got no answer.
     failure: Option<(Instant, String)>,
@@ -48,7 +48,8 @@ impl Publisher {
         }
     }
 
-    /// Fails unless the properties fit into a frame. A message that has just fitted may not with the headers of a copy.
+    /// Fails unless the properties fit into one frame. A message that barely fitted may no longer fit with the headers
+    /// that a copy adds.
     pub(super) fn check_size(&self, properties: &BasicProperties) -> Result<(), Error> {
         /// The frame's own fields, the class, and the size of the body.
         const OVERHEAD: u64 = 20;
@@ -62,8 +63,8 @@ impl Publisher {
         )))
     }
 
-    /// Publishes one copy at a time. Copies that wait behind one that gets no answer share its failure, and do not each
-    /// wait as long.
+    /// Publishes a message to `queue`, and waits for the broker's confirm. Calls run one at a time. If one gets no
+    /// answer, the calls that were queued behind it fail at once with its error, instead of each waiting for a timeout.
     pub(super) async fn publish(
         &self,
         queue: ShortString,
@@ -71,21 +72,29 @@ impl Publisher {
         properties: BasicProperties,
     ) -> Result<(), Error> {
         self.check_size(&properties)?;
-        let (cannot, asked) = (format!("publish to the queue `{queue}`"), Instant::now());
+        let action = format!("publish to the queue `{queue}`");
+        let asked = Instant::now();
         let mut state = self.state.lock().await;
-        let shared = state.failure.clone().filter(|(time, _)| *time > asked);
+
+        let failure_ahead = state.failure.clone().filter(|(time, _)| *time > asked);
         let alarm = state.connection.as_ref().and_then(Connection::alarm);
-        if let Some(why) = alarm.or(shared.map(|(_, why)| why)) {
-            return Err(Error::cannot(cannot)(why));
+        if let Some(why) = alarm.or(failure_ahead.map(|(_, why)| why)) {
+            return Err(Error::cannot(action)(why));
         }
+
         let sent = timeout(REQUEST_TIMEOUT, self.send(&mut state, queue, payload, properties)).await;
         let why = match sent.map_err(Error::cannot("get an answer")).flatten() {
             Ok(Confirmation::Ack(None)) => return Ok(()),
             Ok(Confirmation::Ack(Some(_))) => "it does not exist".to_owned(),
             Ok(_) => "it is full or has no leader".to_owned(),
-            Err(error) => state.failure.insert((Instant::now(), describe(&error))).1.clone(),
+            Err(error) => {
+                let failed_at = Instant::now();
+                let why = describe(&error);
+                state.failure = Some((failed_at, why.clone()));
+                why
+            }
         };
-        Err(Error::cannot(cannot)(why))
+        Err(Error::cannot(action)(why))
     }
 
     async fn send(
@@ -115,7 +124,9 @@ impl Publisher {
             confirmed = confirmed => confirmed.map_err(Error::cannot("get an answer"))?,
             alarm = connection.lasting_alarm() => return Err(Error::cannot("get an answer")(alarm)),
         };
-        state.channel = confirmation.is_ack().then_some(channel);
+        if confirmation.is_ack() {
+            state.channel = Some(channel);
+        }
         Ok(confirmation)
     }
 

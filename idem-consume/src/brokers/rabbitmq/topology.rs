@@ -27,14 +27,17 @@ pub(super) struct Topology {
     pub(super) name: String,
     pub(super) declares: bool,
     pub(super) copies_letters: bool,
+    /// Whether the queue has `x-single-active-consumer`.
     pub(super) is_single: bool,
     pub(super) ttl: Option<Duration>,
+    /// The `x-delivery-limit` that the user stated, if any.
     pub(super) stated_limit: Option<u32>,
     /// Exchanges, each with a routing key.
     pub(super) bindings: Vec<(String, String)>,
 }
 
 impl Topology {
+    /// Returns the main queue's name with `suffix` appended.
     pub(super) fn queue(&self, suffix: &str) -> Result<ShortString, Error> {
         short(&format!("{}{suffix}", self.name))
     }
@@ -43,6 +46,7 @@ impl Topology {
         self.queue(".dead")
     }
 
+    /// Returns the name of the waiting queue for this delay.
     pub(super) fn wait(&self, delay: Duration) -> Result<ShortString, Error> {
         let fitting = WAITS.iter().find(|(_, longest)| delay <= *longest);
         self.queue(fitting.map_or("", |(suffix, _)| suffix))
@@ -52,8 +56,8 @@ impl Topology {
         self.stated_limit.unwrap_or(10_000)
     }
 
-    /// The waiting queues keep the broker's delivery limit: a message that exceeds it only reaches the main queue
-    /// early.
+    /// Declares the waiting queues, whose expired messages go to the main queue. They keep the broker's default
+    /// delivery limit, since a message that exceeds it merely reaches the main queue early.
     pub(super) async fn declare_waits(&self, connection: &Connection) -> Result<(), Error> {
         for (suffix, _) in WAITS {
             declare(connection, self.queue(suffix)?, leading_to(&self.queue("")?)).await?;
@@ -61,8 +65,9 @@ impl Topology {
         Ok(())
     }
 
-    /// Returns `false` for a queue of an earlier release, which has the broker's default delivery limit. Each look at a
-    /// letter counts towards that limit, and there is no further queue to take the letter.
+    /// Declares `NAME.dead` with a delivery limit that is never reached. Returns `false` if the queue exists from an
+    /// earlier release, with the broker's default limit. That is a risk: each look at a letter counts as a delivery,
+    /// and at the limit the letter is deleted.
     pub(super) async fn declare_dead(&self, connection: &Connection) -> Result<bool, Error> {
         let mut arguments = quorum();
         // The limit is not -1, which means no limit only since RabbitMQ 4.
@@ -75,14 +80,14 @@ impl Topology {
         }
     }
 
-    /// The broker refuses the declaration if the queue exists with other arguments.
+    /// Declares the main queue. The broker refuses if the queue exists with other arguments.
     pub(super) async fn declare_main(&self, connection: &Connection) -> Result<(), Error> {
         let mut arguments = leading_to(&self.dead()?);
         arguments.insert("x-delivery-limit".into(), i64::from(self.delivery_limit()).into());
         declare(connection, self.queue("")?, self.with_stated(arguments)).await
     }
 
-    /// Whether the broker confirms that the queue, which has to exist, is a classic one. Those have no delivery limit.
+    /// Whether the broker confirms that the existing queue is a classic queue, which has no delivery limit.
     pub(super) async fn is_classic(&self, connection: &Connection) -> Result<bool, Error> {
         let mut arguments = FieldTable::default();
         arguments.insert("x-queue-type".into(), text("classic"));
@@ -90,6 +95,7 @@ impl Topology {
         Ok(declared.await.is_ok())
     }
 
+    /// Adds the TTL and the single active consumer to `arguments`, if the user stated them.
     fn with_stated(&self, mut arguments: FieldTable) -> FieldTable {
         if let Some(ttl) = self.ttl {
             let ttl = i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX);
@@ -103,18 +109,20 @@ impl Topology {
 
     pub(super) async fn bind(&self, channel: &Channel) -> Result<(), Error> {
         for (exchange, key) in &self.bindings {
-            let (options, none) = (QueueBindOptions::default(), FieldTable::default());
-            let bound = channel.queue_bind(self.queue("")?, short(exchange)?, short(key)?, options, none);
+            let options = QueueBindOptions::default();
+            let arguments = FieldTable::default();
+            let bound = channel.queue_bind(self.queue("")?, short(exchange)?, short(key)?, options, arguments);
             let action = format!("bind the queue `{}` to the exchange `{exchange}`", self.name);
             bound.await.map_err(Error::cannot(action))?;
         }
         Ok(())
     }
 
-    /// AMQP cannot read a queue's type, but only a stream accepts a subscription with an offset. The broker logs the
-    /// refusal by any other queue as an error.
+    /// Fails if the queue is a stream. AMQP cannot read a queue's type, but only a stream accepts a subscription with
+    /// an offset. For any other queue, the broker logs the refusal as an error.
     pub(super) async fn refuse_stream(&self, connection: &Connection) -> Result<(), Error> {
-        let (channel, mut offset) = (channel(connection).await?, FieldTable::default());
+        let channel = channel(connection).await?;
+        let mut offset = FieldTable::default();
         offset.insert("x-stream-offset".into(), text("next"));
         limit(&channel, 1).await?;
         let subscribed = channel.basic_consume(self.queue("")?, "".into(), BasicConsumeOptions::default(), offset);
@@ -129,7 +137,8 @@ impl Topology {
     }
 }
 
-/// The arguments of a queue whose expired messages go to another. Without the last two, they may be lost on the way.
+/// Returns the arguments of a quorum queue that dead-letters its expired messages to `queue`. Without `at-least-once`
+/// and `reject-publish`, messages could be lost on the way.
 fn leading_to(queue: &ShortString) -> FieldTable {
     let mut arguments = quorum();
     arguments.insert("x-dead-letter-exchange".into(), text(""));
@@ -155,7 +164,8 @@ pub(super) async fn limit(channel: &Channel, prefetch: u16) -> Result<(), Error>
     limited.map_err(Error::cannot("set the prefetch"))
 }
 
-/// The queue's counts. Fails, and closes the channel, unless the queue exists.
+/// Looks up a queue, with its numbers of messages and consumers. If the queue does not exist, this fails, and the
+/// broker closes the channel.
 pub(super) async fn find(channel: &Channel, queue: ShortString) -> Result<Queue, Error> {
     let action = format!("find the queue `{queue}`; create it, or call `declare()`");
     let options = QueueDeclareOptions::default().passive();
@@ -169,6 +179,7 @@ pub(super) fn is_missing(found: &Result<Queue, Error>) -> bool {
         .is_err_and(|error| is_reply(error, &AMQPSoftError::NOTFOUND))
 }
 
+/// Whether the error is the broker's refusal with this code.
 fn is_reply(error: &Error, code: &AMQPSoftError) -> bool {
     let Error::Broker { source, .. } = error else {
         return false;
@@ -181,7 +192,8 @@ fn is_reply(error: &Error, code: &AMQPSoftError) -> bool {
 
 /// Declares a queue on a channel of its own, since a refusal closes the channel.
 async fn declare(connection: &Connection, queue: ShortString, arguments: FieldTable) -> Result<(), Error> {
-    let (action, channel) = (format!("declare the queue `{queue}`"), channel(connection).await?);
+    let action = format!("declare the queue `{queue}`");
+    let channel = channel(connection).await?;
     let declared = channel
         .queue_declare(queue, QueueDeclareOptions::durable(), arguments)
         .await;

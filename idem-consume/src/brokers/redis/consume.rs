@@ -1,4 +1,5 @@
-//! One consumer of the group, under a name of its own. The scripts beside this file check and act in one step.
+//! The Redis session, which is one member of the consumer group with a unique name. It works through the Lua scripts
+//! beside this file, so that each check and its action are atomic.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,7 +17,8 @@ use crate::error::Error;
 
 /// The beginning of every session's name.
 const PREFIX: &str = "idem-consume-";
-/// The member that has the entries which sessions have given back, until they are idle.
+/// The group member that owns the entries which sessions gave back, until they have been idle long enough to be
+/// claimed.
 const RETURNED: &str = "idem-consume-returned";
 /// The field that `Order::Key` looks at.
 const KEY: &str = "key";
@@ -33,7 +35,8 @@ const TAKE: &str = concat!(
 const ACKNOWLEDGE: &str = concat!(include_str!("digest.lua"), include_str!("acknowledge.lua"));
 const BACKLOG: &str = concat!(include_str!("position.lua"), include_str!("backlog.lua"));
 
-/// An entry's id, its fields and their values in turn, the number of this delivery, and its digest.
+/// An entry as `take.lua` returns it: its id, its field names and values alternating, its delivery count, and a digest
+/// of its content.
 type StreamEntry = (String, Vec<Vec<u8>>, u32, String);
 
 pub(super) async fn open(
@@ -49,8 +52,10 @@ pub(super) async fn open(
         group: group.clone(),
         name: format!("{family}{:016x}", random()),
     };
+
     let mut connection = connection(&member.link).await?;
-    // A server that is out of memory refuses XGROUP CREATE, even for a group that exists.
+    // Check for the group before creating it, because a server that is out of memory refuses `XGROUP CREATE` even for a
+    // group that exists.
     let is_new = !group.exists(&mut connection).await?;
     if group.was_seen.swap(!is_new, Relaxed) && is_new {
         options.status.report_loss(format!(
@@ -67,17 +72,25 @@ pub(super) async fn open(
         }
         group.was_seen.store(true, Relaxed);
     }
+
+    // Take back the entries of this consumer's earlier sessions, and remove members that have no entries.
     let mut tidy = member.script(include_str!("tidy.lua"));
     tidy.arg((PREFIX, family, millis(group.idle), member.depth));
     member.send::<()>("run a script on Redis", &tidy).await?;
-    let reader = Reader {
+
+    let reader = StreamReader {
         member: GroupMember {
-            // A blocking read holds up everything else on its connection.
+            // Reads get their own connection, because a blocking read would hold up acknowledgements.
             link: Arc::new(group.connect().await?),
             ..member.clone()
         },
-        // What was trimmed before the group was created is no loss.
-        reported: (is_new && group.declares).then(|| "0-0".to_owned()),
+        // For a new group, mark the start as already reported: entries that were trimmed before the group existed are
+        // no loss.
+        reported: if is_new && group.declares {
+            Some("0-0".to_owned())
+        } else {
+            None
+        },
         pace: LEAST_READ,
     };
     Ok(ack_deadline::open(reader, member, prefetch, options))
@@ -88,26 +101,28 @@ struct GroupMember {
     link: Arc<Link>,
     group: ConsumerGroup,
     name: String,
-    /// How many pending entries the scripts look at to keep the order. Zero without one.
+    /// With an order, how many pending entries the scripts inspect: one more than the prefetch. Zero without an order.
     depth: usize,
 }
 
 struct Receipt {
     id: String,
+    /// A digest of the entry's content. It keeps an old acknowledgement from settling a new entry with the same id in a
+    /// recreated stream.
     digest: String,
 }
 
-struct Reader {
+struct StreamReader {
     member: GroupMember,
-    /// The group's position at the last loss that was reported. If the user may not correct the group's counter, each
-    /// read shows that loss again.
+    /// The group's position at the last reported loss, so that the loss is reported only once. If the user may not
+    /// correct the group's counter, every read shows it again.
     reported: Option<String>,
     /// How many bytes the next read may bring. Nothing renews the claims of entries that are still on their way, so a
     /// read has to take far less time than `claim_after`.
     pace: usize,
 }
 
-impl Source for Reader {
+impl Source for StreamReader {
     type Acker = GroupMember;
 
     async fn fetch(&mut self, room: usize, intake: &Intake<GroupMember>) -> Result<Vec<Incoming>, Error> {
@@ -117,30 +132,38 @@ impl Source for Reader {
         let bytes = intake.options().budget.fetch_bytes().min(self.pace);
         take.arg((millis(member.group.idle), room, member.depth, bytes));
         let asked = Instant::now();
+        // `gone` has the pending ids whose entries were deleted, and `last` is the id after which to wait. `unread`
+        // counts the entries that were removed unread after the id `read_to`.
         let (entries, gone, last, unread, read_to): (Vec<StreamEntry>, Vec<String>, String, u64, String) =
             member.send(ACTION, &take).await?;
-        let (took, allowed) = (asked.elapsed(), member.group.idle.min(REQUEST_TIMEOUT) / 6);
+
+        // Size the next read by the speed of this one.
+        let took = asked.elapsed();
+        let allowed = member.group.idle.min(REQUEST_TIMEOUT) / 6;
         let brought: usize = entries.iter().flat_map(|entry| &entry.1).map(Vec::len).sum();
         if brought > 0 {
             let pace = brought as u128 * allowed.as_micros() / took.as_micros().max(1);
             self.pace = usize::try_from(pace).unwrap_or(usize::MAX).max(LEAST_READ);
-            // Otherwise the next read could claim these entries again, before the heartbeat has renewed them.
+            // After a slow read, renew the claims at once. Otherwise the next read could claim these entries again
+            // before the heartbeat renews them.
             if took > 2 * allowed {
                 let ids = entries.iter().map(|entry| entry.0.as_str()).collect();
                 member.set_idle(ids, &member.name, Duration::ZERO).await?;
             }
         }
+
         let status = &intake.options().status;
         if unread > 0 && self.reported.as_ref() != Some(&read_to) {
             status.report_loss(format!("after {read_to}, {}; {REMEDY}", describe_unread(unread)));
         }
-        self.reported = (unread > 0).then_some(read_to);
+        self.reported = if unread > 0 { Some(read_to) } else { None };
         if !gone.is_empty() {
             let action = format!("deliver the entries {} again", gone.join(", "));
             let why = "they were trimmed or deleted before their acknowledgement, and may be lost; trim less";
             status.report_loss(format!("cannot {action}: {why}"));
             status.report(&Error::cannot(action)(why));
         } else if entries.is_empty() {
+            // Block until an entry is added. The result is ignored, and the next fetch reads the entry.
             let mut wait = cmd("XREAD");
             wait.arg(("COUNT", 1, "BLOCK", BLOCK, "STREAMS", &member.group.key, last));
             member.send::<()>(ACTION, &wait).await?;
@@ -153,21 +176,28 @@ impl Source for Reader {
 }
 
 impl GroupMember {
-    fn incoming(&self, (id, fields, deliveries, digest): StreamEntry, intake: &Intake<Self>) -> Incoming {
+    /// Converts an entry for the loop. One field becomes the payload, and the others become headers.
+    fn incoming(&self, entry: StreamEntry, intake: &Intake<Self>) -> Incoming {
+        let (id, fields, deliveries, digest) = entry;
         let mut fields = fields.into_iter();
         let pairs =
             std::iter::from_fn(|| Some((String::from_utf8_lossy(&fields.next()?).into_owned(), fields.next()?)));
         let mut headers: Vec<_> = pairs.collect();
-        let payload = headers.iter().rposition(|(name, _)| *name == self.group.payload);
+
+        let payload_index = headers.iter().rposition(|(name, _)| *name == self.group.payload);
         let key = headers.iter().rfind(|(name, _)| name == KEY);
         Incoming {
             reservation: intake.options().budget.reserve(&[], &headers),
             key: Some(key.map(|(_, key)| key.clone()).unwrap_or_default()),
-            payload: payload.map(|index| headers.remove(index).1).unwrap_or_default(),
+            payload: payload_index.map(|index| headers.remove(index).1).unwrap_or_default(),
             headers,
             producer_id: None,
             origin: Origin {
-                missing_field: payload.is_none().then(|| self.group.payload.clone()),
+                missing_field: if payload_index.is_none() {
+                    Some(self.group.payload.clone())
+                } else {
+                    None
+                },
                 ..Origin::new(self.group.key.as_str(), Some(added(&id)))
             },
             position: Some(format!("{}/{id}", self.group.key)),
@@ -179,7 +209,8 @@ impl GroupMember {
         }
     }
 
-    /// Every script gets the stream, the group and this session's name.
+    /// Starts an `EVAL` of `source`, with the arguments that every script takes: the stream, the group and this
+    /// member's name.
     fn script(&self, source: &str) -> Cmd {
         let mut script = cmd("EVAL");
         script.arg((source, 1, &self.group.key, &self.group.name, &self.name));
@@ -191,7 +222,8 @@ impl GroupMember {
         answer.map_err(explain).map_err(Error::cannot(action))
     }
 
-    /// Hands this session's entries to this member, as idle for this long. Returns whether it still had them all.
+    /// Transfers this session's entries to the member `owner`, and sets their idle time. Returns `false` if the session
+    /// no longer owned all of them.
     async fn set_idle(&self, ids: Vec<&str>, owner: &str, idle: Duration) -> Result<bool, Error> {
         let mut set = self.script(include_str!("set_idle.lua"));
         set.arg((owner, millis(idle))).arg(&ids);
@@ -218,7 +250,8 @@ impl Acker for GroupMember {
         self.set_idle(ids(receipts), &self.name, Duration::ZERO).await.map(drop)
     }
 
-    /// Redis knows no delays. An entry can only be made to look as if part of its idle time were over.
+    /// Redis cannot delay a redelivery. `nack` imitates that by setting the entry's idle time, which only works for
+    /// delays up to `claim_after`.
     fn can_postpone(&self, _: &Receipt, after: Duration) -> bool {
         after <= self.group.idle
     }
@@ -238,7 +271,8 @@ impl Acker for GroupMember {
         if letter.is_stored && !self.group.copies_letters {
             return Ok(());
         }
-        let (dead, mut add) = (format!("{}.dead", self.group.key), cmd("XADD"));
+        let dead = format!("{}.dead", self.group.key);
+        let mut add = cmd("XADD");
         add.arg((&dead, "*")).arg(letter.received.headers());
         add.arg((&self.group.payload, letter.received.payload()));
         add.arg((Letter::REASON, letter.reason));

@@ -1,4 +1,4 @@
-//! What a stream shows of its trimming, and a server of how it keeps its data.
+//! Finds out, for the doctor, how a stream is trimmed and how durably the server stores it.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -16,7 +16,8 @@ type Fields = HashMap<String, Value>;
 const UNREAD: &str = concat!(include_str!("position.lua"), include_str!("unread.lua"));
 pub(super) const REMEDY: &str = "publish them again; then raise the producers' `MAXLEN`, or trim by age with `MINID`";
 
-/// `MAXLEN` is an argument of the producer's commands, so only its traces can be seen, and only since Redis 7.
+/// Inspects the stream and the server. Trimming has to be inferred from its traces, which exist since Redis 7, because
+/// `MAXLEN` is an argument of the producer's commands and not a setting.
 pub(super) async fn examine(group: &ConsumerGroup, trimmed_after: Option<Duration>) -> Result<RedeliveryInfo, Error> {
     const ACTION: &str = "ask Redis about the stream";
     let mut connection = connection(&group.connect().await?).await?;
@@ -41,11 +42,13 @@ pub(super) async fn examine(group: &ConsumerGroup, trimmed_after: Option<Duratio
     if unread > 0 {
         losses.push(Finding::past_loss(Severity::Error, describe_unread(unread), REMEDY));
     }
-    // Some providers allow no `INFO`.
+    // Ignore a failure, because some hosting providers forbid `INFO`.
     if let Ok(server) = cmd("INFO").query_async(&mut connection).await {
-        losses.extend(of_server(&server));
+        losses.extend(check_server(&server));
     }
-    let seen = oldest.filter(|_| removed > 0);
+
+    // If entries were removed, the oldest one's age shows how long the stream keeps them.
+    let seen = if removed > 0 { oldest } else { None };
     Ok(RedeliveryInfo {
         holds_early_versions: true,
         redelivery: trimmed_after.map(|age| age.max(oldest.unwrap_or_default())),
@@ -66,8 +69,10 @@ pub(super) fn describe_unread(count: u64) -> String {
     format!("at least {count} entries were trimmed or deleted before the group had read them")
 }
 
-fn of_server(server: &InfoDict) -> Vec<Finding> {
-    let (policy, mut losses) = (server.get::<String>("maxmemory_policy").unwrap_or_default(), Vec::new());
+/// Returns a finding for each setting in the server's `INFO` that can lose entries.
+fn check_server(server: &InfoDict) -> Vec<Finding> {
+    let policy = server.get::<String>("maxmemory_policy").unwrap_or_default();
+    let mut losses = Vec::new();
     if policy.starts_with("allkeys") && server.get::<u64>("maxmemory") != Some(0) {
         let what =
             format!("with `maxmemory-policy {policy}`, Redis deletes the whole stream when it is short of memory");
@@ -81,7 +86,7 @@ fn of_server(server: &InfoDict) -> Vec<Finding> {
         let what = "Redis has no append-only file, so a crash loses the entries since its last snapshot";
         losses.push(Finding::loss(Severity::Warning, what, "set `appendonly yes`"));
     }
-    // The server only counts its good replicas if it needs some.
+    // `INFO` has `min_slaves_good_slaves` only if `min-replicas-to-write` is set.
     if server.get::<u64>("connected_slaves") > Some(0) && !server.contains_key(&"min_slaves_good_slaves") {
         let what = "after a failover, the old primary goes on accepting entries until it is demoted, and they are lost";
         let remedy = "run two replicas, and set `min-replicas-to-write 1` on each server";

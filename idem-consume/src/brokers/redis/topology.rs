@@ -19,13 +19,16 @@ pub(super) struct ConsumerGroup {
     pub(super) server: Server,
     pub(super) key: String,
     pub(super) name: String,
+    /// The name of the field that holds an entry's payload.
     pub(super) payload: String,
     pub(super) declares: bool,
     pub(super) copies_letters: bool,
+    /// The `claim_after` setting: how long an entry must be idle before another member claims it.
     pub(super) idle: Duration,
     /// Whether an earlier session has found or created the group.
     pub(super) was_seen: Arc<AtomicBool>,
-    /// What the names of this consumer's sessions have in common, and no other consumer's.
+    /// A random number in the member names of all sessions of this consumer. A new session finds its predecessors'
+    /// entries by it.
     pub(super) family: u64,
 }
 
@@ -35,7 +38,8 @@ impl ConsumerGroup {
         link.map_err(Error::cannot(CONNECT))
     }
 
-    /// A new group starts at `0`, since `$` would skip what was added before.
+    /// Creates the group, and the stream if needed. The group starts at `0`, since `$` would skip the entries that were
+    /// added before.
     pub(super) async fn create(&self, connection: &mut MultiplexedConnection) -> Result<(), Error> {
         let mut create = cmd("XGROUP");
         create.arg(("CREATE", &self.key, &self.name, 0, "MKSTREAM"));
@@ -46,7 +50,8 @@ impl ConsumerGroup {
     }
 
     pub(super) async fn exists(&self, connection: &mut MultiplexedConnection) -> Result<bool, Error> {
-        let (key, name) = (&self.key, &self.name);
+        let key = &self.key;
+        let name = &self.name;
         match cmd("XPENDING").arg((key, name)).exec_async(connection).await {
             Ok(()) => Ok(true),
             Err(error) if error.code() == Some("NOGROUP") => Ok(false),
@@ -56,8 +61,10 @@ impl ConsumerGroup {
         }
     }
 
+    /// Fails unless the group exists.
     pub(super) async fn find(&self, connection: &mut MultiplexedConnection) -> Result<(), Error> {
-        let (key, name) = (&self.key, &self.name);
+        let key = &self.key;
+        let name = &self.name;
         let found = cmd("XPENDING").arg((key, name)).exec_async(connection).await;
         let action = format!("find the group `{name}` of the stream `{key}`; create it, or call `declare()`");
         found.map_err(explain).map_err(Error::cannot(action))
@@ -68,7 +75,8 @@ pub(super) async fn connection(link: &Link) -> Result<MultiplexedConnection, Err
     link.get().await.map_err(Error::cannot(CONNECT))
 }
 
-/// `RandomState` is seeded by the system, so processes that start together get different numbers.
+/// Returns a random number. `RandomState` is seeded by the system, so processes that start together get different
+/// numbers.
 pub(super) fn random() -> u64 {
     RandomState::new().hash_one(std::process::id())
 }

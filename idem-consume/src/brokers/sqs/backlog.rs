@@ -1,27 +1,32 @@
-//! Which of a queue's messages wait for this session. The counts of SQS are approximate, lag by up to a minute, and
-//! include the messages that other consumers are about to get, so they only count where the session's own polls agree.
+//! Estimates how many of a queue's messages wait for this session. The counts of SQS are approximate, lag by up to a
+//! minute, and include messages that other consumers are about to get. So they are used only if the session's own polls
+//! agree.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// For how long a poll that found nothing proves that nothing waits. The next one has ended by then, if there is one.
+/// How long an empty poll overrides the queue's count. If the session is still polling, the next poll ends within this
+/// time.
 const PROOF: Duration = Duration::from_secs(15);
 
+/// What a session knows from its own polls and messages.
 #[derive(Default)]
 pub(super) struct Activity {
+    /// When the last poll ended, if it was empty.
     found_nothing: Mutex<Option<Instant>>,
-    /// Each message in flight has a clone.
+    /// Each message in flight holds a clone, so the reference count gives their number.
     in_flight: Arc<()>,
 }
 
-/// Counts a message until it is dropped.
+/// Counts a message as in flight until this is dropped.
 pub(super) struct InFlight {
     _counted: Arc<()>,
 }
 
 impl Activity {
     pub(super) fn note_poll(&self, is_empty: bool) {
-        *self.found_nothing.lock().unwrap_or_else(PoisonError::into_inner) = is_empty.then(Instant::now);
+        let found_nothing = if is_empty { Some(Instant::now()) } else { None };
+        *self.found_nothing.lock().unwrap_or_else(PoisonError::into_inner) = found_nothing;
     }
 
     pub(super) fn count(&self) -> InFlight {
@@ -38,7 +43,8 @@ impl Activity {
     pub(super) fn backlog(&self, is_fifo: bool, visible: u64, in_flight: u64) -> u64 {
         let own = self.own();
         let is_ours = if is_fifo {
-            // A visible message may be waiting for its group, which is this session's only if no other has any.
+            // A visible message may be blocked by an in-flight message of its group. Count it only if all in-flight
+            // messages are this session's.
             own > 0 && in_flight <= own
         } else {
             let found_nothing = *self.found_nothing.lock().unwrap_or_else(PoisonError::into_inner);
@@ -53,7 +59,7 @@ mod tests {
     use super::Activity;
 
     #[test]
-    fn an_empty_poll_outweighs_the_count() {
+    fn after_an_empty_poll_the_backlog_is_zero_despite_the_queues_count() {
         let activity = Activity::default();
         activity.note_poll(false);
         assert_eq!(activity.backlog(false, 7, 100), 7);
@@ -62,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_is_in_flight_elsewhere_does_not_count() {
+    fn a_fifo_backlog_counts_only_while_all_messages_in_flight_are_this_sessions() {
         let activity = Activity::default();
         assert_eq!([0, 1].map(|in_flight| activity.backlog(true, 7, in_flight)), [0, 0]);
         let _own = activity.count();

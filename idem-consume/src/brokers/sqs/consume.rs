@@ -52,9 +52,11 @@ pub(super) async fn open(
 #[derive(Clone)]
 struct QueueClient {
     url: String,
+    /// The URL of the queue that gets copies of dead letters, if the user asked for them.
     dead: Option<String>,
     topology: Topology,
     activity: Arc<Activity>,
+    /// The redrive policy's `maxReceiveCount`, or `u32::MAX` without a policy.
     receives: u32,
     visibility: Duration,
     status: Arc<Status>,
@@ -62,7 +64,7 @@ struct QueueClient {
 
 struct Receipt {
     handle: Option<String>,
-    /// When the message was requested, which is no later than SQS has started its 12 hours.
+    /// When the message was requested. The 12 hours for which SQS can hide it began no earlier than this.
     asked: Instant,
     receives: u32,
     id: Option<String>,
@@ -85,6 +87,7 @@ impl Source for QueueClient {
             .wait_time_seconds(seconds(self.visibility / 3).min(longest))
             .message_system_attribute_names(System::All)
             .message_attribute_names("All");
+
         let asked = Instant::now();
         let answer = Box::pin(request.send()).await;
         let messages = answer.map_err(Error::cannot("receive from SQS"))?.messages;
@@ -95,6 +98,7 @@ impl Source for QueueClient {
     }
 }
 
+/// Converts a message for the loop, and registers it with the heartbeat.
 fn incoming(
     message: Message,
     url: &str,
@@ -108,6 +112,7 @@ fn incoming(
     let sent = system.get(&System::SentTimestamp).and_then(|time| time.parse().ok());
     let sent = sent.and_then(|millis| UNIX_EPOCH.checked_add(Duration::from_millis(millis)));
     let group = system.remove(&System::MessageGroupId);
+
     let attributes = message.message_attributes.unwrap_or_default();
     let bytes = |value: &MessageAttributeValue| match value.binary_value() {
         Some(bytes) => bytes.as_ref().to_vec(),
@@ -118,7 +123,9 @@ fn incoming(
     let packed: HashMap<String, String> = serde_json::from_slice(&packed).unwrap_or_default();
     let headers = headers.chain(packed.into_iter().map(|(name, value)| (name, value.into())));
     let headers = headers.chain(group.clone().map(|group| (GROUP.to_owned(), group.into())));
-    let (payload, headers): (Vec<u8>, Vec<_>) = (message.body.unwrap_or_default().into(), headers.collect());
+    let headers: Vec<_> = headers.collect();
+    let payload: Vec<u8> = message.body.unwrap_or_default().into();
+
     Incoming {
         reservation: intake.options().budget.reserve(&payload, &headers),
         payload,
@@ -163,6 +170,7 @@ impl Acker for QueueClient {
             entry.set_receipt_handle(receipt.handle.clone()).build()
         });
         let entries: Vec<_> = entries.collect::<Result<_, _>>().map_err(Error::cannot(ACTION))?;
+
         let requests = entries.chunks(BATCH).map(|entries| {
             let request = self.topology.client.delete_message_batch().queue_url(&self.url);
             request.set_entries(Some(entries.to_vec())).send()
@@ -180,7 +188,8 @@ impl Acker for QueueClient {
         self.nack(receipts, self.visibility).await.map(drop)
     }
 
-    /// After its last receive, the redrive policy would take the message, and the table would get no letter.
+    /// Refuses on a message's last receive, because the redrive policy would then move the message, and the table would
+    /// get no dead letter.
     fn can_postpone(&self, receipt: &Receipt, _: Duration) -> bool {
         receipt.receives < self.receives
     }
@@ -188,12 +197,14 @@ impl Acker for QueueClient {
     async fn nack(&self, receipts: &[Arc<Receipt>], after: Duration) -> Result<bool, Error> {
         const ACTION: &str = "change the visibility of messages";
         let entries = receipts.iter().enumerate().filter_map(|(number, receipt)| {
+            // Skip a message that SQS can no longer hide.
             let left = CEILING.checked_sub(receipt.asked.elapsed())?;
             let entry = ChangeMessageVisibilityBatchRequestEntry::builder().id(number.to_string());
             let entry = entry.set_receipt_handle(receipt.handle.clone());
             Some(entry.visibility_timeout(seconds(after.min(left))).build())
         });
         let entries: Vec<_> = entries.collect::<Result<_, _>>().map_err(Error::cannot(ACTION))?;
+
         let requests = entries.chunks(BATCH).map(|entries| {
             let request = self.topology.client.change_message_visibility_batch();
             request.queue_url(&self.url).set_entries(Some(entries.to_vec())).send()
@@ -209,16 +220,24 @@ impl Acker for QueueClient {
         let Some(dead) = &self.dead else {
             return letter.without_route("copy_dead_letters()");
         };
+
+        let deduplication_id = if self.topology.is_fifo() {
+            receipt.id.clone()
+        } else {
+            None
+        };
         let copy = self.topology.client.send_message().queue_url(dead);
         let copy = copy
             .message_body(String::from_utf8_lossy(letter.received.payload()))
             .set_message_attributes(Some(receipt.attributes.clone()))
             .set_message_group_id(receipt.group.clone())
-            .set_message_deduplication_id(receipt.id.clone().filter(|_| self.topology.is_fifo()));
+            .set_message_deduplication_id(deduplication_id);
         let reason = MessageAttributeValue::builder().data_type("String");
         let reason = reason.string_value(letter.reason).build();
         let reason = reason.map_err(Error::cannot(ACTION))?;
-        // With the reason, the copy may have too many attributes, too many bytes, or characters that SQS refuses.
+
+        // Try with the reason first, and then without it. The reason may give the copy too many attributes, too many
+        // bytes, or characters that SQS refuses.
         let explained = copy.clone().message_attributes(Letter::REASON, reason);
         if Box::pin(explained.send()).await.is_err() {
             Box::pin(copy.send()).await.map_err(Error::cannot(ACTION))?;
@@ -243,7 +262,7 @@ async fn complete_all<T, E>(requests: Vec<impl Future<Output = Result<T, E>>>) -
     join_all(requests).await.into_iter().collect()
 }
 
-/// Rounds up, so that no delay is cut short.
+/// Converts to whole seconds, rounding up so that no delay is cut short.
 fn seconds(time: Duration) -> i32 {
     time.as_millis().div_ceil(1000).try_into().unwrap_or(i32::MAX)
 }

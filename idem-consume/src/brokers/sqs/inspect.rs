@@ -6,7 +6,8 @@ use super::topology::{RETENTION, Topology};
 use crate::consumer::doctor::{Finding, RedeliveryInfo};
 use crate::error::Error;
 
-/// A queue that is yet to be declared is judged by the attributes that it will get.
+/// Reads the queue's retention and redrive policy for the doctor. If `declare` has yet to create the queue, this uses
+/// the attributes that it will get.
 pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error> {
     let declared = topology.max_receive_count;
     let (retention, receives) = if topology.declares && topology.look_up(&topology.name, None).await?.is_none() {
@@ -15,7 +16,9 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
         let info = topology.info(&topology.find().await?).await?;
         (info.retention, info.redrive.map(|redrive| redrive.receives))
     };
-    let difference = (topology.declares && receives != Some(declared)).then(|| {
+
+    let mut losses = Vec::new();
+    if topology.declares && receives != Some(declared) {
         let found = receives.map_or_else(|| "no redrive policy".to_owned(), |receives| receives.to_string());
         let what = format!(
             "`declare` asks for a `maxReceiveCount` of {declared}, but the queue `{}` exists and has {found}",
@@ -23,15 +26,16 @@ pub(super) async fn examine(topology: &Topology) -> Result<RedeliveryInfo, Error
         );
         let remedy =
             "change the queue's redrive policy; or state its count with `max_receive_count`, or remove `declare`";
-        Finding::warning("broker", what, remedy)
-    });
+        losses.push(Finding::warning("broker", what, remedy));
+    }
+
     Ok(RedeliveryInfo {
         holds_early_versions: true,
         redelivery: Some(retention),
         expiry: Some(retention),
         because: format!("a `MessageRetentionPeriod` of {}", write(retention)),
         delivery_limit: receives.map(|receives| receives.saturating_sub(1)),
-        losses: difference.into_iter().collect(),
+        losses,
         ..RedeliveryInfo::default()
     })
 }

@@ -25,7 +25,8 @@ pub(super) struct Topology {
     pub(super) declares: bool,
     pub(super) copies_letters: bool,
     pub(super) max_receive_count: u32,
-    /// When the queue was created, as of the last check. A queue that is created again has the same URL.
+    /// The queue's creation time at the last check. Only this reveals a recreated queue, because its URL stays the
+    /// same.
     pub(super) created: Arc<Mutex<Option<String>>>,
 }
 
@@ -48,23 +49,26 @@ impl Topology {
         self.name.ends_with(FIFO)
     }
 
-    /// The queue's URL.
+    /// Returns the queue's URL, or fails if the queue does not exist.
     pub(super) async fn find(&self) -> Result<String, Error> {
         let missing = || Error::cannot(format!("find the queue `{}`", self.name))("create it, or call `declare()`");
         self.look_up(&self.name, None).await?.ok_or_else(missing)
     }
 
-    /// The queue's URL. SQS refuses to create a queue that exists with other attributes, so this looks first.
+    /// Creates the queue and its dead-letter queue if they are missing, and returns the queue's URL. Each is looked up
+    /// first, because SQS refuses to create a queue that exists with other attributes.
     pub(super) async fn declare(&self) -> Result<String, Error> {
         if let Some(url) = self.look_up(&self.name, None).await? {
             return Ok(url);
         }
+
         let stem = self.name.strip_suffix(FIFO).unwrap_or(&self.name);
         let dead = format!("{stem}-dead{}", &self.name[stem.len()..]);
         let dead = match self.look_up(&dead, None).await? {
             Some(url) => url,
             None => self.create(&dead, None).await?,
         };
+
         let arn = self.attributes(&dead).await?.remove(&Attribute::QueueArn);
         let policy = json!({ "deadLetterTargetArn": arn, "maxReceiveCount": self.max_receive_count });
         self.create(&self.name, Some(policy)).await
@@ -103,11 +107,13 @@ impl Topology {
         Ok(info)
     }
 
-    /// The URL of the queue that gets copies of dead letters, if there are any.
+    /// Returns the URL of the redrive policy's dead-letter queue, or `None` if the user did not ask for copies of dead
+    /// letters.
     pub(super) async fn dead(&self, info: &QueueInfo) -> Result<Option<String>, Error> {
         if !self.copies_letters {
             return Ok(None);
         }
+        // An ARN ends with `:ACCOUNT:NAME`.
         let arn = info.redrive.as_ref().map(|redrive| redrive.arn.rsplit(':'));
         let found = match arn.and_then(|mut parts| parts.next().zip(parts.next())) {
             Some((name, account)) => self.look_up(name, Some(account)).await?,
@@ -134,8 +140,13 @@ impl Topology {
 
     async fn create(&self, name: &str, redrive: Option<Value>) -> Result<String, Error> {
         let mut attributes = HashMap::from([(Attribute::MessageRetentionPeriod, RETENTION.as_secs().to_string())]);
-        attributes.extend(self.is_fifo().then(|| (Attribute::FifoQueue, "true".to_owned())));
-        attributes.extend(redrive.map(|policy| (Attribute::RedrivePolicy, policy.to_string())));
+        if self.is_fifo() {
+            attributes.insert(Attribute::FifoQueue, "true".to_owned());
+        }
+        if let Some(policy) = redrive {
+            attributes.insert(Attribute::RedrivePolicy, policy.to_string());
+        }
+
         let request = self.client.create_queue().queue_name(name);
         let created = Box::pin(request.set_attributes(Some(attributes)).send()).await;
         let created = created.map_err(Error::cannot(format!("create the queue `{name}`")))?;
@@ -150,7 +161,7 @@ impl Topology {
     }
 }
 
-/// The count is a number or a string, depending on who has written the policy.
+/// Parses a redrive policy. Its `maxReceiveCount` may be a JSON number or a string, depending on who wrote the policy.
 fn redrive(policy: &str) -> Option<Redrive> {
     let policy: Value = serde_json::from_str(policy).ok()?;
     let receives = policy.get("maxReceiveCount")?.to_string();

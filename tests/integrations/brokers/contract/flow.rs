@@ -8,7 +8,7 @@ use idem_tests::{Proxy, Wire};
 
 use crate::stage::{Sent, World, effects, ids, many, sent};
 
-pub(crate) async fn thirty_two_deliveries_share_a_pool_of_eight(mut world: World) {
+pub(crate) async fn a_limit_of_32_runs_32_deliveries_at_once_on_a_pool_of_8_connections(mut world: World) {
     (world.setup.limit, world.setup.pool) = (32, 8);
     let (mut worker, messages) = (world.worker().await, many("m", 64, Act::WaitBefore));
     world.publish(&messages).await;
@@ -19,7 +19,7 @@ pub(crate) async fn thirty_two_deliveries_share_a_pool_of_eight(mut world: World
     world.finish(&mut worker, &messages, 0).await;
 }
 
-pub(crate) async fn a_key_keeps_its_order_while_others_go_on(mut world: World) {
+pub(crate) async fn messages_with_one_key_run_in_order_without_blocking_other_keys(mut world: World) {
     (world.setup.is_ordered, world.setup.window) = (true, 100);
     let (mut worker, mut messages) = (world.worker().await, many("m", 80, Act::Pay));
     messages[0].payload = sent("", Act::WaitInside).payload;
@@ -37,7 +37,7 @@ pub(crate) async fn a_key_keeps_its_order_while_others_go_on(mut world: World) {
     }
 }
 
-pub(crate) async fn a_batch_isolates_its_bad_messages(mut world: World) {
+pub(crate) async fn bad_messages_in_a_batch_are_dead_lettered_and_the_others_succeed(mut world: World) {
     (world.setup.batch, world.setup.limit) = (Some(10), 1);
     let (mut worker, mut good) = (world.worker().await, vec![sent("first", Act::WaitInside)]);
     world.publish(&good).await;
@@ -61,7 +61,7 @@ pub(crate) async fn a_batch_isolates_its_bad_messages(mut world: World) {
 }
 
 /// The pool's own round trip after a delivery may fall on either side of a count, so this counts many deliveries.
-pub(crate) async fn a_success_costs_no_statement_more(mut world: World) {
+pub(crate) async fn a_successful_delivery_costs_no_more_database_round_trips_than_a_direct_call(mut world: World) {
     const COUNTED: usize = 12;
     let proxy = Proxy::start(Wire::Postgres, &world.database.url, Duration::ZERO).await;
     let url = proxy.url(&world.database.url);

@@ -20,7 +20,9 @@ pub(crate) async fn p2_a_kill_between_commit_and_acknowledgement_doubles_nothing
     assert!(second.starts().len() >= 4 && second.starts().iter().all(|start| start.count == 2));
 }
 
-pub(crate) async fn a_shutdown_finishes_what_runs_and_returns_the_rest(mut world: World) {
+pub(crate) async fn a_shutdown_finishes_running_deliveries_and_returns_waiting_messages_to_the_broker(
+    mut world: World,
+) {
     // With an order, the running messages are the first of their partitions.
     world.setup.is_ordered = true;
     let (mut first, mut messages) = (world.worker().await, many("m", 4, Act::WaitInside));
@@ -36,7 +38,7 @@ pub(crate) async fn a_shutdown_finishes_what_runs_and_returns_the_rest(mut world
     world.finish(&mut world.worker().await, &messages, 0).await;
 }
 
-pub(crate) async fn p5_a_shutdown_cancels_what_outlasts_its_grace(mut world: World) {
+pub(crate) async fn p5_a_shutdown_cancels_deliveries_that_outlast_its_grace_period(mut world: World) {
     world.setup.grace = Duration::from_millis(100);
     let (mut first, messages) = (world.worker().await, [sent("slow", Act::WaitInside)]);
     world.publish(&messages).await;
@@ -69,7 +71,7 @@ pub(crate) async fn a_cut_connection_loses_and_doubles_nothing(world: World) {
 }
 
 /// On Kafka, each step is a rebalance.
-pub(crate) async fn messages_change_hands_in_the_middle(world: World) {
+pub(crate) async fn each_message_is_processed_once_while_workers_join_pause_resume_and_stop(world: World) {
     let world = world.crowded();
     let (mut first, mut messages) = (world.worker().await, many("m", 200, Act::WaitBefore));
     world.publish(&messages).await;

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::stage::{World, ids, many, until};
 
-pub(crate) async fn p16_effects_that_wait_for_hours_give_up_their_places(mut world: World) {
+pub(crate) async fn p16_messages_that_wait_hours_for_an_effect_do_not_block_other_messages(mut world: World) {
     const PROVIDER: Provider = Provider::keyed(Duration::from_hours(24))
         .timeout(Duration::from_secs(1))
         .lease(Duration::from_secs(2))

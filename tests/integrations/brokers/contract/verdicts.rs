@@ -28,7 +28,9 @@ pub(crate) async fn p4_a_transient_failure_comes_again_after_its_delay(world: Wo
     }
 }
 
-pub(crate) async fn p15_what_cannot_succeed_is_a_letter_in_both_homes(mut world: World) {
+pub(crate) async fn p15_a_message_that_cannot_succeed_is_dead_lettered_in_the_table_and_on_the_broker(
+    mut world: World,
+) {
     world.setup.copies_letters = true;
     let bad = [
         (sent("poison", Act::Poison), "never"),
@@ -76,7 +78,7 @@ pub(crate) async fn p15_what_cannot_succeed_is_a_letter_in_both_homes(mut world:
     assert_eq!(poison.letter.attempts, ATTEMPTS);
 }
 
-pub(crate) async fn p15_a_message_that_kills_its_process_is_a_letter_and_its_neighbours_are_not(world: World) {
+pub(crate) async fn p15_only_the_message_that_kills_its_process_is_dead_lettered(world: World) {
     let world = world.hasty();
     world.declare().await;
     let neighbours = many("m", 24, Act::Pay);
@@ -102,7 +104,7 @@ pub(crate) async fn p15_a_message_that_kills_its_process_is_a_letter_and_its_nei
 }
 
 /// `IDEM_OUTAGE` is its length in seconds.
-pub(crate) async fn p15_an_outage_makes_no_letter(mut world: World) {
+pub(crate) async fn p15_an_outage_dead_letters_no_message(mut world: World) {
     // RabbitMQ would give up a message that is returned twice.
     (
         world.setup.delivery_limit,

@@ -9,7 +9,7 @@ use crate::stage::{MockKafka, World, many, setting, until};
 const RECORD: usize = 100_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_partitions_together_stay_within_the_bound() {
+async fn all_partitions_together_stay_within_max_bytes() {
     let kafka = MockKafka::new(1, 32).await;
     for number in 0..96 {
         kafka.send(number % 32, &format!("slow{number}"), RECORD).await;
@@ -26,7 +26,7 @@ async fn all_partitions_together_stay_within_the_bound() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stuck_partitions_leave_the_last_one_its_share() {
+async fn stuck_partitions_leave_another_partition_its_share_of_max_bytes() {
     let kafka = MockKafka::new(1, 4).await;
     let consumer = MockKafka::consumer(kafka.topic()).max_bytes(24 * RECORD);
     let running = kafka.run(consumer).await;
@@ -47,7 +47,7 @@ async fn stuck_partitions_leave_the_last_one_its_share() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_record_larger_than_the_bound_is_delivered() {
+async fn a_record_larger_than_max_bytes_is_still_delivered() {
     let kafka = MockKafka::new(1, 2).await;
     for number in 0..4 {
         kafka.send(number % 2, &format!("m{number}"), RECORD).await;
@@ -59,7 +59,7 @@ async fn a_record_larger_than_the_bound_is_delivered() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement"]
-async fn peak_memory_with_a_backlog_of_large_records() {
+async fn measures_the_peak_memory_with_a_backlog_of_large_records() {
     let mut world = World::new(Kind::Kafka).await;
     world.setup.window = 256;
     world.setup.session = Duration::from_secs(20);

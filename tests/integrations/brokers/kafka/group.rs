@@ -136,7 +136,7 @@ async fn new_records_are_no_redeliveries_however_many_partitions_there_are() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement"]
-async fn processor_time_for_each_record() {
+async fn measures_the_processor_time_for_each_record() {
     for partitions in [4, 128, 4, 128] {
         let cost = Box::pin(cost_of(3000, partitions, Duration::from_millis(2))).await;
         println!(

@@ -55,7 +55,7 @@ async fn records_that_expired_before_the_group_began_are_no_loss() {
 
 /// If the commit stayed before the last marker, the marker's expiry would put it out of range.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn markers_are_no_loss_and_the_commit_passes_the_last_one() {
+async fn transaction_markers_are_not_reported_as_a_loss_and_the_commit_passes_the_last_marker() {
     let (world, patience) = (World::new(Kind::Kafka).await, Duration::from_mins(1));
     world.declare().await;
     let mut config = world.kafka().config.clone();

@@ -33,7 +33,7 @@ fn publisher(world: &World) -> Kafka {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_client_shows_a_token_and_fetches_the_next_in_time() {
+async fn each_client_authenticates_with_an_oauth_token_and_renews_it_before_it_expires() {
     let mut world = World::new(Kind::Kafka).await;
     world.setup.copies_letters = true;
     world.declare().await;

@@ -22,7 +22,7 @@ async fn doctor_accepts_a_topic_that_is_yet_to_be_declared_and_creates_nothing()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_server_of_a_list_is_enough() {
+async fn one_reachable_bootstrap_server_of_a_list_is_enough_to_consume() {
     let kafka = MockKafka::new(1, 1).await;
     let (up, down) = (
         kafka.cluster.bootstrap_servers(),
@@ -63,7 +63,7 @@ async fn doctor_reports_a_topic_that_differs_from_its_declaration() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_each_compression_is_read() {
+async fn p16_records_are_read_with_every_compression_codec() {
     let (world, kafka) = (World::new(Kind::Kafka).await, MockKafka::new(1, 1).await);
     kafka.cluster.create_topic(&world.setup.name, 1, 1).unwrap();
     let (servers, mut config) = (kafka.cluster.bootstrap_servers(), world.kafka().config.clone());

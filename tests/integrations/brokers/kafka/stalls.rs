@@ -31,7 +31,7 @@ async fn brokers_that_were_unavailable_are_read_again_however_many_events_wait()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn silent_brokers_show() {
+async fn brokers_that_stop_answering_make_the_consumer_unhealthy() {
     let kafka = MockKafka::new(1, 1).await;
     let running = kafka.warm(kafka.topic().set("session.timeout.ms", "300000")).await;
     kafka
@@ -58,23 +58,23 @@ async fn refused_from_the_start(request: RDKafkaApiKey, error: RDKafkaRespErr, r
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_that_may_not_be_found_shows() {
+async fn a_denied_lookup_of_the_groups_coordinator_makes_the_consumer_unhealthy() {
     refused_from_the_start(FindCoordinator, GROUP_FORBIDDEN, "Group authorization failed").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_that_may_not_be_joined_shows() {
+async fn a_denied_group_join_makes_the_consumer_unhealthy() {
     refused_from_the_start(JoinGroup, GROUP_FORBIDDEN, "Group authorization failed").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_never_gets_to_join_shows() {
+async fn a_group_join_that_never_completes_makes_the_consumer_unhealthy() {
     refused_from_the_start(JoinGroup, INCONSISTENT, "has not joined").await;
 }
 
 /// The client tells of this only once, and of its end not at all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_topic_that_may_not_be_read_shows_for_as_long_as_that_lasts() {
+async fn the_consumer_is_unhealthy_for_as_long_as_reading_its_topic_is_denied() {
     let kafka = MockKafka::new(1, 1).await;
     let running = kafka.warm(kafka.topic().set("fetch.error.backoff.ms", "100")).await;
     kafka.refuse(Fetch, TOPIC_FORBIDDEN);
@@ -87,7 +87,7 @@ async fn a_topic_that_may_not_be_read_shows_for_as_long_as_that_lasts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_topic_that_may_not_be_described_shows() {
+async fn a_denied_metadata_request_makes_the_consumer_unhealthy() {
     let kafka = MockKafka::new(1, 1).await;
     let running = kafka.warm(kafka.topic()).await;
     kafka.cluster.topic_error("orders", TOPIC_FORBIDDEN).unwrap();
@@ -98,12 +98,12 @@ async fn a_topic_that_may_not_be_described_shows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commits_that_keep_failing_show() {
+async fn offset_commits_that_keep_failing_make_the_consumer_unhealthy() {
     refused_from_the_start(OffsetCommit, TOO_LARGE, "cannot commit").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_few_commits_serve_128_partitions() {
+async fn the_offsets_of_128_partitions_are_committed_in_a_few_requests() {
     let kafka = MockKafka::new(1, 128).await;
     for partition in 0..128 {
         kafka.send(partition, &format!("slow{partition}"), 1).await;
@@ -118,7 +118,7 @@ async fn a_few_commits_serve_128_partitions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_commit_without_an_answer_holds_up_no_record_and_shows() {
+async fn an_unanswered_commit_makes_the_consumer_unhealthy_but_delays_no_record() {
     let kafka = MockKafka::new(2, 1).await;
     kafka.cluster.partition_leader("orders", 0, Some(1)).unwrap();
     let group = MockCoordinator::Group("billing".to_owned());
@@ -140,7 +140,7 @@ async fn a_commit_without_an_answer_holds_up_no_record_and_shows() {
 
 /// The client retries this error for ever, and never mentions it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_that_cannot_be_fetched_show() {
+async fn records_that_cannot_be_fetched_make_the_consumer_unhealthy() {
     let kafka = MockKafka::new(1, 1).await;
     kafka.send(0, "first", 1).await;
     kafka.refuse(Fetch, STORAGE_ERROR);
@@ -154,7 +154,7 @@ async fn records_that_cannot_be_fetched_show() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_that_wait_behind_a_long_delay_show() {
+async fn records_that_wait_behind_a_long_retry_delay_make_the_consumer_unhealthy() {
     let kafka = MockKafka::new(1, 1).await;
     kafka.send(0, "tomorrow", 1).await;
     kafka.send(0, "later", 1).await;
@@ -166,7 +166,7 @@ async fn records_that_wait_behind_a_long_delay_show() {
 
 /// The loop would not notice this by itself if other partitions had traffic.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_partition_that_stands_still_is_named() {
+async fn the_health_names_a_partition_that_makes_no_progress() {
     let kafka = MockKafka::new(1, 1).await;
     kafka.send(0, "tomorrow", 1).await;
     for id in ["overtakes", "waits"] {

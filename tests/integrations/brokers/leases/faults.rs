@@ -34,7 +34,7 @@ macro_rules! on_both {
 }
 
 on_both!([
-    p16_large_messages_after_small_ones_obey_the_budget_and_arrive_although_they_exceed_it,
+    p16_messages_larger_than_max_bytes_arrive_a_few_at_a_time_after_small_ones,
     p16_a_fetch_that_is_too_large_for_the_server_gets_smaller,
     p16_an_order_goes_on_after_a_clean_restart,
     p16_a_silent_server_is_noticed,
@@ -44,7 +44,7 @@ on_both!([
     doctor_accepts_what_is_yet_to_be_declared_and_creates_nothing,
 ]);
 
-async fn p16_large_messages_after_small_ones_obey_the_budget_and_arrive_although_they_exceed_it(world: World) {
+async fn p16_messages_larger_than_max_bytes_arrive_a_few_at_a_time_after_small_ones(world: World) {
     world.declare().await;
     let (small, large) = (many("a", 1, Act::Pay), padded(many("b", 8, Act::Pay), 500_000));
     let (consumer, go) = (world.setup.consumer().max_bytes(400_000), CancellationToken::new());

@@ -32,7 +32,7 @@ async fn an_old_acknowledgement_settles_nothing_in_a_stream_that_is_created_agai
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_delay_postpones_nothing_of_a_consumer_that_is_created_again() {
+async fn a_delayed_nak_from_before_the_durable_was_recreated_postpones_no_message() {
     let mut world = World::new(Kind::Nats).await;
     (world.setup.window, world.setup.limit, world.setup.session) = (2, 1, Duration::from_hours(24));
     let mut first = world.worker().await;

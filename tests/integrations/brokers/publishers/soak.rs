@@ -58,7 +58,7 @@ async fn apply(tx: &mut PgConnection, events: Vec<(String, (i64, i64))>) -> sqlx
     insert.bind(keys).bind(numbers).execute(tx).await.map(drop)
 }
 
-pub(super) async fn p14_nothing_is_lost_overtaken_or_doubled_under_harm(world: World) {
+pub(super) async fn p14_no_event_is_lost_reordered_or_doubled_under_injected_faults(world: World) {
     // Tansu slows down with each record.
     let few = if world.setup.kind == Kind::Kafka { 500 } else { 2500 };
     let (count, pool) = (setting("IDEM_EVENTS", few), world.database.pool(6).await);

@@ -102,7 +102,7 @@ async fn nats_drops_a_repetition_and_refuses_what_no_stream_takes() {
 
 /// Tansu refuses nothing, so this runs on librdkafka's own cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kafka_gets_the_key_and_its_errors_are_told_apart() {
+async fn kafka_records_have_the_events_key_and_refusals_are_told_from_outages() {
     let (world, cluster) = (world(Kind::Kafka).await, MockCluster::new(1).unwrap());
     cluster.create_topic(&world.setup.name, 1, 1).unwrap();
     // A new producer has to connect within this time, or a later attempt meets the error that was meant for it.
@@ -186,7 +186,7 @@ async fn redis_refuses_another_type_and_is_unavailable_without_memory() {
 
 /// RabbitMQ, Kafka and NATS replace their connections by the same code.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_that_is_dropped_ends_a_silent_connection() {
+async fn a_publish_that_is_cancelled_on_a_silent_connection_makes_the_next_one_reconnect() {
     let world = world(Kind::Redis).await;
     let (publisher, event) = (world.setup.publisher(), world.outgoing(world.event(0)).await);
     let Broker::Redis(redis) = &world.broker else {

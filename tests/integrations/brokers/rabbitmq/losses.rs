@@ -153,7 +153,7 @@ async fn doctor_passes_before_the_first_declaration_and_creates_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_is_refused() {
+async fn a_queue_of_type_stream_is_refused() {
     let mut world = World::new(Kind::Rabbit).await;
     world.setup.declares = false;
     world.rabbit().create("", &[("x-queue-type", text("stream"))]).await;

@@ -174,7 +174,7 @@ async fn p16_connections_that_the_server_closes_while_they_are_idle_are_replaced
 
 /// The loop takes half a minute to act on the backlog, so this test asks the script itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_backlog_is_what_this_consumer_could_take() {
+async fn the_backlog_counts_only_entries_that_this_consumer_could_take() {
     const SCRIPT: &str = concat!(
         include_str!("../../../../idem-consume/src/brokers/redis/position.lua"),
         include_str!("../../../../idem-consume/src/brokers/redis/backlog.lua")

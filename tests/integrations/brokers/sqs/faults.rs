@@ -93,17 +93,17 @@ async fn shows_and_ends(fault: Mode, reason: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_connection_shows() {
+async fn a_silent_connection_makes_the_consumer_unhealthy() {
     shows_and_ends(Mode::Silent, "deadline has elapsed").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_denied_receive_shows() {
+async fn a_denied_receive_makes_the_consumer_unhealthy() {
     shows_and_ends(Mode::Denies("ReceiveMessage"), "AccessDenied").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_denied_delete_shows() {
+async fn a_denied_delete_makes_the_consumer_unhealthy() {
     shows_and_ends(Mode::Denies("DeleteMessage"), "AccessDenied").await;
 }
 
@@ -131,7 +131,7 @@ async fn doctor_judges_the_queue_that_would_be_declared_and_creates_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_that_waits_behind_a_long_delay_shows_only_where_it_is_in_flight() {
+async fn a_fifo_group_behind_a_long_delay_makes_only_the_consumer_that_holds_it_unhealthy() {
     let mut world = World::new(Kind::Sqs).await;
     world.setup.name.push_str(".fifo");
     world.broker = Broker::Sqs(Sqs::new(&world.setup.name));
@@ -166,7 +166,7 @@ async fn a_clean_restart_with_an_order_goes_on_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn odd_attributes_stop_nothing() {
+async fn a_message_with_binary_attributes_is_dead_lettered_and_later_messages_run() {
     let world = World::new(Kind::Sqs).await.hasty();
     let running = Running::start(world.setup.consumer(), &world.pool).await;
     let binary = MessageAttributeValue::builder().data_type("Binary.guid");
@@ -185,7 +185,7 @@ async fn odd_attributes_stop_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement"]
-async fn peak_memory_with_a_backlog_of_large_messages() {
+async fn measures_the_peak_memory_with_a_backlog_of_large_messages() {
     let mut world = World::new(Kind::Sqs).await;
     (world.setup.window, world.setup.session) = (2000, Duration::from_mins(5));
     world.declare().await;

@@ -16,7 +16,7 @@ use crate::trial::Trial;
 const TOPIC: &str = "trial.events";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_the_service_outlasts_the_lame_duck_of_its_leader() {
+async fn p16_the_service_keeps_working_when_the_leader_enters_lame_duck_mode() {
     let (mut cluster, database) = (Cluster::start(3).await, Fixture::<Postgres>::new().await);
     let (trial, pool) = cluster.trial(&database, 1).await;
     let leader = cluster.leader().await;

@@ -180,7 +180,7 @@ mod tests {
     };
 
     #[test]
-    fn a_seed_deals_the_same_harm_again() {
+    fn the_same_seed_plans_the_same_faults_and_another_seed_does_not() {
         let deal = |seed| {
             let mut plan = Plan::new(ALL, seed, 100);
             (0..20_000).filter_map(|count| plan.due(count)).collect::<Vec<_>>()
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deck_has_every_kind() {
+    fn one_round_of_the_plan_contains_every_kind_of_fault() {
         let mut plan = Plan::new(ALL, 1, 100);
         let deck = deck(ALL, &mut Rng::with_seed(1)).len();
         let dealt = (0..).filter_map(|count| plan.due(count)).take(deck);

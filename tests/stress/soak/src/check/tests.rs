@@ -37,7 +37,7 @@ async fn verdict(store: &Store) -> Verdict {
 
 /// Each fault, put into the tables by hand, is reported by its name.
 #[tokio::test]
-async fn what_is_lost_doubled_or_wrong_is_seen() {
+async fn the_check_reports_each_lost_doubled_or_wrong_write() {
     let (_folder, store) = applied().await;
     assert_eq!(verdict(&store).await, Verdict::default());
     let booked = (0..MESSAGES)
@@ -100,7 +100,7 @@ async fn what_is_lost_doubled_or_wrong_is_seen() {
 }
 
 #[tokio::test]
-async fn a_counter_a_version_and_a_claim_that_are_wrong_are_seen() {
+async fn the_check_reports_a_wrong_balance_version_or_claim() {
     let (_folder, store) = applied().await;
     let finds = async |fault: &str, find: fn(&Verdict) -> &Vec<String>, start: &str| {
         store.execute(fault.to_owned()).await.unwrap();
@@ -149,7 +149,7 @@ async fn a_counter_a_version_and_a_claim_that_are_wrong_are_seen() {
 }
 
 #[tokio::test]
-async fn each_letter_is_accounted_for() {
+async fn the_check_reports_a_missing_doubled_altered_or_undeserved_dead_letter() {
     let (_folder, store) = applied().await;
     for (fault, finding) in [
         ("INSERT INTO ledger VALUES (1)", "poison 1 was applied"),

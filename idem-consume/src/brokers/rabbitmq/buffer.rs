@@ -1,8 +1,10 @@
-//! Stands between the socket and lapin on a consumer's connection, for two things that lapin does not do.
+//! Filters the frames between the socket and lapin on a consumer's connection, for two reasons.
 //!
-//! lapin ends the connection at a property that it cannot parse. So it gets each delivery without its properties and
-//! routing key, which reach the session in an [`Envelope`]. And lapin buffers whatever the broker sends, while a
-//! prefetch only counts messages. So reading stops while the session's messages have used up their bytes.
+//! First, lapin ends the connection at a property that it cannot parse. So the filter strips each delivery's properties
+//! and routing key, and passes them to the session as [`Metadata`].
+//!
+//! Second, lapin buffers whatever the broker sends, and a prefetch only counts messages. So the filter stops reading
+//! while the session's messages exceed the byte budget.
 
 use std::collections::VecDeque;
 use std::io;
@@ -31,23 +33,27 @@ const DELIVER: [u8; 4] = [0, 60, 0, 60];
 /// The broker's frames have 128 KiB unless its operator chooses more.
 const LARGEST_FRAME: usize = 128 << 20;
 
-pub(super) struct Inbox {
+/// The state that the frame filter shares with the session: the stripped metadata, and the bytes in use.
+pub(super) struct ReceiveBuffer {
     limit: usize,
-    envelopes: Mutex<VecDeque<Envelope>>,
+    /// The metadata of the deliveries that lapin has not returned yet, in their order.
+    metadata_queue: Mutex<VecDeque<Metadata>>,
     load: watch::Sender<Load>,
     /// Since when the next delivery has been waiting for room.
     full_since: watch::Sender<Option<Instant>>,
 }
 
+/// The total size of the session's messages, and whether the session is closing.
 #[derive(Default)]
 struct Load {
     bytes: usize,
     is_closing: bool,
 }
 
-/// The parts of a delivery that are hidden from lapin. The delivery's bytes count until the envelope is dropped.
-pub(super) struct Envelope {
-    pub(super) route: Route,
+/// The parts of a delivery that are hidden from lapin. The delivery's size counts towards the limit until this is
+/// dropped.
+pub(super) struct Metadata {
+    pub(super) route: DeliveryRoute,
     pub(super) properties: BasicProperties,
     bytes: usize,
     limit: usize,
@@ -55,13 +61,13 @@ pub(super) struct Envelope {
 }
 
 /// What the method frame that announces a delivery says about it.
-pub(super) struct Route {
+pub(super) struct DeliveryRoute {
     tag: u64,
     pub(super) is_from_default_exchange: bool,
     pub(super) key: Vec<u8>,
 }
 
-impl Drop for Envelope {
+impl Drop for Metadata {
     fn drop(&mut self) {
         self.load.send_if_modified(|load| {
             let was_full = load.bytes >= self.limit;
@@ -71,20 +77,20 @@ impl Drop for Envelope {
     }
 }
 
-impl Inbox {
+impl ReceiveBuffer {
     pub(super) fn new(limit: usize) -> Arc<Self> {
         Arc::new(Self {
             limit,
-            envelopes: Mutex::default(),
+            metadata_queue: Mutex::default(),
             load: watch::Sender::default(),
             full_since: watch::Sender::new(None),
         })
     }
 
-    /// What lapin reads in place of the socket.
+    /// Wraps the socket in the frame filter, and returns the reader to give to lapin.
     pub(super) fn filter(self: &Arc<Self>, socket: Reader) -> Reader {
-        let filter = Filter {
-            inbox: Arc::clone(self),
+        let filter = FrameFilter {
+            buffer: Arc::clone(self),
             socket: BufReader::new(socket),
             announced: None,
             discards: false,
@@ -95,11 +101,12 @@ impl Inbox {
         Box::pin(Box::pin(frames).into_async_read())
     }
 
-    /// The envelope of the delivery that lapin has just returned.
-    pub(super) fn take(&self, tag: u64) -> Option<Envelope> {
-        self.envelopes()
+    /// Takes the metadata of the delivery that lapin just returned. Returns `None` if the oldest metadata does not have
+    /// this delivery tag.
+    pub(super) fn take(&self, tag: u64) -> Option<Metadata> {
+        self.metadata_queue()
             .pop_front()
-            .filter(|envelope| envelope.route.tag == tag)
+            .filter(|metadata| metadata.route.tag == tag)
     }
 
     /// Discards further deliveries, so that the broker's answers behind them get through.
@@ -112,7 +119,7 @@ impl Inbox {
         self.full_since.borrow().is_some()
     }
 
-    /// Waits until nothing has been read for this long, for lack of room.
+    /// Completes once reading has been stopped for `time` because the buffer is full.
     pub(super) async fn full_for(&self, time: Duration) {
         let mut full_since = self.full_since.subscribe();
         loop {
@@ -138,12 +145,12 @@ impl Inbox {
         !self.load.borrow().is_closing
     }
 
-    fn put(&self, route: Route, properties: BasicProperties, bytes: usize) {
+    fn put(&self, route: DeliveryRoute, properties: BasicProperties, bytes: usize) {
         self.load.send_if_modified(|load| {
             load.bytes += bytes;
             false
         });
-        self.envelopes().push_back(Envelope {
+        self.metadata_queue().push_back(Metadata {
             route,
             properties,
             bytes,
@@ -152,44 +159,47 @@ impl Inbox {
         });
     }
 
-    fn envelopes(&self) -> MutexGuard<'_, VecDeque<Envelope>> {
-        self.envelopes.lock().unwrap_or_else(PoisonError::into_inner)
+    fn metadata_queue(&self) -> MutexGuard<'_, VecDeque<Metadata>> {
+        self.metadata_queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A delivery is a method frame, a header frame and body frames. Only one channel of the connection gets any.
-struct Filter {
-    inbox: Arc<Inbox>,
+/// Reads AMQP frames, and rewrites those of deliveries. A delivery is a method frame, a header frame and body frames.
+/// Deliveries never interleave, because only one channel of the connection gets any.
+struct FrameFilter {
+    buffer: Arc<ReceiveBuffer>,
     socket: BufReader<Reader>,
     /// The route of the delivery whose header comes next.
-    announced: Option<Route>,
+    announced: Option<DeliveryRoute>,
+    /// Whether the current delivery's frames are dropped, because the session is closing.
     discards: bool,
 }
 
-impl Filter {
+impl FrameFilter {
     /// The next frame for lapin, or `None` at the end of the connection.
     async fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         let malformed = || io::Error::other("RabbitMQ has sent a malformed delivery");
         while let Some(frame) = self.read().await? {
             let payload = &frame[PREFIX..frame.len() - 1];
-            let shown = match frame[0] {
+            let rewritten = match frame[0] {
                 METHOD if payload.starts_with(&DELIVER) => {
-                    self.discards = !self.inbox.admit().await;
+                    self.discards = !self.buffer.admit().await;
                     if self.discards {
                         continue;
                     }
-                    self.announce(payload).ok_or_else(malformed)?
+                    self.strip_route(payload).ok_or_else(malformed)?
                 }
                 HEADER | BODY if self.discards => continue,
-                HEADER => self.describe(payload).ok_or_else(malformed)?,
+                HEADER => self.strip_properties(payload).ok_or_else(malformed)?,
                 _ => return Ok(Some(frame)),
             };
-            let size = u32::try_from(shown.len()).map_err(|_| malformed())?;
-            return Ok(Some([&frame[..3], &size.to_be_bytes(), &shown, &[END]].concat()));
+            let size = u32::try_from(rewritten.len()).map_err(|_| malformed())?;
+            return Ok(Some([&frame[..3], &size.to_be_bytes(), &rewritten, &[END]].concat()));
         }
         Ok(None)
     }
 
+    /// Reads one whole frame from the socket. Returns `None` at the end of the connection.
     async fn read(&mut self) -> io::Result<Option<Vec<u8>>> {
         let mut prefix = [0; PREFIX];
         match self.socket.read_exact(&mut prefix).await {
@@ -202,20 +212,26 @@ impl Filter {
             let error = "the server does not answer in AMQP 0-9-1; check the port, and whether it wants `amqps`";
             return Err(io::Error::other(error));
         }
+
         let mut frame = vec![0; PREFIX + size + 1];
         frame[..PREFIX].copy_from_slice(&prefix);
         self.socket.read_exact(&mut frame[PREFIX..]).await?;
         Ok(Some(frame))
     }
 
-    /// Returns the method with an empty exchange and routing key.
-    fn announce(&mut self, method: &[u8]) -> Option<Vec<u8>> {
+    /// Saves the route from a `basic.deliver` payload, and returns the payload with an empty exchange and routing key.
+    /// Returns `None` if it is malformed.
+    fn strip_route(&mut self, method: &[u8]) -> Option<Vec<u8>> {
         let mut cursor = Cursor(method);
-        let (_ids, _consumer) = (cursor.array::<4>()?, cursor.short()?);
-        let (tag, _redelivered) = (u64::from_be_bytes(cursor.array()?), cursor.array::<1>()?);
+        let _ids = cursor.array::<4>()?;
+        let _consumer = cursor.short()?;
+        let tag = u64::from_be_bytes(cursor.array()?);
+        let _redelivered = cursor.array::<1>()?;
         let kept = &method[..method.len() - cursor.0.len()];
-        let (exchange, key) = (cursor.short()?, cursor.short()?);
-        self.announced = Some(Route {
+        let exchange = cursor.short()?;
+        let key = cursor.short()?;
+
+        self.announced = Some(DeliveryRoute {
             tag,
             is_from_default_exchange: exchange.is_empty(),
             key: key.to_vec(),
@@ -223,12 +239,15 @@ impl Filter {
         Some([kept, &[0, 0]].concat())
     }
 
-    /// Returns the header without properties.
-    fn describe(&mut self, header: &[u8]) -> Option<Vec<u8>> {
-        let (mut cursor, route) = (Cursor(header), self.announced.take()?);
-        let (class, size) = (cursor.array::<4>()?, cursor.array::<8>()?);
+    /// Queues the metadata from a content header's payload, and returns the payload without properties. Returns `None`
+    /// if it is malformed.
+    fn strip_properties(&mut self, header: &[u8]) -> Option<Vec<u8>> {
+        let mut cursor = Cursor(header);
+        let route = self.announced.take()?;
+        let class = cursor.array::<4>()?;
+        let size = cursor.array::<8>()?;
         let bytes = u32::try_from(u64::from_be_bytes(size)).ok()? as usize + header.len();
-        self.inbox.put(route, properties::parse(cursor.0), bytes);
+        self.buffer.put(route, properties::parse(cursor.0), bytes);
         Some([&class[..], &size, &[0, 0]].concat())
     }
 }
