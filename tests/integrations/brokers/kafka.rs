@@ -122,7 +122,7 @@ async fn a_partition_that_was_paused_goes_on_after_a_rebalance() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_oversized_dead_letter_stops_its_partition_until_a_dead_letter_topic_is_set() {
+async fn an_oversized_dead_letter_stops_its_partition_until_the_table_or_the_dead_letter_topic_takes_it() {
     let mut world = World::new(Kind::Kafka).await;
     world.setup.copies_letters = true;
     world.declare().await;

@@ -8,10 +8,10 @@
 //!
 //! | Variables | Filter | Shows |
 //! |---|---|---|
-//! | `IDEM_MESSAGES=100000 IDEM_SEED=1` | `under_harm` | Consumers that are killed, stopped, paused and cut off. |
-//! | `IDEM_OUTAGE=300` | `an_outage_makes_no_letter` | Five minutes without the database. |
+//! | `IDEM_MESSAGES=100000 IDEM_SEED=1` | `under_injected_faults` | Consumers that are killed, stopped, paused and cut off. |
+//! | `IDEM_OUTAGE=300` | `an_outage_dead_letters_no_message` | Five minutes without the database. |
 //! | `IDEM_EVENTS=400000 IDEM_SEED=11` | `soak_on_nats`, and likewise | Relays that are killed, frozen and cut off. |
-//! | `IDEM_MESSAGES=3000 IDEM_PAIRS=4` | `the_loop_does` | The speed against `program/by_hand.rs`; add `--release`. |
+//! | `IDEM_MESSAGES=3000 IDEM_PAIRS=4` | `against_a_hand_written_loop` | The speed against `program/by_hand.rs`; add `--release`. |
 //! | | `measures_the_processor_time_for_each_record --ignored` | The cost of a Kafka record with 4 and 128 partitions. |
 //! | `IDEM_BY_HAND=1` | `promises::on_rabbitmq::`, and likewise | The contract on that hand-written loop. |
 //!
