@@ -35,16 +35,16 @@ impl Archive {
         Self(Target::None)
     }
 
-    /// The table `processed_messages_archive`, which is created if it is missing. It has the columns of the claims table,
-    /// and `archived_at`. The pruner needs SELECT and INSERT on it, or the right to create it. Rows of the ledger of
-    /// effects go to `idem_effects_archive` in the same way.
+    /// Archives into the table `processed_messages_archive`, which is created if it is missing. It has the columns of
+    /// the claims table, and `archived_at`. The pruner needs SELECT and INSERT on it, or the right to create it. Rows
+    /// of the ledger of effects go to `idem_effects_archive` in the same way.
     #[must_use]
     pub fn table() -> Self {
         Self(Target::Table)
     }
 
-    /// A file with one JSON object per line, one for each claim. It is created if it is missing, and appended to
-    /// otherwise:
+    /// Archives into a file with one JSON object per line, one for each claim. The file is created if it is missing,
+    /// and appended to otherwise:
     ///
     /// ```json
     /// {"consumer":"billing","message_id":"evt-1","processed_at":"2026-11-30T08:46:20.000000Z"}

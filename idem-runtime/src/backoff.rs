@@ -1,4 +1,4 @@
-//! The one exponential backoff, for everything that waits before it tries again.
+//! The exponential backoff that all of idem's retries use.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// A backoff that starts at `first`, and never exceeds `longest`.
+    /// Creates a backoff that starts at `first`, and never exceeds `longest`.
     #[must_use]
     pub const fn new(first: Duration, longest: Duration) -> Self {
         Self { first, longest }
     }
 
-    /// The delay after this many earlier delays.
+    /// Returns the next delay, given the number of `earlier` delays.
     #[must_use]
     pub fn delay(self, earlier: u32) -> Duration {
         self.first
@@ -26,8 +26,8 @@ impl Backoff {
             .min(self.longest)
     }
 
-    /// A random part of the [`delay`](Self::delay), at least half, so that workers which collided once do not collide
-    /// again.
+    /// Returns a random time between half and all of the [`delay`](Self::delay), so that workers which collided once do
+    /// not collide again.
     #[must_use]
     pub fn jittered(self, earlier: u32) -> Duration {
         let delay = self.delay(earlier);
@@ -35,7 +35,7 @@ impl Backoff {
     }
 }
 
-/// How often a transaction may still run again, and how long it waits before each run.
+/// Counts the retries that a transaction has left, and waits before each of them.
 #[derive(Debug)]
 pub(crate) struct Retries {
     left: u32,
@@ -53,6 +53,7 @@ impl Retries {
         self.left > 0
     }
 
+    /// Uses up one retry, and sleeps for its backoff.
     pub(crate) async fn wait(&mut self) {
         let delay = Self::BACKOFF.jittered(self.waited);
         self.left = self.left.saturating_sub(1);
@@ -61,8 +62,8 @@ impl Retries {
     }
 }
 
-/// The pause between two searches for what other processes have written, after this long without work. An idle service
-/// should cost its database next to nothing.
+/// Returns how long to wait between two polls for rows that other processes wrote, after `idle` without work. The
+/// interval grows, so that an idle service puts almost no load on its database.
 #[must_use]
 pub fn poll_interval(idle: Duration) -> Duration {
     Duration::from_millis(if idle < Duration::from_secs(10) { 250 } else { 1000 })

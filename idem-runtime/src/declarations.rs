@@ -1,7 +1,8 @@
-//! The record of what each handler has declared, with which startup compares a program.
+//! Records what each handler declares, such as its key and its effects, so that a starting program can be checked for
+//! unsafe changes.
 //!
-//! A `Service` makes that comparison by itself, and any other program calls [`declare`](crate::declare()). [`Records`] reads
-//! what is recorded, as the console and `idem status` do. `operator::Actions` accepts changes, and names owners.
+//! A `Service` makes that comparison by itself, and any other program calls [`declare`](crate::declare()). [`Records`]
+//! reads what is recorded, as the console and `idem status` do. `operator::Actions` accepts changes, and names owners.
 
 pub(crate) mod checks;
 mod comparison;

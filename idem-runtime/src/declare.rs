@@ -29,8 +29,8 @@ use crate::schema::create_declaration_tables;
 /// The namespace names the deployment, and every handler that is linked into the program then belongs to it. The call
 /// creates the [tables](crate::sql::DECLARATION_TABLES) if they are missing. If it may not, it only warns.
 ///
-/// It returns the warnings, such as one for a shorter `retain` that is not in force yet. It also logs them, or writes them
-/// to stderr if no `tracing` subscriber would show them.
+/// It returns the warnings, such as one for a shorter `retain` that is not in force yet. It also logs them, or writes
+/// them to stderr if no `tracing` subscriber would show them.
 ///
 /// # Errors
 ///
@@ -53,7 +53,8 @@ pub struct Declare<DB: Backend> {
 }
 
 impl<DB: Backend> Declare<DB> {
-    /// Accepts the change with this name, which a refusal shows. It accepts no other change, so it can stay in the code.
+    /// Accepts the change with this name, which a refusal shows. It accepts no other change, so it can stay in the
+    /// code.
     pub fn accept(mut self, change: impl Into<String>) -> Self {
         self.program.accepted.push(change.into());
         self
@@ -65,14 +66,15 @@ impl<DB: Backend> Declare<DB> {
         self
     }
 
-    /// Only compares, and writes nothing. Use this to ask production before you deploy. It needs no right but SELECT.
+    /// Compares the program with the records, but writes nothing. Use this to check a new version against production
+    /// before you deploy it. It only needs the right to SELECT.
     ///
     /// # Errors
     ///
-    /// Those that [`declare`] would return.
+    /// Returns the errors that [`declare`] would return.
     pub async fn check(self) -> Result<Report, DeclareError> {
         let started = self.program.check(&self.pool).await?;
-        Ok(Report::of(started.findings))
+        Ok(Report::new(started.findings))
     }
 }
 
@@ -85,7 +87,7 @@ impl<DB: Backend> IntoFuture for Declare<DB> {
             create_declaration_tables(&self.pool).await?;
             let started = self.program.start(&self.pool).await?;
             started.findings.iter().for_each(announce);
-            Ok(Report::of(started.findings))
+            Ok(Report::new(started.findings))
         })
     }
 }
@@ -99,6 +101,7 @@ impl<DB: Backend> fmt::Debug for Declare<DB> {
     }
 }
 
+/// Logs a finding as a warning, or writes it to stderr if no `tracing` subscriber would show it.
 fn announce(finding: &Finding) {
     use std::io::Write as _;
 

@@ -45,6 +45,11 @@ use crate::{dead_letters, effects, engines, format};
 /// # }
 /// ```
 ///
+/// Each [`Finding`] in the [`Report`] has a [`Severity`], says what is wrong, and gives a remedy. The report is healthy
+/// unless one of them is an error, so log its warnings too.
+///
+/// # Checks
+///
 /// | check | what it looks at |
 /// |---|---|
 /// | `table` | the tables and their columns exist |
@@ -122,7 +127,8 @@ impl<DB: Backend, P> Relay<DB, P> {
     }
 }
 
-/// Runs every check, and adds to these findings. If `outbox` is given, the tables of the outbox have to exist.
+/// Runs every check, and returns a report that includes the given `findings`. If `outbox` is given, the tables of the
+/// outbox have to exist.
 async fn report<DB: Backend>(
     pool: &Pool<DB>,
     windows: &Windows,
@@ -139,13 +145,14 @@ async fn report<DB: Backend>(
     let engine = engine.map_err(Error::database(Step::Doctor))?;
     findings.extend(engine.clone());
     let examined = examine(guard, pool, windows, outbox, findings).await;
+    // If the checks failed because the server is an unsupported engine, return that as a finding instead of an error.
     examined.or_else(|error| match engines::explain(engine, error) {
         Error::Unfit { report, .. } => Ok(report),
         error => Err(error),
     })
 }
 
-/// Runs the checks of the database, and adds to these findings.
+/// Runs the checks that query the database, and returns a report that includes the given `findings`.
 async fn examine<DB: Backend>(
     mut guard: ConnectionGuard<'_, DB>,
     pool: &Pool<DB>,
@@ -155,7 +162,8 @@ async fn examine<DB: Backend>(
 ) -> Result<Report, Error> {
     let failed = || Error::database(Step::Doctor);
     let record = Record::of(&mut guard).await.map_err(failed())?;
-    // The other checks, and their remedies, only apply to the formats that this release knows.
+    // Stop if a newer release migrated the tables. The other checks and their remedies only apply to the formats that
+    // this release knows.
     if let Some(finding) = record.finding() {
         findings.insert(0, finding);
         return Ok(sorted(findings, &record));
@@ -182,7 +190,7 @@ async fn examine<DB: Backend>(
     Ok(sorted(findings, &record))
 }
 
-/// Checks the record of declarations, and returns the consumers that it has.
+/// Checks the recorded declarations and windows, and returns the names of the consumers that have a record.
 #[cfg_attr(
     not(feature = "declarations"),
     allow(unused_variables, clippy::unused_async, reason = "that feature reads it")
@@ -202,13 +210,14 @@ async fn examine_records<DB: Backend>(
         ));
     }
     #[cfg(feature = "declarations")]
-    if let Some(stored) = crate::declarations::table::Stored::read(guard).await? {
+    if let Some(stored) = crate::declarations::table::Snapshot::read(guard).await? {
         crate::declarations::checks::examine(&stored, findings);
         return Ok(stored.records.into_keys().collect());
     }
     Ok(Vec::new())
 }
 
+/// Builds the report, with the worst findings first.
 fn sorted(mut findings: Vec<Finding>, record: &Record) -> Report {
     findings.sort_by_key(|finding| finding.severity);
     let format = record.format();
@@ -234,7 +243,8 @@ async fn examine_features<DB: Backend>(
     if readable.contains(&INBOX_TABLE.name) {
         crate::inbox::checks::examine::<DB>(conn, findings).await?;
     }
-    // Dead letters and effects are compared with their claims. If those cannot be read, another finding says why.
+    // The checks of dead letters and effects read the claims too, so skip them if the claims cannot be read. Another
+    // finding then says why.
     let claims = "SELECT consumer, message_id, version, result FROM processed_messages WHERE 1 = 0";
     let mut has_effects = effects::checks::are_declared();
     if !readable.is_empty() && has_table && DB::run(conn, claims).await.is_ok() {
@@ -258,7 +268,8 @@ async fn examine_features<DB: Backend>(
     Ok(())
 }
 
-/// For a consumer's loop: the check `pooler`, if prepared statements do not survive, or if that check could not run.
+/// Runs only the check `pooler`, for a consumer's loop. Returns a finding if prepared statements do not survive a
+/// connection pooler, or if the check could not run.
 #[doc(hidden)]
 pub async fn unsafe_pooler<DB: Backend>(pool: &Pool<DB>) -> Option<Finding> {
     let finding = DB::find_pooler(&pool.connect_options()).await;
@@ -277,8 +288,8 @@ pub async fn check_format<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
     format::check(pool, Step::Doctor).await
 }
 
-/// For the command line: what `migrate` neither changes nor refuses in the server, and in the table's columns and
-/// indexes.
+/// For the command line: returns the findings about the server, and about the table's columns and indexes, that
+/// `migrate` neither fixes nor refuses.
 #[doc(hidden)]
 pub async fn left_by_migrate<DB: Backend>(pool: &Pool<DB>) -> Result<Vec<Finding>, Error> {
     let mut findings: Vec<Finding> = Vec::new();
@@ -316,9 +327,10 @@ async fn age<DB: Backend>(
     recorded: &[String],
     findings: &mut Vec<Finding>,
 ) {
+    // Report only claims that are well past their window: by a tenth of it, plus a day.
     let mut late = Bounds::new(windows);
     late.stretch(|window| window * 1.1 + 24.0 * 60.0 * 60.0);
-    let (consumers, due) = match run::due(guard, &late).await {
+    let run::PruneBacklog { consumers, due } = match run::due(guard, &late).await {
         Ok(found) => found,
         Err(error) => {
             return findings.push(Finding::warning(
@@ -328,7 +340,8 @@ async fn age<DB: Backend>(
             ));
         }
     };
-    // Where a consumer has a record, startup knows whether it was renamed.
+    // Leave other programs' recorded consumers out of the guess about renames. For a consumer with a record, the check
+    // at startup already detects a rename.
     let unrecorded: Vec<String> = consumers
         .iter()
         .filter(|consumer| !recorded.contains(consumer) || handlers().any(|handler| handler.consumer == *consumer))
@@ -336,7 +349,7 @@ async fn age<DB: Backend>(
         .collect();
     program::renamed(handlers(), &unrecorded, windows, findings);
     for consumer in windows.without_window(&consumers) {
-        // For this program's consumers, `program::examine` names the handlers.
+        // Skip this program's own consumers, because `program::examine` already reports their handlers.
         if handlers().any(|handler| handler.consumer == consumer) {
             continue;
         }
@@ -351,7 +364,8 @@ async fn age<DB: Backend>(
     }
     for due in due {
         let retain = windows.retain_of(&due.consumer).unwrap_or(Retain::Forever);
-        let (claims, consumer) = (counted(due.claims, "claim"), &due.consumer);
+        let claims = counted(due.claims, "claim");
+        let consumer = &due.consumer;
         let oldest = due.oldest.as_deref().unwrap_or("unknown");
         findings.push(Finding::warning(
             "prune-lag",

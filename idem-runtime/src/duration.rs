@@ -1,13 +1,13 @@
 //! Durations as the attribute and the command line write them: `500ms`, `5s`, `1m30s`, `7d`.
 //!
-//! The macro crate has a copy of this file, since it cannot depend on the runtime. A test of the repository compares
-//! them, so all accept the same, and say the same about the rest.
+//! The macro crate has a copy of this file, since it cannot depend on the runtime. A test checks that the two files are
+//! equal, so that both accept the same durations and give the same errors.
 
 use std::error::Error;
 use std::fmt;
 use std::time::Duration;
 
-/// From large to small, in milliseconds.
+/// The units and their lengths in milliseconds, from large to small.
 const UNITS: [(&str, u64); 5] = [
     ("d", DAY),
     ("h", 60 * 60 * 1000),
@@ -22,12 +22,13 @@ const DAY: u64 = 24 * 60 * 60 * 1000;
 ///
 /// # Errors
 ///
-/// If the text is anything else, even if its meaning can be guessed: [`InvalidDuration::meant`] is that guess.
+/// Fails for any other text, even if its meaning can be guessed. [`InvalidDuration::meant`] returns that guess.
 pub fn parse(text: &str) -> Result<Duration, InvalidDuration> {
     let mut rest = text.trim();
     let mut millis = 0_u64;
     let mut smallest = u64::MAX;
-    // The first thing that is wrong but understood.
+    // The first mistake whose meaning can be guessed. Parsing goes on after it, so that the error can suggest the right
+    // spelling.
     let mut wrong = None;
     while !rest.is_empty() {
         let (number, behind) = split(rest, |c| c.is_ascii_digit());
@@ -39,9 +40,15 @@ pub fn parse(text: &str) -> Result<Duration, InvalidDuration> {
         } else {
             length(unit, &mut wrong)
         };
-        let Some(length) = length.filter(|_| !number.is_empty()) else {
-            let what = if number.is_empty() || unit.is_empty() {
-                format!("`{text}` is not a duration: use whole numbers with units, as in `500ms`, `5s` or `1m30s`")
+        if number.is_empty() {
+            return Err(InvalidDuration {
+                what: malformed(text),
+                meant: None,
+            });
+        }
+        let Some(length) = length else {
+            let what = if unit.is_empty() {
+                malformed(text)
             } else {
                 unknown(unit)
             };
@@ -61,7 +68,7 @@ pub fn parse(text: &str) -> Result<Duration, InvalidDuration> {
     match wrong {
         Some(what) => Err(InvalidDuration {
             what,
-            meant: (millis > 0).then(|| write(duration)),
+            meant: if millis > 0 { Some(write(duration)) } else { None },
         }),
         None => Ok(duration),
     }
@@ -84,7 +91,8 @@ pub fn write(duration: Duration) -> String {
     parts.concat()
 }
 
-/// Why a text is not a duration. It says what is wrong; what to write instead depends on the place.
+/// Why a text is not a duration. Its message only says what is wrong, because what to write instead depends on the
+/// caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InvalidDuration {
     what: String,
@@ -92,13 +100,14 @@ pub struct InvalidDuration {
 }
 
 impl InvalidDuration {
-    /// The duration that was most likely meant, as it should be written.
+    /// Returns the duration that was most likely meant, correctly spelled, if it can be guessed.
     #[must_use]
     pub fn meant(&self) -> Option<&str> {
         self.meant.as_deref()
     }
 
-    /// The whole message about an argument of the attribute; `example` is a duration that suits it.
+    /// Builds the full error message for an argument of the attribute. It suggests the duration that was meant, or else
+    /// `example`.
     #[must_use]
     pub fn advise(&self, argument: &str, example: &str) -> String {
         let meant = self.meant().unwrap_or(example);
@@ -114,7 +123,8 @@ impl fmt::Display for InvalidDuration {
 
 impl Error for InvalidDuration {}
 
-/// The milliseconds of a unit. Longer names and longer units are understood, but wrong.
+/// Returns a unit's length in milliseconds, or `None` if it is unknown. It also understands invalid units such as
+/// `days` or `w`, but records them as a mistake in `wrong`.
 fn length(unit: &str, wrong: &mut Option<String>) -> Option<u64> {
     let (name, length) = match unit.to_lowercase().as_str() {
         "y" | "yr" | "yrs" | "year" | "years" => ("", 365 * DAY),
@@ -133,10 +143,15 @@ fn length(unit: &str, wrong: &mut Option<String>) -> Option<u64> {
     Some(length)
 }
 
+fn malformed(text: &str) -> String {
+    format!("`{text}` is not a duration: use whole numbers with units, as in `500ms`, `5s` or `1m30s`")
+}
+
 fn unknown(unit: &str) -> String {
     format!("there is no unit `{unit}`: a time is in `ms`, `s`, `m`, `h` or `d`")
 }
 
+/// Splits the text before the first character that does not satisfy `belongs`.
 fn split(text: &str, belongs: impl Fn(char) -> bool) -> (&str, &str) {
     let end = text.find(|c| !belongs(c)).unwrap_or(text.len());
     text.split_at(end)
@@ -147,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations() {
+    fn valid_durations_are_parsed() {
         for (text, millis) in [
             ("500ms", 500),
             ("5s", 5_000),
@@ -164,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn written_durations_parse_back_to_the_same_value() {
         for (millis, text) in [
             (0, "0s"),
             (1, "1ms"),
@@ -182,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_say_what_was_meant() {
+    fn errors_suggest_the_duration_that_was_probably_meant() {
         for (text, fault, meant) in [
             ("5", "has no unit", "5s"),
             ("1m30", "has no unit", "1m30s"),
@@ -208,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_texts_are_faults() {
+    fn malformed_durations_are_rejected() {
         for text in ["s", "-5s", "5s-", "5s,", "٣s", "5µs", "5 5s", "\0", "1e3s"] {
             assert!(parse(text).is_err(), "{text}");
         }

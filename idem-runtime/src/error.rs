@@ -1,4 +1,4 @@
-//! What can go wrong, and whether the same message may succeed when it is delivered again.
+//! idem's errors, and how to tell whether a message may succeed when it is delivered again.
 
 pub(crate) mod cause;
 pub(crate) mod chain;
@@ -41,7 +41,34 @@ use crate::message::version::InvalidVersion;
 /// [`TransactionLost`](Error::TransactionLost), the handler itself may have committed something.
 ///
 /// [`is_transient`](Error::is_transient) says whether to let the broker redeliver the message or to send it to the dead
-/// letters.
+/// letters. Each variant's documentation says whether it is transient or permanent.
+///
+/// # Example
+///
+/// ```no_run
+/// # extern crate idem_runtime as idem;
+/// # #[cfg(feature = "sqlite")]
+/// # async fn example(pool: &sqlx::SqlitePool, event_id: &str) {
+/// use sqlx::SqliteConnection;
+///
+/// let result = idem::once(pool, "billing", event_id, async |_tx: &mut SqliteConnection| {
+///     // The handler's writes go here.
+///     Ok::<_, idem::Error>(())
+/// })
+/// .await;
+///
+/// match result {
+///     Ok(_) => println!("processed now or earlier, so acknowledge the message"),
+///     Err(idem::Error::InFlight(_)) => println!("another worker has the message, so redeliver it later"),
+///     Err(error) if error.is_transient() => println!("redeliver the message: {error}"),
+///     Err(error) => println!("dead-letter the message: {error}"),
+/// }
+/// # }
+/// ```
+///
+/// A handler can return any error type that implements `From<idem::Error>`, such as [`sqlx::Error`] or `anyhow::Error`.
+/// [`Error::find`] recovers the library's error from such a type, and [`is_transient`](crate::is_transient) accepts
+/// any error.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -69,26 +96,26 @@ pub enum Error {
     #[error(transparent)]
     InvalidEvent(#[from] InvalidEvent),
 
-    /// A [`Delivery`](crate::Delivery) has arguments that cannot be combined. The attribute reports this at compile time.
-    /// Permanent.
+    /// A [`Delivery`](crate::Delivery) has arguments that cannot be combined. The attribute reports this at compile
+    /// time. Permanent.
     #[error("these arguments cannot be combined: {0}")]
     Combination(&'static str),
 
-    /// The message was already processed with different content: its `fingerprint` differs from that of an earlier delivery
-    /// with the same key or the same business key. The producer has used a key twice. Permanent. Over HTTP, the response is
-    /// 422 (<https://datatracker.ietf.org/doc/draft-ietf-httpapi-idempotency-key-header/>).
+    /// The message was already processed with different content: its `fingerprint` differs from that of an earlier
+    /// delivery with the same key or the same business key. The producer has used a key twice. Permanent. Over HTTP,
+    /// the response is 422 (<https://datatracker.ietf.org/doc/draft-ietf-httpapi-idempotency-key-header/>).
     #[error(
         "a message with the same key (or business key) but different content was already processed, so this one is not a redelivery of it; the producer has used a key twice: send the message to the dead letters"
     )]
     Mismatch,
 
-    /// The message's claim has a `fingerprint` of a form that this release does not know. Transient, and does not count as
-    /// an attempt.
+    /// The message's claim has a `fingerprint` of a form that this release does not know. Transient, and does not count
+    /// as an attempt.
     #[error("only a newer release can compare the stored fingerprint; let the broker redeliver it, and upgrade idem")]
     UnknownFingerprint(#[source] Cause),
 
-    /// The message was dead-lettered, by this delivery or an earlier one, so the handler no longer runs for it. Permanent.
-    /// Unlike the other errors, it may be acknowledged: [`DeadLetters`](crate::DeadLetters) has the message.
+    /// The message was dead-lettered, by this delivery or an earlier one, so the handler no longer runs for it.
+    /// Permanent. Unlike the other errors, it may be acknowledged: [`DeadLetters`](crate::DeadLetters) has the message.
     #[error(
         "the message was given up (attempts: {attempts}), and {}; acknowledge it",
         if *is_discarded { "its dead letter was dropped" } else { "is in the dead letters" }
@@ -107,7 +134,8 @@ pub enum Error {
     #[error(transparent)]
     Letter(#[from] LetterError),
 
-    /// This delivery has waited two minutes for a message that may have crashed the process to run alone. Transient.
+    /// A message that may have crashed the process has to run alone, and this delivery gave up after waiting two
+    /// minutes for that. Transient.
     #[error(
         "not tried, because a message that may have crashed the process has to run alone, and the wait took too long; let the broker redeliver it"
     )]
@@ -121,7 +149,7 @@ pub enum Error {
         effect: String,
         /// Whether the provider may have acted.
         is_unknown: bool,
-        /// Whether the provider has declined the call, which shows that it is available.
+        /// Whether the provider declined the call, which shows that the provider is available.
         is_declined: bool,
         /// The call's own error.
         source: Box<dyn std::error::Error + Send + Sync>,
@@ -165,9 +193,9 @@ pub enum Error {
         reason: String,
     },
 
-    /// The message belongs to a day whose claims are no longer kept, so there is no way to tell whether it was processed.
-    /// The handler does not run, since this may be a redelivery. Permanent: dead-letter the message, so that an operator
-    /// can review it.
+    /// The message belongs to a day whose claims are no longer kept, so there is no way to tell whether it was
+    /// processed. The handler does not run, since this may be a redelivery. Permanent: dead-letter the message, so that
+    /// an operator can review it.
     #[error(
         "the message is dated {day}, but claims are only kept from {oldest} on, so there is no way to tell whether it was processed; send it to the dead letters, and if messages this old are expected, keep claims for longer (`retain`)"
     )]
@@ -244,17 +272,17 @@ pub enum Error {
     NotTried(#[source] Cause),
 
     /// The claims table (or the partitioned one, for deliveries with a `time`) is missing or lacks a column, or (on
-    /// PostgreSQL and SQLite) its key is not `(consumer, message_id)`, so it would merge or repeat messages. Transient: no
-    /// message is at fault, and the redelivery succeeds once the table is fixed.
+    /// PostgreSQL and SQLite) its key is not `(consumer, message_id)`, so it would merge or repeat messages. Transient:
+    /// no message is at fault, and the redelivery succeeds once the table is fixed.
     #[error(
         "the table `processed_messages` (for handlers with `time`, `processed_messages_by_day`) is missing, lacks a column, or does not have the key (consumer, message_id); run `idem::migrate(&pool).await?` before the first delivery: it creates or upgrades the table, or says what to do if the table belongs to another program"
     )]
     Schema(#[source] Cause),
 
-    /// The database is configured in a way that breaks a guarantee, so no delivery runs. On PostgreSQL, that is a database
-    /// with an encoding other than UTF-8, where keys are merged or refused; on SQLite, `journal_mode = OFF`, where the
-    /// changes of a failed delivery remain. [`migrate`](crate::migrate()) returns this for a claims table that would merge,
-    /// repeat or refuse messages, or has a newer format. Transient: no message is at fault.
+    /// The database is configured in a way that breaks a guarantee, so no delivery runs. On PostgreSQL, that is a
+    /// database with an encoding other than UTF-8, where keys are merged or refused; on SQLite, `journal_mode = OFF`,
+    /// where the changes of a failed delivery remain. [`migrate`](crate::migrate()) returns this for a claims table
+    /// that would merge, repeat or refuse messages, or has a newer format. Transient: no message is at fault.
     #[error("the database, or its table of claims, is not fit for deliveries:\n{report}")]
     Unfit {
         /// What is wrong, and how to fix it.
@@ -311,8 +339,8 @@ pub enum Error {
     )]
     CommitUnknown(#[source] sqlx::Error),
 
-    /// Any other failure of the database or the connection to it; nothing was applied. The database's error code decides
-    /// whether this is transient.
+    /// Any other failure of the database or the connection to it; nothing was applied. The database's error code
+    /// decides whether this is transient.
     #[error("{step}: {source}{}", step.remedy(source))]
     Database {
         /// What the library was doing.
@@ -322,7 +350,7 @@ pub enum Error {
     },
 }
 
-/// What a delivery was waiting for when it gave up on a message in flight.
+/// Describes what a delivery was waiting for when it failed with [`Error::InFlight`], for that error's message.
 fn what_held(error: &sqlx::Error) -> &'static str {
     if let sqlx::Error::Io(error) = error {
         match error.kind() {

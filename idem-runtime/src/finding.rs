@@ -21,7 +21,7 @@ pub struct Report {
 }
 
 impl Report {
-    pub(crate) fn of(findings: Vec<Finding>) -> Self {
+    pub(crate) fn new(findings: Vec<Finding>) -> Self {
         Self { findings, format: None }
     }
 
@@ -61,21 +61,25 @@ pub struct Finding {
     pub check: &'static str,
     /// What is wrong, and why it matters.
     pub what: String,
-    /// What to do: the first of several ways is enough.
+    /// How to fix the problem. If it lists several ways, the first is enough.
     pub remedy: String,
+    /// Where in the library's source the finding was created.
     place: &'static Location<'static>,
+    /// Whether `migrate` must leave the table alone, because it is not idem's claims table.
     pub(crate) forbids_upgrade: bool,
+    /// Whether the finding is about a setting under which a crash can undo commits.
     pub(crate) loses_commits: bool,
 }
 
 impl Finding {
-    /// Marks a finding about something that only has the table's name, and that `migrate` must leave alone.
+    /// Marks the finding as being about a view or a foreign table that merely has the claims table's name. `migrate`
+    /// then leaves that object alone.
     pub(crate) fn forbidding_upgrade(mut self) -> Self {
         self.forbids_upgrade = true;
         self
     }
 
-    /// A setting under which a crash can undo what was committed.
+    /// Reports a setting under which a crash can undo what was committed.
     #[track_caller]
     pub(crate) fn lost_commits(what: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self {
@@ -94,7 +98,8 @@ impl Finding {
         finding.forbidding_upgrade()
     }
 
-    /// There are several tables with the same name, and which one a statement finds depends on the session.
+    /// Reports several tables with the same name, where the session decides which one a statement finds. `greatest` is
+    /// the database's name for the function that returns the greater of two values.
     #[track_caller]
     pub(crate) fn two_tables(tables: &[String], greatest: &str) -> Self {
         let remedy = match tables {
@@ -115,7 +120,8 @@ impl Finding {
         )
     }
 
-    /// Deliveries do not use the archive, so this only stops a pruner that does.
+    /// Reports several archive tables, or returns `None` if there is at most one. It is only a warning, because it
+    /// stops only a pruner that archives, and no delivery.
     #[track_caller]
     pub(crate) fn two_archives(tables: &[String], columns: &str) -> Option<Self> {
         let [first, second, ..] = tables else { return None };
@@ -132,7 +138,8 @@ impl Finding {
         ))
     }
 
-    /// Where the library creates the finding. Tests use the place to check that they provoke every finding and follow its remedy.
+    /// Returns the file and the line at which the library creates the finding. Tests use them to check that they
+    /// provoke every finding and follow its remedy.
     #[doc(hidden)]
     #[must_use]
     pub fn place(&self) -> (&'static str, u32) {
@@ -146,9 +153,9 @@ impl Finding {
         self.severity == Severity::Error && (is_of_definition || is_of_context)
     }
 
-    /// The finding behind a failed claim.
+    /// Reports the database setting that made a claim fail.
     #[track_caller]
-    pub(crate) fn of_claim(unfit: Unfit) -> Self {
+    pub(crate) fn for_claim(unfit: Unfit) -> Self {
         match unfit {
             Unfit::Distributed => Self::distributed("processed_messages"),
             Unfit::Encoding => Self::encoding(None),
@@ -173,7 +180,7 @@ impl Finding {
         )
     }
 
-    /// Encodings other than UTF-8 merge keys, or lack some of their characters.
+    /// Reports a database encoding other than UTF-8. Such an encoding merges keys, or lacks some of their characters.
     #[track_caller]
     pub(crate) fn encoding(encoding: Option<&str>) -> Self {
         Self::error(
@@ -186,7 +193,7 @@ impl Finding {
         )
     }
 
-    /// Without a journal, SQLite has nothing to roll back with.
+    /// Reports `journal_mode = OFF`, under which SQLite cannot roll back.
     #[track_caller]
     pub(crate) fn no_journal(database: &str) -> Self {
         Self::error(
@@ -198,7 +205,7 @@ impl Finding {
         )
     }
 
-    /// The claims table must take part in transactions.
+    /// Reports a claims table whose MySQL storage engine has no transactions.
     #[track_caller]
     pub(crate) fn engine(engine: &str) -> Self {
         // Only a view has no engine.
@@ -243,8 +250,8 @@ impl Finding {
     }
 }
 
-/// A statement that copies claims into another table. For a key that is in both, it keeps the newer version and the
-/// later time.
+/// Builds a statement that copies claims into another table. For a key that is in both tables, it keeps the newer
+/// version and the later time.
 pub(crate) fn merge(from: &str, into: &str, greatest: &str) -> String {
     if from.ends_with("_by_day") {
         let columns = "consumer, message_id, day, processed_at, fingerprint, result";
@@ -289,7 +296,8 @@ impl fmt::Display for Severity {
     }
 }
 
-/// A text with findings as one line. A log would show each line break as `\n`, or split the event at it.
+/// Joins a text with findings into one line for a log, which would otherwise show each line break as `\n`, or split the
+/// event at it.
 #[doc(hidden)]
 #[must_use]
 pub fn one_line(text: &str) -> String {
@@ -305,7 +313,7 @@ pub fn one_line(text: &str) -> String {
     joined
 }
 
-/// `1 claim`, `2 claims`
+/// Formats a number with its noun, as in `1 claim` and `2 claims`.
 pub(crate) fn counted(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

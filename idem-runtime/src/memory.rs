@@ -1,4 +1,4 @@
-//! `Memory`: a source that recognises recent duplicates without asking the database.
+//! `Memory`: a wrapper around a pool that recognises recent duplicates without asking the database.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,12 +27,27 @@ use crate::registry::retain::Retain;
 /// ```no_run
 /// # extern crate idem_runtime as idem;
 /// # #[cfg(feature = "sqlite")]
-/// # async fn example(pool: &sqlx::SqlitePool) -> Result<(), idem::Error> {
-/// let memory = idem::Memory::new(pool, 100_000, std::time::Duration::from_secs(30));
-/// let claimed = idem::claim(&memory, "billing", "evt-1").await?;
+/// # async fn example(pool: &sqlx::SqlitePool) -> Result<(), Box<dyn std::error::Error>> {
+/// use std::time::Duration;
+/// use sqlx::SqliteConnection;
+///
+/// // Remember about 100,000 messages, each for 30 seconds.
+/// let memory = idem::Memory::new(pool, 100_000, Duration::from_secs(30));
+///
+/// // The second delivery is recognised as a duplicate without a query.
+/// for _ in 0..2 {
+///     let outcome = idem::once(&memory, "billing", "evt-1", async |tx: &mut SqliteConnection| {
+///         sqlx::query("UPDATE accounts SET credits = credits + 10").execute(tx).await?;
+///         Ok::<_, sqlx::Error>(())
+///     })
+///     .await?;
+///     println!("processed: {}", outcome.is_processed());
+/// }
 /// # Ok(())
 /// # }
 /// ```
+///
+/// The memory adds no errors of its own. A delivery that fails is not remembered, so its redelivery runs again.
 ///
 /// A message is remembered only after the server has confirmed its commit, and never if it joined another transaction.
 /// The memory answers only where the database would give the same answer: for the same keys, day and fingerprint, and
@@ -70,10 +85,11 @@ impl<DB: Backend> Memory<DB> {
         }
     }
 
-    /// A worker on the same pool that shares this memory.
+    /// Returns a [`Worker`] on the same pool that shares this memory.
     #[must_use]
     pub fn worker(&self) -> Worker<DB> {
-        let (mut worker, commits) = (Worker::new(&self.pool), Arc::clone(&self.commits));
+        let mut worker = Worker::new(&self.pool);
+        let commits = Arc::clone(&self.commits);
         worker.look_up = Some(Arc::new(move |request| commits.look_up(request)));
         worker
     }
@@ -85,14 +101,16 @@ impl<DB: Backend> Memory<DB> {
     }
 }
 
+/// The cache of recently committed messages, which the clones and workers of a [`Memory`] share.
 struct Commits {
     cache: Cache<Id, Commit>,
     life: Duration,
-    /// How often everything was forgotten.
+    /// Counts the calls of [`Memory::forget`]. Entries of an earlier generation are ignored, including those that a
+    /// delivery inserts after the call.
     generation: AtomicU64,
 }
 
-/// A consumer, a key and a business key.
+/// The cache's key: the consumer's name, the message's key and its business key.
 type Id = (String, Option<EncodedKey>, Option<EncodedKey>);
 
 /// An [`Id`] that needs no allocation, and has the same hash.
@@ -100,11 +118,13 @@ type Id = (String, Option<EncodedKey>, Option<EncodedKey>);
 struct BorrowedId<'a>(&'a str, Option<&'a EncodedKey>, Option<&'a EncodedKey>);
 
 impl Equivalent<Id> for BorrowedId<'_> {
-    fn equivalent(&self, (consumer, key, business_key): &Id) -> bool {
+    fn equivalent(&self, id: &Id) -> bool {
+        let (consumer, key, business_key) = id;
         *self == BorrowedId(consumer, key.as_ref(), business_key.as_ref())
     }
 }
 
+/// What is remembered about one committed message.
 #[derive(Clone, Copy)]
 struct Commit {
     fingerprint: Option<fingerprint::Bytes>,
@@ -115,9 +135,12 @@ struct Commit {
 }
 
 impl Commits {
+    /// Answers a delivery from the cache if possible. Otherwise returns `Unknown`, with a callback that remembers the
+    /// message if it can be cached.
     fn look_up(self: &Arc<Self>, request: Request<'_>) -> Cached {
         let message = match request {
-            // The testing kit removes claims between its steps.
+            // Bypass the cache for batches, for `replay`, and under the test kit, which removes claims between its
+            // steps.
             Request::Message(message) if !message.replays && !failpoints::is_watched() => message,
             _ => return Cached::Unknown(None),
         };
@@ -136,13 +159,18 @@ impl Commits {
         {
             return answer;
         }
-        let (commits, id) = (Arc::clone(self), (id.0.to_owned(), id.1.cloned(), id.2.cloned()));
+
+        // On a miss, return a callback that remembers the message once its commit is confirmed.
+        let commits = Arc::clone(self);
+        let BorrowedId(consumer, key, business_key) = id;
+        let id = (consumer.to_owned(), key.cloned(), business_key.cloned());
         Cached::Unknown(Some(Box::new(move || commits.cache.insert(id, commit))))
     }
 }
 
 impl Commit {
-    /// The database's answer to a later delivery, if it follows from this commit.
+    /// Returns the answer that the database would give to a later delivery, or `None` if this commit does not determine
+    /// it.
     fn answer(&self, later: &MessageRequest<'_>) -> Option<Cached> {
         if (self.fingerprint, self.day) != (later.fingerprint.map(|digest| digest.bytes), later.day) {
             return None;
@@ -150,10 +178,15 @@ impl Commit {
         match (self.version, later.version) {
             (None, None) => Some(Cached::Duplicate),
             (Some(applied), Some(later)) if later.gapless_from.is_some() => {
-                (later.number <= applied).then_some(Cached::Duplicate)
+                if later.number <= applied {
+                    Some(Cached::Duplicate)
+                } else {
+                    None
+                }
             }
-            // The same version is a duplicate only until another process applies a newer one.
-            (Some(applied), Some(later)) => (later.number < applied).then_some(Cached::Stale),
+            // Answer only for an older version. The same version is a duplicate now, but becomes stale when another
+            // process applies a newer one, so only the database can tell.
+            (Some(applied), Some(later)) if later.number < applied => Some(Cached::Stale),
             _ => None,
         }
     }

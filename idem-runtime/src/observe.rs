@@ -1,4 +1,4 @@
-//! What the library shows of your data, and the list of metrics.
+//! Lists idem's metrics, and controls how much of your data its logs, health routes and consoles show.
 //!
 //! The guide's chapter [Observing](https://docs.rs/idem-sqlx/latest/idem/guide/observing/index.html) shows how to use
 //! them.

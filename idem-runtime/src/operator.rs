@@ -1,7 +1,7 @@
-//! What an operator looks up and changes. The console and the command line are built on this module.
+//! Lets an operator look up and change idem's tables. The console and the command line are built on this module.
 //!
-//! [`Operator`] reads claims. `Actions`, with the features `effects` and `outbox`, plans, applies and records every change
-//! that an operator can make.
+//! [`Operator`] reads claims. `Actions`, with the features `effects` and `outbox`, plans, applies and records every
+//! change that an operator can make.
 //!
 //! ```
 //! # use idem_runtime as idem;
@@ -58,11 +58,14 @@ pub use crate::{
     operator::actions::settle::{Settlement, SettlementPlan},
 };
 
-/// The conditions that a claim has a tombstone in this state. No stored value starts with `!`.
+/// The SQL condition that a claim's message was dead-lettered. Such a claim has a tombstone, a marker that starts with
+/// `!`, in its `result` column. No handler's stored value starts with `!`.
 const IS_GIVEN_UP: &str = "coalesce(result, '') LIKE '!%:given_up:%'";
+/// The SQL condition that a claim's dead letter was dropped or archived.
 const IS_DISCARDED: &str = "coalesce(result, '') LIKE '!%:discarded:%'";
 
-/// The range of the primary key that holds a consumer's business keys.
+/// The SQL condition that a claim is for a business key. These keys start with `|`, and a range can use the primary
+/// key.
 pub(crate) const IS_BUSINESS_KEY: &str = "message_id >= '|' AND message_id < '}'";
 
 /// Reads and removes claims. No read takes a lock that a consumer could wait for.
@@ -75,7 +78,7 @@ pub struct Operator<DB: Backend> {
 
 #[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
 impl<DB: Backend> Operator<DB> {
-    /// An operator for the tables that this pool reaches.
+    /// Creates an operator for the tables that this pool reaches.
     #[must_use]
     pub fn new(pool: &Pool<DB>) -> Self {
         Self { pool: pool.clone() }
@@ -92,7 +95,7 @@ impl<DB: Backend> Operator<DB> {
         options.after_connect(move |conn, _| Box::pin(DB::query(conn, statement(seconds)).map_ok(drop)))
     }
 
-    /// Which tables of claims exist, and what they have.
+    /// Finds out which claims tables exist, and which columns and indexes they have.
     pub async fn shape(&self) -> sqlx::Result<Shape> {
         let sql = DB::OPERATOR_SQL;
         let columns = self.select(sql.columns, |row| row.text(0)).await?;
@@ -117,22 +120,26 @@ impl<DB: Backend> Operator<DB> {
         })
     }
 
-    /// The time by the database's clock, in RFC 3339 format.
+    /// Returns the time by the database's clock, in RFC 3339 format.
     pub async fn now(&self) -> sqlx::Result<String> {
         let now = (DB::OPERATOR_SQL.rfc3339)(DB::OPERATOR_SQL.now);
         self.row(&format!("SELECT {now}")).await?.text(0)
     }
 
-    /// The size of a table, and each consumer's claims in it.
+    /// Measures a table, and counts or estimates each consumer's claims in it.
     pub async fn status(&self, table: Table, effort: Effort) -> sqlx::Result<Status> {
         /// Counting a table of this many bytes takes about a second.
         const LARGE: u64 = 512 * 1024 * 1024;
         let row = self.row(&(DB::OPERATOR_SQL.size)(table)).await?;
-        let (bytes, rows) = (unsigned(&*row, 0)?.unwrap_or(0), unsigned(&*row, 1)?);
+        let bytes = unsigned(&*row, 0)?.unwrap_or(0);
+        let rows = unsigned(&*row, 1)?;
+
         let may_estimate = DB::OPERATOR_SQL.can_estimate && effort != Effort::Exact;
         let mut is_estimate = may_estimate && (effort == Effort::Estimate || bytes > LARGE);
         let consumers = loop {
-            match DB::claims_by_consumer(&self.pool, table, is_estimate.then_some(Size { bytes, rows })).await {
+            let estimate_from = if is_estimate { Some(Size { bytes, rows }) } else { None };
+            match DB::claims_by_consumer(&self.pool, table, estimate_from).await {
+                // The exact count timed out, so fall back to an estimate.
                 Err(error) if may_estimate && !is_estimate && codes::of(&error) == ErrorClass::StatementTimeout => {
                     is_estimate = true;
                 }
@@ -149,14 +156,16 @@ impl<DB: Backend> Operator<DB> {
         })
     }
 
-    /// The names of the first `limit` consumers with claims, in order. Costs one look-up in the index for each.
+    /// Returns the names of the first `limit` consumers that have claims, sorted. Each name costs one index lookup.
     pub async fn consumers(&self, table: Table, limit: usize) -> sqlx::Result<Vec<String>> {
-        let (table, mut names) = (table.name(), Vec::new());
+        let table = table.name();
+        let mut names = Vec::new();
         while names.len() < limit {
             let last = (DB::OPERATOR_SQL.text)(names.last().map_or("", String::as_str));
             let next = format!("SELECT consumer FROM {table} WHERE consumer > {last} ORDER BY consumer LIMIT 1");
             match self.select(&next, |row| lossy(row, 0)).await?.pop().flatten() {
-                // A name that is not stored as valid text would be found again and again.
+                // If a name is not stored as valid text, its decoded form can sort before it, and this loop would find
+                // it forever.
                 Some(name) if names.contains(&name) => {
                     return Err(sqlx::Error::Decode(
                         format!("the consumer {name:?} is not stored as valid text").into(),
@@ -169,8 +178,8 @@ impl<DB: Backend> Operator<DB> {
         Ok(names)
     }
 
-    /// The claims with this key, as it is stored: a business key starts with `|`. The table by days has several if the
-    /// producer used the key on several days.
+    /// Finds a consumer's claims with this key. Pass the key in its stored form, in which a business key starts with
+    /// `|`. The table by days returns several claims if the producer used the key on several days.
     pub async fn find(&self, table: Table, consumer: &str, key: &str) -> sqlx::Result<Vec<Claim>> {
         self.claims(table, &Self::is_claim(consumer, key)).await
     }
@@ -182,8 +191,10 @@ impl<DB: Backend> Operator<DB> {
         self.claims(table, &condition).await
     }
 
-    /// How many claims each of the first `limit` consumers has written in each of the last `minutes`. It reads the
-    /// claims of that time. In the table by days, it reads all claims of yesterday and later days, and counts no others.
+    /// Counts how many claims each of the first `limit` consumers wrote in each of the last `minutes`.
+    ///
+    /// In the plain table, this reads only the claims of that period. In the table by days, it reads all claims dated
+    /// yesterday or later, and does not count claims with an earlier date.
     pub async fn rates(&self, table: Table, limit: usize, minutes: u16) -> sqlx::Result<Vec<Rate>> {
         rates::read(&self.pool, table, self.consumers(table, limit).await?, minutes).await
     }
@@ -219,7 +230,8 @@ impl<DB: Backend> Operator<DB> {
 
     /// Whether any of the consumer's claims is for a business key.
     pub async fn has_business_keys(&self, table: Table, consumer: &str) -> sqlx::Result<bool> {
-        let (table, consumer) = (table.name(), (DB::OPERATOR_SQL.text)(consumer));
+        let table = table.name();
+        let consumer = (DB::OPERATOR_SQL.text)(consumer);
         let first = format!("SELECT 1 FROM {table} WHERE consumer = {consumer} AND {IS_BUSINESS_KEY} LIMIT 1");
         Ok(!self.rows(&first).await?.is_empty())
     }
@@ -233,8 +245,9 @@ impl<DB: Backend> Operator<DB> {
         Ok(())
     }
 
-    /// Removes a claim, so that **the next delivery of its message runs again**. Returns how many rows were removed: none
-    /// if the claim is gone already, or is dead-lettered, since its dead letter cannot be replayed without it.
+    /// Removes a claim, so that **the next delivery of its message runs again**. Returns the number of removed rows.
+    /// That is 0 if the claim is already gone, or if its message is dead-lettered: a dead letter cannot be replayed
+    /// without its claim.
     pub async fn forget(&self, claim: &Claim) -> sqlx::Result<u64> {
         let mut tx = self.begin().await?;
         let deleted = DB::query(&mut tx, Self::delete(claim)).await?;
@@ -242,7 +255,9 @@ impl<DB: Backend> Operator<DB> {
         Ok(deleted.changed)
     }
 
-    /// COMMIT is sent separately, so that a call which is cancelled while it waits for a lock removes nothing.
+    /// Begins a transaction for a change, with a limit on lock waits where that is set for each transaction.
+    ///
+    /// The change is not auto-committed, so a call that is cancelled while it waits for a lock removes nothing.
     async fn begin(&self) -> sqlx::Result<sqlx::Transaction<'static, DB>> {
         let mut tx = self.pool.begin().await?;
         if let Some(limit) = DB::OPERATOR_SQL.limit_wait {
@@ -251,7 +266,8 @@ impl<DB: Backend> Operator<DB> {
         Ok(tx)
     }
 
-    /// The statement that deletes a claim, unless it is dead-lettered. Further conditions may follow.
+    /// Builds the DELETE for a claim, which spares a dead-lettered claim. The caller may append more conditions with
+    /// `AND`.
     fn delete(claim: &Claim) -> String {
         let mut is_claim = Self::is_claim(&claim.consumer, &claim.key);
         if let Some(day) = &claim.day {
@@ -263,16 +279,19 @@ impl<DB: Backend> Operator<DB> {
         )
     }
 
-    /// Counts each consumer's claims in one statement. `sample` follows the table's name, and `scale` extrapolates.
+    /// Counts each consumer's claims in one statement. To estimate instead, pass a sampling clause as `sample`, which
+    /// is put after the table's name, and the factor to multiply the counts by as `scale`.
     pub(crate) async fn count(&self, table: Table, sample: &str, scale: f64) -> sqlx::Result<Vec<Consumer>> {
-        let (counts, table) = (Self::counts(table), table.name());
+        let counts = Self::counts(table);
+        let table = table.name();
         let select = format!("SELECT consumer, {counts} FROM {table} {sample} GROUP BY consumer ORDER BY consumer");
         self.select(&select, |row| consumer(row, scale)).await
     }
 
-    /// The aggregates that [`consumer`] reads after the name.
+    /// Builds the SQL aggregates that [`consumer`] expects in the columns after the consumer's name.
     pub(crate) fn counts(table: Table) -> String {
-        // A claim whose tombstone has no version is not an aggregate's: its `version` only keeps pruners away.
+        // A dead-lettered claim gets a placeholder `version`, which keeps pruners from removing it. Do not count it as
+        // an aggregate. Its tombstone, which names no version, starts with `!:`.
         let is_aggregate = match table {
             Table::Plain => "version IS NOT NULL AND coalesce(result, '') NOT LIKE '!:%'",
             Table::ByDay => "1 = 0",
@@ -286,17 +305,20 @@ impl<DB: Backend> Operator<DB> {
             &(DB::OPERATOR_SQL.within_last)("day"),
         ];
         let counts = conditions.map(|condition| format!("count(CASE WHEN {condition} THEN 1 END)"));
-        let (oldest, newest) = (Self::time("min(processed_at)"), Self::time("max(processed_at)"));
+        let oldest = Self::time("min(processed_at)");
+        let newest = Self::time("max(processed_at)");
         format!("count(*), {}, {oldest}, {newest}", counts.join(", "))
     }
 
-    /// The two columns that [`time`] reads.
+    /// Builds the two columns that [`time`] reads: a time expression as RFC 3339 text, and its age in seconds.
     pub(crate) fn time(time: &str) -> String {
         format!("{}, {}", (DB::OPERATOR_SQL.rfc3339)(time), (DB::OPERATOR_SQL.age)(time))
     }
 
+    /// Builds the SQL condition that selects this consumer's claims with this key.
     fn is_claim(consumer: &str, key: &str) -> String {
-        let (consumer, key) = ((DB::OPERATOR_SQL.text)(consumer), (DB::OPERATOR_SQL.text)(key));
+        let consumer = (DB::OPERATOR_SQL.text)(consumer);
+        let key = (DB::OPERATOR_SQL.text)(key);
         format!("consumer = {consumer} AND message_id = {key}")
     }
 
@@ -314,6 +336,7 @@ impl<DB: Backend> Operator<DB> {
     }
 }
 
+/// Reads a consumer's name and the counts of [`Operator::counts`] from a row, and multiplies the counts by `scale`.
 #[allow(
     clippy::cast_precision_loss,
     clippy::cast_possible_truncation,
@@ -321,7 +344,10 @@ impl<DB: Backend> Operator<DB> {
     reason = "a count is not negative, and far below 2^53"
 )]
 pub(crate) fn consumer(row: &dyn Row, scale: f64) -> sqlx::Result<Consumer> {
-    let count = |column| row.number(column).map(|it| Some((it as f64 * scale).round() as u64));
+    let count = |column| {
+        row.number(column)
+            .map(|sampled| Some((sampled as f64 * scale).round() as u64))
+    };
     Ok(Consumer {
         name: lossy(row, 0)?.unwrap_or_default(),
         rows: count(1)?,
@@ -336,6 +362,7 @@ pub(crate) fn consumer(row: &dyn Row, scale: f64) -> sqlx::Result<Consumer> {
     })
 }
 
+/// Reads a time from `column`, and its age from the next column. Returns `None` if the time is NULL.
 pub(crate) fn time(row: &dyn Row, column: usize) -> sqlx::Result<Option<Timestamp>> {
     let age_seconds = row.number(column + 1)?;
     Ok(row
@@ -344,7 +371,9 @@ pub(crate) fn time(row: &dyn Row, column: usize) -> sqlx::Result<Option<Timestam
 }
 
 fn unsigned(row: &dyn Row, column: usize) -> sqlx::Result<Option<u64>> {
-    Ok(row.optional_number(column)?.map(|it| it.try_into().unwrap_or(0)))
+    Ok(row
+        .optional_number(column)?
+        .map(|number| number.try_into().unwrap_or(0)))
 }
 
 /// Reads text from a column that may hold any bytes.

@@ -18,7 +18,7 @@ use crate::sqlx_internals::sleep;
 pub(crate) struct Context<'a, DB: Backend> {
     pub(crate) pool: &'a Pool<DB>,
     pub(crate) windows: &'a Windows,
-    /// The most rows between two pauses. A feature may lower the limit for its table.
+    /// The most rows to remove between two pauses. A feature may use a lower limit for its table.
     pub(crate) chunk: u32,
     pub(crate) pause: Duration,
     pub(crate) on_progress: &'a (dyn Fn(&Pruned) + Sync),
@@ -35,6 +35,7 @@ impl<DB: Backend> Context<'_, DB> {
         self.pause().await;
     }
 
+    /// Sleeps for the pause between two chunks, or until the pool is closed.
     pub(crate) async fn pause(&self) {
         if !self.pause.is_zero() {
             // If the pool is closed, the next statement reports that.

@@ -1,4 +1,5 @@
-//! The list of the program's handlers, to which the attribute adds each one, and their retention windows.
+//! The list of the program's handlers, with their retention windows. The `#[idempotent]` attribute registers each
+//! handler here.
 
 pub(crate) mod recorded;
 pub(crate) mod retain;
@@ -8,9 +9,8 @@ use std::time::Duration;
 
 use crate::registry::retain::Retain;
 
-/// This program's handlers with the attribute, from all its crates, in no particular order. Each is listed once,
-/// whether or not it has ever been called. The pruner and [`doctor`](crate::doctor()) read the handlers' windows from
-/// here.
+/// Returns this program's `#[idempotent]` handlers, from all its crates, in no particular order. Each is listed once,
+/// whether or not it was ever called. The pruner and [`doctor`](crate::doctor()) read the handlers' windows from here.
 ///
 /// ```
 /// # extern crate idem_runtime as idem;
@@ -19,12 +19,13 @@ use crate::registry::retain::Retain;
 /// }
 /// ```
 ///
-/// A handler is only listed if it is linked. One in a library crate of which the program uses nothing is not.
+/// A handler is only listed if it is linked. If the program uses nothing of a library crate, that crate's handlers are
+/// missing.
 pub fn handlers() -> impl Iterator<Item = &'static Handler> {
     inventory::iter::<Handler>.into_iter()
 }
 
-/// A handler with the attribute, as written in the source.
+/// Describes an `#[idempotent]` handler, with the arguments that are written in its attribute.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 #[allow(clippy::struct_excessive_bools, reason = "each says whether an argument was given")]
@@ -63,7 +64,7 @@ pub struct Handler {
     pub(crate) group_isolation: Option<&'static str>,
     /// Whether the handler has both `coalesce` and `allow_pool`.
     pub(crate) coalesces_with_pool: bool,
-    /// The parts of the declaration in a form that harmless edits do not change, each with its name.
+    /// The name and the value of each part of the declaration, normalised so that harmless edits do not change them.
     pub(crate) normal_form: &'static [(&'static str, &'static str)],
     /// Every effect, with or without the ledger.
     pub(crate) effect_facts: &'static [EffectFacts],
@@ -79,7 +80,7 @@ pub struct Handler {
 
 inventory::collect!(Handler);
 
-/// What the record of declarations keeps of one effect.
+/// The properties of one effect that are recorded in the database, so that a start can detect changes to them.
 #[derive(Debug)]
 #[cfg_attr(
     not(feature = "declarations"),
@@ -115,12 +116,13 @@ impl Handler {
         self.time.is_none() && self.effect_facts.iter().all(|effect| effect.has_ledger)
     }
 
+    /// Whether the handler uses the tables for attempts, dead letters or effects.
     pub(crate) fn needs_side_tables(&self) -> bool {
         self.attempts.is_some() || !self.effects.is_empty()
     }
 }
 
-/// The attribute's expansion calls these with the arguments that it has parsed.
+/// The code that `#[idempotent]` generates calls these builder methods with the attribute's arguments.
 #[doc(hidden)]
 impl Handler {
     #[must_use]

@@ -38,8 +38,8 @@
 //! - two different messages that interfere with each other;
 //! - on SQLite, an error that is ignored in a savepoint, if the handler goes on writing after it;
 //! - on PostgreSQL, TRUNCATE;
-//! - an effect's error that is classified wrongly, a provider's window that is declared too long, and a `find` that says
-//!   `Never` while a request is on its way;
+//! - an effect's error that is classified wrongly, a provider's window that is declared too long, and a `find` that
+//!   says `Never` while a request is on its way;
 //! - what a consumer writes in its own transaction after the last handler that joined it;
 //! - a consumer that acknowledges [`Error::InFlight`](crate::Error::InFlight).
 //!

@@ -26,7 +26,7 @@ impl JsonLines {
 
     /// Writes the rows and syncs them to disk. Dropping the returned value removes the rows again, unless it is
     /// marked as kept.
-    pub(crate) fn append(&self, rows: &[Line]) -> io::Result<Appended> {
+    pub(crate) fn append(&self, rows: &[Line]) -> io::Result<AppendedChunk> {
         let mut lines = Vec::new();
         for row in rows {
             write_line(row, &mut lines)?;
@@ -38,7 +38,7 @@ impl JsonLines {
             lines
         };
         let file = self.open()?;
-        let mut appended = Appended {
+        let mut appended = AppendedChunk {
             before: file.metadata()?.len(),
             file,
             is_kept: false,
@@ -48,12 +48,12 @@ impl JsonLines {
         Ok(appended)
     }
 
-    /// Opens the file, and cuts off what a process that died has left half-written: its claims are still in the table.
-    /// Anything that no pruner wrote is left as it is.
+    /// Opens and locks the file, and cuts off any half-written chunk that a dead process left. That loses nothing,
+    /// because the chunk's claims are still in the table. Content that no pruner wrote is never changed.
     fn open(&self) -> io::Result<File> {
         let is_new = !self.path.exists();
         let mut options = File::options();
-        // Keys and stored results are not for other users of the machine.
+        // Let only the owner read a new file, because it holds keys and stored results.
         #[cfg(unix)]
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
         let mut file = options.read(true).append(true).create(true).open(&self.path)?;
@@ -64,6 +64,7 @@ impl JsonLines {
             ),
             TryLockError::Error(error) => error,
         })?;
+
         let length = file.metadata()?.len();
         let end = if self.is_compressed {
             members::end(&mut file, length)?
@@ -80,8 +81,10 @@ impl JsonLines {
             }
             End::LacksLineBreak => file.write_all(b"\n")?,
         }
-        if let (true, Some(folder)) = (is_new, self.path.parent()) {
-            // The file's name is only durable once its folder is synced, which not every system can do.
+
+        if is_new && let Some(folder) = self.path.parent() {
+            // Sync the folder, which makes the new file's name durable. Ignore a failure, because not every system can
+            // do that.
             let folder = if folder.as_os_str().is_empty() {
                 ".".as_ref()
             } else {
@@ -93,15 +96,16 @@ impl JsonLines {
     }
 }
 
-/// A chunk in the file. Holds the file's lock until it is dropped.
-pub(crate) struct Appended {
+/// A chunk that was just appended to the file. It holds the file's lock. Dropping it removes the chunk again, unless
+/// `is_kept` is set.
+pub(crate) struct AppendedChunk {
     file: File,
     /// The file's length before the chunk.
     before: u64,
     pub(crate) is_kept: bool,
 }
 
-impl Drop for Appended {
+impl Drop for AppendedChunk {
     fn drop(&mut self) {
         if !self.is_kept {
             // If truncating fails too, the claims end up in the file twice.

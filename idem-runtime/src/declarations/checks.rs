@@ -1,17 +1,18 @@
-//! The doctor's checks of the records: contested owners, and recent changes.
+//! The doctor's checks of the recorded declarations: it reports handlers that several namespaces use, and recent
+//! changes.
 
 use std::time::Duration;
 
 use crate::declarations::refusal::how_to_accept;
 use crate::declarations::rules::owners;
-use crate::declarations::table::Stored;
+use crate::declarations::table::Snapshot;
 use crate::finding::Finding;
 use crate::message::tombstone::time_of;
 
-/// For how long the doctor mentions a change after it was accepted, or after a program has last tried it.
+/// How long the doctor reports a change after it was accepted, or after a program last tried to start with it.
 const RECENT: Duration = Duration::from_hours(7 * 24);
 
-pub(crate) fn examine(stored: &Stored, findings: &mut Vec<Finding>) {
+pub(crate) fn examine(stored: &Snapshot, findings: &mut Vec<Finding>) {
     for (subject, record) in &stored.records {
         findings.extend(
             record

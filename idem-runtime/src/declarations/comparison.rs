@@ -1,36 +1,37 @@
-//! The two sides that the rules compare, and the questions that several rules ask about them.
+//! Holds the recorded declarations and those of the starting program, and answers the questions that several rules ask
+//! about them.
 
 use crate::declarations::declaration::{Address, Declaration};
 use crate::declarations::facts::Facts;
-use crate::declarations::program::{Declared, Program};
-use crate::declarations::record::{Entry, Status};
-use crate::declarations::table::Stored;
+use crate::declarations::program::{NewDeclaration, Program};
+use crate::declarations::record::{EntryStatus, RecordEntry};
+use crate::declarations::table::Snapshot;
 
-/// What one namespace and tenant has recorded, beside what its starting program declares.
+/// The declarations of a starting program, and those that were recorded for the same namespace and tenant.
 pub(super) struct Comparison<'a> {
     pub(super) program: &'a Program,
     pub(super) facts: &'a Facts,
     pub(super) now: i64,
-    pub(super) declared: &'a [Declared],
-    pub(super) recorded: Vec<Recorded<'a>>,
+    pub(super) declared: &'a [NewDeclaration],
+    pub(super) recorded: Vec<OldDeclaration<'a>>,
 }
 
-/// An entry, with its place in the records.
+/// A recorded declaration. `consumer` and `index` say where its entry is in the records.
 #[derive(Clone, Copy)]
-pub(super) struct Recorded<'a> {
+pub(super) struct OldDeclaration<'a> {
     pub(super) consumer: &'a str,
     pub(super) index: usize,
-    pub(super) entry: &'a Entry,
+    pub(super) entry: &'a RecordEntry,
     pub(super) declaration: &'a Declaration,
 }
 
-impl Recorded<'_> {
+impl OldDeclaration<'_> {
     pub(super) fn is_current(&self) -> bool {
-        self.entry.status == Status::Current
+        self.entry.status == EntryStatus::Current
     }
 
     pub(super) fn is_replaced(&self) -> bool {
-        self.entry.status == Status::Replaced
+        self.entry.status == EntryStatus::Replaced
     }
 
     pub(super) fn is_routed(&self) -> bool {
@@ -38,19 +39,24 @@ impl Recorded<'_> {
     }
 }
 
-impl Entry {
+impl RecordEntry {
     pub(super) fn belongs_to(&self, program: &Program) -> bool {
         self.namespace == program.namespace && self.tenant == program.tenant
     }
 }
 
 impl<'a> Comparison<'a> {
-    pub(super) fn new(program: &'a Program, declared: &'a [Declared], stored: &'a Stored, facts: &'a Facts) -> Self {
+    pub(super) fn new(
+        program: &'a Program,
+        declared: &'a [NewDeclaration],
+        stored: &'a Snapshot,
+        facts: &'a Facts,
+    ) -> Self {
         let mut recorded = Vec::new();
         for (consumer, record) in &stored.records {
             for (index, entry) in record.entries.iter().enumerate() {
                 if entry.belongs_to(program) {
-                    recorded.push(Recorded {
+                    recorded.push(OldDeclaration {
                         consumer,
                         index,
                         entry,
@@ -68,7 +74,7 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    pub(super) fn recorded_for(&self, consumer: &str) -> impl Iterator<Item = Recorded<'a>> + Clone {
+    pub(super) fn recorded_for(&self, consumer: &str) -> impl Iterator<Item = OldDeclaration<'a>> + Clone {
         self.recorded
             .iter()
             .copied()
@@ -80,8 +86,9 @@ impl<'a> Comparison<'a> {
         declared.map(|new| &new.declaration)
     }
 
-    /// The declarations that have to be compared. One that was already running before it had a record is no change.
-    pub(super) fn to_compare(&self) -> impl Iterator<Item = &'a Declared> {
+    /// Returns the program's declarations that have to be checked. It skips a declaration that is not recorded yet but
+    /// that a process without a record already reported at the same address, because that is no change.
+    pub(super) fn to_compare(&self) -> impl Iterator<Item = &'a NewDeclaration> {
         self.declared.iter().filter(|new| {
             let Some(address) = new.declaration.address() else {
                 return true;
@@ -109,23 +116,24 @@ impl<'a> Comparison<'a> {
         self.declared_for(consumer).next().is_some()
     }
 
-    /// The entry that shows that this very declaration has run before.
-    pub(super) fn entry_for(&self, consumer: &str, declaration: &Declaration) -> Option<Recorded<'a>> {
+    /// Finds the entry of exactly this declaration, which exists if a program started with it before.
+    pub(super) fn entry_for(&self, consumer: &str, declaration: &Declaration) -> Option<OldDeclaration<'a>> {
         self.recorded_for(consumer).find(|old| old.declaration == declaration)
     }
 
-    /// The processes that run this declaration now.
-    pub(super) fn live_processes(&self, old: Recorded<'_>) -> Vec<i64> {
+    /// Returns the ids of the processes that run this recorded declaration now.
+    pub(super) fn live_processes(&self, old: OldDeclaration<'_>) -> Vec<i64> {
         self.facts.fleet.live(old.entry, self.now)
     }
 
-    pub(super) fn is_live(&self, old: Recorded<'_>) -> bool {
+    pub(super) fn is_live(&self, old: OldDeclaration<'_>) -> bool {
         !self.live_processes(old).is_empty()
     }
 
-    /// Whether the program has functions for the old consumer, but none with the recorded body. If some of them get the same
-    /// messages as `beside`, only those count.
-    pub(super) fn is_edited(&self, old: Recorded<'_>, beside: &Declaration) -> bool {
+    /// Whether the body of the recorded handler `old` was edited: the program has functions for its consumer, but none
+    /// with the recorded body. If some of those functions receive the same messages as `beside`, only they are
+    /// compared.
+    pub(super) fn is_edited(&self, old: OldDeclaration<'_>, beside: &Declaration) -> bool {
         let mut functions: Vec<&Declaration> = self.declared_for(old.consumer).collect();
         if functions.iter().any(|function| self.share_a_type(function, beside)) {
             functions.retain(|function| self.share_a_type(function, beside));
@@ -133,8 +141,9 @@ impl<'a> Comparison<'a> {
         !functions.is_empty() && functions.iter().all(|function| function.body != old.declaration.body)
     }
 
-    /// Whether two functions that no service routes seem to get the same messages.
-    pub(super) fn look_alike(&self, old: Recorded<'_>, new: &Declaration) -> bool {
+    /// Guesses whether two functions without routes receive the same messages: they are in the same crate, and have the
+    /// same path, body or message type.
+    pub(super) fn look_alike(&self, old: OldDeclaration<'_>, new: &Declaration) -> bool {
         if self.recorded_for(old.consumer).any(|other| other.is_routed()) {
             return false;
         }
@@ -143,32 +152,34 @@ impl<'a> Comparison<'a> {
         new.crate_name() == old.crate_name() && (new.function == old.function || new.body == old.body || has_same_type)
     }
 
-    /// Whether some type leads to both.
+    /// Whether some message type is routed to both declarations.
     pub(super) fn share_a_type(&self, one: &Declaration, other: &Declaration) -> bool {
         one.patterns().iter().any(|pattern| self.takes(other, pattern))
     }
 
-    /// Whether some type that matches the pattern leads to this function.
+    /// Whether some message type that matches `pattern` is routed to this declaration.
     pub(super) fn takes(&self, declaration: &Declaration, pattern: &str) -> bool {
         let mut patterns = declaration.patterns().iter();
         patterns.any(|own| (self.program.overlap)(own, pattern))
     }
 
-    /// Whether a declaration of the same consumer gets the messages that a recorded one has got. Several functions may
-    /// share a consumer, each for its own messages.
-    pub(super) fn succeeds(&self, new: &Declaration, old: Recorded<'_>) -> bool {
+    /// Whether `new` is the successor of `old`, a recorded declaration of the same consumer, and so receives its
+    /// messages. The consumer name alone does not tell, because several functions may share it, each for its own
+    /// messages.
+    pub(super) fn succeeds(&self, new: &Declaration, old: OldDeclaration<'_>) -> bool {
         let is_same_function = new.function == old.declaration.function;
         match (&old.declaration.route, &new.route) {
             (Some(_), Some(_)) => is_same_function || self.share_a_type(old.declaration, new),
-            // In a service, the role that routes the function compares it.
+            // If a service links the function without routing it, leave the comparison to the role that does route it.
             (Some(_), None) => is_same_function && self.program.routes.is_none(),
             (None, Some(_)) => is_same_function && !self.recorded_for(old.consumer).any(|other| other.is_routed()),
             (None, None) => is_same_function || self.is_renamed(old, new),
         }
     }
 
-    /// Whether one function has disappeared, and another is new in the same crate. Another crate may be another program.
-    fn is_renamed(&self, old: Recorded<'_>, new: &Declaration) -> bool {
+    /// Whether `new` looks like `old` under another name: the old function disappeared, and the new one appeared in the
+    /// same crate. A function in another crate may belong to another program.
+    fn is_renamed(&self, old: OldDeclaration<'_>, new: &Declaration) -> bool {
         let has_disappeared = !self
             .declared_for(old.consumer)
             .any(|other| other.function == old.declaration.function);

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::duration;
 use crate::registry::Handler;
 
-/// A function that several `Consumer`s route has one declaration for each.
+/// The keys, effects and route of one handler function. A function that several `Consumer`s route has one declaration
+/// for each of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Declaration {
@@ -18,7 +19,8 @@ pub(crate) struct Declaration {
     pub(super) function: String,
     /// A hash of the body's tokens.
     pub(super) body: String,
-    /// The type from which the key reads a field. For a function without a route, it stands for the type of its messages.
+    /// The type from which the key reads a field. For a function without a route, it is used to guess which messages
+    /// the function receives.
     pub(super) message_type: Option<String>,
     pub(super) keys: Keys,
     pub(super) effects: Vec<Effect>,
@@ -44,16 +46,17 @@ pub(super) struct Effect {
     pub(super) name: String,
     pub(super) provider: Provider,
     pub(super) has_ledger: bool,
-    /// The tenant, if the effect has no ledger. Its keys are then derived anew each time, and the tenant is part of them.
+    /// The tenant, recorded only if the effect has no ledger. Such an effect derives its idempotency keys anew for each
+    /// call, from the tenant among others, so a new tenant changes them.
     pub(super) tenant: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Provider {
-    /// The constant, as it is written.
+    /// The path of the provider's constant, as it is written in the attribute.
     pub(super) name: String,
-    /// For how many milliseconds it remembers a key, if it takes keys.
+    /// How many milliseconds the provider remembers an idempotency key. `None` if it takes no keys.
     pub(super) window: Option<u64>,
 }
 
@@ -61,15 +64,15 @@ pub(super) struct Provider {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Route {
-    /// The `Consumer`.
+    /// The address of the `Consumer` that delivers the messages.
     pub address: Address,
-    /// The stored name of its `Id`.
+    /// The stored name of the `Consumer`'s `Id`, which says where message ids are read from.
     pub id: String,
-    /// Its `switch_id`.
+    /// The `Consumer`'s `switch_id`, if it has one.
     pub switch: Option<Switch>,
-    /// The stored name of its envelope.
+    /// The stored name of the `Consumer`'s envelope, if it has one.
     pub envelope: Option<String>,
-    /// The patterns of the types that the function gets.
+    /// The patterns of the message types that the function receives.
     pub patterns: Vec<String>,
 }
 
@@ -85,13 +88,13 @@ pub struct Address {
     pub queue: String,
 }
 
-/// The `Id` of the messages from a certain time on.
+/// A `switch_id`: another `Id` that applies to messages from a certain time on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Switch {
-    /// The stored name of that `Id`.
+    /// The stored name of the new `Id`.
     pub id: String,
-    /// Seconds since 1970.
+    /// When the new `Id` starts to apply, in seconds since 1970.
     pub from: i64,
 }
 
@@ -156,7 +159,8 @@ impl Declaration {
 }
 
 impl Provider {
-    /// An import may shorten a constant's path, so `stripe::PROVIDER` is the same as `PROVIDER`.
+    /// Whether both name the same provider with the same window. Only the common end of the two paths is compared,
+    /// because an import may shorten `stripe::PROVIDER` to `PROVIDER`.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         let mut segments = self.name.rsplit("::").zip(other.name.rsplit("::"));
         self.window == other.window && segments.all(|(own, other)| own == other)
@@ -164,7 +168,7 @@ impl Provider {
 }
 
 impl Keys {
-    /// The arguments that are given, each with its name.
+    /// Returns the name and the value of each argument that the attribute sets.
     pub(super) fn arguments(&self) -> Vec<(&'static str, &str)> {
         let all = [
             ("key", Some(self.key.as_str())),
@@ -172,7 +176,7 @@ impl Keys {
             ("version", self.version.as_deref()),
             ("gapless", self.gapless.as_deref()),
             ("time", self.time.as_deref()),
-            ("from_plain", self.from_plain.then_some("true")),
+            ("from_plain", if self.from_plain { Some("true") } else { None }),
             ("fingerprint", self.fingerprint.as_deref()),
         ];
         let given = all.into_iter().filter_map(|(name, value)| Some((name, value?)));
@@ -181,7 +185,7 @@ impl Keys {
 }
 
 impl Address {
-    /// Whether the two have the name or the queue in common, so that one may be the other after a rename.
+    /// Whether two addresses have the same `Consumer` name or the same queue, so that one may be a rename of the other.
     pub(super) fn resembles(&self, other: &Self) -> bool {
         let names_its_queue = self.queue.contains(' ');
         self.name == other.name || names_its_queue && self.queue == other.queue

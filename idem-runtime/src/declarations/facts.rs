@@ -10,19 +10,22 @@ use crate::backend::query::QueryResult;
 use crate::backend::tables::{EFFECTS, INBOX_TABLE, LETTERS};
 use crate::declarations::declaration::Address;
 use crate::declarations::program::Program;
-use crate::declarations::record::Entry;
-use crate::declarations::table::{Stored, failed};
+use crate::declarations::record::RecordEntry;
+use crate::declarations::table::{Snapshot, failed};
 use crate::error::Error;
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 
-/// For how many milliseconds a process that has recorded its start counts as running before its first report.
+/// How many milliseconds a process counts as running after it recorded its start, while it has not reported yet.
 const TIME_TO_REPORT: i64 = 15_000;
 
+/// What the tables hold for each consumer, and which processes run. This decides whether an unsafe change has anything
+/// to lose.
 #[derive(Debug, Default)]
 pub(super) struct Facts {
     pub(super) with_claims: BTreeSet<String>,
-    /// The consumers with calls that have acted, or may have, and that are not known to be applied.
+    /// The consumers with effect calls that happened or may have happened, and whose messages are not known to be
+    /// processed.
     pub(super) with_effects: BTreeSet<String>,
     /// The consumers with dead letters, or with copies in the inbox.
     pub(super) with_waiting_work: BTreeSet<String>,
@@ -33,15 +36,16 @@ pub(super) struct Facts {
     pub(super) fleet: Fleet,
 }
 
-/// What the processes have reported.
+/// The service processes on this database, according to their reports.
 #[derive(Debug, Default)]
 pub(super) struct Fleet {
     /// Whether the tables for the reports can be used.
     pub(super) is_known: bool,
     processes: BTreeMap<i64, Liveness>,
-    /// Each handler's consumer and its address, for the processes that have started without a record.
+    /// The consumer name and the address of each handler in processes that started without recording their
+    /// declarations.
     pub(super) undeclared: BTreeSet<(String, Address)>,
-    /// Whether there is such a process, with or without handlers.
+    /// Whether any process started without recording its declarations, even one that has no handlers.
     pub(super) has_undeclared: bool,
     /// The `Consumer`s that are paused, or have a handler that is.
     pub(super) paused: BTreeSet<Address>,
@@ -50,17 +54,18 @@ pub(super) struct Fleet {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Liveness {
     Live,
-    /// It has fallen silent recently, and may only be frozen.
+    /// The process stopped reporting recently. It may only be frozen, and come back.
     Missed,
     Gone,
 }
 
 impl Facts {
-    /// Each question costs one lookup in an index. Nothing is counted.
+    /// Looks up the facts for every consumer of the program and of the records. Each lookup only asks an index whether
+    /// a row exists, and counts nothing.
     pub(super) async fn gather<DB: Backend>(
         pool: &Pool<DB>,
         program: &Program,
-        stored: &Stored,
+        stored: &Snapshot,
     ) -> Result<Self, Error> {
         let sql = DB::SYNTAX;
         let mut consumers: BTreeSet<&str> = program.handlers.iter().map(|handler| handler.consumer).collect();
@@ -96,7 +101,7 @@ impl Facts {
         }
 
         let is_unsettled = format!("AND applied = {NOT_APPLIED} AND state NOT IN ('rejected', 'declined')");
-        let (copies, rows) = inbox_lookups::<DB>(stored);
+        let InboxLookups { copies, rows } = inbox_lookups::<DB>(stored);
         let optional = [
             (
                 &EFFECTS,
@@ -119,15 +124,22 @@ impl Facts {
     }
 }
 
-/// Asks whether a table has a row for a name.
+/// A query for whether a table has any row for the consumer or queue `name`.
 struct Lookup<'n> {
     name: &'n str,
     /// The query's text after FROM.
     from: String,
 }
 
-/// The lookups for each recorded handler's copies, and those for the rows of each recorded `Consumer`.
-fn inbox_lookups<DB: Backend>(stored: &Stored) -> (Vec<Lookup<'_>>, Vec<Lookup<'_>>) {
+/// The lookups that find waiting work in the inbox.
+struct InboxLookups<'n> {
+    /// Finds the message copies that wait for each recorded handler.
+    copies: Vec<Lookup<'n>>,
+    /// Finds any row in the queue of each recorded `Consumer`.
+    rows: Vec<Lookup<'n>>,
+}
+
+fn inbox_lookups<DB: Backend>(stored: &Snapshot) -> InboxLookups<'_> {
     let sql = DB::SYNTAX;
     let mut routes = BTreeSet::new();
     for (consumer, record) in &stored.records {
@@ -150,16 +162,21 @@ fn inbox_lookups<DB: Backend>(stored: &Stored) -> (Vec<Lookup<'_>>, Vec<Lookup<'
         name,
         from: from(name, ""),
     });
-    (copies.collect(), rows.collect())
+    InboxLookups {
+        copies: copies.collect(),
+        rows: rows.collect(),
+    }
 }
 
-/// Each lookup returns its own position if it finds a row. The last statement keeps the text from being empty.
+/// Joins the lookups into one multi-statement query, in which each lookup returns its own index if it finds a row. The
+/// final `SELECT -1` keeps the query from being empty.
 fn statements(lookups: &[Lookup<'_>]) -> String {
     let select = |(position, lookup): (usize, &Lookup<'_>)| format!("SELECT {position} FROM {} LIMIT 1; ", lookup.from);
     let selects: String = lookups.iter().enumerate().map(select).collect();
     format!("{selects}SELECT -1")
 }
 
+/// Returns the names of the lookups that found a row, from the result of [`statements`].
 fn found(lookups: &[Lookup<'_>], result: &QueryResult) -> Result<Vec<String>, Error> {
     let mut names = Vec::new();
     for row in &result.rows {
@@ -171,21 +188,21 @@ fn found(lookups: &[Lookup<'_>], result: &QueryResult) -> Result<Vec<String>, Er
 }
 
 impl Fleet {
-    /// The entry's processes that are running.
-    pub(super) fn live(&self, entry: &Entry, now: i64) -> Vec<i64> {
+    /// Returns the ids of the entry's processes that are running.
+    pub(super) fn live(&self, entry: &RecordEntry, now: i64) -> Vec<i64> {
         let ids = entry.processes.iter().copied();
         ids.filter(|id| self.liveness(*id, entry, now) == Liveness::Live)
             .collect()
     }
 
-    /// The entry's processes that are running, or may come back.
-    pub(super) fn remaining(&self, entry: &Entry, now: i64) -> Vec<i64> {
+    /// Returns the ids of the entry's processes that are running, or that fell silent only recently and may come back.
+    pub(super) fn remaining(&self, entry: &RecordEntry, now: i64) -> Vec<i64> {
         let ids = entry.processes.iter().copied();
         ids.filter(|id| self.liveness(*id, entry, now) != Liveness::Gone)
             .collect()
     }
 
-    fn liveness(&self, id: i64, entry: &Entry, now: i64) -> Liveness {
+    fn liveness(&self, id: i64, entry: &RecordEntry, now: i64) -> Liveness {
         match self.processes.get(&id) {
             Some(liveness) => *liveness,
             None if now - entry.started_at < TIME_TO_REPORT => Liveness::Live,
@@ -193,7 +210,7 @@ impl Fleet {
         }
     }
 
-    /// Only a service reports, and every service has the feature `outbox`.
+    /// Returns an empty fleet. Only a `Service` reports its processes, and every service enables the feature `outbox`.
     #[cfg(not(feature = "outbox"))]
     #[allow(clippy::unused_async, reason = "it stands in for the function below")]
     async fn read<DB: Backend>(_: &Pool<DB>) -> Result<Self, Error> {

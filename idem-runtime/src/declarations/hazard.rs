@@ -1,35 +1,39 @@
-//! A difference between a program and the record that can repeat or lose a message, and the name that accepts it.
+//! Hazards: differences between a starting program and the recorded declarations that can repeat or lose a message.
 
 use sha2::{Digest as _, Sha256};
 
-use crate::declarations::comparison::{Comparison, Recorded};
+use crate::declarations::comparison::{Comparison, OldDeclaration};
 
 /// How many hexadecimal digits end the name of a change.
 const DIGITS: usize = 12;
 
+/// One unsafe difference between a declaration of the starting program and a recorded declaration.
 pub(super) struct Hazard<'a> {
-    /// The name of the change. Several hazards have the same if they come from one edit.
+    /// The name under which the user accepts the change. Hazards that come from the same edit share this name.
     pub(super) change: String,
-    /// What has changed, and what would happen.
+    /// What changed, and what would happen to messages.
     pub(super) what: String,
     /// The safe way to get what the user probably wants.
     pub(super) remedy: &'static str,
     /// The recorded declaration whose messages are at risk.
-    pub(super) old: Recorded<'a>,
-    /// The declaration that conflicts with it, as text.
+    pub(super) old: OldDeclaration<'a>,
+    /// The starting program's declaration, which conflicts with `old`, as text.
     pub(super) new: String,
-    /// An earlier declaration to which the program returns with this change.
-    pub(super) earlier: Option<Recorded<'a>>,
-    pub(super) kind: Kind,
+    /// Set if the change is a rollback: the earlier declaration that the program returns to. A rollback only causes a
+    /// warning.
+    pub(super) earlier: Option<OldDeclaration<'a>>,
+    pub(super) kind: HazardKind,
 }
 
+/// How the new declaration of a hazard relates to the recorded one.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum HazardKind {
     /// The new declaration takes the old one's place.
     Replaces,
-    /// The same, for the ids of envelopes, whose check has a waiver.
+    /// Like `Replaces`, for a change to ids that are read from envelopes. The program can waive this check
+    /// (`id-change`).
     ReplacesEnvelopeId,
-    /// The same, for a `Consumer` that is known to have a pause or waiting messages.
+    /// Like `Replaces`, for a renamed `Consumer` that is known to have a pause or waiting messages.
     Renames,
     /// Both declarations stay in use.
     Joins,
@@ -38,18 +42,19 @@ pub(super) enum Kind {
 /// What an unsafe change puts at risk.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stake {
-    /// The old declaration has this, as in "claims".
+    /// The old declaration has stored state. The text names it for the error message, as in "claims".
     Stored(&'static str),
-    /// It has nothing yet, but a process runs it.
+    /// The old declaration has stored nothing yet, but a running process uses it.
     Running,
 }
 
 impl Hazard<'_> {
-    /// Returns `None` if the old declaration has nothing to lose.
+    /// Finds out what this hazard puts at risk. Returns `None` if the old declaration has no stored state and is not
+    /// running, which makes the change harmless.
     pub(super) fn stake(&self, comparison: &Comparison<'_>) -> Option<Stake> {
         let facts = comparison.facts;
         let consumer = self.old.consumer;
-        let stored = if self.kind == Kind::Renames {
+        let stored = if self.kind == HazardKind::Renames {
             "a pause or waiting messages"
         } else if facts.with_claims.contains(consumer) {
             "claims"
@@ -58,7 +63,8 @@ impl Hazard<'_> {
         } else if facts.with_waiting_work.contains(consumer) {
             "waiting messages"
         } else if self.old.declaration.effects.iter().any(|effect| !effect.has_ledger) {
-            // Such a call leaves no trace until its message is processed.
+            // An effect without a ledger stores nothing until its message is processed, so assume that a call is
+            // unfinished.
             "an effect with `no_ledger`, which may be unfinished"
         } else if comparison.recorded_for(consumer).any(|old| comparison.is_live(old)) {
             return Some(Stake::Running);
@@ -68,13 +74,14 @@ impl Hazard<'_> {
         Some(Stake::Stored(stored))
     }
 
-    /// What an operator reads about the change, on one line.
+    /// Describes the change for an operator, on one line.
     pub(super) fn description(&self) -> String {
         format!("{}. Before: {}. After: {}", self.what, self.old.declaration, self.new)
     }
 }
 
-/// Names a change by what is new in it, so that the name fits every environment, whatever that has run before.
+/// Builds the name of a change, such as `billing:3f9a1c2e7b40`. The name depends only on the new declaration, so it is
+/// the same in every environment, whichever version ran there before.
 ///
 /// Users paste these names into their code, so **neither this function nor what a rule passes to it may ever change**.
 pub(super) fn change_name<'p>(subject: &str, parts: impl IntoIterator<Item = &'p str>) -> String {
@@ -85,13 +92,14 @@ pub(super) fn change_name<'p>(subject: &str, parts: impl IntoIterator<Item = &'p
     }
     let mut digits = hex::encode(digest.finalize());
     digits.truncate(DIGITS);
-    // The subject only helps people. It has to pass through a shell unquoted, and must not look like an option.
+    // The prefix only makes the name readable. Sanitise it, so that the name passes through a shell unquoted and does
+    // not look like an option.
     let readable = subject.trim_start_matches('-').chars().take(40);
     let readable: String = readable.map(|c| if is_plain(c) { c } else { '_' }).collect();
     format!("{readable}:{digits}")
 }
 
-/// Whether this has the form of a change's name.
+/// Whether a text has the form that [`change_name`] produces.
 pub(crate) fn is_change_name(name: &str) -> bool {
     name.split_once(':').is_some_and(|(subject, digits)| {
         let is_digit = |c: char| matches!(c, '0'..='9' | 'a'..='f');

@@ -3,26 +3,30 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::declarations::comparison::{Comparison, Recorded};
+use crate::declarations::comparison::{Comparison, OldDeclaration};
 use crate::declarations::declaration::Declaration;
 use crate::declarations::facts::Facts;
-use crate::declarations::program::{Declared, Program};
-use crate::declarations::record::{Entry, Record, Status};
-use crate::declarations::table::Stored;
+use crate::declarations::program::{NewDeclaration, Program};
+use crate::declarations::record::{ConsumerRecord, EntryStatus, RecordEntry};
+use crate::declarations::table::Snapshot;
 
-/// How many superseded declarations a consumer keeps for each tenant, and how many replaced ones.
+/// The most superseded declarations that a consumer's record keeps for each tenant. The same limit applies to replaced
+/// ones.
 const MOST_EARLIER: usize = 20;
 
 /// What a start does to a recorded declaration that the program does not have.
 #[derive(Clone, Copy)]
 pub(super) enum Fate {
-    Becomes(Status),
+    Becomes(EntryStatus),
     Forgotten,
 }
 
-/// If the program's tenant has no declarations, but one other tenant has, or the store without a tenant, the tenant has just
-/// been named or renamed. It then starts from those declarations.
-pub(super) fn name_tenant(program: &Program, stored: &mut Stored) {
+/// Copies the recorded declarations to the program's tenant if that tenant was just named or renamed, so that the
+/// program is still compared with them.
+///
+/// That is assumed when a record has no declarations for this tenant, and has some for exactly one other tenant. "No
+/// tenant" counts as a tenant here.
+pub(super) fn name_tenant(program: &Program, stored: &mut Snapshot) {
     for record in stored.records.values_mut() {
         let own = record
             .entries
@@ -32,7 +36,7 @@ pub(super) fn name_tenant(program: &Program, stored: &mut Stored) {
         if tenants.len() != 1 || tenants.contains(&program.tenant) {
             continue;
         }
-        let copies: Vec<Entry> = own.cloned().collect();
+        let copies: Vec<RecordEntry> = own.cloned().collect();
         for mut entry in copies {
             entry.tenant.clone_from(&program.tenant);
             record.entries.push(entry);
@@ -40,9 +44,10 @@ pub(super) fn name_tenant(program: &Program, stored: &mut Stored) {
     }
 }
 
-/// The declarations whose place one of the program's takes, and that no process runs any more.
+/// Finds the recorded declarations to mark as superseded: a declaration of the program takes their place, and no
+/// process runs them any more. Each is identified by its consumer and its index in that consumer's record.
 pub(super) fn superseded(comparison: &Comparison<'_>) -> Vec<((String, usize), Fate)> {
-    let takes_place = |new: &Declaration, old: Recorded<'_>| {
+    let takes_place = |new: &Declaration, old: OldDeclaration<'_>| {
         let is_same_place = match (new.address(), old.declaration.address()) {
             (Some(new), Some(old)) => new.resembles(old),
             (None, None) => true,
@@ -55,17 +60,22 @@ pub(super) fn superseded(comparison: &Comparison<'_>) -> Vec<((String, usize), F
         old.is_current() && !comparison.is_live(**old) && declared.any(|new| takes_place(new, **old))
     });
     outdated
-        .map(|old| ((old.consumer.to_owned(), old.index), Fate::Becomes(Status::Superseded)))
+        .map(|old| {
+            (
+                (old.consumer.to_owned(), old.index),
+                Fate::Becomes(EntryStatus::Superseded),
+            )
+        })
         .collect()
 }
 
-/// Applies the fates, each of which names an entry by its consumer and its index, and makes the program's declarations
-/// current.
+/// Records a successful start: updates or removes the old entries as `fates` says, and makes the program's declarations
+/// current. `fates` identifies an entry by its consumer and its index.
 pub(super) fn record_start(
     program: &Program,
-    declared: &[Declared],
+    declared: &[NewDeclaration],
     fates: &BTreeMap<(String, usize), Fate>,
-    stored: &mut Stored,
+    stored: &mut Snapshot,
     facts: &Facts,
 ) {
     let now = stored.now;
@@ -83,21 +93,21 @@ pub(super) fn record_start(
     }
     for new in declared {
         let record = stored.records.entry(new.consumer.to_owned()).or_default();
-        let is_same = |entry: &Entry| entry.belongs_to(program) && entry.declaration == new.declaration;
+        let is_same = |entry: &RecordEntry| entry.belongs_to(program) && entry.declaration == new.declaration;
         let mut entry = match record.entries.iter().position(is_same) {
             Some(index) => record.entries.remove(index),
-            None => Entry {
+            None => RecordEntry {
                 namespace: program.namespace.clone(),
                 tenant: program.tenant.clone(),
                 declaration: new.declaration.clone(),
                 first_start: start,
-                ..Entry::default()
+                ..RecordEntry::default()
             },
         };
-        entry.status = Status::Current;
+        entry.status = EntryStatus::Current;
         entry.last_start = start;
         entry.started_at = now;
-        // Without the reports, nobody would learn that the process has ended.
+        // List the process only if processes can report. Otherwise nobody could tell later that it ended.
         if facts.fleet.is_known {
             entry.processes.extend(program.process);
         }
@@ -106,9 +116,10 @@ pub(super) fn record_start(
     }
 }
 
-fn drop_oldest(program: &Program, record: &mut Record) {
+/// Removes the program's oldest superseded and replaced entries, beyond `MOST_EARLIER` of each.
+fn drop_oldest(program: &Program, record: &mut ConsumerRecord) {
     record.entries.sort_by_key(|entry| Reverse(entry.last_start));
-    for status in [Status::Superseded, Status::Replaced] {
+    for status in [EntryStatus::Superseded, EntryStatus::Replaced] {
         let mut count = 0;
         record.entries.retain(|entry| {
             if !entry.belongs_to(program) || entry.status != status {

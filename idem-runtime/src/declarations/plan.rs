@@ -1,52 +1,59 @@
-//! Decides whether a program may start, and what the records then say. It does no I/O.
+//! Decides whether a program may start, and computes the new records. This file does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::declarations::comparison::{Comparison, Recorded};
+use crate::declarations::comparison::{Comparison, OldDeclaration};
 use crate::declarations::declaration::Address;
 use crate::declarations::facts::Facts;
-use crate::declarations::hazard::{Hazard, Kind, Stake};
+use crate::declarations::hazard::{Hazard, HazardKind, Stake};
 use crate::declarations::history::{self, Fate};
-use crate::declarations::program::{Declared, Program};
-use crate::declarations::record::Status;
+use crate::declarations::program::{NewDeclaration, Program};
+use crate::declarations::record::EntryStatus;
 use crate::declarations::refusal::{Refusal, how_to_accept};
 use crate::declarations::rules::{addresses, arrivals, ids, keys, owners, transfers, windows};
-use crate::declarations::table::Stored;
+use crate::declarations::table::Snapshot;
 use crate::finding::{Finding, Report, Severity};
 use crate::message::tombstone::time_of;
 
-/// For how long a change that nobody has accepted stays in the table.
+/// How long a change that nobody accepted stays in the table after a program last tried it.
 const KEEP_REFUSED: Duration = Duration::from_hours(7 * 24);
 
-pub(super) struct Plan {
-    /// What the tables should hold. After a refusal, only the changes differ.
-    pub(super) next: Stored,
+/// The decision about one start, and what to write for it.
+pub(super) struct StartPlan {
+    /// The new contents of the tables. After a refusal, only the list of changes differs from the old contents.
+    pub(super) next: Snapshot,
     /// The warnings, or why the program must not start.
     pub(super) verdict: Result<Vec<Finding>, Refusal>,
-    /// Whether the refusal would end if a process that has reported recently turned out to be dead.
+    /// Whether only running processes cause the refusal. It would then end if they turn out to be dead, so the start
+    /// retries for a while.
     pub(super) may_pass_soon: bool,
     /// Each pair is an address whose pauses are to be copied, and the address that gets them.
     pub(super) carried_pauses: Vec<(Address, Address)>,
 }
 
-/// What the hazards have come to so far.
+/// Collects the decisions about the hazards of one start.
 #[derive(Default)]
 struct Decisions {
     findings: Vec<Finding>,
+    /// What happens to each affected entry, which is identified by its consumer and its index.
     fates: BTreeMap<(String, usize), Fate>,
-    /// The description of each change that is accepted, and of each that is refused, by its name.
+    /// The description of each accepted change, by the change's name.
     accepted: BTreeMap<String, String>,
+    /// The description of each refused change, by the change's name.
     refused: BTreeMap<String, String>,
+    /// Whether some refusal would remain even if all running processes ended.
     has_lasting_refusal: bool,
     carried_pauses: BTreeSet<(Address, Address)>,
 }
 
-pub(super) fn plan(program: &Program, stored: &Stored, facts: &Facts) -> Plan {
+/// Compares the program with the records by every rule, and decides whether it may start.
+pub(super) fn plan(program: &Program, stored: &Snapshot, facts: &Facts) -> StartPlan {
     let mut next = stored.clone();
     let mut decisions = Decisions::default();
     owners::claim(program, &mut next, facts, &mut decisions.findings);
-    // A stranger is told only that. Its declarations are nothing that the owner should be asked to accept.
+    // If another namespace owns one of the handlers, refuse at once. Comparing the declarations would list this
+    // program's differences as changes for the owner to accept.
     if decisions.is_refused() {
         decisions.has_lasting_refusal = true;
         return decisions.refuse(stored.clone());
@@ -87,7 +94,7 @@ pub(super) fn plan(program: &Program, stored: &Stored, facts: &Facts) -> Plan {
     let oldest = time_of(next.now) - KEEP_REFUSED;
     next.changes
         .retain(|_, change| change.accepted.is_some() || change.seen > oldest);
-    Plan {
+    StartPlan {
         next,
         verdict: Ok(without_repeats(decisions.findings)),
         may_pass_soon: false,
@@ -95,8 +102,9 @@ pub(super) fn plan(program: &Program, stored: &Stored, facts: &Facts) -> Plan {
     }
 }
 
-/// The program's declarations, without those of handlers that it only links and that are another namespace's.
-fn declarations(program: &Program, stored: &Stored, findings: &mut Vec<Finding>) -> Vec<Declared> {
+/// Returns the program's declarations to compare. It leaves out handlers that the program only links and that another
+/// namespace owns. It also leaves out, with a warning, handlers whose record cannot be read.
+fn declarations(program: &Program, stored: &Snapshot, findings: &mut Vec<Finding>) -> Vec<NewDeclaration> {
     let ours = program.owned();
     let mut declared = program.declarations();
     declared.retain(|new| {
@@ -120,10 +128,13 @@ impl Decisions {
         self.findings.iter().any(|finding| finding.severity == Severity::Error)
     }
 
-    fn decide(&mut self, hazard: &Hazard<'_>, comparison: &Comparison<'_>, stored: &Stored) {
+    /// Decides about one hazard. It passes if nothing is at risk, if the change is accepted, if it is a rollback, or if
+    /// its check is waived. Otherwise the start is refused.
+    fn decide(&mut self, hazard: &Hazard<'_>, comparison: &Comparison<'_>, stored: &Snapshot) {
         let program = comparison.program;
         let Some(stake) = hazard.stake(comparison) else {
-            // Nobody has accepted a way back, so the old declarations must not count as earlier ones.
+            // Nothing is at risk, so the change passes. Forget the old declarations: nobody accepted the change, so
+            // returning to them later must not pass as a rollback.
             for old in comparison.recorded_for(hazard.old.consumer) {
                 self.set_fate(old, Fate::Forgotten);
             }
@@ -133,22 +144,22 @@ impl Decisions {
             self.accepted
                 .entry(hazard.change.clone())
                 .or_insert(hazard.description());
-            if hazard.kind == Kind::Renames {
+            if hazard.kind == HazardKind::Renames {
                 self.carried_pauses
                     .extend(addresses::pauses_to_carry(comparison, hazard));
             }
-            if hazard.kind != Kind::Joins {
-                self.set_fate(hazard.old, Fate::Becomes(Status::Replaced));
+            if hazard.kind != HazardKind::Joins {
+                self.set_fate(hazard.old, Fate::Becomes(EntryStatus::Replaced));
             }
         } else if let Some(earlier) = hazard.earlier {
             self.findings.push(rollback(&hazard.what));
             let status = if earlier.is_replaced() {
-                Status::Replaced
+                EntryStatus::Replaced
             } else {
-                Status::Superseded
+                EntryStatus::Superseded
             };
             self.set_fate(hazard.old, Fate::Becomes(status));
-        } else if hazard.kind == Kind::ReplacesEnvelopeId && program.waives_id_change {
+        } else if hazard.kind == HazardKind::ReplacesEnvelopeId && program.waives_id_change {
             self.findings
                 .push(Finding::note("id-change", &hazard.what, hazard.remedy));
             self.set_fate(hazard.old, Fate::Forgotten);
@@ -161,21 +172,21 @@ impl Decisions {
         }
     }
 
-    fn set_fate(&mut self, old: Recorded<'_>, fate: Fate) {
+    fn set_fate(&mut self, old: OldDeclaration<'_>, fate: Fate) {
         self.fates.insert((old.consumer.to_owned(), old.index), fate);
     }
 
-    /// Records the refused changes, so that operators see them, and nothing else.
-    fn refuse(mut self, mut next: Stored) -> Plan {
+    /// Builds the plan for a refused start. It records only the refused changes, so that operators can see them.
+    fn refuse(mut self, mut next: Snapshot) -> StartPlan {
         for (name, description) in &self.refused {
             note(&mut next, name, description);
         }
         self.findings.retain(|finding| finding.severity == Severity::Error);
         let refusal = Refusal {
-            report: Report::of(self.findings),
+            report: Report::new(self.findings),
             changes: self.refused.into_keys().collect(),
         };
-        Plan {
+        StartPlan {
             next,
             verdict: Err(refusal),
             may_pass_soon: !self.has_lasting_refusal,
@@ -186,8 +197,8 @@ impl Decisions {
 
 fn error(hazard: &Hazard<'_>, stake: Stake) -> Finding {
     let check = match hazard.kind {
-        Kind::ReplacesEnvelopeId => "id-change",
-        Kind::Replaces | Kind::Renames | Kind::Joins => "declaration",
+        HazardKind::ReplacesEnvelopeId => "id-change",
+        HazardKind::Replaces | HazardKind::Renames | HazardKind::Joins => "declaration",
     };
     let stake = match stake {
         Stake::Stored(what) => what,
@@ -200,7 +211,8 @@ fn error(hazard: &Hazard<'_>, stake: Stake) -> Finding {
     Finding::error(check, what, hazard.remedy)
 }
 
-/// Finds handlers that come back after an accepted change has replaced them. That is no hazard for any one declaration.
+/// Warns about handlers that come back after an accepted change replaced them. The rules do not report this, because
+/// such a handler matches its own recorded declaration.
 fn returns(comparison: &Comparison<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for new in comparison
@@ -228,8 +240,9 @@ fn rollback(what: &str) -> Finding {
     )
 }
 
-/// Returns a warning if shorter windows have to wait for acceptance.
-fn update_windows(program: &Program, consumer: &str, next: &mut Stored, facts: &Facts) -> Option<Finding> {
+/// Records the consumer's retention windows in `next`. Returns a warning if shorter windows have to wait for
+/// acceptance.
+fn update_windows(program: &Program, consumer: &str, next: &mut Snapshot, facts: &Facts) -> Option<Finding> {
     let has_something_to_lose = facts.with_claims.contains(consumer) || facts.with_waiting_work.contains(consumer);
     let record = next.records.entry(consumer.to_owned()).or_default();
     let declared = windows::declared(program, consumer);
@@ -249,8 +262,8 @@ fn update_windows(program: &Program, consumer: &str, next: &mut Stored, facts: &
     Some(Finding::warning("declaration", what, remedy))
 }
 
-/// Records that a program has started, or tried to, with this change.
-fn note(next: &mut Stored, name: &str, description: &str) {
+/// Records that a program started, or tried to start, with this change.
+fn note(next: &mut Snapshot, name: &str, description: &str) {
     let now = time_of(next.now);
     let change = next.change(name);
     description.clone_into(&mut change.description);

@@ -1,4 +1,4 @@
-//! What a starting program brings to the comparison.
+//! Describes a starting program for the comparison with the recorded declarations.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ pub struct Program {
     pub handlers: Vec<&'static Handler>,
     /// The handlers that are routed, once for each `Consumer`. `None` for a program that is not a service.
     pub routes: Option<Vec<(&'static Handler, Route)>>,
-    /// Whether some type matches both of these patterns.
+    /// Tells whether some message type matches both of two patterns.
     pub overlap: fn(&str, &str) -> bool,
     /// Whether the program sends the outbox's events.
     pub relays: bool,
@@ -28,14 +28,14 @@ pub struct Program {
     pub process: Option<i64>,
 }
 
-/// One of the program's declarations.
-pub(super) struct Declared {
+/// A declaration of the starting program, with its consumer's name.
+pub(super) struct NewDeclaration {
     pub(super) consumer: &'static str,
     pub(super) declaration: Declaration,
 }
 
 impl Program {
-    /// A program with these handlers, and without routes.
+    /// Describes a program that has these handlers, and no routes.
     #[must_use]
     pub fn new(namespace: &str, handlers: Vec<&'static Handler>) -> Self {
         Self {
@@ -51,9 +51,9 @@ impl Program {
         }
     }
 
-    /// A declaration for each route, and one for each handler that has no route.
-    pub(super) fn declarations(&self) -> Vec<Declared> {
-        let declare = |handler: &'static Handler, route: Option<Route>| Declared {
+    /// Returns a declaration for each route, and one for each handler that has no route.
+    pub(super) fn declarations(&self) -> Vec<NewDeclaration> {
+        let declare = |handler: &'static Handler, route: Option<Route>| NewDeclaration {
             consumer: handler.consumer,
             declaration: Declaration::new(handler, self.tenant.as_deref(), route),
         };
@@ -69,12 +69,13 @@ impl Program {
                 all.push(declare(handler, None));
             }
         }
-        // The order in which handlers are linked differs between builds.
+        // Sort the declarations, because the order in which handlers are linked differs between builds.
         all.sort_by_cached_key(|declared| (declared.consumer, declared.declaration.function.clone()));
         all
     }
 
-    /// The consumers that the program takes messages for. A service may link handlers that it never calls.
+    /// Returns the consumers for which the program receives messages. For a service, that excludes handlers that it
+    /// links but does not route.
     pub(super) fn owned(&self) -> BTreeSet<&'static str> {
         match &self.routes {
             Some(routes) => routes.iter().map(|(handler, _)| handler.consumer).collect(),

@@ -10,21 +10,24 @@ use serde::{Deserialize, Serialize};
 use crate::declarations::declaration::Declaration;
 use crate::registry::recorded::RecordedWindows;
 
-/// The name under which the outbox has its record, which holds only an owner. No consumer's name is empty.
+/// The consumer name under which the outbox's record is stored. That record holds only an owner. The name cannot
+/// collide, because no real consumer's name is empty.
 pub(crate) const OUTBOX: &str = "";
 
+/// Everything that is recorded about one consumer: its owner, its current and earlier declarations, and its retention
+/// windows.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Record {
-    /// `None` until a program routes the handler.
+pub(crate) struct ConsumerRecord {
+    /// The namespace that owns the handler. `None` until a program routes messages to it.
     pub(crate) owner: Option<Owner>,
-    pub(crate) entries: Vec<Entry>,
-    /// The windows that are in force. They have columns of their own.
+    pub(crate) entries: Vec<RecordEntry>,
+    /// The retention windows that are in force. They are stored in columns of their own, not in the JSON.
     #[serde(skip)]
     pub(crate) windows: RecordedWindows,
     /// Shorter windows that a program has declared, and that nobody has accepted yet.
     pub(crate) shortening: Option<Shortening>,
-    /// The last accepted shortening, with the windows that it has replaced.
+    /// The last accepted shortening, with the windows that were in force before it.
     pub(crate) shortened: Option<Shortening>,
 }
 
@@ -35,10 +38,10 @@ pub(crate) struct Record {
 pub struct Owner {
     /// The namespace.
     pub namespace: String,
-    /// Whether other namespaces are refused. If the database was in use before it had records, the first namespace to start
-    /// may not be the right one, so others only get a warning until `idem adopt` names the owner.
+    /// Whether other namespaces are refused. If the database was in use before it had records, the first namespace to
+    /// start may not be the right one, so others only get a warning until `idem adopt` names the owner.
     pub is_confirmed: bool,
-    /// The other namespaces that have started despite that warning.
+    /// The other namespaces that started with this handler or outbox while the owner was not confirmed.
     pub others: BTreeSet<String>,
 }
 
@@ -52,37 +55,39 @@ impl Owner {
     }
 }
 
-/// A declaration with which a program has started.
+/// A declaration with which a program started, and when and where it ran.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Entry {
+pub(crate) struct RecordEntry {
     pub(crate) namespace: String,
     pub(crate) tenant: Option<String>,
     pub(crate) declaration: Declaration,
-    pub(crate) status: Status,
+    pub(crate) status: EntryStatus,
     /// The revision of the first start with this declaration.
     pub(super) first_start: i64,
-    /// The revision of the last one. Entries with the same number were started together, by one program.
+    /// The revision of the last start with this declaration. Entries with the same number were started together, by one
+    /// program.
     pub(super) last_start: i64,
-    /// When that was, in milliseconds since 1970.
+    /// The time of the last start, in milliseconds since 1970.
     pub(super) started_at: i64,
-    /// The processes that have started with it, and may still be running.
+    /// The ids of the processes that started with this declaration, and may still be running.
     pub(super) processes: Vec<i64>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Status {
-    /// Nothing has taken its place, or a process still runs it.
+pub(crate) enum EntryStatus {
+    /// No other declaration has taken this one's place, or a process still runs it.
     #[default]
     Current,
-    /// A harmless change has followed it.
+    /// A newer declaration took this one's place, through a harmless change.
     Superseded,
-    /// An accepted change has followed it.
+    /// A newer declaration took this one's place, through an unsafe change that someone accepted.
     Replaced,
 }
 
-/// A change that shortens windows, and one side of it.
+/// A change that shortens retention windows. Until it is accepted, `windows` holds the new, shorter windows.
+/// Afterwards, it holds the old ones.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Shortening {
@@ -91,18 +96,18 @@ pub(crate) struct Shortening {
     pub(crate) windows: RecordedWindows,
 }
 
-/// A change that needs acceptance, or has it.
+/// An unsafe change to a handler, which either waits for acceptance or was accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Change {
-    /// What `accept` and `idem accept` take, such as `billing:3f9a1c2e7b40`.
+    /// The name to pass to `accept` or `idem accept`, such as `billing:3f9a1c2e7b40`.
     pub name: String,
-    /// What has changed, and what can follow from that. Empty if the change was accepted before any program had it.
+    /// What changed, and what can follow from that. Empty if the change was accepted before any program had it.
     pub description: String,
-    /// When a program has last tried to start with it, or else when it was accepted.
+    /// When a program last tried to start with the change. If none has, when the change was accepted.
     pub seen: SystemTime,
-    /// When it was accepted.
+    /// When the change was accepted, if it was.
     pub accepted: Option<SystemTime>,
-    /// Who has accepted it: an operator, or the program itself.
+    /// Who accepted the change: an operator, or the program itself.
     pub accepted_by: Option<String>,
 }

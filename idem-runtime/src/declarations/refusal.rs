@@ -1,18 +1,18 @@
-//! The error with which a program is kept from starting.
+//! The error that keeps a program with unsafe changes from starting.
 
 use std::fmt;
 
 use crate::error::Error;
 use crate::finding::Report;
 
-/// Why [`declare`](crate::declare()) has failed.
+/// Why [`declare`](crate::declare()) failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DeclareError {
     /// The program could apply a message twice, or lose it. Do not take any message.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The database has failed.
+    /// The database failed.
     #[error(transparent)]
     Database(#[from] Error),
 }
@@ -33,7 +33,8 @@ impl From<DeclareError> for sqlx::Error {
 pub struct Refusal {
     /// An error for each unsafe change, and for each handler or outbox that belongs to another namespace.
     pub report: Report,
-    /// The names that accept the changes. Another namespace's handlers cannot be accepted, and have none.
+    /// The names with which the changes can be accepted. Using another namespace's handler cannot be accepted, so that
+    /// error has no name here.
     pub changes: Vec<String>,
 }
 
@@ -51,13 +52,14 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// The same text, because `main` prints the error that it returns in this form.
+/// Prints the same text as `Display`, because Rust prints an error that `main` returns with `Debug`.
 impl fmt::Debug for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
+/// Builds the part of a remedy that tells the user how to accept these changes.
 pub(super) fn how_to_accept(changes: &[String]) -> String {
     let calls: Vec<String> = changes.iter().map(|name| format!(".accept(\"{name}\")")).collect();
     format!(

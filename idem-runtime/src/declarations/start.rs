@@ -9,24 +9,25 @@ use crate::backend::Backend;
 use crate::codes;
 use crate::declarations::declaration::Address;
 use crate::declarations::facts::Facts;
-use crate::declarations::plan::{Plan, plan};
+use crate::declarations::plan::{StartPlan, plan};
 use crate::declarations::program::Program;
 use crate::declarations::refusal::DeclareError;
-use crate::declarations::table::Stored;
+use crate::declarations::table::Snapshot;
 use crate::error::Error;
 use crate::finding::Finding;
 use crate::protocol::connection::ConnectionGuard;
 use crate::sqlx_internals::sleep;
 
-/// A process that was killed counts as running for 15 seconds. A start that only such a process hinders waits that out.
+/// How long a start retries if only a running process causes its refusal. A killed process still counts as running for
+/// 15 seconds, so the start waits a little longer than that.
 const WAIT_FOR_SILENCE: Duration = Duration::from_secs(17);
 
-/// What a program that may start has learned.
+/// The result of the comparison for a program that may start.
 #[derive(Debug)]
 pub struct Started {
     /// The warnings and notes.
     pub findings: Vec<Finding>,
-    /// Whether the tables could be used.
+    /// Whether the tables of declarations could be used.
     pub is_recorded: bool,
 }
 
@@ -59,7 +60,8 @@ impl Program {
                 .iter()
                 .map(|(from, to)| copy_pauses::<DB>(from, to))
                 .collect();
-            // A refusal is written too. That shows whether its facts came from a start that the records did not have yet.
+            // Write even if the start is refused. The write fails if another program recorded a start in the meantime.
+            // The refusal may then rest on claims of that program, so compare again.
             match stored.replace(pool, &plan.next, &pauses).await {
                 Ok(true) => {
                     return Ok(Started {
@@ -71,15 +73,16 @@ impl Program {
                     return Ok(unrecorded(plan.verdict?));
                 }
                 Err(error) => return Err(error.into()),
-                // Another start has succeeded, so this loop ends after one round for each process at most.
+                // Another process wrote first, so compare again. Each retry means that one start succeeded, so there is
+                // at most one retry for each other process.
                 Ok(false) => sleep(Duration::from_millis(fastrand::u64(..50))).await,
             }
         }
     }
 
-    /// The consumers whose routes this namespace has recorded.
+    /// Returns the consumers for which this namespace has recorded a route.
     pub async fn recorded_consumers<DB: Backend>(&self, pool: &Pool<DB>) -> Result<BTreeSet<String>, Error> {
-        let stored = Stored::read(&mut ConnectionGuard::of_pool(pool).await?).await?;
+        let stored = Snapshot::read(&mut ConnectionGuard::of_pool(pool).await?).await?;
         let mut consumers = BTreeSet::new();
         for (consumer, record) in stored.unwrap_or_default().records {
             let mut entries = record.entries.iter();
@@ -90,9 +93,11 @@ impl Program {
         Ok(consumers)
     }
 
-    /// The records are read before the facts, because a program records its start before it writes any claim.
-    async fn plan<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Option<(Stored, Plan)>, Error> {
-        let stored = Stored::read(&mut ConnectionGuard::of_pool(pool).await?).await?;
+    /// Reads the records and the facts, and decides about the start. Returns `None` if the tables cannot be read.
+    ///
+    /// The records are read first, because a program records its start before it writes any claim.
+    async fn plan<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Option<(Snapshot, StartPlan)>, Error> {
+        let stored = Snapshot::read(&mut ConnectionGuard::of_pool(pool).await?).await?;
         let Some(stored) = stored else { return Ok(None) };
         let facts = Box::pin(Facts::gather(pool, self, &stored)).await?;
         let plan = plan(self, &stored, &facts);
@@ -100,6 +105,7 @@ impl Program {
     }
 }
 
+/// Lets the program start without a record, and adds a warning that its changes are not checked.
 fn unrecorded(mut findings: Vec<Finding>) -> Started {
     findings.push(Finding::warning(
         "declaration",
@@ -113,7 +119,8 @@ fn unrecorded(mut findings: Vec<Finding>) -> Started {
     }
 }
 
-/// The statement that gives one address the pauses of another. A pause that it has already stays as it is.
+/// Builds the statement that copies the pauses of the address `from` to the address `to`. Existing pauses of `to` stay
+/// unchanged.
 pub(crate) fn copy_pauses<DB: Backend>(from: &Address, to: &Address) -> String {
     let sql = DB::SYNTAX;
     let constants = |address: &Address| [&address.service, &address.name, &address.queue].map(|text| sql.text(text));

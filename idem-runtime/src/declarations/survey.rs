@@ -1,4 +1,4 @@
-//! Reads the records for an operator.
+//! Reads the recorded declarations in a form that operators can be shown.
 
 use std::cmp::Reverse;
 use std::time::SystemTime;
@@ -6,8 +6,8 @@ use std::time::SystemTime;
 use sqlx::Pool;
 
 use crate::backend::Backend;
-use crate::declarations::record::{Change, OUTBOX, Owner, Record, Status};
-use crate::declarations::table::Stored;
+use crate::declarations::record::{Change, ConsumerRecord, EntryStatus, OUTBOX, Owner};
+use crate::declarations::table::Snapshot;
 use crate::error::Error;
 use crate::message::tombstone::time_of;
 use crate::protocol::connection::ConnectionGuard;
@@ -32,25 +32,25 @@ pub struct Records {
 pub struct Summary {
     /// The `consumer` of the handler's attribute.
     pub consumer: String,
-    /// `None` for a handler that services link, but do not route.
+    /// The namespace that owns the handler. `None` if services only link the handler, and none routes messages to it.
     pub owner: Option<Owner>,
     /// The `retain` that is in force.
     pub retain: Option<Retain>,
     /// The current declarations as text: one for each function and `Consumer`, and more during a deploy.
     pub declarations: Vec<String>,
-    /// When a program with this handler has last started.
+    /// When a program with this handler last started.
     pub last_start: SystemTime,
 }
 
 impl Records {
-    /// Reads the records. There are none without their [tables](crate::sql::DECLARATION_TABLES), or without the right to
-    /// read those.
+    /// Reads the records. The result is empty if their [tables](crate::sql::DECLARATION_TABLES) are missing, or the
+    /// user may not read them.
     ///
     /// # Errors
     ///
-    /// [`Error::Database`]
+    /// [`Error::Database`] if the database fails.
     pub async fn read<DB: Backend>(pool: &Pool<DB>) -> Result<Self, Error> {
-        let stored = Stored::read(&mut ConnectionGuard::of_pool(pool).await?).await?;
+        let stored = Snapshot::read(&mut ConnectionGuard::of_pool(pool).await?).await?;
         let mut stored = stored.unwrap_or_default();
         let outbox = stored.records.remove(OUTBOX).and_then(|record| record.owner);
         let mut changes: Vec<Change> = stored.changes.into_values().collect();
@@ -68,12 +68,17 @@ impl Records {
 }
 
 impl Summary {
-    /// Returns `None` if accepted changes have replaced all of the consumer's declarations.
-    fn new(consumer: String, record: Record) -> Option<Self> {
-        let current = record.entries.iter().filter(|entry| entry.status == Status::Current);
+    /// Summarises a consumer's current declarations. Returns `None` if it has none, because accepted changes replaced
+    /// them all.
+    fn new(consumer: String, record: ConsumerRecord) -> Option<Self> {
+        let current = record
+            .entries
+            .iter()
+            .filter(|entry| entry.status == EntryStatus::Current);
         let mut declarations = Vec::new();
         for entry in current.clone() {
-            // Each role that does not route a function has recorded it without a route.
+            // One binary can run in several roles, and a role that does not route a function records it without a
+            // route. Hide that entry if the same function also has an entry with a route.
             let function = &entry.declaration.function;
             let mut routed = current.clone().filter(|other| other.declaration.route.is_some());
             let is_repeat =

@@ -1,7 +1,8 @@
 //! Reads and writes the tables of declarations.
 //!
-//! No lock is held while a start gathers facts and decides. It writes only if the revision is still the one that it has read,
-//! and otherwise begins again. So of two versions that start at once, the second is compared with the first.
+//! A start uses optimistic concurrency, and holds no lock while it gathers facts and decides. It writes only if the
+//! revision is still the one that it read, and otherwise begins again. So if two versions start at once, the second is
+//! compared with the first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,7 @@ use crate::backend::query::Row;
 use crate::backend::syntax::{milliseconds, one_of, or_null};
 use crate::backend::tables::declarations::{CHANGES, DECLARATIONS};
 use crate::codes::{self, ErrorClass};
-use crate::declarations::record::{Change, OUTBOX, Record};
+use crate::declarations::record::{Change, ConsumerRecord, OUTBOX};
 use crate::error::Error;
 use crate::error::step::Step;
 use crate::message::tombstone::time_of;
@@ -20,29 +21,31 @@ use crate::protocol::autonomous::{self, Transaction};
 use crate::protocol::connection::ConnectionGuard;
 use crate::registry::recorded::RecordedWindows;
 
-/// The version of the records' layout, and of the attribute's normal form. A release that changes either has to raise it,
-/// and to compare the rows of this version by this version's form.
+/// The version of the records' layout, and of the attribute's normal form. A release that changes either has to raise
+/// it, and to compare the rows of this version by this version's form.
 const VERSION: i64 = 1;
 
-/// The contents of both tables.
+/// The contents of the tables `idem_declarations` and `idem_changes` at one revision.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Stored {
+pub(crate) struct Snapshot {
+    /// A counter that every write raises. It is stored in the outbox's row.
     pub(crate) revision: i64,
     /// The database's clock when the tables were read, in milliseconds since 1970.
     pub(crate) now: i64,
-    pub(crate) records: BTreeMap<String, Record>,
-    /// The consumers whose record is of a newer release, or damaged. Their rows are left as they are.
+    pub(crate) records: BTreeMap<String, ConsumerRecord>,
+    /// The consumers whose record is damaged, or was written by a newer release. Their rows are never overwritten.
     pub(crate) unreadable: BTreeSet<String>,
     pub(crate) changes: BTreeMap<String, Change>,
 }
 
-impl Stored {
-    /// Returns `None` if a table is missing, or the user may not read it.
+impl Snapshot {
+    /// Reads both tables. Returns `None` if a table is missing, or the user may not read it.
     pub(crate) async fn read<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> Result<Option<Self>, Error> {
         const RECORDS: &str =
             "SELECT consumer, version, revision, retain, business_retain, letter_retain, record FROM idem_declarations";
         const ALL_CHANGES: &str = "SELECT name, description, seen_at, accepted_at, accepted_by FROM idem_changes";
-        // The records come first, because they hold the revision, which shows whether anything was written in between.
+        // Read the records first, because they hold the revision. If anything is written before the second read, that
+        // revision is outdated, and `replace` notices.
         let Some(records) = autonomous::run_if_possible(guard, &DECLARATIONS, RECORDS).await? else {
             return Ok(None);
         };
@@ -68,7 +71,7 @@ impl Stored {
         if consumer == OUTBOX {
             self.revision = row.number(2)?;
         }
-        match serde_json::from_str::<Record>(&row.text(6)?) {
+        match serde_json::from_str::<ConsumerRecord>(&row.text(6)?) {
             Ok(mut record) if row.number(1)? <= VERSION => {
                 record.windows = RecordedWindows {
                     retain: row.optional_number(3)?,
@@ -100,7 +103,7 @@ impl Stored {
         self.changes.get(name).is_some_and(|change| change.accepted.is_some())
     }
 
-    /// The change with this name, which is added if it is new.
+    /// Returns the change with this name, and adds it first if it is new.
     pub(crate) fn change(&mut self, name: &str) -> &mut Change {
         self.changes.entry(name.to_owned()).or_insert_with(|| Change {
             name: name.to_owned(),
@@ -111,7 +114,8 @@ impl Stored {
         })
     }
 
-    /// Marks a change as accepted, unless it is already, and puts into force any windows that have waited for it.
+    /// Marks a change as accepted, unless it already is, and applies any shorter retention windows that waited for
+    /// that.
     pub(crate) fn accept(&mut self, name: &str, who: &str) {
         let now = time_of(self.now);
         let change = self.change(name);
@@ -125,8 +129,8 @@ impl Stored {
         }
     }
 
-    /// Replaces what was read as `self` with `next`, and runs `also` in the same transaction. Returns `false`, and changes
-    /// nothing, if somebody else has written in the meantime.
+    /// Writes the differences between `self` and `next` to the tables, and runs the statements `also` in the same
+    /// transaction. Returns `false`, and changes nothing, if someone else wrote after `self` was read.
     pub(crate) async fn replace<DB: Backend>(
         &self,
         pool: &Pool<DB>,
@@ -146,6 +150,8 @@ impl Stored {
         let sql = DB::SYNTAX;
         let outbox = sql.text(OUTBOX);
         let revision = self.revision + 1;
+        // Create the row that holds the revision if it is missing. Then raise the revision, unless another writer
+        // already did.
         let create = format!(
             "INSERT INTO idem_declarations (consumer, version, revision, record) VALUES ({outbox}, {VERSION}, 0, '{{}}') \
              {} revision = idem_declarations.revision",
@@ -187,7 +193,7 @@ impl Stored {
     }
 }
 
-fn write_record<DB: Backend>(consumer: &str, record: &Record, revision: i64) -> String {
+fn write_record<DB: Backend>(consumer: &str, record: &ConsumerRecord, revision: i64) -> String {
     let sql = DB::SYNTAX;
     let consumer = sql.text(consumer);
     let json = sql.text(&serde_json::to_string(record).unwrap_or_default());

@@ -1,4 +1,4 @@
-//! Says what a payload is instead of the JSON that was expected, and what to do about it.
+//! Explains why a payload is not the expected JSON, and what to do about it.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,8 @@ use serde_json::Error;
 
 use crate::decode::headers::{Headers, MISSING_FIELD, TOMBSTONE, exact_header};
 
-/// Formats that their first bytes give away. No JSON text starts with any of these.
+/// The first bytes of formats that are often sent instead of JSON, with a description of each. No JSON text starts with
+/// any of these.
 const SIGNATURES: [(&[u8], &str); 8] = [
     (b"H4sI", "gzip in Base64"),
     (b"\x28\xB5\x2F\xFD", "compressed with Zstandard"),
@@ -19,7 +20,8 @@ const SIGNATURES: [(&[u8], &str); 8] = [
     (b"<", "XML or HTML"),
 ];
 
-/// The cause of the parser's error. That error is left out where it would only say "expected value".
+/// Builds the message for a payload that failed to decode, with the likely cause and a remedy. The parser's own error
+/// is left out where it would only say "expected value".
 pub(super) fn explain(text: &[u8], headers: &Headers, error: &Error, path: &str) -> String {
     let details = with_path(error, path);
     if text.trim_ascii().is_empty() {
@@ -28,7 +30,8 @@ pub(super) fn explain(text: &[u8], headers: &Headers, error: &Error, path: &str)
         "it is text in a wide encoding, UTF-16 or UTF-32; have its producer send UTF-8, or convert `payload()` yourself"
             .to_owned()
     } else if let [0, 0, a, b, c, ..] = *text {
-        // The byte 0, then the schema's id in four bytes. Registries count from 1, so the first of those is 0 as well.
+        // Confluent's prefix is the byte 0, followed by the schema's id in four bytes. Registries count ids from 1, so
+        // the id's first byte is 0 as well.
         format!(
             "it starts with the five-byte prefix of Confluent's Schema Registry (schema {}); decode what follows the \
              prefix in `payload()` by that schema, or have its producer send plain JSON",
@@ -48,7 +51,8 @@ pub(super) fn explain(text: &[u8], headers: &Headers, error: &Error, path: &str)
     }
 }
 
-/// The path is not quoted, so that letters which differ only in an array's index fall into one group.
+/// Formats the parser's error with the path of the field at fault. The path is not quoted, so that dead letters whose
+/// errors differ only in an array index are grouped together.
 fn with_path(error: &Error, path: &str) -> String {
     // The root is written as `.`, and a key that could not be read as `?`.
     match path.trim_end_matches(['.', '?']) {
@@ -57,7 +61,8 @@ fn with_path(error: &Error, path: &str) -> String {
     }
 }
 
-/// What stands at the place of a syntax error, if it is something that lenient programs write.
+/// Explains a syntax error if it has a common cause: NaN, Infinity or a comment, which lenient programs write, or a
+/// text that is not JSON at all.
 fn stray_text(text: &[u8], error: &Error) -> Option<&'static str> {
     let line = text.split(|byte| *byte == b'\n').nth(error.line().checked_sub(1)?)?;
     let found = line.get(error.column().checked_sub(1)?..)?;
@@ -74,7 +79,8 @@ fn stray_text(text: &[u8], error: &Error) -> Option<&'static str> {
     }
 }
 
-/// What wraps the message, if anything does. An envelope is valid JSON, so ask only after something was not found.
+/// Returns an explanation if the payload is an SNS envelope, or JSON inside a JSON string. Both are valid JSON, so call
+/// this only after an expected field was not found.
 #[must_use]
 #[allow(clippy::zero_sized_map_values, reason = "a JSON object only decodes as a map")]
 pub fn envelope(text: &[u8]) -> Option<&'static str> {
@@ -82,16 +88,25 @@ pub fn envelope(text: &[u8]) -> Option<&'static str> {
         let is_sns = ["Type", "TopicArn", "Message"]
             .iter()
             .all(|name| fields.contains_key(*name));
-        return is_sns.then_some(
+        if !is_sns {
+            return None;
+        }
+        return Some(
             "it is wrapped in an SNS envelope; turn on the subscription's `RawMessageDelivery`, or decode the \
              envelope's field `Message`",
         );
     }
     let inner: String = serde_json::from_slice(text).ok()?;
     let is_json = inner.starts_with(['{', '[']) && serde_json::from_str::<IgnoredAny>(&inner).is_ok();
-    is_json.then_some("it is JSON inside a JSON string; have its producer encode it only once, or decode it twice")
+    if is_json {
+        Some("it is JSON inside a JSON string; have its producer encode it only once, or decode it twice")
+    } else {
+        None
+    }
 }
 
+/// Explains an empty payload, from the headers that `idem-consume` adds for Kafka tombstones and for Redis entries
+/// without the payload's field.
 fn absence(headers: &Headers) -> String {
     if exact_header(headers, TOMBSTONE).is_some() {
         "it is a Kafka tombstone, which has no value; check `is_tombstone()` before decoding, and take the id from a \
@@ -111,7 +126,7 @@ fn absence(headers: &Headers) -> String {
 /// Whether the text starts with a byte order mark of UTF-16 or UTF-32, or with two ASCII characters in one of those.
 fn is_wide(text: &[u8]) -> bool {
     const MARKS: [&[u8]; 3] = [b"\xFF\xFE", b"\xFE\xFF", b"\0\0\xFE\xFF"];
-    // The width of a code unit, and the place of its low byte.
+    // For UTF-16 and UTF-32 in both byte orders: the width of a code unit, and the offset of its low byte.
     const LAYOUTS: [(usize, usize); 4] = [(2, 0), (2, 1), (4, 0), (4, 3)];
     let fits = |&(width, low): &(usize, usize)| {
         let mut start = text.iter().take(2 * width).enumerate();

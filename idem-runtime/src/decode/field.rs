@@ -1,5 +1,5 @@
-//! Reads one value from a JSON payload, and only checks the syntax of the rest. The rest may hold what a `Value` cannot:
-//! huge numbers, lone surrogates, invalid UTF-8, or any depth of nesting.
+//! Reads one value from a JSON payload, and only checks the syntax of the rest. The rest may hold what a `Value`
+//! cannot: huge numbers, lone surrogates, invalid UTF-8, or any depth of nesting.
 
 use std::fmt;
 
@@ -8,15 +8,17 @@ use serde_json::Value;
 
 use crate::decode::cause;
 use crate::decode::headers::Headers;
-use crate::decode::json::{self, Inflated};
+use crate::decode::json::{self, InflateCache};
 
-/// The value at a JSON pointer, as [`Value::pointer`] would find it: of several equal keys, the last one counts.
+/// Returns the value at a JSON pointer, as [`Value::pointer`] would find it. If an object repeats a key, the last value
+/// counts.
 ///
 /// # Errors
 ///
-/// Why the payload cannot be decoded, or is an envelope that lacks the field.
+/// Returns an explanation if the payload cannot be decoded, or if the field is missing because the payload is an
+/// envelope.
 pub fn field(payload: &[u8], headers: &Headers, pointer: &str) -> Result<Option<Value>, String> {
-    let inflated = Inflated::default();
+    let inflated = InflateCache::default();
     let text = json::text(payload, &inflated)?;
     let steps = pointer.split('/').skip(1);
     let steps: Vec<_> = steps.map(|step| step.replace("~1", "/").replace("~0", "~")).collect();
@@ -29,7 +31,7 @@ pub fn field(payload: &[u8], headers: &Headers, pointer: &str) -> Result<Option<
     }
 }
 
-/// The steps that are left to the value.
+/// The remaining segments of a JSON pointer. Deserializing with it yields the value that they lead to.
 #[derive(Clone, Copy)]
 struct Path<'p>(&'p [String]);
 
@@ -38,16 +40,17 @@ impl<'de> DeserializeSeed<'de> for Path<'_> {
 
     fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<Self::Value, D::Error> {
         match self.0.split_first() {
-            Some((step, rest)) => parser.deserialize_any(Step(step, Path(rest))),
+            Some((step, rest)) => parser.deserialize_any(SegmentVisitor(step, Path(rest))),
             None => Value::deserialize(parser).map(Some),
         }
     }
 }
 
-/// A key or an index, and the path from there.
-struct Step<'p>(&'p str, Path<'p>);
+/// A visitor that looks for one segment of the pointer, an object key or an array index, and follows the rest of the
+/// path from there.
+struct SegmentVisitor<'p>(&'p str, Path<'p>);
 
-impl<'de> Visitor<'de> for Step<'_> {
+impl<'de> Visitor<'de> for SegmentVisitor<'_> {
     type Value = Option<Value>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -68,7 +71,7 @@ impl<'de> Visitor<'de> for Step<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Self::Value, A::Error> {
         let mut found = None;
-        // An index has neither a sign nor leading zeros.
+        // Accept the segment as an array index only if it has no sign and no leading zeros.
         if let Some(index) = self.0.parse().ok().filter(|index: &usize| index.to_string() == self.0) {
             for _ in 0..index {
                 if elements.next_element::<IgnoredAny>()?.is_none() {
@@ -108,7 +111,8 @@ impl<'de> Visitor<'de> for Step<'_> {
     }
 }
 
-/// Compares a key as bytes, which the parser does not require to be Unicode.
+/// Tests whether an object key equals this text. It reads the key as bytes, so that a key with invalid Unicode causes
+/// no error.
 struct IsKey<'p>(&'p str);
 
 impl<'de> DeserializeSeed<'de> for IsKey<'_> {

@@ -8,15 +8,16 @@ pub const TOMBSTONE: &str = "idem-origin-tombstone";
 /// The header in which `idem-consume` names the payload's field, if a Redis entry lacks that field.
 pub const MISSING_FIELD: &str = "idem-origin-missing-field";
 
-/// The last header with exactly this name.
+/// Returns the value of the last header with exactly this name.
 #[must_use]
 pub fn exact_header<'h>(headers: &'h Headers, name: &str) -> Option<&'h [u8]> {
     let (_, value) = headers.iter().rfind(|(found, _)| found == name)?;
     Some(value)
 }
 
-/// The last header with this name. Clients that treat headers as HTTP does change their case, so without an exact match,
-/// a name that differs only in case will do. Several such spellings have to agree on the value.
+/// Returns the value of the last header with this name. Without an exact match, it accepts a name that differs only in
+/// case, because some clients change the case of headers, as HTTP allows. If several such spellings have different
+/// values, it returns `None`.
 #[must_use]
 pub fn header<'h>(headers: &'h Headers, name: &str) -> Option<&'h [u8]> {
     exact_header(headers, name).or_else(|| {
@@ -26,6 +27,6 @@ pub fn header<'h>(headers: &'h Headers, name: &str) -> Option<&'h [u8]> {
             .filter(|(found, _)| found.eq_ignore_ascii_case(name));
         let (spelling, value) = similar.next()?;
         let is_unique = similar.all(|(found, other)| found == spelling || other == value);
-        is_unique.then_some(value.as_slice())
+        if is_unique { Some(value.as_slice()) } else { None }
     })
 }

@@ -1,4 +1,4 @@
-//! From a payload's bytes to a value. The errors are the texts of `LetterError::Decode`.
+//! Decodes a JSON payload, which may be gzipped. The errors are the texts for `LetterError::Decode`.
 
 use std::sync::OnceLock;
 
@@ -9,16 +9,16 @@ use crate::decode::cause;
 use crate::decode::headers::Headers;
 
 const BYTE_ORDER_MARK: &[u8] = b"\xEF\xBB\xBF";
-/// <https://www.rfc-editor.org/rfc/rfc1952#section-2.3.1>
+/// The first two bytes of gzip data. See <https://www.rfc-editor.org/rfc/rfc1952#section-2.3.1>.
 const GZIP: &[u8] = b"\x1F\x8B";
 
-/// Keeps an inflated payload, so that decoded values can borrow from it.
+/// Caches the decompressed bytes of a gzipped payload, so that decoded values can borrow from them.
 #[derive(Default)]
-pub(crate) struct Inflated(OnceLock<Box<Result<Vec<u8>, String>>>);
+pub(crate) struct InflateCache(OnceLock<Box<Result<Vec<u8>, String>>>);
 
-/// A clone starts empty. A consumer's loop hands out clones, so a message that waits for its next attempt keeps only its
-/// compressed bytes.
-impl Clone for Inflated {
+/// A clone starts with an empty cache. A consumer's loop gives each attempt a clone, so a message that waits for its
+/// next attempt keeps only its compressed bytes in memory.
+impl Clone for InflateCache {
     fn clone(&self) -> Self {
         Self::default()
     }
@@ -27,19 +27,20 @@ impl Clone for Inflated {
 pub(crate) fn decode<'a, T: Deserialize<'a>>(
     payload: &'a [u8],
     headers: &Headers,
-    inflated: &'a Inflated,
+    inflated: &'a InflateCache,
 ) -> Result<T, String> {
     let text = text(payload, inflated)?;
     serde_json::from_slice(text).map_err(|error| {
-        // Tracking the path slows decoding down, so only a payload that has failed is read that way.
+        // Decode again with path tracking, to name the field at fault. Tracking is slow, so it is only used after a
+        // failure.
         let tracked = serde_path_to_error::deserialize::<_, T>(&mut Deserializer::from_slice(text));
         let path = tracked.err().map(|error| error.path().to_string());
         cause::explain(text, headers, &error, &path.unwrap_or_default())
     })
 }
 
-/// The JSON in a payload: inflated, and without a byte order mark.
-pub(super) fn text<'a>(payload: &'a [u8], inflated: &'a Inflated) -> Result<&'a [u8], String> {
+/// Returns a payload's JSON text: decompressed if it is gzip, and without a byte order mark.
+pub(super) fn text<'a>(payload: &'a [u8], inflated: &'a InflateCache) -> Result<&'a [u8], String> {
     let text = if payload.starts_with(GZIP) {
         inflated.0.get_or_init(|| Box::new(inflate(payload))).as_deref()?
     } else {
@@ -52,7 +53,7 @@ pub(super) fn text<'a>(payload: &'a [u8], inflated: &'a Inflated) -> Result<&'a 
 fn inflate(payload: &[u8]) -> Result<Vec<u8>, String> {
     use std::io::Read as _;
 
-    // A few kilobytes of gzip can hold many megabytes.
+    // Limit the decompressed size, because a few kilobytes of gzip can expand to many megabytes.
     const MAX_MEBIBYTES: u64 = 16;
 
     let mut reader = flate2::bufread::MultiGzDecoder::new(payload).take((MAX_MEBIBYTES << 20) + 1);

@@ -1,4 +1,4 @@
-//! Says why handlers with `coalesce` form no groups, and warns of what groups cannot prevent.
+//! Reports why deliveries of handlers with `coalesce` cannot share transactions, and warns of the risks if they do.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,11 @@ use crate::coalescing::queues;
 use crate::finding::Finding;
 use crate::registry::handlers;
 
-/// How many subjects a finding names.
+/// The most tables, triggers or handlers that one finding names.
 const SHOWN: usize = 10;
 
-/// Returns one finding for each kind of hazard in the catalog, or that this process's groups have met.
+/// Returns one finding for each kind of obstacle to sharing a transaction. The obstacles come from the database's
+/// catalog, from the handlers' arguments, and from what this process met at run time.
 pub(super) async fn examine<DB: Backend>(conn: &mut DB::Connection, pool: &Pool<DB>) -> sqlx::Result<Vec<Finding>> {
     if !handlers().any(|handler| handler.coalesces) {
         return Ok(Vec::new());
@@ -38,11 +39,14 @@ pub(super) async fn examine<DB: Backend>(conn: &mut DB::Connection, pool: &Pool<
     let mut findings = Vec::new();
     while let Some(kind) = hazards.first().map(|hazard| hazard.kind) {
         let subjects: BTreeSet<_> = hazards
-            .extract_if(.., |it| it.kind == kind)
-            .map(|it| it.subject)
+            .extract_if(.., |hazard| hazard.kind == kind)
+            .map(|hazard| hazard.subject)
             .collect();
-        let more = (subjects.len() > SHOWN).then(|| format!("and {} more", subjects.len() - SHOWN));
-        let shown: Vec<_> = subjects.into_iter().take(SHOWN).chain(more).collect();
+        let omitted = subjects.len().saturating_sub(SHOWN);
+        let mut shown: Vec<_> = subjects.into_iter().take(SHOWN).collect();
+        if omitted > 0 {
+            shown.push(format!("and {omitted} more"));
+        }
         findings.push(Finding::warning(
             "coalesce",
             format!("{}: {}", kind.what, shown.join(", ")),

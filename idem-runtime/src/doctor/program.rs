@@ -6,6 +6,7 @@ use crate::finding::Finding;
 use crate::registry::windows::Windows;
 use crate::registry::{Handler, handlers};
 
+/// Warns about handlers that share a consumer's name, because each skips the messages that another one processed.
 fn handlers_that_share<'h>(handlers: impl Iterator<Item = &'h Handler>, findings: &mut Vec<Finding>) {
     let mut of_consumers: BTreeMap<&str, Vec<&Handler>> = BTreeMap::new();
     for handler in handlers {
@@ -13,12 +14,18 @@ fn handlers_that_share<'h>(handlers: impl Iterator<Item = &'h Handler>, findings
     }
     for (consumer, mut handlers) in of_consumers {
         handlers.sort_by_key(|handler| (handler.file, handler.line, handler.name));
-        // A file that is compiled once for each database lists its handlers each time.
+        // Count each source location once. A file that is compiled once for each database registers its handlers each
+        // time.
         handlers.dedup_by_key(|handler| (handler.file, handler.line, handler.name));
         if handlers.len() < 2 {
             continue;
         }
-        let place = |it: &&Handler| format!("`{}` ({}:{}, key `{}`)", it.name, it.file, it.line, it.key);
+        let place = |handler: &&Handler| {
+            format!(
+                "`{}` ({}:{}, key `{}`)",
+                handler.name, handler.file, handler.line, handler.key
+            )
+        };
         let places: Vec<String> = handlers.iter().map(place).collect();
         findings.push(Finding::warning(
             "shared-consumer",
@@ -55,8 +62,9 @@ fn handlers_without_window<'h>(
     }
 }
 
-/// Finds a handler whose consumer has no claims, although there are claims of unknown consumers. The handler may be new
-/// in a table that other programs use too, so this is only a note, which disappears with the first claim.
+/// Reports handlers that may have been renamed: their consumer has no claims, while consumers that this program does
+/// not know have some. The handler may just be new in a table that other programs use too, so this is only a note,
+/// which disappears with the first claim.
 pub(crate) fn renamed<'h>(
     handlers: impl Iterator<Item = &'h Handler>,
     with_claims: &[String],
@@ -64,7 +72,9 @@ pub(crate) fn renamed<'h>(
     findings: &mut Vec<Finding>,
 ) {
     let handlers: Vec<&Handler> = handlers.collect();
-    let is_known = |name: &str| handlers.iter().any(|it| it.consumer == name) || windows.named().any(|it| it == name);
+    let is_known = |name: &str| {
+        handlers.iter().any(|handler| handler.consumer == name) || windows.named().any(|consumer| consumer == name)
+    };
     let unknown: Vec<String> = with_claims
         .iter()
         .filter(|consumer| !is_known(consumer))
@@ -75,8 +85,8 @@ pub(crate) fn renamed<'h>(
     }
     let unknown = unknown.join(", ");
     for handler in &handlers {
-        // The claims of a handler with `time` are in another table.
-        if handler.time.is_some() || with_claims.iter().any(|it| it == handler.consumer) {
+        // Skip handlers with `time`, whose claims are in the table by days and so not in `with_claims`.
+        if handler.time.is_some() || with_claims.iter().any(|consumer| consumer == handler.consumer) {
             continue;
         }
         findings.push(Finding::note(
@@ -102,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_handler_without_a_window_is_named_before_it_has_claims() {
+    fn a_handler_without_a_window_is_reported_before_it_has_claims() {
         let mut findings = Vec::new();
         let list = [
             Handler::new("mail", "send", "id").at("m", "src/mail.rs", 7),
@@ -116,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_consumer_that_may_have_been_renamed_is_named_until_it_has_claims() {
+    fn a_possibly_renamed_consumer_is_reported_until_it_has_claims() {
         let list = [
             Handler::new("billing-v2", "bill", "id").at("m", "src/bill.rs", 7),
             Handler::new("mail", "send", "id"),
@@ -124,7 +134,7 @@ mod tests {
         ];
         let found = |with_claims: &[&str]| {
             let mut findings = Vec::new();
-            let with_claims: Vec<String> = with_claims.iter().map(|&it| it.into()).collect();
+            let with_claims: Vec<String> = with_claims.iter().map(|&consumer| consumer.into()).collect();
             // Consumers with their own window are known.
             let windows = Windows::new().window("audit", crate::registry::retain::Retain::Forever);
             renamed(list.iter(), &with_claims, &windows, &mut findings);
@@ -142,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn handlers_that_share_a_consumer_are_named_together() {
+    fn handlers_that_share_a_consumer_are_reported_in_one_finding() {
         let mut findings = Vec::new();
         let list = [
             Handler::new("billing", "two", "event.id").at("m", "src/b.rs", 7),

@@ -10,7 +10,8 @@ use crate::registry::handlers;
 
 pub(crate) const RIGHTS: [&str; 4] = ["SELECT", "INSERT", "UPDATE", "DELETE"];
 
-/// Checks the side tables, and also those of the outbox if `outbox` is given.
+/// Checks the tables for attempts, dead letters, effects and the inbox, and also those of the outbox if `outbox` is
+/// given. Returns which of them are missing, and which are readable.
 pub(crate) async fn examine<DB: Backend>(
     conn: &mut DB::Connection,
     outbox: Option<Purpose>,
@@ -25,7 +26,8 @@ pub(crate) async fn examine<DB: Backend>(
     let mut all: Vec<(&SideTable, Purpose)> = SIDE_TABLES.iter().map(|table| (table, letters)).collect();
     if let Some(purpose) = outbox {
         for table in OUTBOX_TABLES {
-            // Both groups have the table of leases.
+            // The table of leases serves both dead letters and the outbox. Check it once, for dead letters if a handler
+            // needs those, and otherwise for the outbox.
             match all.iter_mut().find(|(known, _)| known.name == table.name) {
                 Some(_) if letters.is_needed => {}
                 Some(shared) => shared.1 = purpose,
@@ -41,6 +43,7 @@ pub(crate) async fn examine<DB: Backend>(
     if !DB::query(conn, INBOX_TABLE.find(DB::SYNTAX)).await?.rows.is_empty() {
         all.push((&INBOX_TABLE, inbox));
     }
+
     let mut tables = Tables::default();
     for (table, purpose) in all {
         if DB::query(conn, table.find(DB::SYNTAX)).await?.rows.is_empty() {
@@ -54,7 +57,8 @@ pub(crate) async fn examine<DB: Backend>(
             Err(error) => findings.push(columns::<DB>(conn, table, purpose).await.ok_or(error)?),
         }
         for mut finding in reach::hidden::<DB>(conn, &[table.name]).await? {
-            // A program that only publishes need not see any row.
+            // Hidden rows are only a warning if this program does not need the table. A program that only publishes,
+            // for example, need not see any row.
             if !purpose.is_needed {
                 finding.severity = Severity::Warning;
             }
@@ -81,13 +85,16 @@ pub(crate) async fn examine<DB: Backend>(
     Ok(tables)
 }
 
-/// Whether a table or a column does not exist.
+/// Whether the error says that a table or a column does not exist.
 pub(crate) fn is_missing(error: &sqlx::Error) -> bool {
     matches!(codes::of(error), ErrorClass::NoTable | ErrorClass::NoTableOrTransaction)
 }
 
+/// Probes each column of the table, and returns a finding that lists the missing ones, if there are any.
 async fn columns<DB: Backend>(conn: &mut DB::Connection, table: &SideTable, purpose: Purpose) -> Option<Finding> {
-    let (name, mut missing, mut steps) = (table.name, Vec::new(), Vec::new());
+    let name = table.name;
+    let mut missing = Vec::new();
+    let mut steps = Vec::new();
     for (column, definition) in table.definitions(DB::SYNTAX.tables) {
         let found = DB::query(conn, format!("SELECT {column} FROM {name} WHERE 1 = 0")).await;
         if found.is_err_and(|error| is_missing(&error)) {
@@ -95,15 +102,22 @@ async fn columns<DB: Backend>(conn: &mut DB::Connection, table: &SideTable, purp
             steps.push(format!("`ALTER TABLE {name} ADD COLUMN {column} {definition}`"));
         }
     }
+    if missing.is_empty() {
+        return None;
+    }
+
     let Purpose { users, option, .. } = purpose;
-    let (missing, steps) = (missing.join(", "), steps.join(" and "));
+    let missing = missing.join(", ");
+    let steps = steps.join(" and ");
     let what = format!("`{name}` lacks columns that {users} need: {missing}");
     let remedy = format!("{steps}; or, if the table is empty, drop it and run `idem migrate {option}`");
-    (!missing.is_empty()).then(|| Finding::error("side-tables", what, remedy))
+    Some(Finding::error("side-tables", what, remedy))
 }
 
-/// Finds the wanted rights that the user lacks on a table. EXPLAIN needs the same rights as the statement, however they
-/// were granted.
+/// Returns a finding if the user lacks any of the `wanted` rights on the table `name`. `column` is any of its columns.
+///
+/// It tests each right with a statement that changes nothing. EXPLAIN needs the same rights as the statement that it
+/// explains, however they were granted.
 pub(crate) async fn rights<DB: Backend>(
     conn: &mut DB::Connection,
     (name, column): (&str, &str),
@@ -128,13 +142,14 @@ pub(crate) async fn rights<DB: Backend>(
         return Ok(None);
     }
     let row = DB::query(conn, grantee.to_owned()).await?.rows.pop();
-    let (missing, user) = (missing.join(", "), row.ok_or(sqlx::Error::RowNotFound)?.text(0)?);
+    let missing = missing.join(", ");
+    let user = row.ok_or(sqlx::Error::RowNotFound)?.text(0)?;
     let mut finding = Finding::error(
         "rights",
         format!("the user lacks {missing} on `{name}`, which {} use", purpose.users),
         format!("`GRANT {missing} ON {name} TO {user}`"),
     );
-    // The tables may be another program's.
+    // If this program does not need the table, it may belong to another program, so missing rights are only a note.
     if !purpose.is_needed {
         finding.severity = Severity::Note;
     }

@@ -1,7 +1,7 @@
-//! The last link of an error chain, which says whether the error is transient.
+//! `Cause`: the source that marks a library error as transient, even if a wrapper hides the error itself.
 
-/// The source of an error whose verdict differs from that of the underlying database error. Holds the database error,
-/// if there was one.
+/// The source of a library error that is transient, whatever the underlying database error says. It holds that database
+/// error, if there was one.
 ///
 /// A cause is in the chain of sources so that [`is_transient`](crate::is_transient) finds it even behind
 /// `#[error(transparent)]`, which removes the library's own error from the chain. All causes are transient.
@@ -28,7 +28,7 @@ impl Cause {
         Self(Why::Said("the connection is no longer in the transaction"))
     }
 
-    pub(crate) fn of_order() -> Self {
+    pub(crate) fn out_of_order() -> Self {
         Self(Why::Order)
     }
 
@@ -36,6 +36,7 @@ impl Cause {
         Self(Why::BehindLetter)
     }
 
+    /// Whether the message came too early: it overtook another message, or an earlier version is dead-lettered.
     pub(crate) fn is_of_order(&self) -> bool {
         matches!(self.0, Why::Order | Why::BehindLetter)
     }

@@ -1,9 +1,10 @@
-//! The chain of sources of any error.
+//! Walks the chain of sources of any error.
 
 use std::error::Error;
 use std::sync::Arc;
 
-/// The error and its sources, including the error inside an I/O error, which `source()` skips.
+/// Iterates over the error and its sources, each of which is called a *link*. This includes the error inside an I/O
+/// error, which `source()` skips.
 pub(crate) fn links<'e>(error: &'e (dyn Error + 'static)) -> impl Iterator<Item = &'e (dyn Error + 'static)> {
     std::iter::successors(Some(error), |&error| {
         #[cfg(feature = "sea-orm")]
@@ -18,7 +19,7 @@ pub(crate) fn links<'e>(error: &'e (dyn Error + 'static)) -> impl Iterator<Item 
     })
 }
 
-/// The error that one of SeaORM's errors holds, or stands for, without naming it as its source.
+/// Returns the error that a SeaORM error wraps or stands for, in the cases where its `source()` does not.
 #[cfg(feature = "sea-orm")]
 fn within_orm<'e>(link: &'e (dyn Error + 'static)) -> Option<&'e (dyn Error + 'static)> {
     use sea_orm::{ConnAcquireErr, DbErr, RuntimeErr, TransactionError};
@@ -71,7 +72,7 @@ impl Wrapped {
     }
 }
 
-/// The link as an `E`, also if it is boxed or in an `Arc`.
+/// Downcasts an error to `E`, also if it is a `Box<E>` or an `Arc<E>`.
 pub(crate) fn downcast<'e, E: Error + 'static>(link: &'e (dyn Error + 'static)) -> Option<&'e E> {
     link.downcast_ref::<E>()
         .or_else(|| link.downcast_ref::<Box<E>>().map(|error| &**error))

@@ -2,10 +2,11 @@
 
 use crate::error::Error;
 
-/// For handlers that return [`sqlx::Error`]. [`Error::find`] recovers the original error. A database or network error
-/// stays `sqlx::Error::Database` or `sqlx::Error::Io`, with its code and its constraint, and a pool's error stays
-/// `PoolClosed` or `PoolTimedOut`. Everything else is wrapped in `sqlx::Error::Encode` (keys, versions, values) or
-/// `sqlx::Error::Configuration`, whose message prefix has no meaning then.
+/// Lets a handler return [`sqlx::Error`]. [`Error::find`] recovers the original error.
+///
+/// A database or network error stays `sqlx::Error::Database` or `sqlx::Error::Io`, with its code and its constraint,
+/// and a pool's error stays `PoolClosed` or `PoolTimedOut`. Everything else is wrapped in `sqlx::Error::Encode` (keys,
+/// versions, values) or `sqlx::Error::Configuration`, whose message prefix has no meaning then.
 impl From<Error> for sqlx::Error {
     fn from(error: Error) -> Self {
         match error {
@@ -28,7 +29,7 @@ impl From<Error> for sqlx::Error {
     }
 }
 
-/// For handlers that return SeaORM's error. [`Error::find`] recovers the original error.
+/// Lets a handler return SeaORM's error. [`Error::find`] recovers the original error.
 #[cfg(feature = "sea-orm")]
 impl From<Error> for sea_orm::DbErr {
     fn from(error: Error) -> Self {
@@ -44,12 +45,12 @@ impl From<Error> for sea_orm::DbErr {
     note = "implement `std::error::Error` for it (with thiserror: `#[derive(thiserror::Error)]`, and `#[from]` on the database's error); `anyhow::Error` and `Box<dyn Error + Send + Sync>` work as they are"
 )]
 pub trait AsError<Kind> {
-    /// The error.
+    /// Borrows the value as a standard error.
     #[doc(hidden)]
     fn as_error(&self) -> &(dyn std::error::Error + 'static);
 }
 
-/// The kinds of [`AsError`].
+/// Marker types that keep the implementations of [`AsError`] from overlapping.
 #[doc(hidden)]
 pub(crate) mod kind {
     pub struct Plain;
@@ -64,7 +65,7 @@ impl<E: std::error::Error + 'static> AsError<kind::Plain> for E {
     }
 }
 
-/// `anyhow::Error`, and boxes of `dyn Error + Send + Sync`.
+/// Covers `anyhow::Error`, and boxes of `dyn Error + Send + Sync`.
 #[diagnostic::do_not_recommend]
 impl<E: AsRef<dyn std::error::Error + Send + Sync>> AsError<kind::Shared> for E {
     fn as_error(&self) -> &(dyn std::error::Error + 'static) {
@@ -87,7 +88,7 @@ mod tests {
     use crate::error::step::Step;
 
     #[test]
-    fn a_fault_of_the_network_stays_one() {
+    fn a_network_error_converts_to_an_sqlx_io_error_and_can_be_found_again() {
         let lost = || std::io::Error::new(ErrorKind::ConnectionReset, "by peer");
         let error = Error::database(Step::Claim)(lost().into());
         assert_eq!(
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_room_is_kept_whole() {
+    fn an_error_without_a_matching_sqlx_variant_is_wrapped_and_can_be_found_again() {
         let error = sqlx::Error::from(Error::database(Step::Begin)(sqlx::Error::WorkerCrashed));
         assert!(matches!(
             Error::find(&error),
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exhausted_pool_stays_one() {
+    fn a_pool_timeout_converts_to_pool_timed_out_and_can_be_found_again() {
         let error = Error::database(Step::Acquire)(sqlx::Error::PoolTimedOut);
         assert_eq!(
             error.to_string(),

@@ -44,13 +44,14 @@ impl Error {
         Error::find_certain(error).or_else(|| pool::error(error))
     }
 
-    /// Like [`find`](Self::find), without the errors of a pool that may be the body's.
+    /// Like [`find`](Self::find), but ignores `PoolClosed` and `PoolTimedOut`, which may come from a pool that the
+    /// handler's body used.
     pub(crate) fn find_certain<'e>(error: &'e (dyn StdError + 'static)) -> Option<&'e Error> {
-        links(error).find_map(Error::of_link)
+        links(error).find_map(Error::from_link)
     }
 
-    /// The library's error that a link of a chain is or carries.
-    pub(crate) fn of_link<'e>(link: &'e (dyn StdError + 'static)) -> Option<&'e Error> {
+    /// Returns the library's error if this one error of a source chain is that error, or carries it.
+    pub(crate) fn from_link<'e>(link: &'e (dyn StdError + 'static)) -> Option<&'e Error> {
         downcast(link).or_else(|| within(link))
     }
 }
@@ -60,7 +61,8 @@ impl Error {
 /// error that it wraps, with the same code, constraint and type.
 struct Carrier(Error);
 
-/// Makes a library error from an sqlx error, and makes that sqlx error carry it.
+/// Builds a library error with `make`, and embeds a second one in its sqlx `source`, so that [`Error::find`] still
+/// finds it after a conversion to `sqlx::Error`. Only database and I/O errors have room for that.
 pub(crate) fn carried(make: impl Fn(sqlx::Error) -> Error, source: sqlx::Error) -> Error {
     let source = match source {
         sqlx::Error::Database(error) => {
@@ -76,7 +78,7 @@ pub(crate) fn carried(make: impl Fn(sqlx::Error) -> Error, source: sqlx::Error) 
     make(source)
 }
 
-/// The library's error that a link carries.
+/// Returns the library's error if this error is a [`Carrier`], by itself or boxed as a database error.
 fn within<'e>(error: &'e (dyn StdError + 'static)) -> Option<&'e Error> {
     let carrier = match error.downcast_ref::<Box<dyn DatabaseError>>() {
         Some(database) => {

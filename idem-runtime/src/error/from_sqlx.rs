@@ -22,6 +22,7 @@ impl Error {
         Error::TransactionLost(Cause::no_transaction())
     }
 
+    /// Returns a function for `map_err` that wraps an sqlx error in [`Error::Database`], with the step that failed.
     pub(crate) fn database(step: Step) -> impl FnOnce(sqlx::Error) -> Error {
         move |source| carried(|source| Error::Database { step, source }, source)
     }
@@ -30,17 +31,18 @@ impl Error {
         Error::OuterTransaction(Cause::no_transaction())
     }
 
+    /// Converts an error from opening a delivery's transaction or savepoint.
     pub(crate) fn at_begin(error: sqlx::Error) -> Error {
         match codes::of(&error) {
             // The statement that failed was a SAVEPOINT in the caller's aborted transaction.
             ErrorClass::Aborted => Error::OuterTransaction(error.into()),
-            // SQLite waits for its one writer here.
+            // SQLite has one writer at a time, so it waits for another worker at BEGIN instead of at the claim.
             ErrorClass::LockTimeout => carried(Error::InFlight, error),
             _ => Error::database(Step::Begin)(error),
         }
     }
 
-    /// Fails unless a message's content is that of its stored fingerprint.
+    /// Fails unless the comparison found that a message's content matches its stored fingerprint.
     pub(crate) fn unless_same(comparison: Comparison) -> Result<(), Error> {
         match comparison {
             Comparison::Same => Ok(()),
@@ -49,10 +51,11 @@ impl Error {
         }
     }
 
+    /// Converts an error from inserting a claim. A timeout means that another worker holds the message.
     pub(crate) fn at_claim(error: sqlx::Error) -> Error {
         if let Some(unfit) = codes::unfit(&error) {
             return Error::Unfit {
-                report: Report::of(vec![Finding::of_claim(unfit)]),
+                report: Report::new(vec![Finding::for_claim(unfit)]),
                 source: error.into(),
             };
         }
@@ -63,7 +66,7 @@ impl Error {
         }
     }
 
-    /// An error on one of the side tables.
+    /// Converts an error from the tables for attempts, dead letters or effects.
     pub(crate) fn at_letters(error: sqlx::Error) -> Error {
         match codes::of(&error) {
             ErrorClass::NoTable | ErrorClass::NoTableOrTransaction => LetterError::NoTables(error.into()).into(),
@@ -86,14 +89,16 @@ impl Error {
         Error::database(Step::Inbox)(error)
     }
 
-    /// Another call of this effect may act for this long. The verdict takes its delay from the mark.
+    /// Builds the error for an effect whose earlier call may still be running for the time `rest`. The error asks for a
+    /// retry after that time.
     #[cfg(feature = "effects")]
     pub(crate) fn effect_in_flight(effect: &str, rest: std::time::Duration) -> Error {
         let mark = crate::error::mark::Marked::transient(format!("the effect `{effect}` is in flight"));
         carried(Error::InFlight, std::io::Error::other(mark.retry_after(rest)).into())
     }
 
-    /// The process is stopping, so the call is left to the next delivery. That is no fault of the message.
+    /// Builds the error for an effect that was not called because the process is stopping. The next delivery makes the
+    /// call, and the message is not at fault.
     #[cfg(feature = "effects")]
     pub(crate) fn effect_put_off(effect: &str) -> Error {
         let why = format!("the effect `{effect}` was not called");
@@ -122,7 +127,7 @@ impl Error {
         }
     }
 
-    /// The error of a claim that kept losing conflicts until its time was up.
+    /// Turns a database error into [`Error::InFlight`], for a claim that kept losing conflicts until its time was up.
     pub(crate) fn in_flight(self) -> Error {
         match self {
             Error::Database { source, .. } => carried(Error::InFlight, source),
@@ -130,28 +135,31 @@ impl Error {
         }
     }
 
-    /// An error while the handler's value was stored.
+    /// Converts an error from storing the handler's value.
     pub(crate) fn at_store(error: sqlx::Error) -> Error {
         match codes::of(&error) {
             ErrorClass::Aborted => carried(Error::Aborted, error),
-            // These errors come from the seal, which was sent in the same packet.
+            // These errors come from the seal, the check before COMMIT that the transaction still holds the claim. The
+            // seal is sent in the same packet as the value.
             ErrorClass::NoTransaction | ErrorClass::DivisionByZero => Error::TransactionLost(error.into()),
             ErrorClass::NoTable | ErrorClass::NoTableOrTransaction => Error::Schema(error.into()),
             _ => Error::database(Step::Store)(error),
         }
     }
 
-    /// An error at the COMMIT of a transaction that is not a delivery's own.
+    /// Converts an error from committing the caller's transaction, which deliveries have joined.
     pub(crate) fn at_outer_commit(unfinished: Unfinished) -> Error {
-        // The session is configured so that the state of the transaction cannot be determined: no message is at fault.
+        // The session's configuration keeps idem from determining the transaction's state. No message is at fault for
+        // that, so return a transient error.
         if let Unfinished::Seal(error @ sqlx::Error::Configuration(_)) = unfinished {
             return Error::OuterTransaction(error.into());
         }
-        Error::from(unfinished).of_outer()
+        Error::from(unfinished).for_outer_transaction()
     }
 
-    /// An error at the end of a transaction that is not a delivery's own.
-    pub(crate) fn of_outer(self) -> Error {
+    /// Adapts an error for the caller's transaction: if that was aborted or lost, the error becomes
+    /// [`Error::OuterTransaction`].
+    pub(crate) fn for_outer_transaction(self) -> Error {
         match self {
             Error::Aborted(error) => Error::OuterTransaction(error.into()),
             Error::TransactionLost(cause) => Error::OuterTransaction(cause),
@@ -159,7 +167,8 @@ impl Error {
         }
     }
 
-    /// An error of the seal or of RELEASE SAVEPOINT, which run none of the user's code.
+    /// Converts an error from RELEASE SAVEPOINT or from the seal, the check before COMMIT that the transaction still
+    /// holds the claim. Neither runs the user's code, so the error's code can be trusted.
     pub(crate) fn at_seal(error: sqlx::Error) -> Error {
         match codes::of(&error) {
             ErrorClass::Aborted => Error::Aborted(error),
@@ -171,7 +180,8 @@ impl Error {
         }
     }
 
-    /// Like [`at_seal`](Self::at_seal), if events were written in the seal's packet.
+    /// Like [`at_seal`](Self::at_seal), for a packet that also wrote events. An error that the seal cannot cause is
+    /// attributed to publishing.
     #[cfg(feature = "outbox")]
     pub(crate) fn at_seal_with_events(error: sqlx::Error) -> Error {
         match codes::of(&error) {
@@ -184,7 +194,7 @@ impl Error {
         }
     }
 
-    /// An error of COMMIT, which may come from a user's deferred constraint or trigger.
+    /// Converts an error from COMMIT, which may come from a user's deferred constraint or trigger.
     pub(crate) fn at_commit(error: sqlx::Error) -> Error {
         match codes::of(&error) {
             // SQLite has no deferred triggers, so no user code can have raised this.

@@ -1,4 +1,5 @@
-//! Recognises a transient database error inside a wrapper that hides its source, such as SeaORM's `TransactionError<E>`.
+//! Recognises a transient database error inside a wrapper that hides its source, such as SeaORM's
+//! `TransactionError<E>`.
 //!
 //! Such a wrapper cannot be downcast without knowing `E`, but it prints what it holds. So `idem-sea-orm` reports each
 //! error that it returns. The error is classified by its code, and its complete text only serves to find it again.
@@ -15,15 +16,16 @@ use crate::codes::ErrorClass;
 /// number of deliveries that can fail at once.
 const CAPACITY: usize = 1024;
 
-/// The newest comes first.
+/// The transient errors that `idem-sea-orm` returned recently, the newest first.
 static RECENT: Mutex<VecDeque<(Texts, ErrorClass)>> = Mutex::new(VecDeque::new());
 
-/// How an error appears in a wrapper: by `Debug`, by `Display`, and by the `Debug` of a string that was made from it.
+/// The three ways in which a wrapper may print an error: by `Debug`, by `Display`, and by the `Debug` of its `Display`
+/// text.
 #[derive(PartialEq, Eq)]
 struct Texts([String; 3]);
 
 impl Texts {
-    fn of(error: &dyn StdError) -> Self {
+    fn new(error: &dyn StdError) -> Self {
         let quoted = format!("{:?}", error.to_string());
         Self([
             format!("{error:?}"),
@@ -37,24 +39,27 @@ impl Texts {
     }
 }
 
+/// Remembers a transient error's texts and class, and forgets the oldest error if the list is full.
 pub(super) fn remember(error: &sqlx::Error, class: ErrorClass) {
-    let texts = Texts::of(error);
+    let texts = Texts::new(error);
     let mut recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
     recent.retain(|(known, _)| *known != texts);
     recent.push_front((texts, class));
     recent.truncate(CAPACITY);
 }
 
-/// The class of the transient error that the last link of a chain hides.
+/// Searches the text of `link`, the last error of a source chain, for a remembered transient error, and returns that
+/// error's class.
 pub(super) fn class(link: &dyn StdError) -> Option<ErrorClass> {
     let printed = format!("{link} {link:?}");
-    // These come from SeaORM's own pool, so they are never reported.
+    // Check for SeaORM's own pool errors first. They do not pass through `idem-sea-orm`, so they are never remembered.
     let of_pool = [ConnAcquireErr::Timeout, ConnAcquireErr::ConnectionClosed].map(DbErr::ConnectionAcquire);
-    if of_pool.iter().any(|error| Texts::of(error).are_in(&printed)) {
+    if of_pool.iter().any(|error| Texts::new(error).are_in(&printed)) {
         return Some(ErrorClass::Transient);
     }
     let recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
     recent
         .iter()
-        .find_map(|(texts, class)| texts.are_in(&printed).then_some(*class))
+        .find(|(texts, _)| texts.are_in(&printed))
+        .map(|(_, class)| *class)
 }

@@ -1,12 +1,12 @@
-//! What an I/O error says about the network and the machine.
+//! Classifies I/O errors: which are transient, and which show that a server could not be reached.
 
 use std::error::Error as StdError;
 use std::io::{self, ErrorKind};
 
 use crate::error::chain::downcast;
 
-/// The codes that have no [`ErrorKind`]: `ENFILE`, `EMFILE`, `ENOBUFS` and `EHOSTDOWN`. On Windows, the same, and those
-/// of a failed lookup.
+/// OS error codes that mean that no connection could be made, and that have no [`ErrorKind`]: `ENFILE`, `EMFILE`,
+/// `ENOBUFS` and `EHOSTDOWN`. The list for Windows also has the codes of a failed DNS lookup.
 const CODES: &[i32] = if cfg!(windows) {
     &[4, 10024, 10055, 10064, 11001, 11002, 11003, 11004]
 } else if cfg!(any(target_os = "linux", target_os = "android")) {
@@ -17,11 +17,12 @@ const CODES: &[i32] = if cfg!(windows) {
     &[23, 24]
 };
 
-/// On Unix, a failed lookup has neither a kind nor a code. This text is the standard library's own, and a test provokes
-/// it.
+/// The start of the standard library's message for a failed DNS lookup. On Unix, that error has neither a kind nor a
+/// code, so only its text identifies it. A test provokes the error, to notice if the text changes.
 const FAILED_LOOKUP: &str = "failed to lookup address information";
 
-/// Not every I/O error: some mean that the message is not valid text, or names a missing file.
+/// Whether this is an I/O error of the network or of an exhausted resource, which a retry may overcome. Other I/O
+/// errors can be the message's fault, for example if it is not valid text, or names a missing file.
 pub(crate) fn is_transient_io(link: &(dyn StdError + 'static)) -> bool {
     is_unreachable(link)
         || downcast(link).is_some_and(|error: &io::Error| match error.kind() {
@@ -38,7 +39,8 @@ pub(crate) fn is_transient_io(link: &(dyn StdError + 'static)) -> bool {
             // A server went away in the middle of an answer.
             | ErrorKind::UnexpectedEof
             | ErrorKind::WouldBlock => true,
-            // Without the system's code, an allocation has failed, and its size may have come from the message.
+            // Without an OS error code, this is a failed allocation. That is permanent, because its size may have come
+            // from the message.
             ErrorKind::OutOfMemory => error.raw_os_error().is_some(),
             _ => false,
         })

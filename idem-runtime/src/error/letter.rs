@@ -2,7 +2,7 @@
 
 use crate::error::cause::Cause;
 
-/// The most that a dead letter holds, payload and headers together: 4 MiB. A message from the inbox has no such limit.
+/// The maximum size of a dead letter, payload and headers together: 4 MiB. A message from the inbox has no such limit.
 pub const MAX_LETTER_BYTES: usize = 4 << 20;
 
 /// Why a dead letter could not be stored or replayed. Nothing was changed.
@@ -22,7 +22,7 @@ pub enum LetterError {
     TooLarge {
         /// The size of payload and headers.
         bytes: usize,
-        /// Why it was to become a letter.
+        /// Why the message was to be dead-lettered.
         reason: String,
     },
 
@@ -37,15 +37,16 @@ pub enum LetterError {
     #[error("the payload cannot be decoded: {0}")]
     Decode(String),
 
-    /// Another message with the same business key was dead-lettered, so the action is not done, and this message did not
-    /// run. Nothing has stored it; a handler with `attempts` does that instead of returning this. Permanent.
+    /// Another message with the same business key was dead-lettered, so the action is not done, and this message did
+    /// not run. This message was not stored as a dead letter. A handler with `attempts` stores it instead of returning
+    /// this error. Permanent.
     #[error(
         "another message with this business key was given up, so this one did not run; store it with `DeadLetters::put`, or deliver it again once that letter is replayed, or is dropped and its business key forgotten with `idem forget --business`"
     )]
     ActionGivenUp,
 
-    /// The message was to be stored behind another one's letter, but that letter or the connection was gone by then.
-    /// Transient: the next delivery decides anew.
+    /// The message was to be stored as a dead letter that waits for another message's letter, but that letter or the
+    /// connection was gone by then. Transient: the next delivery decides anew.
     #[error("the message could not be stored behind the dead letter that it met; let the broker redeliver it")]
     Overtaken(#[source] Cause),
 
@@ -63,7 +64,7 @@ pub enum LetterError {
     )]
     #[non_exhaustive]
     Forgotten {
-        /// That handler's consumer.
+        /// The consumer name of the handler that found no claim.
         consumer: String,
     },
 
@@ -73,7 +74,7 @@ pub enum LetterError {
     )]
     ClaimChanged,
 
-    /// In a replay, someone else has replayed, corrected or dropped the letter since it was read. Permanent.
+    /// In a replay, someone else replayed, corrected or dropped the letter after this worker read it. Permanent.
     #[error("the letter was replayed, corrected or dropped after this worker had read it")]
     Superseded,
 }

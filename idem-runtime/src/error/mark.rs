@@ -29,7 +29,8 @@ pub struct Marked(Mark);
 
 inventory::submit! { Wrapped::of::<Marked>() }
 
-/// The link that remains in the chain behind `#[error(transparent)]`.
+/// The contents of a [`Marked`], and also its source. It therefore stays in the source chain when
+/// `#[error(transparent)]` hides the `Marked` itself.
 pub(crate) struct Mark {
     is_transient: bool,
     pub(crate) says: Option<Says>,
@@ -37,7 +38,7 @@ pub(crate) struct Mark {
     error: Box<dyn Error + Send + Sync>,
 }
 
-/// What a transient mark says about whose fault its error is.
+/// The cause that a transient mark gives for its error. It decides whether the failure counts as an attempt.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Says {
     Outage,
@@ -75,8 +76,8 @@ impl Marked {
         Self::saying(Says::Declined, error)
     }
 
-    /// The error for a panic that your loop has caught. It is transient, always counts as an attempt, and says nothing
-    /// about an outage.
+    /// Creates the error for a panic that your loop caught. It is transient, always counts as an attempt, and says
+    /// nothing about an outage.
     #[must_use]
     pub fn panicked() -> Self {
         Self::saying(Says::Panicked, "the handler panicked")
@@ -96,7 +97,7 @@ impl Marked {
         self
     }
 
-    /// The error without its mark.
+    /// Returns the wrapped error, without its mark.
     #[must_use]
     pub fn into_inner(self) -> Box<dyn Error + Send + Sync> {
         self.0.error
@@ -122,7 +123,8 @@ impl Error for Marked {
 }
 
 impl Mark {
-    pub(crate) fn of<'e>(link: &'e (dyn Error + 'static)) -> Option<&'e Self> {
+    /// Returns the mark if this one error of a source chain is a [`Marked`], or the mark inside one.
+    pub(crate) fn from_link<'e>(link: &'e (dyn Error + 'static)) -> Option<&'e Self> {
         downcast::<Marked>(link).map_or_else(|| downcast(link), |Marked(mark)| Some(mark))
     }
 }
@@ -145,8 +147,8 @@ impl Error for Mark {
     }
 }
 
-/// For your own error types, which know better than their chain of sources whether the same message may succeed when it
-/// is delivered again. Register the type with [`transience!`](crate::transience), so that
+/// Lets your own error type say whether the same message may succeed when it is delivered again, instead of leaving
+/// that to its chain of sources. Register the type with [`transience!`](crate::transience), so that
 /// [`is_transient`](crate::is_transient) finds it inside `anyhow::Error`, a box or another error, too.
 ///
 /// ```
@@ -213,7 +215,8 @@ macro_rules! transience {
     )+};
 }
 
-/// Finds the verdict of one registered type.
+/// A function that downcasts an error to one type that [`transience!`](crate::transience) registered, and asks it
+/// whether it is transient.
 #[doc(hidden)]
 pub struct Judge(fn(&(dyn Error + 'static)) -> Option<bool>);
 
@@ -226,15 +229,16 @@ impl Judge {
     }
 }
 
-/// The verdict of one link of a chain, if it has one.
+/// Returns whether this one error of a source chain declares itself transient, by a mark or by [`Transience`]. Returns
+/// `None` if it declares nothing.
 pub(crate) fn verdict(link: &(dyn Error + 'static)) -> Option<bool> {
-    match Mark::of(link) {
+    match Mark::from_link(link) {
         Some(Mark { is_transient, .. }) => Some(*is_transient),
-        None => of_type(link),
+        None => type_verdict(link),
     }
 }
 
-/// The verdict of one link, if its type implements [`Transience`].
-pub(crate) fn of_type(link: &(dyn Error + 'static)) -> Option<bool> {
+/// Like [`verdict`], but only asks types that implement [`Transience`], and ignores marks.
+pub(crate) fn type_verdict(link: &(dyn Error + 'static)) -> Option<bool> {
     inventory::iter::<Judge>().find_map(|Judge(verdict)| verdict(link))
 }

@@ -19,7 +19,7 @@ pub enum MissingDay {
     },
 }
 
-/// Continues a sentence about the day.
+/// Writes the end of the message of `Error::NoDay`, including the punctuation that it starts with.
 impl fmt::Display for MissingDay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -19,13 +19,15 @@ const fn at_acquire(source: sqlx::Error) -> Error {
     Error::Database { step, source }
 }
 
-/// The library's error that stands for the pool's error at the end of this chain, if there is one.
+/// If the source chain ends in `PoolClosed` or `PoolTimedOut`, returns the library's error for that failure to acquire
+/// a connection.
 pub(super) fn error(error: &(dyn StdError + 'static)) -> Option<&'static Error> {
-    // Behind `#[error(transparent)]`, only the text remains of a variant without a source. Not recognising it there
-    // would make an outage a permanent error. The text to compare with comes from sqlx, so it follows sqlx's version.
+    // Compare the text of the last error, because nothing else remains of a variant without a source behind
+    // `#[error(transparent)]`. If it went unrecognised, an outage would count as a permanent error. The expected text
+    // comes from sqlx itself, so it follows sqlx's version.
     let text = links(error).last()?.to_string();
-    let is_it = |known: &&Error| known.source().is_some_and(|source| source.to_string() == text);
-    ERRORS.iter().find(is_it)
+    let has_same_text = |known: &&Error| known.source().is_some_and(|source| source.to_string() == text);
+    ERRORS.iter().find(has_same_text)
 }
 
 /// As [`error`], but returns sqlx's own error.

@@ -44,7 +44,7 @@ pub enum Step {
 }
 
 impl Step {
-    /// What to do about this error, as the end of a sentence. It is empty unless the error's code shows the cause.
+    /// Returns advice to append to the error's message. It is empty unless the error's code shows the cause.
     pub(super) fn remedy(self, error: &sqlx::Error) -> &'static str {
         let refusal = error.as_database_error().and_then(Refusal::of);
         let is_missing = matches!(refusal, Some(Refusal::NoTable | Refusal::NoSchema));

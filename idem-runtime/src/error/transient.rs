@@ -83,6 +83,7 @@ pub fn remember_if_transient(error: &sqlx::Error) {
     }
 }
 
+/// Returns the class of a transient error from `idem-sea-orm` that a wrapper prints, but does not name as its source.
 #[cfg(feature = "sea-orm")]
 fn hidden_class(error: &(dyn StdError + 'static)) -> Option<ErrorClass> {
     hidden::class(links(error).last()?)
@@ -132,12 +133,13 @@ impl Error {
             | Error::TransactionLost(_)
             | Error::OuterTransaction(_)
             | Error::CommitUnknown(_)
-            // No message is at fault for these steps.
+            // A failure in these steps does not depend on the message, so it is always transient.
             | Error::Database {
                 step: Step::Acquire | Step::Begin | Step::Letters | Step::Outbox,
                 ..
             } => true,
-            // If the values are not at fault, every message would fail.
+            // These statements are the library's own. Unless the message's values caused the error, every message would
+            // fail, so it is transient.
             Error::Database {
                 step: Step::Claim | Step::Store | Step::Publish,
                 source,
@@ -146,8 +148,8 @@ impl Error {
                 step: Step::Commit,
                 source,
             } => {
-                // A user's trigger may also report a missing savepoint; the library's own savepoints are checked
-                // before.
+                // At COMMIT, a missing savepoint can only come from a user's trigger, because the library checks its
+                // own savepoints earlier. So that error is not transient here.
                 let is_users = codes::of(source) == ErrorClass::NoTransaction;
                 codes::is_of_commit(source) || codes::of(source).is_transient() && !is_users
             }
@@ -156,8 +158,8 @@ impl Error {
     }
 }
 
-/// Whether the unit lost a conflict with another transaction, by a serialization failure or a deadlock, and the handler
-/// has not marked the error as permanent.
+/// Whether the transaction lost a conflict with another one, by a serialization failure or a deadlock, and the handler
+/// did not mark the error as permanent.
 pub(crate) fn is_conflict(error: &(dyn StdError + 'static)) -> bool {
     let fault = match origin(error) {
         // With a conflict, `CommitUnknown` comes only from a cluster that reports after COMMIT that it took the
@@ -177,7 +179,8 @@ pub(crate) fn is_conflict(error: &(dyn StdError + 'static)) -> bool {
     fault == ErrorClass::Conflict
 }
 
-/// What is wrong with the connection that has returned this error, if anything.
+/// Returns what is wrong with the connection that gave this error, such as a broken link or an outdated prepared
+/// statement. Returns `None` if the connection is not the cause.
 pub(crate) fn stale(error: &(dyn StdError + 'static)) -> Option<Stale> {
     match in_the_database(error)? {
         Origin::Sqlx(error) => codes::stale(error),
@@ -186,7 +189,8 @@ pub(crate) fn stale(error: &(dyn StdError + 'static)) -> Option<Stale> {
     }
 }
 
-/// What a body's error has told about itself. Some error types tell nothing.
+/// What the library could learn from the error that a handler's body returned. The fields are `None` if the error's
+/// type reveals nothing.
 #[derive(Clone, Copy, Default)]
 pub struct BodyError {
     pub(crate) is_transient: Option<bool>,
@@ -194,10 +198,11 @@ pub struct BodyError {
 }
 
 impl BodyError {
-    pub(crate) fn of(error: &(dyn StdError + 'static)) -> Self {
+    pub(crate) fn from_error(error: &(dyn StdError + 'static)) -> Self {
         Self {
             is_transient: Some(is_transient(error)),
-            // A body's other errors may come from another server. If not, the next claim meets them too.
+            // Only trust an outdated plan or outdated columns. The body's other errors may come from another server. If
+            // they come from this connection, the next claim fails in the same way, and detects the problem.
             stale: stale(error).filter(|stale| matches!(stale, Stale::Plan | Stale::Columns)),
         }
     }
@@ -209,7 +214,7 @@ pub(crate) fn is_aborted(error: &(dyn StdError + 'static)) -> bool {
     matches!(origin(error), Origin::Delivery(Error::Aborted(_)))
 }
 
-/// Whether it makes sense to try another message, as far as an error tells.
+/// Whether the database seems reachable after an error, and so whether it makes sense to try another message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reach {
     /// Another message may well succeed.
@@ -220,8 +225,10 @@ pub(crate) enum Reach {
     Gone,
 }
 
-/// Errors in a body do not count. A message may break its connection every time, and the messages after it would then
-/// never be tried. If the database really is gone, the next message fails before its body.
+/// Judges from one message's error whether the database is still reachable for the next message.
+///
+/// An error in the handler's body never counts as `Gone`. A message may break its connection every time, and the
+/// messages after it would then never be tried. If the database really is gone, the next message fails before its body.
 pub(crate) fn reach(error: &(dyn StdError + 'static)) -> Reach {
     match origin(error) {
         Origin::Delivery(
@@ -241,7 +248,8 @@ pub(crate) fn reach(error: &(dyn StdError + 'static)) -> Reach {
     }
 }
 
-/// As [`reach`], for an error of the whole batch, whose claim may be larger than the server accepts.
+/// Like [`reach`], for the error of a whole batch. A failed claim does not count as `Gone` here, because the batch's
+/// statement may just be larger than the server accepts.
 pub(crate) fn reach_of_batch(error: &(dyn StdError + 'static)) -> Reach {
     match origin(error) {
         Origin::Delivery(Error::Database { step: Step::Claim, .. }) => Reach::There,
@@ -251,10 +259,11 @@ pub(crate) fn reach_of_batch(error: &(dyn StdError + 'static)) -> Reach {
 
 /// What an error originates from, by its chain of sources.
 enum Origin<'e> {
+    /// An error of the library.
     Delivery(&'e Error),
     /// The cause of a library error that `#[error(transparent)]` left out of the chain.
     Cause,
-    /// The handler's own mark.
+    /// The handler's own mark, which says whether the error is transient.
     Marked(bool),
     Sqlx(&'e sqlx::Error),
     /// What remains of a `sqlx::Error` behind `#[error(transparent)]`.
@@ -265,20 +274,23 @@ enum Origin<'e> {
     Own,
 }
 
+/// Finds the error in a source chain that decides whether the whole is transient, in the order that [`is_transient`]
+/// documents.
 fn origin<'e>(error: &'e (dyn StdError + 'static)) -> Origin<'e> {
     for link in links(error) {
-        if let Some(error) = Error::of_link(link) {
+        if let Some(error) = Error::from_link(link) {
             return Origin::Delivery(error);
         }
-        // A cause precedes the error whose meaning it changes.
+        // A `Cause` comes before its database error in the chain, and overrides that error's classification.
         if link.is::<Cause>() {
             return Origin::Cause;
         }
     }
-    // A pool's error may be the library's, so a `Marked` around it does not count. `Transience` can single it out.
+    // Ignore a `Marked` around a pool error, because the pool may be the library's own. Only a type with `Transience`
+    // can override it, since such a type can tell its own pools apart.
     if let Some(source) = pool::source(error) {
         return links(error)
-            .find_map(mark::of_type)
+            .find_map(mark::type_verdict)
             .map_or(Origin::Sqlx(source), Origin::Marked);
     }
     if let Some(is_transient) = links(error).find_map(mark::verdict) {
@@ -293,6 +305,7 @@ fn origin<'e>(error: &'e (dyn StdError + 'static)) -> Origin<'e> {
     })
 }
 
+/// Finds an sqlx error in a source chain, or else the database error that remains of one behind a transparent wrapper.
 fn in_the_database<'e>(error: &'e (dyn StdError + 'static)) -> Option<Origin<'e>> {
     if let Some(error) = links(error).find_map(downcast) {
         return Some(Origin::Sqlx(error));

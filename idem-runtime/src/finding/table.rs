@@ -7,8 +7,8 @@ use crate::finding::{Finding, MIGRATE};
 pub(crate) const SELECT_COLUMNS: &str =
     "SELECT consumer, message_id, processed_at, version, fingerprint, result FROM processed_messages WHERE 1 = 0";
 
-/// Looks at the result of a statement that names the table's columns. An error that is not about the columns is
-/// returned, unless it is permanent.
+/// Adds a finding if `selected`, the result of selecting the claims table's columns, failed because a column is
+/// missing. Other permanent errors are ignored, and transient ones are returned.
 pub(crate) fn columns(selected: sqlx::Result<()>, findings: &mut Vec<Finding>) -> sqlx::Result<()> {
     let Err(error) = selected else {
         return Ok(());
@@ -29,7 +29,7 @@ pub(crate) fn columns(selected: sqlx::Result<()>, findings: &mut Vec<Finding>) -
 }
 
 impl Finding {
-    /// The claims table is missing. `scope` continues the sentence with where it was looked for.
+    /// Reports that the claims table is missing. `scope` continues the sentence with where it was looked for.
     #[track_caller]
     pub(crate) fn no_table(scope: &str) -> Self {
         let what = format!("there is no table `processed_messages`{scope}");
@@ -42,7 +42,8 @@ impl Finding {
         Self::warning("index", what, remedy)
     }
 
-    /// The table has the name of the claims table, but lacks columns that every version of it has had.
+    /// Reports a table that has the claims table's name, but lacks columns that the claims table has had in every
+    /// release. Returns `None` if `columns` has them all.
     #[track_caller]
     pub(crate) fn foreign(columns: &[String]) -> Option<Self> {
         let has = |name: &&str| columns.iter().any(|column| column.eq_ignore_ascii_case(name));
@@ -75,7 +76,7 @@ impl Finding {
         Some(finding.forbidding_upgrade())
     }
 
-    /// Claims with different keys may be equal in another unique index.
+    /// Reports unique indexes besides the primary key, in which claims with different keys may collide.
     #[track_caller]
     pub(crate) fn unique(indexes: &str, remedy: impl Into<String>) -> Self {
         Self::error(
@@ -87,7 +88,8 @@ impl Finding {
         )
     }
 
-    /// The pruner compares this column with the database's clock.
+    /// Reports a `processed_at` column of the wrong type. The pruner has to compare that column with the database's
+    /// clock.
     #[track_caller]
     pub(crate) fn processed_at(kind: &str, wanted: &str, remedy: impl Into<String>) -> Self {
         Self::error(
@@ -99,7 +101,8 @@ impl Finding {
         )
     }
 
-    /// Columns that the library does not write, or that have other types than its own.
+    /// Reports columns that break claims: the user's own columns that need a value, and the library's columns with a
+    /// changed type.
     #[track_caller]
     pub(crate) fn other_columns(table: &str, columns: &str, remedy: impl Into<String>) -> Self {
         Self::error(
@@ -113,7 +116,7 @@ impl Finding {
         )
     }
 
-    /// Another table has a foreign key to the claims.
+    /// Reports another table's foreign key to the claims, which gets in the pruner's way.
     #[track_caller]
     pub(crate) fn reference(table: &str, remedy: impl Into<String>) -> Self {
         Self::warning(
@@ -125,7 +128,8 @@ impl Finding {
         )
     }
 
-    /// A trigger that runs before a row is written may change it or leave it out.
+    /// Reports BEFORE triggers, which may change a claim or skip its insertion. `drop` builds the statement that
+    /// removes one trigger.
     #[track_caller]
     pub(crate) fn triggers_before(table: &str, triggers: &str, drop: impl Fn(&str) -> String) -> Self {
         Self::error(
@@ -149,7 +153,7 @@ impl Finding {
     }
 }
 
-/// One statement for each name in a comma-separated list.
+/// Builds one statement for each name in a comma-separated list, and joins them with "and" for a remedy.
 pub(crate) fn each(names: &str, statement: impl Fn(&str) -> String) -> String {
     let statements = names.split(", ").map(|name| format!("`{}`", statement(name)));
     statements.collect::<Vec<_>>().join(" and ")

@@ -30,6 +30,7 @@ pub enum InvalidConsumer {
     },
 }
 
+/// Checks that a consumer's name is not empty, not too long, and free of whitespace and control characters.
 pub(crate) fn check(consumer: &str) -> Result<(), InvalidConsumer> {
     if consumer.is_empty() {
         return Err(InvalidConsumer::Empty);
@@ -48,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_checked() {
+    fn names_that_are_empty_too_long_or_contain_whitespace_are_rejected() {
         assert_eq!(check("billing"), Ok(()));
         assert_eq!(check("rechnungen/größe"), Ok(()));
         assert_eq!(check(&"x".repeat(MAX_CONSUMER_BYTES)), Ok(()));

@@ -5,40 +5,43 @@ mod of_json;
 
 use crate::message::value::InvalidValue;
 
-/// A stored fingerprint: one byte for the version of the encoding, then the first 240 bits of the SHA-256 of the encoded
-/// content.
+/// A stored fingerprint: one byte for the version of the encoding, then the first 240 bits of the SHA-256 of the
+/// encoded content.
 pub(crate) type Bytes = [u8; 31];
 
-/// A digest as format 1 stored it: a SHA-256 of JSON. It has no number, so no other form may have its length.
+/// A fingerprint as table format 1 stored it: the SHA-256 of the content's JSON. It has no version byte and is
+/// recognised by its length, so no later encoding may have 32 bytes.
 type OfJson = [u8; 32];
 
 /// A message's fingerprint, computed both as today and as format 1 did, because an existing claim may hold either.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Digest {
-    /// The one that is stored.
+    /// The fingerprint in the current encoding, which new claims store.
     pub(crate) bytes: Bytes,
-    /// `None` if the content has no JSON. It is computed in advance, because the content is gone by the time a claim is
-    /// read, and its form does not determine its JSON.
+    /// The fingerprint as format 1 computed it, or `None` if JSON cannot express the content. It is computed in
+    /// advance, because the content is gone by the time a claim is read, and the current encoding does not determine
+    /// the JSON.
     of_json: Option<OfJson>,
 }
 
-/// The number of the form that [`Fingerprint`] describes. A new form takes the next number.
+/// The version byte of the encoding that [`Fingerprint`] describes. A new encoding takes the next number.
 const FORM: u8 = 1;
 
-/// How a content relates to a stored digest.
+/// The result of comparing a message's content with a stored fingerprint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Comparison {
     Same,
     Different,
-    /// The digest has a form that this release does not know.
+    /// The stored fingerprint has an encoding that this release does not know.
     Unknown,
 }
 
 impl Digest {
-    /// Compares by the rules under which the digest was stored.
+    /// Compares this fingerprint with a stored one, in the encoding that the stored one has.
     pub(crate) fn compare(&self, stored: &[u8]) -> Comparison {
         let is_same = if let Ok(of_json) = OfJson::try_from(stored) {
-            // A column of MySQL's type `binary(32)` pads today's form to this length.
+            // 32 bytes usually mean format 1. But a MySQL column of type `binary(32)` also pads a current fingerprint
+            // to that length.
             self.of_json == Some(of_json) || stored.starts_with(&self.bytes)
         } else if stored.len() == self.bytes.len() && stored.first() == Some(&FORM) {
             stored == self.bytes
@@ -57,7 +60,8 @@ impl Digest {
 /// comparison, while the claim keeps the fingerprint that earlier releases expect.
 #[doc(hidden)]
 pub trait CompareStored: std::fmt::Debug + Sync + std::panic::RefUnwindSafe {
-    /// `None` leaves the decision to the fingerprint.
+    /// Whether the message is the same as the one that stored `value`. Return `None` to leave the decision to the
+    /// fingerprint.
     fn is_same(&self, value: &[u8]) -> Option<bool>;
 }
 
@@ -126,7 +130,7 @@ pub trait Fingerprint {
 #[cfg(not(feature = "fingerprint"))]
 impl Digest {
     /// Never called: without the feature, no type implements the trait.
-    pub(crate) fn of(_: &(impl Fingerprint + ?Sized)) -> Result<Self, InvalidValue> {
+    pub(crate) fn compute(_: &(impl Fingerprint + ?Sized)) -> Result<Self, InvalidValue> {
         Err(InvalidValue::Encode {
             reason: "the feature `fingerprint` is not enabled".to_owned(),
         })
@@ -146,7 +150,7 @@ mod enabled {
     #[diagnostic::do_not_recommend]
     impl<T: Serialize + ?Sized> Fingerprint for T {
         fn form(&self) -> Result<Vec<u8>, InvalidValue> {
-            form::of(self, Rules::Content).map_err(|fault| InvalidValue::Encode {
+            form::encode(self, Rules::Content).map_err(|fault| InvalidValue::Encode {
                 reason: fault.to_string(),
             })
         }
@@ -157,7 +161,7 @@ mod enabled {
     }
 
     impl Digest {
-        pub(crate) fn of(content: &(impl Fingerprint + ?Sized)) -> Result<Self, InvalidValue> {
+        pub(crate) fn compute(content: &(impl Fingerprint + ?Sized)) -> Result<Self, InvalidValue> {
             let hash = Sha256::digest(content.form()?);
             let mut bytes = Bytes::default();
             for (byte, hashed) in bytes.iter_mut().zip([FORM].iter().chain(&hash)) {

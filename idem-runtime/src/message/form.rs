@@ -14,8 +14,8 @@ use serde::Serialize;
 
 use crate::message::form::writer::{Rules, Writer};
 
-/// The form of a value.
-pub(crate) fn of(value: &(impl Serialize + ?Sized), rules: Rules) -> Result<Vec<u8>, Unserializable> {
+/// Encodes a value into its form, under these rules.
+pub(crate) fn encode(value: &(impl Serialize + ?Sized), rules: Rules) -> Result<Vec<u8>, Unserializable> {
     let mut form = Vec::new();
     value.serialize(Writer { form: &mut form, rules })?;
     Ok(form)
@@ -24,7 +24,7 @@ pub(crate) fn of(value: &(impl Serialize + ?Sized), rules: Rules) -> Result<Vec<
 /// The newtype name that marks a [`Part`]. No user's type can have it.
 const PART: &str = "$idem::Part";
 
-/// Why there is no form: the error of the type's `Serialize`.
+/// The error that a type's `Serialize` returned while the value was encoded.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Unserializable(String);

@@ -2,15 +2,15 @@
 
 use crate::message::key::InvalidKey;
 
-/// The most that one event holds, payload and headers together: 1,000,000 bytes, which is just below the default limits
+/// The maximum size of one event, payload and headers together: 1,000,000 bytes, which is just below the default limits
 /// of Kafka, NATS and SQS.
 pub const MAX_EVENT_BYTES: usize = 1_000_000;
 
-/// The most that one delivery publishes: 4 MiB. Its events are written by one statement, which has to fit into MySQL's
-/// `max_allowed_packet`.
+/// The maximum size of all events of one delivery: 4 MiB. They are written by one statement, which has to fit into
+/// MySQL's `max_allowed_packet`.
 pub const MAX_PUBLISHED_BYTES: usize = 4 << 20;
 
-/// Why an event cannot be published. Nothing of it has been written.
+/// Why an event cannot be published. Nothing of the event was written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidEvent {
@@ -20,11 +20,11 @@ pub enum InvalidEvent {
     Label {
         /// `name`, `topic` or `key`; or, for an inbox, `id` or `inbox`.
         part: &'static str,
-        /// What is wrong with it.
+        /// What is wrong with that part.
         fault: &'static str,
     },
 
-    /// A key that was passed for it cannot be used.
+    /// A key that was passed to one of the event's methods is invalid.
     #[error("the key that was passed to the event's `{method}` cannot be used: {source}")]
     #[non_exhaustive]
     Key {
@@ -38,7 +38,7 @@ pub enum InvalidEvent {
     #[error("the event's payload cannot be written as JSON: {0}")]
     Payload(String),
 
-    /// Not every broker could carry this header.
+    /// The header's name or value is not valid for every broker.
     #[error(
         "the header {0:?} cannot travel through every broker; a name has 1 to 128 letters, digits, `-`, `_` or `.`, and a value is not empty and has no control characters"
     )]

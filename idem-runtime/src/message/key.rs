@@ -10,6 +10,29 @@ use std::sync::Arc;
 /// deliveries are the same message if and only if their keys are equal byte for byte: nothing is trimmed, case-folded,
 /// truncated or hashed.
 ///
+/// ```no_run
+/// # extern crate idem_runtime as idem;
+/// # #[cfg(feature = "sqlite")]
+/// # async fn example(pool: &sqlx::SqlitePool, shop: &str, order_id: u64) -> Result<(), Box<dyn std::error::Error>> {
+/// use sqlx::SqliteConnection;
+///
+/// // Each shop numbers its own orders, so only both together identify a message.
+/// let key = (shop, order_id);
+/// let outcome = idem::once(pool, "billing", key, async |tx: &mut SqliteConnection| {
+///     sqlx::query("UPDATE totals SET orders = orders + 1").execute(tx).await?;
+///     Ok::<_, sqlx::Error>(())
+/// })
+/// .await?;
+/// println!("first delivery: {}", outcome.is_processed());
+/// # Ok(())
+/// # }
+/// ```
+///
+/// A delivery fails with the permanent error [`InvalidKey`] if a part of its key is empty or contains a NUL character,
+/// or if the stored form is longer than [`MAX_KEY_BYTES`]. The handler does not run then.
+///
+/// # Stored form
+///
 /// The stored form is readable: a string is stored as it is, an integer in decimal, bytes in lower-case hexadecimal,
 /// and the parts of a tuple are joined with `|`. Within a part, `|` and `\` are escaped with `\`, so different keys
 /// never have the same stored form: `("a", "bc")` is `a|bc`, `("ab", "c")` is `ab|c`, and the single string `"a|bc"` is
@@ -31,8 +54,8 @@ use std::sync::Arc;
 /// nothing delivered before can be delivered again (all queues are drained, and the broker's redelivery window is
 /// over), or migrate the claims while the consumer is stopped: `UPDATE processed_messages SET consumer = 'new' WHERE
 /// consumer = 'old'`. If a key's type has changed, it is best to write the old form with your own `impl Key`.
-/// A `Service`, or a program that calls `idem::declare`, refuses to start with another key expression or consumer name. It
-/// cannot see a field's type.
+/// A `Service`, or a program that calls `idem::declare`, refuses to start with another key expression or consumer name.
+/// It cannot see a field's type.
 ///
 /// # Your own type
 ///
@@ -125,8 +148,8 @@ impl KeyWriter {
 #[doc(hidden)]
 pub struct EncodedKey(String);
 
-/// The prefix of a business key. No message's key begins with it, since no part is empty and within a part it is
-/// escaped.
+/// The prefix that marks a stored key as a business key. No message's key can start with `|`, because its first part is
+/// never empty, and a `|` within a part is escaped.
 const BUSINESS: char = '|';
 
 impl EncodedKey {
@@ -136,7 +159,7 @@ impl EncodedKey {
         writer.finish()
     }
 
-    /// A business key, in its own namespace within the same column.
+    /// Encodes a business key. It gets a prefix, so that it cannot collide with a message's key in the same column.
     pub(crate) fn business<K: Key + ?Sized>(key: &K) -> Result<Self, InvalidKey> {
         let Self(key) = Self::new(key)?;
         if key.len() + BUSINESS.len_utf8() > MAX_KEY_BYTES {
@@ -151,7 +174,7 @@ impl EncodedKey {
         &self.0
     }
 
-    /// Without the prefix of a business key.
+    /// Returns the key without the prefix that marks a business key.
     pub(crate) fn unmarked(&self) -> &str {
         self.0.strip_prefix(BUSINESS).unwrap_or(&self.0)
     }
@@ -329,7 +352,7 @@ fn part_of(part: usize) -> String {
     note = "a key is a string, an integer, a `Uuid` (feature `uuid`), bytes, or a tuple of these; name the field that identifies the message, as in `key = \"event.id\"`"
 )]
 pub trait OptionalKey {
-    /// The key as it is stored, if there is one.
+    /// Encodes the key into its stored form. Returns `None` if the message has no key.
     #[doc(hidden)]
     fn encode(&self) -> Result<Option<EncodedKey>, InvalidKey>;
 }
@@ -355,8 +378,9 @@ impl<K: Key> OptionalKey for &Option<K> {
     }
 }
 
-/// The consumer, the business key or else the message's key, and the version. The parts are never joined, and business
-/// keys have their own namespace, so two actions never share an identity.
+/// Identifies one action by its consumer, its key (the business key if there is one, or else the message's key) and its
+/// version. Two actions never share an identity, because the parts are kept separate, and business keys have their own
+/// prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Identity<'a> {
     pub(crate) consumer: &'a str,

@@ -38,16 +38,16 @@ use crate::message::value::InvalidValue;
     )
 )]
 pub trait Replay: Sized {
-    /// The value as JSON.
+    /// Encodes the value as JSON, and checks that it would be read back unchanged.
     #[doc(hidden)]
     fn encode(&self) -> Result<String, InvalidValue>;
 
-    /// From its JSON.
+    /// Decodes a value from its stored JSON.
     #[doc(hidden)]
     fn decode(json: &str) -> Result<Self, InvalidValue>;
 }
 
-/// How a value is encoded and decoded.
+/// The functions that encode and decode a `T`, for code that has no `T: Replay` bound.
 pub struct Codec<T> {
     pub(crate) encode: fn(&T) -> Result<String, InvalidValue>,
     pub(crate) decode: fn(&str) -> Result<T, InvalidValue>,
@@ -81,7 +81,7 @@ mod enabled {
     use crate::message::value::{InvalidValue, MAX_VALUE_BYTES};
 
     fn exact_form(value: &impl Serialize) -> Result<Vec<u8>, InvalidValue> {
-        form::of(value, Rules::Exact).map_err(|fault| InvalidValue::Encode {
+        form::encode(value, Rules::Exact).map_err(|fault| InvalidValue::Encode {
             reason: fault.to_string(),
         })
     }
@@ -95,13 +95,14 @@ mod enabled {
             if json.len() > MAX_VALUE_BYTES {
                 return Err(InvalidValue::TooLong { bytes: json.len() });
             }
-            // An unreadable value must be found now, while nothing is lost: for a duplicate it would be too late.
+            // Read the JSON back now, while the delivery can still roll back. When a duplicate reads it, it is too late
+            // to reject the value.
             let type_name = std::any::type_name::<T>();
             let read = serde_json::from_str::<Self>(&json).map_err(|error| InvalidValue::Unreadable {
                 type_name,
                 reason: error.to_string(),
             })?;
-            // Comparing the JSON would not do: it has one `null` for NaN and `None`.
+            // Compare the exact encodings instead of the JSON, which writes `null` for both NaN and `None`.
             if exact_form(&read)? != exact_form(self)? {
                 return Err(InvalidValue::Altered { type_name });
             }

@@ -1,4 +1,4 @@
-//! The name that keeps the keys and ids of several stores apart.
+//! `Tenant`: a name that keeps effect keys and event ids apart when several customers have tables of their own.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,20 +13,29 @@ use std::sync::Arc;
 /// # extern crate idem_runtime as idem;
 /// # #[cfg(feature = "sqlite")]
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-/// let pool = sqlx::SqlitePool::connect("sqlite://acme.db").await?;
-/// idem::Tenant::new("acme")?.assign(&pool)?;
+/// let mut pools = std::collections::HashMap::new();
+/// for name in ["acme", "globex"] {
+///     let pool = sqlx::SqlitePool::connect(&format!("sqlite://{name}.db")).await?;
+///     idem::Tenant::new(name)?.assign(&pool)?;
+///     idem::migrate(&pool).await?;
+///     pools.insert(name, pool);
+/// }
+/// // Pass each message's handler the pool of its tenant.
 /// # Ok(())
 /// # }
 /// ```
+///
+/// [`new`](Self::new) and [`assign`](Self::assign) fail with [`InvalidTenant`] if the name is invalid, or if the pool
+/// already belongs to another tenant.
 ///
 /// The name is permanent, so use an id rather than something that a customer can rename. It does not select tables, and
 /// is no part of a claim: tenants that share their tables need the tenant in the handler's key instead. The guide's
 /// chapter on tenants has the recipes.
 ///
-/// A *store* is a schema, a database or a file with a claims table. If a process has effects or events in several stores
-/// with the same tenant, or with none, it logs a warning, and `doctor` reports an error. It cannot see the stores of other
-/// processes, and it takes equally named databases on two MySQL servers for one, as they are in a cluster. It ignores the
-/// databases of `#[sqlx::test]`, and those of a service's test harness.
+/// A *store* is a schema, a database or a file with a claims table. If a process has effects or events in several
+/// stores with the same tenant, or with none, it logs a warning, and `doctor` reports an error. It cannot see the
+/// stores of other processes, and it takes equally named databases on two MySQL servers for one, as they are in a
+/// cluster. It ignores the databases of `#[sqlx::test]`, and those of a service's test harness.
 ///
 /// Event ids have no namespace. If two deployments share a broker's topics, put the deployment into the tenant's name.
 /// You can rename a schema or move it to another server without changing a key or an id.
@@ -68,18 +77,22 @@ pub enum InvalidTenant {
 }
 
 impl Tenant {
-    /// A tenant of this name. Names are compared byte by byte.
+    /// Creates a tenant with this name. Names are compared byte by byte.
     ///
     /// # Errors
     ///
-    /// [`InvalidTenant::Name`].
+    /// [`InvalidTenant::Name`] if the name is empty, is longer than 255 bytes, or contains a control character.
     pub fn new(name: impl AsRef<str>) -> Result<Self, InvalidTenant> {
         let name = name.as_ref();
         let is_valid = (1..=255).contains(&name.len()) && !name.contains(char::is_control);
-        is_valid.then(|| Self(name.into())).ok_or(InvalidTenant::Name)
+        if is_valid {
+            Ok(Self(name.into()))
+        } else {
+            Err(InvalidTenant::Name)
+        }
     }
 
-    /// The name.
+    /// Returns the tenant's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.0

@@ -39,7 +39,7 @@ use crate::message::time::day::{Day, InvalidTime};
     note = "an integer has no unit: convert it to a time first, as in `time = \"UNIX_EPOCH + Duration::from_millis(event.created_ms)\"`"
 )]
 pub trait Time {
-    /// The day, in UTC.
+    /// Returns the day of this time, in UTC.
     ///
     /// # Errors
     ///
@@ -58,14 +58,14 @@ impl Time for SystemTime {
 #[diagnostic::do_not_recommend]
 impl Time for str {
     fn day(&self) -> Result<Day, InvalidTime> {
-        of_id::of_text(self)
+        of_id::from_text(self)
     }
 }
 
 #[diagnostic::do_not_recommend]
 impl Time for String {
     fn day(&self) -> Result<Day, InvalidTime> {
-        of_id::of_text(self)
+        of_id::from_text(self)
     }
 }
 
@@ -73,7 +73,7 @@ impl Time for String {
 #[diagnostic::do_not_recommend]
 impl Time for uuid::Uuid {
     fn day(&self) -> Result<Day, InvalidTime> {
-        of_id::of_uuid(self.as_u128())
+        of_id::from_uuid(self.as_u128())
     }
 }
 

@@ -1,28 +1,29 @@
-//! The states of a claim other than done.
+//! Tombstones: the marks on the claims of messages that were dead-lettered or discarded.
 //!
-//! They are kept in the column `result`, in a form that is not JSON, so the table needs no new column. The row of an
-//! aggregate has one entry for each such version. A claim that is dead-lettered also has a `version`, which keeps every
-//! pruner away from it, including those that know nothing of states.
+//! A tombstone is stored in the claim's `result` column, in a form that is not JSON, so the table needs no new column.
+//! An aggregate's row has one tombstone for each such version. A dead-lettered claim also gets a `version`, because no
+//! pruner removes a claim with a version, not even an older pruner that knows nothing of tombstones.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-/// The `version` of a claim that is dead-lettered and has no version of its own.
+/// The placeholder `version` of a dead-lettered claim that has no version of its own. It keeps pruners from removing
+/// the claim.
 pub(crate) const PINNED: i64 = i64::MAX;
 
-/// For the command line: the record of a message that was dead-lettered or discarded.
+/// The mark on the claim of a message that was dead-lettered or discarded. It is public for the command line.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tombstone {
     pub version: Option<i64>,
     pub is_discarded: bool,
     pub attempts: u32,
-    /// In milliseconds since 1970.
+    /// When the first attempt was counted, in milliseconds since 1970.
     pub first_at: i64,
 }
 
 impl Tombstone {
-    /// The tombstones in a claim's `result`. A stored value has none.
+    /// Parses the tombstones in a claim's `result`. Returns none if the column holds a handler's value.
     #[must_use]
     pub fn all(result: &[u8]) -> Vec<Self> {
         let entries = result
@@ -41,13 +42,14 @@ impl Tombstone {
         })
     }
 
-    /// Whether a later version has to wait for this one's letter.
+    /// Whether the version `later` has to wait for this tombstone's dead letter: the letter still exists, and its
+    /// version lies between the last `applied` version and `later`.
     pub(crate) fn holds_up(&self, applied: Option<i64>, later: i64) -> bool {
         !self.is_discarded && applied < self.version && self.version < Some(later)
     }
 }
 
-/// The statements that claim a version search for `!VERSION:`.
+/// Writes the stored form. The SQL that claims a version searches for `!VERSION:`, so that prefix must not change.
 impl fmt::Display for Tombstone {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let version = self.version.map(|version| version.to_string()).unwrap_or_default();
@@ -56,7 +58,7 @@ impl fmt::Display for Tombstone {
     }
 }
 
-/// The time that is this many milliseconds after 1970.
+/// Converts milliseconds since 1970 to a `SystemTime`. A number that is out of range gives the start of 1970.
 pub(crate) fn time_of(milliseconds: i64) -> SystemTime {
     let since = Duration::from_millis(milliseconds.max(0).unsigned_abs());
     SystemTime::UNIX_EPOCH
@@ -69,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_stored_form_is_stable_and_no_value_has_it() {
+    fn tombstones_round_trip_and_a_json_string_is_not_read_as_one() {
         let stored = "!:given_up:5:1700000000000!-3:discarded:0:1";
         let all = Tombstone::all(stored.as_bytes());
         assert_eq!((all[0].version, all[1].version), (None, Some(-3)));

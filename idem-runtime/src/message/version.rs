@@ -10,7 +10,7 @@
     note = "for a timestamp, use its integer form, as in `version = \"event.time.timestamp_micros()\"`; strings and floats have no safe order"
 )]
 pub trait Version {
-    /// The number.
+    /// Returns the version as the number that is stored.
     ///
     /// # Errors
     ///
@@ -64,17 +64,18 @@ impl<V: Version + ?Sized> Version for &V {
 #[derive(Debug, Clone, Copy)]
 pub struct ClaimedVersion {
     pub(crate) number: i64,
-    /// With `gapless`, the first version.
+    /// The handler's first version if it has `gapless`, and otherwise `None`.
     pub(crate) gapless_from: Option<i64>,
 }
 
 impl ClaimedVersion {
-    /// What a missing stored version counts as.
+    /// Returns the version to assume for a key that has no stored version yet.
     pub(crate) fn floor(self) -> i64 {
         self.gapless_from.map_or(i64::MIN, |first| first.saturating_sub(1))
     }
 
-    /// The lowest stored version that this one may follow.
+    /// Returns the lowest stored version after which this version may be applied: its direct predecessor with
+    /// `gapless`, and otherwise any version.
     pub(crate) fn lowest(self) -> i64 {
         match self.gapless_from {
             Some(_) => self.number.saturating_sub(1),

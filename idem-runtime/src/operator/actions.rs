@@ -1,4 +1,4 @@
-//! The entry to every change that an operator makes, and to the history of those changes.
+//! `Actions`, through which operators make every change and read the history of those changes.
 
 pub(super) mod correct;
 pub(super) mod declarations;
@@ -30,8 +30,8 @@ use crate::protocol::connection::ConnectionGuard;
 /// The changes that an operator makes to dead letters, effects, events and claims. Each has three steps:
 ///
 /// 1. **Plan.** A `plan_` method changes nothing. It finds what would change and what follows from that, or objects.
-/// 2. **Apply.** The `apply_` method changes only what is still as it was in the plan, and says what became of each item.
-///    Applying a plan twice is safe.
+/// 2. **Apply.** The `apply_` method changes only what is still as it was in the plan, and says what became of each
+///    item. Applying a plan twice is safe.
 /// 3. **Record.** The same transaction writes who made the change, when, and what it replaced into the
 ///    [history](crate::sql::HISTORY_TABLE). Without that table, the change is made and reported as not recorded.
 ///
@@ -54,8 +54,8 @@ use crate::protocol::connection::ConnectionGuard;
 /// # Errors
 ///
 /// A method fails with an [`Objection`](crate::operator::Objection) if the action is not possible, and then changes
-/// nothing. It fails with an [`Error`] if the database does, or if the tables have a newer [format](crate::sql::FORMAT).
-/// Actions on many letters or events work in steps, so some may be done by then.
+/// nothing. It fails with an [`Error`] if the database does, or if the tables have a newer
+/// [format](crate::sql::FORMAT). Actions on many letters or events work in steps, so some may be done by then.
 #[derive(Debug)]
 pub struct Actions<DB: Backend> {
     pool: Pool<DB>,
@@ -64,7 +64,8 @@ pub struct Actions<DB: Backend> {
 
 #[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
 impl<DB: Backend> Actions<DB> {
-    /// Actions on this pool's tables, which the history attributes to `who`. Only the first 200 bytes of that are kept.
+    /// Creates the actions for this pool's tables. The history attributes them to `who`, of which it keeps the first
+    /// 200 bytes.
     #[must_use]
     pub fn new(pool: &Pool<DB>, who: &str) -> Self {
         Self {
@@ -73,8 +74,10 @@ impl<DB: Backend> Actions<DB> {
         }
     }
 
-    /// The newest `limit` records, the newest first: of the messages and events with these keys, or of all if there are
-    /// no keys. A business key follows a `|`. Returns `None` if there is no history, or the user may not read it.
+    /// Reads the newest `limit` records of the history, the newest first. It selects those of the messages and events
+    /// with these keys, or all records if `keys` is empty. Write a business key with a leading `|`.
+    ///
+    /// Returns `None` if the history table is missing, or the user may not read it.
     pub async fn history(&self, keys: &[String], limit: u32) -> Result<Option<Vec<Record>>, Error> {
         let condition = if keys.is_empty() {
             "1 = 1".to_owned()
@@ -84,7 +87,7 @@ impl<DB: Backend> Actions<DB> {
         self.records(&condition, limit).await
     }
 
-    /// The other payloads with which a letter's message has arrived since it was dead-lettered, the newest first.
+    /// Returns the other payloads with which a letter's message arrived after it was dead-lettered, the newest first.
     pub async fn copies(&self, letter: i64) -> Result<Vec<Record>, Error> {
         let condition = format!(
             "letter = {letter} AND action = '{}' AND replacement IS NOT NULL",
@@ -101,13 +104,14 @@ impl<DB: Backend> Actions<DB> {
         result.map(|result| read_all(&result, Record::read)).transpose()
     }
 
-    /// The condition that a letter or a record has one of these keys or business keys.
+    /// Builds the SQL condition that a dead letter or a history record has one of these keys or business keys.
     fn has_key(keys: &[String]) -> String {
         let among = |column| one_of(column, keys.iter().map(|key| DB::SYNTAX.text(key)));
         format!("({} OR {})", among("message_id"), among("business_key"))
     }
 
-    /// What every change does first: it refuses a newer format, and finds out whether it can be recorded.
+    /// Prepares a change: fails if a newer release migrated the tables, and returns a recorder that knows whether the
+    /// history can be written. Every change calls this first.
     async fn recorder(&self, step: Step) -> Result<Recorder<'_>, Error> {
         let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
         format::check_on(&mut guard, step).await?;

@@ -3,7 +3,7 @@
 use crate::backend::operations::{Consumer, Table, Timestamp};
 use crate::message::tombstone::{PINNED, Tombstone};
 
-/// Which tables of claims exist, and what they have.
+/// Describes which claims tables exist, and which columns and indexes they have.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Shape {
@@ -22,9 +22,10 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// The tables in which to look for a claim.
+    /// Returns the tables in which to look for a claim.
     pub fn tables(&self) -> impl Iterator<Item = Table> + use<> {
-        [Table::Plain].into_iter().chain(self.has_days.then_some(Table::ByDay))
+        let by_day = if self.has_days { Some(Table::ByDay) } else { None };
+        [Table::Plain].into_iter().chain(by_day)
     }
 }
 
@@ -32,7 +33,8 @@ impl Shape {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Effort {
-    /// Counts a table of up to 512 MiB, and estimates a larger one, or one whose count the server cuts off.
+    /// Counts a table of up to 512 MiB. Estimates if the table is larger, or if the count hits the server's statement
+    /// timeout.
     BySize,
     /// Reads the whole table.
     Exact,
@@ -72,12 +74,14 @@ pub struct Claim {
     pub processed_at: Timestamp,
     /// The message's fingerprint, in hexadecimal.
     pub fingerprint: Option<String>,
-    /// An aggregate is dead-lettered if any of its versions is, and otherwise discarded if any is.
+    /// What became of the message. An aggregate counts as dead-lettered if any of its versions is, and otherwise as
+    /// discarded if any version is.
     pub state: State,
     /// The version of an aggregate.
     pub version: Option<i64>,
-    /// The lowest version that is not stale. It replaces `version` while a version is dead-lettered, because the row then
-    /// does not say whether the one before was applied or merely precedes the first.
+    /// The lowest version that is not stale. While a version is dead-lettered, this is set instead of `version`,
+    /// because the row then does not say whether the previous version was applied or is only the number before the
+    /// first version.
     pub next_version: Option<i64>,
     /// The handler's stored result, as JSON.
     pub result: Option<String>,
@@ -92,7 +96,8 @@ impl Claim {
         self.version.is_some() || self.unprocessed.iter().any(|message| message.version.is_some())
     }
 
-    /// Reinterprets `result` and `version` if they hold tombstones.
+    /// Decodes the tombstones in `result`, which mark dead-lettered or discarded messages, into `state` and
+    /// `unprocessed`. A claim without tombstones is returned unchanged.
     pub(super) fn with_tombstones(mut self) -> Self {
         let tombstones = Tombstone::all(self.result.as_deref().unwrap_or_default().as_bytes());
         if tombstones.is_empty() {
@@ -107,6 +112,7 @@ impl Claim {
         self.unprocessed = unprocessed.collect();
         self.state = state(tombstones.iter().all(|tombstone| tombstone.is_discarded));
         self.result = None;
+        // These two numbers are placeholders, not versions that a message had.
         self.version.take_if(|version| [i64::MIN, PINNED].contains(version));
         if self.state == State::GivenUp {
             self.next_version = self.version.take().map(|version| version + 1);
@@ -119,7 +125,7 @@ impl Claim {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum State {
-    /// The message has taken effect.
+    /// The message was processed.
     Done,
     /// The message waits in a dead letter.
     GivenUp,
@@ -143,7 +149,7 @@ impl State {
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct Unprocessed {
-    /// Which of the two happened.
+    /// Whether the message is dead-lettered or discarded.
     pub state: State,
     /// The message's version, if it belongs to an aggregate.
     pub version: Option<i64>,

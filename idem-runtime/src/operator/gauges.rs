@@ -1,4 +1,4 @@
-//! Sets the gauges of what needs attention, and is known only to the tables.
+//! Sets the gauges for problems that only the tables show, such as unsettled effects and overdue inbox messages.
 
 use sqlx::Pool;
 
@@ -12,7 +12,7 @@ use crate::operator::actions::jobs::entry::JobState;
 use crate::replicas::Replicas;
 use crate::telemetry::catalog::{EFFECTS_UNSETTLED, INBOX_MESSAGES, INBOX_OVERDUE, REPLICA_PROBLEMS};
 
-/// Reads the tables, and sets every series, also those that are zero.
+/// Reads the tables, and sets every series of these gauges, including those whose value is zero.
 ///
 /// # Errors
 ///
@@ -26,9 +26,14 @@ pub async fn measure<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
         (Status::TooOld, "too_old"),
         (Status::Stranded, "stranded"),
     ] {
-        let count = effects.iter().filter(|it| it.0 == status).map(|it| it.1).sum();
+        let count = effects
+            .iter()
+            .filter(|group| group.0 == status)
+            .map(|group| group.1)
+            .sum();
         EFFECTS_UNSETTLED.series(&[name]).gauge().set(value(count));
     }
+
     let inbox = Filter::all()
         .reading_at_most(Filter::OVERVIEW_ROWS)
         .groups(pool)
@@ -37,28 +42,37 @@ pub async fn measure<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
     let is_due = |group: &&Group| matches!(group.state, State::Ready | State::Outage) && !replicas.pauses_group(group);
     let overdue = inbox.iter().filter(is_due).map(|group| group.overdue).max();
     INBOX_OVERDUE.series(&[]).gauge().set(overdue.unwrap_or_default());
+
     let letters = DeadLetters::new(pool).backlog(10_000).await?;
     let jobs = Actions::new(pool, "").open_jobs().await?;
     let interrupted = jobs.iter().filter(|job| job.state == JobState::Interrupted);
     let unhandled = replicas.unhandled(&inbox, &letters);
-    let absent = replicas.consumers(&[]).into_iter().filter(|it| it.processes == 0);
+    let absent = replicas
+        .consumers(&[])
+        .into_iter()
+        .filter(|consumer| consumer.processes == 0);
     let silent = replicas.processes.iter().filter(|process| process.is_missed());
     for (kind, count) in [
-        ("unhandled", unhandled.iter().map(|it| it.messages).sum()),
+        ("unhandled", unhandled.iter().map(|group| group.messages).sum()),
         ("interrupted_job", interrupted.count() as u64),
         ("no_process", absent.count() as u64),
         ("silent_process", silent.count() as u64),
     ] {
         REPLICA_PROBLEMS.series(&[kind]).gauge().set(value(count));
     }
-    // The full count comes last, so that the alerts above still work if it fails or takes too long.
+    // If the bounded read above missed rows, count the whole inbox. Do this last, so that the gauges above are still
+    // set if the count fails or takes too long.
     let inbox = if inbox.iter().any(|group| group.may_be_more) {
         Filter::all().groups(pool).await?
     } else {
         inbox
     };
     for state in State::ALL {
-        let count = inbox.iter().filter(|it| it.state == *state).map(|it| it.messages).sum();
+        let count = inbox
+            .iter()
+            .filter(|group| group.state == *state)
+            .map(|group| group.messages)
+            .sum();
         INBOX_MESSAGES.series(&[state.name()]).gauge().set(value(count));
     }
     Ok(())

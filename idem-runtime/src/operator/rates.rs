@@ -18,6 +18,7 @@ pub struct Rate {
     pub given_up: Vec<u64>,
 }
 
+/// Counts the claims of these consumers for each of the last `minutes`. A consumer without recent claims gets zeros.
 pub(super) async fn read<DB: Backend>(
     pool: &Pool<DB>,
     table: Table,
@@ -47,9 +48,12 @@ pub(super) async fn read<DB: Backend>(
     let mut rates: Vec<Rate> = consumers.into_iter().map(idle).collect();
     let mut conn = pool.acquire().await?;
     for row in DB::query(&mut conn, DB::SYNTAX.read(&select)).await?.rows {
-        let (consumer, minutes_ago) = (row.text(0)?, row.count(1)? / 60);
-        let rate = rates.iter_mut().find(|rate| rate.consumer == consumer);
-        for (column, counts) in (2..).zip(rate.into_iter().flat_map(|it| [&mut it.claims, &mut it.given_up])) {
+        let consumer = row.text(0)?;
+        let minutes_ago = row.count(1)? / 60;
+        let Some(rate) = rates.iter_mut().find(|rate| rate.consumer == consumer) else {
+            continue;
+        };
+        for (column, counts) in [(2, &mut rate.claims), (3, &mut rate.given_up)] {
             if let Some(count) = counts.iter_mut().nth_back(minutes_ago as usize) {
                 *count += row.number(column)?.unsigned_abs();
             }

@@ -1,4 +1,5 @@
-//! The windows in a consumer's record, below which no pruner goes unless it is told to.
+//! The retention windows that are recorded in the database for a consumer. A pruner uses no shorter window, unless that
+//! is set for the consumer by name.
 
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ pub(crate) struct RecordedWindows {
     pub(crate) letter_retain: Option<i64>,
 }
 
+/// Converts a window to its stored form.
 #[cfg(feature = "declarations")]
 pub(crate) fn encode(window: Retain) -> i64 {
     match window {
@@ -25,7 +27,8 @@ pub(crate) fn encode(window: Retain) -> i64 {
     }
 }
 
-/// A number that no release would have written counts as forever, because that removes nothing.
+/// Converts a stored window back. An invalid number, zero or negative, counts as forever, so that it makes the pruner
+/// remove nothing.
 pub(crate) fn decode(milliseconds: i64) -> Retain {
     if milliseconds <= 0 || milliseconds == i64::MAX {
         return Retain::Forever;

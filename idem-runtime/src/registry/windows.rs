@@ -15,8 +15,8 @@ use crate::registry::retain::Retain;
 /// because two messages may ask for the same action however far apart they are. Versions are always kept, whatever the
 /// windows say.
 ///
-/// A pruner never goes below the windows that a `Service` or `idem::declare` has recorded for a consumer, unless you name
-/// that consumer in [`window`](Self::window), [`business_window`](Self::business_window) or
+/// A pruner never goes below the windows that a `Service` or `idem::declare` has recorded for a consumer, unless you
+/// name that consumer in [`window`](Self::window), [`business_window`](Self::business_window) or
 /// [`letter_window`](Self::letter_window).
 ///
 /// ```
@@ -39,16 +39,17 @@ pub struct Windows {
     /// The consumers whose claims are in the table by days, according to the handlers.
     by_day: Vec<&'static str>,
     /// The windows that were set for one consumer by name. No record raises these.
-    set_by_name: BTreeSet<(String, Kept)>,
-    /// The consumers for which such a window is shorter than the recorded one.
+    set_by_name: BTreeSet<(String, WindowKind)>,
+    /// The consumers whose window was set by name, and is shorter than the recorded one.
     pub(crate) below_record: BTreeSet<String>,
-    /// Whether there is an inbox. A claim is then kept for as long as a message with its key as id is in there.
+    /// Whether the database has an inbox. A claim is then kept for as long as the inbox holds a message whose id is the
+    /// claim's key.
     pub(crate) has_inbox: bool,
 }
 
 /// What a window applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Kept {
+enum WindowKind {
     Claims,
     BusinessKeys,
     Letters,
@@ -63,27 +64,27 @@ struct Window {
 }
 
 impl Window {
-    fn for_kept(&mut self, kept: Kept) -> &mut Option<Retain> {
-        match kept {
-            Kept::Claims => &mut self.retain,
-            Kept::BusinessKeys => &mut self.business,
-            Kept::Letters => &mut self.letters,
+    fn for_kind(&mut self, kind: WindowKind) -> &mut Option<Retain> {
+        match kind {
+            WindowKind::Claims => &mut self.retain,
+            WindowKind::BusinessKeys => &mut self.business,
+            WindowKind::Letters => &mut self.letters,
         }
     }
 }
 
 impl Windows {
-    /// No windows: nothing is pruned.
+    /// Creates a set without any window, with which nothing is pruned.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The windows that this program's handlers declare as `retain`, `business_retain`, `letter_retain` and
-    /// `redelivery`. If several handlers share a consumer's name, the longest one counts.
+    /// Collects the windows that this program's handlers declare as `retain`, `business_retain`, `letter_retain` and
+    /// `redelivery`. If several handlers share a consumer's name, the longest window counts.
     pub fn of_handlers() -> Self {
         let mut windows = Self::new();
         for handler in handlers() {
-            let window = windows.of(handler.consumer);
+            let window = windows.window_mut(handler.consumer);
             window.retain = longest(window.retain, handler.retain);
             window.business = longest(window.business, handler.business_retain);
             window.letters = longest(window.letters, handler.letter_retain);
@@ -103,19 +104,19 @@ impl Windows {
 
     /// How long to keep the claims of this consumer, instead of its handler's `retain`.
     pub fn window(self, consumer: impl Into<String>, retain: impl Into<Retain>) -> Self {
-        self.set(consumer.into(), Kept::Claims, retain.into())
+        self.set(consumer.into(), WindowKind::Claims, retain.into())
     }
 
     /// How long to keep the business keys of this consumer, instead of its handler's `business_retain`.
     pub fn business_window(self, consumer: impl Into<String>, retain: impl Into<Retain>) -> Self {
-        self.set(consumer.into(), Kept::BusinessKeys, retain.into())
+        self.set(consumer.into(), WindowKind::BusinessKeys, retain.into())
     }
 
     /// How long to keep the dead letters of this consumer after their last failure, instead of its handler's
     /// `letter_retain`. The pruner then discards them unless they are marked for replay, so their messages never take
     /// effect. A letter whose message has an unsettled effect stays. The default window does not apply to letters.
     pub fn letter_window(self, consumer: impl Into<String>, retain: impl Into<Retain>) -> Self {
-        self.set(consumer.into(), Kept::Letters, retain.into())
+        self.set(consumer.into(), WindowKind::Letters, retain.into())
     }
 
     /// How long the broker may redeliver a message to consumers without their own redelivery window.
@@ -126,7 +127,7 @@ impl Windows {
 
     /// How long the broker may redeliver a message to this consumer, instead of its handler's `redelivery`.
     pub fn redelivery(mut self, consumer: impl Into<String>, window: Duration) -> Self {
-        self.of(consumer).redelivery = Some(window);
+        self.window_mut(consumer).redelivery = Some(window);
         self
     }
 
@@ -135,7 +136,7 @@ impl Windows {
     ///
     /// # Errors
     ///
-    /// The first window that is too short.
+    /// Returns the first window that is too short.
     pub fn check(&self) -> Result<(), InvalidWindow> {
         let default = (None, &self.default);
         let named = self.of_consumers.iter();
@@ -144,7 +145,8 @@ impl Windows {
             let redelivery = window.redelivery.or(self.default.redelivery);
             let redelivery = redelivery.unwrap_or_default();
             let retain = window.retain.or(self.default.retain);
-            // A letter's claim outlives it, so the redelivery window does not matter for letters.
+            // A window for dead letters only has to be longer than zero. The claim outlives its letter, and still stops
+            // redeliveries.
             for (retain, least, is_business, is_letters) in [
                 (retain, redelivery, false, false),
                 (window.business, redelivery, true, false),
@@ -164,9 +166,10 @@ impl Windows {
         Ok(())
     }
 
-    /// Checks that days may be dropped after this long, whichever consumers have claims in them.
+    /// Checks that daily partitions may be dropped after `retain`. It has to exceed the redelivery window of every
+    /// consumer that uses the table by days, and the default one.
     pub(crate) fn check_days(&self, retain: Retain) -> Result<(), InvalidWindow> {
-        let of = |consumer: Option<&str>| {
+        let check_consumer = |consumer: Option<&str>| {
             let window = consumer.and_then(|consumer| self.of_consumers.get(consumer));
             let redelivery = window.and_then(|window| window.redelivery);
             let redelivery = redelivery.or(self.default.redelivery).unwrap_or_default();
@@ -181,8 +184,10 @@ impl Windows {
                 is_letters: false,
             })
         };
-        self.by_day.iter().try_for_each(|consumer| of(Some(consumer)))?;
-        of(None)
+        self.by_day
+            .iter()
+            .try_for_each(|consumer| check_consumer(Some(consumer)))?;
+        check_consumer(None)
     }
 
     /// How long the claims of this consumer are kept.
@@ -216,7 +221,8 @@ impl Windows {
         if self.by_day.is_empty() {
             return self.default.retain;
         }
-        // A handler without a window has the default, or keeps its claims forever.
+        // A handler without a window of its own uses the default window. Without a default, it keeps its claims
+        // forever.
         let windows = self
             .by_day
             .iter()
@@ -224,7 +230,8 @@ impl Windows {
         windows.fold(None, longest)
     }
 
-    /// Which of these consumers have no window. Consumers of this program whose claims are versions need none.
+    /// Returns those of these consumers that have no retention window. It leaves out this program's handlers with
+    /// `version`, whose claims are never pruned.
     pub(crate) fn without_window(&self, consumers: &[String]) -> Vec<String> {
         let has_versions =
             |consumer: &str| handlers().any(|handler| handler.has_version && handler.consumer == consumer);
@@ -235,7 +242,8 @@ impl Windows {
             .collect()
     }
 
-    /// The windows beside an inbox whose oldest row has waited for this time. Every claim is kept that much longer.
+    /// Returns these windows with `time`, the age of the inbox's oldest row, added to those for claims and business
+    /// keys.
     pub(crate) fn lengthened(&self, time: Duration) -> Self {
         let mut windows = self.clone();
         windows.has_inbox = true;
@@ -249,40 +257,42 @@ impl Windows {
         windows
     }
 
-    /// Raises a consumer's windows to those in its record. It gives no window to what would otherwise be kept forever.
+    /// Raises a consumer's windows to at least those in its record. A window that was set by name stays, and is noted
+    /// in `below_record`. What has no window gets none, so it is still kept forever.
     pub(crate) fn raise(&mut self, consumer: &str, recorded: RecordedWindows) {
-        for (kept, recorded) in [
-            (Kept::Claims, recorded.retain),
-            (Kept::BusinessKeys, recorded.business_retain),
-            (Kept::Letters, recorded.letter_retain),
+        for (kind, recorded) in [
+            (WindowKind::Claims, recorded.retain),
+            (WindowKind::BusinessKeys, recorded.business_retain),
+            (WindowKind::Letters, recorded.letter_retain),
         ] {
             let recorded = recorded.map(decode);
-            let default = *self.default.for_kept(kept);
+            let default = *self.default.for_kind(kind);
             let own = self
                 .of_consumers
                 .get_mut(consumer)
-                .and_then(|window| *window.for_kept(kept));
+                .and_then(|window| *window.for_kind(kind));
             let Some(window) = own.or(default) else { continue };
-            // If the record has no window, a handler's own has not been accepted yet, and the default still applies.
+            // If the record has no window, the handler's own window was not accepted yet. The default window, or else
+            // "forever", is then the lower bound.
             let least = recorded.or(default).unwrap_or(Retain::Forever);
             if window.longer(least) == window {
                 continue;
             }
-            if !self.set_by_name.contains(&(consumer.to_owned(), kept)) {
-                *self.of(consumer).for_kept(kept) = Some(least);
+            if !self.set_by_name.contains(&(consumer.to_owned(), kind)) {
+                *self.window_mut(consumer).for_kind(kind) = Some(least);
             } else if recorded.is_some() {
                 self.below_record.insert(consumer.to_owned());
             }
         }
     }
 
-    fn set(mut self, consumer: String, kept: Kept, retain: Retain) -> Self {
-        *self.of(&consumer).for_kept(kept) = Some(retain);
-        self.set_by_name.insert((consumer, kept));
+    fn set(mut self, consumer: String, kind: WindowKind, retain: Retain) -> Self {
+        *self.window_mut(&consumer).for_kind(kind) = Some(retain);
+        self.set_by_name.insert((consumer, kind));
         self
     }
 
-    /// The consumers with their own windows.
+    /// Returns the consumers that have windows of their own.
     pub(crate) fn named(&self) -> impl Iterator<Item = &str> {
         self.of_consumers.keys().map(String::as_str)
     }
@@ -291,11 +301,12 @@ impl Windows {
         self.default.retain
     }
 
-    fn of(&mut self, consumer: impl Into<String>) -> &mut Window {
+    fn window_mut(&mut self, consumer: impl Into<String>) -> &mut Window {
         self.of_consumers.entry(consumer.into()).or_default()
     }
 }
 
+/// Returns the longer of two windows, or the only one that is set.
 fn longest(one: Option<Retain>, other: Option<Retain>) -> Option<Retain> {
     match (one, other) {
         (Some(one), Some(other)) => Some(one.longer(other)),

@@ -11,20 +11,21 @@ pub(crate) struct Index {
     pub(crate) position: i32,
 }
 
-/// The pruner's index.
+/// The index with which the pruner finds old claims.
 pub(crate) const OF_CLAIMS: Index = Index {
     table: "processed_messages",
     column: "processed_at",
     position: 0,
 };
 
+/// The index of the archive table.
 pub(crate) const OF_ARCHIVE: Index = Index {
     table: "processed_messages_archive",
     column: "message_id",
     position: 1,
 };
 
-/// The name that an index has, or else a free one for it.
+/// The name of an existing index, or a free name under which to create it.
 pub(crate) struct Name {
     usual: String,
     pub(crate) chosen: String,
@@ -32,15 +33,17 @@ pub(crate) struct Name {
 }
 
 impl Name {
-    /// The statements, with the chosen name in place of the usual one.
+    /// Replaces the index's usual name with the chosen name in these statements.
     pub(crate) fn put_into(&self, statements: &str) -> String {
         statements.replace(&self.usual, &self.chosen)
     }
 }
 
 impl Index {
-    /// `taken` has the names in use, each with whether it is this index. A single query has to read them, so that
-    /// racing processes choose the same name.
+    /// Chooses the name: the index's own if it exists, or else the usual name, numbered if another index has it.
+    ///
+    /// `taken` lists the names in use, each with whether it belongs to this very index. Read the list with a single
+    /// query, so that racing processes choose the same name.
     pub(crate) fn choose(&self, taken: &[(String, bool)]) -> Name {
         let usual = format!("{}_{}", self.table, self.column);
         let own = taken.iter().find(|(_, is_own)| *is_own);

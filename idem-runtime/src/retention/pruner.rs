@@ -1,4 +1,5 @@
-//! The pruner and its settings. `runs` repeats runs, `run` has the steps of one, and `take` removes the claims.
+//! The pruner and its settings. The module `runs` repeats runs, `run` has the steps of one run, and `take` removes the
+//! claims.
 
 mod hold;
 mod memory;
@@ -20,9 +21,9 @@ use crate::health::Monitor;
 use crate::pruning::PruneError;
 use crate::registry::retain::Retain;
 use crate::registry::windows::Windows;
-use crate::retention::pruner::memory::Memory;
+use crate::retention::pruner::memory::ResumePoints;
 
-/// How many days ahead are created in the table by days by default.
+/// For how many days ahead the pruner creates partitions by default.
 pub(crate) const DAYS_AHEAD: u16 = 7;
 
 /// Removes claims that are past their retention window, in small steps, while consumers keep running.
@@ -31,12 +32,32 @@ pub(crate) const DAYS_AHEAD: u16 = 7;
 /// # extern crate idem_runtime as idem;
 /// # #[cfg(feature = "sqlite")]
 /// # async fn example(pool: sqlx::SqlitePool) -> Result<(), Box<dyn std::error::Error>> {
-/// // The handlers say how long: `#[idempotent(…, retain = "7d", redelivery = "4d")]`.
+/// // Each handler declares its own window: `#[idempotent(…, retain = "7d", redelivery = "4d")]`.
 /// let pruner = idem::Pruner::new(&pool).on_error(|error| eprintln!("{error}"));
 /// tokio::spawn(async move { eprintln!("no longer pruning: {}", pruner.run().await) });
 /// # Ok(())
 /// # }
 /// ```
+///
+/// To prune only once, for example from a cron job, call [`run_once`](Pruner::run_once):
+///
+/// ```no_run
+/// # extern crate idem_runtime as idem;
+/// # #[cfg(feature = "sqlite")]
+/// # async fn example(pool: sqlx::SqlitePool) -> Result<(), Box<dyn std::error::Error>> {
+/// use std::time::Duration;
+///
+/// let pruner = idem::Pruner::new(&pool).window("billing", Duration::from_hours(7 * 24));
+/// let pruned = pruner.run_once().await?;
+/// println!("removed {} claims", pruned.claims);
+/// # Ok(())
+/// # }
+/// ```
+///
+/// If a run fails, its current chunk is rolled back, and the earlier chunks stay removed. `run_once` then returns a
+/// [`PruneError`]. [`run`](Pruner::run) passes the error to [`on_error`](Pruner::on_error) and tries again.
+///
+/// # How it works
 ///
 /// Any number of processes on any number of machines may run a pruner: one works at a time, and the others skip their
 /// run. The database's clock decides which claims are past their window, so a wrong clock on your machine changes
@@ -59,8 +80,8 @@ pub(crate) const DAYS_AHEAD: u16 = 7;
 /// If the tables of [`DeadLetters`](crate::DeadLetters) exist, a run also discards letters that are past their
 /// [window](Windows::letter_window), and removes obsolete counts of attempts. That needs the same rights on
 /// `idem_dead_letters` and `idem_attempts`, and may wait for a lock. If it fails, the run still prunes claims, and then
-/// returns the error. Rows of `idem_effects` are removed after their claims. A run that cannot read and update that table
-/// removes no claim, because the effects of processed messages would then look stranded.
+/// returns the error. Rows of `idem_effects` are removed after their claims. A run that cannot read and update that
+/// table removes no claim, because the effects of processed messages would then look stranded.
 ///
 /// Pruning does not shrink a PostgreSQL table; vacuum makes the space available for new claims. MySQL and MariaDB need
 /// READ COMMITTED, which requires `binlog_format` ROW or MIXED (the default), and SKIP LOCKED, which requires MySQL 8.0
@@ -88,7 +109,7 @@ pub struct Pruner<DB: Backend> {
     archive: Archive,
     on_progress: Option<OnProgress>,
     on_error: Option<OnError>,
-    memory: Arc<Memory>,
+    memory: Arc<ResumePoints>,
     supervisor: Supervisor,
 }
 
@@ -96,7 +117,8 @@ type OnProgress = Arc<dyn Fn(&Pruned) + Send + Sync>;
 type OnError = Arc<dyn Fn(&PruneError) + Send + Sync>;
 
 impl<DB: Backend> Pruner<DB> {
-    /// A pruner with the windows of this program's handlers.
+    /// Creates a pruner with the retention windows that this program's handlers declare. It does nothing until you call
+    /// [`run`](Pruner::run) or [`run_once`](Pruner::run_once).
     pub fn new(pool: &Pool<DB>) -> Self {
         Self {
             pool: pool.clone(),
@@ -120,25 +142,25 @@ impl<DB: Backend> Pruner<DB> {
         self
     }
 
-    /// See [`Windows::default_window`].
+    /// Sets how long to keep the claims of consumers without a window of their own. See [`Windows::default_window`].
     pub fn default_window(mut self, retain: impl Into<Retain>) -> Self {
         self.windows = self.windows.default_window(retain);
         self
     }
 
-    /// See [`Windows::window`].
+    /// Sets how long to keep one consumer's claims. See [`Windows::window`].
     pub fn window(mut self, consumer: impl Into<String>, retain: impl Into<Retain>) -> Self {
         self.windows = self.windows.window(consumer, retain);
         self
     }
 
-    /// See [`Windows::business_window`].
+    /// Sets how long to keep one consumer's business keys. See [`Windows::business_window`].
     pub fn business_window(mut self, consumer: impl Into<String>, retain: impl Into<Retain>) -> Self {
         self.windows = self.windows.business_window(consumer, retain);
         self
     }
 
-    /// See [`Windows::letter_window`].
+    /// Sets how long to keep one consumer's dead letters. See [`Windows::letter_window`].
     pub fn letter_window(mut self, consumer: impl Into<String>, retain: impl Into<Retain>) -> Self {
         self.windows = self.windows.letter_window(consumer, retain);
         self
@@ -205,11 +227,12 @@ impl<DB: Backend> Pruner<DB> {
         self
     }
 
-    /// The health of [`run`](Pruner::run). The pruner is healthy between runs and while another one works. It is
-    /// stalled if runs keep failing, the database is silent, or another session keeps the pruners' lock.
+    /// Returns a monitor for the health of [`run`](Pruner::run). The pruner is healthy between runs and while another
+    /// pruner works. It is stalled if runs keep failing, the database is silent, or another session keeps the pruners'
+    /// lock.
     ///
-    /// The first two take one [`timeout`](Pruner::timeout). The lock takes three, and the reason then names the
-    /// session. The pruner is also stalled while `run` is not running.
+    /// Failures and silence are reported after one [`timeout`](Pruner::timeout). A stuck lock is reported after three
+    /// timeouts, with the session that holds it. The pruner is also stalled while `run` is not running.
     #[must_use]
     pub fn monitor(&self) -> Monitor {
         self.supervisor.monitor.clone()

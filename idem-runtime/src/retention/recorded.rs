@@ -1,4 +1,4 @@
-//! Keeps every pruner from going below the windows that the handlers have recorded.
+//! Keeps every pruner from using shorter retention windows than those that the handlers recorded in the database.
 
 use crate::backend::Backend;
 use crate::backend::tables::declarations::DECLARATIONS;
@@ -9,7 +9,8 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::registry::recorded::RecordedWindows;
 use crate::registry::windows::Windows;
 
-/// Raises the windows to the recorded ones. They stay as they are if the table is missing, or this user may not read it.
+/// Returns the retention windows, raised to at least the recorded ones. They stay unchanged if the table of
+/// declarations is missing, or this user may not read it.
 pub(crate) async fn windows<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     windows: &Windows,

@@ -1,4 +1,4 @@
-//! Refuses to choose between several tables of one name.
+//! Detects several tables with the same name on the search path, where a statement could use the wrong one.
 
 use crate::backend::Backend;
 use crate::error::Error;
@@ -18,20 +18,24 @@ pub(crate) async fn check<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, step
     Ok(())
 }
 
-/// A finding if the archive table exists more than once.
+/// Returns a finding if the archive table exists more than once.
 pub(crate) async fn archives<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> sqlx::Result<Option<Finding>> {
     let tables = tables(guard, "processed_messages_archive").await?;
     Ok(Finding::two_archives(&tables, DB::PRUNING.archive_columns))
 }
 
+/// Wraps a finding in [`Error::Unfit`].
 pub(crate) fn unfit(finding: Finding) -> Error {
     Error::Unfit {
-        report: Report::of(vec![finding]),
+        report: Report::new(vec![finding]),
         source: Cause::unfit(),
     }
 }
 
-/// A failed lookup leaves the connection in a known state, so only cancellation closes it.
+/// Lists the tables with this name on the search path.
+///
+/// The lookup's error is nested inside `Ok`, so that the guard keeps the connection, whose state is still known. Only
+/// cancellation closes it.
 async fn tables<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, name: &str) -> sqlx::Result<Vec<String>> {
     let lookup = guard.run(|conn| async { Ok::<_, sqlx::Error>(DB::tables_on_path(conn, name).await) });
     lookup.await?

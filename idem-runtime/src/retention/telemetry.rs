@@ -1,4 +1,4 @@
-//! What the pruner reports to the features `metrics` and `tracing`.
+//! Records the pruner's metrics and log events, with the features `metrics` and `tracing`.
 #![cfg_attr(
     not(feature = "metrics"),
     allow(unused_variables, clippy::unused_self, reason = "only the features use them")
@@ -16,14 +16,14 @@ use crate::telemetry::ending::ErrorFields;
 #[cfg(feature = "tracing")]
 use crate::telemetry::log::shows_keys;
 
-/// One run of the pruner.
-pub(crate) struct Run {
+/// Reports one run of the pruner when it ends.
+pub(crate) struct RunReporter {
     /// When the run started, as Unix time.
     #[cfg(feature = "metrics")]
     started: Duration,
 }
 
-impl Run {
+impl RunReporter {
     pub(crate) fn start() -> Self {
         // Creates the series, so that an alert also notices a pruner that never completes a run.
         #[cfg(feature = "metrics")]
@@ -62,7 +62,7 @@ impl Run {
     }
 }
 
-/// Counts the claims of a committed chunk, so that the pace of a long run shows before it ends.
+/// Adds the claims of a committed chunk to the metric, so that a long run's progress is visible before it ends.
 pub(crate) fn removed(claims: u64) {
     #[cfg(feature = "metrics")]
     PRUNER_REMOVED.series(&[]).counter().increment(claims);
@@ -90,7 +90,7 @@ fn log(pruned: &Pruned) {
         tracing::warn!(target: "idem", consumers = ?pruned.below_record, "the pruner's window is shorter than the recorded one");
     }
     if pruned.refused > 0 {
-        let refusal = pruned.refusal.as_deref().filter(|_| shows_keys());
+        let refusal = if shows_keys() { pruned.refusal.as_deref() } else { None };
         tracing::warn!(target: "idem", claims = pruned.refused, refusal, "the database refuses to remove claims");
     }
 }
@@ -99,11 +99,15 @@ fn log(pruned: &Pruned) {
 fn log_failure(error: &PruneError) {
     let kind = match error {
         PruneError::Window(_) => "window",
-        PruneError::Database(error) => ErrorFields::of(error).kind,
+        PruneError::Database(error) => ErrorFields::from_error(error).kind,
         PruneError::Archive(_) => "archive",
     };
     let transient = error.is_transient();
-    let error = shows_keys().then_some(tracing::field::display(error));
+    let error = if shows_keys() {
+        Some(tracing::field::display(error))
+    } else {
+        None
+    };
     if transient {
         tracing::warn!(target: "idem", kind, transient, error, "pruning failed");
     } else {

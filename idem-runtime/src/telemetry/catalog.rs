@@ -128,7 +128,9 @@ pub enum Instrument {
 pub fn describe() {
     with_recorder(|recorder| {
         for metric in METRICS {
-            let (name, unit, text) = (metric.name.into(), Some(metric.unit), metric.description.into());
+            let name = metric.name.into();
+            let unit = Some(metric.unit);
+            let text = metric.description.into();
             match metric.instrument {
                 Instrument::Counter => recorder.describe_counter(name, unit, text),
                 Instrument::Gauge => recorder.describe_gauge(name, unit, text),
@@ -139,12 +141,14 @@ pub fn describe() {
 }
 
 impl Metric {
-    /// The series with these values, in the order of the labels. Values are static, which keeps message keys out.
+    /// Builds the series with these label values, given in the order of `labels`. The values must be `'static`, which
+    /// keeps message keys out of the metrics.
     pub(crate) fn series(&self, values: &[&'static str]) -> Series {
         Series(Key::from_parts(self.name, self.label(values)))
     }
 
-    /// A series to keep for the life of the process. Its labels are never freed, so recorders need not copy them.
+    /// Like `series`, for a series that is kept for the life of the process. Its labels are leaked, so that recorders
+    /// need not copy them.
     pub(crate) fn lasting_series(&self, values: &[&'static str]) -> Series {
         Series(Key::from_static_labels(self.name, self.label(values).leak()))
     }
@@ -159,8 +163,8 @@ impl Metric {
 
 /// A metric with values for its labels, already hashed.
 ///
-/// A series asks the recorder for a handle each time. A kept handle would go silent if the recorder were installed
-/// later, or removed an idle series.
+/// A series asks the recorder for a handle each time it is used. A cached handle would stop reporting if the recorder
+/// were installed later, or if the recorder removed an idle series.
 pub(crate) struct Series(Key);
 
 static METADATA: Metadata<'static> = Metadata::new("idem", Level::INFO, None);

@@ -1,8 +1,8 @@
-//! How a delivery ended, in the words that metrics and events share.
+//! The names for a delivery's outcome and for the kinds of errors, which metrics and log events share.
 
 use crate::error::Error;
 
-/// The value of `outcome`.
+/// How a delivery ended. Its name is the `outcome` in metrics and spans.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ending {
     Processed,
@@ -31,17 +31,17 @@ impl Ending {
     }
 }
 
-/// Why a delivery must not be acknowledged.
+/// The fields that describe a delivery's failure in metrics and log events.
 #[derive(Clone, Copy)]
 pub(crate) struct ErrorFields<'e> {
     pub(crate) kind: &'static str,
-    /// `None` if the library cannot tell.
+    /// Whether the failure is transient, or `None` if the library cannot tell.
     pub(crate) transient: Option<bool>,
     pub(crate) error: Option<&'e Error>,
 }
 
 impl<'e> ErrorFields<'e> {
-    /// A failure without an error of the library.
+    /// Describes a failure that has no [`Error`] of the library, such as a panic.
     pub(crate) fn new(kind: &'static str, transient: Option<bool>) -> Self {
         Self {
             kind,
@@ -50,7 +50,7 @@ impl<'e> ErrorFields<'e> {
         }
     }
 
-    pub(crate) fn of(error: &'e Error) -> Self {
+    pub(crate) fn from_error(error: &'e Error) -> Self {
         let kind = match error {
             Error::InvalidKey(_) => "invalid_key",
             Error::InvalidConsumer(_) => "invalid_consumer",

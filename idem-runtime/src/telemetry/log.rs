@@ -16,31 +16,35 @@ static SHOWS_KEYS: AtomicBool = AtomicBool::new(true);
 /// Failure events then also omit the error's text, because a database may quote a key in it. This does not affect what
 /// sqlx logs, or the errors that a delivery returns.
 ///
-/// A service's health routes then hide their reasons too. [`hide_data`](crate::observe::hide_data) also covers the console.
+/// A service's health routes then hide their reasons too. [`hide_data`](crate::observe::hide_data) also covers the
+/// console.
 pub fn hide_keys() {
     SHOWS_KEYS.store(false, Ordering::Relaxed);
 }
 
-/// Whether [`hide_keys`] has not been called.
+/// Whether logs may show message keys, which they may until [`hide_keys`] is called.
 pub fn shows_keys() -> bool {
     SHOWS_KEYS.load(Ordering::Relaxed)
 }
 
+/// The `tracing` span of one delivery, and what its failure event needs.
 pub(crate) struct Log {
     pub(crate) span: Span,
-    /// The consumer followed by the key, in one allocation. A failure repeats both, because a filter that lets its
-    /// event through may have disabled the span.
+    /// The consumer's name followed by the key, in one allocation. A failure event repeats both as its own fields,
+    /// because a filter may let the event through although it disabled the span.
     names: String,
+    /// The offset in `names` at which the key starts.
     key_at: usize,
-    /// Whether a failure is only a detail of one that a service logs.
+    /// Whether a service logs this delivery's failure itself. The failure is then logged only at INFO here.
     pub(crate) is_detail: bool,
 }
 
 impl Log {
     pub(crate) fn new(consumer: Option<&str>, key: Option<&str>) -> Self {
-        let key = key.filter(|_| shows_keys());
+        let key = if shows_keys() { key } else { None };
         let span = tracing::info_span!(target: "idem", "delivery", consumer, key, outcome = Empty, duration_ms = Empty);
-        let (consumer, key) = (consumer.unwrap_or_default(), key.unwrap_or_default());
+        let consumer = consumer.unwrap_or_default();
+        let key = key.unwrap_or_default();
         Self {
             span,
             names: [consumer, key].concat(),
@@ -54,8 +58,8 @@ impl Log {
         self.span.record("outcome", outcome);
         self.span.record("duration_ms", duration.as_secs_f64() * 1000.0);
         if let Some(failure) = failure {
-            let names = [self.names.get(..self.key_at), self.names.get(self.key_at..)];
-            let [consumer, key] = names.map(|name| name.filter(|name| !name.is_empty()));
+            let consumer = self.names.get(..self.key_at).filter(|name| !name.is_empty());
+            let key = self.names.get(self.key_at..).filter(|name| !name.is_empty());
             self.span.in_scope(|| failed(consumer, key, failure, self.is_detail));
         } else if ending != Ending::Processed {
             tracing::debug!(target: "idem", parent: &self.span, "{outcome} delivery: an earlier one has committed");
@@ -66,7 +70,7 @@ impl Log {
 /// Logs a failure in the current span.
 pub(crate) fn failed(consumer: Option<&str>, key: Option<&str>, failure: ErrorFields<'_>, is_detail: bool) {
     let ErrorFields { kind, transient, error } = failure;
-    let error = error.filter(|_| shows_keys()).map(display);
+    let error = if shows_keys() { error.map(display) } else { None };
     if is_detail {
         tracing::info!(target: "idem", consumer, key, kind, transient, error, "delivery failed");
     } else if transient == Some(true) {

@@ -1,4 +1,4 @@
-//! Builds the series of each consumer once, so a successful delivery allocates and hashes nothing for them.
+//! Builds each consumer's metric series once, so that a successful delivery does not allocate or hash labels.
 
 use std::sync::OnceLock;
 
@@ -12,13 +12,15 @@ pub const MAX_CONSUMERS: usize = 100;
 /// The value of `messaging.operation.name`.
 pub(crate) const OPERATION: &str = "process";
 
-pub(crate) struct Consumer {
+/// The prepared metric series of one consumer.
+pub(crate) struct ConsumerSeries {
     pub(crate) label: &'static str,
     pub(crate) duration: Series,
     pub(crate) batch_size: Series,
     by_ending: Box<[OnceLock<ByEnding>; Ending::COUNT]>,
 }
 
+/// One consumer's series for the deliveries with one outcome: their count, and the duration of each phase.
 pub(crate) struct ByEnding {
     pub(crate) deliveries: Series,
     pub(crate) claim: Series,
@@ -26,11 +28,12 @@ pub(crate) struct ByEnding {
     pub(crate) commit: Series,
 }
 
-impl Consumer {
-    /// Finds the consumer, or gives it the first free slot. Finding it takes no lock.
+impl ConsumerSeries {
+    /// Returns the series of the consumer with this name, and creates them on first use. Finding existing series takes
+    /// no lock. Without a name, or once all slots are taken, it returns the shared `_OTHER` series.
     pub(crate) fn named(name: Option<&str>) -> &'static Self {
-        static SLOTS: [OnceLock<Consumer>; MAX_CONSUMERS] = [const { OnceLock::new() }; MAX_CONSUMERS];
-        static OTHER: OnceLock<Consumer> = OnceLock::new();
+        static SLOTS: [OnceLock<ConsumerSeries>; MAX_CONSUMERS] = [const { OnceLock::new() }; MAX_CONSUMERS];
+        static OTHER: OnceLock<ConsumerSeries> = OnceLock::new();
         if let Some(name) = name {
             for slot in &SLOTS {
                 let consumer = slot.get_or_init(|| Self::new(name.to_owned().leak()));
@@ -51,6 +54,7 @@ impl Consumer {
         }
     }
 
+    /// Returns the series for the deliveries with this outcome, and creates them on first use.
     pub(crate) fn by(&self, ending: Ending) -> &ByEnding {
         let phase = |phase| PHASE_DURATION.lasting_series(&[self.label, ending.name(), phase]);
         self.by_ending[ending as usize].get_or_init(|| ByEnding {
@@ -62,7 +66,8 @@ impl Consumer {
     }
 }
 
-/// The label of a consumer whose name is empty if it is unknown.
+/// Returns the metric label for a consumer. An empty name stands for an unknown consumer, and gets the label `_OTHER`.
 pub(crate) fn label(consumer: &str) -> &'static str {
-    Consumer::named((!consumer.is_empty()).then_some(consumer)).label
+    let name = if consumer.is_empty() { None } else { Some(consumer) };
+    ConsumerSeries::named(name).label
 }

@@ -1,4 +1,4 @@
-//! What is usually behind a finding, and what to do about it.
+//! The advice that a proof prints with each finding: its usual cause, and what to do about it.
 
 pub(crate) const FRESH: &str = "`fresh` must reset everything that the handler changes and `state` reads, so that every step starts from the same state.";
 pub(crate) const STATE: &str = "`state` must succeed at any time, even before the first delivery.";

@@ -1,4 +1,5 @@
-//! The parts of a proof's steps: a fresh start, a watched delivery, the state.
+//! The operations that a proof's steps are made of: resetting the state, delivering under observation, and reading the
+//! state.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -14,7 +15,7 @@ use crate::error::letter::LetterError;
 use crate::error::{Error, transient};
 use crate::protocol::autonomous;
 use crate::sqlx_internals::{sleep, timeout};
-use crate::testing::watch::{BoxError, BoxFuture, Ended, Injection, Seen, Watch, Watched};
+use crate::testing::watch::{BoxError, BoxFuture, Injection, Observations, RunEnd, Watch, WatchedDelivery};
 
 /// How often a message is redelivered before it counts as one that never succeeds.
 const REDELIVERIES: u32 = 5;
@@ -25,9 +26,10 @@ const PAUSE: Duration = Duration::from_millis(10);
 const RETURN: Duration = Duration::from_secs(5);
 
 /// The user's closure, called with the proof's pool.
-pub(crate) type Action<'p, T> = Box<dyn Fn() -> BoxFuture<'p, Result<T, BoxError>> + 'p>;
+pub(crate) type UserClosure<'p, T> = Box<dyn Fn() -> BoxFuture<'p, Result<T, BoxError>> + 'p>;
 
-pub(crate) fn action<'p, DB, F, X, E, T>(pool: &'p Pool<DB>, act: F, finish: fn(X) -> T) -> Action<'p, T>
+/// Boxes a user's closure together with the pool. `finish` converts the closure's value.
+pub(crate) fn action<'p, DB, F, X, E, T>(pool: &'p Pool<DB>, act: F, finish: fn(X) -> T) -> UserClosure<'p, T>
 where
     DB: Backend,
     F: AsyncFn(&'p Pool<DB>) -> Result<X, E> + 'p,
@@ -42,17 +44,18 @@ where
     })
 }
 
+/// Holds the user's closures, and what the proof's deliveries have revealed so far.
 pub(crate) struct Bench<'p, DB: Backend, V> {
     pub(crate) pool: &'p Pool<DB>,
-    pub(crate) fresh: Action<'p, ()>,
-    pub(crate) deliver: Action<'p, ()>,
-    pub(crate) state: Action<'p, V>,
+    pub(crate) fresh: UserClosure<'p, ()>,
+    pub(crate) deliver: UserClosure<'p, ()>,
+    pub(crate) state: UserClosure<'p, V>,
     pub(crate) limit: Duration,
-    /// The claims that this proof's deliveries have made or found.
+    /// The consumer and the key of each claim that this proof's deliveries made or found.
     pub(crate) claims: BTreeSet<(String, String)>,
-    /// The library's other tables that may have rows for them.
+    /// The library's other tables, such as the ledger of effects, that may have rows for those claims.
     pub(crate) side_tables: BTreeSet<&'static str>,
-    /// The highest number of waits in any delivery of this proof.
+    /// The highest number of times that any delivery of this proof returned `Pending`.
     pub(crate) most_waits: usize,
     /// The tables that this proof's deliveries have written to, if the database can tell.
     pub(crate) tables: BTreeSet<String>,
@@ -78,7 +81,7 @@ impl<'p, DB: Backend, V> Bench<'p, DB, V> {
         self.within(remove).await
     }
 
-    /// To be called before writes are refused. Returns a connection to hold until they no longer are.
+    /// Prepares the database to refuse writes. Returns a connection to hold until it is passed to `clean_up`.
     pub(crate) async fn prepare(&self) -> Result<DB::Connection, Failure> {
         let prepare = async {
             let options = self.pool.connect_options();
@@ -89,7 +92,7 @@ impl<'p, DB: Backend, V> Bench<'p, DB, V> {
         self.within(prepare).await
     }
 
-    /// To be called once writes are no longer refused.
+    /// Removes what was set up to refuse writes, and closes the connection from `prepare`.
     pub(crate) async fn clean_up(&self, mut conn: DB::Connection) -> Result<(), Failure> {
         let clean_up = async {
             DB::injector(&mut conn).clean_up().await?;
@@ -103,16 +106,17 @@ impl<'p, DB: Backend, V> Bench<'p, DB, V> {
     }
 
     /// Delivers once, without an injection.
-    pub(crate) async fn deliver(&mut self) -> Delivery {
+    pub(crate) async fn deliver(&mut self) -> DeliveryResult {
         self.deliver_with(None, None).await
     }
 
-    /// Delivers once, with an injection at the failpoint of this index, or cancelled at the wait with this number.
+    /// Delivers once. `injection` is the index of a failpoint, and the failure to inject there. `cancel_at` is the
+    /// number of the await point at which to drop the delivery.
     pub(crate) async fn deliver_with(
         &mut self,
         injection: Option<(usize, Injection)>,
         cancel_at: Option<usize>,
-    ) -> Delivery {
+    ) -> DeliveryResult {
         let watch = Watch::new(injection, self.tables.clone());
         let mut watched = self.watched(&watch, cancel_at);
         let ended = timeout(self.limit, &mut watched).await;
@@ -123,8 +127,8 @@ impl<'p, DB: Backend, V> Bench<'p, DB, V> {
         self.claims.extend(seen.claims.iter().cloned());
         self.side_tables.extend(&seen.side_tables);
         self.tables.extend(seen.tables.iter().cloned());
-        Delivery {
-            is_cancelled: matches!(ended, Ok(Ended::Cancelled)),
+        DeliveryResult {
+            is_cancelled: matches!(ended, Ok(RunEnd::Cancelled)),
             result: self.result(ended.ok()),
             seen,
         }
@@ -134,7 +138,7 @@ impl<'p, DB: Backend, V> Bench<'p, DB, V> {
     pub(crate) async fn deliver_at_once(&mut self, number: usize) -> Vec<Result<(), Failure>> {
         let watch = Watch::new(None, BTreeSet::new());
         let mut deliveries: Vec<_> = (0..number).map(|_| self.watched(&watch, None)).collect();
-        let mut ends: Vec<Option<Ended>> = (0..number).map(|_| None).collect();
+        let mut ends: Vec<Option<RunEnd>> = (0..number).map(|_| None).collect();
         let all = deliveries.iter_mut().zip(&mut ends);
         let all = join_all(all.map(|(delivery, end)| async move { *end = Some(delivery.await) }));
         timeout(self.limit, all).await.ok();
@@ -143,18 +147,18 @@ impl<'p, DB: Backend, V> Bench<'p, DB, V> {
         ends.into_iter().map(|ended| self.result(ended)).collect()
     }
 
-    /// The result of a delivery that has ended like this, or has not ended in time.
-    fn result(&self, ended: Option<Ended>) -> Result<(), Failure> {
+    /// Converts how a delivery ended into its result. `None` means that it did not end within the time limit.
+    fn result(&self, ended: Option<RunEnd>) -> Result<(), Failure> {
         match ended {
-            Some(Ended::Returned(result)) => result.map_err(Failure::Returned),
-            Some(Ended::Cancelled) => Ok(()),
-            Some(Ended::Panicked(text)) => Err(Failure::Panicked(text)),
+            Some(RunEnd::Returned(result)) => result.map_err(Failure::Returned),
+            Some(RunEnd::Cancelled) => Ok(()),
+            Some(RunEnd::Panicked(text)) => Err(Failure::Panicked(text)),
             None => Err(Failure::TimedOut(self.limit)),
         }
     }
 
     /// Delivers the message as a broker does, until it is acknowledged. Returns the last delivery.
-    pub(crate) async fn redeliver(&mut self) -> Delivery {
+    pub(crate) async fn redeliver(&mut self) -> DeliveryResult {
         let mut left = REDELIVERIES;
         loop {
             let delivery = self.deliver().await;
@@ -166,7 +170,8 @@ impl<'p, DB: Backend, V> Bench<'p, DB, V> {
         }
     }
 
-    /// How many of the pool's connections are in use elsewhere. The last one used may still be on its way back.
+    /// Returns how many of the pool's connections are in use. It takes the lowest of several samples, because the last
+    /// connection used may still be on its way back.
     pub(crate) async fn least_taken(&self) -> usize {
         let mut least = self.taken();
         for _ in 0..20 {
@@ -183,7 +188,8 @@ impl<'p, DB: Backend, V> Bench<'p, DB, V> {
         (self.pool.size() as usize).saturating_sub(self.pool.num_idle())
     }
 
-    /// Whether all connections taken since then come back. The pool takes them back in its own tasks.
+    /// Waits until at most `before` connections are in use, and returns `false` if that takes too long. Waiting is
+    /// needed because the pool takes connections back in its own tasks.
     pub(crate) async fn all_come_back(&self, before: usize) -> bool {
         let all = async {
             while self.taken() > before {
@@ -193,8 +199,8 @@ impl<'p, DB: Backend, V> Bench<'p, DB, V> {
         timeout(self.limit.min(RETURN), all).await.is_ok()
     }
 
-    fn watched(&self, watch: &Arc<Watch>, cancel_at: Option<usize>) -> Watched<'p> {
-        Watched {
+    fn watched(&self, watch: &Arc<Watch>, cancel_at: Option<usize>) -> WatchedDelivery<'p> {
+        WatchedDelivery {
             watch: Arc::clone(watch),
             cancel_at,
             waits: 0,
@@ -202,6 +208,7 @@ impl<'p, DB: Backend, V> Bench<'p, DB, V> {
         }
     }
 
+    /// Runs a future under the proof's time limit.
     async fn within<T>(&self, action: impl Future<Output = Result<T, BoxError>>) -> Result<T, Failure> {
         match timeout(self.limit, action).await {
             Ok(result) => result.map_err(Failure::Returned),
@@ -210,13 +217,14 @@ impl<'p, DB: Backend, V> Bench<'p, DB, V> {
     }
 }
 
-/// The result of a delivery.
-pub(crate) struct Delivery {
+/// How one delivery ended, and what was observed during it.
+pub(crate) struct DeliveryResult {
     pub(crate) result: Result<(), Failure>,
     pub(crate) is_cancelled: bool,
-    pub(crate) seen: Seen,
+    pub(crate) seen: Observations,
 }
 
+/// How a delivery, or another closure of the user, failed.
 pub(crate) enum Failure {
     Returned(BoxError),
     Panicked(String),
@@ -247,7 +255,7 @@ impl Display for Failure {
     }
 }
 
-/// An error with its sources, as long as they add something new.
+/// Formats an error followed by its sources, and skips each source whose text is already included.
 fn chain(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -268,7 +276,8 @@ async fn remove_rows<DB: Backend>(
     claims: &BTreeSet<(String, String)>,
 ) -> Result<(), Error> {
     for (consumer, key) in claims {
-        let [consumer, key] = [consumer, key].map(|text| DB::SYNTAX.text(text));
+        let consumer = DB::SYNTAX.text(consumer);
+        let key = DB::SYNTAX.text(key);
         let delete = format!("DELETE FROM {table} WHERE consumer = {consumer} AND message_id = {key}");
         match autonomous::run_on(pool, &delete).await {
             // `no_ledger` needs no table, and any other delivery reports that it is missing.

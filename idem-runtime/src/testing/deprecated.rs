@@ -1,4 +1,4 @@
-//! The names that the kit had in earlier releases.
+//! The names that the test kit's items had in earlier releases.
 
 use crate::backend::Backend;
 use crate::testing::report::{Evidence, Violation};

@@ -6,27 +6,29 @@ use crate::backend::Backend;
 use crate::protocol::failpoints::{Point, Stage};
 use crate::testing::advice;
 use crate::testing::bench::Failure;
-use crate::testing::steps::{Once, Steps};
+use crate::testing::steps::{Baseline, Steps};
 use crate::testing::watch::Injection;
 
-/// Up to this number of waits the delivery is cancelled at each one, and beyond that at ever fewer.
+/// The proof cancels the delivery at every await point up to this number. Beyond it, the proof skips more and more
+/// points.
 const EACH_WAIT: usize = 200;
 
-/// How often to repeat a delivery that finished before it could be cancelled.
-const HASTE: u32 = 8;
+/// How many times to repeat a delivery that finished before it could be cancelled.
+const CANCEL_RETRIES: u32 = 8;
 
-/// Only this many writes of one delivery are refused, one by one.
+/// The most writes of one delivery that the proof has the database refuse, one at a time.
 const MOST_WRITES: u32 = 100;
 
 impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
-    /// Makes each injection that fits, at each failpoint that the delivery passes.
-    pub(crate) async fn injected(&mut self, once: &Once<V>) -> Option<()> {
-        for (at, point) in once.seen.points.iter().enumerate() {
+    /// Runs a step for each failure that can be injected at each failpoint of the baseline delivery. Returns `None` if
+    /// the proof has to stop.
+    pub(crate) async fn injected(&mut self, baseline: &Baseline<V>) -> Option<()> {
+        for (at, point) in baseline.seen.points.iter().enumerate() {
             let is_alike = |other: &&Point| match (*other, point) {
                 (Point::BeforeCommit { .. }, Point::BeforeCommit { .. }) => true,
                 (other, _) => other == point,
             };
-            let number = 1 + once.seen.points[..at].iter().filter(is_alike).count();
+            let number = 1 + baseline.seen.points[..at].iter().filter(is_alike).count();
             let which = if number == 1 {
                 String::new()
             } else {
@@ -52,7 +54,8 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
                 self.step(format!("{name}{which} and redelivered")).await?;
                 let delivery = self.bench.deliver_with(Some((at, *injection)), None).await;
                 match &delivery.result {
-                    // A panic carries no error that could be judged.
+                    // The handler panicked by itself. Report that separately, because a panic has no error that could
+                    // be transient.
                     Err(failure @ Failure::Panicked(_)) if *injection != Injection::Panic => {
                         self.report.found(failure.to_string(), advice::PANICS);
                     }
@@ -62,15 +65,18 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
                     }
                     Ok(()) | Err(_) => {}
                 }
-                self.settled(once, delivery).await?;
+                self.settled(baseline, delivery).await?;
             }
         }
         Some(())
     }
 
-    pub(crate) async fn cancelled(&mut self, once: &Once<V>) -> Option<()> {
-        // The number of waits depends on how fast the results come.
-        for _ in 0..HASTE {
+    /// Runs a step for each await point, in which the delivery's future is dropped there and the message is
+    /// redelivered.
+    pub(crate) async fn cancelled(&mut self, baseline: &Baseline<V>) -> Option<()> {
+        // Deliver a few times to find the highest number of await points. It varies, because a result that is ready at
+        // once causes no wait.
+        for _ in 0..CANCEL_RETRIES {
             self.start_afresh().await?;
             self.bench.deliver().await;
         }
@@ -78,17 +84,20 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
         while wait <= self.bench.most_waits {
             self.step(format!("cancelled at await {wait} and redelivered")).await?;
             let mut delivery = self.bench.deliver_with(None, Some(wait)).await;
-            // If a result is there at once, the delivery does not wait for it.
-            for _ in 0..HASTE {
+            // The delivery may finish without reaching this await point, if its results were ready at once. Try again
+            // in that case.
+            for _ in 0..CANCEL_RETRIES {
                 if delivery.is_cancelled || delivery.result.is_err() {
                     break;
                 }
                 self.start_afresh().await?;
                 delivery = self.bench.deliver_with(None, Some(wait)).await;
             }
-            let (is_cancelled, findings) = (delivery.is_cancelled, self.report.findings.len());
-            self.settled(once, delivery).await?;
-            if !is_cancelled && self.report.findings.len() == findings {
+            let is_cancelled = delivery.is_cancelled;
+            let findings_before = self.report.findings.len();
+            self.settled(baseline, delivery).await?;
+            // If no delivery could be cancelled here and nothing was found, the step proved nothing, so do not list it.
+            if !is_cancelled && self.report.findings.len() == findings_before {
                 self.report.steps.pop();
             }
             wait += 1 + wait / EACH_WAIT;
@@ -96,15 +105,16 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
         Some(())
     }
 
-    /// Refuses each write of the body, one at a time.
-    pub(crate) async fn refused(&mut self, once: &Once<V>) -> Option<()> {
+    /// Has the database refuse each write of the handler's body, one at a time, to find errors that the handler
+    /// ignores. The triggers for that are removed afterwards.
+    pub(crate) async fn refused(&mut self, baseline: &Baseline<V>) -> Option<()> {
         self.report.steps.push("each write refused by the database".to_owned());
         let conn = match self.bench.prepare().await {
             Ok(conn) => conn,
             Err(failure) => return self.stop(failure.to_string(), advice::CANNOT_REFUSE),
         };
         self.report.steps.pop();
-        let done = self.each_refused(once).await;
+        let done = self.each_refused(baseline).await;
         match self.bench.clean_up(conn).await {
             Ok(()) => done,
             Err(failure) => {
@@ -114,8 +124,8 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
         }
     }
 
-    async fn each_refused(&mut self, once: &Once<V>) -> Option<()> {
-        let points = once.seen.points.iter().enumerate();
+    async fn each_refused(&mut self, baseline: &Baseline<V>) -> Option<()> {
+        let points = baseline.seen.points.iter().enumerate();
         let claims = points.filter(|(_, point)| **point == Point::Claimed);
         for (at, _) in claims {
             for number in 1..=MOST_WRITES {
@@ -126,6 +136,7 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
                     return self.stop(why, advice::CANNOT_REFUSE);
                 }
                 let is_made = delivery.seen.writes.is_none_or(|writes| writes >= number);
+                // The body has no write with this number, so all its writes were tested. Do not list this step.
                 if !is_made || !delivery.seen.is_injected {
                     self.report.steps.pop();
                     break;
@@ -134,8 +145,8 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
                     Err(failure) if failure.is_aborted() => {
                         self.report.found(failure.to_string(), advice::DROPPED);
                     }
-                    Err(_) => self.settled(once, delivery).await?,
-                    Ok(()) => self.compare(once, advice::DROPPED).await?,
+                    Err(_) => self.settled(baseline, delivery).await?,
+                    Ok(()) => self.compare(baseline, advice::DROPPED).await?,
                 }
             }
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use sqlx::Pool;
 
 use crate::backend::Backend;
-use crate::testing::bench::{Action, Bench, action};
+use crate::testing::bench::{Bench, UserClosure, action};
 use crate::testing::report::Evidence;
 use crate::testing::steps::Steps;
 use crate::testing::watch::BoxError;
@@ -54,19 +54,19 @@ use crate::testing::watch::BoxError;
 #[must_use = "it does nothing until it is given what to `deliver`"]
 pub struct Proof<'p, DB: Backend, S = ()> {
     pool: &'p Pool<DB>,
-    fresh: Action<'p, ()>,
+    fresh: UserClosure<'p, ()>,
     state: S,
     at_once: usize,
     refuses: bool,
     limit: Duration,
 }
 
-/// The state of a [`Proof`] that knows how to read its [`state`](Proof::state).
-pub struct State<'p, V>(Action<'p, V>);
+/// The type parameter of a [`Proof`] whose [`state`](Proof::state) closure is set. Only such a proof can be run.
+pub struct State<'p, V>(UserClosure<'p, V>);
 
 impl<'p, DB: Backend> Proof<'p, DB> {
-    /// A proof on this pool, which nothing else may use meanwhile. Its database needs the claims table, and tables that may
-    /// be changed freely.
+    /// Creates a proof on this pool, which nothing else may use meanwhile. Its database needs the claims table, and
+    /// tables that may be changed freely.
     pub fn new(pool: &'p Pool<DB>) -> Self {
         Self {
             pool,
@@ -78,8 +78,8 @@ impl<'p, DB: Backend> Proof<'p, DB> {
         }
     }
 
-    /// Reads what is compared: everything that the handler changes, in the database and outside. Leave out what the
-    /// database generates anew each time (serial ids, times), and sort the rows.
+    /// Sets the closure that reads the state to compare: everything that the handler changes, in the database and
+    /// outside. Leave out what the database generates anew each time (serial ids, times), and sort the rows.
     pub fn state<F, V, E>(self, state: F) -> Proof<'p, DB, State<'p, V>>
     where
         F: AsyncFn(&'p Pool<DB>) -> Result<V, E> + 'p,
@@ -98,8 +98,8 @@ impl<'p, DB: Backend> Proof<'p, DB> {
 }
 
 impl<'p, DB: Backend, S> Proof<'p, DB, S> {
-    /// Resets everything that the handler changes, before each step. The message's claims, attempts and effects are
-    /// removed from the library's tables for you; no others are.
+    /// Sets the closure that resets everything that the handler changes. It runs before each step. The message's
+    /// claims, attempts and effects are removed from the library's tables for you; no others are.
     pub fn fresh<F, T, E>(mut self, fresh: F) -> Self
     where
         F: AsyncFn(&'p Pool<DB>) -> Result<T, E> + 'p,

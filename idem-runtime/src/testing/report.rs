@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-/// What a [`Proof`](super::Proof) has found. Its `Display` is meant for people: each step with a different result, and
-/// what to do about it.
+/// The result of a [`Proof`](super::Proof). Its `Display` is meant for people: it lists each step with a different
+/// result, and what to do about it.
 #[derive(Debug, Clone, Default)]
 #[must_use = "a report that nobody reads proves nothing: call `assert()`"]
 pub struct Evidence {
@@ -25,7 +25,7 @@ impl Evidence {
     ///
     /// # Panics
     ///
-    /// With the report, if there is a finding.
+    /// Panics with the report as its message if there is a finding.
     #[track_caller]
     pub fn assert(&self) {
         assert!(self.is_ok(), "{self}");
@@ -71,7 +71,8 @@ impl Evidence {
 
 impl fmt::Display for Evidence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (steps, findings) = (self.steps.len(), self.findings.len());
+        let steps = self.steps.len();
+        let findings = self.findings.len();
         if self.is_ok() {
             return match self.uncertain.len() {
                 0 => write!(f, "the handler takes effect exactly once, in {steps} steps"),
@@ -101,19 +102,19 @@ impl fmt::Display for Evidence {
 }
 
 impl Violation {
-    /// What was done to the delivery.
+    /// Returns the step's name, which says what was done to the delivery.
     #[must_use]
     pub fn step(&self) -> &str {
         &self.step
     }
 
-    /// What came of it.
+    /// Returns what went wrong in the step.
     #[must_use]
     pub fn what(&self) -> &str {
         &self.what
     }
 
-    /// The usual cause, and what to do about it.
+    /// Returns the usual cause, and what to do about it.
     #[must_use]
     pub fn advice(&self) -> &str {
         self.advice
@@ -126,10 +127,13 @@ impl fmt::Display for Violation {
     }
 }
 
-/// The lines in which two states differ: `credits: 10 -> 20`.
+/// Describes how two states differ, from their `Debug` output, as in `credits: 10 -> 20`.
 pub(crate) fn difference(before: &impl fmt::Debug, after: &impl fmt::Debug) -> String {
-    let (old, new) = (format!("{before:#?}"), format!("{after:#?}"));
-    let (old, new) = (elements(&old), elements(&new));
+    let old_text = format!("{before:#?}");
+    let new_text = format!("{after:#?}");
+    let old = elements(&old_text);
+    let new = elements(&new_text);
+
     let mut changes = Vec::new();
     for (index, (old_lines, new_lines)) in old.iter().zip(&new).enumerate() {
         let element = if old.len() > 1 {
@@ -151,7 +155,7 @@ pub(crate) fn difference(before: &impl fmt::Debug, after: &impl fmt::Debug) -> S
     changes.join(", ")
 }
 
-/// The lines of each element of a pretty-printed tuple. Any other state is a single element.
+/// Splits a pretty-printed tuple into the lines of each element. Any other state counts as a single element.
 fn elements(state: &str) -> Vec<Vec<&str>> {
     let tuple = state.strip_prefix("(\n").and_then(|rest| rest.strip_suffix("\n)"));
     let lines: Vec<&str> = tuple.unwrap_or(state).lines().collect();
@@ -167,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_difference_names_the_field() {
+    fn difference_of_two_states_names_the_changed_field_or_element() {
         #[derive(Debug)]
         #[allow(dead_code, reason = "they are printed")]
         struct State {

@@ -8,31 +8,34 @@ use sqlx::Connection as _;
 use crate::backend::Backend;
 use crate::protocol::failpoints::{Point, Stage};
 use crate::testing::advice;
-use crate::testing::bench::{Bench, Delivery, Failure};
+use crate::testing::bench::{Bench, DeliveryResult, Failure};
 use crate::testing::report::{Evidence, difference};
-use crate::testing::watch::Seen;
+use crate::testing::watch::Observations;
 
-/// How often the first delivery may fail with a transient error.
-const AGAIN: u32 = 5;
+/// How many times the first delivery is retried after a transient error.
+const FIRST_DELIVERY_RETRIES: u32 = 5;
 
-/// How long to go on after a failure. A handler that waits for its own lock takes longer, and would do so each time.
+/// The time limit for retries and cleanup after a failure. It is short, because a handler that waits for its own lock
+/// would otherwise use up the full limit each time.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Runs the steps of a proof, and collects their findings. Its methods return `None` when the proof has to stop.
 pub(crate) struct Steps<'p, DB: Backend, V> {
     pub(crate) bench: Bench<'p, DB, V>,
     pub(crate) report: Evidence,
 }
 
-/// What one delivery does.
-pub(crate) struct Once<V> {
+/// The result of one undisturbed delivery, which every later step is compared with.
+pub(crate) struct Baseline<V> {
     state: V,
-    pub(crate) seen: Seen,
+    pub(crate) seen: Observations,
 }
 
 impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
     pub(crate) async fn run(mut self, at_once: usize, refuses: bool) -> Evidence {
-        // sqlx closes a connection when its `acquire()` is cancelled, which would lose an in-memory database, so one
-        // more is held. If connecting fails, the first step fails too and says why.
+        // On SQLite, hold an extra connection for the whole proof. sqlx closes a connection when its `acquire()` is
+        // cancelled, which could lose an in-memory database. If connecting fails, the first step fails too and says
+        // why.
         let _kept = if DB::SYNTAX.is_embedded {
             DB::Connection::connect_with(&self.bench.pool.connect_options())
                 .await
@@ -41,7 +44,7 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
             None
         };
         self.all(at_once, refuses).await;
-        // Cleans up for the next run of the test. A failure is ignored, since a finding may be its cause.
+        // Remove the claims, so that the test can run again. Ignore a failure, because a finding may be its cause.
         if !self.report.is_ok() {
             self.bench.limit = self.bench.limit.min(FAILURE_TIMEOUT);
         }
@@ -49,34 +52,37 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
         self.report
     }
 
-    /// Returns `None` if it makes no sense to continue.
+    /// Runs all steps in order. Returns `None` if a finding made the remaining steps pointless.
     async fn all(&mut self, at_once: usize, refuses: bool) -> Option<()> {
-        let once = self.once().await?;
-        self.one_after_the_other(&once).await?;
-        self.at_once(&once, at_once).await?;
-        self.injected(&once).await?;
-        self.cancelled(&once).await?;
-        // For a handler that writes elsewhere, refused writes would prove nothing, and those writes would have to wait.
+        let baseline = self.establish_baseline().await?;
+        self.one_after_the_other(&baseline).await?;
+        self.at_once(&baseline, at_once).await?;
+        self.injected(&baseline).await?;
+        self.cancelled(&baseline).await?;
+        // Refuse writes only if nothing was found so far. For a handler that writes outside its transaction, these
+        // steps would prove nothing, and its outside writes would have to wait.
         if refuses && self.report.is_ok() {
-            self.refused(&once).await?;
+            self.refused(&baseline).await?;
         }
         Some(())
     }
 
-    /// Delivers twice, because the first delivery may have found the claims of an interrupted proof.
-    async fn once(&mut self) -> Option<Once<V>> {
+    /// Establishes the baseline that the later steps are compared with. It delivers twice, each time from a fresh
+    /// start, because the first delivery may meet the claims of an earlier, interrupted proof.
+    async fn establish_baseline(&mut self) -> Option<Baseline<V>> {
         let taken = self.bench.least_taken().await;
         self.step("delivered once").await?;
         let before = self.state().await?;
         let started = Instant::now();
         let mut first = self.bench.deliver().await;
-        // An interrupted proof may have left effects or attempts behind.
+        // An interrupted proof may have left effects or attempts behind. Now that their keys are known, remove them and
+        // deliver again.
         if !first.seen.side_tables.is_empty() && !matches!(first.result, Err(Failure::TimedOut(_))) {
             self.start_afresh().await?;
             first = self.bench.deliver().await;
         }
-        for _ in 0..AGAIN {
-            // Another session was in the way.
+        for _ in 0..FIRST_DELIVERY_RETRIES {
+            // Retry after a transient error, which means that another session was in the way.
             if !first.result.as_ref().is_err_and(Failure::is_transient) || started.elapsed() > FAILURE_TIMEOUT {
                 break;
             }
@@ -94,7 +100,7 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
         let second = self.bench.deliver().await;
         self.succeeds(&second)?;
         if second.seen.claims != first.seen.claims {
-            let keys = |seen: &Seen| {
+            let keys = |seen: &Observations| {
                 let keys = seen.claims.iter().map(|(_, key)| format!("{key:?}"));
                 keys.collect::<Vec<_>>().join(", ")
             };
@@ -115,15 +121,16 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
         if !self.bench.all_come_back(taken).await {
             return self.stop("a connection does not come back to the pool", advice::LEAK);
         }
-        Some(Once {
+        Some(Baseline {
             state,
             seen: second.seen,
         })
     }
 
-    fn succeeds(&mut self, delivery: &Delivery) -> Option<()> {
+    /// Stops the proof with a finding unless the delivery returned `Ok` and ended its transaction.
+    fn succeeds(&mut self, delivery: &DeliveryResult) -> Option<()> {
         match &delivery.result {
-            Err(Failure::TimedOut(limit)) => self.ends_not(*limit),
+            Err(Failure::TimedOut(limit)) => self.stop_after_timeout(*limit),
             Err(failure) if failure.is_aborted() => self.stop(format!("it fails: {failure}"), advice::DROPPED),
             Err(failure) => self.stop(format!("it fails: {failure}"), advice::FAILS),
             Ok(()) if delivery.seen.open > 0 => self.stop(
@@ -134,19 +141,19 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
         }
     }
 
-    async fn one_after_the_other(&mut self, once: &Once<V>) -> Option<()> {
+    async fn one_after_the_other(&mut self, baseline: &Baseline<V>) -> Option<()> {
         self.step("delivered three times, one after the other").await?;
         for _ in 0..3 {
             self.redelivered().await?;
         }
-        self.compare(once, advice::OUTSIDE).await
+        self.compare(baseline, advice::OUTSIDE).await
     }
 
-    async fn at_once(&mut self, once: &Once<V>, number: usize) -> Option<()> {
+    async fn at_once(&mut self, baseline: &Baseline<V>, number: usize) -> Option<()> {
         self.step(format!("delivered {number} times at once")).await?;
         for result in self.bench.deliver_at_once(number).await {
             match result {
-                Err(Failure::TimedOut(limit)) => return self.ends_not(limit),
+                Err(Failure::TimedOut(limit)) => return self.stop_after_timeout(limit),
                 Err(failure) if !failure.is_transient() => {
                     self.report.found(format!("one fails: {failure}"), advice::REDELIVERY);
                 }
@@ -154,36 +161,39 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
             }
         }
         self.redelivered().await?;
-        self.compare(once, advice::OUTSIDE).await
+        self.compare(baseline, advice::OUTSIDE).await
     }
 
     /// Redelivers the message unless it was acknowledged, as a broker does, and compares the state.
-    pub(crate) async fn settled(&mut self, once: &Once<V>, delivery: Delivery) -> Option<()> {
+    pub(crate) async fn settled(&mut self, baseline: &Baseline<V>, delivery: DeliveryResult) -> Option<()> {
         match delivery.result {
-            Err(Failure::TimedOut(limit)) => return self.ends_not(limit),
-            Ok(()) if !delivery.is_cancelled => return self.compare(once, advice::LOST).await,
+            Err(Failure::TimedOut(limit)) => return self.stop_after_timeout(limit),
+            Ok(()) if !delivery.is_cancelled => return self.compare(baseline, advice::LOST).await,
             _ => {}
         }
-        let (stage, again) = (delivery.seen.last_stage(), self.redelivered().await?);
+        let stage = delivery.seen.last_stage();
+        let again = self.redelivered().await?;
         if stage == Some(Stage::Answered) && again.points.contains(&Point::Effect(Stage::NotFound)) {
             self.report.found("`find` does not find the call", advice::FIND);
         }
+        if again.is_killed {
+            // The effect is uncertain, so there is no state to compare with until a person settles it.
+            self.report.leaves_uncertain();
+            return Some(());
+        }
         match stage {
-            // There is no state to compare with until a person settles the effect.
-            _ if again.is_killed => {
-                self.report.leaves_uncertain();
-                Some(())
-            }
-            Some(Stage::Started | Stage::Answered) => self.compare(once, advice::CALLED_AGAIN).await,
-            _ => self.compare(once, advice::OUTSIDE).await,
+            Some(Stage::Started | Stage::Answered) => self.compare(baseline, advice::CALLED_AGAIN).await,
+            _ => self.compare(baseline, advice::OUTSIDE).await,
         }
     }
 
-    async fn redelivered(&mut self) -> Option<Seen> {
-        let Delivery { result, seen, .. } = self.bench.redeliver().await;
+    /// Redelivers the message until it is acknowledged, and records a finding if that fails. Returns what the last
+    /// delivery did.
+    async fn redelivered(&mut self) -> Option<Observations> {
+        let DeliveryResult { result, seen, .. } = self.bench.redeliver().await;
         match result {
             Ok(()) => Some(seen),
-            Err(Failure::TimedOut(limit)) => self.ends_not(limit),
+            Err(Failure::TimedOut(limit)) => self.stop_after_timeout(limit),
             Err(failure) => {
                 self.report
                     .found(format!("its redelivery fails: {failure}"), advice::REDELIVERY);
@@ -192,15 +202,16 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
         }
     }
 
-    pub(crate) async fn compare(&mut self, once: &Once<V>, advice: &'static str) -> Option<()> {
+    /// Reads the state, and records a finding with this advice if it differs from the baseline.
+    pub(crate) async fn compare(&mut self, baseline: &Baseline<V>, advice: &'static str) -> Option<()> {
         let state = self.state().await?;
-        if state != once.state {
-            self.report.found(difference(&once.state, &state), advice);
+        if state != baseline.state {
+            self.report.found(difference(&baseline.state, &state), advice);
         }
         Some(())
     }
 
-    /// Begins a step, from a fresh start.
+    /// Adds a step to the report, and resets the claims and the user's state for it.
     pub(crate) async fn step(&mut self, name: impl Into<String>) -> Option<()> {
         self.report.steps.push(name.into());
         self.start_afresh().await
@@ -224,10 +235,11 @@ impl<DB: Backend, V: PartialEq + Debug> Steps<'_, DB, V> {
         }
     }
 
-    fn ends_not<T>(&mut self, limit: Duration) -> Option<T> {
+    fn stop_after_timeout<T>(&mut self, limit: Duration) -> Option<T> {
         self.stop(Failure::TimedOut(limit).to_string(), advice::ENDLESS)
     }
 
+    /// Records a finding, and returns `None` so that the caller ends the proof.
     pub(crate) fn stop<T>(&mut self, what: impl Into<String>, advice: &'static str) -> Option<T> {
         self.report.found(what, advice);
         None

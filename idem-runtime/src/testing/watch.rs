@@ -1,4 +1,4 @@
-//! What the test kit observes of a delivery, and where it injects failures.
+//! Observes a delivery for the test kit, and injects failures at its failpoints.
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -35,20 +35,22 @@ pub(crate) enum Injection {
     RefuseWrite(u32),
 }
 
-/// One run of the user's delivery, which may make several claims, or none.
+/// Observes one run of the user's delivery closure, which may make several claims, or none.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
-    seen: Mutex<Seen>,
-    /// Set if the run's current wait does not count.
+    seen: Mutex<Observations>,
+    /// Set if the run's current wait must not be counted as an await point at which to cancel it.
     pub(crate) is_spared: AtomicBool,
 }
 
+/// What was observed during one run of the delivery closure, and the failure that is still to be injected.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Seen {
+pub(crate) struct Observations {
+    /// The failpoints that the run passed, in order.
     pub(crate) points: Vec<Point>,
-    /// Consumers and keys, as they are stored.
+    /// The consumer and the stored key of each claim that the run made or found.
     pub(crate) claims: BTreeSet<(String, String)>,
-    /// Fresh claims that were neither committed nor rolled back.
+    /// How many fresh claims were neither committed nor rolled back.
     pub(crate) open: usize,
     /// The index of a failpoint, and the failure to inject there.
     injection: Option<(usize, Injection)>,
@@ -63,15 +65,16 @@ pub(crate) struct Seen {
     pub(crate) writes: Option<u32>,
     /// The library's other tables in which the message may have rows.
     pub(crate) side_tables: BTreeSet<&'static str>,
-    /// The owners of this run's leases. All others belong to earlier runs.
+    /// The owner ids of the effect leases that this run took. Any other owner belongs to an earlier run, and counts as
+    /// dead.
     owners: BTreeSet<i64>,
     has_met_dead_owner: bool,
     /// Set if the run is to be dropped at once.
     pub(crate) is_killed: bool,
 }
 
-impl Seen {
-    /// The stage of an effect at which the run has ended, if it has not come further.
+impl Observations {
+    /// Returns the effect's stage if the run's last failpoint was within an effect.
     pub(crate) fn last_stage(&self) -> Option<Stage> {
         match self.points.last() {
             Some(Point::Effect(stage)) => Some(*stage),
@@ -81,12 +84,13 @@ impl Seen {
 }
 
 impl Watch {
-    /// Takes the failure to inject, and the tables on which writes can be refused.
+    /// Creates the observer for one run. `injection` is the index of a failpoint and the failure to inject there.
+    /// `tables` are those on which writes can be refused.
     pub(crate) fn new(injection: Option<(usize, Injection)>, tables: BTreeSet<String>) -> Arc<Self> {
-        let seen = Seen {
+        let seen = Observations {
             injection,
             tables,
-            ..Seen::default()
+            ..Observations::default()
         };
         Arc::new(Self {
             seen: Mutex::new(seen),
@@ -94,7 +98,7 @@ impl Watch {
         })
     }
 
-    pub(crate) fn seen(&self) -> Seen {
+    pub(crate) fn seen(&self) -> Observations {
         self.lock().clone()
     }
 
@@ -104,11 +108,12 @@ impl Watch {
         seen.injection.is_none() && !seen.is_injected
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Seen> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Observations> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records the failpoint, and returns the failure to inject there, only once.
+    /// Records that the run passed a failpoint. Returns the failure to inject if this is the chosen failpoint, which
+    /// happens at most once.
     fn pass(&self, point: Point) -> Option<Injection> {
         let mut seen = self.lock();
         let number = seen.points.len();
@@ -143,7 +148,8 @@ impl Watcher for Watch {
     }
 
     fn uses(&self, table: &'static str, request: Request<'_>) {
-        // With an effect, a duplicate ends before its claim.
+        // Record the message's keys here too, because a duplicate of a handler with an effect ends before it reaches
+        // its claim.
         self.claimed(request, false);
         self.lock().side_tables.insert(table);
     }
@@ -166,7 +172,8 @@ impl Watcher for Watch {
     fn survives(&self, stage: Stage) -> bool {
         let injection = self.pass(Point::Effect(stage));
         let mut seen = self.lock();
-        // After a death, "uncertain" is the right answer. Going on would only write a dead letter.
+        // Drop the run if its death is injected here. Also drop it if it finds the effect uncertain after an earlier
+        // run died: that is the correct result, and going on would only write a dead letter.
         seen.is_killed |= injection == Some(Injection::Die) || stage == Stage::Uncertain && seen.has_met_dead_owner;
         !seen.is_killed
     }
@@ -176,7 +183,7 @@ impl Watcher for Watch {
     }
 }
 
-/// All keys of the message or the batch.
+/// Returns all keys of the message or the batch, in their stored form.
 fn stored_keys(request: Request<'_>) -> Vec<&str> {
     match request {
         Request::Message(message) => [&message.key, &message.business_key]
@@ -189,6 +196,8 @@ fn stored_keys(request: Request<'_>) -> Vec<&str> {
 }
 
 impl Watch {
+    /// Handles a failpoint: injects the chosen failure there. Before a commit, it also records the written tables, and
+    /// stops refusing writes.
     async fn at(&self, conn: &mut dyn Injector, point: Point) -> Result<(), Error> {
         match self.pass(point) {
             None | Some(Injection::Die) => {}
@@ -216,8 +225,9 @@ impl Watch {
             let tables = tables.map_err(Error::database(Step::Commit))?;
             self.lock().tables.extend(tables);
         }
-        // A handler that was called with this one's transaction ends first.
-        let is_over = |seen: &Seen| seen.refusing.is_some_and(|open| is_outermost || seen.open < open);
+        // Stop refusing writes only when the handler whose write was refused ends. A nested handler, which was called
+        // with that handler's transaction, reaches this point earlier.
+        let is_over = |seen: &Observations| seen.refusing.is_some_and(|open| is_outermost || seen.open < open);
         if is_over(&self.seen()) {
             let writes = conn.allow_writes().await;
             let writes = writes.map_err(Error::database(Step::Commit))?;
@@ -236,9 +246,9 @@ fn injected() -> sqlx::Error {
     sqlx::Error::Io(std::io::Error::new(ErrorKind::ConnectionReset, text))
 }
 
-/// A future whose failpoints are watched and whose panics are caught. Its owner drops it once it has waited `cancel_at`
-/// times, or was killed.
-pub(crate) struct Watched<'p> {
+/// Wraps the user's delivery future, to observe its failpoints and catch its panics. It resolves to `Cancelled` at its
+/// `cancel_at`th wait, or when the run is killed. Its owner then drops it, which cancels the delivery.
+pub(crate) struct WatchedDelivery<'p> {
     pub(crate) watch: Arc<Watch>,
     pub(crate) cancel_at: Option<usize>,
     pub(crate) waits: usize,
@@ -246,14 +256,14 @@ pub(crate) struct Watched<'p> {
 }
 
 /// How a run ended.
-pub(crate) enum Ended {
+pub(crate) enum RunEnd {
     Returned(Result<(), BoxError>),
     Cancelled,
     Panicked(String),
 }
 
-impl Future for Watched<'_> {
-    type Output = Ended;
+impl Future for WatchedDelivery<'_> {
+    type Output = RunEnd;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let watcher: Arc<dyn Watcher + Send + Sync> = Arc::clone(&self.watch) as _;
@@ -263,21 +273,22 @@ impl Future for Watched<'_> {
         let is_spared = self.watch.is_spared.swap(false, Ordering::Relaxed);
         let is_killed = self.watch.lock().is_killed;
         match polled {
-            Ok(Poll::Ready(output)) => Poll::Ready(Ended::Returned(output)),
-            Ok(Poll::Pending) if is_killed => Poll::Ready(Ended::Cancelled),
+            Ok(Poll::Ready(output)) => Poll::Ready(RunEnd::Returned(output)),
+            Ok(Poll::Pending) if is_killed => Poll::Ready(RunEnd::Cancelled),
             Ok(Poll::Pending) if is_spared => Poll::Pending,
             Ok(Poll::Pending) => {
                 self.waits += 1;
                 if self.cancel_at == Some(self.waits) {
-                    return Poll::Ready(Ended::Cancelled);
+                    return Poll::Ready(RunEnd::Cancelled);
                 }
                 Poll::Pending
             }
-            Err(panic) => Poll::Ready(Ended::Panicked(text_of(&*panic))),
+            Err(panic) => Poll::Ready(RunEnd::Panicked(text_of(&*panic))),
         }
     }
 }
 
+/// Returns the message of a caught panic.
 fn text_of(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));

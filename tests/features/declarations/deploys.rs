@@ -49,7 +49,7 @@ async fn deploy_with_an_unfinished_call(routes: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_a_split_is_refused_and_no_mail_is_sent_twice() {
+async fn p21_splitting_a_handler_is_refused_and_no_mail_is_sent_twice() {
     let shop = Shop::new("split").await;
     let said = rolling_deploy(&shop).await;
     shop.assert_once("mail", 60).await;
@@ -72,7 +72,7 @@ async fn p21_a_split_that_moves_only_an_effect_is_refused_and_no_card_is_charged
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_a_merge_is_refused_and_nothing_is_shipped_twice() {
+async fn p21_merging_two_handlers_is_refused_and_nothing_is_shipped_twice() {
     let shop = Shop::new("merge").await;
     let said = rolling_deploy(&shop).await;
     shop.assert_once("ship", 60).await;
@@ -95,7 +95,7 @@ async fn p21_renaming_the_function_and_the_consumer_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_another_consumer_is_refused_and_redeliveries_stay_duplicates() {
+async fn p21_changing_the_consumer_name_is_refused_and_redeliveries_stay_duplicates() {
     let shop = Shop::new("consumer").await;
     let said = deploy_and_redeliver(&shop).await;
     shop.assert_once("audit", 20).await;
@@ -103,7 +103,7 @@ async fn p21_another_consumer_is_refused_and_redeliveries_stay_duplicates() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_another_key_is_refused_with_both_declarations() {
+async fn p21_changing_the_key_is_refused_with_an_error_that_shows_both_declarations() {
     let shop = Shop::new("key").await;
     let said = deploy_and_redeliver(&shop).await;
     shop.assert_once("credit", 20).await;
@@ -119,7 +119,7 @@ async fn p21_another_key_is_refused_with_both_declarations() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_another_id_is_refused_and_redeliveries_stay_duplicates() {
+async fn p21_changing_the_id_source_is_refused_and_redeliveries_stay_duplicates() {
     let shop = Shop::new("id").await;
     let said = deploy_and_redeliver(&shop).await;
     shop.assert_once("count", 20).await;
@@ -127,13 +127,13 @@ async fn p21_another_id_is_refused_and_redeliveries_stay_duplicates() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_another_key_is_refused_while_a_call_is_unfinished() {
+async fn p21_changing_the_key_is_refused_while_an_effect_call_is_unfinished() {
     let said = deploy_with_an_unfinished_call("effect-key").await;
     assert_has(&said, &["refused", "another `key`", "with unsettled effects"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_another_provider_is_refused_while_a_call_is_unfinished() {
+async fn p21_changing_the_provider_is_refused_while_an_effect_call_is_unfinished() {
     let said = deploy_with_an_unfinished_call("provider").await;
     assert_has(&said, &["refused", "via STRIPE keyed(1d)", "via ADYEN keyed(1d)"]);
 }
@@ -227,7 +227,7 @@ async fn p21_a_renamed_consumer_or_queue_is_refused_until_the_waiting_copies_are
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_harmless_changes_deploy_without_a_word() {
+async fn p21_harmless_changes_deploy_without_warnings() {
     let shop = Shop::new("harmless").await;
     let old = shop.start(BEFORE);
     shop.deliver(0..20).await;
@@ -248,7 +248,7 @@ async fn p21_harmless_changes_deploy_without_a_word() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_a_plain_addition_deploys_with_one_warning_that_names_the_safe_split() {
+async fn p21_adding_a_handler_deploys_with_one_warning_that_explains_how_to_split_safely() {
     let shop = Shop::new("addition").await;
     let said = rolling_deploy(&shop).await;
     shop.assert_once("mail", 60).await;
@@ -258,7 +258,7 @@ async fn p21_a_plain_addition_deploys_with_one_warning_that_names_the_safe_split
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p21_the_safe_split_does_each_piece_of_work_once_in_a_rolling_deploy() {
+async fn p21_splitting_a_handler_through_an_event_does_all_work_once_in_a_rolling_deploy() {
     let mut shop = Shop::new("safe-split").await;
     shop.set("PUBLISH_TO", "orders");
     let old = [shop.start(BEFORE), shop.start(BEFORE)];

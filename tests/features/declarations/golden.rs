@@ -88,7 +88,7 @@ async fn p17_an_unchanged_handler_matches_the_record_of_version_1() {
 }
 
 #[tokio::test]
-async fn p17_the_names_of_changes_never_change() {
+async fn p17_the_names_that_accept_changes_are_stable_across_releases() {
     let (_fixture, pool) = store().await;
     let book = || handler("book").window("retain", days(90));
     service(&[book(), handler("mail")]).start(&pool).await.unwrap();

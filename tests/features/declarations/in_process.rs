@@ -27,7 +27,7 @@ async fn execute(pool: &SqlitePool, sql: &'static str) {
 }
 
 #[tokio::test]
-async fn p21_a_program_without_a_service_gets_the_check_from_one_call() {
+async fn p21_declare_checks_a_program_without_a_service_for_unsafe_changes() {
     let fixture = Fixture::<Sqlite>::new().await;
     let pool = fixture.pool(1).await;
     idem::migrate(&pool).await.unwrap();
@@ -72,7 +72,7 @@ async fn p21_a_first_window_removes_nothing_until_it_is_accepted() {
 }
 
 #[tokio::test]
-async fn p21_the_harness_records_nothing() {
+async fn p21_the_test_harness_records_no_declarations() {
     let fixture = Fixture::<Sqlite>::new().await;
     let pool = fixture.pool(3).await;
     let own = pool.clone();

@@ -31,7 +31,7 @@ async fn mail(tx: &mut PgConnection, id: &str) -> Result<(), sqlx::Error> {
 }
 
 #[tokio::test]
-async fn every_other_finding_is_gone_after_its_remedy() {
+async fn findings_that_no_other_suite_covers_disappear_after_their_remedy() {
     let mut walked = BTreeSet::new();
     walked.extend(wrong_handlers().await);
     walked.insert(renamed_consumer().await);

@@ -104,7 +104,7 @@ async fn a_keyed_effect_passes_and_only_its_rows_are_removed() {
 }
 
 #[tokio::test]
-async fn an_uncertain_effect_is_reported_but_is_no_finding_and_no_letter() {
+async fn proof_lists_an_uncertain_effect_without_failing_or_storing_a_dead_letter() {
     #[idempotent(key = "id", consumer = "billing", attempts = 1)]
     async fn once(
         #[tx] tx: &mut Connection,
@@ -153,7 +153,7 @@ async fn two_effects_pass_without_waiting_for_the_settle_time() {
 }
 
 #[tokio::test]
-async fn a_call_that_ignores_its_key() {
+async fn proof_finds_an_effect_that_does_not_send_its_idempotency_key() {
     #[idempotent(key = "id", consumer = "billing")]
     async fn with_ledger(
         #[tx] tx: &mut Connection,
@@ -185,7 +185,7 @@ async fn a_call_that_ignores_its_key() {
 
 /// Within the window, the provider's memory hides this fault.
 #[tokio::test]
-async fn a_find_that_searches_for_another_form_of_the_key() {
+async fn proof_finds_an_effect_lookup_that_uses_another_form_of_the_key() {
     #[idempotent(key = "id", consumer = "billing")]
     async fn blind(
         #[tx] tx: &mut Connection,

@@ -15,7 +15,7 @@ async fn pays(#[tx] tx: &mut Connection, id: &str) -> Result<(), sqlx::Error> {
 }
 
 #[tokio::test]
-async fn fresh_has_to_put_everything_back() {
+async fn proof_fails_if_the_state_is_not_reset_between_steps() {
     let (_fixture, pool) = database().await;
     let report = Proof::new(&pool)
         .state(effect)
@@ -29,7 +29,7 @@ async fn fresh_has_to_put_everything_back() {
 }
 
 #[tokio::test]
-async fn state_has_to_see_the_effect() {
+async fn proof_fails_if_the_state_closure_sees_no_change() {
     let (_fixture, pool) = database().await;
     let report = Proof::new(&pool)
         .fresh(fresh)
@@ -86,7 +86,7 @@ async fn a_handler_that_panics_is_reported() {
 }
 
 #[tokio::test]
-async fn a_delivery_on_another_task_is_not_seen() {
+async fn proof_reports_no_claim_for_a_delivery_on_a_spawned_task() {
     let (_fixture, pool) = database().await;
     let report = proof(&pool)
         .deliver(async |pool| {
@@ -115,7 +115,7 @@ async fn a_delivery_that_never_ends_is_reported() {
 
 #[tokio::test]
 #[should_panic(expected = "the handler is not safe to redeliver: 1 finding in 2 steps")]
-async fn assert_fails_the_test() {
+async fn assert_panics_if_the_proof_has_a_finding() {
     let (_fixture, pool) = database().await;
     Proof::new(&pool)
         .state(effect)

@@ -29,7 +29,7 @@ fn lines(path: &Path) -> Vec<serde_json::Value> {
 }
 
 #[tokio::test]
-async fn p12_an_archive_keeps_what_a_claim_holds() {
+async fn p12_an_archived_claim_keeps_its_key_time_fingerprint_and_result() {
     let (_fixture, pool) = table(2).await;
     let folder = tempfile::tempdir().unwrap();
     for archive in ["table", "file.jsonl", "file.jsonl.gz"] {
@@ -65,7 +65,7 @@ async fn p12_an_archive_keeps_what_a_claim_holds() {
 }
 
 #[tokio::test]
-async fn p12_into_a_table() {
+async fn p12_a_table_archive_receives_every_pruned_claim() {
     let (_fixture, pool) = table(2).await;
     many(&pool, "billing", "old ", 30.0 * DAY, 700).await;
     many(&pool, "billing", "|old ", 30.0 * DAY, 300).await;
@@ -91,7 +91,7 @@ async fn p12_into_a_table() {
 
 /// Cancelled at each wait, every claim is in the table or in the archive, and only once in an archive table.
 #[tokio::test]
-async fn p12_cancelled_anywhere_the_archive_is_whole() {
+async fn p12_a_pruner_cancelled_anywhere_leaves_each_claim_in_the_table_or_the_archive() {
     let (_fixture, pool) = table(1).await;
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("claims.jsonl.gz");
@@ -130,7 +130,7 @@ async fn p12_cancelled_anywhere_the_archive_is_whole() {
 
 /// Killed again and again while it writes, no claim is ever in neither place.
 #[tokio::test]
-async fn p12_killed_anywhere_the_archive_is_whole() {
+async fn p12_killing_the_pruner_while_it_writes_loses_no_claim_from_the_archive() {
     let (fixture, pool) = table(1).await;
     let folder = tempfile::tempdir().unwrap();
     for name in ["claims.jsonl", "claims.jsonl.gz"] {
@@ -177,7 +177,7 @@ async fn p12_killed_anywhere_the_archive_is_whole() {
 }
 
 #[tokio::test]
-async fn p12_an_archive_that_cannot_be_written_keeps_the_claims() {
+async fn p12_claims_stay_in_the_table_if_the_archive_cannot_be_written() {
     let (_fixture, pool) = table(1).await;
     many(&pool, "billing", "old ", 30.0 * DAY, 10).await;
     let folder = tempfile::tempdir().unwrap();
@@ -196,7 +196,7 @@ async fn p12_an_archive_that_cannot_be_written_keeps_the_claims() {
 
 /// The docs give a statement that restores claims from an archive before a replay.
 #[tokio::test]
-async fn the_docs_statement_puts_claims_back() {
+async fn the_sql_in_the_guide_restores_claims_from_the_archive() {
     let (_fixture, pool) = table(1).await;
     many(&pool, "billing", "old ", 30.0 * DAY, 5).await;
     let pruner = Pruner::new(&pool).window("billing", WEEK).archive(Archive::table());

@@ -23,7 +23,7 @@ fn library() -> PathBuf {
 
 /// The database has the real time, and the pruner's process is a day ahead or behind.
 #[tokio::test]
-async fn p12_a_clock_of_ours_that_is_wrong_by_a_day_changes_nothing() {
+async fn p12_a_pruner_whose_clock_is_off_by_a_day_removes_the_same_claims() {
     use super::mysql::pruner as mysql;
     use super::postgres::pruner as postgres;
 
@@ -148,7 +148,7 @@ days_pass!(p12_days_pass_on_mariadb, mariadb, sqlx::MySql, sqlx::MySqlConnection
 /// The table by days over three weeks: days are created ahead and dropped, each message runs once, and one that is too
 /// old is refused.
 #[tokio::test]
-async fn p12_days_pass_in_the_table_by_days() {
+async fn p12_as_weeks_pass_partitions_are_created_and_dropped_and_no_message_runs_twice() {
     let clock = Clock::new();
     let (_server, url) = postgres(&clock);
     let pool = Pool::<sqlx::Postgres>::connect(&url).await.unwrap();

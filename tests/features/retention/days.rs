@@ -29,7 +29,7 @@ async fn oldest(pool: &PgPool) -> Day {
 }
 
 #[tokio::test]
-async fn p12_a_day_stays_for_every_consumer_with_claims_in_it() {
+async fn p12_a_partition_is_kept_until_the_windows_of_all_its_consumers_end() {
     let (_fixture, pool) = table(2).await;
     Days::new(&pool).retain(30 * DAY).ahead(2).create().await.unwrap();
     let day = ago(&pool, 10).await;
@@ -58,7 +58,7 @@ async fn p12_a_day_stays_for_every_consumer_with_claims_in_it() {
 
 /// A day that somebody has detached to keep it stays detached, and is not created again.
 #[tokio::test]
-async fn p12_a_day_that_was_taken_out_by_hand_stays_out() {
+async fn p12_a_manually_detached_partition_is_neither_dropped_nor_recreated() {
     let (_fixture, pool) = table(2).await;
     Days::new(&pool).retain(WEEK).ahead(2).create().await.unwrap();
     let day = ago(&pool, 3).await;
@@ -86,7 +86,7 @@ async fn p12_a_day_that_was_taken_out_by_hand_stays_out() {
 
 /// Even if everything else fails or another pruner is at work, there is a partition for the next days' messages.
 #[tokio::test]
-async fn days_are_made_also_when_nothing_can_be_pruned() {
+async fn partitions_are_created_even_if_pruning_fails_or_another_pruner_works() {
     let (_fixture, pool) = table(2).await;
     Days::new(&pool).retain(WEEK).ahead(0).create().await.unwrap();
     super::pruner::claim(&pool, "billing", "old", 30.0 * 86_400.0).await;
@@ -108,7 +108,7 @@ async fn days_are_made_also_when_nothing_can_be_pruned() {
 
 /// The table by days is in a later schema of the search path, and its days are created next to it.
 #[tokio::test]
-async fn days_are_made_where_their_table_is() {
+async fn partitions_are_created_in_the_schema_of_their_parent_table() {
     let (fixture, pool) = table(1).await;
     Days::new(&pool).retain(WEEK).ahead(1).create().await.unwrap();
     let (schema, first) = (fixture.name(), format!("{} first", fixture.name()));
@@ -157,7 +157,7 @@ async fn a_time_limit_for_statements_does_not_stop_the_pruner() {
 
 /// During a migration, a message that the plain table knows is a duplicate, however old it is.
 #[tokio::test]
-async fn p2_a_message_that_the_plain_table_knows_is_not_expired() {
+async fn p2_an_old_message_with_a_claim_in_the_plain_table_is_a_duplicate_and_not_expired() {
     let (_fixture, pool) = table(2).await;
     Days::new(&pool).retain(WEEK).create().await.unwrap();
     let nothing = async |_: &mut Conn| Ok::<_, Error>(());
@@ -186,7 +186,7 @@ async fn p2_a_message_that_the_plain_table_knows_is_not_expired() {
 
 /// A detach that somebody else has begun can only be completed. Their table stays.
 #[tokio::test]
-async fn a_detach_that_is_pending_is_finished() {
+async fn the_pruner_completes_a_pending_detach_and_keeps_the_detached_table() {
     let (_fixture, pool) = table(3).await;
     Days::new(&pool).retain(WEEK).ahead(2).create().await.unwrap();
     let day = ago(&pool, 7).await;
@@ -240,7 +240,7 @@ async fn a_detach_that_is_pending_is_finished() {
 
 /// Consumers that this program does not know keep a day, and are named.
 #[tokio::test]
-async fn p12_who_keeps_a_day_is_named() {
+async fn p12_pruner_reports_the_consumer_that_blocks_a_partition_drop() {
     let (_fixture, pool) = table(2).await;
     Days::new(&pool).retain(30 * DAY).create().await.unwrap();
     let day = ago(&pool, 30).await;
@@ -264,7 +264,7 @@ async fn p12_who_keeps_a_day_is_named() {
 
 /// A day far ahead does not keep the days before it from being created.
 #[tokio::test]
-async fn days_are_made_also_before_one_that_lies_far_ahead() {
+async fn a_partition_far_in_the_future_does_not_prevent_creating_earlier_ones() {
     let (_fixture, pool) = table(2).await;
     Days::new(&pool).retain(WEEK).ahead(0).create().await.unwrap();
     let far = "CREATE TABLE processed_messages_2999_01_01 PARTITION OF processed_messages_by_day FOR VALUES FROM ('2999-01-01') TO ('2999-01-02')";
@@ -282,7 +282,7 @@ async fn days_are_made_also_before_one_that_lies_far_ahead() {
 
 /// While one process archives a day, another does not drop it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p12_two_pruners_drop_one_day_with_two_archives() {
+async fn p12_concurrent_pruners_archive_every_claim_of_a_partition_before_it_is_dropped() {
     let (fixture, pool) = table(2).await;
     Days::new(&pool).retain(30 * DAY).create().await.unwrap();
     let day = ago(&pool, 30).await;
@@ -322,7 +322,7 @@ async fn p12_two_pruners_drop_one_day_with_two_archives() {
 }
 
 #[tokio::test]
-async fn days_are_created_although_a_window_is_too_short() {
+async fn partitions_are_created_although_a_window_is_too_short() {
     let (_fixture, pool) = table(1).await;
     let days = Days::new(&pool).retain(WEEK).ahead(1);
     days.create().await.unwrap();

@@ -16,7 +16,7 @@ const DAY: f64 = 24.0 * 60.0 * 60.0;
 
 #[allow(clippy::too_many_lines, reason = "a list: one fault after the other")]
 #[tokio::test]
-async fn each_fault_of_the_table_is_found() {
+async fn doctor_finds_each_fault_of_the_claims_table() {
     use Severity::{Error, Warning};
     let mut walked = BTreeSet::new();
     for (sql, severity, check, what) in [
@@ -188,7 +188,7 @@ async fn each_fault_of_the_table_is_found() {
 /// In such a table the claim of a failed delivery would stay, its redelivery would be a duplicate, and the message
 /// would be lost.
 #[tokio::test]
-async fn p1_a_table_without_transactions_gets_no_claim() {
+async fn p1_deliveries_are_refused_if_the_tables_engine_has_no_transactions() {
     for engine in ["Aria", "MyISAM"] {
         let (fixture, pool) = table(1).await;
         let other = format!(
@@ -227,7 +227,7 @@ async fn p1_a_table_without_transactions_gets_no_claim() {
 
 /// Following a remedy leaves the claims as they were.
 #[tokio::test]
-async fn remedies_change_no_claim() {
+async fn following_the_doctors_remedies_leaves_existing_claims_intact() {
     for (column, key) in [
         ("varchar(255) CHARACTER SET latin1", "ó"),
         ("varchar(255) CHARACTER SET utf8mb4", "ó"),
@@ -292,7 +292,7 @@ async fn rights_that_are_missing_are_named() -> Vec<findings::Place> {
 }
 
 #[tokio::test]
-async fn a_right_table_is_healthy_and_lag_is_found() {
+async fn doctor_accepts_a_correct_table_and_reports_overdue_claims() {
     let (_fixture, pool) = table(1).await;
     let examine = async |windows: Windows| {
         let mut report = doctor_with(&pool, &windows).await.unwrap();
@@ -322,7 +322,7 @@ const MODES: [&str; 7] = [
 ];
 
 #[tokio::test]
-async fn no_mode_of_the_session_breaks_anything() {
+async fn the_doctor_and_deliveries_work_under_every_session_mode() {
     for mode in MODES {
         let (_fixture, pool) = table(1).await;
         sqlx::raw_sql(mode).execute(&pool).await.unwrap();

@@ -47,7 +47,7 @@ async fn finding_after(sql: &[&str]) -> Finding {
 }
 
 #[tokio::test]
-async fn a_right_table_is_healthy() {
+async fn doctor_finds_nothing_in_a_correct_table() {
     let (_fixture, pool) = table(2).await;
     many(&pool, "billing", "young ", 6.0 * DAY, 10).await;
     idem::retention::Days::new(&pool).retain(WEEK).create().await.unwrap();
@@ -59,7 +59,7 @@ async fn a_right_table_is_healthy() {
 
 #[allow(clippy::too_many_lines, reason = "a list: one fault after the other")]
 #[tokio::test]
-async fn each_fault_of_the_table_is_found() {
+async fn doctor_finds_each_fault_of_the_claims_table() {
     use Severity::{Error, Note, Warning};
     let mut walked = BTreeSet::new();
     for (sql, severity, check, what) in [
@@ -244,7 +244,7 @@ async fn each_fault_of_the_table_is_found() {
 }
 
 #[tokio::test]
-async fn a_collation_that_folds_is_found() {
+async fn doctor_reports_a_case_insensitive_collation_of_the_key() {
     let finding = finding_after(&[
         "CREATE COLLATION folding (provider = icu, locale = 'und-u-ks-level2', deterministic = false)",
         "ALTER TABLE processed_messages ALTER message_id TYPE text COLLATE folding",
@@ -296,7 +296,7 @@ async fn rights_that_are_missing_are_named() -> Vec<findings::Place> {
 }
 
 #[tokio::test]
-async fn windows_lag_and_growth_are_found() {
+async fn doctor_reports_short_windows_overdue_claims_and_claims_without_a_window() {
     let (_fixture, pool) = table(1).await;
     claim(&pool, "billing", "late", 20.0 * DAY).await;
     claim(&pool, "mail", "kept", 20.0 * DAY).await;
@@ -329,7 +329,7 @@ async fn windows_lag_and_growth_are_found() {
 }
 
 #[tokio::test]
-async fn days_that_run_out_are_found() {
+async fn doctor_warns_if_fewer_than_two_days_ahead_have_a_partition() {
     for (ahead, severity) in [(0, Some(Severity::Warning)), (1, Some(Severity::Warning)), (2, None)] {
         let (_fixture, pool) = table(1).await;
         idem::retention::Days::new(&pool)
@@ -345,7 +345,7 @@ async fn days_that_run_out_are_found() {
 }
 
 #[tokio::test]
-async fn a_database_that_cannot_be_asked_is_an_error() {
+async fn doctor_returns_an_error_if_the_database_cannot_be_queried() {
     let fixture: Fixture<sqlx::Postgres> = Fixture::new().await;
     let pool = fixture.pool(1).await;
     pool.close().await;
@@ -379,7 +379,7 @@ async fn days_after(sql: &str) -> Report {
 }
 
 #[tokio::test]
-async fn days_that_are_not_in_order_are_found() {
+async fn doctor_reports_missing_daily_partitions_and_a_default_partition() {
     let gap = days_after("DROP TABLE {}").await;
     assert_eq!(gap.findings[0].severity, Severity::Error, "{gap}");
     assert_eq!(gap.findings.len(), 1, "{gap}");
@@ -483,7 +483,7 @@ async fn tables_that_statements_do_not_find_are_found() -> Vec<findings::Place> 
 
 /// Following a remedy leaves the claims as they were.
 #[tokio::test]
-async fn remedies_change_no_claim() {
+async fn following_the_doctors_remedies_leaves_existing_claims_intact() {
     let (_fixture, pool) = table(1).await;
     let run = async |sql: &'static str| {
         sqlx::raw_sql(sql).execute(&pool).await.unwrap();
@@ -537,7 +537,7 @@ async fn p3_policies_that_hide_claims_are_found() -> Vec<findings::Place> {
 /// In an older table, the default is the start of the transaction. `migrate` changes it for the owner, and still works
 /// for others.
 #[tokio::test]
-async fn p12_migrate_changes_the_default_of_older_tables() {
+async fn p12_migrate_replaces_the_transaction_start_time_as_the_default_of_older_tables() {
     let (fixture, pool) = table(1).await;
     idem::retention::Days::new(&pool).retain(WEEK).create().await.unwrap();
     let (role, schema) = (format!("{}_role", fixture.name()), fixture.name());
@@ -565,7 +565,7 @@ async fn p12_migrate_changes_the_default_of_older_tables() {
 }
 
 #[tokio::test]
-async fn the_pruner_and_days_refuse_two_tables() {
+async fn pruning_and_partition_management_fail_if_two_tables_have_the_same_name() {
     let (_fixture, pool) = table(1).await;
     let days = idem::retention::Days::new(&pool).retain(WEEK);
     days.create().await.unwrap();

@@ -27,7 +27,7 @@ fn created(columns: &str) -> String {
 
 #[allow(clippy::too_many_lines, reason = "a list: one fault after the other")]
 #[tokio::test]
-async fn each_fault_of_the_table_is_found() {
+async fn doctor_finds_each_fault_of_the_claims_table() {
     use Severity::{Error, Warning};
     let mut walked = BTreeSet::new();
     for (sql, severity, check, what) in [
@@ -232,7 +232,7 @@ async fn each_fault_of_the_table_is_found() {
 }
 
 #[tokio::test]
-async fn a_right_table_is_healthy_and_lag_is_found() {
+async fn doctor_accepts_a_correct_table_and_reports_overdue_claims() {
     let (_fixture, pool) = table(1).await;
     let examine = async |windows: Windows| {
         let mut report = doctor_with(&pool, &windows).await.unwrap();

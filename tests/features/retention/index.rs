@@ -28,7 +28,7 @@ async fn pages_read(pool: &sqlx::PgPool) -> i64 {
 /// Vacuum frees the pages of pruned claims, and new claims reuse them. If the index remembered the old times of these
 /// pages, after a while every run would read the whole table.
 #[tokio::test]
-async fn the_index_stays_narrow_when_pages_are_used_again() {
+async fn the_pruners_index_stays_selective_when_vacuumed_pages_are_reused() {
     // It needs its own database, because vacuum keeps what an open transaction in the same database may still see.
     let server: Fixture<sqlx::Postgres> = Fixture::new().await;
     let name = server.name().to_owned();
@@ -85,7 +85,7 @@ async fn rounds(pool: &sqlx::PgPool) {
 
 /// A user who may not maintain the index can still prune.
 #[tokio::test]
-async fn without_the_right_to_the_index_the_same_goes() {
+async fn pruning_works_for_a_user_who_may_not_maintain_the_index() {
     let (fixture, pool) = table(1).await;
     let (name, schema) = (format!("{}_role", fixture.name()), fixture.name());
     many(&pool, "billing", "old ", 30.0 * DAY, 500).await;

@@ -112,7 +112,7 @@ async fn only_unmarked_letters_past_their_window_are_discarded() {
 }
 
 #[tokio::test]
-async fn a_letter_that_is_marked_during_the_run_stays() {
+async fn a_letter_that_is_marked_for_replay_during_a_run_is_not_discarded() {
     let (_fixture, pool, letters) = tables().await;
     let version = |version: i64| of("account").version(version).gapless_from(1);
     put(&letters, version(1)).await;
@@ -124,7 +124,7 @@ async fn a_letter_that_is_marked_during_the_run_stays() {
 }
 
 #[tokio::test]
-async fn p12_a_claim_that_is_given_up_is_never_pruned() {
+async fn p12_the_claim_of_a_dead_lettered_message_is_never_pruned() {
     let (_fixture, pool, letters) = tables().await;
     let messages = || {
         [
@@ -181,7 +181,7 @@ async fn p12_a_discarded_claim_gets_a_new_window_and_is_archived_without_its_pay
 }
 
 #[tokio::test]
-async fn counts_go_when_their_message_has_a_claim_or_is_abandoned() {
+async fn attempt_counts_are_pruned_once_their_message_has_a_claim_or_is_abandoned() {
     let (fixture, pool, _) = tables().await;
     fail(&pool, of("abandoned")).await;
     age(&pool, "idem_attempts", 2).await;
@@ -229,7 +229,7 @@ async fn claims_are_pruned_even_if_a_side_table_is_unusable() {
 }
 
 #[tokio::test]
-async fn the_doctor_is_silent_where_letters_are_not_used() {
+async fn doctor_reports_nothing_about_dead_letters_if_they_are_not_used() {
     let (_fixture, pool) = table(1).await;
     let without_tables = idem::doctor(&pool).await.unwrap();
     DeadLetters::new(&pool).migrate().await.unwrap();

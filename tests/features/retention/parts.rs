@@ -8,7 +8,7 @@ const DAY: f64 = 24.0 * 60.0 * 60.0;
 
 /// Rows in different partitions may have the same place.
 #[tokio::test]
-async fn p12_claims_beside_old_ones_in_other_parts_stay() {
+async fn p12_pruning_a_hash_partitioned_table_keeps_the_young_claims_of_every_partition() {
     let (_fixture, pool) = table(1).await;
     let partitioned = "DROP TABLE processed_messages; \
         CREATE TABLE processed_messages (consumer text COLLATE \"C\", message_id text COLLATE \"C\", processed_at timestamptz DEFAULT now(), \

@@ -267,7 +267,7 @@ async fn fault(older: usize, program: &[Op]) -> Option<String> {
 }
 
 #[tokio::test]
-async fn p12_random_programs() {
+async fn p12_random_sequences_of_operations_never_prune_a_claim_early() {
     let seeds = match std::env::var("IDEM_TEST_SEED") {
         Ok(seed) => vec![seed.parse().unwrap()],
         Err(_) => (0..24).collect::<Vec<u64>>(),

@@ -61,7 +61,7 @@ pub(crate) async fn keys(pool: &Pool<Db>) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn p12_only_what_is_past_its_window_goes() {
+async fn p12_only_claims_past_their_consumers_window_are_pruned() {
     let (_fixture, pool) = table(2).await;
     for (consumer, window) in [("billing", 7.0), ("mail", 2.0), ("other", 4.0)] {
         for (key, age) in [("old", window + 0.01), ("young", window - 0.01), ("new", 0.0)] {
@@ -100,7 +100,7 @@ async fn p12_only_what_is_past_its_window_goes() {
 
 /// As long as a claim is within its window by the database's clock, every run leaves it.
 #[tokio::test]
-async fn p12_a_claim_stays_to_the_last_moment() {
+async fn p12_repeated_runs_keep_a_claim_until_its_window_ends() {
     const WINDOW: f64 = 4.0;
     let (_fixture, pool) = table(2).await;
     let pruner = Pruner::new(&pool).default_window(Duration::from_secs_f64(WINDOW));
@@ -126,7 +126,7 @@ async fn p12_a_claim_stays_to_the_last_moment() {
 /// Again and again, claims all around the boundary, next to a consumer with a shorter window: every claim that is
 /// removed was past its window.
 #[tokio::test]
-async fn p12_none_goes_a_moment_early() {
+async fn p12_claims_near_the_end_of_their_window_are_never_pruned_early() {
     const WINDOW: f64 = 100.0;
     let (_fixture, pool) = table(2).await;
     let pruner = Pruner::new(&pool)
@@ -162,7 +162,7 @@ async fn p12_none_goes_a_moment_early() {
 }
 
 #[tokio::test]
-async fn p12_consumers_without_a_window_are_left_alone_and_named() {
+async fn p12_consumers_without_a_window_are_reported_and_not_pruned() {
     let (_fixture, pool) = table(2).await;
     claim(&pool, "billing", "a", 900.0 * DAY).await;
     claim(&pool, "mail", "b", 900.0 * DAY).await;
@@ -205,7 +205,7 @@ async fn p12_versions_and_business_keys_are_kept() {
 
 /// Claims that were due at the start are removed in steps of limited size, whatever lies between them.
 #[tokio::test]
-async fn p12_chunks_are_bounded() {
+async fn p12_each_transaction_removes_a_bounded_number_of_claims() {
     let (_fixture, pool) = table(2).await;
     many(&pool, "billing", "old ", 30.0 * DAY, 2000).await;
     many(&pool, "billing", "|old ", 30.0 * DAY, 500).await;
@@ -235,7 +235,7 @@ async fn p12_chunks_are_bounded() {
 }
 
 #[tokio::test]
-async fn p12_a_claim_that_somebody_holds_is_left_for_later() {
+async fn p12_a_locked_claim_is_left_for_a_later_run() {
     let (_fixture, pool) = table(2).await;
     many(&pool, "billing", "old ", 30.0 * DAY, 20).await;
     let pruner = Pruner::new(&pool).window("billing", WEEK).pause(Duration::ZERO);
@@ -325,7 +325,7 @@ async fn p12_a_window_that_is_too_short_removes_nothing() {
 }
 
 #[tokio::test]
-async fn a_missing_table_is_told() {
+async fn a_missing_table_is_a_transient_error_that_suggests_migrate() {
     let fixture: Fixture<Db> = Fixture::new().await;
     let pool = fixture.pool(1).await;
     let error = Pruner::new(&pool).default_window(WEEK).run_once().await.unwrap_err();
@@ -337,7 +337,7 @@ async fn a_missing_table_is_told() {
 
 /// An older table has no index for the pruner, but can still be pruned.
 #[tokio::test]
-async fn p12_without_the_index_the_same_goes() {
+async fn p12_pruning_works_on_a_table_without_the_index() {
     let (_fixture, pool) = table(1).await;
     let drop_index = if std::any::type_name::<Conn>().contains("MySql") {
         "ALTER TABLE processed_messages DROP INDEX processed_messages_processed_at"
@@ -362,7 +362,7 @@ async fn p12_without_the_index_the_same_goes() {
 
 /// The run is dropped at each of its waits, and the next one removes the rest.
 #[tokio::test]
-async fn p12_cancelled_anywhere_nothing_is_lost() {
+async fn p12_a_run_cancelled_anywhere_loses_no_claim_within_its_window() {
     let (_fixture, pool) = table(1).await;
     let pruner = Pruner::new(&pool)
         .window("billing", WEEK)
@@ -435,7 +435,7 @@ async fn run_goes_on_after_failures() {
 
 /// If times do not compare with the database's clock, nothing is removed.
 #[tokio::test]
-async fn p12_a_time_of_another_kind_keeps_its_claim() {
+async fn p12_a_claim_whose_time_has_an_unexpected_type_is_not_pruned() {
     let (_fixture, pool) = table(1).await;
     claim(&pool, "billing", "old", 30.0 * DAY).await;
     let pruner = Pruner::new(&pool).window("billing", WEEK);
@@ -457,7 +457,7 @@ async fn p12_a_time_of_another_kind_keeps_its_claim() {
 
 /// Between two chunks, consumers can use the pool's only connection.
 #[tokio::test]
-async fn p9_a_pruner_leaves_its_pool_to_the_consumers() {
+async fn p9_consumers_can_use_the_only_connection_between_the_pruners_chunks() {
     let (fixture, pool) = table(1).await;
     many(&pool, "billing", "old", 8.0 * DAY, 3000).await;
     pool.close().await;
@@ -484,7 +484,7 @@ async fn p9_a_pruner_leaves_its_pool_to_the_consumers() {
 
 /// A program that shuts down waits for its pruner, which may just have begun to pause.
 #[tokio::test]
-async fn a_pruner_ends_with_its_pool() {
+async fn a_running_pruner_returns_when_its_pool_is_closed() {
     let (_fixture, pool) = table(2).await;
     let pruner = Pruner::new(&pool).default_window(WEEK);
     let pruner = pruner.every(Duration::from_hours(1));

@@ -39,7 +39,7 @@ async fn deliver(pool: &Pool<Db>, message: &str, errors: &AtomicU64) -> Outcome<
 
 #[allow(clippy::too_many_lines, reason = "one scene")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p12_consumers_and_two_pruners() {
+async fn p12_two_pruners_beside_busy_consumers_remove_only_old_claims_and_cause_no_errors() {
     let (fixture, pool) = table(8).await;
     sqlx::raw_sql(db::EFFECTS).execute(&pool).await.unwrap();
     // These were delivered long ago, and have no recorded effect. If one ran again, that would be its first.
@@ -138,7 +138,7 @@ async fn p12_consumers_and_two_pruners() {
 
 /// In separate processes at the same time, each claim is removed by only one of them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p12_pruners_in_many_processes() {
+async fn p12_pruners_in_several_processes_remove_each_claim_at_most_once() {
     let (fixture, pool) = table(2).await;
     many(&pool, "billing", "old ", 30.0 * DAY, 3000).await;
     many(&pool, "billing", "young ", DAY, 50).await;

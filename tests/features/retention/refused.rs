@@ -32,7 +32,7 @@ fn pruner(pool: &Pool<Db>, chunk: u32) -> Pruner<Db> {
 }
 
 #[tokio::test]
-async fn p12_claims_that_cannot_be_removed_keep_no_other() {
+async fn p12_claims_that_the_database_refuses_to_delete_do_not_block_the_others() {
     for chunk in [1, 7, 5000] {
         let (_fixture, pool) = table(1).await;
         claims(&pool).await;
@@ -59,7 +59,7 @@ async fn p12_claims_that_cannot_be_removed_keep_no_other() {
 
 /// A failed chunk stays in the table, and is not in the archive.
 #[tokio::test]
-async fn p12_the_archive_has_what_was_removed_and_once() {
+async fn p12_each_removed_claim_is_archived_once_although_some_deletes_are_refused() {
     let folder = tempfile::tempdir().unwrap();
     for name in ["table", "claims.jsonl"] {
         let (_fixture, pool) = table(1).await;

@@ -30,7 +30,7 @@ async fn p13_p14_two_tenants_get_different_keys_and_ids() {
 }
 
 #[tokio::test]
-async fn p13_every_source_of_a_tenant_has_the_same_keys() {
+async fn p13_a_tenants_effect_keys_are_the_same_through_every_kind_of_source() {
     let (_turn, bank) = (TURN.lock().await, Bank::default());
     let (shop, tenant) = Shop::named().await;
     let (pool, unnamed, received) = (&shop.pool, &shop.fixture.pool(1).await, Received::new("{}"));
@@ -55,7 +55,7 @@ async fn p13_every_source_of_a_tenant_has_the_same_keys() {
 }
 
 #[tokio::test]
-async fn p14_every_source_of_a_tenant_has_the_same_ids() {
+async fn p14_a_tenants_event_ids_are_the_same_through_every_kind_of_source() {
     let _turn = TURN.lock().await;
     let (shop, tenant) = Shop::named().await;
     let pool = &shop.pool;

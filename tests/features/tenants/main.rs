@@ -36,7 +36,7 @@ static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// One test, because a delivery without a tenant is remembered for good, and so has to come last.
 #[tokio::test]
-async fn stores_without_their_own_names_are_reported() {
+async fn doctor_reports_stores_that_lack_distinct_tenant_names() {
     let _turn = TURN.lock().await;
     let walked = [
         Box::pin(postgres::check::before_any_delivery()).await,
@@ -50,7 +50,7 @@ async fn stores_without_their_own_names_are_reported() {
 }
 
 #[test]
-fn a_name_is_short_text() {
+fn tenant_names_that_are_empty_too_long_or_have_control_characters_are_rejected() {
     for name in ["", "a\nb", "\u{1b}[2J", &"a".repeat(256)] {
         assert_eq!(Tenant::new(name), Err(idem::message::InvalidTenant::Name));
     }

@@ -1,4 +1,4 @@
-//! The end of an archive, where a process that died may have left something half-written.
+//! Examines the end of an archive file, where a process that died may have left a half-written chunk.
 
 use std::fs::File;
 use std::io::{self, Read, Seek as _, SeekFrom};
@@ -6,7 +6,9 @@ use std::io::{self, Read, Seek as _, SeekFrom};
 /// The start of every line.
 pub(super) const LINE: &[u8] = br#"{"consumer":"#;
 
+/// The state of an archive's end, and the repair that it needs before more is appended.
 pub(crate) enum End {
+    /// The file needs no repair.
     Whole,
     /// The file is whole up to this length, and a pruner's unfinished write follows.
     At(u64),
@@ -16,6 +18,7 @@ pub(crate) enum End {
     LacksLineBreak,
 }
 
+/// Builds the error for a file that is not an archive of claims.
 pub(super) fn foreign() -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
@@ -29,7 +32,7 @@ pub(super) fn without_zeros(bytes: &[u8]) -> &[u8] {
     &bytes[..end.map_or(0, |end| end + 1)]
 }
 
-/// The end of the file, read as far back as needed.
+/// Reads the end of the file. It reads ever more, until `is_enough` accepts the bytes or the whole file is read.
 pub(super) fn tail(file: &mut File, length: u64, is_enough: impl Fn(&[u8]) -> bool) -> io::Result<Vec<u8>> {
     let mut size = 1 << 20;
     loop {
@@ -44,6 +47,7 @@ pub(super) fn tail(file: &mut File, length: u64, is_enough: impl Fn(&[u8]) -> bo
     }
 }
 
+/// Examines the end of an uncompressed archive. Fails if its last line was not written by a pruner.
 pub(super) fn end_of_lines(file: &mut File, length: u64) -> io::Result<End> {
     let is_enough = |tail: &[u8]| tail.split(|byte| *byte == b'\n').count() > 2;
     let tail = tail(file, length, is_enough)?;
@@ -61,7 +65,8 @@ pub(super) fn end_of_lines(file: &mut File, length: u64) -> io::Result<End> {
         return Ok(End::Whole);
     }
     let written = without_zeros(piece);
-    // Less than the start of a line only counts as ours after a line of ours.
+    // A fragment that is shorter than the start of a line could be anyone's. Treat it as a pruner's only if a pruner's
+    // line precedes it.
     let is_ours = written.starts_with(LINE) || last.is_some() && LINE.starts_with(written);
     if !is_ours {
         return Err(foreign());

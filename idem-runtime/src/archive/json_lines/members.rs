@@ -9,15 +9,18 @@ use flate2::{Compression, GzBuilder};
 
 use crate::archive::json_lines::end::{End, foreign, tail, without_zeros};
 
-/// Part of every member's header, so the last one can be found from the end of the file.
+/// The comment in the header of every gzip member that a pruner writes. The last member is found by searching backwards
+/// for it.
 const MARK: &[u8] = b"idem: pruned claims\0";
 
-/// Where the member's length is in the header. Its complement follows, to detect a damaged length.
+/// The offset of the member's length in its header. The length's bitwise complement follows, to detect a damaged
+/// length.
 const LENGTH: usize = 16;
 
-/// Where the comment begins: after the length and its complement.
+/// The offset of the comment in the header, after the length and its complement.
 const COMMENT: usize = LENGTH + 16;
 
+/// Compresses lines into one gzip member, whose header records the member's length.
 pub(crate) fn compress(lines: &[u8]) -> io::Result<Vec<u8>> {
     let field = [&b"id"[..], &16_u16.to_le_bytes(), &[0; 16]].concat();
     let mut encoder = GzBuilder::new()
@@ -32,6 +35,7 @@ pub(crate) fn compress(lines: &[u8]) -> io::Result<Vec<u8>> {
     Ok(member)
 }
 
+/// Examines the end of a compressed archive. Fails if the file is damaged, or is not an archive.
 pub(crate) fn end(file: &mut File, length: u64) -> io::Result<End> {
     let tail = tail(file, length, |tail| last(tail).is_some())?;
     let Some((start, header)) = last(&tail) else {
@@ -60,33 +64,37 @@ pub(crate) fn end(file: &mut File, length: u64) -> io::Result<End> {
     if rest.is_empty() {
         return Ok(End::Whole);
     }
+    // Bytes follow the last complete member. If they are the start of a header, a pruner died while it wrote them.
     let begun = without_zeros(rest);
     let is_begun = |header: Header| begun.len() < header.length() && header.starts_with(begun);
     if Header::ALL.into_iter().any(is_begun) {
         return Ok(End::At(length - rest.len() as u64));
     }
-    // Another tool has appended to the file.
+    // Otherwise another tool appended to the file. Keep that data if it is valid gzip.
     let mut decoder = MultiGzDecoder::new(rest);
     io::copy(&mut decoder, &mut io::sink()).map_err(|_| damaged())?;
     Ok(End::Whole)
 }
 
-/// What follows a member that records its length, or `None` if the member is unfinished.
+/// Checks the member at the start of `bytes`, and returns the bytes after it. Returns `None` if the member is
+/// unfinished, and fails if it is damaged.
 fn after_member(bytes: &[u8]) -> io::Result<Option<&[u8]>> {
     let Some((member, rest)) = bytes.split_at_checked(own_length(bytes).ok_or_else(damaged)?) else {
         return Ok(None);
     };
     match io::copy(&mut GzDecoder::new(member), &mut io::sink()) {
         Ok(_) => Ok(Some(rest)),
-        // A member ends with the checksum and the size of its content, which are never both zero: a power failure came
-        // before the sync.
+        // A member ends with the checksum and the size of its content, which are never both zero. So zeros there mean
+        // that the power failed before the file was synced.
         Err(_) if member.ends_with(&[0; 8]) => Ok(None),
         Err(_) => Err(damaged()),
     }
 }
 
-/// Makes a new member of the whole lines in a member of format 1 that ends too early. Without a length, a damaged member
-/// can look like an unfinished one, whose claims are still in the table. So its lines are kept, at worst twice.
+/// Recovers the complete lines of a truncated format 1 member, and compresses them into a new member.
+///
+/// Format 1 records no length, so a damaged member, whose claims are gone, can look like an unfinished one, whose
+/// claims are still in the table. The lines are therefore kept. At worst, they are archived twice.
 fn whole_lines(member: &[u8]) -> io::Result<Vec<u8>> {
     // The last four bytes of a finished member are the size of its content. Zeros there come from a power failure.
     let written = if member.ends_with(&[0; 4]) {
@@ -108,7 +116,7 @@ fn whole_lines(member: &[u8]) -> io::Result<Vec<u8>> {
     }
 }
 
-/// The start of the last member, and its kind of header.
+/// Finds the last member that a pruner wrote, and returns its offset and its kind of header.
 fn last(bytes: &[u8]) -> Option<(usize, Header)> {
     let starts = (0..bytes.len()).rev().filter(|start| bytes[*start] == 0x1f);
     let mut candidates = starts.flat_map(|start| Header::ALL.map(|header| (start, header)));
@@ -130,7 +138,7 @@ enum Header {
 impl Header {
     const ALL: [Self; 2] = [Self::WithLength, Self::OfFormat1];
 
-    /// The bytes that the header begins with, and where its comment begins.
+    /// Returns the bytes that the header begins with, and the offset of its comment.
     fn layout(self) -> (&'static [u8], usize) {
         match self {
             Self::WithLength => (
@@ -145,6 +153,7 @@ impl Header {
         self.layout().1 + MARK.len()
     }
 
+    /// Whether `bytes` match the start of this header, apart from the bytes that differ between members.
     fn starts_with(self, bytes: &[u8]) -> bool {
         let (start, comment) = self.layout();
         let is_ours = |(at, byte): (usize, &u8)| match at.checked_sub(comment) {
@@ -155,15 +164,18 @@ impl Header {
     }
 }
 
-/// The length that a member's header gives, if it is undamaged.
+/// Reads the length from a member's header. Returns `None` if it does not match its complement.
 fn own_length(member: &[u8]) -> Option<usize> {
     let number = |at: usize| {
         let bytes = member.get(at..at + 8)?.try_into().ok()?;
         Some(u64::from_le_bytes(bytes))
     };
     let length = number(LENGTH)?;
-    let is_whole = number(LENGTH + 8)? == !length;
-    usize::try_from(length).ok().filter(|_| is_whole)
+    let complement = number(LENGTH + 8)?;
+    if complement != !length {
+        return None;
+    }
+    usize::try_from(length).ok()
 }
 
 fn damaged() -> io::Error {

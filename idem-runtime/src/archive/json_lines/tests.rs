@@ -17,17 +17,25 @@ fn claims(from: usize, count: usize) -> Vec<Line> {
         .map(|number| Removed {
             consumer: "billing".to_owned(),
             message_id: format!("evt \"{number}\"\n"),
-            day: (number % 2 == 0).then(|| "2026-11-30".to_owned()),
+            day: if number % 2 == 0 {
+                Some("2026-11-30".to_owned())
+            } else {
+                None
+            },
             processed_at: "2026-11-30T08:46:20.000000Z".to_owned(),
-            fingerprint: (number % 3 == 0).then(|| vec![0, 171]),
-            result: (number % 5 == 0).then(|| "{\"a\":1}".to_owned()),
+            fingerprint: if number % 3 == 0 { Some(vec![0, 171]) } else { None },
+            result: if number % 5 == 0 {
+                Some("{\"a\":1}".to_owned())
+            } else {
+                None
+            },
         })
         .map(|claim| claim.line())
         .collect()
 }
 
 impl JsonLines {
-    /// As before a COMMIT that succeeds.
+    /// Appends the claims and keeps them, as the pruner does when its COMMIT succeeds.
     fn keep(&self, claims: &[Line]) -> io::Result<()> {
         self.append(claims)?.is_kept = true;
         Ok(())
@@ -72,7 +80,7 @@ fn ids(count: usize) -> Vec<String> {
 }
 
 #[test]
-fn every_field_is_written_where_it_is() {
+fn optional_fields_are_written_only_for_claims_that_have_them() {
     let folder = Folder::new("fields");
     let path = folder.0.join("claims.jsonl");
     JsonLines::new(path.clone(), false).keep(&claims(0, 2)).unwrap();
@@ -89,7 +97,7 @@ fn every_field_is_written_where_it_is() {
 
 /// The file is cut off at every byte of the second chunk, as when the process dies there.
 #[test]
-fn what_was_cut_off_is_removed_and_written_again() {
+fn a_truncated_last_chunk_is_repaired_without_losing_a_claim() {
     for is_compressed in [false, true] {
         let folder = Folder::new(if is_compressed { "cut-gz" } else { "cut" });
         let path = folder.0.join("claims");
@@ -113,9 +121,9 @@ fn what_was_cut_off_is_removed_and_written_again() {
     }
 }
 
-/// A disk writes whole blocks, so more than the first few bytes are there.
+/// The cuts start after the first few bytes, because a disk writes whole blocks.
 #[test]
-fn the_first_chunk_may_be_cut_off_too() {
+fn a_truncated_first_chunk_is_repaired_without_losing_a_claim() {
     for (is_compressed, least) in [(false, LINE.len()), (true, 52)] {
         let folder = Folder::new(if is_compressed { "first-gz" } else { "first" });
         let path = folder.0.join("claims");
@@ -134,7 +142,7 @@ fn the_first_chunk_may_be_cut_off_too() {
 }
 
 #[test]
-fn a_foreign_file_is_left_alone() {
+fn a_file_that_is_no_archive_is_rejected_and_left_unchanged() {
     let folder = Folder::new("foreign");
     let path = folder.0.join("claims");
     let other = b"{\"consumer\":\"a\"}\nnot a claim\n";
@@ -159,7 +167,7 @@ fn a_foreign_file_is_left_alone() {
 }
 
 #[test]
-fn what_others_have_appended_stays() {
+fn claims_survive_when_another_tool_has_edited_or_extended_the_archive() {
     let folder = Folder::new("appended");
     let path = folder.0.join("claims");
     // An editor that removed the last line break.
@@ -184,9 +192,9 @@ fn what_others_have_appended_stays() {
     assert_eq!(numbers(&std::fs::read(&path).unwrap(), true), ids(4));
 }
 
-/// The claims are still in the table, so the next try would add them again.
+/// If the chunk stayed in the file, the next run would archive its claims a second time.
 #[test]
-fn a_chunk_whose_claims_stay_is_taken_out_again() {
+fn a_chunk_is_removed_from_the_file_if_its_delete_does_not_commit() {
     for is_compressed in [false, true] {
         let folder = Folder::new(if is_compressed { "back-gz" } else { "back" });
         let path = folder.0.join("claims");
@@ -199,7 +207,7 @@ fn a_chunk_whose_claims_stay_is_taken_out_again() {
     }
 }
 
-/// Whichever byte is damaged: in the last chunk, including its header, or in the one before it.
+/// Damages each byte of the last chunk in turn, including its header.
 #[test]
 fn a_damaged_archive_is_left_alone() {
     let folder = Folder::new("damaged");
@@ -226,9 +234,9 @@ fn a_damaged_archive_is_left_alone() {
     }
 }
 
-/// The file has its new length, but not yet all its content.
+/// After a power failure, the file has its new length, but zeros in place of some of its content.
 #[test]
-fn what_a_power_failure_leaves_is_removed() {
+fn zeros_left_by_a_power_failure_are_removed_before_the_next_append() {
     for is_compressed in [false, true] {
         let folder = Folder::new(if is_compressed { "power-gz" } else { "power" });
         let path = folder.0.join("claims");
@@ -255,9 +263,10 @@ fn what_a_power_failure_leaves_is_removed() {
 
 /// Log files are moved away while they are being written to.
 #[test]
-fn a_file_that_was_moved_away_is_made_anew() {
+fn a_new_file_is_created_after_the_archive_is_moved_away() {
     let folder = Folder::new("moved");
-    let (path, moved) = (folder.0.join("claims"), folder.0.join("claims.1"));
+    let path = folder.0.join("claims");
+    let moved = folder.0.join("claims.1");
     let lines = JsonLines::new(path.clone(), false);
     lines.keep(&claims(0, 2)).unwrap();
     std::fs::rename(&path, &moved).unwrap();
@@ -267,7 +276,7 @@ fn a_file_that_was_moved_away_is_made_anew() {
 }
 
 #[test]
-fn one_writes_at_a_time() {
+fn appending_fails_while_another_writer_holds_the_file_lock() {
     let folder = Folder::new("locked");
     let path = folder.0.join("claims");
     let lines = JsonLines::new(path, false);

@@ -1,9 +1,10 @@
-//! Finds a handler that appears behind another `Consumer` than before: after a rename, or in a second program.
+//! Finds a handler that is routed through another `Consumer` than before, because that `Consumer` was renamed or
+//! belongs to a second program.
 
-use crate::declarations::comparison::{Comparison, Recorded};
+use crate::declarations::comparison::{Comparison, OldDeclaration};
 use crate::declarations::declaration::Address;
-use crate::declarations::hazard::{Hazard, Kind, change_name};
-use crate::declarations::program::Declared;
+use crate::declarations::hazard::{Hazard, HazardKind, change_name};
+use crate::declarations::program::NewDeclaration;
 use crate::finding::Finding;
 
 const DRAIN_FIRST: &str = "keep the old name and queue until the pauses have ended and the inbox is empty; if you accept the \
@@ -43,7 +44,7 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>, findings: &mut Vec<Findin
                     old,
                     new: new.declaration.to_string(),
                     earlier: None,
-                    kind: Kind::Renames,
+                    kind: HazardKind::Renames,
                 });
             }
         }
@@ -51,7 +52,8 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>, findings: &mut Vec<Findin
     hazards
 }
 
-/// The pauses that a new `Consumer` has to take over from the one that it replaces. The old replicas keep theirs.
+/// Returns the old and the new address of each renamed `Consumer`, whose pauses have to be copied. They are copied, not
+/// moved, so that old replicas stay paused.
 pub(crate) fn pauses_to_carry(comparison: &Comparison<'_>, hazard: &Hazard<'_>) -> Vec<(Address, Address)> {
     let Some(before) = hazard.old.declaration.address() else {
         return Vec::new();
@@ -61,7 +63,8 @@ pub(crate) fn pauses_to_carry(comparison: &Comparison<'_>, hazard: &Hazard<'_>) 
     renamed.map(|address| (before.clone(), address.clone())).collect()
 }
 
-/// Whether no program has had this address yet, or only a canary that has renamed the `Consumer` of the same queue.
+/// Whether `address` is new. It also counts as new if it is a rename of `before`, was first used after `before`, and
+/// has no running process, as after a canary deploy that ended.
 fn is_newcomer(comparison: &Comparison<'_>, address: &Address, before: &Address) -> bool {
     let entries_at = |address| {
         let recorded = comparison.recorded.iter();
@@ -75,6 +78,8 @@ fn is_newcomer(comparison: &Comparison<'_>, address: &Address, before: &Address)
     is_renamed && first_start(before) < first_start(address) && !entries_at(address).any(|old| comparison.is_live(*old))
 }
 
+/// Describes the pause or the inbox messages that would be left behind at `before` if the `Consumer` moved to
+/// `address`.
 fn waiting_at(comparison: &Comparison<'_>, before: &Address, address: &Address) -> Option<&'static str> {
     // The inbox's rows do not depend on the tenant's name, which is part of an address too.
     let is_same_inbox = before.name == address.name && before.queue == address.queue;
@@ -91,9 +96,13 @@ fn is_paused(comparison: &Comparison<'_>, address: &Address) -> bool {
     comparison.facts.fleet.paused.contains(address)
 }
 
-/// A known address always starts, because it may be a rollback, or another role that reads another queue.
+/// Returns a warning if the address `other` has a pause or inbox messages that this program's address `own` does not
+/// see.
+///
+/// This is no error, because `own` was used before: the start may be a rollback, or another role that reads another
+/// queue.
 fn left_behind(comparison: &Comparison<'_>, other: &Address, own: &Address) -> Option<Finding> {
-    let is_running = |old: &Recorded<'_>| old.declaration.address() == Some(other) && comparison.is_live(*old);
+    let is_running = |old: &OldDeclaration<'_>| old.declaration.address() == Some(other) && comparison.is_live(*old);
     let has_stranded_rows = other.name != own.name
         && comparison.facts.with_inbox_rows.contains(&other.name)
         && !comparison.recorded.iter().any(is_running);
@@ -109,7 +118,8 @@ fn left_behind(comparison: &Comparison<'_>, other: &Address, own: &Address) -> O
     Some(Finding::warning("declaration", what, remedy))
 }
 
-fn second_program<'a>(new: &Declared, address: &Address, old: Recorded<'a>) -> Hazard<'a> {
+/// Builds the hazard for a handler whose consumer name another program in the same namespace already uses.
+fn second_program<'a>(new: &NewDeclaration, address: &Address, old: OldDeclaration<'a>) -> Hazard<'a> {
     Hazard {
         change: name("share", address),
         what: format!(
@@ -121,7 +131,7 @@ fn second_program<'a>(new: &Declared, address: &Address, old: Recorded<'a>) -> H
         old,
         new: new.declaration.to_string(),
         earlier: None,
-        kind: Kind::Joins,
+        kind: HazardKind::Joins,
     }
 }
 

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::declarations::comparison::{Comparison, Recorded};
-use crate::declarations::hazard::{Hazard, Kind, change_name};
-use crate::declarations::program::Declared;
+use crate::declarations::comparison::{Comparison, OldDeclaration};
+use crate::declarations::hazard::{Hazard, HazardKind, change_name};
+use crate::declarations::program::NewDeclaration;
 use crate::finding::Finding;
 
 const KEEP_THE_CONSUMER: &str = "if the new handler replaces the old one, give it the old `consumer` and key; if the two are \
@@ -19,17 +19,20 @@ const SAFE_SPLIT: &str = "to move work out of a handler, let that handler publis
 pub(super) const SPLIT_OR_ACCEPT: &str = "to move work out of a handler, let that handler publish an event, and do the work in a handler \
     for that event; if no work has moved, accept the change";
 
-/// The hazards, and a warning for each handler that merely joins others.
+/// Returns the hazards of new handlers that replace another handler, or split work off it. For a handler that is merely
+/// added beside others, it pushes a warning to `findings`.
 pub(crate) fn hazards<'a>(comparison: &Comparison<'a>, findings: &mut Vec<Finding>) -> Vec<Hazard<'a>> {
     let mut hazards = Vec::new();
     for new in comparison.to_compare() {
         let others = comparison.recorded.iter().copied();
-        let neighbours: Vec<Recorded<'a>> = others.filter(|old| is_new_neighbour(comparison, *old, new)).collect();
+        let neighbours: Vec<OldDeclaration<'a>> =
+            others.filter(|old| is_new_neighbour(comparison, *old, new)).collect();
         let mut found = replacements(comparison, new, &neighbours);
         let predates_record = predates_record(comparison, new);
         if predates_record {
-            // Either the handler has run all along, or somebody has moved the old one's claims to it. A hazard without a
-            // stake then only makes the record forget the old handler, so that it cannot come back unchecked.
+            // The handler already has claims: either it ran before there were records, or someone moved the old
+            // handler's claims to it. So do not refuse it. Keep only the hazards that put nothing at risk. They make
+            // the record forget the old handler, which then cannot come back unchecked.
             found.retain(|hazard| hazard.stake(comparison).is_none());
         }
         found.extend(splits(comparison, new, &neighbours));
@@ -41,29 +44,31 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>, findings: &mut Vec<Findin
     hazards
 }
 
-/// Whether the consumer has claims, although no record has it in this form.
-fn predates_record(comparison: &Comparison<'_>, new: &Declared) -> bool {
+/// Whether the consumer has claims although it was never recorded, or is routed now and was only recorded without a
+/// route.
+fn predates_record(comparison: &Comparison<'_>, new: &NewDeclaration) -> bool {
     let mut own = comparison.recorded_for(new.consumer);
     let is_recorded = own.any(|old| old.is_routed() || new.declaration.route.is_none());
     !is_recorded && comparison.facts.with_claims.contains(new.consumer)
 }
 
-/// Whether `old` is another consumer's declaration whose messages `new` gets, and has not so far.
-fn is_new_neighbour(comparison: &Comparison<'_>, old: Recorded<'_>, new: &Declared) -> bool {
+/// Whether `old` belongs to another consumer, and `new` now starts to receive the same messages as `old`.
+fn is_new_neighbour(comparison: &Comparison<'_>, old: OldDeclaration<'_>, new: &NewDeclaration) -> bool {
     if old.consumer == new.consumer || old.is_replaced() {
         return false;
     }
-    let own: Vec<Recorded<'_>> = comparison.recorded_for(new.consumer).collect();
+    let own: Vec<OldDeclaration<'_>> = comparison.recorded_for(new.consumer).collect();
     if new.declaration.route.is_none() {
-        let is_known = |own: &Recorded<'_>| own.is_routed() || comparison.succeeds(&new.declaration, *own);
+        let is_known = |own: &OldDeclaration<'_>| own.is_routed() || comparison.succeeds(&new.declaration, *own);
         return !own.iter().any(is_known) && comparison.look_alike(old, &new.declaration);
     }
-    // A handler that was removed, and comes back with another body, may bring any work with it.
+    // Treat a handler as new if it was removed earlier and returns with a different body, because that body may contain
+    // any work.
     let comes_back_edited = old.declaration.address() == new.declaration.address()
         && own
             .iter()
             .all(|own| own.entry.last_start < old.entry.last_start && own.declaration.body != new.declaration.body);
-    // A canary may have recorded the handler, although the replicas that are running have never had it.
+    // Also treat it as new if the running replicas do not have it. Its record may come from a canary deploy only.
     let lacks_it = |process: &i64| !own.iter().any(|own| own.entry.processes.contains(process));
     let runs_without_it = comparison.links(old.consumer) && comparison.live_processes(old).iter().any(lacks_it);
     let has_had = |one: &str, other: &str| {
@@ -78,9 +83,15 @@ fn is_new_neighbour(comparison: &Comparison<'_>, old: Recorded<'_>, new: &Declar
     })
 }
 
-fn replacements<'a>(comparison: &Comparison<'a>, new: &Declared, neighbours: &[Recorded<'a>]) -> Vec<Hazard<'a>> {
+/// Returns a hazard for each neighbour that the program no longer has, because `new` may be that handler under another
+/// name.
+fn replacements<'a>(
+    comparison: &Comparison<'a>,
+    new: &NewDeclaration,
+    neighbours: &[OldDeclaration<'a>],
+) -> Vec<Hazard<'a>> {
     let gone = neighbours.iter().filter(|old| has_gone(comparison, **old, new));
-    let hazard = |old: &Recorded<'a>| {
+    let hazard = |old: &OldDeclaration<'a>| {
         let what = format!(
             "the handler `{}` is new, and `{}` no longer gets the same messages; if one replaces the other, messages would \
              take effect twice, and those that wait for the old one would be lost",
@@ -91,9 +102,9 @@ fn replacements<'a>(comparison: &Comparison<'a>, new: &Declared, neighbours: &[R
     gone.map(hazard).collect()
 }
 
-/// Whether this program once had the old handler for these messages, and no longer has. The handler may instead be another
-/// program's, or another role's.
-fn has_gone(comparison: &Comparison<'_>, old: Recorded<'_>, new: &Declared) -> bool {
+/// Whether this program once had the old handler for these messages, and no longer has it. A handler that belongs to
+/// another program, or to another role of the same binary, does not count as gone.
+fn has_gone(comparison: &Comparison<'_>, old: OldDeclaration<'_>, new: &NewDeclaration) -> bool {
     let mut functions = comparison.declared_for(old.consumer);
     if functions.any(|function| comparison.share_a_type(function, &new.declaration)) {
         return false;
@@ -105,7 +116,8 @@ fn has_gone(comparison: &Comparison<'_>, old: Recorded<'_>, new: &Declared) -> b
     if !comparison.links(old.consumer) {
         return is_our_consumer || old.declaration.crate_name() == new.declaration.crate_name();
     }
-    // Roles share a binary, so the role that has started first has recorded the new handler, without a route.
+    // All roles of a binary link the same handlers. If the new handler already has a record, another role may have
+    // started first and recorded it without a route.
     let may_be_other_role = comparison.recorded_for(new.consumer).next().is_some();
     let is_routed_here = |consumer| {
         comparison
@@ -118,11 +130,13 @@ fn has_gone(comparison: &Comparison<'_>, old: Recorded<'_>, new: &Declared) -> b
     is_our_consumer && (was_in_this_role || !may_be_other_role)
 }
 
-fn splits<'a>(comparison: &Comparison<'a>, new: &Declared, neighbours: &[Recorded<'a>]) -> Vec<Hazard<'a>> {
+/// Returns a hazard for each neighbour whose body changed while `new` was added, because work may have moved from it to
+/// `new`.
+fn splits<'a>(comparison: &Comparison<'a>, new: &NewDeclaration, neighbours: &[OldDeclaration<'a>]) -> Vec<Hazard<'a>> {
     let consumers: BTreeSet<&str> = neighbours.iter().map(|old| old.consumer).collect();
     let mut hazards = Vec::new();
     for consumer in consumers {
-        let candidates: Vec<Recorded<'a>> = neighbours
+        let candidates: Vec<OldDeclaration<'a>> = neighbours
             .iter()
             .copied()
             .filter(|old| old.consumer == consumer)
@@ -143,19 +157,25 @@ fn splits<'a>(comparison: &Comparison<'a>, new: &Declared, neighbours: &[Recorde
     hazards
 }
 
-/// Those of one consumer's declarations that are running, or ran last before the new handler existed.
-fn last_run<'a>(comparison: &Comparison<'a>, new: &Declared, candidates: &[Recorded<'a>]) -> Vec<Recorded<'a>> {
-    let last_before = |start: i64| -> Vec<Recorded<'a>> {
+/// Selects the declarations to compare with from one consumer's `candidates`: those that are running, or that ran last
+/// before the new handler existed.
+fn last_run<'a>(
+    comparison: &Comparison<'a>,
+    new: &NewDeclaration,
+    candidates: &[OldDeclaration<'a>],
+) -> Vec<OldDeclaration<'a>> {
+    let last_before = |start: i64| -> Vec<OldDeclaration<'a>> {
         let older = candidates.iter().copied().filter(|old| old.entry.first_start < start);
         let last = older.clone().map(|old| old.entry.last_start).max();
         older.filter(|old| Some(old.entry.last_start) == last).collect()
     };
-    let mut found: Vec<Recorded<'a>> = candidates
+    let mut found: Vec<OldDeclaration<'a>> = candidates
         .iter()
         .copied()
         .filter(|old| comparison.is_live(*old))
         .collect();
-    // Another role of the new version may have started first, and recorded the new bodies.
+    // Another role of the new version may have started first, and recorded the new bodies. So also look at what ran
+    // before the new handler was first linked.
     let own = comparison.recorded_for(new.consumer);
     if !own.clone().any(|own| own.is_routed())
         && let Some(linked_since) = own.map(|own| own.entry.first_start).min()
@@ -168,18 +188,24 @@ fn last_run<'a>(comparison: &Comparison<'a>, new: &Declared, candidates: &[Recor
     found
 }
 
-/// The new handler's entry, if it has run before beside the other consumer as the program now has that.
-fn has_run_beside<'a>(comparison: &Comparison<'a>, new: &Declared, consumer: &str) -> Option<Recorded<'a>> {
+/// Returns the new handler's entry if it already ran together with the program's present version of `consumer`. The
+/// start is then a rollback, not a split.
+fn has_run_beside<'a>(comparison: &Comparison<'a>, new: &NewDeclaration, consumer: &str) -> Option<OldDeclaration<'a>> {
     let own = comparison.entry_for(new.consumer, &new.declaration)?;
     let has_run_together = |function| {
         comparison.entry_for(consumer, function).is_some_and(|other| {
             other.entry.first_start <= own.entry.last_start && own.entry.first_start <= other.entry.last_start
         })
     };
-    comparison.declared_for(consumer).all(has_run_together).then_some(own)
+    if comparison.declared_for(consumer).all(has_run_together) {
+        Some(own)
+    } else {
+        None
+    }
 }
 
-fn addition(comparison: &Comparison<'_>, new: &Declared, neighbours: &[Recorded<'_>]) -> Option<Finding> {
+/// Builds the warning for a new handler that receives the same messages as an existing handler.
+fn addition(comparison: &Comparison<'_>, new: &NewDeclaration, neighbours: &[OldDeclaration<'_>]) -> Option<Finding> {
     new.declaration.route.as_ref()?;
     let old = neighbours
         .iter()
@@ -191,8 +217,14 @@ fn addition(comparison: &Comparison<'_>, new: &Declared, neighbours: &[Recorded<
     Some(Finding::warning("declaration", what, SAFE_SPLIT))
 }
 
-/// All hazards of one handler's arrival have one name, so that a single line accepts it.
-pub(super) fn arrival<'a>(new: &Declared, old: Recorded<'a>, what: String, remedy: &'static str) -> Hazard<'a> {
+/// Builds a hazard for the arrival of the handler `new`. The change's name depends only on `new`, so one acceptance
+/// covers all hazards of that arrival.
+pub(super) fn arrival<'a>(
+    new: &NewDeclaration,
+    old: OldDeclaration<'a>,
+    what: String,
+    remedy: &'static str,
+) -> Hazard<'a> {
     let patterns = new.declaration.patterns().iter().map(String::as_str);
     let effects = new.declaration.effects.iter().map(|effect| effect.name.as_str());
     let parts = ["arrival"].into_iter().chain(patterns).chain([""]).chain(effects);
@@ -203,6 +235,6 @@ pub(super) fn arrival<'a>(new: &Declared, old: Recorded<'a>, what: String, remed
         old,
         new: new.declaration.to_string(),
         earlier: None,
-        kind: Kind::Replaces,
+        kind: HazardKind::Replaces,
     }
 }

@@ -1,9 +1,9 @@
 //! Finds changes to how a `Consumer` reads the ids and the payloads from which handlers take their keys.
 
-use crate::declarations::comparison::{Comparison, Recorded};
+use crate::declarations::comparison::{Comparison, OldDeclaration};
 use crate::declarations::declaration::{Route, Switch};
-use crate::declarations::hazard::{Hazard, Kind, change_name};
-use crate::declarations::program::Declared;
+use crate::declarations::hazard::{Hazard, HazardKind, change_name};
+use crate::declarations::program::NewDeclaration;
 use crate::declarations::rules::senders;
 
 const KEEP_THE_ID: &str = "restore the old `Id`; or let the producers send the same value in both places, and accept the \
@@ -23,7 +23,8 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
         let Some(route) = &new.declaration.route else { continue };
         let all = predecessors(comparison, new, route);
         let in_force = all.iter().filter(|(old, _)| !old.is_replaced());
-        // An old replica may restart while a switch is being deployed. The switch stays in force all the same.
+        // Choose the recorded route to compare with: prefer the same address, then a route with a `switch_id`, then the
+        // latest start. A switch thus stays in force even if an old replica restarts while it is being deployed.
         let reference = in_force.clone().max_by_key(|(old, before)| {
             (
                 before.address == route.address,
@@ -34,7 +35,8 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
         if reference.is_none_or(|(_, before)| agree(before, route, new, comparison)) {
             continue;
         }
-        // An id that a mere switch has ended must not come back, so only an accepted change can be rolled back.
+        // Allow a rollback only to a route that an accepted change replaced. An `Id` that was ended by a `switch_id`
+        // must not come back.
         let earlier = all
             .iter()
             .find(|(old, before)| old.is_replaced() && agree(before, route, new, comparison));
@@ -45,13 +47,17 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
                     &route.address.name,
                     ["senders"].into_iter().chain(senders::names(route)),
                 );
-                ("a sender under another name", KEEP_THE_SENDER, Kind::Replaces)
+                ("a sender under another name", KEEP_THE_SENDER, HazardKind::Replaces)
             } else if before.id == route.id && before.switch == route.switch {
-                ("another envelope", KEEP_THE_ENVELOPE, Kind::Replaces)
+                ("another envelope", KEEP_THE_ENVELOPE, HazardKind::Replaces)
             } else if reads_envelope(before) || reads_envelope(route) {
-                ("another `Id` or `switch_id`", SWITCH_LATER, Kind::ReplacesEnvelopeId)
+                (
+                    "another `Id` or `switch_id`",
+                    SWITCH_LATER,
+                    HazardKind::ReplacesEnvelopeId,
+                )
             } else {
-                ("another `Id`", KEEP_THE_ID, Kind::Replaces)
+                ("another `Id`", KEEP_THE_ID, HazardKind::Replaces)
             };
             hazards.push(Hazard {
                 change,
@@ -71,8 +77,13 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
     hazards
 }
 
-/// The handler's recorded routes through the same `Consumer`, or through one that it has left for this one.
-fn predecessors<'a>(comparison: &Comparison<'a>, new: &Declared, route: &Route) -> Vec<(Recorded<'a>, &'a Route)> {
+/// Returns the handler's recorded routes through the same `Consumer`, or through a `Consumer` that the handler left for
+/// this one.
+fn predecessors<'a>(
+    comparison: &Comparison<'a>,
+    new: &NewDeclaration,
+    route: &Route,
+) -> Vec<(OldDeclaration<'a>, &'a Route)> {
     let is_new_address = !comparison.knows(new.consumer, &route.address);
     let mut found = Vec::new();
     for old in comparison.recorded_for(new.consumer) {
@@ -87,15 +98,17 @@ fn predecessors<'a>(comparison: &Comparison<'a>, new: &Declared, route: &Route) 
     found
 }
 
-/// Whether both routes give the handler the same key for each message that can exist by now.
-fn agree(one: &Route, other: &Route, new: &Declared, comparison: &Comparison<'_>) -> bool {
+/// Whether both routes give the handler the same key for every message that can exist so far. A `switch_id` whose time
+/// is still in the future makes no difference.
+fn agree(one: &Route, other: &Route, new: &NewDeclaration, comparison: &Comparison<'_>) -> bool {
     if senders::is_renamed(one, other, comparison.program.overlap) {
         return false;
     }
     let now = comparison.now;
     let passed = |route: &Route| -> Option<Switch> { route.switch.clone().filter(|switch| switch.from <= now / 1000) };
     let keys = &new.declaration.keys;
-    // An envelope changes what `Json` reads. It leaves an id from outside the envelope as it is.
+    // The envelope matters only if a key is read through it: from the payload, which `Json` unwraps, or from an id that
+    // is inside the envelope.
     let reads_only_id = keys.key == "MessageId" && keys.business_key.is_none();
     let depends_on_envelope = !reads_only_id || is_from_envelope(&one.id) || passed(one).is_some();
     one.id == other.id && passed(one) == passed(other) && (one.envelope == other.envelope || !depends_on_envelope)
@@ -109,6 +122,8 @@ fn is_from_envelope(id: &str) -> bool {
     id == "envelope" || id.starts_with("inside:")
 }
 
+/// Builds the name of a change to this route's id or envelope. Users keep these names in their code, so the parts must
+/// never change.
 fn name(route: &Route) -> String {
     let mut parts = vec![
         "id".to_owned(),

@@ -1,9 +1,9 @@
 //! Finds changes to what makes a message a duplicate, and to the effects that it calls.
 
-use crate::declarations::comparison::{Comparison, Recorded};
+use crate::declarations::comparison::{Comparison, OldDeclaration};
 use crate::declarations::declaration::{Declaration, Keys};
-use crate::declarations::hazard::{Hazard, Kind, change_name};
-use crate::declarations::program::Declared;
+use crate::declarations::hazard::{Hazard, HazardKind, change_name};
+use crate::declarations::program::NewDeclaration;
 
 const KEEP_THE_KEY: &str = "restore the old declaration; for new messages that need another, give them a new type, and a \
     handler with a new `consumer`";
@@ -11,7 +11,7 @@ const KEEP_THE_KEY: &str = "restore the old declaration; for new messages that n
 const KEEP_THE_EFFECT: &str = "restore the old declaration, for a renamed parameter with `name = \"…\"`; or pause the handler, \
     and accept the change once `idem effects list` shows none of its calls, or with `no_ledger` once its queue is empty";
 
-/// What is unsafe about a change, as the end of a sentence that starts with the handler.
+/// An unsafe difference between two declarations. `what` completes a sentence that starts with "the handler `name`".
 struct Difference {
     what: String,
     remedy: &'static str,
@@ -26,11 +26,12 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
         let same = predecessors
             .clone()
             .filter(|old| is_same(old.declaration, &new.declaration));
-        for old in predecessors.filter(Recorded::is_current) {
+        for old in predecessors.filter(OldDeclaration::is_current) {
             let Some(difference) = difference(old.declaration, &new.declaration) else {
                 continue;
             };
-            // Two functions with different keys may get the same messages. Both are then unchanged.
+            // Two functions of one consumer may receive the same messages with different keys. If the record already
+            // has both, and the program still has both, nothing changed.
             if same.clone().any(|other| other.is_current()) && lives_on(comparison, old) {
                 continue;
             }
@@ -40,8 +41,8 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
                 remedy: difference.remedy,
                 old,
                 new: new.declaration.to_string(),
-                earlier: same.clone().max_by_key(Recorded::is_replaced),
-                kind: Kind::Replaces,
+                earlier: same.clone().max_by_key(OldDeclaration::is_replaced),
+                kind: HazardKind::Replaces,
             });
         }
     }
@@ -52,8 +53,9 @@ fn is_same(old: &Declaration, new: &Declaration) -> bool {
     old.keys == new.keys && old.effects == new.effects && old.patterns() == new.patterns()
 }
 
-/// Whether the program still has the old declaration, in this role or for another.
-fn lives_on(comparison: &Comparison<'_>, old: Recorded<'_>) -> bool {
+/// Whether the program still has a function with the old declaration's keys and effects, whether this role of the
+/// binary routes it or another role does.
+fn lives_on(comparison: &Comparison<'_>, old: OldDeclaration<'_>) -> bool {
     let is_of_other_role = old
         .declaration
         .address()
@@ -64,6 +66,7 @@ fn lives_on(comparison: &Comparison<'_>, old: Recorded<'_>) -> bool {
     })
 }
 
+/// Returns the first unsafe difference between two declarations, or `None` if the change is harmless.
 fn difference(old: &Declaration, new: &Declaration) -> Option<Difference> {
     if let Some(what) = difference_of_keys(&old.keys, &new.keys) {
         return Some(Difference {
@@ -77,6 +80,8 @@ fn difference(old: &Declaration, new: &Declaration) -> Option<Difference> {
     })
 }
 
+/// Describes the first change of the key arguments after which the handler would misjudge messages that it already
+/// processed.
 fn difference_of_keys(old: &Keys, new: &Keys) -> Option<&'static str> {
     let is_in_plain_table = |keys: &Keys| keys.time.is_none() || keys.from_plain;
     let shares_a_table = is_in_plain_table(old) && is_in_plain_table(new);
@@ -99,7 +104,8 @@ fn difference_of_keys(old: &Keys, new: &Keys) -> Option<&'static str> {
     }
 }
 
-/// Adding an effect is harmless, and so is removing one. Both at once look like a rename.
+/// Describes the first change of the effects after which an unfinished message would call its provider again. Adding or
+/// removing an effect is harmless, but doing both at once is treated as a rename.
 fn difference_of_effects(old: &Declaration, new: &Declaration) -> Option<String> {
     let added = new.effects.iter().find(|effect| old.effect(&effect.name).is_none());
     for effect in &old.effects {
@@ -114,7 +120,8 @@ fn difference_of_effects(old: &Declaration, new: &Declaration) -> Option<String>
                 if now.has_ledger != effect.has_ledger {
                     return Some(format!("has gained or lost `no_ledger` on the effect `{name}`"));
                 }
-                // A business key takes the message's key's place in the key that the provider gets.
+                // The provider's idempotency key is derived from the business key if there is one, so adding or
+                // changing a business key changes it.
                 if now.tenant != effect.tenant || old.keys.business_key != new.keys.business_key {
                     return Some(format!("derives other idempotency keys for the effect `{name}`"));
                 }
@@ -124,7 +131,9 @@ fn difference_of_effects(old: &Declaration, new: &Declaration) -> Option<String>
     None
 }
 
-fn name(comparison: &Comparison<'_>, new: &Declared) -> String {
+/// Builds the name of a change to this declaration's keys or effects. Users keep these names in their code, so the
+/// parts must never change.
+fn name(comparison: &Comparison<'_>, new: &NewDeclaration) -> String {
     let mut parts = vec!["keys".to_owned()];
     let mut functions = comparison.declared_for(new.consumer);
     if functions.any(|other| other.function != new.declaration.function) {

@@ -1,13 +1,14 @@
-//! Keeps each handler, and the outbox, to one namespace.
+//! Ensures that only one namespace uses each handler and the outbox.
 
 use crate::declarations::facts::Facts;
 use crate::declarations::program::Program;
 use crate::declarations::record::{OUTBOX, Owner};
-use crate::declarations::table::Stored;
+use crate::declarations::table::Snapshot;
 use crate::finding::Finding;
 
-/// Gives the program what has no owner yet, and adds an error for what belongs to a stranger.
-pub(crate) fn claim(program: &Program, stored: &mut Stored, facts: &Facts, findings: &mut Vec<Finding>) {
+/// Makes the program's namespace the owner of each of its handlers that has no owner yet, and of the outbox if it
+/// relays. Adds an error for each that has another confirmed owner, and a warning if that owner is not confirmed.
+pub(crate) fn claim(program: &Program, stored: &mut Snapshot, facts: &Facts, findings: &mut Vec<Finding>) {
     let mut subjects = program.owned();
     if program.relays {
         subjects.insert(OUTBOX);
@@ -22,6 +23,8 @@ pub(crate) fn claim(program: &Program, stored: &mut Stored, facts: &Facts, findi
             facts.with_claims.contains(subject) || undeclared.any(|(consumer, _)| consumer == subject)
         };
         let record = stored.records.entry(subject.to_owned()).or_default();
+        // If the handler or the outbox was in use before it had a record, the first namespace to start may not be its
+        // real user. So that namespace only becomes an unconfirmed owner.
         let owner = record.owner.get_or_insert_with(|| Owner {
             is_confirmed: !is_in_use,
             ..Owner::confirmed(namespace)
@@ -37,6 +40,7 @@ pub(crate) fn claim(program: &Program, stored: &mut Stored, facts: &Facts, findi
     }
 }
 
+/// Builds the error for a program that uses a handler or an outbox of another namespace.
 fn stranger(subject: &str, owner: &str, namespace: &str) -> Finding {
     let what = format!(
         "{} belongs to the namespace `{owner}`, but this program is `{namespace}`; {}",
@@ -55,7 +59,7 @@ fn stranger(subject: &str, owner: &str, namespace: &str) -> Finding {
     Finding::error("owner", what, remedy)
 }
 
-/// A warning if several namespaces use the subject, and nobody has said which of them owns it.
+/// Returns a warning if several namespaces use `subject`, a handler or the outbox, and nobody has confirmed its owner.
 pub(crate) fn contested(subject: &str, owner: &Owner) -> Option<Finding> {
     if owner.others.is_empty() {
         return None;

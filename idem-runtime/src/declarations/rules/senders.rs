@@ -1,7 +1,7 @@
-//! Tells from a handler's patterns whether a webhook's sender has got, lost or changed its name.
+//! Detects from a handler's patterns that a webhook's sender was named, renamed or left without a name.
 //!
-//! The name precedes both the types and the ids of the sender's messages. So a route that changes from `invoice.paid` to
-//! `stripe:invoice.paid` gets the same messages under other ids.
+//! The name precedes both the types and the ids of the sender's messages. So a route that changes from `invoice.paid`
+//! to `stripe:invoice.paid` gets the same messages under other ids.
 
 use std::collections::BTreeSet;
 
@@ -31,8 +31,8 @@ pub(super) fn names(route: &Route) -> BTreeSet<&str> {
     patterns(route).map(|pattern| pattern.sender).collect()
 }
 
-/// Whether `after` gets types from a new sender that `before` got from one without a name, or from one that has gone. A
-/// sender that merely joins other named senders is no change.
+/// Whether a sender seems to be renamed: `after` receives message types from a new sender, and `before` received the
+/// same types from a sender that had no name or is gone. Adding a sender beside other named senders is no rename.
 pub(super) fn is_renamed(before: &Route, after: &Route, overlap: fn(&str, &str) -> bool) -> bool {
     if !after.address.queue.starts_with("idem_inbox ") {
         return false;

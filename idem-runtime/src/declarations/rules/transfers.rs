@@ -1,9 +1,9 @@
 //! Finds work that may have moved into an existing handler: a merge, or another handler's effect.
 
-use crate::declarations::comparison::{Comparison, Recorded};
+use crate::declarations::comparison::{Comparison, OldDeclaration};
 use crate::declarations::declaration::{Declaration, Effect};
-use crate::declarations::hazard::{Hazard, Kind, change_name};
-use crate::declarations::program::Declared;
+use crate::declarations::hazard::{Hazard, HazardKind, change_name};
+use crate::declarations::program::NewDeclaration;
 use crate::declarations::rules::arrivals::{SPLIT_OR_ACCEPT, arrival};
 
 const KEEP_BOTH: &str = "keep both handlers, which may call the same function; if no work has moved, accept the change";
@@ -17,9 +17,10 @@ pub(crate) fn hazards<'a>(comparison: &Comparison<'a>) -> Vec<Hazard<'a>> {
     hazards
 }
 
-/// Finds a provider that an existing handler has begun to call, and that another of the same messages no longer calls.
-fn moved_effects<'a>(comparison: &Comparison<'a>, new: &Declared) -> Vec<Hazard<'a>> {
-    let own = comparison.recorded_for(new.consumer).filter(Recorded::is_current);
+/// Finds effects that seem to have moved: an existing handler now calls a provider, and another handler of the same
+/// messages no longer calls it.
+fn moved_effects<'a>(comparison: &Comparison<'a>, new: &NewDeclaration) -> Vec<Hazard<'a>> {
+    let own = comparison.recorded_for(new.consumer).filter(OldDeclaration::is_current);
     let calls = |declaration: &Declaration, effect: &Effect| {
         declaration
             .effects
@@ -50,14 +51,15 @@ fn moved_effects<'a>(comparison: &Comparison<'a>, new: &Declared) -> Vec<Hazard<
     hazards
 }
 
-/// Finds a handler that the last version had beside this one, and that has gone while this one's body has changed.
-fn merges<'a>(comparison: &Comparison<'a>, new: &Declared) -> Vec<Hazard<'a>> {
+/// Finds handlers that may have been merged into `new`: they ran beside it in the last version, and were removed in the
+/// same deploy that changed its body.
+fn merges<'a>(comparison: &Comparison<'a>, new: &NewDeclaration) -> Vec<Hazard<'a>> {
     let mut hazards = Vec::new();
-    for before in comparison.recorded_for(new.consumer).filter(Recorded::is_current) {
+    for before in comparison.recorded_for(new.consumer).filter(OldDeclaration::is_current) {
         if !comparison.succeeds(&new.declaration, before) || !comparison.is_edited(before, &new.declaration) {
             continue;
         }
-        for old in comparison.recorded.iter().copied().filter(Recorded::is_current) {
+        for old in comparison.recorded.iter().copied().filter(OldDeclaration::is_current) {
             if has_left(comparison, old, &new.declaration) && was_in_same_version(comparison, old, before) {
                 hazards.push(Hazard {
                     change: change_name(new.consumer, ["merge", old.consumer]),
@@ -70,7 +72,7 @@ fn merges<'a>(comparison: &Comparison<'a>, new: &Declared) -> Vec<Hazard<'a>> {
                     old,
                     new: new.declaration.to_string(),
                     earlier: comparison.entry_for(new.consumer, &new.declaration),
-                    kind: Kind::Replaces,
+                    kind: HazardKind::Replaces,
                 });
             }
         }
@@ -78,8 +80,8 @@ fn merges<'a>(comparison: &Comparison<'a>, new: &Declared) -> Vec<Hazard<'a>> {
     hazards
 }
 
-/// Whether `old` has had the same messages as `new`, and no longer gets them in this program.
-fn has_left(comparison: &Comparison<'_>, old: Recorded<'_>, new: &Declaration) -> bool {
+/// Whether `old` used to receive the same messages as `new`, and no longer receives them in this program.
+fn has_left(comparison: &Comparison<'_>, old: OldDeclaration<'_>, new: &Declaration) -> bool {
     if new.route.is_none() {
         return comparison.look_alike(old, new) && !comparison.links(old.consumer);
     }
@@ -87,8 +89,9 @@ fn has_left(comparison: &Comparison<'_>, old: Recorded<'_>, new: &Declaration) -
     comparison.share_a_type(old.declaration, new) && !functions.any(|function| comparison.share_a_type(function, new))
 }
 
-/// Whether one start has routed both. A handler that another role routes only counts once the binary no longer has it.
-fn was_in_same_version(comparison: &Comparison<'_>, old: Recorded<'_>, before: Recorded<'_>) -> bool {
-    let is_together = |other: Recorded<'_>| other.entry.last_start == before.entry.last_start;
+/// Whether `old` and `before` last started together, in one program. If another role of the binary routed `old`, it
+/// only counts once the binary no longer links that handler.
+fn was_in_same_version(comparison: &Comparison<'_>, old: OldDeclaration<'_>, before: OldDeclaration<'_>) -> bool {
+    let is_together = |other: OldDeclaration<'_>| other.entry.last_start == before.entry.last_start;
     is_together(old) || !comparison.links(old.consumer) && comparison.recorded_for(old.consumer).any(is_together)
 }

@@ -1,13 +1,14 @@
-//! Records a consumer's windows. A longer one takes effect at once, and a shorter one when it is accepted.
+//! Records a consumer's retention windows. A longer window takes effect at once, and a shorter one only when it is
+//! accepted.
 
 use crate::declarations::hazard::change_name;
 use crate::declarations::program::Program;
-use crate::declarations::record::{Record, Shortening};
+use crate::declarations::record::{ConsumerRecord, Shortening};
 use crate::registry::Handler;
 use crate::registry::recorded::{RecordedWindows, decode, encode};
 use crate::registry::retain::Retain;
 
-/// The longest windows among the program's functions for this consumer.
+/// Returns the longest window of each kind that the program's functions declare for this consumer.
 pub(crate) fn declared(program: &Program, consumer: &str) -> RecordedWindows {
     let longest = |window: fn(&Handler) -> Option<Retain>| {
         let handlers = program.handlers.iter().filter(|handler| handler.consumer == consumer);
@@ -20,9 +21,11 @@ pub(crate) fn declared(program: &Program, consumer: &str) -> RecordedWindows {
     }
 }
 
-/// Returns the name of an accepted shortening that no longer applies, because the program asks for a longer window than the
-/// one that it replaced. An old replica that merely restores that window leaves the acceptance in place.
-pub(crate) fn outdated_acceptance(record: &mut Record, declared: RecordedWindows) -> Option<String> {
+/// Withdraws an accepted shortening if the program now declares a longer window than was in force before that
+/// shortening, and returns the change's name.
+///
+/// An old replica that restarts with exactly the earlier window leaves the acceptance in place.
+pub(crate) fn outdated_acceptance(record: &mut ConsumerRecord, declared: RecordedWindows) -> Option<String> {
     let exceeds = |declared: Option<i64>, before: Option<i64>| match before {
         Some(before) => declared > Some(before),
         None => declared == Some(i64::MAX),
@@ -36,11 +39,11 @@ pub(crate) fn outdated_acceptance(record: &mut Record, declared: RecordedWindows
     outdated.map(|shortened| shortened.change)
 }
 
-/// Puts the declared windows into the record. If the consumer has something to lose, the shorter ones are left out, and
-/// returned with a description of the change.
+/// Puts the declared windows into the record. If the consumer has something to lose, windows that would shrink are not
+/// applied. They are returned instead, with a description, as a change that needs acceptance.
 pub(crate) fn update(
     consumer: &str,
-    record: &mut Record,
+    record: &mut ConsumerRecord,
     declared: RecordedWindows,
     has_something_to_lose: bool,
 ) -> Option<(Shortening, String)> {
@@ -54,7 +57,8 @@ pub(crate) fn update(
         business_retain: declared.business_retain.or(recorded.business_retain),
         letter_retain: declared.letter_retain.or(recorded.letter_retain),
     };
-    // The first record takes the windows as it finds them.
+    // A consumer's first record needs no acceptance for its windows, because there is no earlier declaration to compare
+    // with.
     let is_in_use = has_something_to_lose && !entries.is_empty();
     let windows = &mut record.windows;
     let mut changes = Vec::new();
@@ -74,7 +78,7 @@ pub(crate) fn update(
         ),
     ] {
         let Some(wanted) = wanted else { continue };
-        // Without a window, everything has been kept so far.
+        // No recorded window means that everything was kept so far, so any finite window is a shortening.
         let present = window.unwrap_or(i64::MAX);
         if is_in_use && wanted < present {
             changes.push(format!("`{name}` from {} to {}", decode(present), decode(wanted)));

@@ -1,22 +1,25 @@
-//! The fingerprints of format 1, which are still compared and never stored.
+//! Computes fingerprints as table format 1 did. They are no longer written, but existing claims may still hold them.
 
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-/// The SHA-256 of the JSON, without blanks and with the keys of objects sorted.
+/// Returns the SHA-256 of the JSON, written without whitespace and with the keys of objects sorted.
 pub(super) fn digest(json: &Value) -> Option<[u8; 32]> {
     let mut text = Vec::with_capacity(128);
     write(json, &mut text).ok()?;
     Some(Sha256::digest(text).into())
 }
 
-/// Sorts the keys itself, because another crate may have enabled `preserve_order` in `serde_json`.
+/// Writes compact JSON with sorted keys. It sorts them itself, because another crate may have enabled `preserve_order`
+/// in `serde_json`.
 fn write(json: &Value, text: &mut Vec<u8>) -> serde_json::Result<()> {
     match json {
         Value::Array(items) => {
             text.push(b'[');
             for (index, item) in items.iter().enumerate() {
-                text.extend((index > 0).then_some(b','));
+                if index > 0 {
+                    text.push(b',');
+                }
                 write(item, text)?;
             }
             text.push(b']');
@@ -26,7 +29,9 @@ fn write(json: &Value, text: &mut Vec<u8>) -> serde_json::Result<()> {
             fields.sort_unstable_by_key(|(name, _)| *name);
             text.push(b'{');
             for (index, (name, field)) in fields.into_iter().enumerate() {
-                text.extend((index > 0).then_some(b','));
+                if index > 0 {
+                    text.push(b',');
+                }
                 serde_json::to_writer(&mut *text, name)?;
                 text.push(b':');
                 write(field, text)?;

@@ -1,4 +1,5 @@
-//! `tests/integrations/serde_json` also runs these with each feature of `serde_json`: no digest may depend on them.
+//! Tests which contents get the same fingerprint. `tests/integrations/serde_json` also runs these tests with each
+//! feature of `serde_json`, because no digest may depend on those features.
 
 pub(crate) mod golden;
 
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 use super::*;
 
 fn bytes(content: impl Serialize) -> Bytes {
-    match Digest::of(&content) {
+    match Digest::compute(&content) {
         Ok(digest) => digest.bytes,
         Err(fault) => panic!("{fault}"),
     }
@@ -60,7 +61,7 @@ fn money(currency: Currency) -> Money {
 }
 
 #[test]
-fn what_is_equal_is_written_alike() {
+fn equal_contents_of_different_types_get_the_same_fingerprint() {
     same(5_u8, 5_i128);
     same(-1_i8, -1_i64);
     same(u64::MAX, u128::from(u64::MAX));
@@ -96,7 +97,7 @@ fn what_is_equal_is_written_alike() {
 }
 
 #[test]
-fn what_differs_is_written_otherwise() {
+fn different_contents_get_different_fingerprints() {
     let contents: Vec<Box<dyn Fn() -> Bytes>> = vec![
         Box::new(|| bytes(None::<u8>)),
         Box::new(|| bytes([()])),
@@ -153,9 +154,9 @@ fn what_differs_is_written_otherwise() {
     }
 }
 
-/// A part is written exactly as the content itself would be.
+/// A pre-serialized `Part` is encoded exactly as its content would be.
 #[test]
-fn a_tuple_of_parts_is_the_tuple() {
+fn pre_serialized_parts_encode_like_the_original_values() {
     use crate::message::form::part::Part;
     fn part(content: impl Serialize) -> Part {
         Part {
@@ -174,7 +175,7 @@ fn a_tuple_of_parts_is_the_tuple() {
 
 /// With `arbitrary_precision`, `serde_json` passes the text of these numbers.
 #[test]
-fn numbers_of_json_are_integers_or_floats() {
+fn json_numbers_get_the_fingerprint_of_the_equal_integer_or_float() {
     let read = |text: &str| -> Value { serde_json::from_str(text).unwrap_or_else(|error| panic!("{text}: {error}")) };
     for (text, float) in [
         ("1.0", 1.0),
@@ -217,12 +218,12 @@ fn numbers_of_json_are_integers_or_floats() {
 
 #[track_caller]
 fn compare(content: impl Serialize, stored: &[u8]) -> Comparison {
-    let digest = Digest::of(&content).unwrap_or_else(|fault| panic!("{fault}"));
+    let digest = Digest::compute(&content).unwrap_or_else(|fault| panic!("{fault}"));
     digest.compare(stored)
 }
 
 #[test]
-fn p17_a_fingerprint_is_compared_by_the_rules_of_its_form() {
+fn p17_padded_fingerprints_are_compared_and_unknown_encodings_are_reported() {
     assert_eq!(compare(1, &bytes(1)), Comparison::Same);
     assert_eq!(compare(1, &bytes(2)), Comparison::Different);
     let padded = [&bytes(1)[..], &[0]].concat();
@@ -236,13 +237,13 @@ fn p17_a_fingerprint_is_compared_by_the_rules_of_its_form() {
 }
 
 #[test]
-fn p17_a_fingerprint_of_format_1_is_that_of_sorted_json() {
+fn p17_a_format_1_fingerprint_is_compared_as_the_hash_of_sorted_json() {
     use sha2::{Digest as _, Sha256};
     let stored = Sha256::digest(r#"[{"amount":100,"currency":"Eur"},{"10":null,"9":"a\"b"},1.5]"#);
     let content = |currency| (money(currency), BTreeMap::from([(9, Some("a\"b")), (10, None)]), 1.5);
     assert_eq!(compare(content(Currency::Eur), &stored), Comparison::Same);
     assert_eq!(compare(content(Currency::Basket(1, 2)), &stored), Comparison::Different);
-    // Format 1 refused content without JSON, so it cannot be what was stored.
+    // Format 1 refused content that JSON cannot express, so such content never matches a fingerprint of that format.
     assert_eq!(compare(BTreeMap::from([((1, 2), 3)]), &stored), Comparison::Different);
     // With `arbitrary_precision`, a number kept its spelling.
     let number: Value = serde_json::from_str("10.50").unwrap_or_default();

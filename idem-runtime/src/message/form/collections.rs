@@ -1,4 +1,4 @@
-//! Lists, maps and structs, which serde passes one element at a time.
+//! Encodes lists, maps and structs, which serde passes one element at a time.
 
 use serde::Serialize;
 use serde::ser::{
@@ -8,19 +8,21 @@ use serde::ser::{
 
 use crate::message::form::number;
 use crate::message::form::writer::{HEAD, Writer, tag};
-use crate::message::form::{Unserializable, of};
+use crate::message::form::{Unserializable, encode};
 
 /// Whether the order of a list matters.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Order {
+    /// The order always matters, as in a tuple.
     AsWritten,
+    /// The writer's rules decide whether the order matters.
     OfTheRules,
 }
 
-/// A list. Its end mark distinguishes it from a longer one.
+/// Encodes a list. A closing `END` tag keeps its encoding from being a prefix of a longer list's.
 pub(crate) struct List<'f> {
     writer: Writer<'f>,
-    /// The elements, if their order does not matter.
+    /// If the order does not matter, the encoded elements, which are collected here and sorted at the end.
     unordered: Option<Vec<Vec<u8>>>,
     in_a_variant: bool,
 }
@@ -31,7 +33,7 @@ impl<'f> List<'f> {
         writer.form.push(tag::LIST);
         Self {
             writer,
-            unordered: is_unordered.then(Vec::new),
+            unordered: if is_unordered { Some(Vec::new()) } else { None },
             in_a_variant: false,
         }
     }
@@ -46,7 +48,7 @@ impl<'f> List<'f> {
         match &mut self.unordered {
             None => value.serialize(self.writer.next()),
             Some(elements) => {
-                elements.push(of(value, self.writer.rules)?);
+                elements.push(encode(value, self.writer.rules)?);
                 Ok(())
             }
         }
@@ -65,7 +67,8 @@ impl<'f> List<'f> {
     }
 }
 
-/// A map, sorted by the forms of its keys. Duplicate keys are kept, in the order in which they were written.
+/// Encodes a map, with its entries sorted by their encoded keys. Duplicate keys are kept, in the order in which they
+/// were written.
 pub(crate) struct Map<'f> {
     writer: Writer<'f>,
     entries: Vec<(Vec<u8>, Vec<u8>)>,
@@ -109,14 +112,14 @@ impl SerializeMap for Map<'_> {
     type Error = Unserializable;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Unserializable> {
-        self.key = Some(of(key, self.writer.rules)?);
+        self.key = Some(encode(key, self.writer.rules)?);
         Ok(())
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Unserializable> {
         let key = self.key.take();
         let key = key.ok_or_else(|| Unserializable::custom("a map has a value without a key"))?;
-        self.entries.push((key, of(value, self.writer.rules)?));
+        self.entries.push((key, encode(value, self.writer.rules)?));
         Ok(())
     }
 
@@ -126,7 +129,7 @@ impl SerializeMap for Map<'_> {
     }
 }
 
-/// Named fields.
+/// Encodes the named fields of a struct or of a struct variant.
 pub(crate) enum Fields<'f> {
     Map(Map<'f>),
     /// A number of `serde_json`, whose only field is its text.
@@ -138,7 +141,7 @@ impl Fields<'_> {
         match self {
             Self::Map(map) => map.serialize_entry(name, value),
             Self::Number(writer) => {
-                let form = of(value, writer.rules)?;
+                let form = encode(value, writer.rules)?;
                 let text = form.get(HEAD..).and_then(|text| str::from_utf8(text).ok());
                 let text = text.ok_or_else(|| Unserializable::custom("a number is no text"))?;
                 number::write(writer.next(), text);

@@ -1,4 +1,4 @@
-//! The numbers of `serde_json`, which keep their text if any crate in the program enables its feature
+//! Encodes the numbers of `serde_json`, which arrive as text if any crate in the program enables its feature
 //! `arbitrary_precision`.
 
 use crate::message::form::writer::{Writer, tag};
@@ -6,14 +6,16 @@ use crate::message::form::writer::{Writer, tag};
 /// The struct name under which `serde_json` passes a number's text to serializers.
 pub(crate) const NAME: &str = "$serde_json::private::Number";
 
-/// Writes the number as it would be written without that feature if nothing is lost, and otherwise with all its digits.
+/// Writes a number that arrived as text. If it fits an integer or a float without loss, it gets the same encoding as
+/// without `arbitrary_precision`. Otherwise all its digits are written.
 pub(crate) fn write(mut writer: Writer<'_>, text: &str) {
-    // `serde_json` reads `-0` as a float.
-    let negative = text.parse::<i64>().ok().filter(|_| text != "-0");
     if let Ok(number) = text.parse::<u64>() {
         return writer.integer("u64", false, number.into());
     }
-    if let Some(number) = negative {
+    // `serde_json` reads `-0` as a float.
+    if text != "-0"
+        && let Ok(number) = text.parse::<i64>()
+    {
         return writer.integer("i64", true, number.unsigned_abs().into());
     }
     let digits = digits(text);
@@ -26,8 +28,8 @@ pub(crate) fn write(mut writer: Writer<'_>, text: &str) {
     writer.long(tag::DIGITS, digits.unwrap_or_else(|| text.to_owned()).as_bytes());
 }
 
-/// A normal form, equal for all spellings of a number: its digits as an integer that does not end in zero, and the
-/// exponent. `None` if the text is not a number, or the exponent overflows.
+/// Normalises a number, so that all its spellings are equal: `1.50` and `15e-1` both become `15e-1`. Returns `None` if
+/// the text is not a number, or the exponent overflows.
 fn digits(text: &str) -> Option<String> {
     let (sign, text) = match text.strip_prefix('-') {
         Some(text) => ("-", text),

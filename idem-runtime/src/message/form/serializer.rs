@@ -1,11 +1,11 @@
-//! Translates serde's calls into the bytes of a form.
+//! The serde `Serializer` that writes a value's canonical encoding, its *form*.
 
 use serde::{Serialize, Serializer};
 
 use crate::message::form::collections::{Fields, List, Map, Order};
 use crate::message::form::number;
 use crate::message::form::writer::{HEAD, Rules, Writer, tag};
-use crate::message::form::{PART, Unserializable, of};
+use crate::message::form::{PART, Unserializable, encode};
 
 macro_rules! integers {
     (unsigned $($name:ident $unsigned:ident)*; signed $($other:ident $signed:ident)*) => {
@@ -81,6 +81,7 @@ impl<'f> Serializer for Writer<'f> {
         self.typed("Some");
         let start = self.form.len();
         value.serialize(self.next())?;
+        // `Some(x)` is encoded as `x`. Add a tag only where that would confuse it with `None`, as in `Some(None)`.
         if let Some(&(tag::NONE | tag::SOME)) = self.form.get(start) {
             self.form.insert(start, tag::SOME);
         }
@@ -111,8 +112,9 @@ impl<'f> Serializer for Writer<'f> {
         name: &'static str,
         value: &T,
     ) -> Result<(), Unserializable> {
+        // A `Part` is already encoded, so copy its bytes, without the tag and the length that were put before them.
         if name == PART {
-            let bytes = of(value, Rules::Finished)?;
+            let bytes = encode(value, Rules::Finished)?;
             self.form.extend(bytes.into_iter().skip(HEAD));
             return Ok(());
         }

@@ -8,7 +8,7 @@ fn stored<K: Key>(key: K) -> Result<String, InvalidKey> {
 }
 
 #[test]
-fn simple_keys_are_stored_as_they_read() {
+fn simple_keys_are_stored_as_readable_text() {
     assert_eq!(stored("evt-1").as_deref(), Ok("evt-1"));
     assert_eq!(stored(String::from("a b ")).as_deref(), Ok("a b "));
     assert_eq!(stored(-5_i64).as_deref(), Ok("-5"));
@@ -29,7 +29,7 @@ fn simple_keys_are_stored_as_they_read() {
 
 /// As described in the docs of `Key`.
 #[test]
-fn p7_the_type_is_not_a_part_of_the_key() {
+fn p7_values_of_different_types_with_the_same_text_are_one_key() {
     assert_eq!(stored([0x61_u8]), stored("61"));
     assert_eq!(stored(61), stored("61"));
     assert_ne!(stored(("order", 61)), stored(("payment", 61)));
@@ -45,7 +45,7 @@ fn a_uuid_is_stored_hyphenated() {
 /// All lists of up to three parts over an alphabet that contains the separator and the escape: no two have the same
 /// stored form.
 #[test]
-fn p7_composite_keys_are_injective() {
+fn p7_different_composite_keys_never_share_a_stored_form() {
     const PARTS: [&str; 9] = ["a", "|", "\\", "a|", "|a", "\\|", "|\\", "\\\\", "a\\"];
     let mut seen: HashMap<String, Vec<&str>> = HashMap::new();
     let mut check = |parts: Vec<&'static str>| {
@@ -74,7 +74,7 @@ fn p7_composite_keys_are_injective() {
 }
 
 #[test]
-fn p7_bad_keys_are_clear_errors() {
+fn p7_keys_that_are_empty_too_long_or_contain_nul_are_rejected() {
     assert_eq!(stored(""), Err(InvalidKey::Empty { part: 1 }));
     assert_eq!(stored([0_u8; 0]), Err(InvalidKey::Empty { part: 1 }));
     assert_eq!(stored(("tenant", "")), Err(InvalidKey::Empty { part: 2 }));

@@ -14,7 +14,7 @@ fn through_json<T: Serialize + DeserializeOwned>(value: &T) -> Option<T> {
     serde_json::from_str(&json).ok()
 }
 
-/// The value is stored, and comes back unchanged.
+/// Asserts that the value is accepted for storing, and comes back unchanged.
 #[track_caller]
 fn is_stored<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {
     assert_eq!(through_json(&value).as_ref(), Some(&value));
@@ -23,7 +23,7 @@ fn is_stored<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {
     assert_eq!(back, Ok(value));
 }
 
-/// The value is rejected, and would have come back as something else.
+/// Asserts that the value is rejected, and that JSON would indeed have changed it.
 #[track_caller]
 fn is_refused<T: Serialize + DeserializeOwned + Debug>(value: &T) {
     let back = format!("{:?}", through_json(value));
@@ -64,7 +64,7 @@ fn is_zero(number: &i64) -> bool {
 }
 
 #[test]
-fn p2_a_value_that_would_come_back_as_another_one_is_refused() {
+fn p2_a_value_that_json_would_alter_is_rejected() {
     is_refused(&Some(f64::NAN));
     is_refused(&Some(f32::INFINITY));
     is_refused(&vec![Some(1.5), Some(f64::NEG_INFINITY)]);
@@ -104,7 +104,7 @@ enum Internal {
 }
 
 #[test]
-fn p2_what_comes_back_is_not_refused() {
+fn p2_values_that_survive_a_json_round_trip_are_accepted() {
     is_stored(());
     is_stored(None::<()>);
     is_stored(Some(-0.0));
@@ -136,7 +136,7 @@ fn p2_what_comes_back_is_not_refused() {
 
 /// The order of these collections is arbitrary, and differs each time they are read.
 #[test]
-fn p2_a_set_comes_back_whatever_its_order() {
+fn p2_a_set_is_accepted_although_its_order_changes_in_a_round_trip() {
     for _ in 0..50 {
         let numbers: HashSet<u32> = (0..100).collect();
         is_stored(numbers.clone());
@@ -148,7 +148,7 @@ fn p2_a_set_comes_back_whatever_its_order() {
 
 /// The limits described in the docs of `Replay`.
 #[test]
-fn limit_what_the_type_does_not_say_cannot_be_seen() {
+fn limit_skipped_fields_and_identical_untagged_variants_change_undetected() {
     #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
     struct Skips {
         #[serde(skip)]

@@ -5,18 +5,18 @@ use std::str::FromStr;
 
 const SECONDS_OF_A_DAY: i64 = 24 * 60 * 60;
 
-/// 9999-12-31.
+/// The last supported day, 9999-12-31, in days since 1970-01-01.
 const LAST: i32 = 2_932_896;
 
 /// A calendar day in UTC, from 1970-01-01 to 9999-12-31.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Day(
-    /// Counted from 1970-01-01.
+    /// The number of days since 1970-01-01.
     i32,
 );
 
 impl Day {
-    /// The day of a Unix time, in seconds since 1970-01-01T00:00:00Z.
+    /// Returns the day of a Unix time, which is given in seconds since 1970-01-01T00:00:00Z.
     ///
     /// # Errors
     ///
@@ -24,41 +24,53 @@ impl Day {
     pub fn of_unix(seconds: i64) -> Result<Self, InvalidTime> {
         i32::try_from(seconds.div_euclid(SECONDS_OF_A_DAY))
             .ok()
-            .and_then(Self::of_number)
+            .and_then(Self::from_number)
             .ok_or(InvalidTime::OutOfRange)
     }
 
-    pub(crate) fn of_number(days: i32) -> Option<Self> {
+    /// Returns the day that is `days` after 1970-01-01, or `None` if that is out of range.
+    pub(crate) fn from_number(days: i32) -> Option<Self> {
         (0..=LAST).contains(&days).then_some(Self(days))
     }
 
-    /// Counted from 1970-01-01.
+    /// Returns the number of days since 1970-01-01.
     pub(crate) fn number(self) -> i32 {
         self.0
     }
 
-    /// Year, month and day, the last two counted from 1. Computed in eras of 400 years that begin on the first of
-    /// March, so that a leap day is the last day of its year.
-    fn civil(self) -> (i32, i32, i32) {
+    /// Converts the day to a calendar date. The calculation uses eras of 400 years, and years that begin on the first
+    /// of March, so that a leap day is the last day of its year.
+    fn civil(self) -> CivilDate {
         let days = self.0 + 719_468;
-        let (era, day) = (days / 146_097, days % 146_097);
-        let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-        let day = day - (365 * year + year / 4 - year / 100);
-        let month = (5 * day + 2) / 153;
-        let (day, month) = (day - (153 * month + 2) / 5 + 1, (month + 2) % 12 + 1);
-        (year + era * 400 + i32::from(month <= 2), month, day)
+        let era = days / 146_097;
+        let day_of_era = days % 146_097;
+        let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+        let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+        let months_since_march = (5 * day_of_year + 2) / 153;
+
+        let day = day_of_year - (153 * months_since_march + 2) / 5 + 1;
+        let month = (months_since_march + 2) % 12 + 1;
+        let year = year_of_era + era * 400 + i32::from(month <= 2);
+        CivilDate { year, month, day }
     }
 }
 
-/// As in `2026-11-30`.
+/// A date in the Gregorian calendar. `month` and `day` count from 1.
+struct CivilDate {
+    year: i32,
+    month: i32,
+    day: i32,
+}
+
+/// Writes the date, as in `2026-11-30`.
 impl fmt::Display for Day {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (year, month, day) = self.civil();
+        let CivilDate { year, month, day } = self.civil();
         write!(f, "{year:04}-{month:02}-{day:02}")
     }
 }
 
-/// As in `2026-11-30`.
+/// Parses a date such as `2026-11-30`.
 impl FromStr for Day {
     type Err = InvalidTime;
 
@@ -74,10 +86,14 @@ impl FromStr for Day {
             (year - 1, month + 9)
         };
         let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 1;
-        let found = Self::of_number(days - 719_468).ok_or(InvalidTime::OutOfRange)?;
-        // Rejects days that do not exist, such as the 31st of June.
-        let is_it = found.to_string() == text;
-        is_it.then_some(found).ok_or(InvalidTime::OutOfRange)
+        let found = Self::from_number(days - 719_468).ok_or(InvalidTime::OutOfRange)?;
+        // A date that does not exist, such as the 31st of June, prints differently from its input, and is rejected
+        // here.
+        if found.to_string() == text {
+            Ok(found)
+        } else {
+            Err(InvalidTime::OutOfRange)
+        }
     }
 }
 
@@ -102,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn days_are_written_as_the_calendar_has_them() {
+    fn unix_times_convert_to_calendar_dates_that_parse_back() {
         for (seconds, day) in [
             (0, "1970-01-01"),
             (86_399, "1970-01-01"),
@@ -121,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn days_outside_of_the_calendar_are_errors() {
+    fn invalid_or_out_of_range_dates_are_rejected() {
         for text in [
             "2026-02-29",
             "2026-06-31",

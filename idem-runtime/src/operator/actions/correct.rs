@@ -16,12 +16,12 @@ use crate::history::entry::Action;
 use crate::history::recorder::Recorder;
 use crate::operator::actions::Actions;
 use crate::operator::actions::letters::plan::{LetterAction, LetterPlan, repeats_undone};
-use crate::operator::actions::letters::row::{Planned, lock};
+use crate::operator::actions::letters::row::{PlannedLetter, lock};
 use crate::operator::actions::outcome::{ActionError, Applied, Disposition, Objection, ObjectionKind, changed};
 use crate::protocol::autonomous::Transaction;
 use crate::protocol::letter::locked::fill;
 
-/// With how many earlier corrections of the same length a new one is compared.
+/// The most earlier corrections, of the same length, that a new payload is compared with to detect a mix-up.
 const MOST_COMPARED: u32 = 100;
 
 /// A letter that is about to be corrected.
@@ -30,12 +30,12 @@ const MOST_COMPARED: u32 = 100;
 pub struct CorrectionPlan {
     /// The letter, with the payload that would be replaced.
     pub contents: Contents,
-    planned: Planned,
+    planned: PlannedLetter,
     has_undone: bool,
 }
 
 impl CorrectionPlan {
-    /// What follows from the correction, in whole sentences.
+    /// Describes what the correction would do, in whole sentences.
     #[must_use]
     pub fn consequences(&self) -> Vec<String> {
         let text = "The handler gets the corrected payload, which must have the same key. The dead letter keeps the \
@@ -43,24 +43,28 @@ impl CorrectionPlan {
         vec![text.to_owned()]
     }
 
-    /// The consequences that may cost money, in whole sentences.
+    /// Describes the consequences that may cost money, in whole sentences.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        let warning = self.has_undone.then(|| repeats_undone(&self.planned.id.to_string()));
-        warning.into_iter().collect()
+        if self.has_undone {
+            vec![repeats_undone(&self.planned.id.to_string())]
+        } else {
+            Vec::new()
+        }
     }
 
-    /// What the plan has seen, for a form to carry to another process.
+    /// Returns a snapshot of the letter's state. A web form can carry it to another process, which plans again and
+    /// passes it to [`confirm`](Self::confirm).
     #[must_use]
     pub fn seen(&self) -> String {
         self.planned.word()
     }
 
-    /// Checks that the letter is still as an earlier plan has [`seen`](Self::seen) it.
+    /// Checks that the letter still matches the [snapshot](Self::seen) of an earlier plan.
     ///
     /// # Errors
     ///
-    /// If it is not.
+    /// Returns an [`Objection`] if the letter changed in the meantime.
     pub fn confirm(&self, seen: &str) -> Result<(), Objection> {
         if self.seen() == seen {
             Ok(())
@@ -69,7 +73,7 @@ impl CorrectionPlan {
         }
     }
 
-    /// The payload as it arrived, and as it is now.
+    /// Returns the original payload and the current one. They are the same unless the letter was corrected before.
     fn payloads(&self) -> [&[u8]; 2] {
         let current = self.contents.received.payload();
         [self.contents.original.as_deref().unwrap_or(current), current]
@@ -80,9 +84,13 @@ impl CorrectionPlan {
 impl<DB: Backend> Actions<DB> {
     /// Plans to correct the letter with this id.
     pub async fn plan_correction(&self, id: i64) -> Result<CorrectionPlan, ActionError> {
-        // The stamp is read before the contents, so that it cannot vouch for a change in between.
-        let query = format!("SELECT {} FROM idem_dead_letters WHERE id = {id}", Planned::COLUMNS);
-        let planned = select(&self.pool, &query, Planned::read).await?.pop();
+        // Read the letter's stamp before its contents. If the letter changes between the two reads, the stamp is then
+        // outdated, and applying the plan fails instead of overwriting a change that nobody saw.
+        let query = format!(
+            "SELECT {} FROM idem_dead_letters WHERE id = {id}",
+            PlannedLetter::COLUMNS
+        );
+        let planned = select(&self.pool, &query, PlannedLetter::read).await?.pop();
         let Some((planned, contents)) = planned.zip(DeadLetters::new(&self.pool).show(id).await?) else {
             let remedy = "a dead letter is removed once it has been replayed or dropped";
             return Err(ObjectionKind::Missing
@@ -98,8 +106,10 @@ impl<DB: Backend> Actions<DB> {
         })
     }
 
-    /// Checks a payload for the plan's letter. The objection is [doubtful](ObjectionKind::Doubtful) for broken JSON in
-    /// place of JSON, and for a payload that another message has been given. `insists` overrules those two.
+    /// Checks a corrected payload for the plan's letter, and objects if it is empty or too large.
+    ///
+    /// It raises a [doubtful](ObjectionKind::Doubtful) objection if invalid JSON would replace JSON, or if another
+    /// message was already corrected to the same payload. Set `insists` to skip these two checks.
     pub async fn check_correction(
         &self,
         plan: &CorrectionPlan,
@@ -108,11 +118,10 @@ impl<DB: Backend> Actions<DB> {
     ) -> Result<(), ActionError> {
         let fault = if payload.len() > MAX_LETTER_BYTES {
             Some(format!("the payload is over the limit of {MAX_LETTER_BYTES} bytes"))
+        } else if payload.trim_ascii().is_empty() {
+            Some("the payload is empty".to_owned())
         } else {
-            payload
-                .trim_ascii()
-                .is_empty()
-                .then(|| "the payload is empty".to_owned())
+            None
         };
         if let Some(fault) = fault {
             return Err(ObjectionKind::Invalid
@@ -149,8 +158,9 @@ impl<DB: Backend> Actions<DB> {
         let mut tx = Transaction::begin(&self.pool).await?;
         let corrected = correct::<DB>(tx.connection(), plan, payload, &recorder).await;
         tx.end(corrected, Error::at_letters).await??;
-        // The correction is made, so it must not fail for lack of a job.
-        let replay = LetterPlan::of(LetterAction::Replay(None), Vec::new(), true);
+        // Store a job, so that the operator can follow the replay. Ignore a failure, because the correction is already
+        // committed.
+        let replay = LetterPlan::new(LetterAction::Replay(None), Vec::new(), true);
         let job = self.store_job(&replay, &[(&plan.planned, "marked")]).await;
         Ok(Applied {
             job: job.unwrap_or_default(),
@@ -159,8 +169,8 @@ impl<DB: Backend> Actions<DB> {
         })
     }
 
-    /// Finds a letter that was given this payload in place of a different one. Letters of the same message have the same
-    /// payload, and may well get the same correction.
+    /// Finds another message's dead letter that was already corrected to this payload, which suggests a mix-up. Returns
+    /// `None` if a letter with the same original payload got this correction: letters of one message may well share it.
     async fn letter_corrected_to(&self, plan: &CorrectionPlan, payload: &[u8]) -> Result<Option<i64>, Error> {
         let id = plan.planned.id;
         let length = payload.len();
@@ -171,25 +181,28 @@ impl<DB: Backend> Actions<DB> {
         );
         let read = |row: &dyn Row| Ok((row.number(0)?, row.optional_bytes(1)?, row.optional_bytes(2)?));
         let mut corrections = select(&self.pool, &query, read).await?;
-        // The history has the corrections of letters that are gone.
+        // Also search the history, which keeps the corrections of letters that no longer exist.
         let condition = format!(
             "action = '{}' AND letter <> {id} AND length(replacement) = {length}",
             Action::Correct.name()
         );
         let records = self.records(&condition, MOST_COMPARED).await?.into_iter().flatten();
-        corrections.extend(records.map(|it| (it.letter.unwrap_or_default(), it.replaced, it.replacement)));
+        corrections
+            .extend(records.map(|record| (record.letter.unwrap_or_default(), record.replaced, record.replacement)));
         corrections.retain(|(_, _, new)| new.as_deref() == Some(payload));
         let own = plan.payloads();
         let is_same_message = corrections
             .iter()
             .any(|(_, old, _)| own.contains(&old.as_deref().unwrap_or_default()));
-        Ok(corrections
-            .first()
-            .filter(|_| !is_same_message)
-            .map(|(other, ..)| *other))
+        if is_same_message {
+            return Ok(None);
+        }
+        Ok(corrections.first().map(|(other, ..)| *other))
     }
 }
 
+/// Locks the letter, stores the corrected payload and marks the letter for replay, unless it changed after the plan was
+/// made.
 async fn correct<DB: Backend>(
     conn: &mut DB::Connection,
     plan: &CorrectionPlan,
@@ -210,7 +223,8 @@ async fn correct<DB: Backend>(
         .map(Ok)
 }
 
-/// Whether a payload is JSON, or begins as an object does. A letter's JSON is often broken.
+/// Whether a payload is valid JSON, or at least starts with `{`. The second test is needed because a dead letter's JSON
+/// is often broken.
 fn is_meant_as_json(payload: &[u8]) -> bool {
     without_mark(payload).trim_ascii_start().starts_with(b"{") || parse(payload).is_ok()
 }
@@ -222,7 +236,7 @@ fn parse(payload: &[u8]) -> Result<(), String> {
         .map_err(|error| error.to_string())
 }
 
-/// The payload without a byte order mark, which handlers ignore too.
+/// Strips a byte order mark from the payload, because handlers ignore that mark too.
 fn without_mark(payload: &[u8]) -> &[u8] {
     payload.strip_prefix("\u{feff}".as_bytes()).unwrap_or(payload)
 }

@@ -7,9 +7,9 @@ use crate::backend::syntax::one_of;
 use crate::backend::tables::BLOCKS;
 use crate::declarations::declaration::Address;
 use crate::declarations::hazard::is_change_name;
-use crate::declarations::record::{OUTBOX, Owner, Record};
+use crate::declarations::record::{ConsumerRecord, OUTBOX, Owner};
 use crate::declarations::start::copy_pauses;
-use crate::declarations::table::Stored;
+use crate::declarations::table::Snapshot;
 use crate::error::step::Step;
 use crate::history::entry::Action;
 use crate::history::recorder::Subject;
@@ -27,16 +27,17 @@ use crate::replicas::{self, Replicas};
 pub struct AdoptionPlan {
     /// The new owner.
     pub namespace: String,
-    /// The namespace that it takes over from. `None` if it only becomes the sole owner of what it already runs.
+    /// The namespace that the new owner takes over from. `None` if it only becomes the sole owner of what it already
+    /// runs.
     pub from: Option<String>,
-    /// The consumers of the handlers that it gets.
+    /// The consumer names of the handlers that the new owner gets.
     pub handlers: Vec<String>,
-    /// Whether it gets the outbox.
+    /// Whether the new owner gets the outbox.
     pub has_outbox: bool,
 }
 
 impl AdoptionPlan {
-    /// What follows from the adoption, in sentences for the operator.
+    /// Describes what the adoption would do, in sentences for the operator.
     #[must_use]
     pub fn consequences(&self) -> Vec<String> {
         let mut things: Vec<String> = self
@@ -70,10 +71,12 @@ impl AdoptionPlan {
 
 #[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
 impl<DB: Backend> Actions<DB> {
-    /// Accepts the changes with these names, which a refused start shows. A program with such a change then starts, and a
-    /// shorter window takes effect with the pruner's next run. A change can be accepted before any program has tried it.
+    /// Accepts the changes with these names, which a refused start shows. A program with such a change then starts, and
+    /// a shorter window takes effect with the pruner's next run. A change can be accepted before any program has tried
+    /// it.
     ///
-    /// The result has an item for each name, by its index. It objects to a name that is not of that form.
+    /// The result has an item for each name, identified by its index. It objects to a text that is not the name of a
+    /// change.
     pub async fn accept(&self, changes: &[String]) -> Result<Applied, ActionError> {
         if let Some(name) = changes.iter().find(|name| !is_change_name(name)) {
             let what = format!(
@@ -99,6 +102,8 @@ impl<DB: Backend> Actions<DB> {
                 next.accept(name, &self.who);
             }
             let history = Vec::from_iter(recorder.statement(DB::SYNTAX, Action::Accept, &subjects));
+            // This writes nothing if another process changed the records in the meantime. The loop then reads them
+            // again.
             if stored.replace(&self.pool, &next, &history).await? {
                 return Ok(applied);
             }
@@ -107,10 +112,12 @@ impl<DB: Backend> Actions<DB> {
 
     /// Plans to make a namespace the owner of handlers and of the outbox.
     ///
-    /// With `from`, it gets all that this other namespace has, as it should in a copy of a database. Without, it becomes the
-    /// sole owner of what it has run here. If it has run nothing, and there is one confirmed owner, `from` is that one.
+    /// With `from`, the namespace gets everything that `from` owns, which is what a copy of a database needs. Without
+    /// `from`, it becomes the sole owner of what it has run here. If it has run nothing, and there is exactly one
+    /// confirmed owner, that owner is used as `from`.
     ///
-    /// With `from`, it objects while a process of either namespace is running, because the database is then no fresh copy.
+    /// With `from`, it objects while a process of either namespace is running, because the database is then no fresh
+    /// copy.
     pub async fn plan_adoption(&self, namespace: &str, from: Option<&str>) -> Result<AdoptionPlan, ActionError> {
         let plan = plan(&self.stored().await?, namespace, from)?;
         self.replicas_unless_running(&plan).await?;
@@ -139,16 +146,21 @@ impl<DB: Backend> Actions<DB> {
         }
     }
 
-    async fn stored(&self) -> Result<Stored, ActionError> {
-        let stored = Stored::read(&mut ConnectionGuard::of_pool(&self.pool).await?).await?;
+    /// Reads the tables of declarations, and objects if they are missing or unreadable.
+    async fn stored(&self) -> Result<Snapshot, ActionError> {
+        let stored = Snapshot::read(&mut ConnectionGuard::of_pool(&self.pool).await?).await?;
         let what = "the tables `idem_declarations` and `idem_changes` are missing, or this user may not read them";
         let remedy = "create them with `idem migrate --letters`, or grant SELECT, INSERT, UPDATE and DELETE on them";
         Ok(stored.ok_or_else(|| ObjectionKind::Missing.because(what, remedy))?)
     }
 
-    /// The reports of the namespace that the plan takes over from. `None` if there are no tables for reports and pauses.
+    /// Reads the process reports of the namespace that the plan takes over from, and objects if a process of either
+    /// namespace is running. Returns `None` if the plan has no `from`, or there are no tables for reports and pauses.
     async fn replicas_unless_running(&self, plan: &AdoptionPlan) -> Result<Option<Replicas>, ActionError> {
-        let (Some(from), Some(mut replicas)) = (&plan.from, Replicas::read_if_possible(&self.pool).await?) else {
+        let Some(mut replicas) = Replicas::read_if_possible(&self.pool).await? else {
+            return Ok(None);
+        };
+        let Some(from) = &plan.from else {
             return Ok(None);
         };
         for namespace in [from, &plan.namespace] {
@@ -168,7 +180,8 @@ impl<DB: Backend> Actions<DB> {
         Ok(Some(replicas))
     }
 
-    /// The statements that pause the adopted consumers, forget the original's processes, and stop its events.
+    /// Builds the statements that keep a copied database from repeating the original's work. They pause the adopted
+    /// consumers, delete the reports of the original's processes, and dead-letter its waiting events.
     async fn pause_copied_work(
         &self,
         plan: &AdoptionPlan,
@@ -195,7 +208,8 @@ impl<DB: Backend> Actions<DB> {
         }
         let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
         if plan.has_outbox && autonomous::exists(&mut guard, &BLOCKS).await? {
-            // A block without a due time is a dead letter. These hold up no key, so the copy's own events are sent.
+            // Turn every waiting event into a dead letter, by giving it a row in `idem_outbox_blocks` without a due
+            // time. These rows block no key, so events that the copy publishes later are still sent.
             statements.push(format!(
                 "DELETE FROM idem_outbox_blocks; INSERT INTO idem_outbox_blocks (position, key_hash, error) \
                  SELECT position, key_hash, {} FROM outbox",
@@ -206,7 +220,8 @@ impl<DB: Backend> Actions<DB> {
     }
 }
 
-fn plan(stored: &Stored, namespace: &str, from: Option<&str>) -> Result<AdoptionPlan, Objection> {
+/// Finds the handlers and the outbox that `namespace` would get, or objects to the adoption.
+fn plan(stored: &Snapshot, namespace: &str, from: Option<&str>) -> Result<AdoptionPlan, Objection> {
     if namespace.is_empty() || from == Some(namespace) {
         let what = "the new namespace is empty, or the same as the old one";
         return Err(
@@ -222,7 +237,8 @@ fn plan(stored: &Stored, namespace: &str, from: Option<&str>) -> Result<Adoption
             let what = "no namespace has recorded a handler or a relay here";
             return Err(ObjectionKind::Missing.because(what, "start the service; the first one becomes the owner"));
         }
-        // An owner that is not confirmed may be a stranger who has merely started first.
+        // Infer `from` only from a confirmed owner. An unconfirmed owner may be an unrelated service that happened to
+        // start first.
         (None, [only]) if *only != namespace && is_confirmed => Some(*only),
         _ => from,
     };
@@ -252,8 +268,8 @@ fn plan(stored: &Stored, namespace: &str, from: Option<&str>) -> Result<Adoption
     })
 }
 
-/// The owner, and the namespaces that have started beside it.
-fn users(record: &Record) -> Vec<&str> {
+/// Returns the namespaces that use a record: its owner, and those that started despite the warning about that owner.
+fn users(record: &ConsumerRecord) -> Vec<&str> {
     let namespaces = record
         .owner
         .iter()
@@ -261,8 +277,8 @@ fn users(record: &Record) -> Vec<&str> {
     namespaces.map(String::as_str).collect()
 }
 
-/// Rewrites the records for their new owner. Returns each address that has changed, with what it has become.
-fn give(plan: &AdoptionPlan, stored: &mut Stored) -> BTreeSet<(Address, Address)> {
+/// Rewrites the records for their new owner. Returns the old and the new address of each consumer that it moved.
+fn give(plan: &AdoptionPlan, stored: &mut Snapshot) -> BTreeSet<(Address, Address)> {
     let source = plan.from.as_deref().unwrap_or(&plan.namespace);
     let mut moves = BTreeSet::new();
     for record in stored.records.values_mut() {
@@ -284,8 +300,13 @@ fn give(plan: &AdoptionPlan, stored: &mut Stored) -> BTreeSet<(Address, Address)
     moves
 }
 
-/// What follows the namespace in a service's name: nothing, or a slash and a tenant. `None` for another namespace.
+/// Returns what follows `namespace` in a service's name: an empty text, or a slash and a tenant. Returns `None` if the
+/// service belongs to another namespace.
 fn tenant_suffix<'s>(service: &'s str, namespace: &str) -> Option<&'s str> {
     let suffix = service.strip_prefix(namespace)?;
-    (suffix.is_empty() || suffix.starts_with('/')).then_some(suffix)
+    if suffix.is_empty() || suffix.starts_with('/') {
+        Some(suffix)
+    } else {
+        None
+    }
 }

@@ -1,4 +1,4 @@
-//! Erases the data of finished messages, and keeps what prevents a second run.
+//! Erases the data of finished messages. Their claims stay, so that the messages do not run again.
 
 mod places;
 
@@ -14,7 +14,7 @@ use crate::operator::actions::erase::places::Search;
 use crate::operator::actions::outcome::{ActionError, Applied, Objection, ObjectionKind, listed};
 use crate::protocol::autonomous::{self, Transaction};
 
-/// How many keys one erasure takes. It runs in one transaction.
+/// The most keys that one erasure accepts, because it runs in a single transaction.
 const MOST_KEYS: usize = 200;
 
 /// The data that is stored for some messages.
@@ -28,14 +28,14 @@ pub struct ErasurePlan {
 }
 
 impl ErasurePlan {
-    /// The kinds and numbers of [`found`](Self::found), in words.
+    /// Describes [`found`](Self::found) in words, as in "2 effects, 1 stored result".
     #[must_use]
     pub fn summary(&self) -> String {
         let parts: Vec<String> = self.found.iter().map(|(kind, rows)| counted(*rows, kind)).collect();
         parts.join(", ")
     }
 
-    /// What follows from the erasure, in whole sentences. Backticks mark code.
+    /// Describes what the erasure would do, in whole sentences. Backticks mark code.
     #[must_use]
     pub fn consequences(&self) -> Vec<String> {
         let sentences = [
@@ -60,7 +60,8 @@ fn refuse_unfinished(unfinished: &[String]) -> Result<(), Objection> {
 #[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
 impl<DB: Backend> Actions<DB> {
     /// Plans to erase the messages that have one of these keys or business keys, in their stored form: of one consumer,
-    /// or of all. That includes the copies of the sent events that have such a key or id, or that such a message caused.
+    /// or of all. That includes the copies of the sent events that have such a key or id, or that such a message
+    /// caused.
     ///
     /// It objects if any of this work is unfinished, or an effect is unsettled.
     pub async fn plan_erasure(&self, keys: &[String], consumer: Option<&str>) -> Result<ErasurePlan, ActionError> {
@@ -71,6 +72,7 @@ impl<DB: Backend> Actions<DB> {
                 .because(what, "write each key as it is stored")
                 .into());
         }
+
         let search = Search::new(&self.pool, &keys, consumer).await?;
         let mut unfinished = Vec::new();
         for query in &search.unfinished {
@@ -78,6 +80,7 @@ impl<DB: Backend> Actions<DB> {
             unfinished.extend(query.describe(&result).map_err(Error::at_letters)?);
         }
         refuse_unfinished(&unfinished)?;
+
         let mut found = Vec::new();
         for place in &search.places {
             let rows = autonomous::run_on(&self.pool, &place.count()).await?.rows;
@@ -85,7 +88,9 @@ impl<DB: Backend> Actions<DB> {
                 .first()
                 .map_or(Ok(0), |row| row.number(0))
                 .map_err(Error::at_letters)?;
-            found.extend((count > 0).then_some((place.kind, count.unsigned_abs())));
+            if count > 0 {
+                found.push((place.kind, count.unsigned_abs()));
+            }
         }
         let subjects = keys.iter().map(|key| Subject::message(consumer, key)).collect();
         Ok(ErasurePlan {
@@ -95,8 +100,8 @@ impl<DB: Backend> Actions<DB> {
         })
     }
 
-    /// Erases the data in one transaction, unless some of the work has become unfinished since the plan. The plan's
-    /// [`found`](ErasurePlan::found) then says what was erased.
+    /// Erases the data in one transaction, and updates the plan's [`found`](ErasurePlan::found) to what was erased. It
+    /// objects if unfinished work for these messages appeared after the plan was made.
     pub async fn apply_erasure(&self, plan: &mut ErasurePlan) -> Result<Applied, ActionError> {
         let recorder = self.recorder(Step::Letters).await?;
         let mut tx = Transaction::begin(&self.pool).await?;
@@ -106,6 +111,7 @@ impl<DB: Backend> Actions<DB> {
     }
 }
 
+/// Checks again for unfinished work, erases the data, and returns how many rows of each kind it changed.
 async fn erase<DB: Backend>(
     conn: &mut DB::Connection,
     plan: &ErasurePlan,
@@ -121,10 +127,13 @@ async fn erase<DB: Backend>(
     if let Err(objection) = refuse_unfinished(&unfinished) {
         return Ok(Err(objection));
     }
+
     let mut erased = Vec::new();
     for place in &plan.search.places {
         let rows = DB::query(conn, place.erase()).await?.changed;
-        erased.extend((rows > 0).then_some((place.kind, rows)));
+        if rows > 0 {
+            erased.push((place.kind, rows));
+        }
     }
     if !erased.is_empty() {
         recorder.write::<DB>(conn, Action::Erase, &plan.subjects).await?;

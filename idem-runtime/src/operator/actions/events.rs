@@ -27,7 +27,7 @@ const CHUNK: usize = 500;
 /// What to do with events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EventAction {
-    /// Has refused events and dead letters tried again at once.
+    /// Makes the relay retry refused and dead-lettered events at once.
     Retry,
     /// Deletes events, or the copies of sent ones.
     Drop,
@@ -40,7 +40,8 @@ impl EventAction {
     ///
     /// # Errors
     ///
-    /// If it does not.
+    /// Returns an [`Objection`] if a retry selects events that did not fail, or a resend selects events that were not
+    /// sent.
     pub fn check(self, state: Option<State>) -> Result<(), Objection> {
         let what = match (self, state) {
             (Self::Drop, _)
@@ -64,7 +65,8 @@ pub struct EventPlan {
     pub events: Vec<(i64, State)>,
     /// The same events by topic and state.
     pub groups: Vec<EventGroup>,
-    /// The position of the newest sent event. An event that is sent after that one is not resent.
+    /// The position of the newest sent event when the plan was made. An event that is sent again after that is not
+    /// resent.
     pub newest_sent: i64,
     /// Whether the filter selects more events than the plan's limit.
     pub has_more: bool,
@@ -83,7 +85,7 @@ pub struct EventGroup {
 }
 
 impl EventPlan {
-    /// Makes a plan again from the fields that a form has carried. It has no groups.
+    /// Rebuilds a plan from the fields that a web form carried. The rebuilt plan has no `groups`.
     #[must_use]
     pub fn restore(action: EventAction, mut events: Vec<(i64, State)>, newest_sent: i64) -> Self {
         events.retain(|(_, state)| action.check(Some(*state)).is_ok());
@@ -96,7 +98,7 @@ impl EventPlan {
         }
     }
 
-    /// What follows from the action, in whole sentences.
+    /// Describes what the action would do, in whole sentences.
     #[must_use]
     pub fn consequences(&self) -> Vec<String> {
         let sentences: &[&str] = match self.action {
@@ -150,10 +152,10 @@ impl<DB: Backend> Actions<DB> {
                     break;
                 }
                 plan.events.push((event.position, event.state));
-                groups
+                let (_, count) = groups
                     .entry((event.topic, event.state.name()))
-                    .or_insert((event.state, 0))
-                    .1 += 1;
+                    .or_insert((event.state, 0));
+                *count += 1;
             }
         }
         let group = |((topic, _), (state, events))| EventGroup { topic, state, events };
@@ -161,7 +163,7 @@ impl<DB: Backend> Actions<DB> {
         Ok(plan)
     }
 
-    /// Applies the plan in short transactions, and calls `progress` with what each of them has done.
+    /// Applies the plan in short transactions, and calls `progress` with the results of each transaction.
     pub async fn apply_events(
         &self,
         plan: &EventPlan,
@@ -171,10 +173,11 @@ impl<DB: Backend> Actions<DB> {
         let mut applied = Applied::new(recorder.is_active);
         let mut events = plan.events.clone();
         if plan.action == EventAction::Drop {
-            // Once the event that holds a key is gone, a relay sends those behind it. So those have to go first.
+            // Drop failed events last, and otherwise the newest first. As soon as the event that blocks a key is gone,
+            // a relay would send the later events of that key before they could be dropped.
             events.sort_by_key(|(position, state)| (matches!(state, State::Refused | State::Dead), Reverse(*position)));
         }
-        // Sent events are in a table of their own, with positions of their own.
+        // Never mix sent and unsent events in one chunk: they are in different tables, each with its own positions.
         let runs = events.chunk_by(|one, next| (one.1 == State::Sent) == (next.1 == State::Sent));
         let chunks: Vec<&[(i64, State)]> = runs.flat_map(|run| run.chunks(CHUNK)).collect();
         for chunk in chunks {
@@ -189,6 +192,8 @@ impl<DB: Backend> Actions<DB> {
     }
 }
 
+/// Applies the plan's action to the events of `chunk` that are still in their planned state, and returns what became of
+/// each event.
 async fn change<DB: Backend>(
     conn: &mut DB::Connection,
     plan: &EventPlan,
@@ -202,7 +207,8 @@ async fn change<DB: Backend>(
     if are_sent {
         filter = filter.state(State::Sent);
     } else {
-        // An event's state is in its block.
+        // Lock the events' rows in `idem_outbox_blocks`, which hold their state, so that it cannot change before the
+        // commit.
         let blocks = one_of("position", &positions);
         DB::query(
             conn,
@@ -216,6 +222,7 @@ async fn change<DB: Backend>(
         .map(|row| Brief::read(&**row))
         .collect::<sqlx::Result<_>>()?;
     unchanged.retain(|event| chunk.contains(&(event.position, event.state)));
+
     let mut done: Vec<i64> = unchanged.iter().map(|event| event.position).collect();
     let action = match plan.action {
         EventAction::Retry => {
@@ -231,6 +238,7 @@ async fn change<DB: Backend>(
             Action::ResendEvent
         }
     };
+
     let subject = |event: &Brief| Subject {
         previous_state: Some(event.state.name().to_owned()),
         ..Subject::message(None, &event.id)
@@ -238,10 +246,15 @@ async fn change<DB: Backend>(
     let changed = unchanged.iter().filter(|event| done.contains(&event.position));
     let subjects: Vec<Subject> = changed.map(subject).collect();
     recorder.write::<DB>(conn, action, &subjects).await?;
-    let disposition = |position| match position {
-        _ if done.contains(&position) => Disposition::Done,
-        _ if unchanged.iter().any(|event| event.position == position) => Disposition::Already,
-        _ => Disposition::Changed,
+
+    let disposition = |position: i64| {
+        if done.contains(&position) {
+            Disposition::Done
+        } else if unchanged.iter().any(|event| event.position == position) {
+            Disposition::Already
+        } else {
+            Disposition::Changed
+        }
     };
     Ok(positions
         .into_iter()

@@ -19,7 +19,7 @@ pub struct ForgetPlan {
 }
 
 impl ForgetPlan {
-    /// What follows from removing the claims, in whole sentences. Backticks mark code.
+    /// Describes what removing the claims would do, in whole sentences. Backticks mark code.
     #[must_use]
     pub fn consequences(&self) -> Vec<String> {
         let Some(Claim { consumer, key, .. }) = self.claims.first() else {
@@ -59,6 +59,7 @@ impl ForgetPlan {
     }
 }
 
+/// Objects if any of these claims belongs to a dead-lettered message.
 fn refuse_given_up(claims: &[Claim]) -> Result<(), Objection> {
     if claims.iter().any(|claim| claim.state == State::GivenUp) {
         let what =
@@ -93,7 +94,8 @@ impl<DB: Backend> Actions<DB> {
         })
     }
 
-    /// Removes each claim that has not been written since the plan. A newer one belongs to another delivery.
+    /// Removes each claim of the plan, unless it was rewritten after the plan was made. A newer claim belongs to
+    /// another delivery, and stays.
     pub async fn apply_forget(&self, plan: &ForgetPlan) -> Result<Applied, ActionError> {
         let recorder = self.recorder(Step::Prune).await?;
         let operator = Operator::new(&self.pool);
@@ -101,6 +103,7 @@ impl<DB: Backend> Actions<DB> {
         for (index, claim) in (0..).zip(&plan.claims) {
             let mut disposition = Disposition::Done;
             if !remove(&operator, claim, &recorder).await.map_err(failed)? {
+                // Nothing was deleted. Read the claim again to tell whether it is gone, rewritten or dead-lettered.
                 let now = operator
                     .find(claim.table, &claim.consumer, &claim.key)
                     .await
@@ -119,6 +122,8 @@ impl<DB: Backend> Actions<DB> {
     }
 }
 
+/// Deletes the claim if its `processed_at` is unchanged, and records that in the history. Returns whether it was
+/// deleted.
 async fn remove<DB: Backend>(operator: &Operator<DB>, claim: &Claim, recorder: &Recorder<'_>) -> sqlx::Result<bool> {
     let sql = DB::OPERATOR_SQL;
     let delete = format!(

@@ -18,9 +18,9 @@ const CHUNK: usize = 400;
 /// What to do with messages in the inbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InboxAction {
-    /// Ends their delay.
+    /// Ends the messages' delay, so that they are due at once.
     Run,
-    /// Deletes them.
+    /// Deletes the messages.
     Drop,
 }
 
@@ -35,7 +35,7 @@ impl InboxAction {
         }
     }
 
-    /// What follows from the action, in whole sentences.
+    /// Describes what the action would do, in whole sentences.
     #[must_use]
     pub fn consequences(self) -> Vec<String> {
         let sentences: &[&str] = match self {
@@ -62,7 +62,7 @@ pub struct InboxPlan {
 }
 
 impl InboxPlan {
-    /// Makes a plan again from the fields that a form has carried.
+    /// Rebuilds a plan from the fields that a web form carried.
     #[must_use]
     pub fn restore(action: InboxAction, rows: Vec<(i64, u32)>) -> Self {
         let spared = Vec::new();
@@ -90,11 +90,12 @@ impl<DB: Backend> Actions<DB> {
         Ok(plan)
     }
 
-    /// Applies the plan in short transactions. It spares a row that a process has taken or tried since.
+    /// Applies the plan in short transactions. It skips a row that a process took or tried after the plan was made.
     pub async fn apply_inbox(&self, plan: &InboxPlan) -> Result<Applied, ActionError> {
         let recorder = self.recorder(Step::Inbox).await?;
         let mut applied = Applied::new(recorder.is_active);
-        // Once the first row of a key is gone, those behind it run. So those have to go first.
+        // Work from the last chunk to the first. As soon as the first row of a key is gone, the rows behind it would
+        // run before they could be dropped.
         for chunk in plan.rows.rchunks(CHUNK) {
             let mut tx = Transaction::begin(&self.pool).await?;
             let changed = change::<DB>(tx.connection(), plan.action, chunk, &recorder).await;
@@ -106,6 +107,8 @@ impl<DB: Backend> Actions<DB> {
     }
 }
 
+/// Applies the action to the rows of `chunk` that are unchanged, and returns what became of each row. Each element of
+/// `chunk` is a row's position, and the attempt number that the plan saw.
 async fn change<DB: Backend>(
     conn: &mut DB::Connection,
     action: InboxAction,
@@ -123,6 +126,7 @@ async fn change<DB: Backend>(
     let is_planned = |entry: &&Entry| chunk.contains(&(entry.position, entry.attempt));
     let unchanged = entries.iter().filter(is_planned);
     let unchanged: Vec<&Entry> = unchanged.filter(|entry| action.applies_to(entry.state)).collect();
+
     let rows = one_of("id", unchanged.iter().map(|entry| entry.position));
     let now = sql.now;
     let (statement, kind) = match action {
@@ -136,6 +140,7 @@ async fn change<DB: Backend>(
         InboxAction::Drop => (format!("DELETE FROM idem_inbox WHERE {rows}"), Action::DropMessage),
     };
     DB::query(conn, statement).await?;
+
     let subject = |entry: &&Entry| Subject {
         consumer: entry.handler.clone(),
         key: Some(entry.id.clone()),
@@ -144,10 +149,17 @@ async fn change<DB: Backend>(
     };
     let subjects: Vec<Subject> = unchanged.iter().map(subject).collect();
     recorder.write::<DB>(conn, kind, &subjects).await?;
-    let disposition = |position| match action {
-        _ if unchanged.iter().any(|entry| entry.position == position) => Disposition::Done,
+
+    let if_spared = match action {
         InboxAction::Run => Disposition::Already,
         InboxAction::Drop => Disposition::Changed,
+    };
+    let disposition = |position: i64| {
+        if unchanged.iter().any(|entry| entry.position == position) {
+            Disposition::Done
+        } else {
+            if_spared
+        }
     };
     Ok(chunk
         .iter()

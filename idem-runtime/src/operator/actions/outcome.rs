@@ -1,16 +1,16 @@
-//! What became of an action: an objection, or a disposition for each of its items.
+//! The results of operators' actions: an objection to the whole action, or a disposition for each of its items.
 
 use sha2::{Digest as _, Sha256};
 
 use crate::error::Error;
 
-/// Why an action has failed.
+/// Why an action failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ActionError {
-    /// The action is not possible, and has changed nothing.
+    /// The action is not possible, and changed nothing.
     #[error(transparent)]
     Refused(#[from] Objection),
-    /// The database has failed.
+    /// The database failed.
     #[error(transparent)]
     Database(#[from] Error),
 }
@@ -38,7 +38,7 @@ pub enum ObjectionKind {
     Missing,
     /// The present state does not allow the action.
     Conflict,
-    /// Something has changed since the plan was made.
+    /// The rows changed after the plan was made.
     Changed,
     /// The action is probably a mistake. The operator can insist on it.
     Doubtful,
@@ -54,13 +54,13 @@ impl ObjectionKind {
     }
 }
 
-/// The objection that this thing is no longer as it was in the plan.
+/// Builds the objection that `thing`, such as "dead letter", changed after the plan was made.
 pub(super) fn changed(thing: &str) -> Objection {
     let what = format!("the {thing} has changed in the meantime");
     ObjectionKind::Changed.because(what, "review it again before you decide")
 }
 
-/// A short digest of what a plan has seen.
+/// Hashes the values that a plan read into a short stamp. Comparing stamps later shows whether a row changed.
 pub(super) fn stamp(seen: &[&[u8]]) -> String {
     let digest = seen.iter().fold(Sha256::new(), |digest, part| {
         digest
@@ -70,17 +70,18 @@ pub(super) fn stamp(seen: &[&[u8]]) -> String {
     hex::encode(digest.finalize().iter().take(8).copied().collect::<Vec<u8>>())
 }
 
-/// What an action has done.
+/// What an action did.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Applied {
-    /// What became of each letter, by its id; of each event or waiting message, by its position; or of each claim, by its index in the plan.
-    /// Empty for a settlement and for an erasure, which succeed or fail as a whole.
+    /// What became of each item. A dead letter is identified by its id, an event or a waiting message by its position,
+    /// and a claim by its index in the plan. Empty for a settlement and for an erasure, which succeed or fail as a
+    /// whole.
     pub items: Vec<(i64, Disposition)>,
     /// Whether the changes are in the history.
     pub is_recorded: bool,
-    /// The [job](crate::operator::Job) that follows the letters, if the tables for jobs can be used. If that job was
-    /// stopped or taken over, the letters that were not reached are missing from the items.
+    /// The id of the [job](crate::operator::Job) that tracks the letters, if the job tables can be used. If that job
+    /// was stopped or taken over, `items` lacks the letters that it did not reach.
     pub job: Option<i64>,
 }
 
@@ -114,11 +115,11 @@ impl Applied {
         self.items.iter().filter(|(_, own)| *own == disposition).count() as u64
     }
 
-    /// Whether every item is now as the action was to leave it.
+    /// Whether every item is now in the state that the action aimed for.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         let mut dispositions = self.items.iter().map(|(_, disposition)| disposition);
-        dispositions.all(|it| matches!(it, Disposition::Done | Disposition::Already))
+        dispositions.all(|disposition| matches!(disposition, Disposition::Done | Disposition::Already))
     }
 }
 
@@ -130,7 +131,7 @@ pub enum Disposition {
     Done,
     /// There was nothing left to do, as after a second submission of the same action.
     Already,
-    /// The item was spared, because it has changed or gone since the plan.
+    /// The item was skipped, because it changed or disappeared after the plan was made.
     Changed,
     /// The letter stays because, under `gapless`, only the next version can be skipped.
     OutOfTurn,
@@ -152,7 +153,7 @@ impl Disposition {
     }
 }
 
-/// Names the first twenty items in a sentence.
+/// Joins the first twenty items with commas, and says how many more there are.
 pub(super) fn listed(items: &[impl ToString]) -> String {
     const FEW: usize = 20;
     let named: Vec<String> = items.iter().take(FEW).map(ToString::to_string).collect();

@@ -12,14 +12,15 @@ use crate::protocol::autonomous::Transaction;
 use crate::replicas::statements::{VERSION, name};
 use crate::replicas::{Address, Replicas};
 
-/// The longest reason for a pause.
+/// The maximum length of the reason for a pause.
 const MOST_BYTES: usize = 500;
 
-/// These actions change no message and can be taken back, so they have no plan.
+/// These actions have no planning step, because they change no message and can be reversed.
 #[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
 impl<DB: Backend> Actions<DB> {
-    /// Pauses a consumer on every replica, or only its handler with this `consumer`, until it is [resumed](Self::resume).
-    /// Within five seconds, no delivery and no replay starts any more. A second pause replaces the first one's reason.
+    /// Pauses a consumer on every replica, or only its handler with this `consumer`, until it is
+    /// [resumed](Self::resume). Within five seconds, no delivery and no replay starts any more. A second pause replaces
+    /// the first one's reason.
     ///
     /// It objects if no process has reported such a consumer or handler, or if the reason has more than 500 bytes.
     pub async fn pause(&self, address: &Address, handler: Option<&str>, why: &str) -> Result<Applied, ActionError> {
@@ -52,12 +53,12 @@ impl<DB: Backend> Actions<DB> {
             .await
     }
 
-    /// Forgets every process that has stopped or is silent, of one service or of all. The other replicas then stop keeping
-    /// messages for its handlers, and nobody is told any more that it is gone. A process that is alive comes back with its
-    /// next report.
+    /// Forgets the processes that stopped or are silent, of one service or of all services. The other replicas then
+    /// stop keeping messages for the handlers of those processes, and the processes are no longer reported as missing.
+    /// A process that is still alive reappears with its next report.
     pub async fn dismiss_processes(&self, service: Option<&str>) -> Result<Applied, ActionError> {
         let mut gone = Replicas::read(&self.pool).await?.processes;
-        gone.retain(|it| !it.presence.is_live() && service.is_none_or(|service| it.service == service));
+        gone.retain(|process| !process.presence.is_live() && service.is_none_or(|service| process.service == service));
         if gone.is_empty() {
             return Ok(Applied::new(true));
         }
@@ -68,6 +69,8 @@ impl<DB: Backend> Actions<DB> {
         Ok(applied)
     }
 
+    /// Runs `statement`, and records it in the history in the same transaction. If the statement changes no row,
+    /// nothing is recorded and the result is `Already`.
     async fn change_replicas(
         &self,
         statement: String,
@@ -98,10 +101,11 @@ impl<DB: Backend> Actions<DB> {
     }
 }
 
-/// The statement that adds a pause, or replaces the reason of an existing one.
+/// Builds the statement that adds a pause, or replaces the reason of an existing pause.
 pub(super) fn insert_pause<DB: Backend>(address: &Address, handler: Option<&str>, who: &str, why: &str) -> String {
     let sql = DB::SYNTAX;
-    let [who, reason] = [who, why].map(|text| sql.text(text));
+    let who = sql.text(who);
+    let reason = sql.text(why);
     format!(
         "INSERT INTO idem_pauses (service, consumer, queue, handler, version, paused_at, actor, reason) \
          VALUES ({}, {VERSION}, {}, {who}, {reason}) {} actor = {who}, reason = {reason}",
@@ -111,13 +115,19 @@ pub(super) fn insert_pause<DB: Backend>(address: &Address, handler: Option<&str>
     )
 }
 
+/// Whether any process has reported a consumer at this address, and also this handler if one is given.
 fn is_reported(replicas: &Replicas, address: &Address, handler: Option<&str>) -> bool {
-    let mut consumers = (replicas.processes.iter())
-        .flat_map(|process| process.consumers.iter().filter(|it| process.address(it) == *address));
-    consumers.any(|it| handler.is_none_or(|name| it.handlers.iter().any(|it| it.consumer == name)))
+    let mut consumers = (replicas.processes.iter()).flat_map(|process| {
+        process
+            .consumers
+            .iter()
+            .filter(|consumer| process.address(consumer) == *address)
+    });
+    consumers
+        .any(|consumer| handler.is_none_or(|name| consumer.handlers.iter().any(|reported| reported.consumer == name)))
 }
 
-/// The primary key of a pause, as constants.
+/// Returns the primary key of a pause as SQL literals: service, consumer, queue and handler.
 fn key<DB: Backend>(address: &Address, handler: Option<&str>) -> [String; 4] {
     let handler = name(handler.unwrap_or_default());
     [&address.service, &address.consumer, &address.queue, &handler].map(|text| DB::SYNTAX.text(text))

@@ -1,4 +1,4 @@
-//! Looks for a text in the newest letters, waiting messages and events, where no index can help.
+//! Searches dead letters, waiting messages and events for a text. No index can help, so only the newest rows are read.
 
 use crate::backend::Backend;
 use crate::backend::data;
@@ -15,9 +15,9 @@ use crate::protocol::connection::ConnectionGuard;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Scope {
-    /// Only for a letter's whole message id, and an event's whole key.
+    /// Matches only a dead letter's whole message id, and an event's whole key.
     Ids,
-    /// Also anywhere in payloads, and in the headers of letters and waiting messages.
+    /// Also matches anywhere in payloads, and in the headers of dead letters and waiting messages.
     Contents,
 }
 
@@ -57,15 +57,18 @@ impl<DB: Backend> Actions<DB> {
         let of_inbox = or_within(sql, scope, "1 = 0".to_owned(), &text, &["headers", "payload"]);
         let of_events = or_within(sql, scope, format!("aggregateid = {text}"), &text, &["payload"]);
         Ok(Mentions {
-            letters: self.newest(&LETTERS, (LETTERS.name, "id"), &of_letters).await?,
-            waiting: self.newest(&INBOX_TABLE, (INBOX_TABLE.name, "id"), &of_inbox).await?,
-            // A table that is only called `outbox` may be another program's.
-            events: self.newest(&SENT, (OUTBOX.name, "position"), &of_events).await?,
-            sent: self.newest(&SENT, (SENT.name, "position"), &of_events).await?,
+            letters: self.newest(&LETTERS, LETTERS.name, "id", &of_letters).await?,
+            waiting: self.newest(&INBOX_TABLE, INBOX_TABLE.name, "id", &of_inbox).await?,
+            // Search `outbox` only if idem's table of sent events exists too. Without it, `outbox` may belong to
+            // another program.
+            events: self.newest(&SENT, OUTBOX.name, "position", &of_events).await?,
+            sent: self.newest(&SENT, SENT.name, "position", &of_events).await?,
         })
     }
 
-    async fn newest(&self, needed: &SideTable, (table, key): (&str, &str), condition: &str) -> Result<Vec<i64>, Error> {
+    /// Returns the `key` column of the matching rows among the newest rows of `table`. Finds nothing if the table
+    /// `needed` is missing, or the user may not run the query.
+    async fn newest(&self, needed: &SideTable, table: &str, key: &str, condition: &str) -> Result<Vec<i64>, Error> {
         let select = format!(
             "SELECT {key} FROM {table} WHERE {key} > coalesce((SELECT {key} FROM {table} ORDER BY {key} DESC LIMIT 1 OFFSET {}), 0) \
              AND ({condition}) ORDER BY {key} DESC LIMIT {}",
@@ -80,8 +83,10 @@ impl<DB: Backend> Actions<DB> {
 
 /// Widens a condition to the rows that have the text in one of these columns, if the scope allows.
 fn or_within(sql: &Syntax, scope: Scope, condition: String, text: &str, columns: &[&str]) -> String {
-    let columns = columns.iter().filter(|_| scope == Scope::Contents);
-    columns.fold(condition, |condition, column| {
+    if scope != Scope::Contents {
+        return condition;
+    }
+    columns.iter().fold(condition, |condition, column| {
         let start = format!("substr({column}, 1, {})", Mentions::BYTES);
         format!("{condition} OR {}", (sql.headers.contains)(&start, text))
     })

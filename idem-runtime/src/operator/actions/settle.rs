@@ -1,4 +1,4 @@
-//! Settles an effect with the answer that an operator has got from its provider.
+//! Settles an effect: records the outcome that an operator learned from the effect's provider.
 
 use std::fmt;
 
@@ -28,16 +28,18 @@ use crate::protocol::autonomous::Transaction;
 pub enum Settlement {
     /// The effect happened, and its `call` would have returned this.
     Done(Value),
-    /// The same, in place of an earlier answer: a stored result, or "not done".
+    /// Like `Done`, but replaces an earlier answer: a stored result, or "not done".
     Replace(Value),
     /// The effect did not happen, and never will.
     NotDone,
-    /// The effect was stranded, and has been undone, for example by a refund.
+    /// The effect was stranded (it happened, but its message was not processed), and the operator undid it, for example
+    /// by a refund.
     Undone,
 }
 
 impl Settlement {
-    /// The way to settle this entry as done, for an operator who has seen its earlier answer if it has one.
+    /// Returns the settlement that records this entry as done: `Replace` if the entry already has an answer, and `Done`
+    /// otherwise. Use it only if the operator has seen that earlier answer.
     #[must_use]
     pub fn done_after_seeing(entry: &Entry, result: Value) -> Self {
         if has_answer(entry) {
@@ -51,7 +53,8 @@ impl Settlement {
     ///
     /// # Errors
     ///
-    /// If it does not. The objection is [doubtful](ObjectionKind::Doubtful) if [`Replace`](Self::Replace) is allowed.
+    /// Returns an [`Objection`] if the status does not allow it. The objection is [doubtful](ObjectionKind::Doubtful)
+    /// if [`Replace`](Self::Replace) would be allowed.
     pub fn check(&self, entry: &Entry) -> Result<(), Objection> {
         let (kind, remedy) = match (self, entry.status) {
             (_, Status::Applied) => (
@@ -66,9 +69,10 @@ impl Settlement {
             (Self::Done(_) | Self::Replace(_), _)
             | (Self::NotDone, Status::Uncertain | Status::TooOld)
             | (Self::Undone, Status::Stranded) => return Ok(()),
-            // A client may never repeat its request, so only an operator can close such a call.
+            // An unanswered call for an HTTP request may be settled too. Its client may never repeat the request, so
+            // only an operator can close the call.
             (Self::NotDone, Status::Unanswered) if entry.is_for_request => return Ok(()),
-            // In any other status, a request may still be on its way.
+            // Refuse "not done" in any other status, because a request may still be on its way to the provider.
             (Self::NotDone, _) => (
                 ObjectionKind::Conflict,
                 "only an effect that is uncertain or too old can be settled that way",
@@ -85,7 +89,7 @@ impl Settlement {
         Err(kind.because(what, remedy))
     }
 
-    /// What follows from this settlement, in whole sentences.
+    /// Describes what this settlement means for the effect, in whole sentences.
     #[must_use]
     pub fn consequence(&self, entry: &Entry) -> &'static str {
         match self {
@@ -133,7 +137,8 @@ impl fmt::Display for Settlement {
     }
 }
 
-/// "Not done" counts as an answer, so that the second of two people who disagree is told about the first.
+/// Whether the effect already has a result, or was settled as not done. The latter counts too, so that an operator is
+/// warned before overriding a colleague's opposite answer.
 fn has_answer(entry: &Entry) -> bool {
     entry.result.is_some() || matches!(entry.status, Status::NotDone | Status::Replaced)
 }
@@ -154,14 +159,15 @@ impl SettlementPlan {
     ///
     /// # Errors
     ///
-    /// If they do not.
+    /// Returns an [`Objection`] if the effect's status forbids it, or if the settlement is `Undone` while the message's
+    /// dead letter is marked for replay.
     pub fn check(&self, settlement: &Settlement) -> Result<(), Objection> {
         settlement.check(&self.entry)?;
         let marked = self.letters.iter().filter(|letter| letter.state == State::Replay);
         check_marked(settlement, &marked.map(|letter| letter.id).collect::<Vec<_>>())
     }
 
-    /// What follows from this settlement, in whole sentences.
+    /// Describes what this settlement means for the effect and its message, in whole sentences.
     #[must_use]
     pub fn consequences(&self, settlement: &Settlement) -> Vec<String> {
         let is_own = |letter: &Letter| {
@@ -191,17 +197,18 @@ impl SettlementPlan {
         vec![settlement.consequence(&self.entry).to_owned(), next.to_owned()]
     }
 
-    /// What the plan has seen, for a form to carry to another process.
+    /// Returns a snapshot of the effect's state. A web form can carry it to another process, which plans again and
+    /// passes it to [`confirm`](Self::confirm).
     #[must_use]
     pub fn seen(&self) -> &str {
         &self.stamp
     }
 
-    /// Checks that the effect is still as an earlier plan has [`seen`](Self::seen) it.
+    /// Checks that the effect still matches the [snapshot](Self::seen) of an earlier plan.
     ///
     /// # Errors
     ///
-    /// If it is not.
+    /// Returns an [`Objection`] if the effect changed in the meantime.
     pub fn confirm(&self, seen: &str) -> Result<(), Objection> {
         if self.stamp == seen {
             Ok(())
@@ -211,7 +218,8 @@ impl SettlementPlan {
     }
 }
 
-/// Someone who has asked for a replay wants the message to take effect, and someone who undoes its effect does not.
+/// Refuses to settle an effect as undone while any of its message's dead letters is `marked` for replay. The two
+/// requests contradict each other: the replay is meant to make the message take effect.
 fn check_marked(settlement: &Settlement, marked: &[i64]) -> Result<(), Objection> {
     if *settlement == Settlement::Undone && !marked.is_empty() {
         let what = format!(
@@ -226,7 +234,8 @@ fn check_marked(settlement: &Settlement, marked: &[i64]) -> Result<(), Objection
     Ok(())
 }
 
-/// Selects what [`read`] expects. `status` is the expression for a row's status.
+/// Builds the query for one effect, with the columns that [`read`] expects. `status` is the SQL expression for a row's
+/// status.
 fn query(key: EffectKey, status: &str) -> String {
     format!(
         "SELECT {}, {status}, token, seen_at FROM idem_effects AS e WHERE {}",
@@ -235,7 +244,8 @@ fn query(key: EffectKey, status: &str) -> String {
     )
 }
 
-/// An entry and its stamp. Each change raises the token, and a delivery that only reads the result sets `seen_at`.
+/// Reads an effect, and a stamp that changes whenever the effect is changed or used. The stamp covers `token`, which
+/// each change raises, and `seen_at`, which a delivery sets when it only reads the result.
 fn read(row: &dyn Row) -> sqlx::Result<(Entry, String)> {
     let entry = Entry::read(row)?;
     let seen = format!("{} {} {}", entry.status, row.number(10)?, row.number(11)?);
@@ -278,17 +288,20 @@ impl<DB: Backend> Actions<DB> {
         };
         let recorder = self.recorder(Step::Letters).await?;
         let mut tx = Transaction::begin(&self.pool).await?;
-        let settled = settle_unchanged::<DB>(tx.connection(), plan, (settlement, result), status, &recorder).await;
+        let settled = settle_unchanged::<DB>(tx.connection(), plan, settlement, result, status, &recorder).await;
         tx.end(settled, Error::at_letters).await??;
         Ok(Applied::new(recorder.is_active))
     }
 }
 
-/// The settlement comes with its result as JSON. `status` is the expression for a row's status.
+/// Locks the effect and its dead letters, and settles the effect unless it changed after the plan was made.
+///
+/// `result` is the settlement's result as JSON, and `status` is the SQL expression for a row's status.
 async fn settle_unchanged<DB: Backend>(
     conn: &mut DB::Connection,
     plan: &SettlementPlan,
-    (settlement, result): (&Settlement, String),
+    settlement: &Settlement,
+    result: String,
     status: String,
     recorder: &Recorder<'_>,
 ) -> sqlx::Result<Result<(), Objection>> {
@@ -301,6 +314,7 @@ async fn settle_unchanged<DB: Backend>(
     if let Err(objection) = allowed.and_then(|()| check_marked(settlement, &marked)) {
         return Ok(Err(objection));
     }
+
     let (answer, action) = match settlement {
         Settlement::Done(_) => (Answer::Done(result.clone()), Action::SettleDone),
         Settlement::Replace(_) => (Answer::Replace(result.clone()), Action::SettleDone),
@@ -310,6 +324,7 @@ async fn settle_unchanged<DB: Backend>(
     if settle::<DB>(conn, entry.key, answer).await? != Settled::Now {
         return Ok(Err(changed("effect")));
     }
+
     let subject = Subject {
         effect: Some(entry.key.to_string()),
         previous_state: Some(entry.status.to_string()),

@@ -22,7 +22,7 @@ fn business_keys_are_kept_forever_unless_told_otherwise() {
 }
 
 #[test]
-fn a_window_exceeds_its_redelivery_window() {
+fn a_window_is_valid_only_if_it_exceeds_the_redelivery_window() {
     let windows = Windows::new().redelivery("billing", 4 * DAY);
     for (retain, is_right) in [
         (Retain::For(3 * DAY), false),
@@ -40,13 +40,13 @@ fn a_window_exceeds_its_redelivery_window() {
             assert_eq!(windows.check().is_ok(), is_right, "{windows:?}");
         }
     }
-    // The consumer's own redelivery window counts.
+    // The consumer's own redelivery window overrides the longer default.
     let windows = windows.default_redelivery(9 * DAY).window("billing", 5 * DAY);
     assert_eq!(windows.check(), Ok(()));
 }
 
 #[test]
-fn no_window_at_all_is_too_short() {
+fn a_window_of_zero_length_is_rejected() {
     for windows in [
         Windows::new().default_window(Duration::ZERO),
         Windows::new().window("billing", Duration::ZERO),
@@ -58,7 +58,7 @@ fn no_window_at_all_is_too_short() {
 }
 
 #[test]
-fn the_fault_is_told_in_full() {
+fn error_for_a_short_window_names_the_consumer_and_both_windows() {
     let windows = Windows::new().window("billing", 2 * DAY).redelivery("billing", 4 * DAY);
     let fault = windows.check().map_err(|fault| fault.to_string());
     assert_eq!(
@@ -68,7 +68,7 @@ fn the_fault_is_told_in_full() {
 }
 
 #[test]
-fn days_are_kept_for_the_longest_window() {
+fn days_are_kept_for_the_window_of_their_handlers_or_else_the_default() {
     let windows = Windows::new();
     assert_eq!(windows.retain_of_days(), None);
     let windows = windows.window("billing", 7 * DAY).default_window(3 * DAY);

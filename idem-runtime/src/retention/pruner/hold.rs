@@ -12,8 +12,8 @@ use crate::protocol::connection::ConnectionGuard;
 use crate::reach;
 use crate::registry::windows::Windows;
 
-/// Lengthens the windows by the age of the inbox's oldest row. That row may be a duplicate of any claim that existed when
-/// it arrived. A pruner that cannot read an existing inbox fails.
+/// Returns the retention windows, lengthened by the age of the inbox's oldest row. That row may be a duplicate of any
+/// claim that existed when it arrived, so all those claims have to stay. Fails if the inbox exists but cannot be read.
 pub(super) async fn windows<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     windows: &Windows,
@@ -34,9 +34,11 @@ pub(super) async fn windows<DB: Backend>(
     Ok(windows.lengthened(span(age)))
 }
 
-/// Selects the age of the oldest row in each of four ranges of an index. Together they have all rows but the messages
-/// whose delay has not ended: those have no lane, were never taken, and do not wait yet. It is one statement, because a
-/// row may move from one range to another.
+/// Builds a query for the age of the oldest row in each of four index ranges.
+///
+/// Together, the ranges cover the whole inbox except for delayed messages that are not due yet: those have no lane,
+/// were never taken, and do not count as waiting. All four are read by one statement, because a row may move from one
+/// range to another.
 fn select_ages<DB: Backend>(queues: &[String]) -> String {
     let sql = DB::SYNTAX;
     let due_index = DB::INBOX.due_index;

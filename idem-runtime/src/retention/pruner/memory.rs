@@ -1,5 +1,5 @@
-//! Remembers how far earlier runs of a pruner have come. Versions and most business keys stay, however old they are,
-//! and every run would read them again.
+//! Remembers how far earlier runs of a pruner searched, so that the next run resumes there. Versions and most business
+//! keys are never removed, so every run would otherwise read them again.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -7,34 +7,39 @@ use std::time::{Duration, Instant};
 
 use crate::backend::prune::ConsumerClaims;
 
-/// After this long, the whole table is searched again, because old claims may have been put back.
+/// How long the resume points are used. The whole table is then searched again, because someone may have restored old
+/// claims.
 const LASTS: Duration = Duration::from_hours(24);
 
 #[derive(Default)]
-pub(crate) struct Memory(Mutex<Option<Ends>>);
+pub(crate) struct ResumePoints(Mutex<Option<SearchEnds>>);
 
-struct Ends {
+/// Where the earlier runs ended, and since when these positions have been collected.
+struct SearchEnds {
     since: Instant,
-    /// By consumer, and by whether the claims are business keys.
-    of: HashMap<(String, bool), End>,
+    /// The end of each search, by consumer and by whether the claims are business keys.
+    by_consumer: HashMap<(String, bool), SearchEnd>,
 }
 
-struct End {
-    /// The consumer's oldest claim when the run began. If it is still the oldest, it is one that stays; otherwise
-    /// nothing is known.
+struct SearchEnd {
+    /// The consumer's oldest claim when the run began. If a later run finds the same oldest claim, that claim is one
+    /// that stays, and `time` is still valid. Otherwise the search starts from the beginning.
     oldest: String,
     /// No claim from before this time is left to remove.
     time: String,
 }
 
-impl Memory {
-    /// Lets each portion begin where the previous run's ended.
+impl ResumePoints {
+    /// Makes the search of each portion (one consumer's claims of one kind) begin where the previous run's search
+    /// ended.
     pub(crate) fn resume<'a>(&self, portions: impl Iterator<Item = &'a mut ConsumerClaims>) {
         let mut ends = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         ends.take_if(|ends| ends.since.elapsed() > LASTS);
         let Some(ends) = ends.as_ref() else { return };
         for portion in portions {
-            let end = ends.of.get(&(portion.consumer.clone(), portion.are_business_keys));
+            let end = ends
+                .by_consumer
+                .get(&(portion.consumer.clone(), portion.are_business_keys));
             let end = end.filter(|end| end.oldest == portion.oldest);
             portion.after = end.map(|end| (end.time.clone(), Vec::new()));
         }
@@ -43,15 +48,15 @@ impl Memory {
     /// Records that everything past its window in this portion has been removed.
     pub(crate) fn record(&self, portion: &ConsumerClaims) {
         let mut ends = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let ends = ends.get_or_insert_with(|| Ends {
+        let ends = ends.get_or_insert_with(|| SearchEnds {
             since: Instant::now(),
-            of: HashMap::new(),
+            by_consumer: HashMap::new(),
         });
-        let end = End {
+        let end = SearchEnd {
             oldest: portion.oldest.clone(),
             time: portion.cutoff.clone(),
         };
-        ends.of
+        ends.by_consumer
             .insert((portion.consumer.clone(), portion.are_business_keys), end);
     }
 }

@@ -15,16 +15,19 @@ use crate::sqlx_internals::nesting;
 use crate::{attempts, dead_letters, effects, format, history, reach};
 
 impl<DB: Backend> Pruner<DB> {
+    /// Makes one run over all tables, and adds what it removed to `pruned`.
     pub(super) async fn prune(&self, pruned: &mut Pruned) -> Result<(), PruneError> {
         let on_progress = |pruned: &Pruned| {
             self.supervisor.moved();
             self.on_progress.iter().for_each(|on_progress| on_progress(pruned));
         };
         let mut guard = self.connect().await?;
-        // Days come first, so that the next days' messages have a partition even if the rest fails.
+        // Create the partitions for the coming days first, so that messages have a partition even if the rest of the
+        // run fails.
         let created = guard.run(|conn| DB::create_days_ahead(conn, &self.windows, self.days_ahead));
         let created = created.await.map_err(PruneError::at_days);
         pruned.days_created += created.as_ref().unwrap_or(&0);
+
         self.windows.check()?;
         let windows = self.check_tables(&mut guard).await?;
         pruned.below_record = windows.below_record.iter().cloned().collect();
@@ -36,28 +39,35 @@ impl<DB: Backend> Pruner<DB> {
             on_progress: &on_progress,
         };
         let bounds = Bounds::new(&windows);
-        // The effects that a policy hides would look stranded once their claims are gone.
+        // Stop if row-level security may hide effects. The run could not mark those as applied, so they would look
+        // stranded once their claims are gone.
         let ledger = reach::check(&mut guard, &[EFFECTS.name], Step::Prune).await;
         ledger.map_err(PruneError::Database)?;
         let portions = self.plan(&mut guard, &bounds, pruned).await;
         let mut portions = ended(&mut guard, portions).await.map_err(failed)?;
         self.memory.resume(portions.iter_mut().filter_map(Portion::of_consumer));
-        // Consumers can use the connection between two chunks; it may be the only one.
+        // Return the connection, so that consumers can use it between chunks. It may be the pool's only one.
         drop(guard);
-        // Counts of attempts go before the claims, which show that a count is obsolete.
+
+        // Prune the attempt counts before the claims, because a message's claim is what shows that its count is
+        // obsolete.
         let attempts = Box::pin(attempts::prune::prune(run, pruned)).await;
         let ledger = Box::pin(effects::prune::mark_applied(run)).await;
         let ledger = ledger.map_err(PruneError::Database)?;
         self.take_chunks(run, &bounds, &portions, pruned).await?;
         self.tidy(&windows, &portions, pruned).await?;
+
         let letters = if pruned.is_busy {
             Ok(())
         } else {
             Box::pin(dead_letters::prune::prune(run, pruned)).await
         };
-        if let Some(ledger) = ledger.filter(|_| !pruned.is_busy) {
+        if let Some(ledger) = ledger
+            && !pruned.is_busy
+        {
             Box::pin(effects::prune::prune(run, ledger, &self.archive, pruned)).await?;
         }
+        // Report these errors only now, so that they did not keep the claims from being pruned.
         created.and(attempts.and(letters).map_err(PruneError::Database))?;
         if !pruned.is_busy {
             let records = Box::pin(history::prune::prune(run, self.history_window, pruned)).await;
@@ -65,6 +75,8 @@ impl<DB: Backend> Pruner<DB> {
             let jobs = Box::pin(dead_letters::jobs::prune(run, pruned)).await;
             jobs.map_err(PruneError::Database)?;
         }
+
+        // A row-security policy that hides rows from the pruner would leave them in place unnoticed, so check for one.
         let tables = [
             "processed_messages",
             "processed_messages_by_day",
@@ -75,7 +87,7 @@ impl<DB: Backend> Pruner<DB> {
         seen.map_err(PruneError::Database)
     }
 
-    /// What a run would remove from the plain table. Only counts, and changes nothing.
+    /// Counts the claims that a run would remove from the plain table, and changes nothing.
     ///
     /// # Errors
     ///
@@ -85,11 +97,12 @@ impl<DB: Backend> Pruner<DB> {
         let mut guard = self.connect().await?;
         let bounds = Bounds::new(&self.check_tables(&mut guard).await?);
         let due = due(&mut guard, &bounds).await;
-        let (_, due) = ended(&mut guard, due).await.map_err(failed)?;
-        Ok(due)
+        let backlog = ended(&mut guard, due).await.map_err(failed)?;
+        Ok(backlog.due)
     }
 
-    /// Returns the windows for this run.
+    /// Checks that the tables are safe to prune, and returns the retention windows for this run: the configured ones,
+    /// raised to the recorded ones, and lengthened for messages that wait in the inbox.
     async fn check_tables(&self, guard: &mut ConnectionGuard<'_, DB>) -> Result<Windows, PruneError> {
         format::check_on(guard, Step::Prune)
             .await
@@ -130,7 +143,8 @@ impl<DB: Backend> Pruner<DB> {
         plan.await
     }
 
-    /// Keeps the index useful after a run, and drops the days that are past their window.
+    /// Maintains the pruner's index after claims were removed, and drops the daily partitions that are past their
+    /// window.
     async fn tidy(&self, windows: &Windows, portions: &[DB::Portion], pruned: &mut Pruned) -> Result<(), PruneError> {
         let mut guard = self.connect().await?;
         let tidied = guard.run(|conn| async {
@@ -149,7 +163,8 @@ impl<DB: Backend> Pruner<DB> {
     }
 }
 
-/// Probes first, because creating a table needs a right even if the table exists.
+/// Creates the archive table if it is missing. It first tries to read the table, because CREATE TABLE needs the right
+/// to create tables even if the table exists.
 async fn ensure_archive<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result<()> {
     match DB::run(conn, "SELECT 1 FROM processed_messages_archive WHERE 1 = 0").await {
         Ok(()) => Ok(()),
@@ -157,11 +172,19 @@ async fn ensure_archive<DB: Backend>(conn: &mut DB::Connection) -> sqlx::Result<
     }
 }
 
-/// The consumers that have claims, and the claims that are past their windows.
+/// What the plain table of claims holds for a pruner to remove.
+pub(crate) struct PruneBacklog {
+    /// Every consumer that has claims, of any age.
+    pub(crate) consumers: Vec<String>,
+    /// The claims that are past their window, counted by consumer.
+    pub(crate) due: Vec<Due>,
+}
+
+/// Counts the claims that are past their windows, and removes nothing.
 pub(crate) async fn due<DB: Backend>(
     guard: &mut ConnectionGuard<'_, DB>,
     bounds: &Bounds,
-) -> sqlx::Result<(Vec<String>, Vec<Due>)> {
+) -> sqlx::Result<PruneBacklog> {
     begin(guard, DB::PRUNING.begin_search).await?;
     let counted = guard.run(|conn| async {
         let consumers = &DB::consumers_with_claims(conn).await?;
@@ -169,7 +192,10 @@ pub(crate) async fn due<DB: Backend>(
             Some(_) => DB::count_due(conn, Scope { bounds, consumers }).await?,
             None => Vec::new(),
         };
-        nesting::commit::<DB>(conn).await.map(|()| (consumers.clone(), due))
+        nesting::commit::<DB>(conn).await.map(|()| PruneBacklog {
+            consumers: consumers.clone(),
+            due,
+        })
     });
     counted.await
 }

@@ -1,4 +1,4 @@
-//! Starts runs, gives them their deadlines, and tells a pruner at work from a lock that is stuck.
+//! Starts the pruner's runs, limits their time, and detects when the lock that pruners share is stuck.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -16,11 +16,21 @@ use crate::retention::pruner::Pruner;
 use crate::retention::telemetry;
 use crate::sqlx_internals::sleep;
 
-/// How often `run_once` starts again after a timeout. By default, the last try waits four hours for an answer.
+/// How many times `run_once` starts again after a timeout. Each try waits longer: by default, the last one waits four
+/// hours.
 const RETRIES: u32 = 4;
 
-/// How often a pruner on standby looks at the lock.
+/// How often a pruner that waits for another pruner checks who holds the lock.
 const PROBE: Duration = Duration::from_millis(250);
+
+/// Identifies who holds the lock that lets only one pruner work at a time.
+#[derive(PartialEq, Eq)]
+struct LockHolder {
+    /// The id of the database session.
+    session: i64,
+    /// On PostgreSQL, the id of the session's transaction, which differs for each chunk.
+    transaction: String,
+}
 
 impl<DB: Backend> Pruner<DB> {
     /// Removes the claims that are past their window now. Returns when that is done, or at once if another pruner is
@@ -30,13 +40,15 @@ impl<DB: Backend> Pruner<DB> {
     ///
     /// [`PruneError`]. Claims that were already removed stay removed; a later run continues from there.
     pub async fn run_once(&self) -> Result<Pruned, PruneError> {
-        let (mut pruned, run) = (Pruned::default(), telemetry::Run::start());
+        let mut pruned = Pruned::default();
+        let run = telemetry::RunReporter::start();
         let mut result = self.try_run(&mut pruned).await;
         for _ in 0..RETRIES {
             if result.is_ok() {
                 break;
             }
-            // The server may still be working on the chunk that was dropped.
+            // The server may still be working on the chunk of the run that timed out, so wait until that session
+            // releases the lock.
             self.await_release().await.ok();
             result = self.try_run(&mut pruned).await;
         }
@@ -68,8 +80,11 @@ impl<DB: Backend> Pruner<DB> {
         PruneError::Database(closed)
     }
 
+    /// Makes one run. If another pruner is at work, waits until it releases the lock, which shows that it is making
+    /// progress.
     async fn run_or_stand_by(&self) -> Result<(), PruneError> {
-        let (mut pruned, run) = (Pruned::default(), telemetry::Run::start());
+        let mut pruned = Pruned::default();
+        let run = telemetry::RunReporter::start();
         let result = match self.try_run(&mut pruned).await {
             Ok(Ok(())) if pruned.is_busy => {
                 let released = self.await_release().await.map_err(PruneError::Database);
@@ -82,6 +97,8 @@ impl<DB: Backend> Pruner<DB> {
         result
     }
 
+    /// Makes one run under the supervisor's timeout. The outer error means that the database stayed silent for too
+    /// long, and the inner result is the run's own.
     async fn try_run(&self, pruned: &mut Pruned) -> Result<Result<(), PruneError>, Silence> {
         let result = self
             .supervisor
@@ -93,17 +110,22 @@ impl<DB: Backend> Pruner<DB> {
         Ok(result)
     }
 
-    /// Waits until the session that has the pruners' lock lets go of it, as a pruner does after each chunk. Taking the
-    /// lock to find out would end that pruner's run.
+    /// Waits until the session that holds the pruners' lock releases it, as a working pruner does after each chunk.
+    /// Fails if that takes more than twice the timeout.
+    ///
+    /// This only watches the lock. Taking it would make the other pruner end its run.
     async fn await_release(&self) -> Result<(), Error> {
         let Some(holder) = self.holder().await? else {
             return Ok(());
         };
-        // By default, the limit is longer than the server lets a frozen pruner keep the lock.
-        let (limit, since) = (self.supervisor.timeout() * 2, Instant::now());
+        // With the default timeout, the server ends a frozen pruner's session, and so frees the lock, before this limit
+        // is reached.
+        let limit = self.supervisor.timeout() * 2;
+        let since = Instant::now();
         while self.holder().await?.as_ref() == Some(&holder) {
             if since.elapsed() >= limit {
-                let (session, limit) = (holder.0, write(limit));
+                let session = holder.session;
+                let limit = write(limit);
                 let what = format!("the session {session} has held the pruners' lock for {limit}; end that session");
                 return Err(timed_out(Step::Prune, what));
             }
@@ -112,8 +134,8 @@ impl<DB: Backend> Pruner<DB> {
         Ok(())
     }
 
-    /// The id of the session that has the pruners' lock, and on PostgreSQL that of its transaction.
-    async fn holder(&self) -> Result<Option<(i64, String)>, Error> {
+    /// Returns who holds the pruners' lock. Returns `None` if the lock is free, or this database has no such lock.
+    async fn holder(&self) -> Result<Option<LockHolder>, Error> {
         let Some(select) = DB::PRUNING.lock_holder else {
             return Ok(None);
         };
@@ -123,7 +145,8 @@ impl<DB: Backend> Pruner<DB> {
         let Some(row) = result.map_err(|silence| silence.at(Step::Prune))??.rows.pop() else {
             return Ok(None);
         };
-        let (session, transaction) = (row.optional_number(0), row.text(1));
-        Ok(session.map_err(failed)?.zip(Some(transaction.map_err(failed)?)))
+        let session = row.optional_number(0).map_err(failed)?;
+        let transaction = row.text(1).map_err(failed)?;
+        Ok(session.map(|session| LockHolder { session, transaction }))
     }
 }

@@ -15,8 +15,8 @@ use crate::retention::telemetry;
 use crate::sqlx_internals::nesting;
 
 impl<DB: Backend> Pruner<DB> {
-    /// Works through the portions in order. If the database refuses to remove a claim, its whole chunk fails; the claim
-    /// is then located by bisection and left in place.
+    /// Removes the old claims of each portion (a part of the table to search), chunk by chunk. If the database refuses
+    /// to remove one claim, its whole chunk fails. That claim is then located by bisection, and left in place.
     pub(super) async fn take_chunks(
         &self,
         run: &Context<'_, DB>,
@@ -27,7 +27,9 @@ impl<DB: Backend> Pruner<DB> {
         let full = self.full_chunk(bounds);
         let mut waiting: Vec<_> = portions.iter().rev().cloned().collect();
         while let Some(mut portion) = waiting.pop() {
-            let (mut chunk, mut is_whole) = (full, true);
+            let mut chunk = full;
+            // Stays true unless a claim of this portion is left behind, because it is locked or its DELETE is refused.
+            let mut is_whole = true;
             loop {
                 let before = portion.clone();
                 let mut guard = self.connect().await?;
@@ -49,6 +51,7 @@ impl<DB: Backend> Pruner<DB> {
                     }
                     continue;
                 }
+
                 let taken = ended(&mut guard, taken).await?;
                 drop(guard);
                 let Some(taken) = taken else {
@@ -70,6 +73,7 @@ impl<DB: Backend> Pruner<DB> {
                     }
                     break;
                 }
+                // If a bisection shrank the chunk, let it grow back to its full size.
                 chunk.claims = chunk.claims.saturating_mul(2).min(full.claims);
             }
         }
@@ -85,7 +89,7 @@ impl<DB: Backend> Pruner<DB> {
     ) -> Result<Option<Taken>, PruneError> {
         let begun = begin(guard, DB::PRUNING.begin_chunk).await;
         begun.map_err(|error| PruneError::Database(Error::at_begin(error)))?;
-        // A refusal is the inner error, because it leaves the connection fit for use.
+        // Return a refused DELETE as the inner error, so that the guard keeps the connection, which is still usable.
         let taken = guard.run(|conn| async {
             let taken = match self.take_and_commit(conn, portion, chunk).await {
                 Err(error) if refusal(&error).is_none() => return Err(error),
@@ -102,6 +106,8 @@ impl<DB: Backend> Pruner<DB> {
         taken.await?
     }
 
+    /// Takes the pruners' lock, removes one chunk, archives it and commits. Returns `None` if another pruner holds the
+    /// lock.
     async fn take_and_commit(
         &self,
         conn: &mut DB::Connection,
@@ -117,7 +123,8 @@ impl<DB: Backend> Pruner<DB> {
         Ok(Some(taken))
     }
 
-    /// Claims that go into a file pass through memory, with their stored values, so their chunks are limited.
+    /// Returns the settings for a chunk of the largest size. With a file archive, that is at most 1000 claims, because
+    /// they are loaded into memory with their stored values.
     pub(super) fn full_chunk<'a>(&self, bounds: &'a Bounds) -> Chunk<'a> {
         let takes = self.archive.takes();
         let claims = self.chunk.min(if takes == Takes::Rows { 1000 } else { u32::MAX });
@@ -129,8 +136,9 @@ impl<DB: Backend> Pruner<DB> {
     }
 }
 
-/// Begins a transaction that dropping the guard rolls back. Continue with [`ConnectionGuard::run`]: if the pruner is
-/// dropped meanwhile, the connection is closed, so the server stops the statement.
+/// Begins a transaction that is rolled back when the guard is dropped. Run its statements through
+/// [`ConnectionGuard::run`]: if the pruner is dropped during one, the connection is closed, so the server stops the
+/// statement.
 pub(super) async fn begin<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, sql: &'static str) -> sqlx::Result<()> {
     let sql = Some(SqlStr::from_static(sql));
     guard.run(|conn| nesting::begin::<DB>(conn, sql)).await?;
@@ -138,8 +146,9 @@ pub(super) async fn begin<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, sql:
     Ok(())
 }
 
-/// After an error, the state of the connection is unknown. If dropping the guard does not close it, because that would
-/// lose an in-memory database, everything is rolled back first.
+/// Returns `result`, and after an error first rolls back on SQLite. The connection's state is unknown after an error.
+/// The other databases' connections are closed when the guard is dropped, but on SQLite that would lose an in-memory
+/// database.
 pub(super) async fn ended<DB: Backend, T, E>(
     guard: &mut ConnectionGuard<'_, DB>,
     result: Result<T, E>,
@@ -150,6 +159,7 @@ pub(super) async fn ended<DB: Backend, T, E>(
     result
 }
 
+/// Converts an sqlx error as for a claim, so that a missing table is recognised, but names pruning as the failed step.
 pub(super) fn failed(error: sqlx::Error) -> PruneError {
     PruneError::Database(match Error::at_claim(error) {
         Error::Database { source, .. } => Error::database(Step::Prune)(source),
@@ -157,7 +167,7 @@ pub(super) fn failed(error: sqlx::Error) -> PruneError {
     })
 }
 
-/// The database's error, if it refused to remove a claim.
+/// Returns the database's error if it refused to remove a claim, for example because of a foreign key.
 fn refusal(error: &PruneError) -> Option<&sqlx::Error> {
     match error {
         PruneError::Database(Error::Database { source, .. }) if codes::is_refused(source) => Some(source),

@@ -80,7 +80,7 @@ async fn p21_each_unsafe_change_is_refused_until_it_is_accepted_and_can_then_be_
 }
 
 #[tokio::test]
-async fn p21_each_harmless_change_starts_without_a_word_and_can_be_rolled_back() {
+async fn p21_each_harmless_change_starts_without_warnings_and_can_be_rolled_back() {
     let store = Store::new().await;
     for new in [
         book().named("post"),
@@ -102,7 +102,7 @@ async fn p21_each_harmless_change_starts_without_a_word_and_can_be_rolled_back()
 }
 
 #[tokio::test]
-async fn p21_without_claims_any_change_starts_but_there_is_no_way_back_once_it_has_some() {
+async fn p21_any_change_starts_without_claims_but_its_rollback_is_refused_once_claims_exist() {
     let store = Store::new().await;
     let [old, new] = [book(), book().with("key", "Json.id")].map(|book| service(&[book]));
     store.start(&old).await;
@@ -214,7 +214,7 @@ async fn p21_moving_a_handler_to_a_consumer_with_another_id_is_refused() {
 }
 
 #[tokio::test]
-async fn p21_two_roles_with_different_keys_for_one_consumer_restart_without_a_word() {
+async fn p21_two_roles_with_different_keys_for_one_consumer_restart_without_warnings() {
     let store = Store::new().await;
     let other = || book().named("other").with("key", "Json.id").from("events");
     let roles = [service(&[book(), other().on("")]), service(&[book().on(""), other()])];

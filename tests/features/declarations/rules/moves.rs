@@ -19,7 +19,7 @@ fn mail() -> Sketch {
 }
 
 #[tokio::test]
-async fn p21_each_move_of_work_is_refused_until_it_is_accepted_and_can_then_be_rolled_back() {
+async fn p21_moving_work_between_handlers_is_refused_until_accepted_and_can_then_be_rolled_back() {
     let store = Store::new().await;
     let charging = |sketch: Sketch| sketch.effect("charge", "STRIPE").with("body", "charges");
     for (old, new, reason) in [
@@ -95,7 +95,7 @@ async fn p21_adding_and_removing_handlers_in_deploys_of_their_own_is_not_refused
 }
 
 #[tokio::test]
-async fn p21_a_handler_that_was_removed_earlier_still_counts_as_gone() {
+async fn p21_a_new_handler_is_refused_in_place_of_one_removed_in_an_earlier_deploy() {
     let store = Store::new().await;
     store.begin_with(&[book(), mail()]).await;
     store.start(&service(&[book()])).await;
@@ -123,7 +123,7 @@ async fn p21_after_a_canary_has_died_the_running_replicas_decide_what_is_a_split
 }
 
 #[tokio::test]
-async fn p21_roles_of_one_binary_do_not_take_each_others_handlers_for_gone() {
+async fn p21_a_handler_routed_by_another_role_of_the_binary_does_not_count_as_removed() {
     let store = Store::new().await;
     for queue in ["orders", "mails"] {
         let roles = |book: Sketch| {

@@ -15,7 +15,7 @@ fn relay(namespace: &str) -> Program {
 }
 
 #[tokio::test]
-async fn p21_a_stranger_is_refused_for_a_handler_or_the_outbox_but_not_for_a_handler_that_it_only_links() {
+async fn p21_another_namespace_is_refused_for_an_owned_handler_or_outbox_unless_it_only_links_the_handler() {
     let store = Store::new().await;
     store.start(&service(&[handler("mail")])).await;
     store.start(&relay("production")).await;

@@ -19,7 +19,7 @@ async fn p21_replicas_of_one_version_all_start_at_once() {
 }
 
 #[tokio::test]
-async fn p21_of_two_new_versions_that_start_at_once_only_one_may() {
+async fn p21_only_one_of_two_conflicting_versions_that_start_at_once_is_admitted() {
     let store = Store::new().await;
     for _ in 0..10 {
         store.clear().await;

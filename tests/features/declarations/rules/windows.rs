@@ -77,7 +77,7 @@ async fn p21_a_shorter_window_needs_no_acceptance_without_claims() {
 }
 
 #[tokio::test]
-async fn p21_a_window_that_names_the_consumer_wins_with_a_warning() {
+async fn p21_a_window_set_by_consumer_name_overrides_the_recorded_one_with_a_warning() {
     let store = Store::new().await;
     store.begin_with(&[book(Retain::Forever)]).await;
     store.age_claims().await;

@@ -1,4 +1,5 @@
-//! Files whose members have no length. `tests/compat/stored` has some that the release itself wrote.
+//! Tests archives of format 1, whose gzip members record no length. `tests/compat/stored` has files that the old
+//! release itself wrote.
 
 use super::*;
 
@@ -15,11 +16,12 @@ fn member(claims: &[Line]) -> Vec<u8> {
 
 /// The last chunk is cut off at every byte, by the death of the process or by a power failure.
 #[test]
-fn p17_a_torn_file_is_continued() {
+fn p17_appending_to_a_truncated_format_1_archive_loses_no_claim() {
     let folder = Folder::new("format-1-torn");
     let path = folder.0.join("claims");
     let lines = JsonLines::new(path.clone(), true);
-    let (first, second) = (member(&claims(0, 5)), member(&claims(5, 40)));
+    let first = member(&claims(0, 5));
+    let second = member(&claims(5, 40));
     for length in 0..=second.len() {
         for padded in [length, second.len().max(length + 8)] {
             let mut torn = second[..length].to_vec();
@@ -37,11 +39,12 @@ fn p17_a_torn_file_is_continued() {
 
 /// The claims of a finished member are no longer in the table, so no line that can still be read may be removed.
 #[test]
-fn p17_a_damaged_file_loses_no_line() {
+fn p17_appending_to_a_damaged_format_1_archive_loses_no_readable_line() {
     let folder = Folder::new("format-1-damaged");
     let path = folder.0.join("claims");
     let lines = JsonLines::new(path.clone(), true);
-    let (first, second) = (member(&claims(0, 2)), member(&claims(2, 20)));
+    let first = member(&claims(0, 2));
+    let second = member(&claims(2, 20));
     let readable = |bytes: &[u8]| {
         let mut text = Vec::new();
         MultiGzDecoder::new(bytes).read_to_end(&mut text).ok();
@@ -69,7 +72,7 @@ fn p17_a_damaged_file_loses_no_line() {
 
 /// After a deploy was rolled back, the earlier release appends to a file that it began.
 #[test]
-fn p17_members_of_both_formats_may_alternate() {
+fn p17_an_archive_stays_readable_when_old_and_new_releases_append_in_turn() {
     let folder = Folder::new("format-1-mixed");
     let path = folder.0.join("claims");
     let lines = JsonLines::new(path.clone(), true);

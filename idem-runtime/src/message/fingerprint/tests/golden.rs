@@ -13,7 +13,6 @@ fn hex(content: impl Serialize) -> String {
 }
 
 #[test]
-#[allow(clippy::too_many_lines, reason = "a table of cases")]
 fn digests_are_stable() {
     let price: Value = serde_json::from_str(r#"{"of": [9.99, 1e2, 18446744073709551615, -1]}"#).unwrap_or_default();
     let table = [

@@ -1,5 +1,5 @@
-//! Lists every place that holds a message's data, and every sign that the message is unfinished. A new table that stores
-//! users' data has to be added here.
+//! Lists every place that holds a message's data, and every sign that the message is unfinished. A new table that
+//! stores users' data has to be added here.
 
 use sqlx::Pool;
 
@@ -16,25 +16,26 @@ use crate::event::id::EventId;
 use crate::operator::actions::Actions;
 use crate::protocol::autonomous;
 
-/// Takes the place of an effect's error. A delivery that needs the result after all fails with this reason.
+/// Replaces the error text of an erased effect. A delivery that still needs the effect's result fails with this reason.
 const ERASED: &str = "it was erased";
 
 /// The statements of one erasure, for the tables that exist.
 #[derive(Debug, Default)]
 pub(super) struct Search {
     pub(super) places: Vec<Place>,
-    pub(super) unfinished: Vec<Unfinished>,
-    /// Keeps deliveries from starting the effects again between the check and the erasure.
+    pub(super) unfinished: Vec<BlockerQuery>,
+    /// The statement that locks the messages' effects, so that no delivery restarts them between the check and the
+    /// erasure.
     pub(super) lock: Option<String>,
 }
 
-/// The rows of one table that hold data.
+/// The rows of one table that hold data to erase.
 #[derive(Debug)]
 pub(super) struct Place {
     pub(super) kind: &'static str,
     table: &'static str,
     condition: String,
-    /// The assignments that erase the data. Without any, the rows are deleted.
+    /// The SET clause that erases the data. If this is `None`, the rows are deleted.
     assignments: Option<String>,
 }
 
@@ -51,35 +52,38 @@ impl Place {
     }
 }
 
-/// A query whose rows each stand in the way of the erasure.
+/// A query for unfinished work, such as dead letters. Any row that it returns blocks the erasure.
 #[derive(Debug)]
-pub(super) struct Unfinished {
+pub(super) struct BlockerQuery {
     pub(super) select: String,
+    /// Describes one returned row for the operator.
     name: fn(&dyn Row) -> sqlx::Result<String>,
 }
 
-impl Unfinished {
+impl BlockerQuery {
     pub(super) fn describe(&self, result: &QueryResult) -> sqlx::Result<Vec<String>> {
         result.rows.iter().map(|row| (self.name)(&**row)).collect()
     }
 }
 
-/// The messages that are looked for.
-struct Wanted<'a, DB: Backend> {
+/// The messages whose data is to be erased.
+struct ErasureTarget<'a, DB: Backend> {
     pool: &'a Pool<DB>,
     keys: &'a [&'a str],
-    /// Each key, each as a business key, and each as that of a request's reservation, which may hold a decline.
+    /// The three forms in which each key may be stored: plain, as a business key (`|key`), and as an HTTP request's
+    /// reservation (`key|`), which may hold the response to a declined call.
     stored: Vec<String>,
     consumer: Option<&'a str>,
 }
 
-impl<DB: Backend> Wanted<'_, DB> {
+impl<DB: Backend> ErasureTarget<'_, DB> {
     async fn exists(&self, table: &str) -> Result<bool, Error> {
         let found = autonomous::run_on(self.pool, &(DB::SYNTAX.tables.find)(table)).await?;
         Ok(!found.rows.is_empty())
     }
 
-    /// The condition for the messages' rows in a table whose index starts with `consumer, message_id`, if it exists.
+    /// Builds the SQL condition for the messages' rows in a table whose index starts with `consumer, message_id`.
+    /// Returns `None` if the table does not exist.
     async fn rows_in(&self, table: &str) -> Result<Option<String>, Error> {
         if !self.exists(table).await? {
             return Ok(None);
@@ -90,22 +94,24 @@ impl<DB: Backend> Wanted<'_, DB> {
         };
         let among = |column, texts: &[String]| one_of(column, texts.iter().map(|text| DB::SYNTAX.text(text)));
         let keys = among("message_id", &self.stored);
-        // Naming the consumers only serves the index, and a list that was cut off would miss rows.
+        // The consumers are only listed so that the index can be used. If the list may be truncated, leave it out,
+        // because the erasure would otherwise miss rows.
         if consumers.len() >= MOST_CONSUMERS {
             return Ok(Some(keys));
         }
         Ok(Some(format!("{} AND {keys}", among("consumer", &consumers))))
     }
 
-    /// Adds the consumer, if there is one, to a condition. With `sql_safe_updates`, MySQL also wants one on a key.
-    fn of_consumer(&self, condition: &str) -> String {
+    /// Restricts an SQL condition to the erasure's consumer, if it has one. It also adds `id > 0`, because MySQL with
+    /// `sql_safe_updates` requires a condition on a key column.
+    fn restrict_to_consumer(&self, condition: &str) -> String {
         let consumer = self
             .consumer
             .map(|name| format!(" AND consumer = {}", DB::SYNTAX.text(name)));
         format!("({condition}){} AND id > 0", consumer.unwrap_or_default())
     }
 
-    /// The condition for the events that have one of the keys as their key, their id or their cause.
+    /// Builds the SQL condition for the events that have one of the keys as their key, their id or their causation id.
     fn events(&self) -> String {
         let sql = DB::SYNTAX;
         let ids = self.keys.iter().filter_map(|key| key.parse::<EventId>().ok());
@@ -130,7 +136,7 @@ impl Search {
         let stored = keys
             .iter()
             .flat_map(|key| [(*key).to_owned(), format!("|{key}"), format!("{key}|")]);
-        let wanted = Wanted {
+        let wanted = ErasureTarget {
             pool,
             keys,
             stored: stored.collect(),
@@ -143,7 +149,7 @@ impl Search {
         search.events(&wanted).await?;
         search.inbox(&wanted).await?;
         if wanted.exists("idem_history").await? {
-            let records = wanted.of_consumer(&Actions::<DB>::has_key(&wanted.stored));
+            let records = wanted.restrict_to_consumer(&Actions::<DB>::has_key(&wanted.stored));
             let condition = format!("{records} AND (length(replaced) > 0 OR length(replacement) > 0)");
             search.add(
                 "history record",
@@ -164,14 +170,15 @@ impl Search {
         });
     }
 
-    async fn claims<DB: Backend>(&mut self, wanted: &Wanted<'_, DB>) -> Result<(), Error> {
+    async fn claims<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {
         for (kind, table) in [
             ("stored result", "processed_messages"),
             ("day's stored result", "processed_messages_by_day"),
             ("archived result", "processed_messages_archive"),
         ] {
             if let Some(rows) = wanted.rows_in(table).await? {
-                // A result that starts with `!` is a tombstone, which has to stay.
+                // Keep a result that starts with `!`: it is no user data, but the tombstone that marks a dead-lettered
+                // or discarded message.
                 self.add(
                     kind,
                     table,
@@ -189,7 +196,7 @@ impl Search {
             self.add("last error", "idem_errors", condition, None);
         }
         if let Some(rows) = wanted.rows_in("idem_attempts").await? {
-            self.unfinished.push(Unfinished {
+            self.unfinished.push(BlockerQuery {
                 select: format!(
                     "SELECT message_id, consumer FROM idem_attempts AS a WHERE {rows} AND NOT EXISTS (\
                        SELECT 1 FROM processed_messages AS c WHERE c.consumer = a.consumer AND c.message_id = a.message_id)"
@@ -200,14 +207,14 @@ impl Search {
         Ok(())
     }
 
-    async fn letters<DB: Backend>(&mut self, wanted: &Wanted<'_, DB>) -> Result<(), Error> {
+    async fn letters<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {
         if !wanted.exists("idem_dead_letters").await? {
             return Ok(());
         }
         let ids = wanted.keys.iter().map(|key| has_id(DB::SYNTAX, &DB::SYNTAX.text(key)));
         let conditions: Vec<String> = ids.chain([Actions::<DB>::has_key(&wanted.stored)]).collect();
-        let letters = wanted.of_consumer(&conditions.join(" OR "));
-        self.unfinished.push(Unfinished {
+        let letters = wanted.restrict_to_consumer(&conditions.join(" OR "));
+        self.unfinished.push(BlockerQuery {
             select: format!(
                 "SELECT id, consumer FROM idem_dead_letters WHERE {letters} AND state <> 'archived' ORDER BY id"
             ),
@@ -222,7 +229,7 @@ impl Search {
         Ok(())
     }
 
-    async fn effects<DB: Backend>(&mut self, wanted: &Wanted<'_, DB>) -> Result<(), Error> {
+    async fn effects<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {
         const HAS_DATA: &str = "(request IS NOT NULL OR result IS NOT NULL)";
         const NO_DATA: &str = "request = NULL, result = NULL";
         if let Some(rows) = wanted.rows_in("idem_effects").await? {
@@ -231,17 +238,18 @@ impl Search {
                 "SELECT 1 FROM idem_effects WHERE {rows} {}",
                 DB::SYNTAX.for_update
             ));
-            self.unfinished.push(Unfinished {
+            self.unfinished.push(BlockerQuery {
                 select: format!(
                     "SELECT effect_key, {status} FROM idem_effects AS e WHERE {rows} AND {status} IN {UNSETTLED}"
                 ),
                 name: |row| Ok(format!("the {} effect {}", row.text(1)?, row.text(0)?.to_uppercase())),
             });
-            // An undone effect is recognised by its error.
+            // Keep the error text of an undone effect, because that text is what marks it as undone.
             let assignments = format!(
                 "{NO_DATA}, error = CASE WHEN error = '{UNDONE}' THEN error ELSE '{ERASED}' END, token = token + 1"
             );
-            // A call that has started since the check needs its request.
+            // Skip an effect whose call started after the check for unfinished work, because that call still needs its
+            // request.
             let condition = format!("{rows} AND {HAS_DATA} AND (owner = 0 OR ends_at <= {})", DB::SYNTAX.now);
             self.add("effect", "idem_effects", condition, Some(&assignments));
         }
@@ -256,10 +264,10 @@ impl Search {
         Ok(())
     }
 
-    async fn inbox<DB: Backend>(&mut self, wanted: &Wanted<'_, DB>) -> Result<(), Error> {
+    async fn inbox<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {
         if wanted.exists("idem_inbox").await? {
             let ids = one_of("message_id", wanted.keys.iter().map(|key| DB::SYNTAX.text(key)));
-            self.unfinished.push(Unfinished {
+            self.unfinished.push(BlockerQuery {
                 select: format!("SELECT id FROM idem_inbox WHERE {ids} ORDER BY id"),
                 name: |row| Ok(format!("the message at position {} of the inbox", row.number(0)?)),
             });
@@ -267,10 +275,11 @@ impl Search {
         Ok(())
     }
 
-    async fn events<DB: Backend>(&mut self, wanted: &Wanted<'_, DB>) -> Result<(), Error> {
-        // A table that is only called `outbox` may be another program's.
+    async fn events<DB: Backend>(&mut self, wanted: &ErasureTarget<'_, DB>) -> Result<(), Error> {
+        // Touch `outbox` only if idem's table of sent events exists too. Without it, `outbox` may belong to another
+        // program.
         if wanted.exists("idem_outbox_sent").await? {
-            self.unfinished.push(Unfinished {
+            self.unfinished.push(BlockerQuery {
                 select: format!(
                     "SELECT position FROM outbox WHERE {} ORDER BY position",
                     wanted.events()

@@ -17,10 +17,12 @@ use crate::operator::actions::outcome::{ActionError, ObjectionKind};
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 
-/// A step takes milliseconds, so a job that has made none for this long has probably lost its process.
+/// A running job counts as interrupted after this long without a step. A step takes milliseconds, so the job's process
+/// has probably died.
 const SILENT_FOR: Duration = Duration::from_secs(15);
 
-/// The condition that the letter `l` still has the mark that the job's row `j` gave it.
+/// The SQL condition that a dead letter (alias `l`) is still marked for replay by a job, and has not failed since. The
+/// alias `j` is the job's row for that letter in `idem_job_letters`.
 pub(super) const IS_MARKED: &str = "j.outcome = 'marked' AND l.state = 'replay' AND l.last_at = j.last_at";
 
 /// A replay, a drop or an archiving of dead letters. The pruner removes it 30 days after its last step.
@@ -29,20 +31,21 @@ pub(super) const IS_MARKED: &str = "j.outcome = 'marked' AND l.state = 'replay' 
 pub struct Job {
     /// The job's id.
     pub id: i64,
-    /// What it does to its letters.
+    /// What the job does to its dead letters.
     pub action: LetterAction,
-    /// Who started it.
+    /// Who started the job.
     pub who: String,
-    /// When it was started, by the database's clock.
+    /// When the job was started, by the database's clock.
     pub started_at: SystemTime,
-    /// How long ago it last marked or discarded letters.
+    /// How long ago the job last marked or discarded letters.
     pub idle: Duration,
-    /// How far it has got.
+    /// Whether the job is running, interrupted, applied or stopped.
     pub state: JobState,
-    /// Who stopped it.
+    /// Who stopped the job, if anyone did.
     pub stopped_by: Option<String>,
-    /// The database's error, if that has interrupted it.
+    /// The database error that interrupted the job, if any.
     pub error: Option<String>,
+    /// How many letters the operator confirmed that no longer matched the filter when the job started.
     vanished: u64,
 }
 
@@ -52,12 +55,12 @@ pub struct Job {
 pub enum JobState {
     /// A process is marking or discarding its letters.
     Running,
-    /// That process has failed, or has been silent for 15 seconds. The job waits to be [continued](Actions::run_job) or
+    /// The job's process failed, or was silent for 15 seconds. The job waits to be [continued](Actions::run_job) or
     /// [stopped](Actions::stop_job).
     Interrupted,
     /// All its letters are marked or discarded. A replayer may still be working on them.
     Applied,
-    /// Someone has stopped it.
+    /// An operator stopped the job.
     Stopped,
 }
 
@@ -76,7 +79,14 @@ impl JobState {
 
 impl Job {
     fn read(row: &dyn Row) -> sqlx::Result<Self> {
-        let (idle, error) = (span(row.number(5)?), row.optional_text(8)?);
+        let idle = span(row.number(5)?);
+        let error = row.optional_text(8)?;
+        let unfinished_state = if error.is_some() || idle > SILENT_FOR {
+            JobState::Interrupted
+        } else {
+            JobState::Running
+        };
+
         Ok(Self {
             id: row.number(0)?,
             action: match row.text(1)?.as_str() {
@@ -90,8 +100,7 @@ impl Job {
             state: match row.text(6)?.as_str() {
                 "applied" => JobState::Applied,
                 "stopped" => JobState::Stopped,
-                _ if error.is_some() || idle > SILENT_FOR => JobState::Interrupted,
-                _ => JobState::Running,
+                _ => unfinished_state,
             },
             stopped_by: row.optional_text(7)?,
             error,
@@ -100,27 +109,27 @@ impl Job {
     }
 }
 
-/// What has become of a [`Job`]'s letters. Each is in one of the counts.
+/// Counts what became of a [`Job`]'s dead letters. Each letter is in exactly one of the counts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JobProgress {
-    /// Not reached yet, or not before the stop.
+    /// Letters that the job has not reached yet, or did not reach before it was stopped.
     pub pending: u64,
-    /// Marked, and waiting for a replayer.
+    /// Letters that are marked for replay, and wait for a replayer.
     pub marked: u64,
-    /// Replayed, dropped or archived.
+    /// Letters that were replayed, dropped or archived.
     pub done: u64,
-    /// Marked, but a dead letter again.
+    /// Letters whose replay failed, so that they are dead letters again.
     pub failed: u64,
-    /// Marked, but dropped or archived before their replay.
+    /// Letters that were marked for replay, but dropped or archived before the replay.
     pub discarded: u64,
-    /// Unmarked by a stop.
+    /// Letters whose mark was removed when the job was stopped.
     pub unmarked: u64,
-    /// Spared, because they had changed since the plan, or marked again by a later job.
+    /// Letters that the job skipped because they had changed since the plan, or that a later job marked again.
     pub spared: u64,
-    /// Left, because under `gapless` only the next version can be skipped.
+    /// Letters that were not discarded, because under `gapless` only the next version can be skipped.
     pub out_of_turn: u64,
-    /// The ids of those that were not marked, because their replay would repeat an effect that was undone.
+    /// The ids of the letters that were not marked, because their replay would repeat an effect that was undone.
     pub undone: Vec<i64>,
 }
 
@@ -135,20 +144,21 @@ impl JobProgress {
 
 #[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
 impl<DB: Backend> Actions<DB> {
-    /// The job with this id.
+    /// Reads the job with this id, and objects if there is none.
     pub async fn job(&self, id: i64) -> Result<Job, ActionError> {
         let remedy = "a job is kept for 30 days, in the table `idem_jobs`";
         let missing = || ObjectionKind::Missing.because(format!("there is no job {id}"), remedy);
         Ok(self.jobs(&format!("id = {id}")).await?.pop().ok_or_else(missing)?)
     }
 
-    /// The newest 100 jobs that still have letters to change, or letters that are marked. There are none without the
-    /// [tables](crate::sql::JOB_TABLES).
+    /// Returns the newest 100 jobs that still have letters to change, or letters that wait for their replay. The list
+    /// is empty if the [job tables](crate::sql::JOB_TABLES) are missing.
     pub async fn open_jobs(&self) -> Result<Vec<Job>, Error> {
         if self.jobs("1 = 1").await?.is_empty() {
             return Ok(Vec::new());
         }
-        // With the consumers' names, an index finds the marked letters, which are few unless a job is open.
+        // Name the consumers in the query, so that it can find the marked letters through an index. There are few
+        // marked letters unless a job is open.
         let consumers = consumers_in(&self.pool, "idem_dead_letters").await?;
         let consumers = one_of("l.consumer", consumers.iter().map(|name| DB::SYNTAX.text(name)));
         let condition = format!(
@@ -158,10 +168,11 @@ impl<DB: Backend> Actions<DB> {
         self.jobs(&condition).await
     }
 
-    /// Counts what has become of a job's letters, for which it reads them all.
+    /// Counts what became of a job's letters. This reads the rows of all of them.
     pub async fn job_progress(&self, job: &Job) -> Result<JobProgress, Error> {
         let id = job.id;
-        // A failure changes a letter's `last_at`. So a later job that saw the same one has taken the letter before its replay.
+        // This subquery finds a later job that took the letter over before it was replayed. A failed replay changes the
+        // letter's `last_at`, so an equal `last_at` shows that no replay ran between the two jobs.
         let later =
             "SELECT 1 FROM idem_job_letters AS n WHERE n.letter = j.letter AND n.job > j.job AND n.last_at = j.last_at";
         let query = format!(
@@ -199,6 +210,7 @@ impl<DB: Backend> Actions<DB> {
         Ok(progress)
     }
 
+    /// Reads the newest 100 jobs that match an SQL condition, or none if the job tables cannot be used.
     async fn jobs(&self, condition: &str) -> Result<Vec<Job>, Error> {
         let query = format!(
             "SELECT id, action, rate, actor, started_at, {} - seen_at, state, stopped_by, error, vanished FROM idem_jobs \

@@ -1,4 +1,4 @@
-//! Stores a job, takes it up, and keeps its list of letters in step with the changes.
+//! Stores a job, lets a process take it over, and updates the job's list of letters as they are changed.
 
 use std::collections::BTreeMap;
 
@@ -13,30 +13,34 @@ use crate::dead_letters::queries::select;
 use crate::error::Error;
 use crate::operator::actions::Actions;
 use crate::operator::actions::letters::plan::{LetterAction, LetterPlan};
-use crate::operator::actions::letters::row::{CHUNK, Planned};
+use crate::operator::actions::letters::row::{CHUNK, PlannedLetter};
 use crate::operator::actions::outcome::{ActionError, Disposition, ObjectionKind};
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
 
+/// The columns that are set when a row of `idem_jobs` is inserted.
 const JOB: &str = "version, action, rate, names_one, vanished, actor, state, started_at, seen_at";
+/// The columns that are set when a row of `idem_job_letters` is inserted.
 const LETTER: &str = "job, letter, version, state, last_at, stamp, outcome";
 
-/// One process's turn at a job.
+/// One process's right to work on a job. It ends when the job is stopped, or another process takes the job over.
 #[derive(Clone, Copy)]
-pub(crate) struct Run {
+pub(crate) struct JobRun {
     job: i64,
+    /// A fencing token: each takeover raises the job's `run` column, and updates with an older number match no row.
     number: i64,
     is_replay: bool,
 }
 
-impl Run {
-    /// Begins a step. Returns `false` if the job was stopped or taken over. A stop waits for the step's end.
+impl JobRun {
+    /// Locks the job's row for one step, and records that the job is alive. A concurrent stop waits until the step's
+    /// transaction ends. Returns `false` if the job was stopped or taken over.
     pub(crate) async fn hold<DB: Backend>(self, conn: &mut DB::Connection) -> sqlx::Result<bool> {
         let update = self.update(&format!("seen_at = {}", DB::SYNTAX.now));
         Ok(DB::query(conn, update).await?.changed > 0)
     }
 
-    /// Stores what a step has done.
+    /// Stores the outcome of each letter of a step in the job's list.
     pub(crate) async fn note<DB: Backend>(
         self,
         conn: &mut DB::Connection,
@@ -48,17 +52,19 @@ impl Run {
             let outcome = if is_marked { "marked" } else { disposition.name() };
             by_outcome.entry(outcome).or_default().push(*letter);
         }
-        let changed = items.iter().filter(|(_, it)| *it == Disposition::Done);
+        let changed = items
+            .iter()
+            .filter(|(_, disposition)| *disposition == Disposition::Done);
         let mut statements = vec![supersede(changed.map(|(letter, _)| *letter))];
         statements.extend(
             by_outcome
                 .iter()
-                .map(|(it, letters)| set_outcome(self.job, letters, it)),
+                .map(|(outcome, letters)| set_outcome(self.job, letters, outcome)),
         );
         DB::query(conn, statements.join("; ")).await.map(drop)
     }
 
-    /// The statement that ends the run, with the error that has interrupted it.
+    /// Builds the statement that marks the job as applied, or stores the error that interrupted it.
     pub(crate) fn end(self, error: Option<&Error>) -> String {
         self.update(&match error {
             None => "state = 'applied'".to_owned(),
@@ -66,31 +72,37 @@ impl Run {
         })
     }
 
+    /// Builds an UPDATE of the job's row that takes effect only while this run still owns the job.
     fn update(self, assignments: &str) -> String {
         let Self { job, number, .. } = self;
         format!("UPDATE idem_jobs SET {assignments} WHERE id = {job} AND run = {number} AND state = 'running'")
     }
 }
 
+/// Builds the statement that sets the outcome of these letters in a job's list.
 pub(super) fn set_outcome(job: i64, letters: &[i64], outcome: &str) -> String {
     let letters = one_of("letter", letters);
     format!("UPDATE idem_job_letters SET outcome = '{outcome}' WHERE job = {job} AND {letters}")
 }
 
-/// Takes these letters from the jobs that marked them earlier, whose stop must not undo a later decision.
+/// Builds the statement that takes these letters away from the earlier jobs that marked them. Stopping an earlier job
+/// then cannot undo the newer decision.
 fn supersede(letters: impl IntoIterator<Item = i64>) -> String {
     let letters = one_of("letter", letters);
     format!("UPDATE idem_job_letters SET outcome = 'superseded' WHERE {letters} AND outcome = 'marked' AND job > 0")
 }
 
 impl<DB: Backend> Actions<DB> {
-    /// Stores a job for the plan, with these letters and outcomes. Returns `None` if the tables cannot be used.
+    /// Stores a job for the plan, with each letter and its initial outcome. Returns the job's id, or `None` if the job
+    /// tables cannot be used.
     pub(crate) async fn store_job(
         &self,
         plan: &LetterPlan,
-        letters: &[(&Planned, &str)],
+        letters: &[(&PlannedLetter, &str)],
     ) -> Result<Option<i64>, Error> {
-        let (sql, mut guard) = (DB::SYNTAX, ConnectionGuard::of_pool(&self.pool).await?);
+        let sql = DB::SYNTAX;
+        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        // These statements match no row. They only test that both tables exist and that this user may write to them.
         let probe = format!(
             "INSERT INTO idem_jobs ({JOB}) SELECT {JOB} FROM idem_jobs WHERE id < 0; UPDATE idem_jobs SET run = 0 WHERE id < 0; \
              INSERT INTO idem_job_letters ({LETTER}) SELECT {LETTER} FROM idem_job_letters WHERE job < 0; \
@@ -99,6 +111,8 @@ impl<DB: Backend> Actions<DB> {
         if autonomous::run_if_possible(&mut guard, &JOBS, &probe).await?.is_none() {
             return Ok(None);
         }
+
+        // Operators do not see the job while it is `preparing`, which lasts until its whole list of letters is stored.
         let rate = match plan.action {
             LetterAction::Replay(rate) => rate.map(|rate| rate.max(1)),
             _ => None,
@@ -117,11 +131,13 @@ impl<DB: Backend> Actions<DB> {
         let id = inserted.ok_or(sqlx::Error::RowNotFound).and_then(|row| row.number(0));
         let id = id.map_err(Error::at_letters)?;
         drop(guard);
+
         for chunk in letters.chunks(CHUNK) {
-            let row = |(it, outcome): &(&Planned, &str)| {
-                let (letter, version) = (it.id, or_null(it.version));
-                let Planned { state, last_at, .. } = it;
-                let stamp = it.full_stamp();
+            let row = |(planned, outcome): &(&PlannedLetter, &str)| {
+                let letter = planned.id;
+                let version = or_null(planned.version);
+                let PlannedLetter { state, last_at, .. } = planned;
+                let stamp = planned.full_stamp();
                 format!("({id}, {letter}, {version}, '{state}', {last_at}, '{stamp}', '{outcome}')")
             };
             let marked = chunk.iter().filter(|(_, outcome)| *outcome == "marked");
@@ -132,6 +148,7 @@ impl<DB: Backend> Actions<DB> {
             );
             autonomous::run_on(&self.pool, &insert).await?;
         }
+
         let has_work = letters.iter().any(|(_, outcome)| *outcome == "pending");
         let state = if has_work { "running" } else { "applied" };
         let ready = format!(
@@ -142,9 +159,9 @@ impl<DB: Backend> Actions<DB> {
         Ok(Some(id))
     }
 
-    /// Takes a job from whichever process has it, and returns what is left of its plan. There is no run if the job has
-    /// nothing left to do.
-    pub(crate) async fn take_job(&self, id: i64) -> Result<(Option<Run>, LetterPlan), ActionError> {
+    /// Takes a job over from whichever process runs it, and returns the new run with a plan of the pending letters. If
+    /// the job is no longer running, the run is `None` and the plan is empty.
+    pub(crate) async fn take_job(&self, id: i64) -> Result<(Option<JobRun>, LetterPlan), ActionError> {
         let job = self.job(id).await?;
         if job.stopped_by.is_some() {
             let remedy = "select the dead letters again, and start a new one";
@@ -152,6 +169,8 @@ impl<DB: Backend> Actions<DB> {
                 .because(format!("job {id} was stopped"), remedy)
                 .into());
         }
+
+        // Raising the run number locks out the process that ran the job before.
         let take = format!(
             "UPDATE idem_jobs SET run = run + 1, error = NULL, seen_at = {} WHERE id = {id} AND state = 'running' {}",
             DB::SYNTAX.now,
@@ -159,15 +178,16 @@ impl<DB: Backend> Actions<DB> {
         );
         let taken = select(&self.pool, &take, |row| Ok((row.number(0)?, row.number(1)? > 0))).await?;
         let Some(&(number, names_one)) = taken.first() else {
-            return Ok((None, LetterPlan::of(job.action, Vec::new(), false)));
+            return Ok((None, LetterPlan::new(job.action, Vec::new(), false)));
         };
+
         let pending = format!(
             "SELECT letter, version, state, last_at, stamp FROM idem_job_letters WHERE job = {id} AND outcome = 'pending'"
         );
         let read = |row: &dyn Row| {
             let full_stamp = row.text(4)?;
             let (stamp, copies) = full_stamp.split_once('x').unwrap_or((&full_stamp, "0"));
-            Ok(Planned {
+            Ok(PlannedLetter {
                 id: row.number(0)?,
                 version: row.optional_number(1)?,
                 state: State::named(&row.text(2)?),
@@ -176,15 +196,13 @@ impl<DB: Backend> Actions<DB> {
                 copies: copies.parse().unwrap_or(0),
             })
         };
-        let plan = LetterPlan::of(job.action, select(&self.pool, &pending, read).await?, names_one);
+        let plan = LetterPlan::new(job.action, select(&self.pool, &pending, read).await?, names_one);
         let is_replay = matches!(job.action, LetterAction::Replay(_));
-        Ok((
-            Some(Run {
-                job: id,
-                number,
-                is_replay,
-            }),
-            plan,
-        ))
+        let run = JobRun {
+            job: id,
+            number,
+            is_replay,
+        };
+        Ok((Some(run), plan))
     }
 }

@@ -17,15 +17,15 @@ use crate::operator::actions::outcome::{ActionError, Applied, Disposition};
 use crate::protocol::autonomous::{self, Transaction};
 use crate::sqlx_internals::sleep;
 
-/// How often a stop looks again for letters whose replay was under way, and how long it waits each time. An outage
-/// leaves such a letter marked.
+/// How many times `stop_job` tries to unmark letters whose replay is under way, and how long it waits between tries. It
+/// has to try again, because a replay that ends in an outage leaves its letter marked.
 const ROUNDS: u32 = 30;
 const BETWEEN_ROUNDS: Duration = Duration::from_millis(100);
 
 #[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
 impl<DB: Backend> Actions<DB> {
-    /// Stops a job, whichever process runs it. What it has dropped stays dropped. The letters that it has marked, and
-    /// that are not replayed yet, are unmarked: these are the items of the result.
+    /// Stops a job, whichever process runs it. Letters that the job dropped stay dropped. Letters that it marked for
+    /// replay are unmarked unless they were already replayed, and the result lists them.
     ///
     /// A letter whose replay is under way cannot be unmarked, so this waits up to three seconds for that replay. If the
     /// [progress](Self::job_progress) still has marked letters afterwards, stop the job again.
@@ -34,7 +34,8 @@ impl<DB: Backend> Actions<DB> {
         let recorder = self.recorder(Step::Letters).await?;
         let mut applied = Applied::new(recorder.is_active);
         applied.job = Some(id);
-        // The replayer goes upwards. If the lowest letters were unmarked first, it would go on to later ones of their keys.
+        // Unmark the highest ids first. The replayer works in ascending order, so if the lowest letters were unmarked
+        // first, it would replay later letters of the same keys ahead of them.
         let marked = format!("SELECT j.letter {} ORDER BY j.letter DESC", marked_by(id));
         let marked = || select(&self.pool, &marked, |row| row.number(0));
         if job.state == JobState::Applied && marked().await?.is_empty() {
@@ -45,15 +46,17 @@ impl<DB: Backend> Actions<DB> {
             DB::SYNTAX.text(&self.who)
         );
         autonomous::run_on(&self.pool, &stop).await?;
+
         for _ in 0..ROUNDS {
-            let (marked, before) = (marked().await?, applied.items.len());
+            let marked = marked().await?;
+            let unmarked_before = applied.items.len();
             for chunk in marked.chunks(CHUNK) {
                 let mut tx = Transaction::begin(&self.pool).await?;
                 let unmarked = unmark::<DB>(tx.connection(), id, chunk, &recorder).await;
                 let unmarked = tx.end(unmarked, Error::at_letters).await?;
                 applied.items.extend(unmarked.iter().map(|id| (*id, Disposition::Done)));
             }
-            if applied.items.len() - before == marked.len() {
+            if applied.items.len() - unmarked_before == marked.len() {
                 break;
             }
             sleep(BETWEEN_ROUNDS).await;
@@ -62,14 +65,15 @@ impl<DB: Backend> Actions<DB> {
     }
 }
 
-/// The FROM and WHERE for the letters `l` that still have this job's mark.
+/// Builds the FROM and WHERE clauses that select the letters (alias `l`) that this job marked and that are still
+/// marked.
 fn marked_by(job: i64) -> String {
     format!(
         "FROM idem_job_letters AS j JOIN idem_dead_letters AS l ON l.id = j.letter WHERE j.job = {job} AND {IS_MARKED}"
     )
 }
 
-/// Returns the letters that it has unmarked.
+/// Removes the job's replay mark from those letters of `chunk` that no replayer is working on, and returns their ids.
 async fn unmark<DB: Backend>(
     conn: &mut DB::Connection,
     job: i64,
@@ -77,7 +81,8 @@ async fn unmark<DB: Backend>(
     recorder: &Recorder<'_>,
 ) -> sqlx::Result<Vec<i64>> {
     let locked = lock::<DB>(conn, chunk).await?;
-    // A letter that was waiting waits again, provided that an earlier version is still there to wake it.
+    // Choose the state that each letter returns to. A letter that was waiting for an earlier version goes back to
+    // `waiting`, if an earlier version's letter is still there to wake it. All others become `dead`.
     let idle = format!(
         "SELECT l.id, CASE WHEN j.state = 'waiting' AND EXISTS (SELECT 1 FROM idem_dead_letters AS e \
            WHERE e.consumer = l.consumer AND e.message_id = l.message_id AND e.version < l.version \
@@ -90,7 +95,12 @@ async fn unmark<DB: Backend>(
     let idle: sqlx::Result<Vec<_>> = rows.iter().map(|row| Ok((row.number(0)?, row.text(1)?))).collect();
     let idle = idle?;
     for state in ["dead", "waiting"] {
-        let letters = one_of("id", idle.iter().filter(|it| it.1 == state).map(|it| it.0));
+        let letters = one_of(
+            "id",
+            idle.iter()
+                .filter(|(_, next_state)| *next_state == state)
+                .map(|(id, _)| *id),
+        );
         let unmark = format!("SET state = '{state}', revision = revision + 1, rate = NULL");
         DB::query(
             conn,
@@ -98,6 +108,7 @@ async fn unmark<DB: Backend>(
         )
         .await?;
     }
+
     let ids: Vec<i64> = idle.into_iter().map(|(id, _)| id).collect();
     DB::query(conn, set_outcome(job, &ids, "unmarked")).await?;
     let subjects = locked.into_iter().filter(|(letter, _)| ids.contains(&letter.id));

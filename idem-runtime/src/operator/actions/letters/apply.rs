@@ -1,4 +1,4 @@
-//! Changes the letters of a plan that are still as they were.
+//! Applies a plan to its dead letters, and skips those that changed after the plan was made.
 
 use std::collections::{HashMap, HashSet};
 
@@ -11,20 +11,20 @@ use crate::error::step::Step;
 use crate::history::entry::Action;
 use crate::history::recorder::Recorder;
 use crate::operator::actions::Actions;
-use crate::operator::actions::jobs::run::Run;
+use crate::operator::actions::jobs::run::JobRun;
 use crate::operator::actions::letters::plan::{LetterAction, LetterPlan};
-use crate::operator::actions::letters::row::{CHUNK, Planned, count_copies, lock};
+use crate::operator::actions::letters::row::{CHUNK, PlannedLetter, count_copies, lock};
 use crate::operator::actions::outcome::{ActionError, Applied, Disposition};
 use crate::protocol::autonomous::{self, Transaction};
 use crate::protocol::letter::discard::{Discarded, Then, discard_in};
 
-/// The consumers and keys of the versions that were discarded so far.
-type Skipped = HashSet<(Option<String>, Option<String>)>;
+/// The aggregates, by consumer and key, of which the current plan has already discarded a version.
+type SkippedAggregates = HashSet<(Option<String>, Option<String>)>;
 
 #[allow(clippy::missing_errors_doc, reason = "the type describes the errors of all methods")]
 impl<DB: Backend> Actions<DB> {
-    /// Applies the plan in short transactions, and calls `progress` with what each of them has done. If the
-    /// [tables for jobs](crate::sql::JOB_TABLES) can be used, this is [`start_job`](Self::start_job) and
+    /// Applies the plan in short transactions, and calls `progress` with the results of each transaction. If the [job
+    /// tables](crate::sql::JOB_TABLES) can be used, this calls [`start_job`](Self::start_job) and then
     /// [`run_job`](Self::run_job).
     pub async fn apply_letters(
         &self,
@@ -42,18 +42,27 @@ impl<DB: Backend> Actions<DB> {
     }
 
     /// Stores the plan as a [job](crate::operator::Job), which changes no letter until it is [run](Self::run_job). The
-    /// result has only the letters that the plan already spares, and no job if the tables for jobs cannot be used.
+    /// result lists only the letters that the plan already spares. Its `job` is `None` if the job tables cannot be
+    /// used.
     pub async fn start_job(&self, plan: &LetterPlan) -> Result<Applied, ActionError> {
         let mut started = Applied::new(self.recorder(Step::Letters).await?.is_active);
-        started.items = plan.spared.iter().map(|it| (it.id, spared(plan.action, it))).collect();
-        let mut letters: Vec<_> = plan.letters.iter().map(|it| (it, "pending")).collect();
-        letters.extend(plan.spared.iter().map(|it| (it, spared(plan.action, it).name())));
+        started.items = plan
+            .spared
+            .iter()
+            .map(|letter| (letter.id, spared(plan.action, letter)))
+            .collect();
+        let mut letters: Vec<_> = plan.letters.iter().map(|letter| (letter, "pending")).collect();
+        letters.extend(
+            plan.spared
+                .iter()
+                .map(|letter| (letter, spared(plan.action, letter).name())),
+        );
         started.job = self.store_job(plan, &letters).await?;
         Ok(started)
     }
 
-    /// Applies what is left of a job, until that is done, or someone [stops](Self::stop_job) it. This is also how to
-    /// continue a job whose process has died. If that process is alive after all, it makes no further step.
+    /// Applies the rest of a job, until it is finished or someone [stops](Self::stop_job) it. Also use this to continue
+    /// a job whose process died. If that process is alive after all, it stops before its next step.
     pub async fn run_job(&self, id: i64, progress: impl FnMut(&[(i64, Disposition)])) -> Result<Applied, ActionError> {
         let (run, plan) = self.take_job(id).await?;
         let applied = self.apply_steps(&plan, run, progress).await;
@@ -67,10 +76,12 @@ impl<DB: Backend> Actions<DB> {
         Ok(applied.and_then(|applied| ended.map(|()| Applied { job, ..applied }))?)
     }
 
+    /// Changes the plan's letters, with one transaction for each step. With a `run`, each step also updates the job,
+    /// and the loop ends early if the job was stopped or taken over.
     async fn apply_steps(
         &self,
         plan: &LetterPlan,
-        run: Option<Run>,
+        run: Option<JobRun>,
         mut progress: impl FnMut(&[(i64, Disposition)]),
     ) -> Result<Applied, Error> {
         let recorder = self.recorder(Step::Letters).await?;
@@ -81,9 +92,13 @@ impl<DB: Backend> Actions<DB> {
         } else {
             None
         };
+        // No letter has the id 0, so this query only tests whether the history can be read.
         let sees_copies = !is_replay && self.copies_of("0").await?.is_some();
-        let mut skipped = Skipped::new();
-        for chunk in plan.letters.chunks(if is_replay { CHUNK } else { 1 }) {
+        let mut skipped = SkippedAggregates::new();
+
+        // Replays mark many letters in one transaction. Drops and archivings take one letter at a time.
+        let chunk_size = if is_replay { CHUNK } else { 1 };
+        for chunk in plan.letters.chunks(chunk_size) {
             let mut tx = Transaction::begin(&self.pool).await?;
             let conn = tx.connection();
             let step = async {
@@ -119,18 +134,22 @@ impl<DB: Backend> Actions<DB> {
     }
 }
 
-/// The disposition of a letter that is no longer as planned.
-fn spared(action: LetterAction, now: &Planned) -> Disposition {
+/// Decides how to report a letter that changed after the plan: as `Already` if it is in the action's target state, and
+/// otherwise as `Changed`.
+fn spared(action: LetterAction, now: &PlannedLetter) -> Disposition {
     match (action, now.state) {
         (LetterAction::Replay(_), State::Replay) | (LetterAction::Archive, State::Archived) => Disposition::Already,
         _ => Disposition::Changed,
     }
 }
 
-/// `has_undone` is the condition for the letters to skip. It is evaluated under their locks, which undoing takes too.
+/// Marks the unchanged letters of `chunk` for replay, and returns what became of each letter.
+///
+/// `has_undone` is the SQL condition for letters to skip because an effect was undone. It is evaluated while the
+/// letters are locked. Undoing an effect takes the same locks, so it cannot slip in between.
 async fn mark_chunk<DB: Backend>(
     conn: &mut DB::Connection,
-    chunk: &[Planned],
+    chunk: &[PlannedLetter],
     rate: Option<u32>,
     has_undone: Option<&str>,
     recorder: &Recorder<'_>,
@@ -162,34 +181,39 @@ async fn mark_chunk<DB: Backend>(
         };
         items.push((planned.id, disposition));
     }
+
     let marked = one_of("id", subjects.iter().filter_map(|subject| subject.letter));
     DB::query(conn, mark::statement(&marked, rate.map(|rate| rate.max(1)))).await?;
     recorder.write::<DB>(conn, Action::Replay, &subjects).await?;
     Ok(items)
 }
 
-/// Whether the letter's producer has sent a payload that the plan has not warned of.
-async fn has_new_copy<DB: Backend>(conn: &mut DB::Connection, planned: &Planned) -> sqlx::Result<bool> {
+/// Whether the letter's producer sent another payload after the plan was made, so that the operator was not warned of
+/// it.
+async fn has_new_copy<DB: Backend>(conn: &mut DB::Connection, planned: &PlannedLetter) -> sqlx::Result<bool> {
     let counted = DB::query(conn, count_copies(&planned.id.to_string())).await?.rows.pop();
     Ok(counted.map_or(Ok(0), |row| row.count(1))? > planned.copies)
 }
 
+/// Drops or archives one letter, unless it changed after the plan was made.
 async fn discard<DB: Backend>(
     conn: &mut DB::Connection,
-    planned: &Planned,
+    planned: &PlannedLetter,
     action: LetterAction,
-    skipped: &mut Skipped,
+    skipped: &mut SkippedAggregates,
     recorder: &Recorder<'_>,
 ) -> sqlx::Result<Disposition> {
     let Some((now, subject)) = lock::<DB>(conn, &[planned.id]).await?.pop() else {
         return Ok(Disposition::Changed);
     };
     let aggregate = (subject.consumer.clone(), subject.key.clone());
-    // Discarding a version marks the letter that waits for it, which is this plan's own doing.
+    // Discarding a version marks the next version's waiting letter for replay. If this plan caused that change of
+    // state, still treat the letter as unchanged.
     let was_woken = (planned.state, now.state) == (State::Waiting, State::Replay) && skipped.contains(&aggregate);
     if now.stamp != planned.stamp || now.state != planned.state && !was_woken {
         return Ok(spared(action, &now));
     }
+
     let (then, kind) = match action {
         LetterAction::Archive => (Then::Archive, Action::Archive),
         _ => (Then::Delete, Action::Drop),
@@ -201,7 +225,9 @@ async fn discard<DB: Backend>(
     } else if discarded.letters == 0 {
         return Ok(Disposition::Changed);
     }
-    skipped.extend(planned.version.map(|_| aggregate));
+    if planned.version.is_some() {
+        skipped.insert(aggregate);
+    }
     recorder.write::<DB>(conn, kind, &[subject]).await?;
     Ok(Disposition::Done)
 }

@@ -1,4 +1,4 @@
-//! Finds the letters that an action concerns, and its consequences.
+//! Plans an action on dead letters: selects the letters, and describes the consequences.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -13,7 +13,7 @@ use crate::effects::entry::Entry;
 use crate::error::Error;
 use crate::finding::counted;
 use crate::operator::actions::Actions;
-use crate::operator::actions::letters::row::{Planned, count_copies};
+use crate::operator::actions::letters::row::{PlannedLetter, count_copies};
 use crate::operator::actions::outcome::{ActionError, Objection, ObjectionKind, listed};
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
@@ -47,7 +47,7 @@ impl LetterAction {
     ///
     /// # Errors
     ///
-    /// If it does not.
+    /// Returns an [`Objection`] if the letters are archived, and the action is not a drop.
     pub fn check(self, state: Option<State>) -> Result<(), Objection> {
         if state == Some(State::Archived) && self != Self::Drop {
             let what = "archived dead letters can only be read or dropped";
@@ -66,27 +66,29 @@ impl LetterAction {
 pub struct LetterPlan {
     /// What would be done.
     pub action: LetterAction,
-    /// For a replay, the ids of the letters that have an undone effect. These are skipped, unless the filter has named a
-    /// single letter.
+    /// For a replay, the ids of the letters that have an undone effect. The replay skips these, unless the filter names
+    /// a single letter.
     pub undone: Vec<i64>,
     /// For a drop, the effects that have happened or may have, and that nothing would undo.
     pub effects: Vec<Entry>,
-    /// For a drop, the ids of the letters whose producer has [sent another payload](Actions::copies). These are found among
-    /// all letters that the filter selects, whatever the plan's limit.
+    /// For a drop, the ids of the letters whose producer has [sent another payload](Actions::copies). These are found
+    /// among all letters that the filter selects, whatever the plan's limit.
     pub resent: Vec<i64>,
-    /// Why the effects could not be read. Dropping needs no right to the ledger, so that is only a warning.
+    /// The error, if the ledger of effects could not be read. That only causes a warning, because dropping letters
+    /// needs no right to the ledger.
     unread: Option<String>,
-    /// The letters, in the order in which `gapless` lets them go.
-    pub(super) letters: Vec<Planned>,
-    /// The letters that differ from those in an earlier plan.
-    pub(super) spared: Vec<Planned>,
+    /// The selected letters, sorted by version, because `gapless` only lets the next version be discarded.
+    pub(super) letters: Vec<PlannedLetter>,
+    /// The letters that changed after the operator saw the plan. The action leaves them alone.
+    pub(super) spared: Vec<PlannedLetter>,
     /// How many of the confirmed letters no longer match the filter.
     pub(crate) vanished: u64,
+    /// Whether the filter names a single letter. That letter is replayed even if one of its effects was undone.
     pub(crate) names_one: bool,
 }
 
 impl LetterPlan {
-    pub(crate) fn of(action: LetterAction, mut letters: Vec<Planned>, names_one: bool) -> Self {
+    pub(crate) fn new(action: LetterAction, mut letters: Vec<PlannedLetter>, names_one: bool) -> Self {
         letters.sort_unstable_by_key(|letter| (letter.version, letter.id));
         Self {
             action,
@@ -107,7 +109,7 @@ impl LetterPlan {
         self.letters.len() as u64
     }
 
-    /// What follows from the action, in whole sentences. Backticks mark code.
+    /// Describes what the action would do, in whole sentences. Backticks mark code.
     #[must_use]
     pub fn consequences(&self) -> Vec<String> {
         let mut sentences = vec![
@@ -128,7 +130,7 @@ impl LetterPlan {
             }
             .to_owned(),
         ];
-        let skips_version = |letter: &Planned| letter.version.is_some() && letter.state != State::Archived;
+        let skips_version = |letter: &PlannedLetter| letter.version.is_some() && letter.state != State::Archived;
         if !matches!(self.action, LetterAction::Replay(_)) && self.letters.iter().any(skips_version) {
             let gapless = "Under `gapless`, only the next version can be skipped, and the dead letters that waited \
                 for it are then replayed.";
@@ -137,19 +139,21 @@ impl LetterPlan {
         sentences
     }
 
-    /// The consequences that may cost money, in whole sentences.
+    /// Describes the consequences that may cost money, in whole sentences.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        let ids = listed(&self.undone);
-        match self.undone.len() {
-            0 => {}
-            _ if self.names_one => warnings.push(repeats_undone(&ids)),
-            count => warnings.push(format!(
-                "This skips {}, because a replay would repeat an effect that was undone, such as a refunded charge: \
-                 {ids}. To replay such a dead letter anyway, name it alone.",
-                counted(count as u64, "dead letter")
-            )),
+        if !self.undone.is_empty() {
+            let ids = listed(&self.undone);
+            if self.names_one {
+                warnings.push(repeats_undone(&ids));
+            } else {
+                warnings.push(format!(
+                    "This skips {}, because a replay would repeat an effect that was undone, such as a refunded charge: \
+                     {ids}. To replay such a dead letter anyway, name it alone.",
+                    counted(self.undone.len() as u64, "dead letter")
+                ));
+            }
         }
         if !self.resent.is_empty() {
             warnings.push(format!(
@@ -174,26 +178,32 @@ impl LetterPlan {
         warnings
     }
 
-    /// What the plan has seen, as a text of up to 50 bytes for each letter. A form can carry it to another process, which
-    /// plans again and calls [`confirm`](Self::confirm).
+    /// Returns a snapshot of the selected letters, as a text of up to 50 bytes for each. A web form can carry it to
+    /// another process, which plans again and passes it to [`confirm`](Self::confirm).
     #[must_use]
     pub fn seen(&self) -> String {
-        let words: Vec<String> = self.letters.iter().map(Planned::word).collect();
+        let words: Vec<String> = self.letters.iter().map(PlannedLetter::word).collect();
         words.join(".")
     }
 
-    /// Narrows the plan to what an operator has confirmed: `count` letters, the first of which were [`seen`](Self::seen).
+    /// Narrows the plan to the letters that an operator confirmed. `count` is how many letters the operator was shown,
+    /// and `seen` is the [snapshot](Self::seen) of all or the first of them. Letters that changed since are spared.
     ///
     /// # Errors
     ///
-    /// If more letters remain than were confirmed.
+    /// Returns an [`Objection`] if more letters remain than were confirmed.
     pub fn confirm(&mut self, count: u64, seen: &str) -> Result<(), Objection> {
         let words: HashSet<&str> = seen.split('.').filter(|word| !word.is_empty()).collect();
         let ids = words.iter().filter_map(|word| word.split('-').next()?.parse().ok());
         let last: i64 = ids.max().unwrap_or(0);
+        // If `seen` lists only the first letters, the letters after the last listed one count as confirmed too.
         let is_partial = (words.len() as u64) < count;
-        let is_confirmed = |letter: &Planned| is_partial && letter.id > last || words.contains(&*letter.word());
-        (self.letters, self.spared) = std::mem::take(&mut self.letters).into_iter().partition(is_confirmed);
+        let is_confirmed = |letter: &PlannedLetter| is_partial && letter.id > last || words.contains(&*letter.word());
+        let (confirmed, spared): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut self.letters).into_iter().partition(is_confirmed);
+        self.letters = confirmed;
+        self.spared = spared;
+
         self.vanished = count.saturating_sub(self.selected() + self.spared.len() as u64);
         if self.selected() > count {
             let what = "more dead letters match than you have confirmed";
@@ -203,7 +213,7 @@ impl LetterPlan {
     }
 }
 
-/// The warning for a letter that is replayed although it has an undone effect.
+/// Builds the warning for a letter that is replayed although one of its effects was undone.
 pub(crate) fn repeats_undone(id: &str) -> String {
     format!(
         "An effect of dead letter {id} was undone, and the replay calls it again with a new key. A refunded customer \
@@ -221,24 +231,25 @@ impl<DB: Backend> Actions<DB> {
         limit: usize,
     ) -> Result<LetterPlan, ActionError> {
         action.check(filter.state)?;
-        let mut letters: Vec<Planned> = Vec::new();
-        let last_id = |letters: &[Planned]| letters.last().map_or(0, |letter| letter.id);
+        let mut letters: Vec<PlannedLetter> = Vec::new();
+        let last_id = |letters: &[PlannedLetter]| letters.last().map_or(0, |letter| letter.id);
         loop {
             let rest = filter.clone().after(last_id(&letters)).condition(DB::SYNTAX);
             let wanted = PAGE.min(limit - letters.len());
             let query = format!(
                 "SELECT {} FROM idem_dead_letters WHERE {rest} ORDER BY id LIMIT {wanted}",
-                Planned::COLUMNS
+                PlannedLetter::COLUMNS
             );
-            let page = select(&self.pool, &query, Planned::read).await?;
+            let page = select(&self.pool, &query, PlannedLetter::read).await?;
             let is_last = page.len() < PAGE;
             letters.extend(page);
             if is_last {
                 break;
             }
         }
+
         let planned = filter.clone().up_to(last_id(&letters));
-        let mut plan = LetterPlan::of(action, letters, planned.names_one);
+        let mut plan = LetterPlan::new(action, letters, planned.names_one);
         if let LetterAction::Replay(_) = action {
             plan.undone = self.undone_among(&planned).await?;
         } else {
@@ -260,7 +271,8 @@ impl<DB: Backend> Actions<DB> {
         Ok(plan)
     }
 
-    /// How many other payloads were sent for each of these letters. `None` if the history cannot be read.
+    /// Counts the other payloads that were sent for each of `letters`, which is an SQL list of ids or a subquery.
+    /// Returns `None` if the history cannot be read.
     pub(super) async fn copies_of(&self, letters: &str) -> Result<Option<BTreeMap<i64, u32>>, Error> {
         let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
         let Some(result) = autonomous::run_if_possible(&mut guard, &HISTORY_TABLE, &count_copies(letters)).await?
@@ -271,7 +283,7 @@ impl<DB: Backend> Actions<DB> {
         Ok(Some(copies.into_iter().collect()))
     }
 
-    /// The ids of the letters that the filter selects, and that have an undone effect.
+    /// Returns the ids of the letters that the filter selects, and that have an undone effect.
     pub(crate) async fn undone_among(&self, filter: &Filter) -> Result<Vec<i64>, ActionError> {
         let has_undone = undone_condition(&self.pool).await?;
         let letters = filter.condition(DB::SYNTAX);

@@ -1,4 +1,4 @@
-//! What a plan remembers about a letter, and how that is compared with the letter's row.
+//! Remembers how a dead letter looked when a plan was made, so that later changes to it are detected.
 
 use crate::backend::Backend;
 use crate::backend::query::Row;
@@ -8,24 +8,24 @@ use crate::history::entry::Action;
 use crate::history::recorder::Subject;
 use crate::operator::actions::outcome::stamp;
 
-/// How many letters one statement names. MariaDB scans the table for a list of a thousand ids.
+/// The most letter ids in one statement. For a list of a thousand ids, MariaDB would scan the whole table.
 pub(crate) const CHUNK: usize = 500;
 
 /// A letter as it was when the plan was made.
 #[derive(Debug, Clone)]
-pub(crate) struct Planned {
+pub(crate) struct PlannedLetter {
     pub(crate) id: i64,
     pub(crate) version: Option<i64>,
     pub(crate) state: State,
     pub(crate) last_at: i64,
-    /// Changes when the letter fails again, or is corrected. The revision would not do, because it also rises each time
-    /// that a replay is put off.
+    /// A digest that changes when the letter fails again, or is corrected. The `revision` column cannot serve for this,
+    /// because it also rises each time that a replay is postponed.
     pub(crate) stamp: String,
-    /// How many other payloads its producer has sent. Only a plan that discards letters counts them.
+    /// How many other payloads the producer sent for this message. Only a plan that discards letters counts them.
     pub(crate) copies: u32,
 }
 
-impl Planned {
+impl PlannedLetter {
     pub(crate) const COLUMNS: &str = "id, version, state, last_at, corrected";
 
     pub(crate) fn read(row: &dyn Row) -> sqlx::Result<Self> {
@@ -40,12 +40,12 @@ impl Planned {
         })
     }
 
-    /// A word that stands for this letter in this condition.
+    /// Returns a short token of the letter's id, state and stamp. Equal tokens mean that the letter has not changed.
     pub(crate) fn word(&self) -> String {
         format!("{}-{}-{}", self.id, self.state, self.full_stamp())
     }
 
-    /// The stamp, followed by the number of copies if there are any.
+    /// Returns the stamp, followed by the number of other payloads if there are any.
     pub(crate) fn full_stamp(&self) -> String {
         match self.copies {
             0 => self.stamp.clone(),
@@ -54,7 +54,8 @@ impl Planned {
     }
 }
 
-/// Selects each of these letters for which a producer has sent other payloads, and their number.
+/// Builds a query that counts the other payloads that producers sent for each letter. `letters` is an SQL list of ids,
+/// or a subquery. Letters without another payload get no row.
 pub(crate) fn count_copies(letters: &str) -> String {
     format!(
         "SELECT letter, count(*) FROM idem_history WHERE letter IN ({letters}) AND action = '{}' \
@@ -63,12 +64,16 @@ pub(crate) fn count_copies(letters: &str) -> String {
     )
 }
 
-/// Locks the letters that still exist, and returns how they are now, and what the history says about them.
-pub(crate) async fn lock<DB: Backend>(conn: &mut DB::Connection, ids: &[i64]) -> sqlx::Result<Vec<(Planned, Subject)>> {
+/// Locks those of these letters that still exist. For each, returns its current state, and the subject under which a
+/// change to it is recorded in the history.
+pub(crate) async fn lock<DB: Backend>(
+    conn: &mut DB::Connection,
+    ids: &[i64],
+) -> sqlx::Result<Vec<(PlannedLetter, Subject)>> {
     let letters = format!("FROM idem_dead_letters WHERE {} ORDER BY id", one_of("id", ids));
     let locked = DB::query(
         conn,
-        format!("SELECT {} {letters} {}", Planned::COLUMNS, DB::SYNTAX.for_update),
+        format!("SELECT {} {letters} {}", PlannedLetter::COLUMNS, DB::SYNTAX.for_update),
     )
     .await?;
     let named = DB::query(conn, format!("SELECT {} {letters}", Letter::COLUMNS)).await?;
@@ -83,7 +88,7 @@ pub(crate) async fn lock<DB: Backend>(conn: &mut DB::Connection, ids: &[i64]) ->
             effect: None,
             previous_state: Some(letter.state.to_string()),
         };
-        found.push((Planned::read(&**locked)?, subject));
+        found.push((PlannedLetter::read(&**locked)?, subject));
     }
     Ok(found)
 }
