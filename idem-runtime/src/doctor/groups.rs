@@ -33,7 +33,7 @@ pub(super) async fn examine<DB: Backend>(conn: &mut DB::Connection, pool: &Pool<
         hazards.push(
             hazard
                 .kind
-                .of(format!("the consumer `{consumer}` ({})", hazard.subject)),
+                .hazard(format!("the consumer `{consumer}` ({})", hazard.subject)),
         );
     }
     let mut findings = Vec::new();

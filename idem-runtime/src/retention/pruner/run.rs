@@ -45,7 +45,8 @@ impl<DB: Backend> Pruner<DB> {
         ledger.map_err(PruneError::Database)?;
         let portions = self.plan(&mut guard, &bounds, pruned).await;
         let mut portions = ended(&mut guard, portions).await.map_err(failed)?;
-        self.memory.resume(portions.iter_mut().filter_map(Portion::of_consumer));
+        self.memory
+            .resume(portions.iter_mut().filter_map(Portion::as_consumer_claims));
         // Return the connection, so that consumers can use it between chunks. It may be the pool's only one.
         drop(guard);
 
