@@ -27,10 +27,10 @@ use crate::consumer::doctor::{Finding, RedeliveryInfo};
 use crate::consumer::run::Runner;
 use crate::delivery::admission::{Gate, Limit};
 use crate::delivery::decide::LONG_WAIT;
-use crate::delivery::handler::{self, Handler};
+use crate::delivery::handler::{self, HandlerFn};
 use crate::delivery::routing::{Route, always};
 use crate::delivery::settlement::{DEADLINE, Settlement};
-use crate::delivery::shared::Shared;
+use crate::delivery::shared::ConsumerParts;
 use crate::error::Error;
 #[cfg(feature = "service")]
 use crate::inbox::waits::Waiting;
@@ -345,7 +345,7 @@ impl Consumer {
         T: Handled,
         E: AsError<Kind>,
     {
-        let handler = handler::of_closure(handler, self.timeout);
+        let handler = handler::for_closure(handler, self.timeout);
         let mut limit = self.limit_for(pool);
         if self.limit.is_none()
             && handlers().any(|registered| registered.coalesces && registered.consumer == self.status.consumer)
@@ -394,7 +394,7 @@ impl Consumer {
         self,
         pool: &Pool<DB>,
         stop: impl Future,
-        handler: Handler<DB>,
+        handler: HandlerFn<DB>,
         limit: Limit,
     ) -> Result<(), Error> {
         #[cfg(feature = "service")]
@@ -450,7 +450,7 @@ impl Consumer {
             lease,
             capacity: limit.capacity(),
             budget: Budget::new(self.max_bytes),
-            shared: Arc::new(Shared {
+            shared: Arc::new(ConsumerParts {
                 system,
                 workers,
                 policy: self.policy,
@@ -509,7 +509,7 @@ pub(crate) fn address<DB: Backend>(pool: &Pool<DB>) -> usize {
 
 /// Checks the database before the first delivery.
 async fn probe<DB: Backend>(runner: &Runner<DB>) -> Result<(), Error> {
-    let Shared {
+    let ConsumerParts {
         workers, settlement, ..
     } = &*runner.shared;
     settlement.probe_database().await?;

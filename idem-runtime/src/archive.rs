@@ -9,7 +9,7 @@ use futures_util::TryFutureExt as _;
 
 #[cfg(feature = "archive")]
 use crate::archive::json_lines::JsonLines;
-use crate::backend::prune::{Line, Removed, Reply, Sink, Takes};
+use crate::backend::prune::{Line, RemovedClaim, Reply, Sink, Takes};
 use crate::error::Error;
 use crate::pruning::PruneError;
 
@@ -108,8 +108,8 @@ impl Sink for Archive {
         }
     }
 
-    async fn commit(&self, rows: Vec<Removed>, commit: impl Reply<()>) -> Result<(), PruneError> {
-        let lines = rows.iter().map(Removed::line).collect();
+    async fn commit(&self, rows: Vec<RemovedClaim>, commit: impl Reply<()>) -> Result<(), PruneError> {
+        let lines = rows.iter().map(RemovedClaim::line).collect();
         self.write_and_commit(lines, commit.map_err(Error::at_commit)).await
     }
 }

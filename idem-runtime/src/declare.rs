@@ -38,7 +38,7 @@ use crate::schema::create_declaration_tables;
 /// namespace. [`DeclareError::Database`] if the database fails.
 pub fn declare<DB: Backend>(pool: &Pool<DB>, namespace: &str) -> Declare<DB> {
     let mut program = Program::new(namespace, handlers().collect());
-    program.tenant = Route::of(pool).tenant.map(|tenant| tenant.name().to_owned());
+    program.tenant = Route::for_pool(pool).tenant.map(|tenant| tenant.name().to_owned());
     Declare {
         pool: pool.clone(),
         program,

@@ -22,7 +22,7 @@ pub use crate::finding::{Finding, Report, Severity};
 use crate::outbox::{self, Relay};
 use crate::protocol::autonomous;
 use crate::protocol::connection::ConnectionGuard;
-use crate::protocol::stores::{self, Shared};
+use crate::protocol::stores::{self, StoreCollision};
 use crate::registry::handlers;
 use crate::registry::retain::Retain;
 use crate::registry::windows::Windows;
@@ -140,7 +140,7 @@ async fn report<DB: Backend>(
         let remedy = "make `retain` longer, or correct `redelivery`";
         findings.push(Finding::error("windows", invalid.to_string(), remedy));
     }
-    let mut guard = ConnectionGuard::of_pool(pool).await?;
+    let mut guard = ConnectionGuard::acquire(pool).await?;
     let engine = guard.run(|conn| engines::find::<DB>(conn)).await;
     let engine = engine.map_err(Error::database(Step::Doctor))?;
     findings.extend(engine.clone());
@@ -161,7 +161,7 @@ async fn examine<DB: Backend>(
     mut findings: Vec<Finding>,
 ) -> Result<Report, Error> {
     let failed = || Error::database(Step::Doctor);
-    let record = Record::of(&mut guard).await.map_err(failed())?;
+    let record = Record::read_guarded(&mut guard).await.map_err(failed())?;
     // Stop if a newer release migrated the tables. The other checks and their remedies only apply to the formats that
     // this release knows.
     if let Some(finding) = record.finding() {
@@ -259,11 +259,11 @@ async fn examine_features<DB: Backend>(
         effects::checks::require_durability(findings);
     }
     if effects::checks::are_declared() || outbox.is_some() {
-        stores::prepared::<DB>(conn, &Route::of(pool)).await?;
+        stores::prepared::<DB>(conn, &Route::for_pool(pool)).await?;
     }
     findings.extend(groups::examine(conn, pool).await?);
     for shared in stores::shared() {
-        findings.push(Finding::error("tenants", shared.what(), Shared::REMEDY));
+        findings.push(Finding::error("tenants", shared.what(), StoreCollision::REMEDY));
     }
     Ok(())
 }
@@ -279,7 +279,7 @@ pub async fn unsafe_pooler<DB: Backend>(pool: &Pool<DB>) -> Option<Finding> {
 /// For the command line: fails if a claims table exists more than once.
 #[doc(hidden)]
 pub async fn check_search_path<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
-    search_path::check(&mut ConnectionGuard::of_pool(pool).await?, Step::Doctor).await
+    search_path::check(&mut ConnectionGuard::acquire(pool).await?, Step::Doctor).await
 }
 
 /// For the command line: fails if a newer release has migrated the tables.
@@ -293,7 +293,7 @@ pub async fn check_format<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
 #[doc(hidden)]
 pub async fn left_by_migrate<DB: Backend>(pool: &Pool<DB>) -> Result<Vec<Finding>, Error> {
     let mut findings: Vec<Finding> = Vec::new();
-    let mut guard = ConnectionGuard::of_pool(pool).await?;
+    let mut guard = ConnectionGuard::acquire(pool).await?;
     let examined = guard.run(|conn| async {
         findings.extend(engines::find::<DB>(conn).await?);
         DB::examine_claims(conn, &mut findings).await?;

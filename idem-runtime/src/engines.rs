@@ -40,7 +40,7 @@ pub(crate) fn explain(engine: Option<Finding>, error: Error) -> Error {
         (Some(mut finding), Error::Database { source, .. }) if is_of_the_statement(&source) => {
             finding.severity = Severity::Error;
             finding.what = format!("{}; a statement has failed ({source})", finding.what);
-            let report = Report::of(vec![finding]);
+            let report = Report::new(vec![finding]);
             let source = source.into();
             Error::Unfit { report, source }
         }

@@ -140,7 +140,7 @@ impl Record {
 
 /// Fails if a newer release has migrated the pool's database. Call it before deleting or rewriting rows.
 pub(crate) async fn check<DB: Backend>(pool: &Pool<DB>, step: Step) -> Result<(), Error> {
-    check_on(&mut ConnectionGuard::of_pool(pool).await?, step).await
+    check_on(&mut ConnectionGuard::acquire(pool).await?, step).await
 }
 
 /// Like [`check`], for a caller that holds a connection.

@@ -201,7 +201,7 @@ impl<'c, DB: Backend> Source<'c> for &Memory<DB> {
     }
 
     fn sharing(&self) -> Option<Sharing<DB>> {
-        Some(Sharing::of(&self.pool))
+        Some(Sharing::for_pool(&self.pool))
     }
 
     fn connect(self) -> Connecting<'c, DB> {

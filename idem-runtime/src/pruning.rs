@@ -26,7 +26,7 @@ pub(crate) struct Context<'a, DB: Backend> {
 
 impl<DB: Backend> Context<'_, DB> {
     pub(crate) async fn has_table(&self, table: &SideTable) -> Result<bool, Error> {
-        autonomous::exists(&mut ConnectionGuard::of_pool(self.pool).await?, table).await
+        autonomous::exists(&mut ConnectionGuard::acquire(self.pool).await?, table).await
     }
 
     /// Reports the totals after a chunk, and pauses.

@@ -43,7 +43,7 @@ pub(crate) async fn check_pool<DB: Backend>(pool: &Pool<DB>, tables: &[&str], st
     if DB::HIDDEN_ROWS.is_none() {
         return Ok(());
     }
-    check(&mut ConnectionGuard::of_pool(pool).await?, tables, step).await
+    check(&mut ConnectionGuard::acquire(pool).await?, tables, step).await
 }
 
 /// Fails with [`Error::Unfit`] if there are any findings.
@@ -51,7 +51,7 @@ pub(crate) fn require_none(findings: Vec<Finding>) -> Result<(), Error> {
     if findings.is_empty() {
         return Ok(());
     }
-    let report = Report::of(findings);
+    let report = Report::new(findings);
     let source = Cause::unfit();
     Err(Error::Unfit { report, source })
 }

@@ -94,7 +94,7 @@ impl<DB: Backend> DeadLetters<DB> {
     /// Those of [`migrate`].
     pub async fn migrate(&self) -> Result<(), Error> {
         migrate(&self.pool).await?;
-        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         guard
             .run(|conn| create_with_history::<DB>(conn, SIDE_TABLES, Step::MigrateLetters))
             .await
@@ -111,7 +111,7 @@ impl<DB: Backend> crate::outbox::table::Outbox<DB> {
     /// [`Error::Database`], also if a table of another program is called `outbox`. [`Error::Unfit`] if a newer release
     /// has recorded its [format](sql::FORMAT).
     pub async fn migrate(&self) -> Result<(), Error> {
-        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         crate::format::check_on(&mut guard, Step::Outbox).await?;
         let run = guard.run(|conn| async move {
             create_with_history::<DB>(conn, sql::OUTBOX_TABLES, Step::Outbox).await?;
@@ -133,7 +133,7 @@ impl<DB: Backend> crate::inbox::Queue<DB> {
     ///
     /// [`Error::Database`], and [`Error::Unfit`] if a newer release has recorded its [format](sql::FORMAT).
     pub async fn migrate(&self) -> Result<(), Error> {
-        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         crate::format::check_on(&mut guard, Step::Inbox).await?;
         guard
             .run(|conn| create_with_history::<DB>(conn, &[sql::INBOX_TABLE], Step::Inbox))
@@ -241,7 +241,7 @@ async fn create_with_history<DB: Backend>(
 /// Creates the tables of declarations for [`declare`](crate::declare()), which needs no other side table.
 #[cfg(feature = "declarations")]
 pub(crate) async fn create_declaration_tables<DB: Backend>(pool: &sqlx::Pool<DB>) -> Result<(), Error> {
-    let mut guard = ConnectionGuard::of_pool(pool).await?;
+    let mut guard = ConnectionGuard::acquire(pool).await?;
     crate::format::check_on(&mut guard, Step::Declarations).await?;
     guard
         .run(|conn| create_if_possible::<DB>(conn, &[sql::DECLARATION_TABLES], Step::Declarations))
@@ -306,7 +306,7 @@ async fn upgrade<DB: Backend>(conn: &mut DB::Connection) -> Result<(), Error> {
     if findings.is_empty() {
         return Err(Error::database(Step::Migrate)(error));
     }
-    let report = Report::of(findings);
+    let report = Report::new(findings);
     let source = error.into();
     Err(Error::Unfit { report, source })
 }

@@ -74,7 +74,7 @@ pub async fn agenda<DB: Backend>(pool: &Pool<DB>, queues: &[String], reads_outbo
 
 /// Declares that this store belongs to a test, so it may derive the same keys and ids as the stores of other tests.
 pub async fn exempt<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error> {
-    let mut guard = ConnectionGuard::of_pool(pool).await?;
+    let mut guard = ConnectionGuard::acquire(pool).await?;
     let exempted = guard.run(|conn| stores::exempt::<DB>(conn)).await;
     exempted.map_err(Error::database(Step::Doctor))
 }

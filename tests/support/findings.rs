@@ -79,7 +79,7 @@ impl Suite {
             ("src/outbox/checks.rs", "", Self::Outbox),
             ("src/doctor/side_tables.rs", "", Self::Letters),
             ("/reach.rs", "", Self::Reach),
-            ("src/mysql/inspect", "Finding::of_claim", Self::Group),
+            ("src/mysql/inspect", "Finding::for_claim", Self::Group),
             ("src/mysql/inspect", "\"side-tables\"", Self::Letters),
             ("src/mysql/inspect", "", Self::MySql),
             ("src/sqlite/inspect", "", Self::Sqlite),

@@ -27,7 +27,7 @@ use crate::delivery::context::{CopyPlace, Delivery, Identity};
 use crate::delivery::deliver;
 use crate::delivery::lanes::Lanes;
 use crate::delivery::session::SessionLink;
-use crate::delivery::shared::Shared;
+use crate::delivery::shared::ConsumerParts;
 use crate::error::{Error, describe};
 use crate::log::announce;
 use crate::message::id::Order;
@@ -59,7 +59,7 @@ pub(crate) struct Runner<DB: Backend> {
     pub(crate) lease: Duration,
     pub(crate) capacity: usize,
     pub(crate) budget: Budget,
-    pub(crate) shared: Arc<Shared<DB>>,
+    pub(crate) shared: Arc<ConsumerParts<DB>>,
 }
 
 /// The state that is kept across reconnections. A delivery that is running when its connection fails runs to its end.

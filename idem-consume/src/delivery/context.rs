@@ -12,8 +12,8 @@ use tokio_util::sync::CancellationToken;
 use crate::brokers::budget::Reservation;
 use crate::brokers::{INBOX, Incoming};
 use crate::consumer::control::{Impairment, Status};
-use crate::consumer::meters::Counted;
-use crate::consumer::progress::Tracked;
+use crate::consumer::meters::GaugeGuard;
+use crate::consumer::progress::ProgressHandle;
 use crate::delivery::admission::Round;
 use crate::delivery::calls::HandlerCall;
 use crate::delivery::decide::{Facts, Inbox, Order};
@@ -24,7 +24,7 @@ use crate::delivery::settlement::Upstream;
 use crate::delivery::shared::ConsumerParts;
 use crate::delivery::state::CallState;
 use crate::message::origin;
-use crate::message::reader::Opened;
+use crate::message::reader::OpenEnvelope;
 
 /// What the log says about a message that is not tried again.
 pub(super) const DEAD_LETTER: &str = "is a dead letter";
@@ -42,14 +42,14 @@ pub(crate) enum Interruption {
 }
 
 /// A message's id and what its envelope holds, or why the message cannot be read.
-pub(crate) type Identity = Result<(String, Option<Arc<Opened>>), String>;
+pub(crate) type Identity = Result<(String, Option<Arc<OpenEnvelope>>), String>;
 
 /// A message that this process has received and not yet settled, with its handlers' calls and all that it holds.
 pub(crate) struct Delivery<'a, DB: Backend> {
     pub(super) shared: &'a ConsumerParts<DB>,
     pub(super) id: Arc<str>,
     pub(super) received: Received,
-    pub(super) opened: Option<Arc<Opened>>,
+    pub(super) opened: Option<Arc<OpenEnvelope>>,
     pub(super) count: DeliveryCount,
     /// If the message is a copy from the inbox, the `consumer` name of the one handler that the copy is for.
     pub(super) copy_for: Option<String>,
@@ -73,15 +73,15 @@ pub(crate) struct Delivery<'a, DB: Backend> {
     /// also bounds the inserts of copies.
     pub(super) slot: Option<Slot<'a>>,
     /// Keeps the consumer unhealthy while an outage or a pause holds up the message.
-    pub(super) hold: Option<(Counted<'a>, Impairment)>,
+    pub(super) hold: Option<(GaugeGuard<'a>, Impairment)>,
     pub(super) cancelled: CancellationToken,
     pub(super) upstream: Upstream,
-    pub(super) tracked: Tracked,
+    pub(super) tracked: ProgressHandle,
     /// The message's place in the queue of its key. The caller owns the permit, because it has to outlive a panic of
     /// the delivery.
     pub(super) key_permit: &'a mut Option<KeyPermit>,
     _reservation: Reservation,
-    _unsettled: Counted<'a>,
+    _unsettled: GaugeGuard<'a>,
 }
 
 /// Where a copy stands among the copies of its key.
@@ -129,7 +129,7 @@ impl<'a, DB: Backend> Delivery<'a, DB> {
         shared: &'a ConsumerParts<DB>,
         incoming: Incoming,
         identity: Identity,
-        tracked: Tracked,
+        tracked: ProgressHandle,
         key_permit: &'a mut Option<KeyPermit>,
         copy_place: Option<CopyPlace>,
         session: Arc<SessionLink>,

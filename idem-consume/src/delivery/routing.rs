@@ -5,11 +5,11 @@ use std::sync::Arc;
 use idem::{Backend, Received};
 
 use crate::delivery::handler::HandlerFn;
-use crate::message::reader::Opened;
+use crate::message::reader::OpenEnvelope;
 
 /// Finds the handlers of a message. An error makes the message a dead letter.
 pub(crate) type Route<DB> =
-    Box<dyn Fn(&Received, Option<&Opened>) -> Result<Vec<Arc<Target<DB>>>, String> + Send + Sync>;
+    Box<dyn Fn(&Received, Option<&OpenEnvelope>) -> Result<Vec<Arc<Target<DB>>>, String> + Send + Sync>;
 
 /// A handler that messages are routed to.
 pub(crate) struct Target<DB: Backend> {

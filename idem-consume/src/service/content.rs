@@ -10,7 +10,7 @@ use idem::decode::exact_header;
 
 use crate::error::Error;
 use crate::message::id::{Arrival, Id, IdFn, check_pointer};
-use crate::message::reader::Opened;
+use crate::message::reader::OpenEnvelope;
 
 /// The headers that have the type of a CloudEvent in the bindings for NATS and HTTP, Kafka, and AMQP.
 const CLOUD_EVENTS_TYPES: [&str; 4] = ["ce-type", "ce_type", "cloudEvents_type", "cloudEvents:type"];
@@ -87,7 +87,7 @@ impl RouteBy {
     }
 
     /// The types of a message. A message without any has the empty type.
-    pub(super) fn types(&self, outer: &Received, opened: Option<&Opened>) -> Result<Vec<String>, String> {
+    pub(super) fn types(&self, outer: &Received, opened: Option<&OpenEnvelope>) -> Result<Vec<String>, String> {
         let message = inner(outer, opened);
         let place = match self {
             Self::AnyName => {
@@ -120,7 +120,7 @@ impl RouteBy {
 
 /// Returns the message that routes and extractors read: the one inside the envelope or, without an envelope, the one
 /// that arrived.
-pub(super) fn inner(outer: &Received, opened: Option<&Opened>) -> Arrival {
+pub(super) fn inner(outer: &Received, opened: Option<&OpenEnvelope>) -> Arrival {
     let Some(opened) = opened else {
         return Arrival(outer.clone());
     };

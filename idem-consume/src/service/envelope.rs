@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
-use crate::message::reader::{Opened, Opener};
+use crate::message::reader::{OpenEnvelope, Opener};
 use crate::service::envelope::json::{Object, entries, identifier, member, parse, seconds};
 
 /// A wrapper around the message that handlers want. A message that is not in it becomes a dead letter.
@@ -64,12 +64,12 @@ impl Envelope {
     }
 
     /// Adds the envelope's name to an error.
-    fn named_in(self, opened: Result<Opened, String>) -> Result<Opened, String> {
+    fn named_in(self, opened: Result<OpenEnvelope, String>) -> Result<OpenEnvelope, String> {
         opened.map_err(|fault| format!("the message is not in `Envelope::{self:?}`: {fault}"))
     }
 }
 
-fn sns(object: &Object<'_>) -> Result<Opened, String> {
+fn sns(object: &Object<'_>) -> Result<OpenEnvelope, String> {
     let topic: String = member(object, "TopicArn")?;
     // Refuse SNS's requests to confirm a subscription. They have a `Message` too, and would otherwise pass as
     // notifications.
@@ -80,7 +80,7 @@ fn sns(object: &Object<'_>) -> Result<Opened, String> {
     }
     let attributes: BTreeMap<String, Object<'_>> = member(object, "MessageAttributes").unwrap_or_default();
     let value = |(name, attribute)| Some((name, member::<String>(&attribute, "Value").ok()?.into_bytes()));
-    Ok(Opened {
+    Ok(OpenEnvelope {
         payload: Some(member::<String>(object, "Message")?.into_bytes()),
         headers: attributes.into_iter().filter_map(value).collect(),
         types: topic.rsplit(':').take(1).map(str::to_owned).collect(),
@@ -90,11 +90,11 @@ fn sns(object: &Object<'_>) -> Result<Opened, String> {
     })
 }
 
-fn mass_transit(object: &Object<'_>) -> Result<Opened, String> {
+fn mass_transit(object: &Object<'_>) -> Result<OpenEnvelope, String> {
     let headers: Object<'_> = member(object, "headers").unwrap_or_default();
     let urns: Vec<String> = member(object, "messageType")?;
     let names = urns.iter().filter_map(|urn| urn.strip_prefix("urn:message:"));
-    Ok(Opened {
+    Ok(OpenEnvelope {
         payload: Some(member::<&RawValue>(object, "message")?.get().into()),
         headers: entries(&headers).collect(),
         types: names.map(str::to_owned).chain(urns.clone()).collect(),

@@ -20,7 +20,7 @@ use crate::error::Error;
 use crate::message::Message;
 use crate::message::origin;
 use crate::message::pattern::Pattern;
-use crate::message::reader::{Opened, Reader};
+use crate::message::reader::{OpenEnvelope, Reader};
 use crate::replicas::Peers;
 use crate::service::batches::Batcher;
 use crate::service::content::RouteBy;
@@ -152,7 +152,7 @@ impl<DB: Backend, S> Routes<DB, S> {
     }
 
     /// The indexes of a message's handlers, or why it becomes a dead letter. An ignored message has none.
-    fn find(&self, received: &Received, opened: Option<&Opened>) -> Result<Vec<usize>, String> {
+    fn find(&self, received: &Received, opened: Option<&OpenEnvelope>) -> Result<Vec<usize>, String> {
         let types = self.by.types(received, opened)?;
         let matching = self.matching(&types);
         if matching.is_empty() && !any_match(&self.ignored, &types) {
@@ -308,7 +308,7 @@ impl<DB: Backend, S: Send + Sync + 'static> Routes<DB, S> {
         let permanent = |reason: String| HandlerError::new(Marked::permanent(reason));
         let opening = self.reader.open(letter.payload(), letter.headers());
         let read_id = || self.reader.id(letter.payload(), letter.headers(), &opening);
-        let mut message = Message::of_letter_or(letter, read_id).map_err(HandlerError::new)?;
+        let mut message = Message::from_letter_or(letter, read_id).map_err(HandlerError::new)?;
         message.opened = opening.map_err(permanent)?;
 
         let consumer = &letter.letter().consumer;

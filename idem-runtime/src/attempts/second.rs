@@ -49,5 +49,5 @@ pub(crate) fn keep<'a, DB: Backend>(
 }
 
 fn overtaken() -> Error {
-    LetterError::Overtaken(Cause::of_order()).into()
+    LetterError::Overtaken(Cause::out_of_order()).into()
 }

@@ -34,7 +34,7 @@ pub(crate) fn not_recorded(message: &MessageRequest<'_>, error: &Error) {
     #[cfg(feature = "tracing")]
     {
         let key = shown(message.name());
-        let kind = ErrorFields::of(error).kind;
+        let kind = ErrorFields::from_error(error).kind;
         let error = error.to_string();
         tracing::error!(target: "idem", consumer, key, kind, error = shown(&error), "failure not recorded");
     }

@@ -8,7 +8,7 @@ use crate::backend::Backend;
 use crate::backend::syntax::Syntax;
 use crate::backend::transactions::random_number;
 use crate::error::Error;
-use crate::protocol::autonomous::{self, Failed};
+use crate::protocol::autonomous::{self, ErrorMapper};
 
 /// The right to do some work until a time on the database's clock.
 ///
@@ -19,7 +19,7 @@ pub(crate) struct Lease<'p, DB: Backend> {
     /// The condition that the lease's row has this holder's token.
     pub(crate) ours: String,
     /// Converts a database error into the error of the work that the lease is for.
-    failed: Failed,
+    failed: ErrorMapper,
     length: Duration,
     renewed: Instant,
 }
@@ -30,7 +30,7 @@ impl<'p, DB: Backend> Lease<'p, DB> {
         pool: &'p Pool<DB>,
         name: &str,
         length: Duration,
-        failed: Failed,
+        failed: ErrorMapper,
     ) -> Result<Option<Self>, Error> {
         let sql = DB::SYNTAX;
         let owner = random_number();

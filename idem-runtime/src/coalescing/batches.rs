@@ -53,7 +53,7 @@ impl<DB: Backend, M> Batches<DB, M> {
     #[must_use]
     pub fn new(consumer: &'static str, pool: &Pool<DB>, transactions: usize) -> Self {
         let options = GroupOptions {
-            turn_limit: turn_limit(&PoolState::of(pool)),
+            turn_limit: turn_limit(&PoolState::for_pool(pool)),
             isolation: None,
             persistent: true,
             nests: false,

@@ -240,7 +240,7 @@ impl<DB: Backend> Group<DB> {
             Some(Objection::NeedsOneLane) if self.members.seats.iter().any(|seat| seat.message.rows.is_some()) => {
                 queue.needs_one_lane.store(true, Relaxed);
             }
-            Some(Objection::NeedsOneLane) => queue.refuse(&Kind::LANES.of("`coalesce` without a value")),
+            Some(Objection::NeedsOneLane) => queue.refuse(&Kind::LANES.hazard("`coalesce` without a value")),
         }
         Err(Fallback::Objection)
     }

@@ -78,7 +78,7 @@ impl<DB: Backend, M> Queue<DB, M> {
             lanes: HashMap::new(),
             moved: Instant::now(),
             sizing: Sizing::new(options),
-            refusal: with_pool.map(|handler| (Kind::POOL.of(handler.name), None)),
+            refusal: with_pool.map(|handler| (Kind::POOL.hazard(handler.name), None)),
         };
         Self {
             consumer,

@@ -124,7 +124,7 @@ pub(crate) fn find_or_create<DB: Backend>(
 
 /// For the doctor: a pool's turn limit, and the consumers whose groups are ruled out on it at present.
 pub(crate) fn status<DB: Backend>(pool: &Pool<DB>) -> (Duration, Vec<(&'static str, Hazard)>) {
-    let state = PoolState::of(pool);
+    let state = PoolState::for_pool(pool);
     let queues = queues(&state);
     let queues = queues.read().unwrap_or_else(PoisonError::into_inner);
     let by_name = queues.by_name.iter();

@@ -22,7 +22,7 @@ const KEPT_FOR: Duration = Duration::from_hours(30 * 24);
 pub(crate) async fn prune<DB: Backend>(run: &Context<'_, DB>, pruned: &Pruned) -> Result<(), Error> {
     // Returns the numbers that a statement selects, or `None` if its table cannot be used.
     let execute = |table: &'static SideTable, statement: String| async move {
-        let mut guard = ConnectionGuard::of_pool(run.pool).await?;
+        let mut guard = ConnectionGuard::acquire(run.pool).await?;
         let result = autonomous::run_if_possible(&mut guard, table, &statement).await?;
         result.map(|result| read_all(&result, |row| row.number(0))).transpose()
     };

@@ -17,7 +17,7 @@ use crate::protocol::connection::ConnectionGuard;
 /// Returns the SQL condition that a letter has an undone effect. If the ledger is missing or this user cannot read it,
 /// the condition is always false, so that marking needs no privilege on the ledger.
 pub(crate) async fn undone_condition<DB: Backend>(pool: &Pool<DB>) -> Result<String, Error> {
-    let mut guard = ConnectionGuard::of_pool(pool).await?;
+    let mut guard = ConnectionGuard::acquire(pool).await?;
     let probed = autonomous::run_if_possible(&mut guard, &EFFECTS, &EFFECTS.probe()).await?;
     Ok(probed.map_or_else(|| "(1 = 0)".to_owned(), |_| has_undone(DB::SYNTAX)))
 }

@@ -148,7 +148,7 @@ impl<'h, DB: Backend> Replayer<'h, DB> {
             Box::pin(async move {
                 let error = result.await.err()?;
                 let error = error.as_error();
-                Some((Failure::of(error, &received.0.policy), is_conflict(error)))
+                Some((Failure::from_error(error, &received.0.policy), is_conflict(error)))
             })
         });
         let name = consumers.first().cloned().unwrap_or_default();

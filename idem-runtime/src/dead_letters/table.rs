@@ -256,7 +256,7 @@ impl<DB: Backend> DeadLetters<DB> {
     #[doc(hidden)]
     pub async fn hand_over(&self, consumer: &str, received: &Received, reason: &str) -> Result<(), Error> {
         let message = MessageRequest::new(consumer, None)?;
-        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         let give_up = GiveUp::new(&message, received, Why::HandedOver, reason);
         give_up.run(&mut guard).await.map(drop)
     }
@@ -264,7 +264,7 @@ impl<DB: Backend> DeadLetters<DB> {
     async fn store(&self, message: &MessageRequest<'_>, received: &Received, error: &str) -> Result<Put, Error> {
         let mut give_up = GiveUp::new(message, received, Why::Put, error);
         give_up.attempts = received.delivery_count();
-        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         let (put, _) = give_up.run(&mut guard).await?;
         received.has_letter(message);
         Ok(put)

@@ -76,7 +76,7 @@ pub(crate) fn replayed(consumer: &str, letter: i64, outcome: &'static str, error
 pub(crate) fn replayer_failed(error: &Error) {
     #[cfg(feature = "tracing")]
     {
-        let kind = ErrorFields::of(error).kind;
+        let kind = ErrorFields::from_error(error).kind;
         let error = error.to_string();
         tracing::warn!(target: "idem", kind, error = shown(&error), "replaying failed");
     }

@@ -84,7 +84,7 @@ impl Facts {
             fleet: Fleet::read(pool).await?,
             ..Self::default()
         };
-        let mut guard = ConnectionGuard::of_pool(pool).await?;
+        let mut guard = ConnectionGuard::acquire(pool).await?;
 
         let mut claims = vec!["processed_messages"];
         if let Some(find) = DB::FIND_CLAIMS_BY_DAY

@@ -82,7 +82,7 @@ impl Program {
 
     /// Returns the consumers for which this namespace has recorded a route.
     pub async fn recorded_consumers<DB: Backend>(&self, pool: &Pool<DB>) -> Result<BTreeSet<String>, Error> {
-        let stored = Snapshot::read(&mut ConnectionGuard::of_pool(pool).await?).await?;
+        let stored = Snapshot::read(&mut ConnectionGuard::acquire(pool).await?).await?;
         let mut consumers = BTreeSet::new();
         for (consumer, record) in stored.unwrap_or_default().records {
             let mut entries = record.entries.iter();
@@ -97,7 +97,7 @@ impl Program {
     ///
     /// The records are read first, because a program records its start before it writes any claim.
     async fn plan<DB: Backend>(&self, pool: &Pool<DB>) -> Result<Option<(Snapshot, StartPlan)>, Error> {
-        let stored = Snapshot::read(&mut ConnectionGuard::of_pool(pool).await?).await?;
+        let stored = Snapshot::read(&mut ConnectionGuard::acquire(pool).await?).await?;
         let Some(stored) = stored else { return Ok(None) };
         let facts = Box::pin(Facts::gather(pool, self, &stored)).await?;
         let plan = plan(self, &stored, &facts);

@@ -50,7 +50,7 @@ impl Records {
     ///
     /// [`Error::Database`] if the database fails.
     pub async fn read<DB: Backend>(pool: &Pool<DB>) -> Result<Self, Error> {
-        let stored = Snapshot::read(&mut ConnectionGuard::of_pool(pool).await?).await?;
+        let stored = Snapshot::read(&mut ConnectionGuard::acquire(pool).await?).await?;
         let mut stored = stored.unwrap_or_default();
         let outbox = stored.records.remove(OUTBOX).and_then(|record| record.owner);
         let mut changes: Vec<Change> = stored.changes.into_values().collect();

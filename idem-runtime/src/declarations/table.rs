@@ -141,7 +141,7 @@ impl Snapshot {
         let written = self.write::<DB>(tx.connection(), next, also).await;
         match tx.end(written, failed).await {
             // On a cluster with several primaries, the second writer learns of the first only when it commits.
-            Err(Error::Database { source, .. }) if codes::of(&source) == ErrorClass::Conflict => Ok(false),
+            Err(Error::Database { source, .. }) if codes::classify(&source) == ErrorClass::Conflict => Ok(false),
             ended => ended,
         }
     }

@@ -171,7 +171,7 @@ impl BatchMessage<'_, '_> {
     /// [`Delivery::fingerprint`](crate::Delivery::fingerprint). A mismatch fails the whole batch.
     pub fn fingerprint(self, content: impl Fingerprint) -> Self {
         self.set(|message| {
-            message.fingerprint = Some(Digest::of(&content)?);
+            message.fingerprint = Some(Digest::compute(&content)?);
             Ok(())
         })
     }

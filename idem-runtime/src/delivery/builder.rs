@@ -88,7 +88,7 @@ impl<'a> Delivery<'a> {
     /// Name only the fields that matter: if a type gains a field, its fingerprint changes.
     pub fn fingerprint(self, content: impl Fingerprint) -> Self {
         self.set(|request| {
-            request.fingerprint = Some(Digest::of(&content)?);
+            request.fingerprint = Some(Digest::compute(&content)?);
             Ok(())
         })
     }

@@ -6,7 +6,7 @@ use sqlx::Transaction;
 
 use crate::backend::Backend;
 use crate::backend::options::Isolation;
-use crate::backend::transactions::Unfinished;
+use crate::backend::transactions::CommitFailure;
 use crate::error::Error;
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::driver::begin_outer;
@@ -104,7 +104,7 @@ impl<DB: Backend> Outer<'_, DB> {
     /// [`Error::Database`] when the database refuses. Let all messages that were delivered into it be redelivered.
     pub async fn commit(mut self) -> Result<(), Error> {
         let committed = Session::on(&mut self.guard, self.level).commit().await;
-        committed.map_err(Error::of_outer).inspect_err(Trace::failed_outside)
+        committed.map_err(Error::for_outer_transaction).inspect_err(Trace::failed_outside)
     }
 
     /// Rolls everything back. If the connection fails here, it is closed, and the database rolls back.
@@ -161,7 +161,7 @@ async fn seal_and_commit<DB: Backend>(mut transaction: Transaction<'_, DB>) -> R
     failpoints::reach::<DB>(conn, Point::BeforeCommit { is_outermost: true }).await?;
     DB::settle(conn)
         .await
-        .map_err(|error| Error::at_outer_commit(Unfinished::Seal(error)))?;
+        .map_err(|error| Error::at_outer_commit(CommitFailure::Seal(error)))?;
     // Refuse a nested transaction: committing it would only release a savepoint.
     if nesting::depth::<DB>(conn) != 1 {
         return Err(Error::outer_transaction());

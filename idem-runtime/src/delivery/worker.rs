@@ -8,7 +8,7 @@ use sqlx::{Connection as _, Pool};
 
 use crate::backend::Backend;
 use crate::backend::pool::PoolState;
-use crate::backend::transactions::Prepared;
+use crate::backend::transactions::PreparedNames;
 use crate::error::Error;
 use crate::protocol::autonomous::{start_pipelining, stop_pipelining};
 use crate::protocol::checkout;
@@ -62,7 +62,7 @@ pub struct Worker<DB: Backend> {
     home: Home<DB>,
     /// When the connection was taken from the pool.
     acquired: Instant,
-    prepared: Prepared,
+    prepared: PreparedNames,
     pub(crate) look_up: Option<LookUp>,
 }
 
@@ -80,7 +80,7 @@ impl<DB: Backend> Worker<DB> {
             pool: pool.clone(),
             home: None,
             acquired: Instant::now(),
-            prepared: Prepared::nothing_yet(),
+            prepared: PreparedNames::nothing_yet(),
             look_up: None,
         }
     }
@@ -110,16 +110,16 @@ impl<DB: Backend> Worker<DB> {
             }
         }
         self.acquired = Instant::now();
-        self.prepared = Prepared::nothing_yet();
+        self.prepared = PreparedNames::nothing_yet();
         if DB::HAS_ENGINES {
-            let pool = PoolState::of(&self.pool);
+            let pool = PoolState::for_pool(&self.pool);
             first_use::check(&mut ConnectionGuard::held_of_pool(&mut conn), &pool).await?;
         }
         Ok(conn)
     }
 
     /// Returns the connection for a delivery and, if BEGIN will be sent with the claim, its prepared statements.
-    async fn connection(&mut self, pipelines: bool) -> Result<(PoolConnection<DB>, Option<Prepared>), Error> {
+    async fn connection(&mut self, pipelines: bool) -> Result<(PoolConnection<DB>, Option<PreparedNames>), Error> {
         let mut conn = match self.kept().await {
             Some(conn) => conn,
             None => Box::pin(self.acquire()).await?,

@@ -10,7 +10,7 @@ use sqlx::pool::PoolConnection;
 
 use crate::backend::Backend;
 use crate::backend::pool::Purpose;
-use crate::backend::transactions::Prepared;
+use crate::backend::transactions::PreparedNames;
 use crate::error::Error;
 use crate::error::step::Step;
 use crate::protocol::autonomous::{start_pipelining, stop_pipelining};
@@ -65,7 +65,7 @@ struct IdleConnection<DB: Backend> {
 /// The state that is kept for a connection from its checkout until it returns to the pool.
 struct Tenure {
     since: Instant,
-    prepared: Prepared,
+    prepared: PreparedNames,
     _place: Place,
 }
 
@@ -151,9 +151,9 @@ impl<DB: Backend> WorkersState<DB> {
             && !is_forgotten
         {
             let prepared = if self.may_prepare.load(Relaxed) {
-                Prepared::nothing_yet()
+                PreparedNames::nothing_yet()
             } else {
-                Prepared::never()
+                PreparedNames::never()
             };
             guard.borrow_from(self.give_back(Tenure {
                 since: Instant::now(),

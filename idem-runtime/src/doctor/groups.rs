@@ -24,9 +24,9 @@ pub(super) async fn examine<DB: Backend>(conn: &mut DB::Connection, pool: &Pool<
     for handler in handlers().filter(|handler| handler.coalesces) {
         let subject = format!("the handler `{}`", handler.name);
         if handler.coalesces_with_pool {
-            hazards.push(Kind::POOL.of(subject));
+            hazards.push(Kind::POOL.hazard(subject));
         } else if DB::keeps_snapshot(handler.group_isolation.unwrap_or(&level)) {
-            hazards.push(Kind::ISOLATION.of(subject));
+            hazards.push(Kind::ISOLATION.hazard(subject));
         }
     }
     for (consumer, hazard) in refusals {

@@ -13,7 +13,7 @@ pub(crate) async fn examine<DB: Backend>(conn: &mut DB::Connection, findings: &m
         return Ok(false);
     }
 
-    let ledger = LedgerSql::of::<DB>(conn).await?;
+    let ledger = LedgerSql::for_connection::<DB>(conn).await?;
     let status = ledger.status();
     for group in groups::<DB>(conn, &format!("{status} = 'unanswered' AND {}", ledger.is_quiet())).await? {
         findings.push(Finding::warning(

@@ -26,7 +26,7 @@ const ARCHIVED: &str = "consumer, message_id, effect, effect_key, state, request
 ///
 /// Reads first, and then writes by key: on MySQL, a write that looks at claims would wait for those in flight.
 pub(crate) async fn mark_applied<DB: Backend>(run: &Context<'_, DB>) -> Result<Option<LedgerSql>, Error> {
-    let mut guard = ConnectionGuard::of_pool(run.pool).await?;
+    let mut guard = ConnectionGuard::acquire(run.pool).await?;
     if !autonomous::exists(&mut guard, &EFFECTS).await? {
         return Ok(None);
     }
@@ -127,7 +127,7 @@ async fn remove_effects<DB: Backend>(
     archive: &Archive,
     condition: &str,
 ) -> Result<u64, PruneError> {
-    let mut guard = ConnectionGuard::of_pool(run.pool).await.map_err(PruneError::Database)?;
+    let mut guard = ConnectionGuard::acquire(run.pool).await.map_err(PruneError::Database)?;
     let nesting = async {
         if archive.takes() == Takes::Copies && !autonomous::exists(&mut guard, &EFFECTS_ARCHIVE).await? {
             let after = guard.run(|conn| DB::after_create(conn, EFFECTS_ARCHIVE.name)).await;

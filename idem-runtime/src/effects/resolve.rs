@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 
 use crate::backend::Backend;
-use crate::backend::claims::Stored;
+use crate::backend::claims::StoredClaim;
 use crate::backoff::Retries;
 use crate::dead_letters::queries::read_all;
 use crate::effects::effect::{Calls, Failed, Find, Found, Invoke, Json, KeyedRequest, Reread};
@@ -44,7 +44,7 @@ pub(crate) enum Resolution {
     /// The call with this key has this result. The handler's transaction must pass the fence, if there is one.
     Done(EffectKey, Json, Option<Fence>),
     /// The message has these claims, so nothing was called.
-    Claimed(Vec<Stored>),
+    Claimed(Vec<StoredClaim>),
     /// A trial claim showed that the handler must not run, so nothing was called.
     Decided(Decision),
     /// The effect's `read` skipped the call. The handler's transaction must pass the fence.

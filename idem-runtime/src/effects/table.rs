@@ -235,7 +235,7 @@ impl<DB: Backend> Ledger<DB> {
     }
 
     async fn sql(&self) -> Result<LedgerSql, Error> {
-        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         autonomous::ledger(&mut guard).await
     }
 
@@ -248,7 +248,7 @@ impl<DB: Backend> Ledger<DB> {
     }
 
     async fn change(&self, key: EffectKey, answer: Answer) -> Result<Settled, Error> {
-        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         format::check_on(&mut guard, Step::Letters).await?;
         let nesting = autonomous::begin(&mut guard).await?;
         let settled = settle::<DB>(guard.connection(), key, answer).await;

@@ -1,6 +1,6 @@
 //! Maps errors of sqlx to errors of the library, depending on the step that failed.
 
-use crate::backend::transactions::Unfinished;
+use crate::backend::transactions::CommitFailure;
 use crate::codes;
 use crate::codes::ErrorClass;
 use crate::error::Error;
@@ -15,7 +15,7 @@ use crate::message::tombstone::{Tombstone, time_of};
 impl Error {
     /// Whether the connection is unusable.
     pub(crate) fn is_disconnected(&self) -> bool {
-        matches!(self, Error::Database { source, .. } if codes::of(source) == ErrorClass::Disconnected)
+        matches!(self, Error::Database { source, .. } if codes::classify(source) == ErrorClass::Disconnected)
     }
 
     pub(crate) fn transaction_lost() -> Error {
@@ -33,7 +33,7 @@ impl Error {
 
     /// Converts an error from opening a delivery's transaction or savepoint.
     pub(crate) fn at_begin(error: sqlx::Error) -> Error {
-        match codes::of(&error) {
+        match codes::classify(&error) {
             // The statement that failed was a SAVEPOINT in the caller's aborted transaction.
             ErrorClass::Aborted => Error::OuterTransaction(error.into()),
             // SQLite has one writer at a time, so it waits for another worker at BEGIN instead of at the claim.
@@ -59,7 +59,7 @@ impl Error {
                 source: error.into(),
             };
         }
-        match codes::of(&error) {
+        match codes::classify(&error) {
             ErrorClass::NoTable | ErrorClass::NoTableOrTransaction => Error::Schema(error.into()),
             ErrorClass::LockTimeout | ErrorClass::StatementTimeout => carried(Error::InFlight, error),
             _ => Error::database(Step::Claim)(error),
@@ -68,7 +68,7 @@ impl Error {
 
     /// Converts an error from the tables for attempts, dead letters or effects.
     pub(crate) fn at_letters(error: sqlx::Error) -> Error {
-        match codes::of(&error) {
+        match codes::classify(&error) {
             ErrorClass::NoTable | ErrorClass::NoTableOrTransaction => LetterError::NoTables(error.into()).into(),
             ErrorClass::LockTimeout => carried(Error::InFlight, error),
             _ => Error::database(Step::Letters)(error),
@@ -137,7 +137,7 @@ impl Error {
 
     /// Converts an error from storing the handler's value.
     pub(crate) fn at_store(error: sqlx::Error) -> Error {
-        match codes::of(&error) {
+        match codes::classify(&error) {
             ErrorClass::Aborted => carried(Error::Aborted, error),
             // These errors come from the seal, the check before COMMIT that the transaction still holds the claim. The
             // seal is sent in the same packet as the value.
@@ -148,10 +148,10 @@ impl Error {
     }
 
     /// Converts an error from committing the caller's transaction, which deliveries have joined.
-    pub(crate) fn at_outer_commit(unfinished: Unfinished) -> Error {
+    pub(crate) fn at_outer_commit(unfinished: CommitFailure) -> Error {
         // The session's configuration keeps idem from determining the transaction's state. No message is at fault for
         // that, so return a transient error.
-        if let Unfinished::Seal(error @ sqlx::Error::Configuration(_)) = unfinished {
+        if let CommitFailure::Seal(error @ sqlx::Error::Configuration(_)) = unfinished {
             return Error::OuterTransaction(error.into());
         }
         Error::from(unfinished).for_outer_transaction()
@@ -170,7 +170,7 @@ impl Error {
     /// Converts an error from RELEASE SAVEPOINT or from the seal, the check before COMMIT that the transaction still
     /// holds the claim. Neither runs the user's code, so the error's code can be trusted.
     pub(crate) fn at_seal(error: sqlx::Error) -> Error {
-        match codes::of(&error) {
+        match codes::classify(&error) {
             ErrorClass::Aborted => Error::Aborted(error),
             ErrorClass::NoTableOrTransaction | ErrorClass::NoTransaction | ErrorClass::DivisionByZero => {
                 Error::TransactionLost(error.into())
@@ -184,7 +184,7 @@ impl Error {
     /// attributed to publishing.
     #[cfg(feature = "outbox")]
     pub(crate) fn at_seal_with_events(error: sqlx::Error) -> Error {
-        match codes::of(&error) {
+        match codes::classify(&error) {
             ErrorClass::Aborted
             | ErrorClass::NoTableOrTransaction
             | ErrorClass::NoTransaction
@@ -196,7 +196,7 @@ impl Error {
 
     /// Converts an error from COMMIT, which may come from a user's deferred constraint or trigger.
     pub(crate) fn at_commit(error: sqlx::Error) -> Error {
-        match codes::of(&error) {
+        match codes::classify(&error) {
             // SQLite has no deferred triggers, so no user code can have raised this.
             ErrorClass::NoTableOrTransaction => Error::TransactionLost(error.into()),
             ErrorClass::Disconnected => Error::CommitUnknown(error),
@@ -216,15 +216,15 @@ impl Error {
     }
 }
 
-impl From<Unfinished> for Error {
-    fn from(unfinished: Unfinished) -> Self {
+impl From<CommitFailure> for Error {
+    fn from(unfinished: CommitFailure) -> Self {
         match unfinished {
-            Unfinished::Events(error) => Error::database(Step::Publish)(error),
-            Unfinished::Seal(error) => Error::at_seal(error),
-            Unfinished::Unprepared(error) => Error::database(Step::Claim)(error),
-            Unfinished::Commit(error) => Error::at_commit(error),
-            Unfinished::Lost => Error::transaction_lost(),
-            Unfinished::Unknown(error) => Error::CommitUnknown(error),
+            CommitFailure::Events(error) => Error::database(Step::Publish)(error),
+            CommitFailure::Seal(error) => Error::at_seal(error),
+            CommitFailure::Unprepared(error) => Error::database(Step::Claim)(error),
+            CommitFailure::Commit(error) => Error::at_commit(error),
+            CommitFailure::Lost => Error::transaction_lost(),
+            CommitFailure::Unknown(error) => Error::CommitUnknown(error),
         }
     }
 }

@@ -66,8 +66,8 @@ pub fn is_transient(error: &(dyn StdError + 'static)) -> bool {
         Origin::Delivery(error) => error.is_transient(),
         Origin::Cause | Origin::Network => true,
         Origin::Marked(is_transient) => is_transient,
-        Origin::Sqlx(error) => codes::of(error).is_transient(),
-        Origin::Database(error) => codes::of_database(error).is_transient(),
+        Origin::Sqlx(error) => codes::classify(error).is_transient(),
+        Origin::Database(error) => codes::classify_database(error).is_transient(),
         Origin::Own => hidden_class(error).is_some(),
     }
 }
@@ -150,10 +150,10 @@ impl Error {
             } => {
                 // At COMMIT, a missing savepoint can only come from a user's trigger, because the library checks its
                 // own savepoints earlier. So that error is not transient here.
-                let is_users = codes::of(source) == ErrorClass::NoTransaction;
-                codes::is_of_commit(source) || codes::of(source).is_transient() && !is_users
+                let is_users = codes::classify(source) == ErrorClass::NoTransaction;
+                codes::is_of_commit(source) || codes::classify(source).is_transient() && !is_users
             }
-            Error::Database { source, .. } => codes::of(source).is_transient(),
+            Error::Database { source, .. } => codes::classify(source).is_transient(),
         }
     }
 }
@@ -165,12 +165,12 @@ pub(crate) fn is_conflict(error: &(dyn StdError + 'static)) -> bool {
         // With a conflict, `CommitUnknown` comes only from a cluster that reports after COMMIT that it took the
         // transaction away. The next claim shows whether the commit had taken effect.
         Origin::Delivery(Error::Database { source, .. } | Error::CommitUnknown(source)) | Origin::Sqlx(source) => {
-            codes::of(source)
+            codes::classify(source)
         }
-        Origin::Database(error) => codes::of_database(error),
+        Origin::Database(error) => codes::classify_database(error),
         Origin::Marked(true) => match in_the_database(error) {
-            Some(Origin::Sqlx(source)) => codes::of(source),
-            Some(Origin::Database(error)) => codes::of_database(error),
+            Some(Origin::Sqlx(source)) => codes::classify(source),
+            Some(Origin::Database(error)) => codes::classify_database(error),
             _ => hidden_class(error).unwrap_or(ErrorClass::Transient),
         },
         Origin::Own => hidden_class(error).unwrap_or(ErrorClass::Permanent),
@@ -242,7 +242,7 @@ pub(crate) fn reach(error: &(dyn StdError + 'static)) -> Reach {
         Origin::Delivery(Error::Database {
             step: Step::Begin | Step::Claim,
             source,
-        }) if codes::of(source) == ErrorClass::Disconnected => Reach::Gone,
+        }) if codes::classify(source) == ErrorClass::Disconnected => Reach::Gone,
         Origin::Sqlx(sqlx::Error::PoolTimedOut | sqlx::Error::PoolClosed) => Reach::InDoubt,
         _ => Reach::There,
     }

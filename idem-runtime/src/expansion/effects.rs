@@ -17,7 +17,7 @@ use crate::effects::key::EffectKey;
 use crate::effects::names;
 use crate::effects::read::{Fence, Reads};
 use crate::effects::resolve::request::HttpRequest;
-use crate::effects::resolve::{Resolved, resolve, try_claim};
+use crate::effects::resolve::{Resolution, resolve, try_claim};
 use crate::error::Error;
 use crate::expansion::ended::{Ended, Failed};
 use crate::expansion::run::Runs;
@@ -190,10 +190,10 @@ fn result<'a, 'e: 'a, DB: Backend>(
             }
         }
         let claims = match resolve(slot, message, calls, read, http).await? {
-            Resolved::Done(key, json, fence) => return Ok(EffectOutcome::Done(key, json, fence)),
-            Resolved::Skipped(fence) => return Ok(EffectOutcome::Skipped(fence)),
-            Resolved::Decided(decision) => return Ok(EffectOutcome::Decided(decision)),
-            Resolved::Claimed(claims) => claims,
+            Resolution::Done(key, json, fence) => return Ok(EffectOutcome::Done(key, json, fence)),
+            Resolution::Skipped(fence) => return Ok(EffectOutcome::Skipped(fence)),
+            Resolution::Decided(decision) => return Ok(EffectOutcome::Decided(decision)),
+            Resolution::Claimed(claims) => claims,
         };
         let has_own = message
             .key

@@ -60,12 +60,12 @@ macro_rules! step {
     };
 }
 
-step! { Whole, Shared, Decisive, |error| BodyError::of(error) }
-step! { Shared, Boxed, AsRef<dyn StdError + Send + Sync>, |error| BodyError::of(error.as_ref()) }
-step! { Boxed, Sources, AsRef<dyn StdError>, |error| BodyError::of(error.as_ref()) }
+step! { Whole, Shared, Decisive, |error| BodyError::from_error(error) }
+step! { Shared, Boxed, AsRef<dyn StdError + Send + Sync>, |error| BodyError::from_error(error.as_ref()) }
+step! { Boxed, Sources, AsRef<dyn StdError>, |error| BodyError::from_error(error.as_ref()) }
 // Looking at the error itself would need `'static`. Method resolution ignores lifetimes, so it would pick this step
 // for a generic handler without that bound, which would then fail to compile.
-step! { Sources, Opaque, StdError, |error| error.source().map_or(PERMANENT, BodyError::of) }
+step! { Sources, Opaque, StdError, |error| error.source().map_or(PERMANENT, BodyError::from_error) }
 
 const PERMANENT: BodyError = BodyError {
     is_transient: Some(false),

@@ -42,7 +42,7 @@ pub(super) async fn deliver<DB: Backend>(
             Ok(mut running) => {
                 let result = running.span().within(body(running.transaction::<Tx<'_, DB>>())).await;
                 // After `Ok`, this stores the value and the events, seals and commits. Otherwise it rolls back.
-                running.finish(result, |error| BodyError::of(error)).await
+                running.finish(result, |error| BodyError::from_error(error)).await
             }
         };
         // With `coalesce`, wait for the group to commit. If the group was rolled back, run the delivery again.

@@ -13,7 +13,7 @@ pub(crate) fn columns(selected: sqlx::Result<()>, findings: &mut Vec<Finding>) -
     let Err(error) = selected else {
         return Ok(());
     };
-    match codes::of(&error) {
+    match codes::classify(&error) {
         ErrorClass::NoTable | ErrorClass::NoTableOrTransaction => {
             findings.push(Finding::error(
                 "table",

@@ -42,7 +42,7 @@ pub(crate) async fn prune<DB: Backend>(
     let limit = run.chunk.min(LARGEST_CHUNK);
     let select = format!("SELECT id FROM idem_history AS h WHERE {due} LIMIT {limit}");
     loop {
-        let removed = remove(&mut ConnectionGuard::of_pool(run.pool).await?, &select).await?;
+        let removed = remove(&mut ConnectionGuard::acquire(run.pool).await?, &select).await?;
         if removed == 0 {
             return Ok(());
         }

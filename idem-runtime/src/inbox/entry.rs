@@ -317,7 +317,7 @@ impl Filter {
     /// Returns one subquery for each queue and handler, with the first rows that meet all conditions except the state.
     async fn first_rows<DB: Backend>(&self, pool: &Pool<DB>, limit: u32) -> Result<Vec<String>, Error> {
         let sql = DB::SYNTAX;
-        let mut guard = ConnectionGuard::of_pool(pool).await?;
+        let mut guard = ConnectionGuard::acquire(pool).await?;
         let handlers = guard.run(ranges::handlers::<DB>).await.map_err(Error::at_inbox)?;
         let table = |rows| ranges::first_rows::<DB>(&self.conditions.with(sql, rows), limit);
         Ok(handlers.into_iter().map(table).collect())

@@ -21,7 +21,7 @@ pub(super) async fn run<DB: Backend>(pool: &Pool<DB>, statements: &[String]) -> 
         .iter()
         .map(|statement| (DB::SYNTAX.committed)(statement))
         .collect();
-    let mut guard = ConnectionGuard::of_pool(pool).await?;
+    let mut guard = ConnectionGuard::acquire(pool).await?;
     let mut conflicts = 0;
     loop {
         match autonomous::send_or(&mut guard, statements.join("; "), Error::at_inbox).await {

@@ -99,7 +99,7 @@ impl<DB: Backend> Actions<DB> {
     async fn records(&self, condition: &str, limit: u32) -> Result<Option<Vec<Record>>, Error> {
         let columns = Record::COLUMNS;
         let select = format!("SELECT id, {columns} FROM idem_history WHERE {condition} ORDER BY id DESC LIMIT {limit}");
-        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         let result = autonomous::run_if_possible(&mut guard, &HISTORY_TABLE, &select).await?;
         result.map(|result| read_all(&result, Record::read)).transpose()
     }
@@ -113,7 +113,7 @@ impl<DB: Backend> Actions<DB> {
     /// Prepares a change: fails if a newer release migrated the tables, and returns a recorder that knows whether the
     /// history can be written. Every change calls this first.
     async fn recorder(&self, step: Step) -> Result<Recorder<'_>, Error> {
-        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         format::check_on(&mut guard, step).await?;
         Recorder::new(&mut guard, &self.who).await
     }

@@ -80,7 +80,7 @@ impl<DB: Backend> Outbox<DB> {
             return Ok((Vec::new(), false));
         }
 
-        let tenant = Route::of(&self.pool).tenant;
+        let tenant = Route::for_pool(&self.pool).tenant;
         let mut ids = Vec::new();
         for (name, _) in &names {
             let id = |number| EventId::for_message(tenant.as_ref(), identity, name, number);

@@ -42,7 +42,7 @@ pub(crate) async fn without_relay<DB: Backend>(conn: &mut DB::Connection) -> sql
     for others in names(DB::query(conn, (sql.others)()).await?)?.chunks(SCHEMAS_AT_ONCE) {
         match DB::query(conn, (sql.without_relay)(others, WITHOUT_RELAY)).await {
             // A schema was dropped since it was listed. Skip this chunk; the next check no longer lists that schema.
-            Err(error) if codes::of(&error) == ErrorClass::NoTable => {}
+            Err(error) if codes::classify(&error) == ErrorClass::NoTable => {}
             result => schemas.extend(names(result?)?),
         }
     }
@@ -133,7 +133,7 @@ pub(super) async fn check_own<DB: Backend>(pool: &Pool<DB>) -> Result<(), Error>
     if DB::OUTBOX.schemas.is_none() {
         return Ok(());
     }
-    let mut guard = ConnectionGuard::of_pool(pool).await?;
+    let mut guard = ConnectionGuard::acquire(pool).await?;
     let findings = guard.run(|conn| async move {
         let mut findings = hidden::<DB>(conn, &[OUTBOX.name, BLOCKS.name, LEASES.name]).await?;
         findings.extend(shared_leases::<DB>(conn).await?);
@@ -147,7 +147,7 @@ pub(super) async fn schemas_without_relay<DB: Backend>(pool: &Pool<DB>) -> Resul
     if DB::OUTBOX.schemas.is_none() {
         return Ok(Vec::new());
     }
-    let mut guard = ConnectionGuard::of_pool(pool).await?;
+    let mut guard = ConnectionGuard::acquire(pool).await?;
     guard
         .run(|conn| without_relay::<DB>(conn))
         .await

@@ -146,7 +146,7 @@ impl Days {
     }
 
     async fn connect(&self) -> Result<ConnectionGuard<'_, sqlx::Postgres>, Error> {
-        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         search_path::check(&mut guard, Step::Days).await?;
         Ok(guard)
     }

@@ -9,7 +9,7 @@ use sqlx::{PgConnection, Postgres, SqlStr};
 use crate::backend::transactions::next_nonce;
 use crate::codes::{self, ErrorClass};
 use crate::delivery::builder::Delivery;
-use crate::delivery::claim::{Started, start_with};
+use crate::delivery::claim::{ClaimResult, start_with};
 use crate::delivery::outcome::Outcome;
 use crate::error::Error;
 use crate::error::step::Step;
@@ -17,7 +17,7 @@ use crate::error::transient::BodyError;
 use crate::postgres::query::{check, desynced};
 use crate::protocol::connection::ConnectionGuard;
 use crate::protocol::decide::{Decision, Earlier};
-use crate::protocol::driver::{Driver, Taken};
+use crate::protocol::driver::{Driver, SourceAnswer};
 use crate::protocol::failpoints;
 use crate::protocol::request::{MessageRequest, Request};
 use crate::protocol::source::Source;
@@ -77,8 +77,8 @@ impl Delivery<'_> {
         let mut trace = Trace::start(request);
         let mut driver = Driver::new();
         let taken = driver.look_up(source, request, false);
-        if let Taken::Known(decision) = taken {
-            return Ok(Outcome::of(&decision, None, trace)?);
+        if let SourceAnswer::Known(decision) = taken {
+            return Ok(Outcome::from_decision(&decision, None, trace)?);
         }
         let tried = trace.within(async {
             driver.connect(taken).await?;
@@ -94,10 +94,10 @@ impl Delivery<'_> {
                 Ok(Outcome::Processed(rows))
             }
             Ok((StatementResult::Duplicate, _)) => {
-                Ok(Outcome::of(&Decision::Duplicate(Earlier::default()), None, trace)?)
+                Ok(Outcome::from_decision(&Decision::Duplicate(Earlier::default()), None, trace)?)
             }
             Ok((StatementResult::Nothing, persistent)) => {
-                let started = Box::pin(start_with(&mut driver, Taken::Nothing, request, trace)).await?;
+                let started = Box::pin(start_with(&mut driver, SourceAnswer::Nothing, request, trace)).await?;
                 Box::pin(effect.after_claim(started, persistent)).await
             }
             Err(error) => {
@@ -184,10 +184,10 @@ impl Effect {
     }
 
     /// Runs the effect as the body of an ordinary delivery.
-    async fn after_claim(self, started: Started<'_, Postgres>, persistent: bool) -> Result<Outcome<u64>, sqlx::Error> {
+    async fn after_claim(self, started: ClaimResult<'_, Postgres>, persistent: bool) -> Result<Outcome<u64>, sqlx::Error> {
         let mut claim = match started {
-            Started::Fresh(claim, _) => claim,
-            Started::Ended(decision, trace) => return Ok(Outcome::of(&decision, None, trace)?),
+            ClaimResult::Fresh(claim, _) => claim,
+            ClaimResult::Ended(decision, trace) => return Ok(Outcome::from_decision(&decision, None, trace)?),
         };
         let query = sqlx::query_with(AssertSqlSafe(self.with_condition("(true)")), self.arguments);
         let query = query.persistent(persistent && self.persistent);
@@ -197,7 +197,7 @@ impl Effect {
                 Ok(Outcome::Processed(done.rows_affected()))
             }
             Err(error) => {
-                claim.fail(BodyError::of(&error)).await;
+                claim.fail(BodyError::from_error(&error)).await;
                 Err(error)
             }
         }

@@ -19,7 +19,7 @@ use sqlx::{Pool, Transaction};
 use crate::backend::Backend;
 use crate::backend::pool::address;
 use crate::backend::route::Route;
-use crate::backend::transactions::{self, Limit, Prepared};
+use crate::backend::transactions::{self, Limit, PreparedNames};
 use crate::codes::Stale;
 use crate::error::Error;
 use crate::error::transient::stale;
@@ -38,7 +38,7 @@ pub struct ConnectionGuard<'c, DB: Backend> {
     /// Whether the library's statements are kept prepared.
     pub(crate) persistent: bool,
     /// Set if the connection was taken for a pipelined BEGIN.
-    pub(crate) pipelined: Option<Prepared>,
+    pub(crate) pipelined: Option<PreparedNames>,
     pub(crate) received: Option<Received>,
     pub(crate) route: Route,
     pub(crate) lender: Option<Lending<DB>>,
@@ -149,7 +149,7 @@ impl<'c, DB: Backend> ConnectionGuard<'c, DB> {
     }
 
     fn taken_from(connection: Connection<'c, DB>, pool: &Pool<DB>) -> Self {
-        let mut guard = Self::new(connection, Route::of(pool));
+        let mut guard = Self::new(connection, Route::for_pool(pool));
         guard.origin = Some((pool.clone(), Instant::now()));
         guard
     }

@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet};
 use std::time::SystemTime;
 
 use crate::backend::Backend;
-use crate::backend::claims::{ClaimKey, ClaimOptions, Inserted, NoDay, Row, Stored};
+use crate::backend::claims::{ClaimKey, ClaimOptions, InsertOutcome, NoDay, Row, StoredClaim};
 use crate::codes::{self, ErrorClass};
 use crate::error::Error;
 use crate::error::cause::Cause;
@@ -256,9 +256,9 @@ impl<DB: Backend> Claimer<'_, DB> {
             return Err(Error::at_claim(no_days()));
         }
         match DB::insert_many(self.conn, self.options, self.tx_state, rows).await {
-            Ok(Inserted::New(are_new)) => Ok(are_new),
-            Ok(Inserted::NoDay(missing)) => Err(why_no_day(missing, SystemTime::now().day().ok())),
-            Err(error) => Err(match (codes::of(&error), day) {
+            Ok(InsertOutcome::New(are_new)) => Ok(are_new),
+            Ok(InsertOutcome::NoDay(missing)) => Err(why_no_day(missing, SystemTime::now().day().ok())),
+            Err(error) => Err(match (codes::classify(&error), day) {
                 // The partition was dropped just now.
                 (ErrorClass::NoDay, Some(day)) => no_day(day, MissingDay::NotMade),
                 _ => Error::at_claim(error),
@@ -267,7 +267,7 @@ impl<DB: Backend> Claimer<'_, DB> {
     }
 
     /// Reads the claims with these keys, which are all in one table.
-    async fn read(&mut self, claims: &[ClaimKey<'_>]) -> Result<Vec<Stored>, Error> {
+    async fn read(&mut self, claims: &[ClaimKey<'_>]) -> Result<Vec<StoredClaim>, Error> {
         if claims.is_empty() {
             return Ok(Vec::new());
         }
@@ -280,11 +280,11 @@ fn copy(from: &[bool], to: &mut [bool]) {
 }
 
 /// Checks a duplicate against its claims, and returns the stored value if the duplicate asks for it.
-pub(crate) fn earlier_value(message: &MessageRequest<'_>, mut stored: Vec<Stored>) -> Result<Option<String>, Error> {
+pub(crate) fn earlier_value(message: &MessageRequest<'_>, mut stored: Vec<StoredClaim>) -> Result<Option<String>, Error> {
     // If the message's own claim holds a value or a dead letter's mark, ignore the claim of its business key. Another
     // message, with other content, may have made that claim.
     let own = message.key.as_ref().map(EncodedKey::as_str);
-    let is_own = |claim: &Stored| own == Some(claim.key.as_str());
+    let is_own = |claim: &StoredClaim| own == Some(claim.key.as_str());
     if stored.iter().any(|claim| is_own(claim) && claim.result.is_some()) {
         stored.retain(is_own);
     }
@@ -322,7 +322,7 @@ fn refusal(version: i64, applied: Option<i64>, tombstones: &[Tombstone]) -> Erro
     let cause = if tombstones.iter().any(|earlier| earlier.holds_up(applied, version)) {
         Cause::behind_letter()
     } else {
-        Cause::of_order()
+        Cause::out_of_order()
     };
     Error::OutOfTurn {
         version,
@@ -331,7 +331,7 @@ fn refusal(version: i64, applied: Option<i64>, tombstones: &[Tombstone]) -> Erro
     }
 }
 
-pub(crate) fn tombstones(claim: &Stored) -> Vec<Tombstone> {
+pub(crate) fn tombstones(claim: &StoredClaim) -> Vec<Tombstone> {
     Tombstone::all(claim.result.as_deref().unwrap_or_default())
 }
 
@@ -351,7 +351,7 @@ fn row<'a>(claim: ClaimKey<'a>, fingerprint: Option<&'a Digest>) -> Row<'a> {
 
 /// Fails if the stored fingerprint differs from this one. A claim without a fingerprint, made before the handler had
 /// one, matches any content.
-fn compare(claim: &Stored, fingerprint: Option<&Digest>) -> Result<(), Error> {
+fn compare(claim: &StoredClaim, fingerprint: Option<&Digest>) -> Result<(), Error> {
     match (&claim.fingerprint, fingerprint) {
         (Some(stored), Some(fingerprint)) => Error::unless_same(fingerprint.compare(stored)),
         _ => Ok(()),
@@ -380,14 +380,14 @@ fn why_no_day(missing: NoDay, here: Option<Day>) -> Error {
         last_made,
     } = missing;
     let was_made = last_made.is_some_and(|last| day <= last);
-    let (Some(day), Some(today)) = (Day::of_number(day), Day::of_number(today)) else {
+    let (Some(day), Some(today)) = (Day::from_number(day), Day::from_number(today)) else {
         return InvalidTime::OutOfRange.into();
     };
     // A day only counts as expired if a partition exists for today or earlier. If all partitions are in the future, the
     // database's clock was ahead when the others were dropped. If there are none, someone dropped them.
     let is_row_ahead = oldest.is_none_or(|oldest| oldest > today.number());
     if was_made {
-        let next = next.and_then(Day::of_number).unwrap_or(today);
+        let next = next.and_then(Day::from_number).unwrap_or(today);
         return if day < today && !is_row_ahead {
             Error::Expired { day, oldest: next }
         } else {
@@ -427,7 +427,7 @@ mod tests {
                 next: (100..=120).filter(there).find(|known| *known > day),
                 last_made: Some(120),
             };
-            match why_no_day(missing, Day::of_number(here)) {
+            match why_no_day(missing, Day::from_number(here)) {
                 Error::Expired { oldest, .. } => format!("kept from {}", oldest.number()),
                 Error::TooFarAhead { .. } => "too far ahead".to_owned(),
                 Error::NoDay { why, .. } => format!("{why:?}"),

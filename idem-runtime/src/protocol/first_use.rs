@@ -35,11 +35,11 @@ pub(crate) async fn check<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>, pool
             Ok(())
         }
         Ok(Engine::Other(engine)) => Err(Error::Unfit {
-            report: Report::of(vec![Finding::engine(&engine)]),
+            report: Report::new(vec![Finding::engine(&engine)]),
             source: Cause::unfit(),
         }),
         // The table is locked. Skip the check, so that the claim decides how long to wait. The next delivery checks.
-        Err(error) if codes::of(&error) == ErrorClass::LockTimeout => Ok(()),
+        Err(error) if codes::classify(&error) == ErrorClass::LockTimeout => Ok(()),
         Err(error) if codes::unfit(&error).is_some() => Err(Error::at_claim(error)),
         Err(error) => Err(Error::database(Step::Begin)(error)),
     }

@@ -17,7 +17,7 @@ pub(crate) struct Place(Arc<AsyncSemaphore>);
 impl Quota {
     /// Returns the quota for this pool, purpose and size. All callers with the same three share one semaphore.
     pub(crate) fn new<DB: Backend>(pool: &Pool<DB>, purpose: Purpose, size: u32) -> Self {
-        let state = PoolState::of(pool);
+        let state = PoolState::for_pool(pool);
         let mut quotas = lock(&state.quotas);
         let known = quotas.entry((purpose, size)).or_default();
         let places = known.upgrade();

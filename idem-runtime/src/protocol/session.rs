@@ -8,7 +8,7 @@ use crate::backend::Backend;
 use crate::backend::claims::{ClaimKey, ClaimOptions};
 use crate::backend::group::{Objection, Opening, Survey};
 use crate::backend::options::{GroupOptions, InFlight};
-use crate::backend::transactions::{Unfinished, Wait};
+use crate::backend::transactions::{CommitFailure, Wait};
 use crate::backoff::Retries;
 use crate::error::Error;
 use crate::error::transient::{BodyError, is_conflict};
@@ -363,7 +363,7 @@ impl<'s, DB: Backend> Session<'s, DB> {
         }
         let committed = DB::seal_and_commit(conn, tx_state, self.level.returns_to_pool).await;
         committed.map_err(|unfinished| match unfinished {
-            Unfinished::Seal(error) => at_seal(error),
+            CommitFailure::Seal(error) => at_seal(error),
             unfinished => unfinished.into(),
         })
     }
@@ -419,7 +419,7 @@ impl<'s, DB: Backend> Session<'s, DB> {
             return Ok(());
         };
         // The INSERT is also refused if the body ended the transaction. Check for that, and report it instead.
-        if !matches!(codes::of(&error), ErrorClass::Conflict | ErrorClass::Disconnected) {
+        if !matches!(codes::classify(&error), ErrorClass::Conflict | ErrorClass::Disconnected) {
             DB::prove(conn, tx_state).await.map_err(Error::at_seal)?;
         }
         Err(Error::database(Step::Publish)(error))

@@ -119,7 +119,7 @@ impl<'c, DB: Backend> ConnectionSlot<'c, DB> {
         let (Error::Database { source, .. } | Error::InFlight(source)) = error else {
             return false;
         };
-        match codes::of(source) {
+        match codes::classify(source) {
             ErrorClass::Conflict | ErrorClass::LockTimeout => true,
             ErrorClass::Disconnected | ErrorClass::Transient => {
                 self.pool.as_ref().is_some_and(|pool| !pool.is_closed())

@@ -116,7 +116,7 @@ impl<DB: Backend> Sharing<DB> {
     pub(crate) fn for_pool(pool: &Pool<DB>) -> Self {
         Self {
             pool: pool.clone(),
-            route: Route::of(pool),
+            route: Route::for_pool(pool),
             persistent: true,
             received: None,
         }

@@ -30,7 +30,7 @@ impl Tenant {
         if assigned != self {
             return Err(InvalidTenant::Assigned(assigned.clone()));
         }
-        stores::assigned(&Route::of(pool));
+        stores::assigned(&Route::for_pool(pool));
         Ok(())
     }
 

@@ -108,7 +108,7 @@ impl Trace {
 
     pub(crate) fn failed(&mut self, error: &Error) {
         #[cfg(any(feature = "metrics", feature = "tracing"))]
-        self.end(Ending::Failed, Some(ErrorFields::of(error)));
+        self.end(Ending::Failed, Some(ErrorFields::from_error(error)));
     }
 
     pub(crate) fn body_failed(&mut self, transient: Option<bool>) {
@@ -132,7 +132,7 @@ impl Trace {
             None
         };
         #[cfg(any(feature = "metrics", feature = "tracing"))]
-        let failure = ErrorFields::of(error);
+        let failure = ErrorFields::from_error(error);
         #[cfg(feature = "tracing")]
         Log::new(name, None).end(Ending::Failed, Some(failure), std::time::Duration::ZERO);
         #[cfg(feature = "metrics")]
@@ -142,9 +142,9 @@ impl Trace {
     /// Reports a failure that has no consumer, such as that of an outer transaction.
     pub(crate) fn failed_outside(error: &Error) {
         #[cfg(feature = "tracing")]
-        log::failed(None, None, ErrorFields::of(error), false);
+        log::failed(None, None, ErrorFields::from_error(error), false);
         #[cfg(feature = "metrics")]
-        meter::failed(ErrorFields::of(error));
+        meter::failed(ErrorFields::from_error(error));
     }
 
     /// Reports the end of a shared transaction. If it was rolled back, `fallback` names the reason.

@@ -16,7 +16,7 @@ use sqlx::{Connection as _, Pool};
 
 use crate::backend::Backend;
 use crate::backend::pool::address;
-use crate::backend::probe::{Fate, Probed, TransactionId};
+use crate::backend::probe::{Fate, ProbeResult, TransactionId};
 use crate::backend::transactions::Wait;
 use crate::error::Error;
 use crate::error::step::Step;
@@ -37,7 +37,7 @@ pub struct Watchdog(Arc<WatchdogState>);
 /// A transaction to look for, and its age.
 type ProbeTarget = Option<(TransactionId, Duration)>;
 
-type Probing = BoxFuture<'static, sqlx::Result<Option<Probed>>>;
+type Probing = BoxFuture<'static, sqlx::Result<Option<ProbeResult>>>;
 
 struct WatchdogState {
     /// The pool's [`address`].
@@ -169,7 +169,7 @@ impl Watchdog {
     /// Asks the server about a transaction. Returns its state, and when this server first answered a probe. Returns
     /// `None` if the probe fails, which proves nothing: the server may only have run out of connections.
     async fn probe(&self, transaction: ProbeTarget) -> Option<(Fate, Instant)> {
-        let Probed { server, fate } = timeout(INTERVAL, (self.0.probe)(transaction)).await.ok()?.ok()??;
+        let ProbeResult { server, fate } = timeout(INTERVAL, (self.0.probe)(transaction)).await.ok()?.ok()??;
         let mut known = lock(&self.0.server);
         known.take_if(|(known, _)| *known != server);
         Some((fate, known.get_or_insert_with(|| (server, Instant::now())).1))

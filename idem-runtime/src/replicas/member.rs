@@ -117,7 +117,7 @@ impl<DB: Backend> Member<DB> {
 
     /// Writes the process's row, and reads what it has to know. Returns `None` if the tables are missing, or forbidden.
     pub async fn report(&self, presence: Presence, report: &Report) -> Result<Option<Knowledge>, Error> {
-        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         let exchange = self.exchange(&mut guard, presence, report);
 
         // Give up after one lease, since a later answer would already be expired. An embedded database gets no timeout:
@@ -229,7 +229,7 @@ impl<DB: Backend> Member<DB> {
         let sql = DB::SYNTAX;
         let is_gone = format!("seen_at < {} - {}", sql.now, LINGER.as_millis());
         let condition = format!("service = {} AND {is_gone}", sql.text(&self.service));
-        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         let result = run(&mut guard, &[Process::select(sql, "report", &condition)]).await?;
         let address = |consumer: &Consumer| Address::new(&self.service, &consumer.name, &consumer.queue);
         let is_own = |other| self.consumers.iter().any(|own| address(own) == address(other));
@@ -251,5 +251,5 @@ fn late() -> Error {
 }
 
 fn is_unusable(error: &sqlx::Error) -> bool {
-    codes::is_denied(error) || matches!(codes::of(error), ErrorClass::NoTable | ErrorClass::NoTableOrTransaction)
+    codes::is_denied(error) || matches!(codes::classify(error), ErrorClass::NoTable | ErrorClass::NoTableOrTransaction)
 }

@@ -81,7 +81,7 @@ impl Replicas {
     }
 
     async fn read_if_present<DB: Backend>(pool: &Pool<DB>) -> Result<Option<Self>, Error> {
-        let mut guard = ConnectionGuard::of_pool(pool).await?;
+        let mut guard = ConnectionGuard::acquire(pool).await?;
         if !exist(&mut guard).await? {
             return Ok(None);
         }

@@ -43,7 +43,7 @@ impl Failure {
 
     fn new(error: &(dyn StdError + 'static), library: Option<&Error>, policy: &Policy) -> Self {
         let cause = links(error).find_map(downcast::<Cause>);
-        let mark = links(error).find_map(Mark::of);
+        let mark = links(error).find_map(Mark::from_link);
         let rule = policy.rule(error);
 
         // First look for causes that are never the message's fault. No rule overrides them.
@@ -113,7 +113,7 @@ impl Culprit {
         let library = Error::find(error);
         let of_sqlx = links(error).find_map(downcast::<sqlx::Error>);
         let is_of_provider =
-            matches!(library, Some(Error::EffectFailed { .. })) || links(error).any(|link| Mark::of(link).is_some());
+            matches!(library, Some(Error::EffectFailed { .. })) || links(error).any(|link| Mark::from_link(link).is_some());
 
         if matches!(of_sqlx, Some(sqlx::Error::RowNotFound)) {
             Self::MissingRow

@@ -56,7 +56,7 @@ use crate::verdict::timeout::UnfinishedCalls;
 /// ```
 #[derive(Clone)]
 #[must_use]
-pub struct Received(pub(crate) Arc<Inner>, #[cfg(feature = "json")] decode::json::Inflated);
+pub struct Received(pub(crate) Arc<Inner>, #[cfg(feature = "json")] decode::json::InflateCache);
 
 #[derive(Clone)]
 pub(crate) struct Inner {
@@ -145,7 +145,7 @@ impl Received {
         Self(
             inner,
             #[cfg(feature = "json")]
-            decode::json::Inflated::default(),
+            decode::json::InflateCache::default(),
         )
     }
 

@@ -8,13 +8,13 @@ use base64::prelude::BASE64_STANDARD;
 use idem::decode::header;
 
 use crate::message::id::{CLOUD_EVENTS_PREFIXES, Headers};
-use crate::message::reader::Opened;
+use crate::message::reader::OpenEnvelope;
 use crate::service::envelope::json::{Object, entries, member, parse, seconds, text};
 
 /// An event's attributes, without a binding's prefix and encoding.
 type Attributes = BTreeMap<String, Vec<u8>>;
 
-pub(super) fn open(payload: &[u8], headers: &Headers, system: &str) -> Result<Opened, String> {
+pub(super) fn open(payload: &[u8], headers: &Headers, system: &str) -> Result<OpenEnvelope, String> {
     let content_type = media_type(header(headers, "content-type").unwrap_or_default());
     match content_type.strip_prefix("application/cloudevents") {
         Some("" | "+json") => return parse(payload, headers, structured),
@@ -43,7 +43,7 @@ pub(super) fn open(payload: &[u8], headers: &Headers, system: &str) -> Result<Op
 }
 
 /// Reads an event in binary mode, whose attributes are the headers that begin with `prefix`.
-fn binary(headers: &Headers, prefix: &str, is_encoded: bool) -> Opened {
+fn binary(headers: &Headers, prefix: &str, is_encoded: bool) -> OpenEnvelope {
     let format = header(headers, "content-type").map(|format| ("datacontenttype".to_owned(), format.to_vec()));
     let attributes = headers.iter().filter_map(|(name, value)| {
         let (start, name) = name.split_at_checked(prefix.len())?;
@@ -57,7 +57,7 @@ fn binary(headers: &Headers, prefix: &str, is_encoded: bool) -> Opened {
 }
 
 /// Reads an event in structured mode, whose attributes and data are members of one JSON object.
-fn structured(object: &Object<'_>) -> Result<Opened, String> {
+fn structured(object: &Object<'_>) -> Result<OpenEnvelope, String> {
     member::<String>(object, "specversion")?;
     let mut members = object.clone();
     let data = members.remove("data");
@@ -78,7 +78,7 @@ fn structured(object: &Object<'_>) -> Result<Opened, String> {
 
 /// Builds the opened message from an event's attributes. Both modes use this, so they agree on an event's id, type and
 /// time.
-fn event(attributes: Attributes, payload: Option<Vec<u8>>) -> Opened {
+fn event(attributes: Attributes, payload: Option<Vec<u8>>) -> OpenEnvelope {
     let get = |name: &str| {
         let value = attributes.get(name).and_then(|value| str::from_utf8(value).ok());
         value
@@ -88,7 +88,7 @@ fn event(attributes: Attributes, payload: Option<Vec<u8>>) -> Opened {
     // Escape backslashes and spaces, so that two different events never get the same id. A valid source contains
     // neither.
     let source = get("source").map(|source| source.replace('\\', r"\\").replace(' ', r"\ "));
-    Opened {
+    OpenEnvelope {
         payload,
         types: Vec::new(),
         id: source.and_then(|source| Ok(format!("{source} {}", get("id")?))),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::value::RawValue;
 
 use crate::message::id::{Arrival, Headers};
-use crate::message::reader::Opened;
+use crate::message::reader::OpenEnvelope;
 
 /// The members of a JSON object, unparsed, so that numbers keep their digits.
 pub(super) type Object<'a> = BTreeMap<String, &'a RawValue>;
@@ -13,8 +13,8 @@ pub(super) type Object<'a> = BTreeMap<String, &'a RawValue>;
 pub(super) fn parse(
     payload: &[u8],
     headers: &Headers,
-    open: fn(&Object<'_>) -> Result<Opened, String>,
-) -> Result<Opened, String> {
+    open: fn(&Object<'_>) -> Result<OpenEnvelope, String>,
+) -> Result<OpenEnvelope, String> {
     open(
         &Arrival::new(payload, headers)
             .json()

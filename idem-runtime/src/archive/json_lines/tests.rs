@@ -10,11 +10,11 @@ use flate2::bufread::MultiGzDecoder;
 
 use super::*;
 use crate::archive::json_lines::end::LINE;
-use crate::backend::prune::Removed;
+use crate::backend::prune::RemovedClaim;
 
 fn claims(from: usize, count: usize) -> Vec<Line> {
     (from..from + count)
-        .map(|number| Removed {
+        .map(|number| RemovedClaim {
             consumer: "billing".to_owned(),
             message_id: format!("evt \"{number}\"\n"),
             day: if number % 2 == 0 {

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::backend::Backend;
-use crate::backend::claims::Stored;
+use crate::backend::claims::StoredClaim;
 use crate::backend::tables::EFFECTS;
 use crate::backend::transactions::next_nonce;
 use crate::backoff::Retries;
@@ -34,7 +34,7 @@ pub(crate) enum Change<'a> {
 pub(crate) struct Snapshot {
     pub(crate) record: Option<Record>,
     pub(crate) others: Vec<OtherRow>,
-    pub(crate) claims: Vec<Stored>,
+    pub(crate) claims: Vec<StoredClaim>,
     pub(crate) has_ledger: bool,
 }
 
@@ -100,7 +100,7 @@ impl Statements {
         let seen = result.rows.iter().try_fold(Snapshot::default(), |mut seen, row| {
             match row.number(0)? {
                 found if found == first => seen.record = Some(Record::read(&**row)?),
-                found if found == -first => seen.claims.push(Stored {
+                found if found == -first => seen.claims.push(StoredClaim {
                     key: row.text(1)?,
                     version: None,
                     fingerprint: row.optional_bytes(2)?,

@@ -132,7 +132,7 @@ pub(super) async fn primaries(conn: &mut MySqlConnection) -> sqlx::Result<Option
         return Ok(None);
     };
     match codes::unfit(&error) {
-        Some(unfit) => Ok(Some(Finding::of_claim(unfit))),
+        Some(unfit) => Ok(Some(Finding::for_claim(unfit))),
         None => Err(error),
     }
 }

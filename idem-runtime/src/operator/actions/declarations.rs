@@ -148,7 +148,7 @@ impl<DB: Backend> Actions<DB> {
 
     /// Reads the tables of declarations, and objects if they are missing or unreadable.
     async fn stored(&self) -> Result<Snapshot, ActionError> {
-        let stored = Snapshot::read(&mut ConnectionGuard::of_pool(&self.pool).await?).await?;
+        let stored = Snapshot::read(&mut ConnectionGuard::acquire(&self.pool).await?).await?;
         let what = "the tables `idem_declarations` and `idem_changes` are missing, or this user may not read them";
         let remedy = "create them with `idem migrate --letters`, or grant SELECT, INSERT, UPDATE and DELETE on them";
         Ok(stored.ok_or_else(|| ObjectionKind::Missing.because(what, remedy))?)
@@ -206,7 +206,7 @@ impl<DB: Backend> Actions<DB> {
                 .because(what, "run `idem migrate --letters`")
                 .into());
         }
-        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         if plan.has_outbox && autonomous::exists(&mut guard, &BLOCKS).await? {
             // Turn every waiting event into a dead letter, by giving it a row in `idem_outbox_blocks` without a due
             // time. These rows block no key, so events that the copy publishes later are still sent.

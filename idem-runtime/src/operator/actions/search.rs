@@ -75,7 +75,7 @@ impl<DB: Backend> Actions<DB> {
             Mentions::ROWS,
             Mentions::MOST
         );
-        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         let result = autonomous::run_if_possible(&mut guard, needed, &select).await?;
         read_all(&result.unwrap_or_default(), |row| row.number(0))
     }

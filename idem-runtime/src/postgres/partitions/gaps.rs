@@ -42,9 +42,9 @@ fn find_gaps(days: &[Table], today: i32, last_made: Option<i32>) -> Option<Gaps>
     let missing = first.min(today)..=last_made.max(today + 2);
     let missing = missing.filter(|day| !attached.contains(day));
     let (removed, not_made): (Vec<i32>, Vec<i32>) = missing.partition(|day| *day <= last_made);
-    let days = |numbers: Vec<i32>| numbers.into_iter().filter_map(Day::of_number).collect();
+    let days = |numbers: Vec<i32>| numbers.into_iter().filter_map(Day::from_number).collect();
     Some(Gaps {
-        today: Day::of_number(today)?,
+        today: Day::from_number(today)?,
         has_none: attached.is_empty(),
         removed: days(removed),
         not_made: days(not_made),

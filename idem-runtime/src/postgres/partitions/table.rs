@@ -66,7 +66,7 @@ pub(crate) async fn list(conn: &mut PgConnection) -> sqlx::Result<Vec<Table>> {
     rows.into_iter()
         .map(|row| {
             let rows: i64 = row.try_get(2)?;
-            let day = Day::of_number(row.try_get(1)?);
+            let day = Day::from_number(row.try_get(1)?);
             let mark: Option<String> = row.try_get(8)?;
             let mark = mark.as_deref();
             Ok(Table {

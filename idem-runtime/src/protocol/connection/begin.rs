@@ -7,7 +7,7 @@ use sqlx::{SqlStr, Transaction};
 use crate::backend::Backend;
 use crate::backend::options::{GroupOptions, InFlight, Isolation};
 use crate::backend::shortcut::Shortcut;
-use crate::backend::transactions::{PipelinedBegin, Prepared};
+use crate::backend::transactions::{PipelinedBegin, PreparedNames};
 use crate::protocol::connection::{Cleanup, ConnectionGuard, TransactionHandle};
 use crate::protocol::request::Request;
 use crate::sqlx_internals::nesting;
@@ -25,14 +25,14 @@ impl<DB: Backend> ConnectionGuard<'_, DB> {
         let prepared = if self.persistent { self.pipelined.clone() } else { None };
         self.cleanup.tx_state = DB::pipelined(PipelinedBegin {
             begin: DB::begin_outer(isolation),
-            prepared: prepared.unwrap_or_else(Prepared::never),
+            prepared: prepared.unwrap_or_else(PreparedNames::never),
         });
     }
 
     /// Lets a delivery with its own transaction use the backend's cheaper form of the transaction checks, if possible.
     /// Returns the statement to use as BEGIN if that form needs a special one.
     pub(crate) fn take_shortcut(&mut self, request: Request<'_>) -> Option<SqlStr> {
-        let shortcut = Shortcut::of(&self.route)?;
+        let shortcut = Shortcut::for_route(&self.route)?;
         if !self.persistent || self.letter().is_some() {
             return None;
         }

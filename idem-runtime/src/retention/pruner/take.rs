@@ -4,7 +4,7 @@ use sqlx::SqlStr;
 
 use crate::backend::Backend;
 use crate::backend::prune::report::Pruned;
-use crate::backend::prune::{Bounds, Chunk, Narrowed, Portion as _, Sink as _, Taken, Takes};
+use crate::backend::prune::{Bounds, Chunk, Narrowing, Portion as _, Sink as _, ChunkResult, Takes};
 use crate::codes;
 use crate::error::Error;
 use crate::error::step::Step;
@@ -37,7 +37,7 @@ impl<DB: Backend> Pruner<DB> {
                 if let Some(refusal) = taken.as_ref().err().and_then(refusal) {
                     is_whole = false;
                     let narrowed = portion.narrow(before, &mut chunk.claims);
-                    if matches!(narrowed, Narrowed::Passed | Narrowed::Found) {
+                    if matches!(narrowed, Narrowing::Passed | Narrowing::Found) {
                         pruned.refused += 1;
                         pruned.refusal.get_or_insert_with(|| refusal.to_string());
                         (run.on_progress)(pruned);
@@ -45,9 +45,9 @@ impl<DB: Backend> Pruner<DB> {
                     drop(guard);
                     run.pause().await;
                     match narrowed {
-                        Narrowed::Again | Narrowed::Passed => {}
-                        Narrowed::Rest(rest) => waiting.push(rest),
-                        Narrowed::Found => break,
+                        Narrowing::Again | Narrowing::Passed => {}
+                        Narrowing::Rest(rest) => waiting.push(rest),
+                        Narrowing::Found => break,
                     }
                     continue;
                 }
@@ -68,7 +68,7 @@ impl<DB: Backend> Pruner<DB> {
                 }
                 is_whole &= !taken.has_locked;
                 if taken.is_done {
-                    if is_whole && let Some(portion) = portion.of_consumer() {
+                    if is_whole && let Some(portion) = portion.as_consumer_claims() {
                         self.memory.record(portion);
                     }
                     break;
@@ -86,7 +86,7 @@ impl<DB: Backend> Pruner<DB> {
         guard: &mut ConnectionGuard<'_, DB>,
         portion: &mut DB::Portion,
         chunk: Chunk<'_>,
-    ) -> Result<Option<Taken>, PruneError> {
+    ) -> Result<Option<ChunkResult>, PruneError> {
         let begun = begin(guard, DB::PRUNING.begin_chunk).await;
         begun.map_err(|error| PruneError::Database(Error::at_begin(error)))?;
         // Return a refused DELETE as the inner error, so that the guard keeps the connection, which is still usable.
@@ -113,7 +113,7 @@ impl<DB: Backend> Pruner<DB> {
         conn: &mut DB::Connection,
         portion: &mut DB::Portion,
         chunk: Chunk<'_>,
-    ) -> Result<Option<Taken>, PruneError> {
+    ) -> Result<Option<ChunkResult>, PruneError> {
         if !DB::lock_pruning(conn).await.map_err(failed)? {
             return Ok(None);
         }
@@ -132,7 +132,7 @@ impl<DB: Backend> Pruner<DB> {
     }
 
     pub(super) async fn connect(&self) -> Result<ConnectionGuard<'_, DB>, PruneError> {
-        ConnectionGuard::of_pool(&self.pool).await.map_err(PruneError::Database)
+        ConnectionGuard::acquire(&self.pool).await.map_err(PruneError::Database)
     }
 }
 

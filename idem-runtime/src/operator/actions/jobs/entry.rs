@@ -217,7 +217,7 @@ impl<DB: Backend> Actions<DB> {
              WHERE version = {VERSION} AND state <> 'preparing' AND ({condition}) ORDER BY id DESC LIMIT 100",
             DB::SYNTAX.now
         );
-        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         let result = autonomous::run_if_possible(&mut guard, &JOBS, &query).await?;
         read_all(&result.unwrap_or_default(), Job::read)
     }

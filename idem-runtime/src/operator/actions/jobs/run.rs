@@ -101,7 +101,7 @@ impl<DB: Backend> Actions<DB> {
         letters: &[(&PlannedLetter, &str)],
     ) -> Result<Option<i64>, Error> {
         let sql = DB::SYNTAX;
-        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         // These statements match no row. They only test that both tables exist and that this user may write to them.
         let probe = format!(
             "INSERT INTO idem_jobs ({JOB}) SELECT {JOB} FROM idem_jobs WHERE id < 0; UPDATE idem_jobs SET run = 0 WHERE id < 0; \

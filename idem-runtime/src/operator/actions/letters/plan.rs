@@ -274,7 +274,7 @@ impl<DB: Backend> Actions<DB> {
     /// Counts the other payloads that were sent for each of `letters`, which is an SQL list of ids or a subquery.
     /// Returns `None` if the history cannot be read.
     pub(super) async fn copies_of(&self, letters: &str) -> Result<Option<BTreeMap<i64, u32>>, Error> {
-        let mut guard = ConnectionGuard::of_pool(&self.pool).await?;
+        let mut guard = ConnectionGuard::acquire(&self.pool).await?;
         let Some(result) = autonomous::run_if_possible(&mut guard, &HISTORY_TABLE, &count_copies(letters)).await?
         else {
             return Ok(None);
