@@ -1,6 +1,7 @@
 //! Serves the application's own routes, and drains their requests when the service stops.
 
 use std::io::IsTerminal as _;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
