@@ -16,7 +16,7 @@ pub(crate) fn all<'e>(event: &'e Outgoing, prefix: &'static str) -> impl Iterato
         .chain(attributes)
 }
 
-/// Returns an event's headers for NATS. A CloudEvent's content type becomes an attribute, because NATS has no field for
+/// Returns an event's headers for NATS. With CloudEvents, the content type becomes an attribute, because NATS has no field for
 /// it. Attribute values are percent-encoded, because the binding allows only printable ASCII:
 /// <https://github.com/cloudevents/spec/blob/main/cloudevents/bindings/nats-protocol-binding.md>
 #[cfg(feature = "nats")]

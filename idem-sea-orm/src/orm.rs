@@ -57,7 +57,7 @@ const IDLE: Duration = Duration::from_secs(3);
 ///
 /// - A statement that fails returns a `DbErr`, which idem classifies like the sqlx error inside it.
 /// - If an inner `Orm` is idle for three seconds while the outer one waits, the wait ends with a transient error. This
-/// happens to code that uses the outer `Orm` by mistake.
+///   happens to code that uses the outer `Orm` by mistake.
 /// - `commit` and `rollback` fail on the outermost `Orm`, because idem ends the delivery's transaction.
 /// - `begin_with_config` fails if it asks for an isolation level or for read-only access.
 pub struct Orm<'c, DB: Driver> {

@@ -179,12 +179,11 @@ impl Watchdog {
 /// Returns a reason to abandon a long transaction, if any. `is_new_server` means that the server changed since BEGIN.
 fn judge(fate: Fate, is_new_server: bool) -> Option<Abandoned> {
     match fate {
-        Fate::Open => None,
         Fate::Orphaned => Some(Abandoned::Server),
         Fate::Ended | Fate::Committed | Fate::Unknown if is_new_server => Some(Abandoned::Server),
         Fate::Ended => Some(Abandoned::Transaction),
         // Let a body that sent COMMIT itself run to its end. The check before the library's COMMIT reports that.
-        Fate::Committed | Fate::Unknown => None,
+        Fate::Open | Fate::Committed | Fate::Unknown => None,
     }
 }
 

@@ -121,7 +121,7 @@ async fn apply<DB: Backend>(app: &App<DB>, visit: &Visit, plan: &EventPlan) -> A
         changed += items
             .iter()
             .filter(|(_, disposition)| *disposition == Disposition::Done)
-            .count()
+            .count();
     };
 
     let applied = app.actions(visit).apply_events(plan, note).await.map_err(Problem::from);

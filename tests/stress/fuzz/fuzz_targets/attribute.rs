@@ -13,11 +13,12 @@ mod source {
     pub(crate) mod errors;
     pub(crate) mod expand;
     pub(crate) mod handler;
+    pub(crate) mod normal_form;
     pub(crate) mod render;
     pub(crate) mod types;
 }
 use source::{
-    args, check, duration, errors, expand, handler, render, types,
+    args, check, duration, errors, expand, handler, normal_form, render, types,
 };
 
 use libfuzzer_sys::fuzz_target;

@@ -11,7 +11,7 @@ use crate::backend::syntax::one_of;
 use crate::dead_letters::queries::{MOST_CONSUMERS, consumers_in};
 use crate::effects::table::Ledger;
 use crate::error::Error;
-use crate::event::headers::{CAUSATION_ID, of_key};
+use crate::event::headers::{CAUSATION_ID, from_key};
 use crate::event::id::EventId;
 use crate::operator::actions::Actions;
 use crate::protocol::autonomous;
@@ -120,7 +120,7 @@ impl<DB: Backend> ErasureTarget<'_, DB> {
             one_of("aggregateid", self.keys.iter().map(|key| sql.text(key))),
         ];
         for key in self.keys {
-            let header = sql.text(&format!("\"{CAUSATION_ID}\":{}", serde_json::Value::from(of_key(key))));
+            let header = sql.text(&format!("\"{CAUSATION_ID}\":{}", serde_json::Value::from(from_key(key))));
             conditions.push(format!("length(replace(headers, {header}, '')) < length(headers)"));
         }
         format!("({}) AND position > 0", conditions.join(" OR "))
