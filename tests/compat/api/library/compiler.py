@@ -82,7 +82,9 @@ class Build:
         command += ["-Zunstable-options", "--output-format=json", "--document-hidden-items", "--cap-lints=allow"]
         command += [f"--cfg={cfg}" for cfg in values(self.arguments[crate], "--cfg")]
         command += [f"--extern={name}={file}" for name, file in self.externs(crate).items() if name != crate]
-        document: Json = json.loads(run([*command, *self.search_paths(crate), "--output=-"], RUSTC_BOOTSTRAP="1"))
+        command += [*self.search_paths(crate), "--output=-"]
+        # A service logs its version, which Cargo would provide.
+        document: Json = json.loads(run(command, RUSTC_BOOTSTRAP="1", CARGO_PKG_VERSION="0.0.0"))
         return document
 
 
