@@ -2,7 +2,7 @@
 
 use std::error::Error as StdError;
 
-use axum::http::HeaderValue;
+use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use idem::delivery::{Conclusion, Ending, Exchange};
 use idem::failures::describe;
@@ -30,7 +30,9 @@ impl Draft {
         };
 
         let status = response.status();
-        let ending = if status.is_client_error() || status.is_server_error() {
+        let ending = if status == StatusCode::PAYMENT_REQUIRED {
+            Ending::PaymentRequired
+        } else if status.is_client_error() || status.is_server_error() {
             Ending::Refusal
         } else {
             Ending::Success

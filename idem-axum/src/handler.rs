@@ -64,7 +64,7 @@ const FINISH_WITHIN: Duration = Duration::from_mins(10);
 /// | `key` | Usually [`IdempotencyKey::of`](crate::IdempotencyKey::of) the client. Extractors also run for a repeated request, so one can authenticate it. |
 /// | `fingerprint` | Required: everything in the request that decides the result. Without it, each request gets a 500. |
 /// | `replay` | Stores the `Ok` value, such as a [`Reply`](crate::Reply), of up to 64 KiB. Without it, a repeated request gets a 500. |
-/// | `business_key` | Optional: the action, which succeeds once under any number of keys. Include the client if its ids are its own. Only a status below 400 takes it. |
+/// | `business_key` | Optional: the action, which succeeds once under any number of keys. Include the client if its ids are its own. A refusal leaves it free; see [`Reply`](crate::Reply). |
 /// | `redelivery`, `retain` | How long clients may retry, and when the pruner removes the claim. |
 ///
 /// The handler has its pool's [`Tenant`](idem::Tenant). It cannot have `attempts`, because it is the client that retries.

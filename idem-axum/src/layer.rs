@@ -51,8 +51,9 @@ type Content = dyn Fn(&Parts, &[u8]) -> Result<Vec<u8>, idem::Error> + Send + Sy
 ///
 /// # Failures
 ///
-/// If the handler answers with a 4xx or 5xx, its writes are rolled back and the key can be used again, unless it called
-/// [`Transaction::keep`](crate::Transaction::keep). The layer's own answers are problem details (RFC 9457):
+/// If the handler answers with a 4xx or 5xx, its writes are rolled back and the key can be used again. To make a 4xx
+/// final instead, call [`Transaction::keep`](crate::Transaction::keep). The layer's own answers are problem details
+/// (RFC 9457):
 ///
 /// | Status | Cause |
 /// |---|---|

@@ -13,8 +13,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// refusal that you want to record, such as a declined card. If you need headers, return a type of your own that
 /// implements `Serialize`, `Deserialize` and `IntoResponse`.
 ///
-/// A status of 400 or above leaves the handler's `business_key` free, so a request with a new key runs, and calls its
-/// effects again. **After a charge that has gone through, reply with a status below 400.**
+/// A status of 402 says that no money was taken. It leaves the handler's `business_key` free, so a request with a new
+/// key runs, and calls the provider again. Any other error status frees the business key only if no call has succeeded.
 ///
 /// # Example
 ///

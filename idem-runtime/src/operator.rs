@@ -140,7 +140,9 @@ impl<DB: Backend> Operator<DB> {
             let estimate_from = if is_estimate { Some(Size { bytes, rows }) } else { None };
             match DB::claims_by_consumer(&self.pool, table, estimate_from).await {
                 // The exact count timed out, so fall back to an estimate.
-                Err(error) if may_estimate && !is_estimate && codes::classify(&error) == ErrorClass::StatementTimeout => {
+                Err(error)
+                    if may_estimate && !is_estimate && codes::classify(&error) == ErrorClass::StatementTimeout =>
+                {
                     is_estimate = true;
                 }
                 consumers => break consumers?,

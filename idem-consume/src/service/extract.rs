@@ -91,7 +91,7 @@ macro_rules! tuples {
 tuples!((A, B)(A, B, C)(A, B, C, D));
 
 /// Extracts the message's id, which is the usual key of a handler. The consumer's [`Id`](crate::Id) says where the id
-/// is read from. For a webhook, it is the sender's id of the event, prefixed with the sender's name.
+/// is read from. For a webhook, it is the sender's id of the event, prefixed with the sender's name if it has one.
 ///
 /// ```
 /// use idem::prelude::*;

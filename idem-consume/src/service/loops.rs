@@ -203,12 +203,15 @@ pub(super) async fn measure<DB: Backend>(pool: sqlx::Pool<DB>, monitor: super::h
         let began = Instant::now();
         // Ignore errors, because the other loops report a failing database.
         timeout(MINUTE, Box::pin(idem::operator::measure(&pool))).await.ok();
-        let pause = (began.elapsed() * 200).clamp(MINUTE, 10 * MINUTE);
-        let ledger = idem::effects::Ledger::new(&pool);
-        if let Ok(Ok(counts)) = timeout(MINUTE, Box::pin(ledger.needing_attention())).await {
-            monitor.set_effects_finding(effects_finding(&counts));
+        let next = Instant::now() + (began.elapsed() * 200).clamp(MINUTE, 10 * MINUTE);
+        // This query is cheap, so it runs every minute even if the gauges are refreshed less often.
+        while Instant::now() < next {
+            let ledger = idem::effects::Ledger::new(&pool);
+            if let Ok(Ok(counts)) = timeout(MINUTE, Box::pin(ledger.needing_attention())).await {
+                monitor.set_effects_finding(effects_finding(&counts));
+            }
+            sleep(MINUTE).await;
         }
-        sleep(pause).await;
     }
 }
 

@@ -211,12 +211,17 @@ impl<DB: Backend, S> Service<DB, S> {
         }
         self.settings.monitor.set_ready_once_started();
         #[cfg(feature = "webhooks")]
+        if let Some(router) = self.routers.iter().find(|router| router.is_own) {
+            super::webhooks::require_routes(&self.settings, &router.routes)?;
+        }
+        #[cfg(feature = "webhooks")]
         super::webhooks::mount(&mut self.settings, &inbox)?;
         #[cfg(feature = "serve")]
         if let Some((_, router)) = &mut self.settings.server {
             *router = std::mem::take(router).layer(axum::Extension(inbox.clone()));
         }
         if matches!(self.settings.events, Events::Nobody) {
+            self.settings.relays_by_default = true;
             self = self.publish_to(inbox);
         }
         Ok(self)

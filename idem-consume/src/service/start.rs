@@ -8,11 +8,13 @@ use idem::declarations::Program;
 use idem::doctor::{Severity, one_line};
 use idem::operator::{Operator, Refusal};
 use idem::outbox::Filter;
+use idem::replicas::Replicas;
 use idem::retention::Handler as Declared;
 use idem::{Backend, DeadLetters, Outbox};
 use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
 
+use crate::brokers::INBOX;
 use crate::consumer::doctor;
 use crate::consumer::examine;
 use crate::consumer::run::Runner;
@@ -137,6 +139,7 @@ pub(super) async fn prepare_database<DB: Backend>(
             }
             prepare_inbox(settings, loops).await?;
             check_memory(settings, loops).await?;
+            check_default_relay(settings).await?;
             declare(settings, loops, program).await.map(Preparation::Done)
         };
         let reason = match timeout(limit, Box::pin(prepared)).await {
@@ -239,6 +242,33 @@ async fn prepare_inbox<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoo
         queue.check_table().await.map_err(Error::Database)?;
     }
     Ok(())
+}
+
+/// Refuses to relay into the service's own inbox by default while a program without that inbox relays too. A database has
+/// one outbox, so this service would take events that are meant for the other program's publisher.
+async fn check_default_relay<DB: Backend>(settings: &Settings<DB>) -> Result<(), Error> {
+    let Some(inbox) = &settings.own_inbox else {
+        return Ok(());
+    };
+    if !settings.relays_by_default || settings.settles {
+        return Ok(());
+    }
+    // If the reports cannot be read, the reporter warns of that.
+    let replicas = Replicas::read(&settings.pool).await.unwrap_or_default();
+    let queue = format!("{INBOX} {}", inbox.name());
+    let other = replicas.live().find(|process| {
+        let relays = process.report.parts.iter().any(|part| part.name == "relay");
+        relays && !process.consumers.iter().any(|consumer| consumer.queue == queue)
+    });
+    let Some(other) = other else {
+        return Ok(());
+    };
+    Err(Error::Settings(format!(
+        "a process of `{}` already relays this database's events, and this service would take some of them into its inbox \
+         `{}`; call `relay_elsewhere()`, or `publish_to` with the publisher that all events should go to",
+        other.service,
+        inbox.name()
+    )))
 }
 
 /// Warns if a broker or the publisher is in memory, but the database is not.

@@ -45,6 +45,25 @@ impl<S> FromMessage<S> for TenantId {
     }
 }
 
+/// Refuses a named sender whose messages no route can match. That happens when a route lacks the sender's name, and under
+/// `ignore("#")`, it would drop every message in silence.
+pub(super) fn require_routes<DB: Backend, S>(settings: &Settings<DB>, routes: &Routes<DB, S>) -> Result<(), Error> {
+    for name in &settings.sender_names {
+        let prefix = format!("{name}:");
+        let mut patterns = routes.entries.iter().flat_map(|entry| &entry.patterns);
+        let has_route =
+            patterns.any(|pattern| pattern.text.starts_with(&prefix) || pattern.text.starts_with(['*', '#', '>']));
+        let is_ignored = routes.ignored.iter().any(|pattern| pattern.text.starts_with(&prefix));
+        if !has_route && !is_ignored {
+            return Err(Error::Settings(format!(
+                "no route gets the messages of the webhook `{name}`, whose types begin with `{prefix}`; write its routes as \
+                 in `.on(\"{prefix}invoice.paid\", handler)`, or call `unnamed()` on a webhook that was deployed without a name"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Adds the routes of `Service::webhook` to the router that the service serves.
 pub(super) fn mount<DB: Backend>(settings: &mut Settings<DB>, inbox: &Inbox<DB>) -> Result<(), Error> {
     let mut paths = BTreeSet::new();

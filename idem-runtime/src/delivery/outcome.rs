@@ -9,7 +9,8 @@ use crate::verdict::received::Handled;
 /// The result of a delivery. Every variant is safe to acknowledge: the message's effect is committed. If the delivery
 /// joined your own transaction, it is safe once [`commit`](crate::commit) has returned `Ok`.
 ///
-/// A delivery that fails returns an `Err` instead of an outcome. Do not acknowledge the message then.
+/// A delivery that fails returns an `Err` instead of an outcome. Do not acknowledge the message then, unless the error
+/// is [`Error::GivenUp`](crate::Error::GivenUp).
 ///
 /// ```no_run
 /// # extern crate idem_runtime as idem;

@@ -104,7 +104,9 @@ impl<DB: Backend> Outer<'_, DB> {
     /// [`Error::Database`] when the database refuses. Let all messages that were delivered into it be redelivered.
     pub async fn commit(mut self) -> Result<(), Error> {
         let committed = Session::on(&mut self.guard, self.level).commit().await;
-        committed.map_err(Error::for_outer_transaction).inspect_err(Trace::failed_outside)
+        committed
+            .map_err(Error::for_outer_transaction)
+            .inspect_err(Trace::failed_outside)
     }
 
     /// Rolls everything back. If the connection fails here, it is closed, and the database rolls back.

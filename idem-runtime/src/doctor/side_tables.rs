@@ -87,7 +87,10 @@ pub(crate) async fn examine<DB: Backend>(
 
 /// Whether the error says that a table or a column does not exist.
 pub(crate) fn is_missing(error: &sqlx::Error) -> bool {
-    matches!(codes::classify(error), ErrorClass::NoTable | ErrorClass::NoTableOrTransaction)
+    matches!(
+        codes::classify(error),
+        ErrorClass::NoTable | ErrorClass::NoTableOrTransaction
+    )
 }
 
 /// Probes each column of the table, and returns a finding that lists the missing ones, if there are any.

@@ -188,7 +188,9 @@ impl Delivery<'_> {
         let ended = match runs.begin(Some(source), request, E::from, None).await {
             Ok(mut running) => {
                 let result = running.span().within(body(running.transaction::<Tx<'_, DB>>())).await;
-                running.finish(result, |error| BodyError::from_error(error.as_error())).await
+                running
+                    .finish(result, |error| BodyError::from_error(error.as_error()))
+                    .await
             }
             Err(ended) => ended,
         };

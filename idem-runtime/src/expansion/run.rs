@@ -325,7 +325,8 @@ impl<'l, DB: Backend> Open<'l, DB> {
         Box::pin(async move {
             for fence in fences {
                 if let Err(error) = fence.pass::<DB>(self.tx.transaction.connection()).await {
-                    let CloseResult { may_run_again, .. } = self.close(Body::Failed(BodyError::from_error(&error))).await;
+                    let CloseResult { may_run_again, .. } =
+                        self.close(Body::Failed(BodyError::from_error(&error))).await;
                     return Err(EarlyExit::Failed { error, may_run_again });
                 }
             }

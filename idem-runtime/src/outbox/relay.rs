@@ -92,7 +92,8 @@ pub use crate::outbox::relay::settings::DEFAULT_MAX_AGE;
 ///
 /// [`run`](Self::run) outlasts outages of the broker and of the database, and fails only when the pool is closed. An
 /// event that the broker refuses is retried with backoff. After its last [attempt](Self::attempts) it becomes a dead
-/// letter, and the later events of its key wait until you [retry](Outbox::retry) or [discard](Outbox::discard) it.
+/// letter, and the later events of its key wait until you [retry](Outbox::retry) or [discard](Outbox::discard) it,
+/// unless you call [`go_on`](Self::go_on) for its topic.
 ///
 /// # How it works
 ///

@@ -93,9 +93,11 @@ impl Delivery<'_> {
                 trace.processed();
                 Ok(Outcome::Processed(rows))
             }
-            Ok((StatementResult::Duplicate, _)) => {
-                Ok(Outcome::from_decision(&Decision::Duplicate(Earlier::default()), None, trace)?)
-            }
+            Ok((StatementResult::Duplicate, _)) => Ok(Outcome::from_decision(
+                &Decision::Duplicate(Earlier::default()),
+                None,
+                trace,
+            )?),
             Ok((StatementResult::Nothing, persistent)) => {
                 let started = Box::pin(start_with(&mut driver, SourceAnswer::Nothing, request, trace)).await?;
                 Box::pin(effect.after_claim(started, persistent)).await
@@ -184,7 +186,11 @@ impl Effect {
     }
 
     /// Runs the effect as the body of an ordinary delivery.
-    async fn after_claim(self, started: ClaimResult<'_, Postgres>, persistent: bool) -> Result<Outcome<u64>, sqlx::Error> {
+    async fn after_claim(
+        self,
+        started: ClaimResult<'_, Postgres>,
+        persistent: bool,
+    ) -> Result<Outcome<u64>, sqlx::Error> {
         let mut claim = match started {
             ClaimResult::Fresh(claim, _) => claim,
             ClaimResult::Ended(decision, trace) => return Ok(Outcome::from_decision(&decision, None, trace)?),

@@ -103,7 +103,10 @@ pub(crate) async fn run_if_possible<DB: Backend>(
 
 pub(crate) async fn ledger<DB: Backend>(guard: &mut ConnectionGuard<'_, DB>) -> Result<LedgerSql, Error> {
     let _watch = guard.watch_statement();
-    guard.run(LedgerSql::for_connection::<DB>).await.map_err(Error::at_letters)
+    guard
+        .run(LedgerSql::for_connection::<DB>)
+        .await
+        .map_err(Error::at_letters)
 }
 
 /// Begins a transaction for several statements. Like a delivery's, it is checked before COMMIT to be still the same

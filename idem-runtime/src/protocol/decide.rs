@@ -280,7 +280,10 @@ fn copy(from: &[bool], to: &mut [bool]) {
 }
 
 /// Checks a duplicate against its claims, and returns the stored value if the duplicate asks for it.
-pub(crate) fn earlier_value(message: &MessageRequest<'_>, mut stored: Vec<StoredClaim>) -> Result<Option<String>, Error> {
+pub(crate) fn earlier_value(
+    message: &MessageRequest<'_>,
+    mut stored: Vec<StoredClaim>,
+) -> Result<Option<String>, Error> {
     // If the message's own claim holds a value or a dead letter's mark, ignore the claim of its business key. Another
     // message, with other content, may have made that claim.
     let own = message.key.as_ref().map(EncodedKey::as_str);

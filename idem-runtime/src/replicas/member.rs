@@ -251,5 +251,9 @@ fn late() -> Error {
 }
 
 fn is_unusable(error: &sqlx::Error) -> bool {
-    codes::is_denied(error) || matches!(codes::classify(error), ErrorClass::NoTable | ErrorClass::NoTableOrTransaction)
+    codes::is_denied(error)
+        || matches!(
+            codes::classify(error),
+            ErrorClass::NoTable | ErrorClass::NoTableOrTransaction
+        )
 }

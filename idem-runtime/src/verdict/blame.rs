@@ -112,8 +112,8 @@ impl Culprit {
     pub fn of(error: &(dyn StdError + 'static)) -> Self {
         let library = Error::find(error);
         let of_sqlx = links(error).find_map(downcast::<sqlx::Error>);
-        let is_of_provider =
-            matches!(library, Some(Error::EffectFailed { .. })) || links(error).any(|link| Mark::from_link(link).is_some());
+        let is_of_provider = matches!(library, Some(Error::EffectFailed { .. }))
+            || links(error).any(|link| Mark::from_link(link).is_some());
 
         if matches!(of_sqlx, Some(sqlx::Error::RowNotFound)) {
             Self::MissingRow

@@ -56,7 +56,10 @@ use crate::verdict::timeout::UnfinishedCalls;
 /// ```
 #[derive(Clone)]
 #[must_use]
-pub struct Received(pub(crate) Arc<Inner>, #[cfg(feature = "json")] decode::json::InflateCache);
+pub struct Received(
+    pub(crate) Arc<Inner>,
+    #[cfg(feature = "json")] decode::json::InflateCache,
+);
 
 #[derive(Clone)]
 pub(crate) struct Inner {

@@ -72,6 +72,9 @@ async fn attempt(
         return Ok(Reply(StatusCode::PAYMENT_REQUIRED, None));
     }
     write(tx, "paid").await?;
+    if path.1 == "cancelled" {
+        return Ok(Reply(StatusCode::GONE, charge));
+    }
     Ok(Reply(StatusCode::CREATED, charge))
 }
 
@@ -232,6 +235,31 @@ async fn a_reply_that_refuses_leaves_the_business_key_free() {
     assert_eq!(api.status("/bob/1001/close", "k1").await, 201);
     assert_eq!(api.status("/ann/1001/close", "k1").await, 403);
     assert_eq!(world.applied().await, ["bob 1001"]);
+}
+
+#[tokio::test]
+async fn p13_a_reply_that_refuses_after_a_successful_charge_keeps_the_business_key() {
+    let (world, _app, api) = start().await;
+    for key in ["k1", "k2", "k3"] {
+        assert_eq!(api.status("/ann/cancelled/attempt", key).await, 410);
+    }
+    assert_eq!(world.bank.books().calls, 1);
+    assert_eq!(world.applied().await, ["paid"]);
+}
+
+#[tokio::test]
+async fn p13_a_decline_is_not_replayed_once_an_earlier_release_has_charged_under_its_key() {
+    let (world, _app, api) = start().await;
+    world.bank.set(Fault::BadCard);
+    assert_eq!(api.status("/ann/1001/charge", "k1").await, 402);
+    world.bank.set(None);
+    assert_eq!(api.status("/ann/1001/charge", "k2").await, 201);
+    // An earlier release does not see the stored decline, so it could have made this charge under the first key.
+    let charged = "UPDATE processed_messages SET message_id = 'ann|k1' WHERE message_id = 'ann|k2'";
+    sqlx::raw_sql(charged).execute(&world.pool).await.unwrap();
+
+    assert_eq!(api.status("/ann/1001/charge", "k1").await, 201);
+    assert_eq!(world.bank.books().charges.len(), 1);
 }
 
 #[tokio::test]

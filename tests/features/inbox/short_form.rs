@@ -196,13 +196,17 @@ async fn p15_routes_added_with_service_on_count_attempts_in_the_database_by_defa
 async fn settings_that_cannot_work_are_refused_with_their_remedy() {
     let world = World::new().await;
     let routed = || short(&world).on("book", book);
-    let served = || routed().serve("127.0.0.1:0", ()).webhook("/a", stripe());
+    let served = || routed().on("#", mail).serve("127.0.0.1:0", ()).webhook("/a", stripe());
     let github = || Webhook::github("secret").unwrap();
     let cases = [
         (served().webhook("/b", stripe()), "same name as another, `stripe`"),
         (served().webhook("/a", github()), "same path as another"),
         (served().webhook("b", github()), "begins with `/`"),
-        (routed().webhook("/a", stripe()), "call `.serve("),
+        (routed().on("#", mail).webhook("/a", stripe()), "call `.serve("),
+        (
+            routed().ignore("#").webhook("/a", stripe()),
+            "whose types begin with `stripe:`",
+        ),
         (short(&world).webhook("/a", stripe()), "no route for its messages"),
         (
             world.service(world.inbox.consumer().on("order", order)),
@@ -260,4 +264,36 @@ async fn p21_adding_a_webhook_sender_is_accepted_but_renaming_one_is_refused() {
     let renamed = refusal(short(&world).on("europe:paid", book)).await;
     assert!(renamed.contains("a sender under another name"), "{renamed}");
     start_and_stop(short(&world).on("eu:paid", book).on("us:paid", book)).await;
+}
+
+#[tokio::test]
+async fn p21_startup_refuses_a_sender_that_loses_its_name_behind_a_wildcard_route() {
+    let world = World::new().await;
+    let service = |webhook| {
+        short(&world)
+            .serve("127.0.0.1:0", ())
+            .webhook("/", webhook)
+            .on("#", book)
+    };
+    world.send("stripe:paid", ["stripe:1"]).await;
+    world.finish([Running::start(service(stripe()))]).await;
+    let refusal = refusal(service(stripe().unnamed())).await;
+    assert!(refusal.contains("a sender under another name"), "{refusal}");
+}
+
+#[tokio::test]
+async fn p14_a_service_does_not_take_another_roles_events_into_its_inbox_by_default() {
+    let world = World::new().await;
+    let consumer = Consumer::new("events", InMemory::new(), Id::Producer);
+    let other_role = Running::start(world.service(consumer.on("mail", mail)).publish_to(InMemory::new()));
+    until("the other role's report", async || {
+        let replicas = idem::replicas::Replicas::read(&world.pool).await.unwrap();
+        let mut parts = replicas.live().flat_map(|process| &process.report.parts);
+        parts.any(|part| part.name == "relay")
+    })
+    .await;
+    let refusal = refusal(short(&world).on("book", book)).await;
+    assert!(refusal.contains("call `relay_elsewhere()`"), "{refusal}");
+    start_and_stop(short(&world).on("book", book).relay_elsewhere()).await;
+    other_role.stop().await;
 }

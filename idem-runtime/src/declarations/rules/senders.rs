@@ -32,18 +32,25 @@ pub(super) fn names(route: &Route) -> BTreeSet<&str> {
 }
 
 /// Whether a sender seems to be renamed: `after` receives message types from a new sender, and `before` received the
-/// same types from a sender that had no name or is gone. Adding a sender beside other named senders is no rename.
+/// same types from a sender that had no name or is gone. A sender that loses its name also counts as renamed. Adding
+/// a sender beside other named senders does not.
 pub(super) fn is_renamed(before: &Route, after: &Route, overlap: fn(&str, &str) -> bool) -> bool {
     if !after.address.queue.starts_with("idem_inbox ") {
         return false;
     }
     let old_names = names(before);
     let new_names = names(after);
-    let mut arrivals = patterns(after).filter(|new| !old_names.contains(new.sender));
-    arrivals.any(|new| {
-        patterns(before).any(|old| {
-            let may_be_replaced = old.sender.is_empty() || !new_names.contains(old.sender);
-            may_be_replaced && overlap(old.types, new.types)
-        })
-    })
+    for old in patterns(before) {
+        let is_gone = !new_names.contains(old.sender);
+        for new in patterns(after).filter(|new| overlap(old.types, new.types)) {
+            let is_new = !old_names.contains(new.sender);
+            // A pattern without a name may receive any sender's messages, so it counts as both gone and new.
+            let may_have_left = is_gone || old.sender.is_empty();
+            let may_have_arrived = is_new || new.sender.is_empty();
+            if (is_gone || is_new) && may_have_left && may_have_arrived {
+                return true;
+            }
+        }
+    }
+    false
 }

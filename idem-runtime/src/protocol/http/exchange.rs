@@ -26,8 +26,10 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 pub enum Ending {
     /// The handler returned a value, new or stored, whose status is below 400.
     Success,
-    /// The handler returned a value whose status is 400 or above.
+    /// The handler returned a value whose status is 400 or above, but not 402.
     Refusal,
+    /// The handler returned a value whose status is 402, which says that no money was taken.
+    PaymentRequired,
     /// A provider declined the handler's call. The text is the answer to store.
     Declined(String),
     /// The delivery failed with [`Error::Mismatch`].
@@ -105,7 +107,9 @@ impl<DB: Backend> Exchange<DB> {
         } else {
             match ending {
                 Ending::Success => self.check_replay(keys, &trail).await?,
-                Ending::Refusal => self.end_refusal(keys, &trail).await?,
+                // The call may have charged the client. Freeing the business key would let a new key charge again.
+                Ending::Refusal if self.has_called(keys, &trail).await? => self.check_replay(keys, &trail).await?,
+                Ending::Refusal | Ending::PaymentRequired => self.end_refusal(keys, &trail).await?,
                 Ending::Mismatch => self.explain_mismatch(keys, &trail).await?,
                 Ending::Failure if trail.has_new_claim && trail.replayed.is_none() => {
                     self.explain_silence(keys).await?
@@ -117,7 +121,7 @@ impl<DB: Backend> Exchange<DB> {
         if let Some(ledger) = &trail.ledger
             && trail.has_reservation
         {
-            let is_over = matches!(ending, Ending::Success | Ending::Refusal)
+            let is_over = matches!(ending, Ending::Success | Ending::Refusal | Ending::PaymentRequired)
                 || matches!(conclusion, Conclusion::OtherClient { .. });
             let end = if is_over {
                 keys.end_reservation(&ledger.content)
@@ -127,6 +131,11 @@ impl<DB: Backend> Exchange<DB> {
             timeout(CLEANUP_TIMEOUT, self.run(&end)).await.ok();
         }
         Ok(conclusion)
+    }
+
+    /// Whether the action has a call to a provider that may have taken effect.
+    async fn has_called(&self, keys: &RequestKeys, trail: &HttpTrail) -> Result<bool, Error> {
+        Ok(trail.ledger.is_some() && !self.run(&keys.open_calls()).await?.rows.is_empty())
     }
 
     /// Lets a stored response through only if it is this client's.

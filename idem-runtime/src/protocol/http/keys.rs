@@ -57,7 +57,7 @@ impl RequestKeys {
     }
 
     /// Builds a query for the action's calls to providers that may have taken effect.
-    fn open_calls(&self) -> String {
+    pub(super) fn open_calls(&self) -> String {
         let row = self.row(self.action());
         format!("SELECT 1 FROM idem_effects WHERE {row} AND state NOT IN ('rejected', 'declined')")
     }
@@ -88,11 +88,16 @@ impl RequestKeys {
         self.insert_reservation(content, "NULL", &is_new, "version = processed_messages.version")
     }
 
-    /// Selects the reservation's content and answer, after the nonce.
+    /// Selects the reservation's content and answer, after the nonce. A stored decline is left out if the key also has a
+    /// claim, because a replica of an earlier release ignores the decline, and may have charged the client since.
     #[cfg(feature = "effects")]
     pub(crate) fn read_reservation(&self, nonce: impl std::fmt::Display) -> String {
         let row = self.row(&self.reservation());
-        format!("SELECT {nonce}, fingerprint, result FROM processed_messages WHERE {row}")
+        let claim = format!("SELECT 1 FROM {} AS c WHERE {}", self.table, self.row(&self.own));
+        format!(
+            "SELECT {nonce}, fingerprint, result FROM processed_messages \
+             WHERE {row} AND (result IS NULL OR NOT EXISTS ({claim}))"
+        )
     }
 
     /// Stores the answer to a request that a provider declined. Without a business key, nothing is stored if an earlier

@@ -4,7 +4,7 @@ use sqlx::SqlStr;
 
 use crate::backend::Backend;
 use crate::backend::prune::report::Pruned;
-use crate::backend::prune::{Bounds, Chunk, Narrowing, Portion as _, Sink as _, ChunkResult, Takes};
+use crate::backend::prune::{Bounds, Chunk, ChunkResult, Narrowing, Portion as _, Sink as _, Takes};
 use crate::codes;
 use crate::error::Error;
 use crate::error::step::Step;

@@ -120,7 +120,10 @@ impl<DB: Backend> ErasureTarget<'_, DB> {
             one_of("aggregateid", self.keys.iter().map(|key| sql.text(key))),
         ];
         for key in self.keys {
-            let header = sql.text(&format!("\"{CAUSATION_ID}\":{}", serde_json::Value::from(from_key(key))));
+            let header = sql.text(&format!(
+                "\"{CAUSATION_ID}\":{}",
+                serde_json::Value::from(from_key(key))
+            ));
             conditions.push(format!("length(replace(headers, {header}, '')) < length(headers)"));
         }
         format!("({}) AND position > 0", conditions.join(" OR "))
