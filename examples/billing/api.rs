@@ -42,7 +42,7 @@ pub(super) async fn issue(
     let insert = sqlx::query(insert).bind(&client.0);
     let due = i64::from(invoice.cents);
     let insert = insert.bind(&invoice.id).bind(&invoice.email).bind(due);
-    if insert.execute(tx).await?.rows_affected() == 0 {
+    if insert.execute(&mut *tx).await?.rows_affected() == 0 {
         return Err(Refusal::new(StatusCode::CONFLICT, "This invoice exists.").into());
     }
     let id = InvoiceId::new(&client.0, &invoice.id);

@@ -79,8 +79,8 @@ pub(super) struct Settings<DB: Backend> {
     pub(super) events: Events,
     /// The inbox of `Service::on`.
     pub(super) own_inbox: Option<Inbox<DB>>,
-    /// Whether the relay sends events to that inbox only because the program named no publisher.
-    pub(super) relays_by_default: bool,
+    /// The name of that inbox, if the relay sends events to it only because the program named no publisher.
+    pub(super) default_publisher: Option<String>,
     /// The webhooks that are not yet among the server's routes, with their paths.
     #[cfg(feature = "webhooks")]
     pub(super) webhooks: Vec<(String, crate::inbox::Webhook)>,
@@ -140,7 +140,7 @@ impl<DB: Backend> Service<DB> {
             tenant: None,
             events: Events::Nobody,
             own_inbox: None,
-            relays_by_default: false,
+            default_publisher: None,
             #[cfg(feature = "webhooks")]
             webhooks: Vec::new(),
             #[cfg(feature = "webhooks")]

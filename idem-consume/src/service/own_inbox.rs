@@ -221,7 +221,7 @@ impl<DB: Backend, S> Service<DB, S> {
             *router = std::mem::take(router).layer(axum::Extension(inbox.clone()));
         }
         if matches!(self.settings.events, Events::Nobody) {
-            self.settings.relays_by_default = true;
+            self.settings.default_publisher = Some(inbox.name().to_owned());
             self = self.publish_to(inbox);
         }
         Ok(self)

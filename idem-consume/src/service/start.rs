@@ -247,15 +247,15 @@ async fn prepare_inbox<DB: Backend>(settings: &Settings<DB>, loops: &[CheckedLoo
 /// Refuses to relay into the service's own inbox by default while a program without that inbox relays too. A database has
 /// one outbox, so this service would take events that are meant for the other program's publisher.
 async fn check_default_relay<DB: Backend>(settings: &Settings<DB>) -> Result<(), Error> {
-    let Some(inbox) = &settings.own_inbox else {
+    let Some(inbox) = &settings.default_publisher else {
         return Ok(());
     };
-    if !settings.relays_by_default || settings.settles {
+    if settings.settles {
         return Ok(());
     }
     // If the reports cannot be read, the reporter warns of that.
     let replicas = Replicas::read(&settings.pool).await.unwrap_or_default();
-    let queue = format!("{INBOX} {}", inbox.name());
+    let queue = format!("{INBOX} {inbox}");
     let other = replicas.live().find(|process| {
         let relays = process.report.parts.iter().any(|part| part.name == "relay");
         relays && !process.consumers.iter().any(|consumer| consumer.queue == queue)
@@ -265,9 +265,8 @@ async fn check_default_relay<DB: Backend>(settings: &Settings<DB>) -> Result<(),
     };
     Err(Error::Settings(format!(
         "a process of `{}` already relays this database's events, and this service would take some of them into its inbox \
-         `{}`; call `relay_elsewhere()`, or `publish_to` with the publisher that all events should go to",
-        other.service,
-        inbox.name()
+         `{inbox}`; call `relay_elsewhere()`, or `publish_to` with the publisher that all events should go to",
+        other.service
     )))
 }
 

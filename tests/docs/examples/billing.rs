@@ -314,9 +314,9 @@ async fn p13_each_charge_is_recorded_once_although_replicas_are_killed_and_clien
 
     let invoices = column(&pool, charged).await;
     assert!(invoices.is_sorted_by(|a, b| a < b), "a card was charged twice");
-    let charges = column(&pool, "SELECT invoice || ' ch-' || key FROM provider_actions").await;
+    let expected = column(&pool, "SELECT invoice || ' ch-' || key FROM provider_actions").await;
     let payments = column(&pool, "SELECT invoice || ' ' || source FROM payments").await;
-    assert_eq!(payments, charges);
+    assert_eq!(payments, expected);
     assert_eq!(
         column(&pool, "SELECT id FROM invoices WHERE due <> 500").await,
         invoices

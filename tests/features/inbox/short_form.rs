@@ -51,23 +51,23 @@ fn not_yet() -> Marked {
 }
 
 #[idempotent(key = "id", consumer = "own-errors")]
-async fn with_own_error(_tx: &mut Tx<'_, Db>, MessageId(id): MessageId) -> Result<(), OwnError> {
+async fn with_own_error(_: &mut Tx<'_, Db>, MessageId(id): MessageId) -> Result<(), OwnError> {
     Err(OwnError::NotYet(not_yet()))
 }
 
 #[idempotent(key = "id", consumer = "any-errors")]
-async fn with_any_error(_tx: &mut Tx<'_, Db>, MessageId(id): MessageId) -> anyhow::Result<()> {
+async fn with_any_error(_: &mut Tx<'_, Db>, MessageId(id): MessageId) -> anyhow::Result<()> {
     Err(not_yet().into())
 }
 
 #[idempotent(key = "id.0", consumer = "batch-errors", each = "id in ids")]
-async fn with_a_batch(_tx: &mut Tx<'_, Db>, ids: Vec<MessageId>) -> anyhow::Result<()> {
+async fn with_a_batch(_: &mut Tx<'_, Db>, ids: Vec<MessageId>) -> anyhow::Result<()> {
     anyhow::ensure!(ids.is_empty(), not_yet());
     Ok(())
 }
 
 #[idempotent(key = "line", consumer = "lines", each = "line in lines")]
-async fn with_parts(_tx: &mut Tx<'_, Db>, Json(lines): Json<Vec<u32>>) -> anyhow::Result<()> {
+async fn with_parts(_: &mut Tx<'_, Db>, Json(lines): Json<Vec<u32>>) -> anyhow::Result<()> {
     anyhow::ensure!(lines.is_empty(), not_yet());
     Ok(())
 }

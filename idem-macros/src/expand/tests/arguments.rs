@@ -161,6 +161,8 @@ fn each_claims_all_messages_in_one_batch() {
                     messages.push(P::key(&event.id));
                 }
                 let mut runs = P::Runs::of::<PgConnection>();
+                let view = runs.counting_if_asked(&tx, P::viewer(failed).view());
+                let messages = messages.with_letters_if(view.is_some());
                 let ended = match runs.begin(P::Some(tx), P::messages(&messages), failed, P::None).await
             },
             quote!(let mut events = delivery.fresh(events); let span),

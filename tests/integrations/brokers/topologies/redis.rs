@@ -106,9 +106,9 @@ async fn a_user_without_dangerous_commands_works_through_a_url_of_sentinels() {
     let (_database, pool) = database().await;
     let consumer = Trial::<Postgres>::consumer(Stream::new(&url, KEY, "trial").declare());
     let received = CancellationToken::new();
-    let note = received.clone();
+    let signal = received.clone();
     let handler = move |_| {
-        note.cancel();
+        signal.cancel();
         std::future::ready(anyhow::Ok(()))
     };
     let done = until("the entry", async || received.is_cancelled());
