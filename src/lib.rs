@@ -131,7 +131,7 @@ macro_rules! merged {
 chapter!(arguments);
 chapter! {
     effects,
-    #[allow(unused_imports, reason = "the module is empty without its feature")]
+    #[allow(unused_imports, unreachable_pub, reason = "the module is empty without its feature")]
     pub use idem_runtime::effects::*;
 }
 chapter! {
@@ -140,17 +140,17 @@ chapter! {
 }
 chapter! {
     inbox,
-    #[allow(unused_imports, reason = "the module is empty without its feature")]
+    #[allow(unused_imports, unreachable_pub, reason = "the module is empty without its feature")]
     pub use idem_runtime::inbox::*;
 }
 chapter! {
     outbox,
-    #[allow(unused_imports, reason = "the module is empty without its feature")]
+    #[allow(unused_imports, unreachable_pub, reason = "the module is empty without its feature")]
     pub use idem_runtime::outbox::*;
 }
 chapter! {
     replicas,
-    #[allow(unused_imports, reason = "the module is empty without its feature")]
+    #[allow(unused_imports, unreachable_pub, reason = "the module is empty without its feature")]
     pub use idem_runtime::replicas::*;
 }
 chapter! {
