@@ -291,15 +291,18 @@ async fn p13_each_charge_is_recorded_once_although_replicas_are_killed_and_clien
     }
 
     // The kills go on until they have cut off several charges that no client comes back for.
-    let charged = "SELECT invoice FROM provider_actions WHERE action = 'charge'";
+    let select_charged = "SELECT invoice FROM provider_actions WHERE action = 'charge'";
     for round in 0.. {
         assert!(round < 100, "too few kills have cut a call off");
         let cut_off = column(&pool, CUT_OFF).await;
         if round >= 9 && cut_off.iter().filter(|id| id.starts_with("gone-")).count() >= 3 {
             break;
         }
-        let before = column(&pool, charged).await.len();
-        until("traffic", async || column(&pool, charged).await.len() > before + 10).await;
+        let before = column(&pool, select_charged).await.len();
+        until("traffic", async || {
+            column(&pool, select_charged).await.len() > before + 10
+        })
+        .await;
         let index = round % 3;
         replicas[index].kill();
         traffic.replicas.lock().unwrap()[index] = None;
@@ -312,11 +315,11 @@ async fn p13_each_charge_is_recorded_once_although_replicas_are_killed_and_clien
     let waiting = "SELECT message_id FROM idem_inbox";
     until("an empty inbox", async || column(&pool, waiting).await.is_empty()).await;
 
-    let invoices = column(&pool, charged).await;
+    let invoices = column(&pool, select_charged).await;
     assert!(invoices.is_sorted_by(|a, b| a < b), "a card was charged twice");
-    let expected = column(&pool, "SELECT invoice || ' ch-' || key FROM provider_actions").await;
+    let charges = column(&pool, "SELECT invoice || ' ch-' || key FROM provider_actions").await;
     let payments = column(&pool, "SELECT invoice || ' ' || source FROM payments").await;
-    assert_eq!(payments, expected);
+    assert_eq!(payments, charges);
     assert_eq!(
         column(&pool, "SELECT id FROM invoices WHERE due <> 500").await,
         invoices
