@@ -168,6 +168,6 @@ async fn a_transfer_for_no_invoice_becomes_a_dead_letter() -> anyhow::Result<()>
     app.send("evt-1", Event::new("stripe:transfer.received", &transfer))
         .await;
     app.advance(DAY).await;
-    assert_eq!(app.letters().await[0].attempts, 5);
+    assert_eq!(app.letters().await[0].attempts, 10);
     Ok(())
 }
