@@ -102,8 +102,13 @@ fn io_error(error: &std::io::Error, target: &Target) -> Failure {
             "the server at {place} does not respond like {name}, or closed the connection: {error}"
         ))
         .remedy("check the URL's scheme and port, and the server's log"),
-        // Wrong certificates, and answers that are not TLS at all.
         ErrorKind::InvalidData => {
+            // rustls calls an answer corrupt if it is not TLS at all. That happens with an SSH server, because
+            // PostgreSQL's protocol takes the first letter of its greeting as consent to TLS.
+            if error.to_string().contains("corrupt message") {
+                return Failure::no_connection(format!("the server at {place} does not respond like {name}: {error}"))
+                    .remedy("check the URL's scheme and port");
+            }
             Failure::no_connection(format!("no trusted connection to {name} at {place}: {error}")).remedy(TLS)
         }
         // Also a host name that cannot be resolved, which has no `ErrorKind`.

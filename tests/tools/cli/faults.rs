@@ -82,6 +82,8 @@ fn a_server_with_another_protocol_gets_a_hint_about_scheme_and_port() {
             let mut stream = stream.unwrap();
             // A client that expects another protocol may have hung up.
             stream.write_all(b"SSH-2.0-OpenSSH_9.2\r\n").ok();
+            // Keep the connection open until the client closes it, as a real SSH server does.
+            std::io::copy(&mut stream, &mut std::io::sink()).ok();
         }
     });
     let url = format!("postgres://u:geheim@{address}/db");

@@ -152,7 +152,7 @@ async fn everything_fits_the_terminal() {
         assert!(error.lines().count() > 1, "{error}");
         assert!(error.lines().skip(1).all(|line| line.starts_with("  ")), "{error}");
         let doctor = screen("doctor --window mail=70d --redelivery 4d");
-        assert_eq!(doctor.matches("warning growth").count(), 2, "{doctor}");
+        assert_eq!(doctor.matches("note    growth").count(), 2, "{doctor}");
         assert_eq!(
             doctor
                 .matches("-> set `retain` and `redelivery` on its handler")
