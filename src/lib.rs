@@ -69,14 +69,18 @@ pub mod sea_orm {
     pub use idem_sea_orm::*;
 }
 
-/// Consumes from Kafka, and publishes to it. [The reference](idem_consume::kafka) has the details.
+/// Consumes from Kafka, and publishes to it. [The reference] has the details.
+///
+/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/kafka/index.html
 #[cfg(feature = "kafka")]
 pub mod kafka {
     pub use idem_consume::kafka::*;
     pub use idem_outbox::Kafka;
 }
 
-/// Consumes from NATS JetStream, and publishes to it. [The reference](idem_consume::nats) has the details.
+/// Consumes from NATS JetStream, and publishes to it. [The reference] has the details.
+///
+/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/nats/index.html
 #[cfg(feature = "nats")]
 pub mod nats {
     pub use idem_consume::async_nats;
@@ -84,14 +88,18 @@ pub mod nats {
     pub use idem_outbox::Nats;
 }
 
-/// Consumes from RabbitMQ, and publishes to it. [The reference](idem_consume::rabbitmq) has the details.
+/// Consumes from RabbitMQ, and publishes to it. [The reference] has the details.
+///
+/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/rabbitmq/index.html
 #[cfg(feature = "rabbitmq")]
 pub mod rabbitmq {
     pub use idem_consume::rabbitmq::*;
     pub use idem_outbox::RabbitMq;
 }
 
-/// Consumes from Redis Streams, and publishes to them. [The reference](idem_consume::redis) has the details.
+/// Consumes from Redis Streams, and publishes to them. [The reference] has the details.
+///
+/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/redis/index.html
 #[cfg(feature = "redis")]
 pub mod redis {
     pub use idem_consume::redis::*;
@@ -99,7 +107,9 @@ pub mod redis {
     pub use idem_outbox::Redis;
 }
 
-/// Consumes from Amazon SQS, and publishes to it. [The reference](idem_consume::sqs) has the details.
+/// Consumes from Amazon SQS, and publishes to it. [The reference] has the details.
+///
+/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/sqs/index.html
 #[cfg(feature = "sqs")]
 pub mod sqs {
     pub use idem_consume::aws_sdk_sqs;

@@ -117,8 +117,7 @@ impl<DB: Backend> Console<DB> {
         self
     }
 
-    /// Returns the console's routes, to mount with `nest_service` under any path. The [crate's page](crate) has an
-    /// example.
+    /// Returns the console's routes, to mount with `nest_service` under any path.
     pub fn router(self, access: Access) -> Router {
         let app = Arc::new(self.0);
         let access = Arc::new(access);

@@ -167,7 +167,9 @@ use crate::error::Error;
 ///
 /// Nothing connects until the consumer runs. [`Consumer::run`](crate::Consumer::run) returns an error if the first
 /// connection fails, or if the topic is missing and not declared. After that, the consumer reconnects by itself, and
-/// reports problems in its [`Health`](crate::Health). [The module's page](self) has the details.
+/// reports problems in its [`Health`](crate::Health). [The reference] has the details.
+///
+/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/kafka/index.html
 #[must_use]
 pub struct Topic {
     settings: Settings,
@@ -205,13 +207,15 @@ impl Topic {
     ///
     /// | Property | Default | Why |
     /// |---|---|---|
-    /// | `auto.offset.reset` | `earliest` | A new group [skips nothing](self#where-a-group-starts). |
+    /// | `auto.offset.reset` | `earliest` | A new group [skips nothing]. |
     /// | `session.timeout.ms` | 15 s, or three heartbeats up to 45 s; 45 s with a `group.instance.id` | The group waits this long for a process that was killed. |
     /// | `topic.metadata.refresh.interval.ms` | 5 s | New partitions are noticed at a refresh. |
     /// | `statistics.interval.ms` | 3 s, also in place of 0 | The statistics show open transactions. They are only logged if you set this. |
     ///
     /// Each consumer is a member of its own. One that shares its group and its `group.instance.id` with another
     /// consumer of the process refuses to start.
+    ///
+    /// [skips nothing]: https://docs.rs/idem-consume/latest/idem_consume/kafka/index.html#where-a-group-starts
     pub fn set(mut self, property: impl Into<String>, value: impl Into<String>) -> Self {
         self.settings.client.set(property, value);
         self

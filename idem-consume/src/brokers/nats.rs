@@ -149,7 +149,9 @@ use crate::error::Error;
 ///
 /// Nothing connects until the consumer runs. [`Consumer::run`](crate::Consumer::run) returns an error if the first
 /// connection fails, or if the durable consumer is missing and not declared. After that, the consumer reconnects by
-/// itself, and reports problems in its [`Health`](crate::Health). [The module's page](self) has the details.
+/// itself, and reports problems in its [`Health`](crate::Health). [The reference] has the details.
+///
+/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/nats/index.html
 #[must_use]
 pub struct Stream {
     topology: Topology,

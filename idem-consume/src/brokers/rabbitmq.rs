@@ -129,7 +129,9 @@ use crate::error::Error;
 ///
 /// Nothing connects until the consumer runs. [`Consumer::run`](crate::Consumer::run) returns an error if the first
 /// connection fails, or if the queue is missing and not declared. After that, the consumer reconnects by itself,
-/// and reports problems in its [`Health`](crate::Health). [The module's page](self) has the details.
+/// and reports problems in its [`Health`](crate::Health). [The reference] has the details.
+///
+/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/rabbitmq/index.html
 #[must_use]
 pub struct Queue {
     topology: Topology,

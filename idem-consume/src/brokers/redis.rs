@@ -113,7 +113,9 @@ use crate::error::Error;
 ///
 /// Nothing connects until the consumer runs. [`Consumer::run`](crate::Consumer::run) returns an error if the first
 /// connection fails, or if the group is missing and not declared. After that, the consumer reconnects by itself,
-/// and reports problems in its [`Health`](crate::Health). [The module's page](self) has the details.
+/// and reports problems in its [`Health`](crate::Health). [The reference] has the details.
+///
+/// [The reference]: https://docs.rs/idem-consume/latest/idem_consume/redis/index.html
 #[must_use]
 pub struct Stream {
     group: ConsumerGroup,
@@ -125,7 +127,9 @@ impl Stream {
     /// The stream with this key on the server at this URL, such as `redis://localhost:6379`, as this group. Both have
     /// to exist, unless you [`declare`](Self::declare) them. For `rediss`, enable one of redis's TLS features.
     ///
-    /// The URL may also name [Sentinels](self#failover): `redis+sentinel://HOST:PORT,HOST:PORT/NAME`.
+    /// The URL may also name [Sentinels]: `redis+sentinel://HOST:PORT,HOST:PORT/NAME`.
+    ///
+    /// [Sentinels]: https://docs.rs/idem-consume/latest/idem_consume/redis/index.html#failover
     pub fn new(url: impl Into<String>, key: impl Into<String>, group: impl Into<String>) -> Self {
         Self::on(Server::Url(url.into()), key.into(), group.into())
     }

@@ -119,7 +119,7 @@ impl NewRow {
         Self { has_waited, ..self }
     }
 
-    /// Replaces the payload. Compare a large row with [`largest_message`](super::Queue::largest_message).
+    /// Replaces the payload. Compare a large row with `Queue::largest_message`.
     #[must_use]
     pub fn with_payload(self, payload: Vec<u8>) -> Self {
         Self { payload, ..self }
