@@ -39,6 +39,7 @@ pub mod service {
 pub mod consumer {
     #[cfg(feature = "contract")]
     pub use idem_consume::contract;
+    pub use idem_consume::inbox::Source;
     pub use idem_consume::{
         Arrival, Broker, Consumer, Control, Error, Finding, Health, Id, IdFn, Limit, Message, Order, custom, testing,
     };
